@@ -87,3 +87,18 @@ fn every_file_of_tests_belongs_to_a_program() {
         assert!(!name.ends_with(".rs") || belongs, "tests/{name} is never run: name it in one of {programs:?}");
     }
 }
+
+/// Both crates compile the same files.
+#[test]
+fn the_client_alone_has_the_same_versions_and_no_server() {
+    let client: toml::Table = include_str!("../../clients/rust/Cargo.toml").parse().expect("a manifest");
+    let whole = manifest();
+    for field in ["version", "edition", "rust-version", "license"] {
+        assert_eq!(client["package"][field], whole["package"][field], "{field}");
+    }
+    let version = |dependency: &toml::Value| dependency.get("version").unwrap_or(dependency).clone();
+    for (name, dependency) in client["dependencies"].as_table().expect("a table") {
+        assert!(!["warp", "quinn", "mlua", "clap"].contains(&name.as_str()), "a client needs no {name}");
+        assert_eq!(version(dependency), version(&whole["dependencies"][name]), "{name}");
+    }
+}
