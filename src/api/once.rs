@@ -48,10 +48,19 @@ pub enum Done {
 const TEXT_BYTES_MAX: usize = 255;
 
 impl Once {
-    /// Whether a gateway made the key for its own retries, which last for seconds.
+    /// A key that a gateway makes for its own retries, which last for seconds. `gateway` is a random number of its process,
+    /// and `number` rises with each write.
     #[must_use]
-    pub fn is_of_gateway(&self) -> bool {
-        self.request == Fingerprint::OF_GATEWAY
+    pub fn of_gateway(gateway: u64, number: u64) -> Self {
+        let key = u128::from(gateway) << 64 | u128::from(number);
+        Self { key: IdempotencyKey(key.to_le_bytes()), request: Fingerprint::OF_GATEWAY }
+    }
+
+    /// The arguments of [`Once::of_gateway`]; `None` for the key of a client.
+    #[must_use]
+    pub fn gateway_and_number(&self) -> Option<(u64, u64)> {
+        let key = u128::from_le_bytes(self.key.0);
+        (self.request == Fingerprint::OF_GATEWAY).then_some(((key >> 64) as u64, key as u64))
     }
 
     /// The idempotency key `text` for `operation`; `None` unless it has 1 to 255 visible ASCII characters.

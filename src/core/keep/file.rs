@@ -309,7 +309,9 @@ mod tests {
             let left = |table: &Table, now| table.scan(&[], None).map(|stored| stored.ttl_ms(now)).collect::<Vec<_>>();
             let before = left(&kept.table, NOW).into_iter().map(|left| left.map(|left| left - 10_000));
             assert_eq!(left(&found.table, Instant(7)), before.collect::<Vec<_>>());
-            assert!(found.table.recent().is_some_and(|recent| recent.find(&IdempotencyKey([7; 16])).is_some()));
+            assert!(found.table.recent().is_some_and(|recent| {
+                recent.iter(Instant::ZERO).any(|aged| aged.done.marked.once.key == IdempotencyKey([7; 16]))
+            }));
         }
     }
 

@@ -70,7 +70,7 @@ impl Replica {
 
     /// The write with this idempotency key, and whether it is still uncommitted.
     fn find_done(&self, once: &Once) -> Option<(Remembered, bool)> {
-        if let Some(known) = self.table.recent().and_then(|recent| recent.find(&once.key)) {
+        if let Some(known) = self.table.recent().and_then(|recent| recent.find(once)) {
             return Some((known, false));
         }
         let effect = &self.tail.entry(*self.primary.as_ref()?.pending_marks.get(&once.key)?)?.effect;

@@ -4,7 +4,7 @@
 use std::hint::black_box;
 
 use super::Replica;
-use crate::api::{IdempotencyKey, Key};
+use crate::api::Key;
 use crate::base::Seq;
 use crate::store::Table;
 
@@ -39,8 +39,7 @@ impl Replica {
         let tables: Vec<(&Table, &Key)> = effects().filter_map(|effect| Some((&self.table, effect.key()?))).collect();
         Table::prefetch(&tables);
         if let Some(recent) = self.table.recent() {
-            let marks: Vec<IdempotencyKey> = effects().filter_map(|effect| Some(effect.marked()?.once.key)).collect();
-            recent.prefetch(&marks);
+            recent.prefetch(effects().filter_map(|effect| Some(effect.marked()?.once)));
         }
     }
 }

@@ -259,7 +259,7 @@ impl Replica {
         let is_superseded = |entry: &&Entry| entry.effect.key().is_some_and(|key| reunion.named.contains(key));
         for marked in own.iter().filter(is_superseded).filter_map(|entry| entry.effect.marked()) {
             // The key has a later write, so it is unknown whether this one took effect before it.
-            if self.table.recent().is_none_or(|recent| recent.find(&marked.once.key).is_none()) {
+            if self.table.recent().is_none_or(|recent| recent.find(&marked.once).is_none()) {
                 self.unsure.get_or_insert_default().0.push((now, marked.once.key));
             }
         }

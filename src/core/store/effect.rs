@@ -18,6 +18,15 @@ pub struct Marked {
     pub done: Done,
 }
 
+/// A write that was done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Remembered {
+    /// The request and its result.
+    pub marked: Marked,
+    /// The version of the write.
+    pub version: Version,
+}
+
 /// One decided change of a partition. The primary has already checked conditions and chosen the version. So the same
 /// effects in the same order give the same table on every replica.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

@@ -19,12 +19,14 @@
 //! | `refill` | fills a table over an older copy |
 //! | `digest` | [`Digest`]: checksums that copies compare |
 //! | `recent` | [`Recent`]: writes with an idempotency key |
+//! | `gateway_writes` | those of them whose keys a gateway made |
 //!
 //! Left out: permission to read (see `replica`), memory limits and repairs (see `node` and `replica`).
 
 mod digest;
 mod effect;
 mod expiry;
+mod gateway_writes;
 mod index;
 mod recent;
 mod refill;
@@ -37,8 +39,8 @@ mod usage;
 mod tests;
 
 pub use digest::{BUCKETS, BucketSet, Buckets, Digest, RecordHash};
-pub use effect::{Effect, Marked};
-pub use recent::{Aged, Recent, Remembered};
+pub use effect::{Effect, Marked, Remembered};
+pub use recent::{Aged, Recent};
 pub use stored::{RECORD_OVERHEAD_BYTES, Stored};
 pub use table::{Record, Scrubbed, Table};
 pub use usage::LastUse;

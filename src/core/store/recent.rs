@@ -13,7 +13,8 @@ use std::time::Duration;
 use bincode::{Decode, Encode};
 use rustc_hash::FxHashMap;
 
-use super::effect::Marked;
+use super::effect::{Marked, Remembered};
+use super::gateway_writes::GatewayWrites;
 use crate::api::{Done, Fingerprint, IdempotencyKey, Once};
 use crate::base::{Instant, Version, give_back_room};
 
@@ -24,24 +25,10 @@ const KEPT_FOR: Duration = Duration::from_secs(10 * 60);
 const COUNT_USUAL: usize = 256;
 /// How long a write to a busy partition is remembered: three times as long as clients retry by themselves.
 const KEPT_AT_LEAST_FOR: Duration = Duration::from_secs(30);
-/// How long a write is remembered if a gateway made its key: twice as long as gateways retry a command. Each
-/// second costs: a busy partition's marks don't fit into the processor's cache.
-const BRIEF_KEPT_FOR: Duration = Duration::from_secs(3);
 /// The most writes that one partition remembers.
 const COUNT_MAX: usize = 1 << 14;
-/// The same for keys of gateways: 40,000 writes a second for [`BRIEF_KEPT_FOR`]. A learner gets all of them in one message.
-const BRIEF_COUNT_MAX: usize = 1 << 17;
 /// The accounted size of one write: its place in the map, the map's unused part, and its place in the order.
 const BYTES_EACH: usize = 112;
-
-/// A write that was done.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Remembered {
-    /// The request and its result.
-    pub marked: Marked,
-    /// The version of the write.
-    pub version: Version,
-}
 
 /// A remembered write on its way to a learner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -57,13 +44,12 @@ pub struct Aged {
 /// Most lookups find nothing, and cost mainly the access to cold memory. A hash map touches one cache line, a tree
 /// several. Nothing depends on the map's order: it is only used for lookups.
 ///
-/// Invariant: `order` and `brief` name exactly the keys of the map, each of them oldest first.
+/// Invariant: `order` names exactly the keys of the map, oldest first.
 #[derive(Clone, Debug, Default)]
 pub struct Recent {
     by_key: FxHashMap<IdempotencyKey, Kept>,
     order: Order,
-    /// The writes whose keys are made by gateways.
-    brief: Order,
+    of_gateways: GatewayWrites,
 }
 
 /// What is kept of a write beside its key.
@@ -82,37 +68,45 @@ impl Kept {
 }
 
 impl Recent {
-    /// The write under `key`.
-    pub fn find(&self, key: &IdempotencyKey) -> Option<Remembered> {
-        self.by_key.get(key).map(|kept| kept.remembered(*key))
+    /// The write under the key of `once`. It may be another request.
+    pub fn find(&self, once: &Once) -> Option<Remembered> {
+        match once.gateway_and_number() {
+            Some(id) => self.of_gateways.find(id),
+            None => self.by_key.get(&once.key).map(|kept| kept.remembered(once.key)),
+        }
     }
 
     /// Brings the places of new writes into the processor's cache, and those of as many old ones, which they will replace.
-    pub fn prefetch(&self, new: &[IdempotencyKey]) {
-        let old = [&self.order, &self.brief].map(|order| order.iter().take(new.len()).map(|(_, key)| key));
-        black_box(new.iter().chain(old.into_iter().flatten()).filter(|key| self.by_key.contains_key(key)).count());
+    pub fn prefetch(&self, new: impl Iterator<Item = Once>) {
+        let pairs = self.order.iter().zip(new.filter(|once| once.gateway_and_number().is_none()));
+        black_box(
+            pairs.flat_map(|((_, old), new)| [*old, new.key]).filter(|key| self.by_key.contains_key(key)).count(),
+        );
     }
 
     /// All remembered writes.
     pub fn iter(&self, now: Instant) -> impl Iterator<Item = Aged> {
-        self.order.iter().chain(&self.brief).filter_map(move |(at, key)| {
-            let age_ms = u64::try_from(now.since(*at).as_millis()).unwrap_or(u64::MAX);
-            Some(Aged { done: self.find(key)?, age_ms })
-        })
+        let of_clients = self.order.iter().filter_map(|(at, key)| Some((*at, self.by_key.get(key)?.remembered(*key))));
+        let aged =
+            move |(at, done)| Aged { done, age_ms: u64::try_from(now.since(at).as_millis()).unwrap_or(u64::MAX) };
+        of_clients.chain(self.of_gateways.iter()).map(aged)
     }
 
     /// The accounted size.
     pub fn bytes(&self) -> usize {
-        self.by_key.len() * BYTES_EACH
+        (self.by_key.len() + self.of_gateways.len()) * BYTES_EACH
     }
 
     /// Remembers a write whose effect arrived at `at`, and forgets old ones. A known write stays as it is. But if a key
     /// was used again, the new write counts: the primary that ordered it had already forgotten the old one.
     pub fn remember(&mut self, at: Instant, done: Remembered) {
         let Remembered { marked: Marked { once, done }, version } = done;
+        if let Some(id) = once.gateway_and_number() {
+            return self.of_gateways.remember(at, id, version, done);
+        }
         let Once { key, request } = once;
         let kept = Kept { request, done, version };
-        let order = if once.is_of_gateway() { &mut self.brief } else { &mut self.order };
+        let order = &mut self.order;
         match self.by_key.entry(key) {
             Entry::Vacant(place) => drop(place.insert(kept)),
             Entry::Occupied(mut known) if known.get().version < version => {
@@ -135,14 +129,13 @@ impl Recent {
     /// Forgets writes that are too old `now`. Each new write does this, too. Without new writes the caller has to do
     /// it, or old ones would take memory for ever.
     pub fn forget_old(&mut self, now: Instant) {
-        for (order, is_old) in [(&mut self.order, is_old as IsOld), (&mut self.brief, is_old_brief)] {
-            while is_old(order, now)
-                && let Some((_, key)) = order.pop_front()
-            {
-                self.by_key.remove(&key);
-            }
-            give_back_room(order);
+        self.of_gateways.forget_old(now);
+        while is_old(&self.order, now)
+            && let Some((_, key)) = self.order.pop_front()
+        {
+            self.by_key.remove(&key);
         }
+        give_back_room(&mut self.order);
         if self.by_key.len() < self.by_key.capacity() / 8 {
             self.by_key.shrink_to(self.by_key.len() * 2);
         }
@@ -150,41 +143,31 @@ impl Recent {
 
     /// Whether the oldest write is too old `now`.
     pub fn has_old(&self, now: Instant) -> bool {
-        is_old(&self.order, now) || is_old_brief(&self.brief, now)
+        is_old(&self.order, now) || self.of_gateways.has_old(now)
     }
 
     /// Whether there are none.
     pub fn is_empty(&self) -> bool {
-        self.by_key.is_empty()
+        self.by_key.is_empty() && self.of_gateways.len() == 0
     }
 
     /// Panics if the state contradicts itself.
     pub fn check_invariants(&self) {
-        let orders = [&self.order, &self.brief];
-        let is_sorted = |order: &VecDeque<(Instant, _)>| order.iter().is_sorted_by_key(|(at, _)| *at);
-        assert!(orders.into_iter().all(is_sorted), "writes are remembered out of order");
-        let count: usize = orders.iter().map(|order| order.len()).sum();
-        assert_eq!(count, self.by_key.len(), "the order and the map of remembered writes differ");
-        let mut keys = orders.into_iter().flatten();
-        assert!(keys.all(|(_, key)| self.by_key.contains_key(key)), "the order names an unknown write");
+        self.of_gateways.check_invariants();
+        assert!(self.order.iter().is_sorted_by_key(|(at, _)| *at), "writes are remembered out of order");
+        assert_eq!(self.order.len(), self.by_key.len(), "the order and the map of remembered writes differ");
+        assert!(self.order.iter().all(|(_, key)| self.by_key.contains_key(key)), "the order names an unknown write");
     }
 }
 
 /// The writes in the order of their arrival.
 type Order = VecDeque<(Instant, IdempotencyKey)>;
-type IsOld = fn(&Order, Instant) -> bool;
 
 /// Whether the oldest write is too old `now`, or one of too many.
 fn is_old(order: &Order, now: Instant) -> bool {
     let Some(&(oldest, _)) = order.front() else { return false };
     let (age, count) = (now.since(oldest), order.len());
     age > KEPT_FOR || count > COUNT_MAX || count > COUNT_USUAL && age > KEPT_AT_LEAST_FOR
-}
-
-/// The same for writes whose keys are made by gateways.
-fn is_old_brief(order: &Order, now: Instant) -> bool {
-    let Some(&(oldest, _)) = order.front() else { return false };
-    now.since(oldest) > BRIEF_KEPT_FOR || order.len() > BRIEF_COUNT_MAX
 }
 
 #[cfg(test)]
@@ -205,7 +188,7 @@ mod tests {
 
     fn knows(recent: &Recent, nth: u64) -> bool {
         recent.check_invariants();
-        recent.find(&done(nth).marked.once.key).is_some()
+        recent.find(&done(nth).marked.once).is_some()
     }
 
     fn count(recent: &Recent) -> usize {
@@ -253,7 +236,7 @@ mod tests {
         recent.remember(at(KEPT_FOR - Duration::from_secs(1)), again);
         recent.forget_old(at(KEPT_FOR + Duration::from_secs(5)));
         assert!(knows(&recent, 1));
-        assert_eq!(recent.find(&again.marked.once.key).map(|known| known.version), Some(Version(2)));
+        assert_eq!(recent.find(&again.marked.once).map(|known| known.version), Some(Version(2)));
     }
 
     #[test]
@@ -267,11 +250,10 @@ mod tests {
         recent.remember(at(Duration::ZERO), done(1));
         recent.remember(at(Duration::ZERO), brief(2));
         (0..COUNT_MAX as u64).for_each(|nth| recent.remember(at(Duration::from_secs(1)), brief(nth + 10)));
-        recent.remember(at(BRIEF_KEPT_FOR), brief(3));
-        assert!(knows(&recent, 1) && knows(&recent, 2));
-        recent.remember(at(BRIEF_KEPT_FOR + Duration::from_secs(2)), brief(4));
-        assert!(knows(&recent, 1) && !knows(&recent, 2) && knows(&recent, 3));
-        recent.forget_old(at(KEPT_FOR));
+        assert!(knows(&recent, 1), "they don't push out the keys of clients");
+        assert_eq!((recent.find(&brief(2).marked.once), count(&recent)), (Some(brief(2)), COUNT_MAX + 2));
+        assert!(recent.has_old(at(Duration::from_secs(5))));
+        recent.forget_old(at(Duration::from_secs(5)));
         assert_eq!((count(&recent), knows(&recent, 1)), (1, true));
     }
 

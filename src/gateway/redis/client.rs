@@ -108,7 +108,7 @@ impl Client {
         let session = Session::new(Arc::clone(&options.guard), peer, common.next_client());
         let value_bytes_max = options.value_bytes_max;
         let command_bytes_max = value_bytes_max.saturating_mul(COMMAND_VALUES).max(COMMAND_BYTES_MIN);
-        let asker = Asker { common, random: Rng::new(rand::random()), client: rand::random(), value_bytes_max };
+        let asker = Asker { common, random: Rng::new(rand::random()), value_bytes_max };
         Self {
             socket,
             session,

@@ -45,8 +45,6 @@ pub(super) struct Asker {
     /// The state of all clients.
     pub(super) common: Arc<Common>,
     pub(super) random: Rng,
-    /// A random number that identifies the client.
-    pub(super) client: u64,
     pub(super) value_bytes_max: usize,
 }
 
@@ -56,7 +54,7 @@ impl Asker {
         let now_ms = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
         let context = Context { now_ms, value_bytes_max: self.value_bytes_max };
         let has_changes = core.level() >= Level::SECOND;
-        World { now: now(), context, random: &mut self.random, client: self.client, has_changes }
+        World { now: now(), context, random: &mut self.random, marks: &self.common.marks, has_changes }
     }
 }
 

@@ -79,6 +79,7 @@ pub(super) struct Common {
     cursors: scan::Cursors,
     redirects: cluster::Redirects,
     scripts: script::Scripts,
+    marks: task::Marks,
     clients: AtomicU64,
     begun: Instant,
 }
@@ -89,6 +90,7 @@ impl Default for Common {
             cursors: scan::Cursors::default(),
             redirects: cluster::Redirects::default(),
             scripts: script::Scripts::default(),
+            marks: task::Marks::new(rand::random()),
             clients: AtomicU64::new(0),
             begun: Instant::now(),
         }

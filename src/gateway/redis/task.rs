@@ -19,6 +19,7 @@
 //!
 //! A task is pure. The caller sends its requests and passes in the answers.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use smallvec::SmallVec;
@@ -27,8 +28,8 @@ use super::edit::{Context, Edit, Left, Life, Only, Record, State, When};
 use super::reply::{Failure, Reply};
 use super::strings::{self, Told};
 use crate::api::{
-    Change, Consistency, Done, Error, Fingerprint, IdempotencyKey, Key, Match, Once, Operation, Outcome, Precondition,
-    PutMode, Response, Retry, Returns, Value,
+    Change, Consistency, Done, Error, Key, Match, Once, Operation, Outcome, Precondition, PutMode, Response, Retry,
+    Returns, Value,
 };
 use crate::base::{Instant, Rng, Version};
 
@@ -122,17 +123,27 @@ pub(super) struct World<'a> {
     pub(super) now: Instant,
     pub(super) context: Context,
     pub(super) random: &'a mut Rng,
-    /// A random number that identifies the client.
-    pub(super) client: u64,
+    pub(super) marks: &'a Marks,
     /// Whether all nodes know [`Operation::Change`].
     pub(super) has_changes: bool,
 }
 
-impl World<'_> {
+/// Makes the idempotency marks of one gateway.
+#[derive(Debug)]
+pub(super) struct Marks {
+    gateway: u64,
+    count: AtomicU64,
+}
+
+impl Marks {
+    /// `gateway` is a random number, which no other process may have.
+    pub(super) const fn new(gateway: u64) -> Self {
+        Self { gateway, count: AtomicU64::new(0) }
+    }
+
     /// A new mark.
-    pub(super) fn mark(&mut self) -> Once {
-        let key = u128::from(self.client) << 64 | u128::from(self.random.bits());
-        Once { key: IdempotencyKey(key.to_le_bytes()), request: Fingerprint::OF_GATEWAY }
+    pub(super) fn next(&self) -> Once {
+        Once::of_gateway(self.gateway, self.count.fetch_add(1, Ordering::Relaxed))
     }
 }
 
@@ -323,7 +334,7 @@ impl Task {
         if let [edit] = self.edits.as_slice()
             && let Some(operation) = self.left_to_the_store(edit, world)
         {
-            return Stage::Decide(Box::new((operation, world.mark())));
+            return Stage::Decide(Box::new((operation, world.marks.next())));
         }
         if self.edits.first().is_none_or(Edit::is_blind) {
             self.apply_to(State::default(), None, world)
@@ -425,7 +436,7 @@ impl Task {
                 }
             }
         };
-        Stage::Write(Box::new((operation, world.mark())), replies)
+        Stage::Write(Box::new((operation, world.marks.next())), replies)
     }
 
     /// A refusal after attempts with an unknown outcome counts if none of them was executed, and none ever will be. Forgets

@@ -210,8 +210,8 @@ pub(super) async fn execute(
         if states.len() <= 1 && states.values().all(|(_, state)| !state.is_changed) {
             return Ok(Ended::Done(replies, None));
         }
-        let mut world = asker.world(&*shared.core);
-        let once = world.mark();
+        let world = asker.world(&*shared.core);
+        let once = world.marks.next();
         let elapsed = read_at.elapsed();
         let write = |(key, (version, state))| part(key, version, state, (elapsed, &mut *world.random));
         let parts = states.into_iter().map(write).collect();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::api::{Decimal, Value};
+use crate::api::{Decimal, IdempotencyKey, Value};
 use crate::base::Blob;
 
 const NOW: Instant = Instant(1_000_000_000);
@@ -85,8 +85,9 @@ fn key(text: &str) -> Key {
 }
 
 fn world(random: &mut Rng, client: u64) -> World<'_> {
+    static MARKS: Marks = Marks::new(1);
     // Some clients are at nodes that read before they write.
-    World { now: NOW, context: CONTEXT, random, client, has_changes: client.is_multiple_of(2) }
+    World { now: NOW, context: CONTEXT, random, marks: &MARKS, has_changes: client.is_multiple_of(2) }
 }
 
 fn set(value: &'static str, when: When, told: Told) -> Edit {
