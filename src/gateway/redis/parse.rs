@@ -215,7 +215,10 @@ impl Parser {
 
 /// Appends the first word of `line` to `word`, without quotes. Returns the rest.
 fn unquote<'a>(line: &'a [u8], word: &mut Vec<u8>) -> Result<&'a [u8], ProtocolError> {
-    let mut rest = line;
+    // Most words have no quotes, and are copied in one piece.
+    let plain = line.iter().position(|byte| matches!(byte, 0..=b' ' | b'"' | b'\''));
+    let (plain, mut rest) = line.split_at(plain.unwrap_or(line.len()));
+    word.extend_from_slice(plain);
     let mut quote = None;
     loop {
         rest = match (quote, rest) {
