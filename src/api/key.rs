@@ -60,6 +60,8 @@ impl Key {
             count if count > limits::KEY_BYTES_MAX => {
                 return Err(KeyError::TooLong { bytes: count, bytes_max: limits::KEY_BYTES_MAX });
             }
+            // Quicker than the check for UTF-8.
+            _ if bytes.is_ascii() => return Ok(Self(Arc::from(bytes))),
             _ => {}
         }
         match std::str::from_utf8(bytes) {

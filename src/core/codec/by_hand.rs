@@ -98,7 +98,7 @@ impl<'a, E: Encoder> PartWriter<'a, E> {
     /// # Errors
     /// If the encoder has no room.
     #[inline]
-    pub fn finish(mut self) -> Result<(), EncodeError> {
+    pub fn finish(&mut self) -> Result<(), EncodeError> {
         self.flush()
     }
 

@@ -23,6 +23,7 @@ const ANSWER: u8 = 3;
 const REPLICA: u8 = 0;
 const PREPARE: u8 = 2;
 const ACK: u8 = 3;
+const COMMIT: u8 = 5;
 const PUT: u8 = 0;
 
 /// The shortest encoding of an effect with its epoch. It bounds the memory for a list of them.
@@ -32,14 +33,16 @@ impl Encode for PeerMessage {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         match self {
             Self::Shard(partition, ShardMessage::Replica(Message::Prepare { epoch, previous, commit, effects })) => {
-                let mut parts = begin(encoder, *partition, PREPARE);
+                let mut parts = PartWriter::new(encoder);
+                begin(&mut parts, *partition, PREPARE);
                 [epoch.0, previous.epoch.0, previous.seq.0, commit.0].into_iter().for_each(|int| parts.int(int));
                 parts.int(effects.len() as u64);
                 effects.iter().try_for_each(|(ordered_in, effect)| write_effect(&mut parts, *ordered_in, effect))?;
                 parts.finish()
             }
             Self::Shard(partition, ShardMessage::Replica(Message::Ack { epoch, attach, seq, commit })) => {
-                let mut parts = begin(encoder, *partition, ACK);
+                let mut parts = PartWriter::new(encoder);
+                begin(&mut parts, *partition, ACK);
                 [epoch.0, attach.0, seq.0, commit.0].into_iter().for_each(|int| parts.int(int));
                 parts.finish()
             }
@@ -53,13 +56,11 @@ impl Encode for PeerMessage {
 
 /// The start of a message between replicas.
 #[inline]
-fn begin<E: Encoder>(encoder: &mut E, partition: PartitionId, variant: u8) -> PartWriter<'_, E> {
-    let mut parts = PartWriter::new(encoder);
+fn begin<E: Encoder>(parts: &mut PartWriter<'_, E>, partition: PartitionId, variant: u8) {
     parts.byte(SHARD);
     parts.int(u64::from(partition.0));
     parts.byte(REPLICA);
     parts.byte(variant);
-    parts
 }
 
 fn write_effect<E: Encoder>(
@@ -128,6 +129,7 @@ fn read(message: &[u8]) -> Option<PeerMessage> {
             }
             Message::Prepare { epoch, previous, commit, effects }
         }
+        COMMIT => Message::Commit { epoch: Epoch(parts.int()?), seq: Seq(parts.int()?) },
         ACK => Message::Ack {
             epoch: Epoch(parts.int()?),
             attach: AttachId(parts.int()?),
@@ -220,7 +222,7 @@ mod tests {
             (prepare(vec![put(9, None, None, Some(added))]), false),
             (prepare(vec![put(9, None, None, None), delete, Effect::EpochStart { version: Version(7) }]), false),
             (Message::Ack { epoch: Epoch(1), attach: AttachId(251), seq: Seq(1 << 50), commit: Seq(9) }, true),
-            (Message::Commit { epoch: Epoch(1), seq: Seq(7) }, false),
+            (Message::Commit { epoch: Epoch(1), seq: Seq(7) }, true),
         ]
     }
 

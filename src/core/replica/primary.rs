@@ -17,6 +17,9 @@ use crate::base::rule::{Rule, forbids, holds};
 use crate::base::{ChangeNumber, Instant, NodeId, PartitionRecord, Position, RequestId, Seq, Slot, SlotSet, Version};
 use crate::store::{Effect, Marked, Table};
 
+/// An idle partition keeps room for so many pending keys, and no more, because there are thousands.
+const PENDING_KEPT_MAX: usize = 16;
+
 /// What only the primary of an epoch has.
 ///
 /// Invariants ([`Primary::check_invariants`]):
@@ -43,7 +46,7 @@ pub struct Primary {
     pub(super) giving: Giving,
     pub(super) proposed_under: ChangeNumber,
     /// The last uncommitted effect of each key.
-    pub(super) pending: BTreeMap<Key, Seq>,
+    pub(super) pending: FxHashMap<Key, Seq>,
     /// The uncommitted effects with an idempotency key.
     pub(super) pending_marks: FxHashMap<IdempotencyKey, Seq>,
     waiting: VecDeque<Waiting>,
@@ -164,7 +167,7 @@ impl Primary {
             .filter_map(|(seq, entry)| entry.effect.key().map(|key| (key, seq)))
             .collect();
         assert!(
-            uncommitted.iter().map(|(key, seq)| (*key, seq)).eq(self.pending.iter()),
+            uncommitted == self.pending.iter().map(|(key, seq)| (key, *seq)).collect(),
             "the index of pending keys is {:?}, the tail has {uncommitted:?}",
             self.pending
         );
@@ -405,6 +408,9 @@ impl Replica {
             let stamp =
                 (entry.epoch == self.epoch).then(|| Stamp { by: self.options.me, version: entry.effect.version() });
             self.ring.push(RingEntry { seq, stamp, effect: Arc::clone(&entry.effect) });
+        }
+        if primary.pending.is_empty() && primary.pending.capacity() > PENDING_KEPT_MAX {
+            (primary.pending, primary.pending_marks) = Default::default();
         }
         self.applied = self.tail.position(point);
         let copies = primary.max_in_sync(&self.record).union(self.record.counting).len() as u8;
