@@ -17,8 +17,9 @@ use crate::net::Counters;
 const READ_BYTES: usize = SHORT_PAYLOAD_BYTES_MAX;
 /// The largest read at the beginning of a long frame: two full chunks.
 const READ_BYTES_MAX: usize = 256 << 10;
-/// A long frame gets its buffer once this fraction of it has arrived. Untouched memory costs nothing until then.
-const OWN_BUFFER_PART: usize = 16;
+/// A long frame gets its buffer once this fraction of it has arrived: for a value of 1 MiB, after the first read.
+/// Untouched memory costs nothing.
+const OWN_BUFFER_PART: usize = 32;
 
 /// Why a connection ended.
 #[derive(Debug, Error)]
