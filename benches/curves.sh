@@ -5,6 +5,7 @@
 #   benches/curves.sh size [JUMPGATE]        16 bytes to 1 MiB, compared with copying the same bytes to two places
 #   benches/curves.sh keys [JUMPGATE]        a PUT among ten thousand keys and among ten million (takes 6 GiB and some minutes)
 #   benches/curves.sh pages [JUMPGATE]       a page of a hundred keys with a common prefix, among ten thousand keys and a million
+#   benches/curves.sh import [JUMPGATE]      import, export and memory for each key, with 100,000 keys and a million
 #   benches/curves.sh load [JUMPGATE]        times of PUTs at half of the highest throughput
 #   benches/curves.sh spread [JUMPGATE]      the cost on each node, if clients ask one node or all, with relay and with route
 #
@@ -78,6 +79,25 @@ for node in json.load(sys.stdin)["nodes"]: print({name: node[name] for name in n
                 awk -v keys="$keys" -v ticks=$(($(ticks) - before)) -v hertz="$(getconf CLK_TCK)" -v found="$found" \
                     'BEGIN { printf "%d keys: a page of %d keys %.0f us\n", keys, found / 200, ticks / hertz * 1e6 / 200 }'
             done
+        done
+        ;;
+    import)
+        resident() { for pid in "${pids[@]}"; do cat "/proc/$pid/status"; done | awk '/^VmRSS/ { sum += $2 } END { print sum }'; }
+        echo "keys import_us export_us imported_per_second exported_per_second resident_bytes_per_copy"
+        for keys in 100000 1000000; do
+            stop_cluster
+            start_cluster "$program" memory 8GiB
+            # Keys of 13 bytes, values of 96.
+            seq -f "{\"key\":\"key-%09.0f\",\"value\":\"$(head -c 96 /dev/zero | base64 -w 0)\"}" "$keys" >"$scratch/in"
+            empty=$(resident) marks="$(ticks) $(date +%s.%N)"
+            "$program" import --url "$leader" <"$scratch/in" >"$scratch/import.log" 2>&1
+            full=$(resident) marks+=" $(ticks) $(date +%s.%N)"
+            exported=$("$program" export --url "$leader" 2>"$scratch/export.log" | grep -c '"key"')
+            [ "$exported" -eq "$keys" ] || { echo "$exported of $keys keys were exported" >&2; exit 1; }
+            echo "$marks $(ticks) $(date +%s.%N)" | awk -v keys="$keys" -v hertz="$(getconf CLK_TCK)" -v kib=$((full - empty)) '{
+                us = 1e6 / hertz / keys
+                printf "%d %.1f %.1f %d %d %d\n", keys, ($3 - $1) * us, ($5 - $3) * us, keys / ($4 - $2), keys / ($6 - $4), kib * 1024 / keys / 2
+            }'
         done
         ;;
     load)
