@@ -17,8 +17,8 @@ use crate::api::json::{ItemJson, RecordJson, from_base64};
 use crate::api::{ContentType, HeadersJson, RESERVED};
 use crate::files::Backup;
 
-/// Keys in one request, with their values. A page of ordinary values stays small.
-const PAGE_ITEMS: u32 = 500;
+/// Keys in one request, with their values. Each page searches all partitions, and a longer one holds a shard for longer.
+const PAGE_ITEMS: u32 = 1000;
 /// What is wrong with listings without a quorum.
 pub(super) const SURVIVORS: &str =
     "there is no quorum: this is what the surviving copies have, and newer values may be missing";

@@ -19,6 +19,8 @@ use crate::placement::KeyPlaces;
 /// The second round asks up to this many partitions one by one. With more of them the values are small, and it asks all
 /// shards.
 const ASKED_ALONE_MAX: usize = 256;
+/// The second round allows for so many new keys in a shard. With more of them the page ends earlier.
+const SPARE_KEYS: usize = 16;
 /// The expected size of a key.
 const KEY_BYTES_EXPECTED: usize = 32;
 
@@ -40,6 +42,8 @@ pub(super) struct Gather {
     values: bool,
     chosen: Option<Chosen>,
     items: Vec<Item>,
+    /// The partitions of each shard that has answered.
+    parts: Vec<PartitionSet>,
     /// The end of the first part that had more keys. Keys after it may be missing.
     cut: Option<Key>,
 }
@@ -56,6 +60,11 @@ struct Chosen {
 }
 
 impl Chosen {
+    /// The number of keys in these partitions.
+    fn count_in(&self, partitions: &PartitionSet) -> usize {
+        self.keys.iter().filter(|(partition, _)| partitions.contains(**partition)).map(|(_, keys)| keys.len()).sum()
+    }
+
     /// Whether `part` has one partition, with exactly the keys of the first round. Then nothing is missing up to the
     /// end of the page, even if the partition has more keys after it.
     fn is_confirmed_by(&self, part: &Scanned) -> bool {
@@ -90,6 +99,7 @@ impl Gather {
             is_begun: false,
             chosen: None,
             items: Vec::new(),
+            parts: Vec::new(),
             cut: None,
         }
     }
@@ -97,6 +107,7 @@ impl Gather {
     /// Starts over, because the answers came from another cluster.
     pub(super) fn forget(&mut self) {
         self.scan.wanted = PartitionSet::default();
+        self.parts.clear();
         (self.scan.limit, self.scan.values) = (self.limit, false);
         (self.items, self.cut, self.chosen, self.degraded) = (Vec::new(), None, None, false);
     }
@@ -151,6 +162,7 @@ impl Gather {
             };
         }
         self.items.extend(part.items);
+        self.parts.push(part.covered);
         self.is_whole()
     }
 
@@ -172,7 +184,11 @@ impl Gather {
             self.scan.wanted.insert(partition);
             chosen.bytes += self.bytes_of(item);
         }
-        (self.scan.id, self.scan.limit, self.scan.values) = (next, page.items.len() as u32, true);
+        // Each shard sends as many values as it is asked for, but the page needs only its share. Without a quorum, other
+        // shards may answer than before.
+        let share = self.parts.drain(..).map(|part| chosen.count_in(&part)).max().filter(|_| !self.degraded);
+        let limit = share.map_or(usize::MAX, |share| share + SPARE_KEYS).min(page.items.len());
+        (self.scan.id, self.scan.limit, self.scan.values) = (next, limit as u32, true);
         (self.chosen, self.is_begun, self.gives_up_at) = (Some(chosen), false, Instant::FAR);
         Finished::Again(self)
     }
@@ -284,6 +300,24 @@ mod tests {
         let mut last = gather(3);
         last.handle_part(part(&[0, 1, 2], &["a", "b", "c"], false));
         assert_eq!(finish(last).next_after, None);
+    }
+
+    #[test]
+    fn shards_are_asked_for_their_share_of_values_and_the_page_is_full() {
+        let all: Vec<String> = (0..900).map(|nth| format!("{nth:03}")).collect();
+        let answer = |gather: &mut Gather| {
+            for partition in 0..PARTITIONS {
+                let mine = all.iter().filter(|key| PLACES.partition_of(key.as_bytes()).0 == partition);
+                let mine: Vec<&str> = mine.take(gather.scan.limit as usize).map(String::as_str).collect();
+                gather.handle_part(part(&[partition], &mine, true));
+            }
+        };
+        let mut first = gather_with(200, true);
+        answer(&mut first);
+        let Finished::Again(mut second) = first.finish(&PLACES, SECOND) else { panic!("a page lacks its values") };
+        assert!(second.scan.limit < 120, "each of three shards sends {} values for 200", second.scan.limit);
+        answer(&mut second);
+        assert_eq!(keys(&finish(second)), all[..200]);
     }
 
     /// The second round for these keys, and the size that it expects.

@@ -84,17 +84,19 @@ where
 {
     let mut covered = PartitionSet::default();
     let mut rows = Vec::new();
-    let mut heads = BinaryHeap::new();
+    let mut heads = Vec::new();
     for (partition, mut keys) in partitions {
         covered.insert(partition);
         if let Some(stored) = keys.next() {
-            heads.push(Reverse((stored, rows.len())));
-            rows.push(keys);
+            heads.push(Reverse((stored.key_bytes(), rows.len())));
+            rows.push((stored, keys));
         }
     }
+    let mut heads = BinaryHeap::from(heads);
     let mut items = Vec::new();
     let mut bytes = 0;
-    while let Some(Reverse((stored, row))) = heads.pop() {
+    while let Some(Reverse((_, row))) = heads.pop() {
+        let (stored, keys) = &mut rows[row];
         let value_bytes = if scan.values { stored.value().len() } else { 0 };
         let content_type = stored.content_type();
         let header_bytes = content_type.as_ref().map_or(0, |kind| kind.as_stored().len() - kind.as_str().len());
@@ -111,8 +113,9 @@ where
             value: scan.values.then(|| stored.to_blob()),
         };
         items.push(item);
-        if let Some(next) = rows[row].next() {
-            heads.push(Reverse((next, row)));
+        if let Some(next) = keys.next() {
+            *stored = next;
+            heads.push(Reverse((next.key_bytes(), row)));
         }
     }
     Scanned { covered, items, more: false }
