@@ -14,7 +14,7 @@ const SIZES: [usize; 4] = [3, 4, 5, 7];
 
 /// A part of a complaint, and the check that it comes from. The first match counts.
 const CHECKS: [(&str, &str); 45] = [
-    ("SetAside:", "probe: a node that was away for long gets its vote back"),
+    ("Demotion:", "probe: a node that was away for long gets its vote back"),
     ("Viewers:", "probe: returning viewers see everything"),
     ("Recover:", "probe: survivors continue by force"),
     ("both lead in term", "one leader a term"),

@@ -49,7 +49,7 @@ use crate::net::stream::FrameSink;
 use crate::net::udp::PulseSocket;
 use crate::net::{Addresses, Counters};
 use crate::node::ControlCore;
-use crate::runtime::{Clock, ControlInput, Engine, EventSink, PulseLink, PulseThread};
+use crate::runtime::{Clock, ControlInput, Engine, EventSink, PulseThread, PulseTransport};
 use crate::service::Core;
 pub use crate::telemetry::LogFormat;
 use crate::telemetry::{self, Lines};
@@ -59,7 +59,7 @@ use keep::Keeper;
 use metrics::Numbers;
 use printed::{LeaderLines, introduction};
 pub use sockets::Sockets;
-use streams::{Plane, StreamLinks, StreamSocket, Trust};
+use streams::{PeerStreams, Plane, StreamSocket, Trust};
 
 /// The most waiting requests of one shard.
 const REQUESTS_MAX: usize = 16 << 10;
@@ -157,7 +157,7 @@ impl Server {
         let tally = Arc::new(metrics::Tally::default());
         let keeper = Keeper::of(config, slot)?;
         let events = keep::listening(keeper.as_ref(), tally.counting(events));
-        let engine = Engine::new(options.clone(), clock, Arc::<StreamLinks>::clone(&links), inbox.0.clone(), events);
+        let engine = Engine::new(options.clone(), clock, Arc::<PeerStreams>::clone(&links), inbox.0.clone(), events);
         for shard in 0..options.shards {
             tasks.spawn(Arc::clone(&engine).drive_shard(ShardId(shard), shutdown.clone()));
         }
@@ -541,7 +541,7 @@ struct UdpLink {
     addresses: Arc<Addresses>,
 }
 
-impl PulseLink for UdpLink {
+impl PulseTransport for UdpLink {
     async fn recv(&self, buffer: &mut [u8]) -> io::Result<usize> {
         self.socket.recv(buffer).await.map(|(length, _)| length)
     }

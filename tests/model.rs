@@ -242,7 +242,9 @@ impl State {
             }
             Step::Mute(slot, other) => {
                 next.left.mutes -= 1;
-                next.input(slot, |replica, now, out| replica.handle_mute(now, SlotSet::EMPTY.with(other), out))?;
+                next.input(slot, |replica, now, out| {
+                    replica.handle_unresponsive(now, SlotSet::EMPTY.with(other), out)
+                })?;
             }
             Step::Change(nth) => {
                 let proposal = next.proposals.remove(nth);

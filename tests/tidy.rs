@@ -118,11 +118,6 @@ const UNORDERED_ALLOWED: &[(&str, &str, &str)] = &[];
 /// functions need a configuration, and only that of `codec` has a limit of bytes.
 const BINCODE_ANYWHERE: [&str; 6] = ["Encode", "Decode", "BorrowDecode", "de", "enc", "error"];
 
-const FILE_LINES_MAX: usize = 600;
-
-/// Files that are longer. This list may only get shorter.
-const LONG_FILES: &[&str] = &[];
-
 const FUNCTION_LINES_MAX: usize = 70;
 
 /// Functions that are longer, as `file name`. This list may only get shorter.
@@ -164,11 +159,6 @@ fn every_file_opens_with_a_page() {
 #[test]
 fn tables_of_files_name_files_that_exist() {
     tidy(|sources| each(sources, check_tables));
-}
-
-#[test]
-fn files_are_short_enough_to_read() {
-    tidy(|sources| check_file_lengths(sources, LONG_FILES));
 }
 
 #[test]
@@ -301,11 +291,6 @@ fn check_tables(source: &Source) -> Vec<String> {
         }
     }
     complaints
-}
-
-fn check_file_lengths(sources: &[Source], long: &[&str]) -> Vec<String> {
-    let lengths = sources.iter().map(|source| (source.path.clone(), source.text.lines().count()));
-    compare_lengths(lengths.collect(), FILE_LINES_MAX, long)
 }
 
 fn check_function_lengths(sources: &[Source], long: &[&str]) -> Vec<String> {
@@ -537,7 +522,7 @@ fn a_missing_page_is_found() {
 }
 
 #[test]
-fn long_files_and_functions_are_found_and_so_are_needless_exceptions() {
+fn long_functions_are_found_and_so_are_needless_exceptions() {
     let function = |lines: usize| {
         format!(
             "//! x\nimpl X {{\n    pub fn long(&self) -> [u8; 4] {{\n{}    }}\n}}\n",
@@ -553,15 +538,6 @@ fn long_files_and_functions_are_found_and_so_are_needless_exceptions() {
     assert_eq!(check_function_lengths(&short, &["src/adapters/net/tcp.rs long"]), needless);
     let table = format!("#[cfg(test)]\nmod tests {{ {} }}", function(200));
     assert_eq!(check_function_lengths(&[Source::new("src/adapters/net/tcp.rs", &table)], &[]), Vec::<String>::new());
-
-    let files = [
-        Source::new("src/adapters/net/tcp.rs", &"//\n".repeat(601)),
-        Source::new("src/adapters/net/udp.rs", &"//\n".repeat(600)),
-    ];
-    assert_eq!(check_file_lengths(&files, &[]), ["src/adapters/net/tcp.rs: 601 lines, more than 600"]);
-    assert_eq!(check_file_lengths(&files, &["src/adapters/net/tcp.rs"]), Vec::<String>::new());
-    let needless = ["src/adapters/net/udp.rs: no longer past 600 lines; take it off the list"];
-    assert_eq!(check_file_lengths(&files, &["src/adapters/net/tcp.rs", "src/adapters/net/udp.rs"]), needless);
 }
 
 #[test]

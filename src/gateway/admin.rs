@@ -69,7 +69,7 @@ where
         return Err(Problem::not_json());
     }
     let action = path.action(&bytes)?;
-    refuse_strangers(shared, &action).await?;
+    refuse_unknown_nodes(shared, &action).await?;
     if is_for_the_leader(&action) && !shared.core.leadership().is_leader {
         if must_redirect(shared) {
             call.send_to_leader(shared)?;
@@ -218,7 +218,7 @@ pub(super) fn refuse_forms(call: &Call) -> Result<(), Problem> {
 }
 
 /// Refuses unknown node names, with the list of known ones.
-async fn refuse_strangers(shared: &Shared, action: &AdminAction) -> Result<(), Problem> {
+async fn refuse_unknown_nodes(shared: &Shared, action: &AdminAction) -> Result<(), Problem> {
     let named: Vec<&str> = match action {
         AdminAction::Transfer { to } => to.iter().map(String::as_str).collect(),
         AdminAction::AddNode { node } | AdminAction::RemoveNode { node } | AdminAction::Drain { node } => vec![node],
@@ -233,8 +233,8 @@ async fn refuse_strangers(shared: &Shared, action: &AdminAction) -> Result<(), P
     };
     let configured: Vec<&str> = status.nodes.iter().map(|node| node.name.as_str()).collect();
     match named.into_iter().find(|name| !configured.contains(name)) {
-        Some(stranger) => Err(Problem::bad_request(format!(
-            "no node is called {stranger:?}; configured are {}",
+        Some(unknown) => Err(Problem::bad_request(format!(
+            "no node is called {unknown:?}; configured are {}",
             configured.join(", ")
         ))),
         None => Ok(()),
@@ -263,7 +263,7 @@ mod tests {
         let drain = Path::Node { raw: "n%31".to_owned(), verb: Verb::Drain };
         assert_eq!(Path::of("/v1/admin/nodes/n%31/drain"), Some(drain));
         assert_eq!(Path::of("/v1/admin/unsafe-recover"), Some(Path::UnsafeRecover));
-        for stranger in [
+        for unknown in [
             "/v1/admin",
             "/v1/admin/",
             "/v1/admin/nodes",
@@ -274,7 +274,7 @@ mod tests {
             "/v1/admin/transfer/n1",
             "/v1/admin/Transfer",
         ] {
-            assert_eq!(Path::of(stranger), None, "{stranger}");
+            assert_eq!(Path::of(unknown), None, "{unknown}");
         }
     }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::streams::StreamLinks;
+use super::streams::PeerStreams;
 use crate::api::{ClusterStatus, NodeStatus, Role};
 use crate::base::Options;
 use crate::gateway::Guard;
@@ -64,7 +64,7 @@ pub(super) struct Numbers {
     pub traffic: Arc<Traffic>,
     pub guard: Arc<Guard>,
     pub tally: Arc<Tally>,
-    pub links: Arc<StreamLinks>,
+    pub links: Arc<PeerStreams>,
     /// The nodes' names by slot.
     pub names: Vec<String>,
 }

@@ -17,7 +17,7 @@ use crate::net::quic::{self, Identities};
 use crate::net::stream::{FrameSink, Link, LinkOptions, ListenerOptions, Outbox};
 use crate::net::tcp::{self, Secrets};
 use crate::node::message::PeerMessage;
-use crate::runtime::Links;
+use crate::runtime::StreamTransport;
 
 /// Bytes that may wait for one peer. Replication keeps as much in its tails; a longer queue wouldn't help a slower
 /// peer.
@@ -68,12 +68,12 @@ pub(super) struct Plane {
 
 impl Plane {
     /// Starts a writer to each peer.
-    pub(super) fn start_links(&self, config: &Config) -> StreamLinks {
+    pub(super) fn start_links(&self, config: &Config) -> PeerStreams {
         let outbox = |(slot, node): (usize, &NodeConfig)| {
             let slot = Slot(slot as u8);
             (slot != self.me).then(|| self.start_link(slot, node))
         };
-        StreamLinks { outboxes: config.nodes.iter().enumerate().map(outbox).collect() }
+        PeerStreams { outboxes: config.nodes.iter().enumerate().map(outbox).collect() }
     }
 
     fn start_link(&self, slot: Slot, node: &NodeConfig) -> Arc<Outbox> {
@@ -120,11 +120,11 @@ impl Plane {
 }
 
 /// The streams to all peers.
-pub(super) struct StreamLinks {
+pub(super) struct PeerStreams {
     outboxes: Vec<Option<Arc<Outbox>>>,
 }
 
-impl StreamLinks {
+impl PeerStreams {
     fn outbox(&self, slot: Slot) -> Option<&Arc<Outbox>> {
         self.outboxes.get(slot.index())?.as_ref()
     }
@@ -136,7 +136,7 @@ impl StreamLinks {
     }
 }
 
-impl Links for StreamLinks {
+impl StreamTransport for PeerStreams {
     fn send(&self, envelope: &Envelope, message: &PeerMessage) -> bool {
         self.outbox(envelope.to.slot).is_some_and(|outbox| outbox.push(message.priority(), envelope, message).is_ok())
     }

@@ -1,30 +1,27 @@
-//! The shards behind their locks. `requests` handles the gateways' calls, `frames` the messages of other nodes, and
-//! `kept_copies` the data that outlives the process. `seat` is one shard with its lock.
+//! The shards behind their locks, and the messages of other nodes on their way to them. `requests` has the gateways' calls.
 
-mod frames;
-mod kept_copies;
 mod requests;
-mod seat;
 
-use std::sync::Arc;
+use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use tokio::sync::{mpsc, oneshot, watch};
+use rustc_hash::FxHashMap;
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
-
-use frames::hand_over;
-use seat::{Occupant, Seat};
 
 use super::clock::Clock;
 use super::pulse::{ControlCounts, ControlInput};
-use super::transport::Links;
-use crate::api::{Error, Response};
-use crate::base::{InSyncChange, Instant, Options, ShardId, Slot};
-use crate::codec::Envelope;
+use super::transport::StreamTransport;
+use crate::api::{Error, FeedPart, Response};
+use crate::base::{InSyncChange, Instant, NodeId, Options, PartitionId, RequestId, ShardId, Slot};
+use crate::codec::{CodecError, Envelope, Frame, frame};
+use crate::keep::Offer;
 use crate::node::message::{NodeMessage, PeerMessage};
-use crate::node::{ControlEvent, Destination, Load, ShardOutput, View};
+use crate::node::{ControlEvent, Destination, Load, ShardCore, ShardOutput, View};
+use crate::replica::KeptCopy;
 use crate::service::{FeedItem, FeedSender};
 use crate::telemetry::metrics::Rejections;
 
@@ -42,7 +39,7 @@ pub struct Engine {
     /// The gateways' URLs for clients, by slot.
     advertised: Vec<Arc<str>>,
     clock: Clock,
-    shards: Vec<Seat>,
+    shards: Vec<LockedShard>,
     view: ArcSwap<View>,
     /// The end of the lease for reads, in nanoseconds of the clock.
     lease_until: AtomicU64,
@@ -50,7 +47,7 @@ pub struct Engine {
     pulse_at: AtomicU64,
     /// The last check of the shards by a worker thread, in nanoseconds of the clock; 0 if there is none.
     workers_at: AtomicU64,
-    links: Arc<dyn Links>,
+    transport: Arc<dyn StreamTransport>,
     control: mpsc::Sender<ControlInput>,
     feed: FeedSender,
     feed_live: watch::Sender<bool>,
@@ -82,22 +79,22 @@ impl Engine {
     pub fn new(
         options: Options,
         clock: Clock,
-        links: Arc<dyn Links>,
+        transport: Arc<dyn StreamTransport>,
         control: mpsc::Sender<ControlInput>,
         events: EventSink,
     ) -> Arc<Self> {
         let options = Arc::new(options);
         let view = Arc::new(View { me: options.me, ..View::default() });
-        let seat = |shard| Seat::new(ShardId(shard), &options, clock.now());
+        let locked = |shard| LockedShard::new(ShardId(shard), &options, clock.now());
         Arc::new(Self {
-            shards: (0..options.shards).map(seat).collect(),
+            shards: (0..options.shards).map(locked).collect(),
             advertised: options.advertised.iter().map(|url| Arc::from(url.as_str())).collect(),
             view: ArcSwap::new(view),
             lease_until: AtomicU64::new(0),
             has_quorum: AtomicBool::new(false),
             pulse_at: AtomicU64::new(clock.now().0),
             workers_at: AtomicU64::new(0),
-            links,
+            transport,
             control,
             feed: FeedSender::default(),
             feed_live: watch::channel(false).0,
@@ -122,7 +119,7 @@ impl Engine {
         let (sender, receiver) = oneshot::channel();
         let asked = self.control.send(ControlInput::Counts(sender)).await;
         let mut all = if asked.is_ok() { receiver.await.unwrap_or_default() } else { ControlCounts::default() };
-        let of_shards = self.shards.iter().map(|seat| seat.lock().shard.rejected().clone());
+        let of_shards = self.shards.iter().map(|locked| locked.lock().shard.rejected().clone());
         for (reason, count) in std::iter::once(self.rejections.counts()).chain(of_shards).flatten() {
             *all.stream.entry(reason).or_default() += count;
         }
@@ -151,7 +148,7 @@ impl Engine {
     /// previous load.
     #[must_use]
     pub fn load(&self) -> Load {
-        self.shards.iter().map(Seat::load).reduce(Load::and).unwrap_or_default()
+        self.shards.iter().map(LockedShard::load).reduce(Load::and).unwrap_or_default()
     }
 
     /// Reports, until `shutdown`, that worker threads run and that every shard's lock becomes free.
@@ -167,32 +164,32 @@ impl Engine {
 
     /// A lock that is held but changes hands is no stall, because each holder reports progress.
     fn look_after_shards(&self) {
-        for seat in &self.shards {
-            if let Some(occupant) = seat.try_lock() {
-                seat.progress_at.store(self.now().0, Ordering::Relaxed);
-                drop(occupant);
+        for locked in &self.shards {
+            if let Some(state) = locked.try_lock() {
+                locked.progress_at.store(self.now().0, Ordering::Relaxed);
+                drop(state);
             }
         }
-        Seat::share_memory(&self.shards);
+        LockedShard::share_memory(&self.shards);
         self.workers_at.store(self.now().0.max(1), Ordering::Release);
     }
 
     /// The last progress of the slowest worker: the threads together, or a shard. `None` without checks.
     pub(super) fn progress_at(&self) -> Option<Instant> {
         let workers_at = self.workers_at.load(Ordering::Acquire);
-        let shards = self.shards.iter().map(|seat| seat.progress_at.load(Ordering::Relaxed));
+        let shards = self.shards.iter().map(|locked| locked.progress_at.load(Ordering::Relaxed));
         (workers_at > 0).then(|| Instant(shards.fold(workers_at, u64::min)))
     }
 
     /// Runs one shard's timers until `shutdown`.
     pub async fn drive_shard(self: Arc<Self>, shard: ShardId, shutdown: CancellationToken) {
-        let seat = &self.shards[shard.index()];
+        let locked = &self.shards[shard.index()];
         loop {
             self.maybe_end_feed(shard);
-            let (wake_at, now) = self.with_shard(shard, |occupant, now| (occupant.handle_timeout(now), now));
+            let (wake_at, now) = self.with_shard(shard, |state, now| (state.handle_timeout(now), now));
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                () = seat.wake.notified() => {}
+                () = locked.wake.notified() => {}
                 // Without a deadline the sleep is ended by another event.
                 () = tokio::time::sleep(wake_at.since(now).min(Duration::from_secs(3600))) => {}
             }
@@ -205,22 +202,22 @@ impl Engine {
         for slot in (0..self.options.slots).map(|slot| Slot(slot as u8)) {
             let is_same_sender = before.me == view.me && before.cluster == view.cluster;
             if before.peer(slot) != view.peer(slot) || !is_same_sender {
-                self.links.peer_changed(slot, view.envelope(slot).as_ref());
+                self.transport.peer_changed(slot, view.envelope(slot).as_ref());
             }
         }
-        self.shards.iter().for_each(|seat| seat.wake.notify_one());
+        self.shards.iter().for_each(|locked| locked.wake.notify_one());
     }
 
     /// A silent peer was heard again on the pulse plane.
     pub(super) fn handle_reachable(&self, slot: Slot) {
-        self.links.peer_reachable(slot);
+        self.transport.peer_reachable(slot);
     }
 
     /// Takes a longer lease, or none.
     pub(super) fn handle_lease(&self, until: Instant) {
         let before = self.lease_until.swap(until.0, Ordering::AcqRel);
         if before <= self.now().0 {
-            self.shards.iter().for_each(|seat| seat.wake.notify_one());
+            self.shards.iter().for_each(|locked| locked.wake.notify_one());
         }
     }
 
@@ -236,7 +233,7 @@ impl Engine {
 
     /// Queues `message`, or drops it and returns false.
     pub(super) fn send(&self, envelope: &Envelope, message: &PeerMessage) -> bool {
-        let is_queued = self.links.send(envelope, message);
+        let is_queued = self.transport.send(envelope, message);
         if !is_queued {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
@@ -250,7 +247,7 @@ impl Engine {
     }
 
     /// Runs `act` on a shard under its lock, then passes on its outputs, also to other shards.
-    fn with_shard<T>(&self, shard: ShardId, act: impl FnOnce(&mut Occupant, Instant) -> T) -> T {
+    fn with_shard<T>(&self, shard: ShardId, act: impl FnOnce(&mut ShardState, Instant) -> T) -> T {
         let (result, mut afterwards) = self.act_on(shard, act);
         while !afterwards.is_empty() {
             let now_due = std::mem::take(&mut afterwards);
@@ -262,60 +259,59 @@ impl Engine {
             for message in now_due.every_shard {
                 for other in (0..self.shards.len()).map(|other| ShardId(other as u16)) {
                     let message = message.clone();
-                    let (_, more) =
-                        self.act_on(other, |occupant, now| occupant.shard.handle_node_message(now, me, message));
+                    let (_, more) = self.act_on(other, |state, now| state.shard.handle_node_message(now, me, message));
                     afterwards.add(more);
                 }
             }
             for message in now_due.messages {
                 let Destination::Shard(to) = Destination::of(&message, self.options.shards) else { continue };
-                let (_, more) = self.act_on(to, |occupant, now| hand_over(&mut occupant.shard, now, me, message));
+                let (_, more) = self.act_on(to, |state, now| hand_over(&mut state.shard, now, me, message));
                 afterwards.add(more);
             }
         }
         result
     }
 
-    fn act_on<T>(&self, shard: ShardId, act: impl FnOnce(&mut Occupant, Instant) -> T) -> (T, Afterwards) {
-        let seat = &self.shards[shard.index()];
-        let mut occupant = seat.lock();
+    fn act_on<T>(&self, shard: ShardId, act: impl FnOnce(&mut ShardState, Instant) -> T) -> (T, Afterwards) {
+        let locked = &self.shards[shard.index()];
+        let mut state = locked.lock();
         let now = self.now();
-        seat.progress_at.store(now.0, Ordering::Relaxed);
+        locked.progress_at.store(now.0, Ordering::Relaxed);
         // Read the lease before the view. The control core publishes a view before the lease that depends on it. In
         // the reverse order both could be replaced in between, and the shard would use the new lease with the old
         // view.
         let lease_until = Instant(self.lease_until.load(Ordering::Acquire));
         let view = self.view.load();
-        occupant.shard.handle_neighbours(seat.others_bytes.load(Ordering::Relaxed));
-        occupant.shard.catch_up_with(now, &view, lease_until);
-        let result = act(&mut occupant, now);
-        let afterwards = self.carry(&mut occupant, &view);
+        state.shard.handle_neighbours(locked.others_bytes.load(Ordering::Relaxed));
+        state.shard.catch_up_with(now, &view, lease_until);
+        let result = act(&mut state, now);
+        let afterwards = self.carry(&mut state, &view);
         // Decided under the lock. Otherwise the timer could go to sleep with an outdated deadline.
-        let is_earlier = occupant.next_wake() < occupant.wake_at;
+        let is_earlier = state.next_wake() < state.wake_at;
         if is_earlier {
-            occupant.wake_at = occupant.next_wake();
+            state.wake_at = state.next_wake();
         }
-        seat.memory_bytes.store(occupant.shard.memory_bytes(), Ordering::Relaxed);
-        drop(occupant);
+        locked.memory_bytes.store(state.shard.memory_bytes(), Ordering::Relaxed);
+        drop(state);
         if is_earlier {
-            seat.wake.notify_one();
+            locked.wake.notify_one();
         }
         (result, afterwards)
     }
 
     /// Passes on a shard's outputs. Messages to peers are queued under the shard's lock, to keep their order.
-    fn carry(&self, occupant: &mut Occupant, view: &View) -> Afterwards {
+    fn carry(&self, state: &mut ShardState, view: &View) -> Afterwards {
         let mut afterwards = Afterwards::default();
-        while let Some(output) = occupant.shard.poll_output() {
+        while let Some(output) = state.shard.poll_output() {
             match output {
                 ShardOutput::Peer { to, message, until } => {
                     let envelope = Envelope { cluster: view.cluster, generation: view.generation, from: view.me, to };
                     if !self.send(&envelope, &message) {
-                        occupant.shard.handle_unsent(to, message, until);
+                        state.shard.handle_unsent(to, message, until);
                     }
                 }
                 ShardOutput::Reply { request, result } => {
-                    if let Some(waiter) = occupant.waiters.remove(&request) {
+                    if let Some(waiter) = state.waiters.remove(&request) {
                         afterwards.replies.push((waiter, result));
                     }
                 }
@@ -329,7 +325,7 @@ impl Engine {
                     self.feed.interrupt();
                 }
                 ShardOutput::FeedPart { request, result } => {
-                    if let Some(resuming) = occupant.resuming.remove(&request) {
+                    if let Some(resuming) = state.resuming.remove(&request) {
                         let _ = resuming.send(result);
                     }
                 }
@@ -351,11 +347,11 @@ impl Engine {
     fn maybe_end_feed(&self, shard: ShardId) {
         let has_none = || self.viewers.load(Ordering::Acquire) == 0;
         if shard == FEED_SHARD && *self.feed_live.borrow() && has_none() {
-            self.with_shard(shard, |occupant, now| {
+            self.with_shard(shard, |state, now| {
                 // A new client was counted under this lock and found the feed active.
                 if has_none() {
                     self.feed_live.send_replace(false);
-                    occupant.shard.handle_feed_wanted(now, false);
+                    state.shard.handle_feed_wanted(now, false);
                 }
             });
         }
@@ -382,6 +378,244 @@ impl Afterwards {
     }
 }
 
+// ---- one shard ------------------------------------------------------------------------------------------------------
+// One shard behind its lock.
+
+/// A shard's timers that are due within one tick are handled together. Under load each write sets one, and separate
+/// wake-ups would cost more than the timers. The shortest is 5 ms, until a commit is announced.
+const TIMER_TICK: Duration = Duration::from_millis(4);
+const POISONED: &str = "a thread panicked while it held this shard: its state is broken";
+
+/// One shard and its surroundings.
+struct LockedShard {
+    core: Mutex<ShardState>,
+    /// Wakes the shard's timer: for a view, a lease, or an earlier deadline.
+    wake: Notify,
+    /// When its lock was last acquired, in nanoseconds of the clock.
+    progress_at: AtomicU64,
+    /// The memory that the shard used then.
+    memory_bytes: AtomicU64,
+    /// The memory of all other shards at the last check.
+    others_bytes: AtomicU64,
+    /// The shard's load at the last check.
+    load: Mutex<Load>,
+}
+
+/// The shard, and what waits for it.
+struct ShardState {
+    shard: ShardCore,
+    waiters: FxHashMap<RequestId, Waiter>,
+    /// Resuming clients of the feed that wait for missed changes.
+    resuming: FxHashMap<RequestId, oneshot::Sender<Result<FeedPart, Error>>>,
+    /// The deadline of the shard's timer.
+    wake_at: Instant,
+    /// No timer runs before this: one tick after the last ones.
+    rests_until: Instant,
+}
+
+impl LockedShard {
+    /// An empty shard.
+    fn new(shard: ShardId, options: &Arc<Options>, now: Instant) -> Self {
+        Self {
+            core: Mutex::new(ShardState {
+                shard: ShardCore::new(shard, Arc::clone(options)),
+                waiters: FxHashMap::default(),
+                resuming: FxHashMap::default(),
+                wake_at: Instant::FAR,
+                rests_until: Instant::ZERO,
+            }),
+            wake: Notify::new(),
+            progress_at: AtomicU64::new(now.0),
+            memory_bytes: AtomicU64::new(0),
+            others_bytes: AtomicU64::new(0),
+            load: Mutex::default(),
+        }
+    }
+
+    /// A thread that panicked under the lock has left an invalid state, which must not be used.
+    fn lock(&self) -> MutexGuard<'_, ShardState> {
+        self.core.lock().expect(POISONED)
+    }
+
+    /// The same if the lock is free.
+    fn try_lock(&self) -> Option<MutexGuard<'_, ShardState>> {
+        match self.core.try_lock() {
+            Ok(state) => Some(state),
+            Err(TryLockError::WouldBlock) => None,
+            Err(TryLockError::Poisoned(_)) => panic!("{POISONED}"),
+        }
+    }
+
+    /// The shard's load. If the lock is held, it is that of the last call.
+    fn load(&self) -> Load {
+        let load = self.try_lock().map(|state| state.shard.load());
+        // Held only for this copy.
+        let mut known = self.load.lock().expect(POISONED);
+        *known = load.unwrap_or(*known);
+        *known
+    }
+
+    /// Tells each shard how much memory the others use. They share the node's limit.
+    fn share_memory(shards: &[Self]) {
+        let bytes = |locked: &Self| locked.memory_bytes.load(Ordering::Relaxed);
+        let all: u64 = shards.iter().map(bytes).sum();
+        shards
+            .iter()
+            .for_each(|locked| locked.others_bytes.store(all.saturating_sub(bytes(locked)), Ordering::Relaxed));
+    }
+}
+
+impl ShardState {
+    /// Runs the timers that are due, and returns the next deadline.
+    fn handle_timeout(&mut self, now: Instant) -> Instant {
+        if self.shard.poll_timeout() <= now {
+            self.shard.handle_timeout(now);
+            self.rests_until = now + TIMER_TICK;
+        }
+        self.wake_at = self.next_wake();
+        self.wake_at
+    }
+
+    /// The next deadline, after the current pause.
+    fn next_wake(&self) -> Instant {
+        self.shard.poll_timeout().max(self.rests_until)
+    }
+}
+
+// ---- frames ---------------------------------------------------------------------------------------------------------
+// Decodes the messages of stream frames and passes them to the shards.
+
+/// Messages decoded and passed on together, few enough for the processor's cache.
+const MESSAGES_AT_ONCE: usize = 128;
+
+thread_local! {
+    /// The memory for a frame's messages, by shard. Most frames have one, and would need as much time to allocate this.
+    static SORTED: Cell<Vec<Vec<PeerMessage>>> = const { Cell::new(Vec::new()) };
+}
+
+impl Engine {
+    /// Handles a frame of the stream plane.
+    pub fn handle_frame(&self, frame: &Frame) {
+        let accepted = self.view.load().accept(&frame.envelope);
+        let mut messages = frame::messages(&frame.payload).peekable();
+        let mut for_shards = SORTED.take();
+        for_shards.resize_with(self.shards.len(), Vec::new);
+        while messages.peek().is_some() {
+            for message in messages.by_ref().take(MESSAGES_AT_ONCE) {
+                self.sort(frame, accepted, message, &mut for_shards);
+            }
+            // Locks each shard once for all its messages, in their order.
+            let from = frame.envelope.from;
+            for (shard, messages) in
+                (0..).map(ShardId).zip(&mut for_shards).filter(|(_, messages)| !messages.is_empty())
+            {
+                self.with_shard(shard, |state, now| {
+                    if messages.len() > 1 {
+                        state.shard.prefetch_messages(messages);
+                    }
+                    messages.drain(..).for_each(|message| hand_over(&mut state.shard, now, from, message));
+                });
+            }
+        }
+        SORTED.set(for_shards);
+    }
+
+    /// Adds one message to those for the same shard.
+    fn sort(
+        &self,
+        frame: &Frame,
+        accepted: Result<(), &'static str>,
+        message: Result<&[u8], CodecError>,
+        for_shards: &mut [Vec<PeerMessage>],
+    ) {
+        // The message arrived undamaged from a peer of this cluster, so it comes from another version of the program.
+        // The rest of the frame is readable.
+        let message = match message.and_then(|message| PeerMessage::of_frame(frame, message)) {
+            Ok(message) => message,
+            Err(error) => return self.rejections.add(error.reason()),
+        };
+        match (Destination::of(&message, self.options.shards), accepted) {
+            // The control core checks the sender itself.
+            (Destination::Control, _) => {
+                if let PeerMessage::Control(message) = message {
+                    self.tell_control(ControlInput::Message(Box::new((frame.envelope, *message))));
+                }
+            }
+            (_, Err(reason)) => self.rejections.add(reason),
+            (Destination::Shard(shard), Ok(())) => for_shards[shard.index()].push(message),
+            (Destination::EveryShard, Ok(())) => for_shards.iter_mut().for_each(|shard| shard.push(message.clone())),
+        }
+    }
+}
+
+/// Passes a decoded message to a shard.
+fn hand_over(core: &mut ShardCore, now: Instant, from: NodeId, message: PeerMessage) {
+    match message {
+        PeerMessage::Shard(partition, message) => core.handle_message(now, from, partition, message),
+        PeerMessage::EveryShard(message) => core.handle_node_message(now, from, message),
+        PeerMessage::Answer(id, answer) => core.handle_answer(now, from, id, answer),
+        PeerMessage::Control(_) => {}
+    }
+}
+
+// ---- kept copies ----------------------------------------------------------------------------------------------------
+// Copies that outlive the process: taken out of the shards at its end, given to them at its start.
+
+impl Engine {
+    /// Gives the shards a copy that was kept, before there is a cluster.
+    pub fn give_kept(&self, partition: PartitionId, copy: KeptCopy) {
+        self.with_shard(self.shard_with(partition), |state, _| state.shard.give_kept(partition, copy));
+    }
+
+    /// Takes back all that was given.
+    pub fn drop_given(&self) {
+        (0..self.options.shards).map(ShardId).for_each(|shard| {
+            self.with_shard(shard, |state, _| state.shard.drop_given());
+        });
+    }
+
+    /// Ends this node: from here on it says and acks nothing. What it knew, and the copies that can be taken out of it; none where
+    /// nothing that it has counts.
+    pub async fn end(&self) -> Option<Offer> {
+        let (sender, receiver) = oneshot::channel();
+        self.control.send(ControlInput::End(sender)).await.ok()?;
+        let mut offer = receiver.await.ok()??;
+        for shard in (0..self.options.shards).map(ShardId) {
+            let kept = self.with_shard(shard, |state, _| state.shard.kept().collect::<Vec<_>>());
+            kept.into_iter().for_each(|(partition, last)| offer.copies[partition.index()] = Some(last));
+        }
+        Some(offer)
+    }
+
+    /// Takes one of them out.
+    pub fn take_kept(&self, partition: PartitionId) -> Option<KeptCopy> {
+        self.with_shard(self.shard_with(partition), |state, _| state.shard.take_kept(partition))
+    }
+
+    /// About how many bytes they are.
+    #[must_use]
+    pub fn kept_bytes(&self) -> u64 {
+        let shards = (0..self.options.shards).map(ShardId);
+        shards.map(|shard| self.with_shard(shard, |state, _| ShardCore::kept_bytes(&state.shard))).sum()
+    }
+
+    /// Whether no partition waits for a copy that was called back.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        self.view.load().is_settled()
+    }
+
+    /// Whether as many nodes as a write takes have a copy of every partition.
+    #[must_use]
+    pub fn has_enough_copies(&self) -> bool {
+        self.view.load().has_enough_copies()
+    }
+
+    fn shard_with(&self, partition: PartitionId) -> ShardId {
+        ShardId::of(partition, self.options.shards)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -391,9 +625,9 @@ mod tests {
     use crate::placement::KeyPlaces;
     use crate::service::Core as _;
 
-    struct NoLinks;
+    struct NoTransport;
 
-    impl Links for NoLinks {
+    impl StreamTransport for NoTransport {
         fn send(&self, _: &Envelope, _: &PeerMessage) -> bool {
             true
         }
@@ -435,7 +669,7 @@ mod tests {
             unix_micros_at_zero: 0,
             seed: 1,
         };
-        Engine::new(options, Clock::start(), Arc::new(NoLinks), mpsc::channel(1).0, Arc::new(|_, _| {}))
+        Engine::new(options, Clock::start(), Arc::new(NoTransport), mpsc::channel(1).0, Arc::new(|_, _| {}))
     }
 
     #[tokio::test]
@@ -512,12 +746,12 @@ mod tests {
             while engine.feed_live.receiver_count() == 0 {
                 std::thread::yield_now();
             }
-            let occupant = engine.shards[0].lock();
+            let state = engine.shards[0].lock();
             engine.feed_live.send_replace(true);
             // By then the viewer knows, and waits for the shard.
             std::thread::sleep(Duration::from_millis(50));
             engine.feed_live.send_replace(false);
-            drop(occupant);
+            drop(state);
             engine.feed_live.send_replace(true);
             let _ = done.send(runtime.block_on(subscribed).expect("no panic"));
         });

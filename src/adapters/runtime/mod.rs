@@ -26,7 +26,7 @@
 //! | `clock` | [`Clock`]: a monotonic clock that includes suspend |
 //! | `engine` | [`Engine`]: the shards behind their locks; implements [`crate::service::Core`] |
 //! | `pulse` | the control core's thread |
-//! | `transport` | [`Links`], [`PulseLink`]: the network as the runtime needs it |
+//! | `transport` | [`StreamTransport`], [`PulseTransport`]: the network as the runtime needs it |
 
 mod clock;
 mod engine;
@@ -36,4 +36,4 @@ mod transport;
 pub use clock::Clock;
 pub use engine::{Engine, EventSink};
 pub use pulse::{ControlCounts, ControlInput, PulseThread};
-pub use transport::{Links, PulseLink};
+pub use transport::{PulseTransport, StreamTransport};

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::engine::Engine;
-use super::transport::PulseLink;
+use super::transport::PulseTransport;
 use crate::api::{AdminReport, AdminRequest, ClusterStatus, Error};
 use crate::base::{InSyncChange, Instant, Term, limits};
 use crate::codec::{Envelope, Keyring};
@@ -80,7 +80,7 @@ impl PulseThread {
     ///
     /// # Errors
     /// If the thread, its runtime or the link can't be created.
-    pub fn start<L: PulseLink>(
+    pub fn start<L: PulseTransport>(
         core: ControlCore,
         engine: Arc<Engine>,
         inbox: (mpsc::Sender<ControlInput>, mpsc::Receiver<ControlInput>),
@@ -137,7 +137,7 @@ struct Pulse<L> {
     elections: (u64, Term),
 }
 
-impl<L: PulseLink> Pulse<L> {
+impl<L: PulseTransport> Pulse<L> {
     fn new(core: ControlCore, engine: Arc<Engine>, link: L, inbox: mpsc::Receiver<ControlInput>) -> Self {
         let elections = (0, Term::ZERO);
         Self { core, engine, link, inbox, admins: HashMap::new(), next_ticket: 0, elections }

@@ -8,7 +8,7 @@ use crate::codec::Envelope;
 use crate::node::message::PeerMessage;
 
 /// The stream plane: a queue for each peer.
-pub trait Links: Send + Sync + 'static {
+pub trait StreamTransport: Send + Sync + 'static {
     /// Queues `message` for the receiver in `envelope`. Returns false if the queue is full and the message is
     /// dropped.
     fn send(&self, envelope: &Envelope, message: &PeerMessage) -> bool;
@@ -22,7 +22,7 @@ pub trait Links: Send + Sync + 'static {
 }
 
 /// The pulse plane: datagrams to and from slots.
-pub trait PulseLink: Send + 'static {
+pub trait PulseTransport: Send + 'static {
     /// Waits for a datagram and writes it into `buffer`. Returns its length.
     fn recv(&self, buffer: &mut [u8]) -> impl Future<Output = io::Result<usize>> + Send;
 

@@ -1,15 +1,16 @@
 //! The cluster's state, as the commands of the Raft log produce it.
 
 mod founding;
-mod reserve;
-mod resume;
 mod snapshot;
-mod stopping;
-mod target_primary;
-mod targets;
+#[cfg(test)]
+mod tests;
 
+use std::sync::OnceLock;
+
+use bincode::de::{BorrowDecode, BorrowDecoder, Decoder};
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
-use targets::Targets;
 
 use super::{Command, Recovery, Roster, Settings};
 use crate::base::rule::{Rule, forbids, holds, requires};
@@ -17,6 +18,7 @@ use crate::base::{
     Epoch, InSyncChange, KeyHash, Level, LogIndex, NodeId, PartitionId, PartitionRecord, PartitionTable, Reserve, Slot,
     SlotSet, limits,
 };
+use crate::placement::PlacementMap;
 
 /// No real cluster reaches such epochs, change numbers or indices. Counting on from this limit can't overflow.
 const NUMBER_MAX: u64 = 1 << 61;
@@ -293,7 +295,7 @@ impl ControlState {
             let kept = kept(record.reserve.complete).or_else(|| kept(record.reserve.partial));
             if let Some(heir) = kept.filter(|_| record.in_sync.is_empty()) {
                 recovery.lossy.push(partition);
-                reserve::take_from_reserve(record, heir, alive);
+                take_from_reserve(record, heir, alive);
                 return;
             }
             // Counting learners have the newest writes.
@@ -323,7 +325,7 @@ impl ControlState {
             }
             let partition = PartitionId(index as u16);
             if let Some(heir) = self.promote(partition, self.table[index].reserve.complete.intersection(up)) {
-                reserve::take_from_reserve(&mut self.table[index], heir, up);
+                take_from_reserve(&mut self.table[index], heir, up);
                 is_news = true;
                 continue;
             }
@@ -374,7 +376,7 @@ impl ControlState {
             changed.learners = changed.learners.union(self.stand_ins(change.partition, changed.members(), others));
             changed.learners = changed.learners.union(targets.intersection(up).difference(changed.in_sync));
         }
-        target_primary::forget_former(&mut changed);
+        forget_former(&mut changed);
         dismiss_stand_ins(&mut changed, targets, self.min_copies());
         self.count_learners(change.partition, &mut changed, change.remove);
         self.settle_reserve(targets, &mut changed);
@@ -403,7 +405,7 @@ impl ControlState {
             let mut record = before;
             edit(partition, &mut record);
             self.fill_reserve(&before, &mut record, ended, up);
-            target_primary::forget_former(&mut record);
+            forget_former(&mut record);
             if !record.primary.is_some_and(|primary| up.contains(primary) && record.in_sync.contains(primary)) {
                 let promotable =
                     if !holds(Rule::PrimaryIsInSync) { record.learners.union(record.in_sync) } else { record.in_sync };
@@ -411,7 +413,7 @@ impl ControlState {
                 if record.primary.is_none() {
                     record.primary = self.call_back(partition, &mut record, up);
                 }
-                target_primary::forget_former(&mut record);
+                forget_former(&mut record);
                 if record.primary.is_some() || before.primary.is_some() {
                     record.epoch = epoch;
                 }
@@ -572,5 +574,282 @@ fn dismiss_stand_ins(record: &mut PartitionRecord, owners: SlotSet, min_copies: 
     }
 }
 
-#[cfg(test)]
-mod tests;
+// ---- targets --------------------------------------------------------------------------------------------------------
+// The target owners of all partitions. They follow from the roster. The result is cached, because a log entry may ask
+// for thousands of partitions.
+
+/// The cached placement. It isn't part of the agreed state, so it is neither sent nor compared.
+#[derive(Clone, Debug, Default)]
+struct Targets(OnceLock<PlacementMap>);
+
+impl PartialEq for Targets {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Targets {}
+
+impl Encode for Targets {
+    fn encode<E: Encoder>(&self, _: &mut E) -> Result<(), EncodeError> {
+        Ok(())
+    }
+}
+
+impl<Context> Decode<Context> for Targets {
+    fn decode<D: Decoder<Context = Context>>(_: &mut D) -> Result<Self, DecodeError> {
+        Ok(Self::default())
+    }
+}
+
+impl<'de, Context> BorrowDecode<'de, Context> for Targets {
+    fn borrow_decode<D: BorrowDecoder<'de, Context = Context>>(_: &mut D) -> Result<Self, DecodeError> {
+        Ok(Self::default())
+    }
+}
+
+impl ControlState {
+    /// The target owners of all partitions. They depend on the configured slots, not on which nodes are up, so a death
+    /// moves no target. Empty before the cluster is founded.
+    #[must_use]
+    pub fn targets(&self) -> &PlacementMap {
+        let targets = self.targets.0.get_or_init(|| self.derive_targets());
+        debug_assert!(self.is_placed_by(targets), "the roster has changed, and the targets have not");
+        targets
+    }
+
+    /// Drops the cached targets if the roster has changed. Call it before any placement.
+    fn place(&mut self) {
+        if self.targets.0.get().is_some_and(|targets| !self.is_placed_by(targets)) {
+            self.targets = Targets::default();
+        }
+    }
+
+    fn derive_targets(&self) -> PlacementMap {
+        PlacementMap::derive(self.partitions(), self.roster.staying(), self.roster.replicas)
+    }
+
+    fn is_placed_by(&self, targets: &PlacementMap) -> bool {
+        targets.is_of(self.partitions(), self.roster.staying(), self.roster.replicas)
+    }
+
+    fn partitions(&self) -> u16 {
+        self.settings.map_or(0, |settings| settings.partitions)
+    }
+}
+
+// ---- target primary -------------------------------------------------------------------------------------------------
+// Giving partitions back to their target primaries.
+
+impl ControlState {
+    /// The number of partitions that are not led by their target primary.
+    #[must_use]
+    pub fn misplaced(&self) -> usize {
+        let is_misplaced = |(partition, record): &(usize, &PartitionRecord)| {
+            record.primary.is_some() && record.primary != self.targets().primary(PartitionId(*partition as u16))
+        };
+        self.table.iter().enumerate().filter(is_misplaced).count()
+    }
+
+    /// The primary gives the partition to its target primary. A stopping primary may choose any in-sync node that stays. If
+    /// there is none, it may choose one in a lower slot that is stopping, too: so all but one can end, and the last one waits
+    /// for further copies. The in-sync set stays the same: the new primary must wait for the ack of the former one, which
+    /// answers no reads from then on.
+    fn on_given_back(&mut self, epoch: Epoch, change: &InSyncChange) -> bool {
+        let Some(to) = change.give_to else { return false };
+        let (up, from) = (self.up(), change.proposer.slot);
+        let stopping = self.stopping();
+        let is_meant = self.targets().primary(change.partition) == Some(to) || stopping.contains(from);
+        let ends_first = self.level >= Level::SECOND && stopping.contains(from) && to < from;
+        let is_target = is_meant && to != from && up.contains(to) && (!stopping.contains(to) || ends_first);
+        let record = &mut self.table[change.partition.index()];
+        let is_alone = change.add.is_empty() && change.remove.is_empty();
+        if !holds(Rule::GiveBackToInSync) && is_target {
+            record.learners.remove(to);
+            record.counting.remove(to);
+            record.in_sync.insert(to);
+        }
+        if !(is_target && is_alone && record.in_sync.contains(to)) {
+            return false;
+        }
+        record.primary = Some(to);
+        record.former = Some(from);
+        record.epoch = epoch;
+        record.change = record.change.next();
+        // Leases granted from now on count only after the former primary has applied this entry. Until then it would
+        // answer reads as the primary.
+        if holds(Rule::FormerPrimaryKnowsFirst) {
+            self.nodes[from.index()].up_since = LogIndex(epoch.0);
+        }
+        true
+    }
+}
+
+/// A node that left the in-sync set, or leads again, is no former primary.
+fn forget_former(record: &mut PartitionRecord) {
+    record.former = record.former.filter(|former| record.in_sync.contains(*former) && record.primary != Some(*former));
+}
+
+// ---- stopping -------------------------------------------------------------------------------------------------------
+// Nodes that were told to stop: what they hold, and whether the others can do without it.
+
+impl ControlState {
+    /// The slots whose nodes are up and were told to stop.
+    #[must_use]
+    pub fn stopping(&self) -> SlotSet {
+        self.slots_where(|entry| entry.up && entry.stopping)
+    }
+
+    /// The slots whose nodes were let go. They finish what they have begun, and end.
+    #[must_use]
+    pub fn let_go(&self) -> SlotSet {
+        self.slots_where(|entry| !entry.up && entry.stopping)
+    }
+
+    /// Whether `slot` leads nothing, and no former primary among its copies may still believe that it leads.
+    #[must_use]
+    pub fn leads_nothing(&self, slot: Slot) -> bool {
+        self.table.iter().all(|record| record.primary != Some(slot) && record.former != Some(slot))
+    }
+
+    /// Whether `slot`, which was told to stop, can be declared down: it leads nothing, a node of `witnesses` has each of its
+    /// in-sync copies, and no partition waits for what it has in the [reserve](crate::base::Reserve).
+    #[must_use]
+    pub fn may_go(&self, slot: Slot, witnesses: SlotSet) -> bool {
+        let alive = self.up().intersection(witnesses).without(slot);
+        let is_elsewhere = |record: &PartitionRecord| {
+            requires(
+                Rule::StoppingNodesLeadNothing,
+                (!record.in_sync.contains(slot) || !record.in_sync.intersection(alive).is_empty())
+                    && !record.reserve.is_awaited(slot),
+            )
+        };
+        self.stopping().contains(slot)
+            && requires(Rule::StoppingNodesLeadNothing, self.leads_nothing(slot))
+            && self.table.iter().all(is_elsewhere)
+    }
+
+    /// Whether `node` was let go, or was never registered. A node that was only found silent is not gone, even if it
+    /// holds nothing: it may be heard again, and its vote may be needed.
+    #[must_use]
+    pub fn is_gone(&self, node: NodeId) -> bool {
+        let entry = self.node(node.slot);
+        let counts = |record: &PartitionRecord| record.in_sync.contains(node.slot);
+        entry.node != Some(node)
+            || !entry.up
+                && requires(Rule::StopsNeedPermission, entry.stopping)
+                && (!holds(Rule::StoppingNodesLeadNothing) || !self.table.iter().any(counts))
+    }
+
+    /// Whether `node` is stopping, or was let go and may have ended.
+    #[must_use]
+    pub fn is_going(&self, node: NodeId) -> bool {
+        let entry = self.node(node.slot);
+        entry.node == Some(node) && entry.stopping
+    }
+
+    fn on_stopping(&mut self, node: NodeId) -> bool {
+        let Some(entry) = self.nodes.get_mut(node.slot.index()) else { return false };
+        let changes = entry.node == Some(node) && entry.up && !entry.stopping;
+        entry.stopping |= changes;
+        changes
+    }
+}
+
+// ---- reserve --------------------------------------------------------------------------------------------------------
+// The reserve of a partition: copies that left its in-sync set and still count (see [`Reserve`]).
+//
+// At least `min_copies` processes acknowledge each write, either in sync or as counting learners. So while fewer than
+// `min_copies` of them are missing, the others together have every acknowledged write, and a complete copy can become
+// primary.
+
+impl ControlState {
+    fn has_reserves(&self) -> bool {
+        requires(Rule::RulesAwaitTheLevel, self.level >= Level::SECOND)
+    }
+
+    /// Notes which copies left the in-sync set between `before` and `record`. The processes in `ended` are gone for good.
+    fn fill_reserve(&self, before: &PartitionRecord, record: &mut PartitionRecord, ended: SlotSet, up: SlotSet) {
+        if !self.has_reserves() {
+            return;
+        }
+        let ended_here = before.in_sync.union(before.reserve.slots()).intersection(ended);
+        let dropped = before.in_sync.difference(record.in_sync).difference(ended);
+        let gone = ended.union(record.in_sync);
+        let reserve = &mut record.reserve;
+        reserve.ended = reserve.ended.saturating_add(ended_here.len() as u8);
+        if !dropped.is_empty() {
+            // Copies that left earlier have missed more. Deleted values could return with them.
+            reserve.complete = dropped;
+        }
+        reserve.complete = reserve.complete.difference(gone);
+        reserve.partial = reserve.partial.difference(gone);
+        reserve.sources = reserve.sources.intersection(reserve.slots());
+        if !reserve.is_called_back {
+            return;
+        }
+        if self.bears_missing(record, up) {
+            record.reserve.sources = record.reserve.slots().intersection(up);
+        } else if !before.reserve.sources.intersection(ended).is_empty() {
+            // What only the ended process had is lost. An operator decides whether to go on without it.
+            let heir = record.in_sync;
+            record.in_sync = SlotSet::EMPTY;
+            record.reserve =
+                Reserve { complete: heir, is_called_back: false, sources: SlotSet::EMPTY, ..record.reserve };
+        }
+    }
+
+    /// Empties the reserve once all owners are in sync. Its partial copies are dropped as soon as `min_copies` copies are
+    /// in sync. Until then, learners that count are added to them.
+    fn settle_reserve(&self, owners: SlotSet, record: &mut PartitionRecord) {
+        if !self.has_reserves() || record.reserve.is_called_back {
+            return;
+        }
+        record.reserve.can_return = record.in_sync.is_empty()
+            && !record.reserve.complete.is_empty()
+            && usize::from(record.reserve.ended) < self.min_copies();
+        if !owners.is_empty() && owners.is_subset(record.in_sync) {
+            record.reserve = Reserve::default();
+        } else if record.in_sync.len() >= self.min_copies() {
+            record.reserve = Reserve { complete: record.reserve.complete, ..Reserve::default() };
+        } else {
+            record.reserve.partial = record.reserve.partial.union(record.counting);
+        }
+    }
+
+    /// If the processes of all in-sync copies have ended, makes a complete copy of the reserve the primary, provided
+    /// that no acknowledged write can be missing. Returns it. A node that is only down is waited for, because it may
+    /// have everything.
+    fn call_back(&self, partition: PartitionId, record: &mut PartitionRecord, up: SlotSet) -> Option<Slot> {
+        if !record.in_sync.is_empty() || !self.bears_missing(record, up) {
+            return None;
+        }
+        let heir = self.promote(partition, record.reserve.complete.intersection(up))?;
+        take_from_reserve(record, heir, up);
+        Some(heir)
+    }
+
+    /// Whether the copies that are up together have every acknowledged write.
+    fn bears_missing(&self, record: &PartitionRecord, up: SlotSet) -> bool {
+        let missing =
+            record.in_sync.union(record.reserve.slots()).difference(up).len() + usize::from(record.reserve.ended);
+        requires(Rule::ReserveHasAckedWrites, missing < self.min_copies())
+    }
+}
+
+/// Makes `heir`, a complete copy of the reserve, the only in-sync copy. Earlier in-sync copies that are left are down.
+fn take_from_reserve(record: &mut PartitionRecord, heir: Slot, up: SlotSet) {
+    let others = record.reserve.slots().without(heir);
+    record.reserve = Reserve {
+        complete: record.in_sync,
+        partial: others,
+        ended: record.reserve.ended,
+        is_called_back: true,
+        sources: others.intersection(up),
+        can_return: false,
+    };
+    record.in_sync = SlotSet::EMPTY.with(heir);
+    record.learners.remove(heir);
+    record.counting.remove(heir);
+    record.former = None;
+}

@@ -6,15 +6,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::keep_messages;
 use super::message::{NodeMessage, PeerMessage, PulseMessage};
-use super::{ControlCore, ControlEvent, ControlOutput, Load, ShardCore, ShardOutput, Submitted, View};
+use super::{ControlCore, ControlEvent, ControlOutput, Load, ShardCore, ShardOutput, Submitted, View, event};
 use crate::api::{AdminReport, AdminRequest, Error, FeedCursor, FeedEvent, FeedPart, Key, Request, Response};
-#[cfg(feature = "sim")]
-use crate::base::PartitionId;
-#[cfg(feature = "sim")]
-use crate::base::Rng;
 use crate::base::{Instant, NodeId, Options, RequestId, ShardId, Slot};
+#[cfg(feature = "sim")]
+use crate::base::{PartitionId, Rng};
 use crate::codec::datagram::Datagram;
 use crate::codec::{CodecError, Envelope, Keyring};
 use crate::keep::{KeptError, Word};
@@ -254,7 +251,7 @@ impl Node {
         self.drain(now);
         // Tell the shards that haven't heard of it.
         self.shard_ids().for_each(|shard| _ = self.shard(now, shard));
-        Some(keep_messages::end(now, unix_ms, &self.control, offer, &mut self.shards))
+        Some(event::end(now, unix_ms, &self.control, offer, &mut self.shards))
     }
 
     /// Gives a process that has just started the `file` that it has kept.
@@ -262,7 +259,7 @@ impl Node {
     /// # Errors
     /// If the file can't be used.
     pub fn handle_kept(&mut self, now: Instant, unix_ms: u64, file: &[u8]) -> Result<(), KeptError> {
-        let found = keep_messages::begin(now, unix_ms, &self.control, file, &mut self.shards);
+        let found = event::begin(now, unix_ms, &self.control, file, &mut self.shards);
         if found.is_err() {
             self.shards.iter_mut().for_each(ShardCore::drop_given);
         }

@@ -63,7 +63,7 @@ pub enum PeerMessage {
 }
 
 impl PeerMessage {
-    /// The message's lane. Only messages in the same lane keep their order. Control messages overtake others, and parts
+    /// The message's priority. Only messages of one priority keep their order. Control messages overtake others, and parts
     /// of tables and listings come last.
     #[must_use]
     pub const fn priority(&self) -> Priority {

@@ -81,36 +81,29 @@ mod leader;
 mod log;
 mod membership;
 mod message;
-mod options;
 mod progress;
-mod quorum;
-mod replication;
-mod summary;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
 mod tests;
-mod timing;
 
 use std::collections::{BTreeSet, VecDeque};
+use std::fmt;
 use std::time::Duration;
 
+pub use leader::{COMMAND_BYTES_MAX, UNCOMMITTED_BYTES_MAX, UNCOMMITTED_ENTRIES_MAX};
 pub use membership::Membership;
 pub use message::{
     AppendOutcome, Entry, LogPosition, Output, Payload, PulseMessage, PulseSequence, RaftRole, Snapshot, StreamMessage,
     Verdict,
 };
-pub use options::{ProposeError, RaftOptions};
-pub use replication::{COMMAND_BYTES_MAX, UNCOMMITTED_BYTES_MAX, UNCOMMITTED_ENTRIES_MAX};
 
 use crate::base::{Blob, Instant, LogIndex, NodeId, Rng, Term, Timing};
 use election::Campaign;
 use leader::Leading;
 use log::Log;
 use message::TERM_MAX;
-use options::is_sane_timing;
 use progress::Progress;
-use summary::Outlook;
 
 #[derive(Debug)]
 enum Standing {
@@ -146,7 +139,7 @@ pub struct Raft {
     patience: Option<Timing>,
     /// What the caller was last told.
     reported: (RaftRole, Term, Option<NodeId>),
-    outlook: Outlook,
+    summary: Summary,
     outputs: VecDeque<Output>,
 }
 
@@ -204,7 +197,7 @@ impl Raft {
             timing,
             patience: None,
             reported: (RaftRole::Learner, Term::ZERO, None),
-            outlook: Outlook::NONE,
+            summary: Summary::NONE,
             outputs: VecDeque::new(),
         };
         if raft.is_eligible() {
@@ -572,4 +565,230 @@ impl Raft {
             }
         }
     }
+}
+
+// ---- timing ---------------------------------------------------------------------------------------------------------
+// Which times a node uses, and how long a leader may rely on promises.
+//
+// A log entry may change the times ([`Raft::propose_timing`]). Until it is committed, some nodes may use the old times
+// and some the new ones. So each node uses the safest of each:
+//
+// | time | used during a change | why |
+// |---|---|---|
+// | heartbeat | the shorter | other nodes may expect either |
+// | election, jitter, down | the longer | a promise must be kept, and waiting longer is always safe |
+// | lease | the shorter, limited by what the quorum in contact has promised | a lease must end before a promise |
+//
+// A promise holds to its end, even if the times get shorter. This is true of voters, followers and the leader itself,
+// which counts its own promise when it grants leases.
+
+impl Raft {
+    /// The times that this node uses. During a change, that is the safest of old and new ones.
+    #[must_use]
+    pub const fn timing(&self) -> Timing {
+        self.timing
+    }
+
+    /// Leader: the longest lease from [`Raft::quorum_contact`] on. It is the shortest one that may be in force on any
+    /// node. Its share of [`Raft::promised`] is at most the committed lease's share of the committed election timeout.
+    #[must_use]
+    pub fn lease(&self) -> Duration {
+        self.lease_within(self.promised())
+    }
+
+    /// [`Raft::timing`] with [`Raft::lease`] and [`Raft::promised`], for granting leases.
+    #[must_use]
+    pub fn lease_timing(&self) -> Timing {
+        let promised = self.promised();
+        Timing { election: promised, lease: self.lease_within(promised), ..self.timing }
+    }
+
+    fn lease_within(&self, promised: Duration) -> Duration {
+        let committed = self.log.timings().at(self.commit_index);
+        let part = committed.lease.as_secs_f64() / committed.election.as_secs_f64();
+        self.timing.lease.min(promised.mul_f64(part))
+    }
+
+    /// The latest times in the log, and whether they are committed.
+    #[must_use]
+    pub fn agreed_timing(&self) -> (Timing, bool) {
+        let timings = self.log.timings();
+        (*timings.latest(), timings.latest_index() <= self.commit_index)
+    }
+
+    /// Uses `patience` where it is longer than the times in the log; `None` ends this. It needs no agreement: longer
+    /// promises, and longer waits for a leader, votes and acks, are always safe, and leases don't get longer.
+    ///
+    /// It helps when the cluster can't agree on longer times because the current ones are too short. With a round trip
+    /// of E, no leader lasts long enough to commit anything.
+    pub fn be_patient(&mut self, patience: Option<Timing>) {
+        let patience = patience.filter(is_sane_timing);
+        if self.patience != patience {
+            self.patience = patience;
+            self.keep_times();
+        }
+        self.finish();
+    }
+
+    /// Chooses the safest of all times that may be in force on some node.
+    fn keep_times(&mut self) {
+        let timings = self.log.timings();
+        let mut kept = *timings.at(self.commit_index);
+        for timing in timings.after(self.commit_index) {
+            kept.heartbeat = kept.heartbeat.min(timing.heartbeat);
+            kept.lease = kept.lease.min(timing.lease);
+            wait_longer(&mut kept, timing);
+        }
+        if let Some(patience) = &self.patience {
+            wait_longer(&mut kept, patience);
+        }
+        if kept.election < self.timing.election
+            && let Standing::Leading(leading) = &self.standing
+        {
+            // Earlier leases count on this leader's promise, too:
+            // 1. A, leader of {A B C}, grants a lease of 240 ms under E = 300 ms; 2. E = 100 ms is committed; 3. A
+            //    hears no other node and steps down after 100 ms; 4. its vote must not help C to lead while the lease
+            //    runs.
+            self.promised_until = self.promised_until.max(self.contact_ends_at(leading, self.contact()));
+        }
+        self.timing = kept;
+    }
+}
+
+/// Takes over the times that may be longer on one node than on others.
+fn wait_longer(kept: &mut Timing, other: &Timing) {
+    kept.election = kept.election.max(other.election);
+    kept.election_jitter = kept.election_jitter.max(other.election_jitter);
+    kept.down = kept.down.max(other.down);
+}
+
+// ---- summary --------------------------------------------------------------------------------------------------------
+// Values that callers ask for after every input. They are computed once, at the end of each input.
+
+/// The values after an input.
+#[derive(Clone, Copy, Debug)]
+struct Summary {
+    /// See [`Raft::poll_timeout`].
+    due_at: Instant,
+    /// See [`Raft::quorum_contact`].
+    quorum_contact: Option<Instant>,
+    /// See [`Raft::promised`].
+    promised: Duration,
+}
+
+impl Summary {
+    const NONE: Self = Self { due_at: Instant::FAR, quorum_contact: None, promised: Duration::ZERO };
+}
+
+impl Raft {
+    /// When [`Raft::handle_timeout`] is due next; [`Instant::FAR`] if only a message can change anything.
+    #[must_use]
+    pub const fn poll_timeout(&self) -> Instant {
+        self.summary.due_at
+    }
+
+    /// Leader: the latest time such that a quorum has acked heartbeats *sent* then or later. No other node can be
+    /// elected for an election timeout after it, which is what leases rely on. The leader itself counts as acked at the
+    /// last call. `None` also while a transfer may force an election.
+    #[must_use]
+    pub const fn quorum_contact(&self) -> Option<Instant> {
+        self.summary.quorum_contact
+    }
+
+    /// Leader: how long after [`Raft::quorum_contact`] its voters vote for no other node. This is shorter than the
+    /// leader's own election timeout if they promised under shorter times.
+    #[must_use]
+    pub const fn promised(&self) -> Duration {
+        self.summary.promised
+    }
+
+    /// Ends every input.
+    fn finish(&mut self) {
+        let (due_at, quorum_contact, promised) = match &self.standing {
+            Standing::Following => (self.election_deadline, None, self.timing.election),
+            Standing::Campaigning(campaign) => (campaign.resend_at.min(campaign.deadline), None, self.timing.election),
+            Standing::Leading(leading) => {
+                let contact = self.contact();
+                let due_at = self.leader_deadline(leading, contact);
+                (due_at, contact.filter(|_| leading.forced.is_none()), self.promised_since(leading, contact))
+            }
+        };
+        self.summary = Summary { due_at, quorum_contact, promised };
+        if cfg!(debug_assertions) {
+            self.check_invariants();
+        }
+    }
+
+    /// How long the voters that make up this `contact` vote for no other node, without the leader itself.
+    fn promised_since(&self, leading: &Leading, contact: Option<Instant>) -> Duration {
+        let in_contact = leading.progress.iter().filter(|(node, progress)| {
+            contact.is_some() && progress.contact() >= contact && self.membership().is_voter(**node)
+        });
+        in_contact.map(|(_, progress)| progress.promise()).fold(self.timing.election, Duration::min)
+    }
+}
+
+// ---- options --------------------------------------------------------------------------------------------------------
+// Options, and the errors of proposals.
+
+/// Options of a [`Raft`](super::Raft).
+#[derive(Clone, Debug)]
+pub struct RaftOptions {
+    /// The identity of this node.
+    pub me: NodeId,
+    /// The times in use until a log entry changes them.
+    pub timing: Timing,
+    /// The approximate size of the entries in one append. A larger entry travels alone.
+    pub append_bytes_max: usize,
+    /// The pause before an undecided request for a vote is repeated.
+    pub vote_resend: Duration,
+}
+
+impl RaftOptions {
+    /// The defaults for `me`.
+    #[must_use]
+    pub const fn new(me: NodeId, timing: Timing) -> Self {
+        // 256 KiB take a few milliseconds at 1 Gbit/s. Votes are small and rare.
+        Self { me, timing, append_bytes_max: 256 << 10, vote_resend: Duration::from_millis(50) }
+    }
+}
+
+/// Why a proposal was refused. It has not happened, so it can be tried again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ProposeError {
+    /// Another node leads, or no leader is known.
+    NotLeader {
+        /// The leader, if known.
+        leader: Option<NodeId>,
+    },
+    /// A change of members or a leadership transfer is under way, or too many entries are uncommitted.
+    Busy,
+    /// The leader has committed no entry of its own term yet, or a future voter hasn't caught up. Try again later.
+    NotReady,
+    /// It isn't possible, now or later.
+    Refused(String),
+}
+
+impl fmt::Display for ProposeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NotLeader { leader: Some(leader) } => write!(f, "not the leader; that is {leader}"),
+            Self::NotLeader { leader: None } => f.write_str("not the leader, and none is known"),
+            Self::Busy => f.write_str("busy with earlier changes"),
+            Self::NotReady => f.write_str("the leader, or a voter to be, is new and not ready yet"),
+            Self::Refused(why) => write!(f, "refused: {why}"),
+        }
+    }
+}
+
+impl std::error::Error for ProposeError {}
+
+/// Whether `timing` can work: the heartbeat and the lease fit into the promise, and no sum overflows.
+fn is_sane_timing(timing: &Timing) -> bool {
+    const LONGEST: Duration = Duration::from_secs(3600);
+    let Timing { heartbeat, election, election_jitter, lease, down } = *timing;
+    [heartbeat, election, election_jitter, lease, down].into_iter().all(|time| time <= LONGEST)
+        && heartbeat >= Duration::from_millis(1)
+        && heartbeat * 2 <= election
+        && lease < election
 }

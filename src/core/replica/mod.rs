@@ -57,80 +57,54 @@
 //!
 //! | file | has |
 //! |---|---|
-//! | `message` | [`Message`] |
-//! | `options` | [`ReplicaOptions`] |
-//! | `tail` | the tail: positions, matching, truncation |
-//! | `primary` | becoming primary, writes, commit, timers |
-//! | `conditions`, `batch` | conditions of writes, and changes of a value; atomic batches |
-//! | `prefetch` | fetches what many inputs need from memory together |
+//! | `writes` | how a write becomes an effect: conditions, batches, idempotency keys, expiry, eviction |
+//! | `primary` | taking over, sending, the commit, changes of the in-sync set |
+//! | `backup` | fencing, appending, following the commit point; how a learner is filled |
 //! | `reads` | reads on primaries, backups and survivors |
-//! | `eviction` | removal of values that were not used for long |
-//! | `expiry` | deletes of expired records |
-//! | `once` | writes with an idempotency key |
-//! | `peer_copies` | what a primary knows about one other copy; sending effects to it |
-//! | `flush` | combines the messages of several inputs |
-//! | `backup` | fencing, appending, following the commit point |
-//! | `answers` | the answers of other copies, at the primary |
-//! | `in_sync_changes` | proposals to change the in-sync set |
-//! | `primary_transfer` | giving a partition back to its target primary |
-//! | `catch_up` | how a learner is filled, at the learner |
-//! | `kept_copy` | [`KeptCopy`]: a copy that outlives its process |
 //! | `reserve` | copies that left the in-sync set and still count, and how one of them becomes primary |
 //! | `verify` | anti-entropy: comparing copies and repairing damage |
-//! | `ring` | the last committed effects, for the feed |
+//! | `message` | [`Message`] |
+//! | `peer_copies` | what a primary knows about one other copy |
+//! | `tail`, `ring` | effects that aren't committed yet; the last committed ones, for the feed |
 
-mod answers;
 mod backup;
-mod batch;
-mod catch_up;
-mod conditions;
-mod eviction;
-mod expiry;
-mod flush;
-mod in_sync_changes;
-mod kept_copy;
+#[cfg(test)]
+mod cluster_tests;
 mod message;
-mod once;
-mod options;
 mod peer_copies;
-mod prefetch;
 mod primary;
-mod primary_transfer;
 mod reads;
 mod reserve;
 mod ring;
 mod tail;
-mod verify;
-
-#[cfg(test)]
-mod cluster_tests;
 #[cfg(test)]
 mod tests;
+mod verify;
+mod writes;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use thiserror::Error;
 
-pub use kept_copy::KeptCopy;
 pub use message::{AttachId, Check, Finding, Fingerprint, Message, ScannedRecord};
-pub use options::ReplicaOptions;
 pub use peer_copies::{CHUNK_COSTS, ScanRoom, ScanWaits};
 pub use ring::{Ring, RingEntry, Stamp};
 pub use verify::{Damage, Fault};
 
 use crate::api::{Error, Once, Operation, Response};
-use crate::base::rule::{Rule, forbids, requires};
+use crate::base::rule::{Rule, forbids, holds, requires};
 use crate::base::{
     ChangeNumber, Epoch, InSyncChange, Instant, NodeId, PartitionId, PartitionRecord, Position, RequestId, Seq,
     SlotSet, Version,
 };
 use crate::store::Table;
 use backup::Following;
-use once::Unsure;
 use primary::Primary;
 use reserve::{Kept, Reunion};
 use tail::Tail;
 use verify::Verifying;
+use writes::Unsure;
 
 /// Sequence numbers, versions and filling numbers from peers must be lower. Otherwise counting on from them could
 /// overflow.
@@ -425,8 +399,8 @@ impl Replica {
     }
 
     /// Evicts copies on nodes that were unresponsive for too long in another partition and haven't been heard since.
-    pub fn handle_mute(&mut self, now: Instant, mute: SlotSet, out: &mut Vec<Output>) {
-        self.evict_mute(now, mute, out);
+    pub fn handle_unresponsive(&mut self, now: Instant, unresponsive: SlotSet, out: &mut Vec<Output>) {
+        self.evict_unresponsive(now, unresponsive, out);
     }
 
     /// When [`Replica::handle_timeout`] is due next; [`Instant::FAR`] if nothing is.
@@ -596,5 +570,104 @@ impl Replica {
         self.unsure = None;
         // Remember the primary, whose first message may be faster than the record that makes this replica a copy.
         self.following.detach(Seq::ZERO);
+    }
+}
+
+// ---- options --------------------------------------------------------------------------------------------------------
+// The options of all replicas of one process.
+
+/// The options of all replicas of one process.
+#[derive(Clone, Debug)]
+pub struct ReplicaOptions {
+    /// The identity of this process.
+    pub me: NodeId,
+    /// Writes are refused with fewer copies, counting learners included.
+    pub min_copies: u8,
+    /// The most uncommitted effects of one partition. Further writes are refused as busy. A learner that is further
+    /// behind starts over.
+    pub tail_effects_max: usize,
+    /// The same in bytes.
+    pub tail_bytes_max: usize,
+    /// A message without an answer is sent again after this time. It is longer than a round trip under load, because
+    /// messages get lost only when a connection breaks.
+    pub resend_after: Duration,
+    /// How long a commit may stay unannounced if no write carries it.
+    pub commit_notice_after: Duration,
+    /// How often an undecided proposal for the in-sync set is repeated.
+    pub propose_after: Duration,
+    /// An in-sync copy that leaves something unanswered for this long is evicted.
+    pub evict_after: Duration,
+    /// The size of a scan's chunk, except for its last record.
+    pub scan_chunk_bytes: usize,
+    /// The size of a Prepare, except for its last effect.
+    pub prepare_bytes: usize,
+    /// The most expired records that are deleted at a time.
+    pub expire_max: usize,
+    /// The largest value that a change may produce.
+    pub value_bytes_max: usize,
+}
+
+impl ReplicaOptions {
+    /// The defaults for the process `me`.
+    #[must_use]
+    pub const fn new(me: NodeId) -> Self {
+        Self {
+            me,
+            min_copies: 1,
+            tail_effects_max: 4096,
+            tail_bytes_max: 64 << 20,
+            resend_after: Duration::from_millis(150),
+            commit_notice_after: Duration::from_millis(5),
+            propose_after: Duration::from_millis(300),
+            evict_after: Duration::from_millis(500),
+            scan_chunk_bytes: 256 << 10,
+            prepare_bytes: 1 << 20,
+            expire_max: 128,
+            value_bytes_max: 16 << 20,
+        }
+    }
+}
+
+// ---- kept copy ------------------------------------------------------------------------------------------------------
+// Copies that outlive their process: taken from a replica that has stopped, and given to a new one.
+
+/// The data of a replica that has stopped.
+#[derive(Clone, Debug, Default)]
+pub struct KeptCopy {
+    /// Its records, with every acked effect applied.
+    pub table: Table,
+    /// The last of these effects. Copies with the same one are equal.
+    pub last: Position,
+    /// Later versions must be higher than this.
+    pub version_max: Version,
+}
+
+impl Replica {
+    /// The last effect, committed or not; `None` without a copy.
+    #[must_use]
+    pub fn last_held(&self) -> Option<Position> {
+        (self.role != ReplicaRole::None).then(|| self.tail.last())
+    }
+
+    /// Takes the copy. It includes effects that aren't known to be committed, because they may have been, and no node
+    /// could say so later.
+    pub fn take_copy(&mut self) -> Option<KeptCopy> {
+        let last = self.last_held()?;
+        for (_, entry) in self.tail.range(self.applied.seq.next()..=last.seq) {
+            if holds(Rule::KeptCopiesHaveAckedWrites) {
+                self.table.apply(entry.received, &entry.effect);
+            }
+        }
+        self.table.end_scan();
+        let copy = KeptCopy { table: std::mem::take(&mut self.table), last, version_max: self.version_max };
+        self.become_none();
+        Some(copy)
+    }
+
+    /// Begins with a kept copy. Epochs of the former cluster mean nothing in the new one.
+    pub fn restore(&mut self, copy: KeptCopy) {
+        let KeptCopy { table, last, version_max } = copy;
+        (self.table, self.version_max) = (table, version_max);
+        self.number_from(Position::new(Epoch::ZERO, last.seq));
     }
 }

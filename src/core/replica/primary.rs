@@ -1,21 +1,23 @@
-//! The primary: taking over, writes, commits and timers.
+//! The primary: it takes over, sends effects to the other copies, commits them, and proposes changes of the in-sync set.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustc_hash::FxHashMap;
 
-use super::conditions::refusal;
 use super::message::AttachId;
-use super::peer_copies::{Filling, PeerCopy, Stream, StreamContext};
-use super::primary_transfer::Giving;
+use super::peer_copies::{Filling, PeerCopy, ScanRoom, ScanWaits, Stream, StreamContext};
 use super::ring::{RingEntry, Stamp};
 use super::tail::{Entry, Tail};
 use super::{Output, Replica, ReplicaRole};
-use crate::api::{Done, Error, IdempotencyKey, Key, Once, Operation, Response, Value};
+use crate::api::{Done, Error, IdempotencyKey, Key, Response, Value};
 use crate::base::rule::{Rule, forbids, holds};
-use crate::base::{ChangeNumber, Instant, NodeId, PartitionRecord, Position, RequestId, Seq, Slot, SlotSet, Version};
-use crate::store::{Effect, Marked, Table};
+use crate::base::{
+    ChangeNumber, Epoch, InSyncChange, Instant, NodeId, PartitionRecord, Position, RequestId, Seq, Slot, SlotSet,
+    Version,
+};
+use crate::store::{Effect, Table};
 
 /// An idle partition keeps room for so many pending keys, and no more, because there are thousands.
 const PENDING_KEPT_MAX: usize = 16;
@@ -40,7 +42,7 @@ pub struct Primary {
     /// Unresponsive copies that are proposed for eviction. Their acks are required until that is decided.
     pub(super) evicted: SlotSet,
     /// Nodes that are unresponsive in other partitions are evicted at once, but not before this time.
-    pub(super) may_evict_mute_at: Instant,
+    pub(super) may_evict_unresponsive_at: Instant,
     /// Whether it has proposed to end the role of the former primary.
     pub(super) dismisses: bool,
     pub(super) giving: Giving,
@@ -225,7 +227,7 @@ impl Replica {
             members: Vec::new(),
             proposed: SlotSet::EMPTY,
             evicted: SlotSet::EMPTY,
-            may_evict_mute_at: now,
+            may_evict_unresponsive_at: now,
             dismisses: false,
             giving: Giving::new(now),
             proposed_under: self.record.change,
@@ -314,69 +316,6 @@ impl Replica {
         self.table.rearm_expiry();
     }
 
-    /// See [`Replica::handle_write`].
-    pub(super) fn on_write(
-        &mut self,
-        now: Instant,
-        unix_micros: u64,
-        (request, once): (RequestId, Option<Once>),
-        operation: Operation,
-        out: &mut Vec<Output>,
-    ) {
-        if once.is_some_and(|once| self.maybe_replay(request, &once, out)) {
-            return;
-        }
-        if let Err(error) = self.check_writable() {
-            out.push(Output::Reply { request, result: Err(error) });
-            return;
-        }
-        let Some(key) = operation.key().filter(|_| operation.is_write()) else {
-            let error = Error::BadRequest("a read was handed to the writer".to_owned());
-            out.push(Output::Reply { request, result: Err(error) });
-            return;
-        };
-        let found = self.find(now, key);
-        if let Some(refusal) = refusal(&operation, found.version) {
-            // Like a read, a refusal shows the key's state. So an expiry has to be committed before the answer.
-            let is_undecided = found.has_run_out && !self.tells_by_clock();
-            if is_undecided {
-                self.order_expiry(now, key.clone(), unix_micros);
-            }
-            self.refuse(request, refusal, found.is_pending || is_undecided, out);
-            if is_undecided {
-                self.stream_and_commit(now, out);
-            }
-            return;
-        }
-        let version = self.next_version(unix_micros);
-        let mark = |done| once.map(|once| Marked { once, done });
-        let (effect, answer) = match operation {
-            Operation::Put { key, value, content_type, ttl_ms, .. } => {
-                let created = found.version.is_none();
-                let marked = mark(if created { Done::Created } else { Done::Replaced });
-                (
-                    Effect::Put { key, value, content_type, version, ttl_ms, marked },
-                    Answer::Written { version, created },
-                )
-            }
-            Operation::Delete { key, .. } => {
-                let marked = mark(Done::Deleted);
-                (Effect::Delete { key, version, expired: false, marked }, Answer::Deleted { version })
-            }
-            Operation::Change { key, change, returns, .. } => {
-                match self.apply_change(now, key, change, (version, returns, once)) {
-                    Ok((effect, done, value)) => (effect, Answer::Changed { version, done, value }),
-                    // The error shows the key's state, so that has to be committed first.
-                    Err(error) => return self.refuse(request, Err(error), found.is_pending, out),
-                }
-            }
-            Operation::Get { .. } | Operation::List { .. } | Operation::Batch(_) => unreachable!("others take these"),
-        };
-        let seq = self.append(now, effect);
-        self.answer_once_committed(seq, request, answer);
-        self.stream_soon(now, out);
-    }
-
     /// The client gets this answer when everything up to `seq` is committed.
     pub(super) fn answer_once_committed(&mut self, seq: Seq, request: RequestId, answer: Answer) {
         if let Some(primary) = &mut self.primary {
@@ -385,7 +324,7 @@ impl Replica {
     }
 
     /// Commits effects that all required copies have acked: applies them, answers clients, and adds them to the ring.
-    pub(super) fn advance_commit(&mut self, now: Instant, out: &mut Vec<Output>) {
+    fn advance_commit(&mut self, now: Instant, out: &mut Vec<Output>) {
         let (me, min_copies) = (self.options.me.slot, self.options.min_copies);
         let Some(primary) = self.primary.as_deref() else { return };
         let point = primary.commit_point(&self.record, me, min_copies, self.tail.last().seq);
@@ -569,14 +508,14 @@ impl Replica {
     }
 
     /// Drops applied effects that no learner needs.
-    pub(super) fn release_retained(&mut self) {
+    fn release_retained(&mut self) {
         let Some(primary) = &self.primary else { return };
         let needed = primary.members.iter().filter_map(|(_, member)| member.retained_from()).min();
         self.tail.drop_through(needed.map_or(self.applied.seq, |seq| seq.min(self.applied.seq)));
     }
 
     /// Makes learners start over if too many effects are kept for them.
-    pub(super) fn maybe_lapse(&mut self, now: Instant) {
+    fn maybe_lapse(&mut self, now: Instant) {
         let retained = self.tail.len() - self.uncommitted();
         if retained == 0
             || (retained <= self.options.tail_effects_max && self.tail.bytes() < self.options.tail_bytes_max / 2)
@@ -590,5 +529,463 @@ impl Replica {
             }
         }
         self.release_retained();
+    }
+}
+
+// ---- flush ----------------------------------------------------------------------------------------------------------
+// Combines messages. Many writes to a partition at the same time take one message to each copy, and one back.
+
+impl Replica {
+    /// Leaves new effects to [`Replica::flush`], which sends them together. Without other copies they are committed at
+    /// once.
+    pub(super) fn stream_soon(&mut self, now: Instant, out: &mut Vec<Output>) {
+        self.advance_commit(now, out);
+        self.maybe_lapse(now);
+        if let Some(primary) = &mut self.primary {
+            primary.has_unsent = true;
+        }
+    }
+
+    /// Sends new effects to all copies at once.
+    pub(super) fn stream_and_commit(&mut self, now: Instant, out: &mut Vec<Output>) {
+        self.stream_soon(now, out);
+        self.flush(now, out);
+    }
+
+    /// Whether [`Replica::flush`] has something to send.
+    #[must_use]
+    pub fn has_gathered(&self) -> bool {
+        self.primary.as_ref().map_or(self.following.owes_ack, |primary| primary.has_unsent)
+    }
+
+    /// Sends what the last inputs have gathered: a primary's new effects, or a copy's ack. Many writes to a partition
+    /// take one message to each copy and one back if this is called after all of them. Call it before anything is
+    /// waited for.
+    pub fn flush(&mut self, now: Instant, out: &mut Vec<Output>) {
+        if let Some(Office { primary, context, .. }) = self.office(now) {
+            if std::mem::take(&mut primary.has_unsent) {
+                primary.members.iter_mut().for_each(|(_, member)| member.advance(context, out));
+            }
+        } else if std::mem::take(&mut self.following.owes_ack)
+            && let Some(primary) = self.following.primary
+        {
+            self.acknowledge(primary, out);
+        }
+    }
+}
+
+// ---- answers of other copies ----------------------------------------------------------------------------------------
+// How a primary handles the answers of other copies.
+
+impl Replica {
+    /// An in-sync copy has entered the new epoch and reports its history.
+    pub(super) fn on_new_epoch_ack(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        epoch: Epoch,
+        applied: Position,
+        runs: &[Position],
+        out: &mut Vec<Output>,
+    ) {
+        if epoch != self.epoch {
+            return;
+        }
+        let Some(Office { primary, context, .. }) = self.office(now) else { return };
+        let Some(member) = primary.member_mut(from, AttachId::default()) else { return };
+        if member.stream != Stream::Greeting || member.is_learner() {
+            return;
+        }
+        // Without a common position, the copy lacks effects that were committed while it was in sync. The primary can't
+        // repair this, so the copy stays without acks.
+        if let Some(position) = context.tail.last_match(applied, runs) {
+            member.begin_streaming(context, position.seq, out);
+            self.advance_commit(now, out);
+        }
+    }
+
+    /// A copy has everything up to `seq`.
+    pub(super) fn on_ack(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        (epoch, attach): (Epoch, AttachId),
+        seq: Seq,
+        commit: Seq,
+        out: &mut Vec<Output>,
+    ) {
+        if epoch != self.epoch {
+            return;
+        }
+        let Some(Office { primary, context, .. }) = self.office(now) else { return };
+        let Some(member) = primary.member_mut(from, attach) else { return };
+        if member.stream == Stream::Greeting {
+            return;
+        }
+        member.on_matched(context, seq, out);
+        if commit < member.told {
+            // The message was lost or crosses this answer. Repeating it does no harm.
+            member.told = commit;
+            primary.notice_soon(context);
+        }
+        self.advance_commit(now, out);
+        self.release_retained();
+        self.maybe_propose(now, out);
+    }
+
+    /// A copy can't append what it was sent.
+    pub(super) fn on_reject(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        (epoch, attach): (Epoch, AttachId),
+        seq: Seq,
+        out: &mut Vec<Output>,
+    ) {
+        if epoch > self.epoch {
+            // Another node is the primary, or will be. Stop serving and wait for the record.
+            if self.primary.is_some() {
+                self.fence(epoch, out);
+            }
+            return;
+        }
+        if epoch < self.epoch {
+            return;
+        }
+        let Some(Office { primary, context, .. }) = self.office(now) else { return };
+        let Some(member) = primary.member_mut(from, attach) else { return };
+        if member.stream != Stream::Greeting {
+            member.on_gap(context, seq, out);
+        }
+        self.advance_commit(now, out);
+        self.maybe_propose(now, out);
+    }
+
+    /// A learner reports the progress of its scan.
+    pub(super) fn on_scan_ack(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        (epoch, attach): (Epoch, AttachId),
+        heard: ChangeNumber,
+        reached: (Option<Key>, bool),
+        out: &mut Vec<Output>,
+    ) {
+        if epoch != self.epoch {
+            return;
+        }
+        let Some(Office { primary, context, table, record, .. }) = self.office(now) else { return };
+        let Some(member) = primary.member_mut(from, attach) else { return };
+        member.on_scanned(context, table, (record, heard), reached, out);
+        self.note_rotten_scans(out);
+        self.advance_commit(now, out);
+        self.maybe_propose(now, out);
+    }
+
+    /// A learner has lost its data and starts over.
+    pub(super) fn on_detached(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        (epoch, attach): (Epoch, AttachId),
+        out: &mut Vec<Output>,
+    ) {
+        if epoch != self.epoch {
+            return;
+        }
+        let Some(Office { primary, context, record, applied, version_max, .. }) = self.office(now) else { return };
+        if primary.has_proposed(from.slot) {
+            // The learner was confirmed when it was proposed. So there is a newer record, which will decide.
+            return;
+        }
+        let attach_next = primary.next_attach();
+        let Some(member) = primary.member_mut(from, attach).filter(|member| member.is_learner()) else { return };
+        member.attach_anew(attach_next, applied);
+        member.greet(context, record.change, version_max, out);
+    }
+}
+
+// ---- changes of the in-sync set -------------------------------------------------------------------------------------
+// What a primary proposes for its in-sync set: copies that enter and copies that leave. The control log decides. Also
+// schedules the scans of learners.
+//
+// While a proposal is undecided, commits need the copies of both sets, because either may be in force.
+
+impl Primary {
+    /// Whether this primary proposes no change.
+    pub const fn proposes_nothing(&self) -> bool {
+        self.proposed.is_empty() && self.evicted.is_empty() && !self.dismisses && !self.giving.is_under_way()
+    }
+
+    /// Proposes to evict the `unresponsive` copies whose acks are needed and missing. Returns whether that is new. Other unresponsive
+    /// learners are evicted with them, so that none of them counts next. Otherwise two of them could replace each other
+    /// thousands of times a second.
+    pub fn evict(&mut self, context: StreamContext<'_>, record: &PartitionRecord, unresponsive: SlotSet) -> bool {
+        let last = context.tail.last().seq;
+        let needed = record.in_sync.union(record.counting).intersection(unresponsive);
+        let late = needed.iter().filter(|slot| self.member(*slot).is_some_and(|member| member.matched < last));
+        let late: SlotSet = late.collect();
+        let is_news = !late.is_subset(self.evicted);
+        if is_news {
+            // The next primary may be among them, and without their acks nothing commits now.
+            self.giving.give_up(context.now);
+            let useless = record.learners.intersection(unresponsive).difference(self.proposed);
+            self.evicted = self.evicted.union(late).union(useless);
+            self.propose_at = context.now + context.options.propose_after;
+        }
+        is_news
+    }
+
+    /// The learner whose scan continues next when there is room. Scans that have begun come first.
+    fn next_to_fill(&self, shut_out: SlotSet) -> Option<usize> {
+        let waiting = (0..self.members.len()).filter(|place| self.members[*place].1.waits_for_room(shut_out));
+        waiting.min_by_key(|place| self.members[*place].1.waits_to_be_greeted())
+    }
+}
+
+impl Replica {
+    /// Proposes learners that have caught up. From now on their acks are required. Also reports that this epoch has
+    /// started, if a former primary is waiting for that.
+    fn maybe_propose(&mut self, now: Instant, out: &mut Vec<Output>) {
+        if !self.is_serving() {
+            return;
+        }
+        let Some(Office { primary, context, record, applied, .. }) = self.office(now) else { return };
+        let ready = primary.members.iter().filter(|(_, member)| member.is_caught_up(record, applied.seq));
+        let ready: SlotSet = ready.map(|(slot, _)| *slot).collect();
+        let dismisses = record.former.is_some() || record.reserve.is_called_back;
+        if ready.is_subset(primary.proposed) && dismisses == primary.dismisses {
+            return;
+        }
+        primary.dismisses = dismisses;
+        primary.proposed = primary.proposed.union(ready);
+        primary.propose_at = context.now + context.options.propose_after;
+        self.propose(out);
+    }
+
+    /// Evicts copies in `unresponsive` whose acks are needed here. They have left something of another partition unanswered for
+    /// too long. Evicting them at once means that the first write to each partition needn't wait for the same dead
+    /// stream.
+    pub(super) fn evict_unresponsive(&mut self, now: Instant, unresponsive: SlotSet, out: &mut Vec<Output>) {
+        if self.uncommitted() == 0 {
+            return;
+        }
+        let Some(Office { primary, context, record, .. }) = self.office(now) else { return };
+        // If there are only unresponsive nodes, they would replace each other without end. So each replacement gets
+        // some time to respond.
+        let is_too_soon = forbids(Rule::ReplacementsGetTime, now < primary.may_evict_unresponsive_at);
+        if !is_too_soon && primary.evict(context, record, unresponsive) {
+            primary.may_evict_unresponsive_at = now + context.options.resend_after;
+            self.propose(out);
+        }
+    }
+
+    /// For each learner with a scan under way: the bytes of the table that it has, and about how many it lacks.
+    pub fn fillings(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
+        let table_bytes = self.table.bytes() as u64;
+        let members = self.primary.iter().flat_map(|primary| primary.members.iter());
+        let fillings = members.filter_map(|(_, member)| member.filling.as_ref()).filter(|filling| !filling.done);
+        fillings.map(move |filling| (filling.acked_bytes, table_bytes.saturating_sub(filling.acked_bytes)))
+    }
+
+    /// The bytes of scans under way to learners, with an overhead for each chunk.
+    #[must_use]
+    pub fn scans_under_way(&self) -> u64 {
+        self.primary.iter().flat_map(|primary| &primary.members).map(|(_, member)| member.scan_under_way()).sum()
+    }
+
+    /// The number of learners that get nothing because their nodes are short of memory.
+    #[must_use]
+    pub fn shut_out(&self) -> usize {
+        let members = self.primary.iter().flat_map(|primary| &primary.members).map(|(_, member)| member);
+        let shut_out = self.scan_room.shut_out;
+        members.filter(|member| member.waits_to_scan() && shut_out.contains(member.node.slot)).count()
+    }
+
+    /// The nodes that must store new writes: in-sync copies, and learners that get all new effects.
+    #[must_use]
+    pub fn holders(&self) -> SlotSet {
+        let members = self.primary.iter().flat_map(|primary| &primary.members);
+        let streaming = members.filter(|(_, member)| !member.waits_to_be_greeted()).map(|(slot, _)| *slot);
+        streaming.collect::<SlotSet>().union(self.record.in_sync)
+    }
+
+    /// The next scan that waits for room. Learners that are shut out don't count.
+    #[must_use]
+    pub fn waits_to_scan(&self) -> Option<ScanWaits> {
+        let primary = self.primary.as_deref()?;
+        let (_, member) = &primary.members[primary.next_to_fill(self.scan_room.shut_out)?];
+        let acked_bytes = member.filling.as_ref().map_or(0, |filling| filling.acked_bytes);
+        let bytes = (self.table.bytes() as u64).saturating_sub(acked_bytes);
+        Some(ScanWaits { has_begun: !member.waits_to_be_greeted(), bytes })
+    }
+
+    /// Sets whether there is room for another chunk.
+    pub const fn set_scan_room(&mut self, room: ScanRoom) {
+        self.scan_room = room;
+    }
+
+    /// Continues the next scan, because there is room for it.
+    pub fn go_on_scanning(&mut self, now: Instant, out: &mut Vec<Output>) {
+        let Some(Office { primary, context, table, record, applied, version_max }) = self.office(now) else { return };
+        let attach = primary.next_attach();
+        let shut_out = context.scan_room.shut_out;
+        let Some(place) = primary.next_to_fill(shut_out) else { return };
+        let (_, member) = &mut primary.members[place];
+        if !member.waits_to_be_greeted() {
+            member.send_chunk(context, table, out);
+            return;
+        }
+        if member.begin_filling(context, false, (attach, applied)) {
+            member.greet(context, record.change, version_max, out);
+        }
+    }
+
+    /// Sends the undecided proposal, again if necessary.
+    pub(super) fn propose(&self, out: &mut Vec<Output>) {
+        let Some(primary) = &self.primary else { return };
+        if primary.dismisses || !primary.proposed.union(primary.evicted).is_empty() {
+            out.push(Output::Propose(InSyncChange {
+                partition: self.partition,
+                proposer: self.options.me,
+                epoch: self.epoch,
+                change: primary.proposed_under,
+                add: primary.proposed,
+                remove: primary.evicted,
+                give_to: None,
+            }));
+        }
+    }
+}
+
+// ---- primary transfer -----------------------------------------------------------------------------------------------
+// Giving a partition back to its target primary.
+//
+// ```text
+// calm for a while ─▶ accepts no new writes ─▶ all is committed and told ─▶ proposes it ─▶ the record names the new primary
+//                         │ (writes wait in the shard, reads go on)           │
+//                         └────── no decision in time ◀───────────────────────┘ ─▶ accepts writes again, tries again later
+// ```
+//
+// So no write is cut off, and no client is told `unknown`. A proposal without a decision in time may still be applied
+// later. Then it ends this primary like any new epoch.
+
+/// A partition is given back when its record hasn't changed for this long. While nodes come and go, more changes
+/// follow, and each costs clients some milliseconds.
+const CALM_FOR: Duration = Duration::from_secs(1);
+/// How long new writes may wait. A log entry takes some milliseconds, or some heartbeats while the leader changes.
+const GIVES_UP_AFTER: Duration = Duration::from_millis(500);
+/// The pause before a stopping node tries again.
+const HURRIED_AGAIN_AFTER: Duration = Duration::from_millis(200);
+/// The pause before another attempt.
+const AGAIN_AFTER: Duration = Duration::from_secs(2);
+
+/// How far a primary is with giving its partition back.
+#[derive(Clone, Debug)]
+pub struct Giving {
+    /// The earliest time of the next attempt. `hurried_not_before` is the same for a stopping node.
+    not_before: Instant,
+    hurried_not_before: Instant,
+    under_way: Option<UnderWay>,
+}
+
+#[derive(Clone, Debug)]
+struct UnderWay {
+    to: Slot,
+    is_proposed: bool,
+    gives_up_at: Instant,
+}
+
+impl Giving {
+    /// The record has changed, so all proposals are decided and the calm begins again.
+    pub fn new(now: Instant) -> Self {
+        Self { not_before: now + CALM_FOR, hurried_not_before: now, under_way: None }
+    }
+
+    /// Whether new writes must wait.
+    pub const fn is_under_way(&self) -> bool {
+        self.under_way.is_some()
+    }
+
+    /// When the attempt must have succeeded.
+    pub fn deadline(&self) -> Instant {
+        self.under_way.as_ref().map_or(Instant::FAR, |under_way| under_way.gives_up_at)
+    }
+
+    /// Ends a failed attempt. New writes are accepted again.
+    pub fn give_up(&mut self, now: Instant) {
+        let hurried_not_before = now + HURRIED_AGAIN_AFTER;
+        *self = Self { not_before: now + AGAIN_AFTER, hurried_not_before, under_way: None };
+    }
+}
+
+impl Primary {
+    /// Whether the copy in `slot` follows this primary without gaps.
+    fn follows(&self, slot: Slot) -> bool {
+        self.member(slot).is_some_and(|member| !member.is_learner() && member.stream == Stream::Flowing)
+    }
+}
+
+impl Replica {
+    /// Whether this primary is giving the partition back and accepts no new writes.
+    #[must_use]
+    pub fn is_giving_back(&self) -> bool {
+        self.primary.as_ref().is_some_and(|primary| primary.giving.is_under_way())
+    }
+
+    /// Whether writes must wait for the decision.
+    #[must_use]
+    pub fn withholds_writes(&self) -> bool {
+        forbids(Rule::NoWritesWhileGivingBack, self.is_giving_back())
+    }
+
+    /// When this primary may next give the partition back; `None` while other changes are open. `hurried` is for
+    /// stopping nodes.
+    #[must_use]
+    pub fn may_give_back_at(&self, hurried: bool) -> Option<Instant> {
+        let primary = self.primary.as_ref().filter(|primary| primary.proposes_nothing() && self.is_serving())?;
+        Some(if hurried { primary.giving.hurried_not_before } else { primary.giving.not_before })
+    }
+
+    /// Begins to give the partition to `to`: the target primary, or any in-sync node if this one is stopping
+    /// (`hurried`). Returns whether that is possible now.
+    pub fn give_back(&mut self, now: Instant, to: Slot, hurried: bool, out: &mut Vec<Output>) -> bool {
+        // Expired records must be deleted first.
+        let may_begin = self.may_give_back_at(hurried).is_some_and(|at| at <= now) && self.table.next_deadline() > now;
+        let is_laggard = forbids(Rule::GiveBackToInSync, !self.record.in_sync.contains(to));
+        let Some(primary) = self.primary.as_deref_mut().filter(|_| may_begin && !is_laggard) else { return false };
+        if forbids(Rule::GiveBackToInSync, !primary.follows(to)) {
+            return false;
+        }
+        let gives_up_at = now + GIVES_UP_AFTER;
+        primary.giving.under_way = Some(UnderWay { to, is_proposed: false, gives_up_at });
+        self.maybe_propose_giving(now, out);
+        true
+    }
+
+    /// Proposes the new primary once everything is committed and all copies know it.
+    fn maybe_propose_giving(&mut self, now: Instant, out: &mut Vec<Output>) {
+        if !self.is_giving_back() || self.uncommitted() > 0 {
+            return;
+        }
+        let Some(Office { primary, context, .. }) = self.office(now) else { return };
+        let (change, epoch) = (primary.proposed_under, context.epoch);
+        let Some(under_way) = primary.giving.under_way.as_mut().filter(|under_way| !under_way.is_proposed) else {
+            return;
+        };
+        under_way.is_proposed = true;
+        let give_to = Some(under_way.to);
+        // So the new primary stores these effects with the versions of this epoch, and viewers see nothing twice.
+        for (_, member) in &mut primary.members {
+            member.maybe_tell_commit(context, out);
+        }
+        out.push(Output::Propose(InSyncChange {
+            partition: self.partition,
+            proposer: self.options.me,
+            epoch,
+            change,
+            give_to,
+            ..InSyncChange::default()
+        }));
     }
 }

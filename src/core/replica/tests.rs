@@ -6,10 +6,10 @@ mod changes;
 mod eviction;
 mod flush;
 mod learners;
-#[cfg(feature = "sim")]
-mod mute;
 mod primary_transfer;
 mod reads;
+#[cfg(feature = "sim")]
+mod unresponsive;
 #[cfg(feature = "sim")]
 mod verify;
 

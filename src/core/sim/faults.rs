@@ -427,7 +427,7 @@ impl Nemesis {
 
     fn rough_death(&mut self, world: &mut World, slot: Slot) -> bool {
         // During a change of members, the remaining votes may be too few a moment later.
-        let may_change = !world.admin_requests.is_empty() || !world.set_aside.is_empty();
+        let may_change = !world.admin_requests.is_empty() || !world.departing.is_empty();
         if may_change || world.node(slot).is_none() || !world.has_quorum_without(&[slot]) {
             return false;
         }
@@ -462,8 +462,8 @@ impl Nemesis {
             8 if world.network.cuts.is_empty() => AdminAction::UnsafeRecover,
             0 => AdminAction::Transfer { to: None },
             1 | 2 => AdminAction::Transfer { to: Some(node) },
-            3 if world.set_aside.is_empty() => AdminAction::RemoveNode { node },
-            4 if world.set_aside.is_empty() => AdminAction::Drain { node },
+            3 if world.departing.is_empty() => AdminAction::RemoveNode { node },
+            4 if world.departing.is_empty() => AdminAction::Drain { node },
             _ => AdminAction::AddNode { node },
         };
         let is_awake = world.node(asked).is_some() && world.nodes[asked.index()].paused_until <= world.now;

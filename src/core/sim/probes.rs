@@ -2,7 +2,7 @@
 //!
 //! Each begins with a complete and quiet cluster, so that nothing else can be the cause.
 
-mod aside;
+mod demoting;
 mod draining;
 mod forcing;
 mod viewing;
@@ -57,7 +57,7 @@ pub(super) enum Probe {
     HalfLostFollower,
     /// Followers that were silent until they lost their votes get them back when they return in the same term. Of three
     /// nodes, an absent one keeps its vote and makes up for another one that restarts.
-    SetAside,
+    Demotion,
     /// A node is drained, and soon holds nothing.
     Drain,
     /// The same with long times. While the node gives its partitions away, it learns late of decisions, and leadership
@@ -83,7 +83,7 @@ const ALL: [Probe; 19] = [
     Probe::HalfLostFollower,
     Probe::FollowerWithoutStream,
     Probe::DeafPrimary,
-    Probe::SetAside,
+    Probe::Demotion,
     Probe::Drain,
     Probe::DrainDisturbed,
     Probe::Viewers,
@@ -130,7 +130,7 @@ impl Probe {
             Self::FollowerWithoutStream => return self.lose_stream(world, rng, leader, other),
             Self::DeafPrimary => return self.deafen(world, rng),
             Self::Drain | Self::DrainDisturbed => return draining::drain(self, world, rng, leader, other),
-            Self::SetAside => return aside::set_aside(world, leader, other),
+            Self::Demotion => return demoting::demote(world, leader, other),
             Self::Viewers => return viewing::view(world, rng),
             Self::Recover => return forcing::recover(world, rng),
             Self::Decay => return world.probe_decay(rng),

@@ -270,12 +270,12 @@ impl World {
             |name: &String| (0..self.nodes.len()).map(|slot| Slot(slot as u8)).find(|slot| *name == node_name(*slot));
         match &action {
             AdminAction::RemoveNode { node } | AdminAction::Drain { node } => {
-                let slot = named(node).filter(|slot| !self.set_aside.contains(slot));
-                self.set_aside.extend(slot);
+                let slot = named(node).filter(|slot| !self.departing.contains(slot));
+                self.departing.extend(slot);
             }
             AdminAction::AddNode { node } => {
                 let slot = named(node);
-                self.set_aside.retain(|other| Some(*other) != slot);
+                self.departing.retain(|other| Some(*other) != slot);
             }
             AdminAction::Transfer { .. }
             | AdminAction::InitForce { .. }

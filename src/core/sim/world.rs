@@ -111,7 +111,7 @@ pub struct World {
     /// Operators' requests without an answer, and whether all nodes were well when they were sent.
     pub(super) admin_requests: BTreeMap<u64, (AdminAction, bool)>,
     /// Nodes that were drained or removed and not added again.
-    pub(super) set_aside: Vec<Slot>,
+    pub(super) departing: Vec<Slot>,
     /// Partitions with a copy that was damaged. Damage found there is expected.
     pub(super) decayed: BTreeSet<PartitionId>,
     /// How often each event happened, by name.
@@ -188,7 +188,7 @@ impl World {
             is_live: vec![false; options.nodes],
             viewers: Vec::new(),
             admin_requests: BTreeMap::new(),
-            set_aside: Vec::new(),
+            departing: Vec::new(),
             awaited: BTreeMap::new(),
             recorded: Vec::new(),
             late_requests: BTreeMap::new(),

@@ -188,12 +188,12 @@ pub(super) fn accepting(identity: &Arc<Identity>) -> (Arc<QuicServerConfig>, Ver
 }
 
 /// The configuration of a listener, except for the certificate checks, which belong to each connection.
-pub(super) fn listening(identity: &Arc<Identity>, strangers_max: usize) -> quinn::ServerConfig {
+pub(super) fn listening(identity: &Arc<Identity>, unauthenticated_max: usize) -> quinn::ServerConfig {
     let mut config = quinn::ServerConfig::with_crypto(accepting(identity).0);
     config.transport_config(Arc::new(transport(STREAMS_OF_DIALER)));
     config.migration(false);
     // Incoming connections are taken up at once, so this limits those within one turn of the listener.
-    config.max_incoming(strangers_max);
+    config.max_incoming(unauthenticated_max);
     config.incoming_buffer_size(16 << 10);
     config.incoming_buffer_size_total(1 << 20);
     config

@@ -22,7 +22,9 @@ use super::{CODE_DONE, CODE_REFUSED, Identities};
 use crate::base::Slot;
 use crate::codec::{FrameDecoder, NameHash};
 use crate::net::Counters;
-use crate::net::stream::{Doormen, End, FrameSink, ListenerOptions, Stranger, drive_reader, read_until_shutdown};
+use crate::net::stream::{
+    ConnectionLimits, End, FrameSink, ListenerOptions, Unauthenticated, drive_reader, read_until_shutdown,
+};
 
 /// How often open connections are checked. Expired or withdrawn certificates are refused within this time.
 pub(super) const JUDGE_EVERY: Duration = Duration::from_secs(2);
@@ -64,26 +66,26 @@ pub async fn run_listener<S: FrameSink>(
     let identity = Arc::clone(&door.identities.borrow());
     let mut config = EndpointConfig::new(Arc::new(ResetKey(identity.reset_key())));
     config.cid_generator(|| Box::new(ConnectionIds));
-    let accepting = handshake::listening(&identity, options.strangers_max);
+    let accepting = handshake::listening(&identity, options.unauthenticated_max);
     let endpoint = Endpoint::new(config, Some(accepting.clone()), socket, Arc::new(TokioRuntime))?;
     let door = Arc::new(door);
-    let mut doormen = Doormen::new(&options);
+    let mut limits = ConnectionLimits::new(&options);
     let tasks = TaskTracker::new();
     while let Some(Some(incoming)) = shutdown.run_until_cancelled(endpoint.accept()).await {
         // When places run short, a peer has to prove that it receives packets at its address. So packets with forged
         // addresses can't take all places.
-        if incoming.may_retry() && 2 * doormen.strangers() >= options.strangers_max {
+        if incoming.may_retry() && 2 * limits.unauthenticated() >= options.unauthenticated_max {
             let _ = incoming.retry();
             continue;
         }
-        let stranger = doormen.admit_stranger();
+        let newcomer = limits.admit_unauthenticated();
         counters.connections_accepted.add(1);
         let (door, sink, counters, shutdown) =
             (Arc::clone(&door), Arc::clone(&sink), Arc::clone(&counters), shutdown.clone());
         let accepting = accepting.clone();
         tasks.spawn(async move {
             let from = incoming.remote_address();
-            let reading = drive_connection(incoming, accepting, stranger, &door, &*sink, &counters, &options);
+            let reading = drive_connection(incoming, accepting, newcomer, &door, &*sink, &counters, &options);
             read_until_shutdown(from, reading, &shutdown, (&*sink, &counters)).await;
         });
     }
@@ -98,7 +100,7 @@ pub async fn run_listener<S: FrameSink>(
 async fn drive_connection<S: FrameSink>(
     incoming: Incoming,
     accepting: quinn::ServerConfig,
-    stranger: Stranger,
+    newcomer: Unauthenticated,
     door: &Door,
     sink: &S,
     counters: &Counters,
@@ -107,13 +109,13 @@ async fn drive_connection<S: FrameSink>(
     let proving = timeout(options.first_frame, prove(incoming, accepting, door));
     let proven = tokio::select! {
         proven = proving => proven.unwrap_or(Err(End::NoProof)),
-        () = stranger.displaced.notified() => Err(End::Displaced),
+        () = newcomer.displaced.notified() => Err(End::Displaced),
     };
     let (connection, sender) = match proven {
         Ok(proven) => proven,
         Err(end) => return end,
     };
-    let end = match stranger.peers.try_acquire_owned() {
+    let end = match newcomer.peers.try_acquire_owned() {
         Ok(permit) => read_connection(&connection, sender, permit, door, sink, counters, options).await,
         Err(_) => End::OverCap,
     };

@@ -263,9 +263,9 @@ async fn begin_and_fall_silent(address: SocketAddr) -> UdpSocket {
 }
 
 #[tokio::test]
-async fn strangers_that_fall_silent_keep_no_peer_out_and_are_cut_off_in_time() {
+async fn unauthenticated_connections_that_fall_silent_keep_no_peer_out_and_are_cut_off_in_time() {
     let options =
-        ListenerOptions { strangers_max: 4, first_frame: Duration::from_secs(2), ..ListenerOptions::default() };
+        ListenerOptions { unauthenticated_max: 4, first_frame: Duration::from_secs(2), ..ListenerOptions::default() };
     let mut receiver = Receiver::start(Wire::Quic, "127.0.0.1:0", options);
     let mut silent = Vec::new();
     for _ in 0..10 {

@@ -33,7 +33,7 @@ pub struct ListenerOptions {
     /// ones count.
     pub connections_max: usize,
     /// Simultaneous unauthenticated connections; a further one displaces the oldest.
-    pub strangers_max: usize,
+    pub unauthenticated_max: usize,
     /// How long a new connection may take for the header of its first frame, or to authenticate.
     pub first_frame: Duration,
     /// How long an incomplete frame may make no progress.
@@ -46,7 +46,7 @@ impl Default for ListenerOptions {
             // One for each peer, another for each that ended without closing, and a reserve.
             connections_max: 4 * NODES_MAX,
             // Each takes a few kilobytes and a descriptor, of which a process often has only 1024.
-            strangers_max: 256,
+            unauthenticated_max: 256,
             first_frame: Duration::from_secs(5),
             half_frame: Duration::from_secs(10),
         }
@@ -56,13 +56,13 @@ impl Default for ListenerOptions {
 /// How a connection is admitted.
 pub(in crate::adapters::net) enum Entry {
     /// It has to authenticate first.
-    Stranger(Stranger),
+    Unauthenticated(Unauthenticated),
     /// No authentication is required.
     Peer(OwnedSemaphorePermit),
 }
 
 /// An unauthenticated connection.
-pub(in crate::adapters::net) struct Stranger {
+pub(in crate::adapters::net) struct Unauthenticated {
     /// Notified when another connection needs its place.
     pub displaced: Arc<Notify>,
     /// The places for authenticated connections.
@@ -73,51 +73,51 @@ pub(in crate::adapters::net) struct Stranger {
 ///
 /// If all places for unauthenticated ones are taken, the oldest is displaced. Otherwise idle connections could keep
 /// peers out forever. A peer needs only one round trip to authenticate.
-pub(in crate::adapters::net) struct Doormen {
+pub(in crate::adapters::net) struct ConnectionLimits {
     peers: Arc<Semaphore>,
     /// In order of arrival. Entries of authenticated or ended connections are dead.
-    strangers: VecDeque<Weak<Notify>>,
-    strangers_max: usize,
+    unauthenticated: VecDeque<Weak<Notify>>,
+    unauthenticated_max: usize,
 }
 
-impl Doormen {
+impl ConnectionLimits {
     pub fn new(options: &ListenerOptions) -> Self {
         let peers = Arc::new(Semaphore::new(options.connections_max));
-        Self { peers, strangers: VecDeque::new(), strangers_max: options.strangers_max }
+        Self { peers, unauthenticated: VecDeque::new(), unauthenticated_max: options.unauthenticated_max }
     }
 
     /// Admits the next connection; `None` if there is no place.
     pub fn admit(&mut self, must_prove: bool) -> Option<Entry> {
         if must_prove {
-            return Some(Entry::Stranger(self.admit_stranger()));
+            return Some(Entry::Unauthenticated(self.admit_unauthenticated()));
         }
         Arc::clone(&self.peers).try_acquire_owned().ok().map(Entry::Peer)
     }
 
     /// A place for an unauthenticated connection.
-    pub fn admit_stranger(&mut self) -> Stranger {
+    pub fn admit_unauthenticated(&mut self) -> Unauthenticated {
         if self.is_crowded() {
-            self.strangers.retain(|stranger| stranger.strong_count() > 0);
+            self.unauthenticated.retain(|newcomer| newcomer.strong_count() > 0);
         }
         if self.is_crowded()
-            && let Some(longest) = self.strangers.pop_front().and_then(|stranger| stranger.upgrade())
+            && let Some(longest) = self.unauthenticated.pop_front().and_then(|newcomer| newcomer.upgrade())
         {
             longest.notify_one();
         }
         let displaced = Arc::new(Notify::new());
-        self.strangers.push_back(Arc::downgrade(&displaced));
-        Stranger { displaced, peers: Arc::clone(&self.peers) }
+        self.unauthenticated.push_back(Arc::downgrade(&displaced));
+        Unauthenticated { displaced, peers: Arc::clone(&self.peers) }
     }
 
     /// Whether the next one may have to displace another.
     fn is_crowded(&self) -> bool {
-        self.strangers.len() >= self.strangers_max
+        self.unauthenticated.len() >= self.unauthenticated_max
     }
 
     /// An upper limit of the number of unauthenticated connections.
-    pub fn strangers(&mut self) -> usize {
-        self.strangers.retain(|stranger| stranger.strong_count() > 0);
-        self.strangers.len()
+    pub fn unauthenticated(&mut self) -> usize {
+        self.unauthenticated.retain(|newcomer| newcomer.strong_count() > 0);
+        self.unauthenticated.len()
     }
 }
 

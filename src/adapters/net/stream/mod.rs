@@ -42,7 +42,7 @@ pub(in crate::adapters::net) mod testing;
 #[cfg(test)]
 mod tests;
 
-pub(in crate::adapters::net) use connection_limits::{Doormen, Entry, Stranger, read_until_shutdown};
+pub(in crate::adapters::net) use connection_limits::{ConnectionLimits, Entry, Unauthenticated, read_until_shutdown};
 pub use connection_limits::{FrameSink, ListenerOptions};
 pub use outbox::{Chunk, Outbox, PushError};
 pub(in crate::adapters::net) use reader::{End, drive_reader};

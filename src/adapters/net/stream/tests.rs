@@ -196,9 +196,9 @@ async fn garbage_closes_its_own_connection_only(wire: Wire) {
     sender.push(1, 1);
     assert_eq!(receiver.numbers().await.1, [1]);
 
-    let mut stranger = Raw::dial(wire, receiver.address).await;
-    stranger.write(b"GET / HTTP/1.1\r\n\r\n").await;
-    assert!(stranger.until_closed().await.is_empty());
+    let mut newcomer = Raw::dial(wire, receiver.address).await;
+    newcomer.write(b"GET / HTTP/1.1\r\n\r\n").await;
+    assert!(newcomer.until_closed().await.is_empty());
     assert_eq!(receiver.rejection().await, "bad_magic");
     assert_eq!(receiver.counters.rejections().into_iter().collect::<Vec<_>>(), [("bad_magic", 1)]);
 

@@ -21,7 +21,7 @@ use crate::codec::handshake::Session;
 use crate::codec::{FrameDecoder, Keyring, NameHash};
 use crate::net::Counters;
 use crate::net::stream::{
-    Doormen, End, Entry, FrameSink, ListenerOptions, Stranger, drive_reader, read_until_shutdown,
+    ConnectionLimits, End, Entry, FrameSink, ListenerOptions, Unauthenticated, drive_reader, read_until_shutdown,
 };
 
 /// Pauses after failed accepts, while the system lacks descriptors or memory.
@@ -54,7 +54,7 @@ pub async fn run_listener<S: FrameSink>(
 ) -> io::Result<()> {
     let listener = tokio::net::TcpListener::from_std(listener)?;
     let door = Arc::new(door);
-    let mut doormen = Doormen::new(&options);
+    let mut limits = ConnectionLimits::new(&options);
     let tasks = TaskTracker::new();
     let mut pause = ACCEPT_PAUSE_MIN;
     while let Some(accepted) = shutdown.run_until_cancelled(listener.accept()).await {
@@ -71,7 +71,7 @@ pub async fn run_listener<S: FrameSink>(
             }
         };
         pause = ACCEPT_PAUSE_MIN;
-        let Some(entry) = doormen.admit(!door.secrets.borrow().is_empty()) else {
+        let Some(entry) = limits.admit(!door.secrets.borrow().is_empty()) else {
             counters.connections_over_cap.add(1);
             debug!(%from, "closed: too many connections are open already");
             continue;
@@ -100,7 +100,7 @@ async fn drive_connection<S: FrameSink>(
     options: &ListenerOptions,
 ) -> End {
     let (session, _permit) = match entry {
-        Entry::Stranger(stranger) => match prove(&mut stream, door, stranger, options).await {
+        Entry::Unauthenticated(newcomer) => match prove(&mut stream, door, newcomer, options).await {
             Ok((session, permit)) => (Some(session), permit),
             Err(end) => return end,
         },
@@ -116,7 +116,7 @@ async fn drive_connection<S: FrameSink>(
 async fn prove(
     stream: &mut TcpStream,
     door: &Door,
-    stranger: Stranger,
+    newcomer: Unauthenticated,
     options: &ListenerOptions,
 ) -> Result<(Session, OwnedSemaphorePermit), End> {
     tune(stream).map_err(End::Broken)?;
@@ -124,9 +124,9 @@ async fn prove(
     let proving = timeout(options.first_frame, proof::listen(stream, &keyring, door.name, door.slot));
     let session = tokio::select! {
         proven = proving => proven.unwrap_or(Err(End::NoProof))?,
-        () = stranger.displaced.notified() => return Err(End::Displaced),
+        () = newcomer.displaced.notified() => return Err(End::Displaced),
     };
-    let permit = stranger.peers.try_acquire_owned().map_err(|_| End::OverCap)?;
+    let permit = newcomer.peers.try_acquire_owned().map_err(|_| End::OverCap)?;
     Ok((session, permit))
 }
 

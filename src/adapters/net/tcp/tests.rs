@@ -13,9 +13,9 @@ use crate::net::stream::{LinkEvent, ListenerOptions};
 /// Sends `bytes` and leaves the connection open.
 async fn send_and_fall_silent(address: SocketAddr, bytes: Vec<u8>) -> std::net::TcpStream {
     let sending = tokio::task::spawn_blocking(move || {
-        let mut stranger = std::net::TcpStream::connect(address).expect("it listens");
-        stranger.write_all(&bytes).expect("it is read");
-        stranger
+        let mut newcomer = std::net::TcpStream::connect(address).expect("it listens");
+        newcomer.write_all(&bytes).expect("it is read");
+        newcomer
     });
     in_time(sending).await.expect("no panic")
 }
@@ -218,17 +218,17 @@ async fn a_recorded_connection_is_worth_nothing() {
 }
 
 #[tokio::test]
-async fn strangers_take_no_place_from_peers_and_are_cut_off_in_time() {
+async fn unauthenticated_connections_take_no_place_from_peers_and_are_cut_off_in_time() {
     let options = ListenerOptions {
         connections_max: 1,
-        strangers_max: 20,
+        unauthenticated_max: 20,
         first_frame: Duration::from_secs(2),
         ..ListenerOptions::default()
     };
     let mut receiver = Receiver::with_secrets_and(OLD, options);
-    let mut strangers = Vec::new();
+    let mut unauthenticated = Vec::new();
     for _ in 0..19 {
-        strangers.push(send_and_fall_silent(receiver.address, b"jgs".to_vec()).await);
+        unauthenticated.push(send_and_fall_silent(receiver.address, b"jgs".to_vec()).await);
     }
     let sender = Sender::with_secrets(receiver.address, Slot(1), OLD);
     sender.push(1, 1);
@@ -243,19 +243,19 @@ async fn strangers_take_no_place_from_peers_and_are_cut_off_in_time() {
     assert!(receiver.counters.connections_over_cap.value() > 0);
     sender.push(1, 2);
     assert_eq!(receiver.numbers().await.1, [2]);
-    drop(strangers);
+    drop(unauthenticated);
     sender.stop().await;
     second.stop().await;
     receiver.stop().await;
 }
 
 #[tokio::test]
-async fn where_strangers_have_taken_all_places_the_oldest_gives_its_own_to_the_next() {
-    let options = ListenerOptions { strangers_max: 3, ..ListenerOptions::default() };
+async fn where_unauthenticated_connections_have_taken_all_places_the_oldest_gives_its_own_to_the_next() {
+    let options = ListenerOptions { unauthenticated_max: 3, ..ListenerOptions::default() };
     let mut receiver = Receiver::with_secrets_and(OLD, options);
-    let mut strangers = Vec::new();
+    let mut unauthenticated = Vec::new();
     for _ in 0..3 {
-        strangers.push(send_and_fall_silent(receiver.address, b"jgs".to_vec()).await);
+        unauthenticated.push(send_and_fall_silent(receiver.address, b"jgs".to_vec()).await);
     }
     for number in 0..5 {
         let sender = Sender::with_secrets(receiver.address, Slot(1), OLD);
@@ -266,6 +266,6 @@ async fn where_strangers_have_taken_all_places_the_oldest_gives_its_own_to_the_n
     // The first peer displaced one of them. After it had proven its secret, it no longer took up a place.
     assert_eq!(in_time(receiver.rejected.recv()).await, Some("displaced"));
     assert!(receiver.rejected.try_recv().is_err());
-    drop(strangers);
+    drop(unauthenticated);
     receiver.stop().await;
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::{Engine, FEED_SHARD, Occupant};
+use super::{Engine, FEED_SHARD, ShardState};
 use crate::api::{
     AdminReport, AdminRequest, ClusterStatus, Error, FeedCursor, FeedPart, Key, LastCopies, Location, PartitionMap,
     Request, SlotMap, Value,
@@ -26,7 +26,7 @@ const PULSE_ALIVE_FOR: Duration = Duration::from_secs(2);
 impl Core for Engine {
     fn submit(&self, request: Request) -> Answer {
         let shard = self.shard_of(&request);
-        self.with_shard(shard, |occupant, now| occupant.take(now, request))
+        self.with_shard(shard, |state, now| state.take(now, request))
     }
 
     /// Locks each shard once, and combines its messages to each peer.
@@ -36,11 +36,11 @@ impl Core for Engine {
         let mut answers: Vec<Option<Answer>> = requests.iter().map(|_| None).collect();
         for shard in (0..self.options.shards).map(ShardId).filter(|shard| shards.contains(shard)) {
             let indices = || (0..shards.len()).filter(|index| shards[*index] == shard);
-            self.with_shard(shard, |occupant, now| {
+            self.with_shard(shard, |state, now| {
                 let keys = indices().filter_map(|index| requests[index].as_ref()?.operation.key());
-                occupant.shard.prefetch_keys(keys);
+                state.shard.prefetch_keys(keys);
                 for index in indices() {
-                    answers[index] = requests[index].take().map(|request| occupant.take(now, request));
+                    answers[index] = requests[index].take().map(|request| state.take(now, request));
                 }
             });
         }
@@ -49,24 +49,22 @@ impl Core for Engine {
 
     fn read_at_once(&self, keys: &[&Key]) -> Vec<Option<Option<Value>>> {
         if let [key] = keys {
-            return vec![
-                self.with_shard(self.shard_of_key(key), |occupant, now| occupant.shard.read_at_once(now, key)),
-            ];
+            return vec![self.with_shard(self.shard_of_key(key), |state, now| state.shard.read_at_once(now, key))];
         }
         let shards: Vec<ShardId> = keys.iter().map(|key| self.shard_of_key(key)).collect();
         let mut found = vec![None; keys.len()];
         for shard in (0..self.options.shards).map(ShardId).filter(|shard| shards.contains(shard)) {
             let nths = (0..shards.len()).filter(|nth| shards[*nth] == shard);
-            self.with_shard(shard, |occupant, now| occupant.shard.read_all_at_once(now, keys, nths, &mut found));
+            self.with_shard(shard, |state, now| state.shard.read_all_at_once(now, keys, nths, &mut found));
         }
         found
     }
 
     fn answer_overdue(&self) {
-        for (shard, seat) in (0..).map(ShardId).zip(&self.shards) {
+        for (shard, locked) in (0..).map(ShardId).zip(&self.shards) {
             // If the lock is taken, its holder runs overdue timers, or hangs.
-            if seat.try_lock().is_some() {
-                self.with_shard(shard, |occupant, now| occupant.shard.handle_timeout(now));
+            if locked.try_lock().is_some() {
+                self.with_shard(shard, |state, now| state.shard.handle_timeout(now));
             }
         }
     }
@@ -121,8 +119,8 @@ impl Core for Engine {
         let count = partitions.len() as u32;
         let mut last = LastCopies { partitions: count, prospect: view.prospect(), ..LastCopies::default() };
         for shard in (0..self.options.shards).map(ShardId) {
-            self.with_shard(shard, |occupant, _| {
-                for replica in partitions.iter().filter_map(|partition| occupant.shard.replica(*partition)) {
+            self.with_shard(shard, |state, _| {
+                for replica in partitions.iter().filter_map(|partition| state.shard.replica(*partition)) {
                     let status = replica.status();
                     last.keys += status.records as u64;
                     last.bytes += status.bytes as u64;
@@ -143,8 +141,7 @@ impl Core for Engine {
         let leads = ready && self.view.load().is_leader() && self.has_quorum.load(Ordering::Acquire);
         // This call gives a shard the current lease. An idle shard may have an expired one.
         let mut shards = (0..self.options.shards).map(ShardId);
-        let leader =
-            leads && shards.all(|shard| self.with_shard(shard, |occupant, now| occupant.shard.is_serving_all(now)));
+        let leader = leads && shards.all(|shard| self.with_shard(shard, |state, now| state.shard.is_serving_all(now)));
         Health { alive, ready, leader }
     }
 
@@ -170,10 +167,10 @@ impl Core for Engine {
     fn subscribe(&self) -> BoxFuture<'_, Result<FeedSubscription, Error>> {
         Box::pin(async move {
             // The feed also ends under this lock. So a counted client either finds it active or starts it.
-            let viewer = self.with_shard(FEED_SHARD, |occupant, now| {
+            let viewer = self.with_shard(FEED_SHARD, |state, now| {
                 if self.viewers.fetch_add(1, Ordering::AcqRel) == 0 {
                     self.feed_live.send_replace(false);
-                    occupant.shard.handle_feed_wanted(now, true);
+                    state.shard.handle_feed_wanted(now, true);
                 }
                 Viewer(Arc::clone(&self.viewers))
             });
@@ -182,10 +179,10 @@ impl Core for Engine {
             // The awaited result holds a lock that the shard needs to end the feed. It is dropped before the shard is locked.
             while matches!(tokio::time::timeout_at(ends, live.wait_for(|live| *live)).await, Ok(Ok(_))) {
                 // Events are sent under the same lock: all before the cursor are sent, none after it.
-                let subscribed = self.with_shard(FEED_SHARD, |occupant, _| {
+                let subscribed = self.with_shard(FEED_SHARD, |state, _| {
                     // The feed may have ended while this waited for the lock. Then it misses changes until it begins again.
                     let viewer = viewer.take_if(|_| *self.feed_live.borrow())?;
-                    Some(self.feed.subscribe(occupant.shard.feed_cursor(), viewer))
+                    Some(self.feed.subscribe(state.shard.feed_cursor(), viewer))
                 });
                 if let Some(subscription) = subscribed {
                     return Ok(subscription);
@@ -197,9 +194,9 @@ impl Core for Engine {
 
     fn feed_since(&self, cursor: &FeedCursor, remaining: Vec<u64>) -> BoxFuture<'_, Result<FeedPart, Error>> {
         let (sender, receiver) = oneshot::channel();
-        self.with_shard(FEED_SHARD, |occupant, now| {
-            let id = occupant.shard.handle_feed_since(now, cursor, remaining, FEED_PART_WITHIN);
-            occupant.resuming.insert(id, sender);
+        self.with_shard(FEED_SHARD, |state, now| {
+            let id = state.shard.handle_feed_since(now, cursor, remaining, FEED_PART_WITHIN);
+            state.resuming.insert(id, sender);
         });
         Box::pin(async move {
             receiver.await.unwrap_or_else(|_| Err(Error::DeadlineBefore("this node is shutting down".to_owned())))
@@ -219,7 +216,7 @@ impl Engine {
     }
 }
 
-impl Occupant {
+impl ShardState {
     /// Submits a request. The waiter is stored under the same lock, so the answer can't come before it.
     fn take(&mut self, now: Instant, request: Request) -> Answer {
         match self.shard.handle_request(now, request) {

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::message::{FeedBody, FeedMessage, PartitionEvents};
-use super::{ASK_AGAIN_AFTER, COUNTER_SANE_MAX, RENEW_EVERY};
+use super::{ASK_AGAIN_AFTER, COUNTER_SANE_MAX, FeedBody, FeedMessage, PartitionEvents, RENEW_EVERY};
 use crate::api::{FeedCursor, FeedEvent};
 use crate::base::rule::{Rule, forbids, requires};
 use crate::base::{Instant, NodeId, PartitionId, RequestId, Seq, Version};

@@ -20,22 +20,22 @@
 //!
 //! | file | has |
 //! |---|---|
-//! | `message` | the messages |
 //! | `source` | the sending side, in each shard |
 //! | `follower` | the receiving side, for a node's viewers |
-//! | `resume` | what a returning viewer has missed, collected from all shards |
 
 mod follower;
-mod message;
-mod resume;
 mod source;
 
+use std::time::Duration;
+
+use bincode::{Decode, Encode};
+
 pub(super) use follower::{Follower, FollowerOutput};
-pub use message::{FeedBody, FeedMessage, Since, SincePart};
-pub(super) use resume::Resume;
 pub(super) use source::{Source, events_after, part_since};
 
-use std::time::Duration;
+use super::message::PartitionSet;
+use crate::api::{FeedCursor, FeedEvent, FeedPart};
+use crate::base::{Instant, PartitionId, RequestId, Seq, Version};
 
 /// How often a follower renews its subscription, and sources close versions.
 const RENEW_EVERY: Duration = Duration::from_millis(250);
@@ -50,3 +50,118 @@ const COUNTER_SANE_MAX: u64 = 1 << 62;
 /// Higher versions from followers are ignored. This node's own versions go beyond the highest one, and JSON's exact
 /// numbers end here.
 const FLOOR_SANE_MAX: u64 = 1 << 53;
+
+// ---- messages -------------------------------------------------------------------------------------------------------
+// Messages between sources and followers.
+
+/// One message of the stream from a shard to a node with viewers.
+#[derive(Clone, Debug, PartialEq, Encode, Decode)]
+pub struct FeedMessage {
+    /// The shard of the sender.
+    pub shard: u16,
+    /// The stream. Each begins with message 0, the heads.
+    pub session: u64,
+    /// The message's number in the stream.
+    pub number: u64,
+    /// The content.
+    pub body: FeedBody,
+}
+
+/// The content of a message.
+#[derive(Clone, Debug, PartialEq, Encode, Decode)]
+pub enum FeedBody {
+    /// Begins a stream.
+    Heads {
+        /// The number of the sender's shards.
+        shards: u16,
+        /// The last committed effect of each partition that this shard leads.
+        heads: Vec<(PartitionId, Seq)>,
+        /// See [`FeedBody::Closed`].
+        closed: Version,
+    },
+    /// Changes of one partition.
+    Events(PartitionEvents),
+    /// All changes of this shard up to this version are in earlier messages of the stream, also those that are still to
+    /// come.
+    Closed(Version),
+}
+
+/// The committed effects of one partition after `after` and up to `last`.
+#[derive(Clone, Debug, PartialEq, Encode, Decode)]
+pub struct PartitionEvents {
+    /// The partition.
+    pub partition: PartitionId,
+    /// The number before the first change.
+    pub after: Seq,
+    /// The number of the last change.
+    pub last: Seq,
+    /// Whether it was requested. Otherwise it has just been committed.
+    pub is_answer: bool,
+    /// The changes that viewers see, with their numbers.
+    pub events: Vec<(Seq, FeedEvent)>,
+}
+
+/// Asks for the changes after a cursor.
+#[derive(Clone, Debug, PartialEq, Encode, Decode)]
+pub struct Since {
+    /// The request's number at the sender.
+    pub id: RequestId,
+    /// What the viewer has seen.
+    pub cursor: FeedCursor,
+    /// The partitions that are still missing.
+    pub wanted: PartitionSet,
+}
+
+/// The answer of one shard.
+#[derive(Clone, Debug, Default, PartialEq, Encode, Decode)]
+pub struct SincePart {
+    /// The requested partitions that it covers.
+    pub covered: PartitionSet,
+    /// Their changes after the cursor.
+    pub events: Vec<FeedEvent>,
+    /// Some changes aren't kept any more.
+    pub gap: bool,
+}
+
+// ---- resuming -------------------------------------------------------------------------------------------------------
+// What a returning viewer has missed, collected from all shards of all nodes.
+//
+// Each shard covers the partitions whose reads it may answer. The rest is asked for again, as for a listing. Unlike
+// there, order doesn't matter, so a part is delivered as soon as it is large enough.
+
+/// The next part for the viewer.
+#[derive(Debug)]
+pub struct Resume {
+    pub since: Since,
+    pub deadline: Instant,
+    pub ask_again_at: Instant,
+    events: Vec<FeedEvent>,
+    bytes: usize,
+    gap: bool,
+}
+
+impl Resume {
+    pub const fn new(since: Since, deadline: Instant, ask_again_at: Instant) -> Self {
+        Self { since, deadline, ask_again_at, events: Vec::new(), bytes: 0, gap: false }
+    }
+
+    /// Takes the answer of one shard. Returns whether the part is ready.
+    pub fn handle_part(&mut self, part: SincePart) -> bool {
+        let mut outside = part.covered.clone();
+        outside.remove_all(&self.since.wanted);
+        // A late answer to an earlier request may cover partitions twice, so it is dropped. Its other partitions are
+        // asked for again.
+        if outside.is_empty() {
+            self.since.wanted.remove_all(&part.covered);
+            self.gap |= part.gap;
+            let size = |event: &FeedEvent| event.key.as_bytes().len() + event.value.as_ref().map_or(0, |it| it.len());
+            self.bytes += part.events.iter().map(size).sum::<usize>();
+            self.events.extend(part.events);
+        }
+        self.gap || self.bytes >= MESSAGE_BYTES_MAX || self.since.wanted.is_empty()
+    }
+
+    pub fn finish(self) -> FeedPart {
+        FeedPart { events: self.events, gap: self.gap, remaining: self.since.wanted.into_words() }
+    }
+}

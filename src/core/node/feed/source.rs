@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::message::{FeedBody, FeedMessage, PartitionEvents, Since, SincePart};
-use super::{FLOOR_SANE_MAX, MESSAGE_BYTES_MAX, WANTED_FOR};
+use super::{FLOOR_SANE_MAX, FeedBody, FeedMessage, MESSAGE_BYTES_MAX, PartitionEvents, Since, SincePart, WANTED_FOR};
 use crate::api::FeedEvent;
 use crate::base::rule::{Rule, holds};
 use crate::base::{Instant, NodeId, RequestId, Seq, Version};

@@ -121,7 +121,7 @@ impl Member {
         if !self.requests.iter().any(PendingRequest::awaits_recovery) {
             return;
         }
-        if forbids(Rule::WokenNodesWait, self.pace.has_just_woken(now)) {
+        if forbids(Rule::WokenNodesWait, self.measurements.has_just_woken(now)) {
             return self.listen_before_recovery(now);
         }
         let survivors = self.survivors(now);
@@ -194,7 +194,7 @@ impl Member {
 
     /// Checks that this node agrees to continue with exactly these `survivors`.
     fn check_told(&self, now: Instant, options: &Options, survivors: &[NodeId]) -> Result<(), Error> {
-        if forbids(Rule::WokenNodesWait, self.pace.has_just_woken(now)) {
+        if forbids(Rule::WokenNodesWait, self.measurements.has_just_woken(now)) {
             let why = "it was just paused and doesn't know yet which nodes are alive: try again in a second";
             return Err(Error::Conflict(why.to_owned()));
         }

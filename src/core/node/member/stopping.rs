@@ -1,16 +1,24 @@
-//! Stopping this process: it hands everything over, and then the leader lets it go.
+//! Stopping this process: it hands over leadership and partitions, the leader lets it go, and it says what it has kept.
 //!
 //! A leader first hands over leadership, so that another node can decide the rest. Then the process tells the leader
 //! that it stops, until that is in the log. Its shards give their partitions away, and the leader declares it down
 //! while it still acks. So no node waits for it afterwards.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::Member;
-use crate::api::Error;
-use crate::base::Instant;
+use super::operators::{Awaited, Begun, report, slot_of};
+use crate::api::{Error, Recovered};
+use crate::base::rule::{Rule, forbids, requires};
+use crate::base::{Instant, Level, NodeId, Options, PartitionId, PartitionRecord, SlotSet};
+use crate::codec;
+use crate::control::Command;
+use crate::keep::{Holders, Offer, Word};
 use crate::node::ControlOutput;
+use crate::node::event::found;
 use crate::node::message::ControlMessage;
+use crate::raft::{Payload, ProposeError};
 
 /// How often a node repeats that it stops, until that is committed.
 const TELL_EVERY: Duration = Duration::from_millis(100);
@@ -77,5 +85,229 @@ impl Member {
             return Some(Err(Error::NoQuorum("there is no leader to hand over to".to_owned())));
         }
         None
+    }
+}
+
+// ---- handover -------------------------------------------------------------------------------------------------------
+// Planned transfer of leadership.
+//
+// ```text
+// requested ──▶ no lease is granted or extended ──▶ all leases have ended ──▶ Raft transfers: TimeoutNow, forced election
+//                                                                             ├ the successor leads: this node follows
+//                                                                             └ none leads in time: leases continue
+// ```
+//
+// The order matters. A forced election breaks the voters' promises, and leases depend on them. If a successor were
+// elected while a lease runs, it could move the partitions of the lease's holder, which would go on answering reads.
+
+/// A transfer under way.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Handover {
+    to: NodeId,
+    /// When all leases have ended that were granted before.
+    leases_end_at: Instant,
+    has_begun: bool,
+}
+
+impl Member {
+    /// Whether leases must run out because of a transfer.
+    pub(super) fn withholds_leases(&self) -> bool {
+        forbids(Rule::TransferAwaitsLeases, self.handover.is_some())
+    }
+
+    /// When the transfer can continue.
+    pub(super) fn handover_deadline(&self) -> Instant {
+        self.handover.filter(|handover| !handover.has_begun).map_or(Instant::FAR, |handover| handover.leases_end_at)
+    }
+
+    /// The best successor: of the voters heard lately, the one with the longest log. Nodes that stay in the cluster
+    /// come first.
+    pub(super) fn heir(&self, now: Instant) -> Option<NodeId> {
+        let stays = |node: NodeId| self.state.settings().is_none() || self.state.roster().stays(node.slot);
+        let is_heard = |node: &NodeId| {
+            self.raft.peer_acked_at(*node).is_some_and(|acked| now.since(acked) < self.raft.timing().election)
+        };
+        let others = self.raft.membership().voters.iter().copied().filter(|&node| node != self.me && !self.goes(node));
+        let others = others.filter(|&node| !self.measurements.starves(node));
+        others.filter(is_heard).max_by_key(|&node| (stays(node), self.raft.match_index(node), std::cmp::Reverse(node)))
+    }
+
+    /// Whether `node` was told to stop. It would have to hand over again at once, or has ended already. A transfer
+    /// without an answer costs the leader its leadership, because only a new term ends the forced election.
+    fn goes(&self, node: NodeId) -> bool {
+        let stops = self.state.stopping().union(self.state.let_go());
+        stops.contains(node.slot) && self.state.node(node.slot).node == Some(node) || self.supervisor.is_stopping(node)
+    }
+
+    /// Begins a transfer to the voter `to`.
+    ///
+    /// # Errors
+    /// The reason if it can't begin.
+    pub(super) fn begin_handover(&mut self, now: Instant, to: NodeId) -> Result<(), String> {
+        if self.handover.is_some() || self.raft.transferring().is_some() {
+            return Err("leadership is being handed over already".to_owned());
+        }
+        if !self.raft.is_ready_leader() {
+            return Err("this node doesn't lead, or has only just begun to".to_owned());
+        }
+        if self.goes(to) {
+            return Err("the other node was told to stop".to_owned());
+        }
+        let leases_end_at = self.granter.all_end_at().max(self.leases.ends_at()).max(now);
+        self.handover = Some(Handover { to, leases_end_at, has_begun: false });
+        Ok(())
+    }
+
+    /// Continues a transfer.
+    pub(super) fn advance_handover(&mut self, now: Instant) {
+        let leads = self.is_leader();
+        let Some(handover) = &mut self.handover else { return };
+        if !leads {
+            self.handover = None;
+        } else if !handover.has_begun {
+            let leases_have_ended = requires(Rule::TransferAwaitsLeases, now > handover.leases_end_at);
+            if leases_have_ended {
+                handover.has_begun = true;
+                let to = handover.to;
+                match self.raft.transfer(now, to) {
+                    Ok(()) | Err(ProposeError::Busy) => {}
+                    Err(_) => self.handover = None,
+                }
+            }
+        } else if self.raft.transferring().is_none() {
+            self.handover = None;
+        }
+    }
+
+    /// Hands leadership over if this leader drains, leaves the cluster or stops.
+    pub(super) fn maybe_abdicate(&mut self, now: Instant) {
+        if self.handover.is_some() || !self.raft.is_ready_leader() || self.state.settings().is_none() {
+            return;
+        }
+        if (!self.state.roster().stays(self.me.slot) || self.stops())
+            && now >= self.abdicate_at
+            && let Some(heir) = self.heir(now)
+        {
+            // If the successor doesn't take over, try again later.
+            self.abdicate_at = now + self.raft.timing().election * 5;
+            let _ = self.begin_handover(now, heir);
+        }
+    }
+}
+
+// ---- kept copies ----------------------------------------------------------------------------------------------------
+// What a member says about kept copies: when its process ends, and when a cluster is founded with them.
+
+/// How often a founder repeats to the leader what it has kept.
+const TELL_KEPT_EVERY: Duration = Duration::from_millis(200);
+
+/// What this process kept before it knew the cluster, and when it next tells the leader.
+#[derive(Debug, Default)]
+pub(super) struct Keeping {
+    word: Arc<Word>,
+    tell_at: Instant,
+}
+
+/// The slots that hold the partition of `record`. A copy from the reserve is complete only after it has heard the
+/// others.
+fn holders(record: &PartitionRecord) -> Holders {
+    let PartitionRecord { in_sync, learners, counting, reserve, .. } = *record;
+    if record.is_lost() {
+        Holders::default()
+    } else if reserve.is_called_back || in_sync.is_empty() {
+        let learners = learners.union(reserve.partial);
+        Holders { in_sync: SlotSet::EMPTY, learners, counting: in_sync.union(reserve.complete) }
+    } else {
+        Holders { in_sync, learners, counting }
+    }
+}
+
+impl Member {
+    /// Sets what this process kept before it knew the cluster.
+    pub(in crate::core::node) fn keep_word(&mut self, word: &Arc<Word>) {
+        self.keeping.word = Arc::clone(word);
+    }
+
+    /// Tells the first leader what this founder has kept. The leader decides how the cluster begins.
+    pub(super) fn tell_kept(&mut self, now: Instant, out: &mut Vec<ControlOutput>) {
+        if self.state.settings().is_some() || now < self.keeping.tell_at {
+            return;
+        }
+        let word = || Word::clone(&self.keeping.word);
+        match self.raft.leader() {
+            Some(leader) if leader == self.me => self.supervisor.handle_kept(self.me, word()),
+            // An older program doesn't know this message, and founds an empty cluster.
+            Some(leader) if self.supervisor.releases.of(leader).newest >= Level::SECOND => {
+                out.push(ControlOutput::Stream { to: leader, message: ControlMessage::Kept(word()) });
+            }
+            _ => return,
+        }
+        self.keeping.tell_at = now + TELL_KEPT_EVERY;
+    }
+
+    /// The control state with the whole log applied, to be kept in a file. The last entries may not be committed. No
+    /// node could say so later, and the next leader would commit them. `None` before the cluster is founded.
+    pub(in crate::core::node) fn offer(&self) -> Option<Offer> {
+        self.state.settings()?;
+        let mut state = self.state.clone();
+        let mut index = state.applied().next();
+        while let Some(entry) = self.raft.entry(index) {
+            match &entry.payload {
+                Payload::Command(bytes) => {
+                    let command: Command = codec::decode(bytes).expect("a log entry was validated or proposed here");
+                    state.apply(index, &command);
+                }
+                _ => state.skip_to(index),
+            }
+            index = index.next();
+        }
+        Some(Offer {
+            life: self.me,
+            cluster: self.cluster,
+            generation: self.generation,
+            term: self.raft.last_term(),
+            index: self.raft.last_index(),
+            key_hash: state.key_hash(),
+            members: self.raft.membership().clone(),
+            registered: state.nodes().iter().map(|entry| entry.node).collect(),
+            copies: vec![None; state.table().len()],
+            holders: state.table().iter().map(holders).collect(),
+        })
+    }
+
+    /// An operator gives up the data that only the nodes `without` have kept.
+    pub(super) fn begin_founding(&mut self, options: &Options, without: &[String], dry_run: bool) -> Begun {
+        if self.state.settings().is_some() {
+            let why = "this process belongs to a cluster already: there is nothing to found";
+            return Err(Error::Conflict(why.to_owned()));
+        }
+        self.require_leadership(options)?;
+        let given_up = without.iter().map(|name| slot_of(options, name)).collect::<Result<SlotSet, Error>>()?;
+        let founders: Vec<NodeId> = self.raft.membership().voters.iter().copied().collect();
+        let plan = self.supervisor.plan_without(&founders, given_up);
+        let unnamed = plan.as_ref().map_or(SlotSet::EMPTY, |plan| plan.missing.difference(given_up));
+        if !unnamed.is_empty() {
+            let names: Vec<&str> = unnamed.iter().map(|slot| options.name(slot)).collect();
+            let why =
+                format!("the kept data of {} is missing too: start it with its file, or name it", names.join(", "));
+            return Err(Error::Conflict(why));
+        }
+        let found = plan.filter(|plan| !plan.in_sync.is_empty()).map(|plan| found(&plan));
+        let step = match &found {
+            Some(_) => format!("the cluster goes on with what the nodes other than {} have kept", without.join(", ")),
+            None => "a new and empty cluster is founded".to_owned(),
+        };
+        let numbers = |partitions: &[PartitionId]| partitions.iter().map(|it| it.0).collect();
+        let recovered = found.map(|found| Recovered {
+            clean: found.clean,
+            lossy: numbers(&found.lossy),
+            lost: numbers(&found.lost),
+        });
+        let report = crate::api::AdminReport { recovered, ..report([step]) };
+        if dry_run {
+            return Ok((report, None));
+        }
+        self.supervisor.give_up(given_up);
+        Ok((report, Some(Awaited::Founded)))
     }
 }

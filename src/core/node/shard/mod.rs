@@ -17,43 +17,42 @@
 //!   cluster's leader from an in-sync copy (`docs/protocol.md`, "Reads at the leader").
 //! - Every request is answered once, at its deadline at the latest.
 //! - At most `requests_max` requests wait.
+//!
+//! | file | has |
+//! |---|---|
+//! | `requests` | a client's request: executed, forwarded, delayed or refused |
+//! | `partitions` | the replicas: their records, their outputs, and giving partitions back |
+//! | `listings` | pages of keys from all shards of all nodes |
+//! | `feed_events` | this shard's part of the feed |
+//! | `memory` | the memory limit, and eviction |
+//! | `scans` | how fast learners are filled |
+//! | `verify` | when copies are compared |
 
-mod batch;
-mod degraded;
 mod feed_events;
-mod in_flight;
-mod kept_copies;
 mod listings;
 mod memory;
 mod partitions;
-mod prefetch;
-mod reads;
-mod rebalance;
 mod requests;
-mod ring_order;
 mod scans;
-mod unresponsive;
-mod unsent_answers;
 mod verify;
 
-use in_flight::{InFlight, Origin, Work};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::feed::{Follower, Resume, Source};
-use super::listing_page::Gather;
 use super::message::{AnswerMessage, NodeMessage, PeerMessage, ShardMessage};
 use super::{ControlEvent, Load, View};
 use crate::api::{Consistency, Error, FeedEvent, FeedPart, Operation, Request, Response};
 use crate::base::rule::{Rule, holds};
 use crate::base::{Epoch, InSyncChange, Instant, NodeId, Options, PartitionId, RequestId, ShardId};
 use crate::replica::{self, Replica};
-use kept_copies::Keeping;
+use feed_events::RingOrder;
+use listings::Gather;
 use memory::Evictor;
-use ring_order::RingOrder;
+use partitions::{Keeping, Unresponsive};
+use requests::{InFlight, Origin, Work};
 use scans::Scans;
-use unresponsive::Mute;
 use verify::Verifier;
 
 /// About how many expired records are deleted at a time, in less than a millisecond. Then other work of the shard gets
@@ -173,7 +172,7 @@ pub struct ShardCore {
     deletes_awaited: BTreeSet<PartitionId>,
     /// When to look next for partitions that other nodes should lead.
     give_back_at: Instant,
-    mute: Mute,
+    unresponsive: Unresponsive,
     outputs: VecDeque<ShardOutput>,
     /// The indices of replicas to flush, and the time of their last input.
     unflushed: Vec<usize>,
@@ -226,7 +225,7 @@ impl ShardCore {
             retry_in: Vec::new(),
             deletes_awaited: BTreeSet::new(),
             give_back_at: Instant::FAR,
-            mute: Mute::default(),
+            unresponsive: Unresponsive::default(),
             outputs: VecDeque::new(),
             unflushed: Vec::new(),
             unflushed_since: Instant::ZERO,
@@ -281,7 +280,7 @@ impl ShardCore {
                     self.reject("unregistered_sender");
                 } else if self.owns(partition) {
                     if message.is_answer() {
-                        self.mute.answered(from.slot);
+                        self.unresponsive.answered(from.slot);
                     }
                     self.with_replica(now, partition, |replica, out| replica.handle_message(now, from, message, out));
                 } else {
@@ -340,7 +339,7 @@ impl ShardCore {
     pub fn handle_view(&mut self, now: Instant, view: &Arc<View>) {
         let before = std::mem::replace(&mut self.view, Arc::clone(view));
         if view.has_ended {
-            self.set_aside();
+            self.stop_replicas();
         }
         if before.me != view.me || before.cluster != view.cluster {
             self.forget_cluster();

@@ -1,16 +1,18 @@
 //! The replicas of a shard: creating them, telling them new records, calling them, and handling their outputs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hint::black_box;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::listings::Gather;
 use super::{ShardCore, ShardOutput};
-use crate::api::Error;
-use crate::base::{Instant, PartitionId, PartitionRecord, Slot, SlotSet};
+use crate::api::{Error, Key};
+use crate::base::rule::{Rule, holds, requires};
+use crate::base::{Instant, Level, NodeId, PartitionId, PartitionRecord, Position, Slot, SlotSet};
 use crate::node::View;
-use crate::node::listing_page::Gather;
 use crate::node::message::{PeerMessage, ShardMessage};
-use crate::replica::{self, Replica, ReplicaOptions, ScanRoom};
+use crate::replica::{self, KeptCopy, Message, Replica, ReplicaOptions, ScanRoom};
 
 /// How many replicas learn at a time of a record that can wait. Fewer do if they must drop data, because each dropped
 /// record counts like a replica. This takes some tenths of a millisecond, and then other work gets its turn.
@@ -57,9 +59,9 @@ impl ShardCore {
         let in_ring = replica.ring().held();
         act(replica, &mut out);
         if let Some(since) = replica.in_office_since() {
-            let mute = self.mute.known(now, since, |slot| self.view.registered(slot));
-            if !mute.is_empty() {
-                replica.handle_mute(now, mute, &mut out);
+            let unresponsive = self.unresponsive.known(now, since, |slot| self.view.registered(slot));
+            if !unresponsive.is_empty() {
+                replica.handle_unresponsive(now, unresponsive, &mut out);
             }
         }
         let after = replica.status();
@@ -120,14 +122,14 @@ impl ShardCore {
         }
     }
 
-    pub(super) fn on_replica_output(&mut self, now: Instant, partition: PartitionId, output: replica::Output) {
+    fn on_replica_output(&mut self, now: Instant, partition: PartitionId, output: replica::Output) {
         match output {
             replica::Output::Send { to, message } => {
                 let filling_bytes = message.filling_bytes();
                 self.filled_bytes += filling_bytes;
                 self.scans.charge(&message, filling_bytes);
                 if message.asks() {
-                    self.mute.asked(now, to.slot);
+                    self.unresponsive.asked(now, to.slot);
                 }
                 let message = PeerMessage::Shard(partition, ShardMessage::Replica(message));
                 self.outputs.push_back(ShardOutput::to_peer(to, message));
@@ -141,7 +143,7 @@ impl ShardCore {
             replica::Output::Verified => self.verifier.verified(now, self.index(partition)),
             replica::Output::Damage(damage) => self.on_damage(now, partition, damage),
             replica::Output::Propose(change) => {
-                self.mute.note(now, change.remove, |slot| self.view.registered(slot));
+                self.unresponsive.note(now, change.remove, |slot| self.view.registered(slot));
                 self.outputs.push_back(ShardOutput::Propose(change));
             }
         }
@@ -286,10 +288,283 @@ fn set_member(set: &mut BTreeSet<usize>, index: usize, is_in: bool) {
     }
 }
 
+// ---- prefetch -------------------------------------------------------------------------------------------------------
+// Memory is slow: to find a record among many, the processor waits for it several times. So before the inputs of a batch are
+// handled one by one, everything that they will read is requested at once.
+
+impl ShardCore {
+    /// Prepares for requests on these keys.
+    pub fn prefetch_keys<'a>(&'a self, keys: impl Iterator<Item = &'a Key>) {
+        let replica_of = |key: &Key| self.known_replica(self.view.partition_of(key.as_bytes())?);
+        let places: Vec<(&Replica, &Key)> = keys.filter_map(|key| Some((replica_of(key)?, key))).collect();
+        Replica::prefetch(&places);
+    }
+
+    /// Prepares for messages of other nodes: forwarded requests, and replication, which commits earlier effects.
+    pub fn prefetch_messages(&self, messages: &[PeerMessage]) {
+        let (mut committing, mut places) = (Vec::new(), Vec::new());
+        for message in messages {
+            let PeerMessage::Shard(partition, message) = message else { continue };
+            let Some(replica) = self.known_replica(*partition) else { continue };
+            match message {
+                ShardMessage::Replica(Message::Prepare { .. } | Message::Ack { .. } | Message::Commit { .. }) => {
+                    committing.push(replica);
+                }
+                ShardMessage::Replica(_) => {}
+                ShardMessage::Forward(forward) | ShardMessage::Asked { forward, .. } => {
+                    places.extend(forward.request.operation.key().map(|key| (replica, key)));
+                }
+            }
+        }
+        black_box(committing.iter().fold(0, |sum, replica| sum ^ replica.uncommitted()));
+        places
+            .extend(committing.iter().flat_map(|replica| replica.first_uncommitted_keys().map(|key| (*replica, key))));
+        Replica::prefetch(&places);
+    }
+
+    fn known_replica(&self, partition: PartitionId) -> Option<&Replica> {
+        self.owns(partition).then(|| &self.replicas[self.index(partition)])
+    }
+}
+
+// ---- rebalance ------------------------------------------------------------------------------------------------------
+// Gives partitions back to their target primaries.
+//
+// The target primary of a partition is the first of its owners. After it has died, another owner leads. When it is
+// back and filled, it gets the partition again, so that reads and writes stay spread over all nodes. Each move delays
+// the partition's clients by some milliseconds, so few partitions move at a time.
+//
+// In the same way, a stopping node gives all its partitions to in-sync nodes.
+
+/// How often a shard looks for partitions to give back, while there are some.
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// How many of a thousand partitions a node gives back at a time. Their writes wait meanwhile, and all nodes take part
+/// in each change. With twenty rounds a second, a node in a cluster of six gives everything away within three seconds.
+const PER_THOUSAND_AT_ONCE: usize = 4;
+/// How many partitions a stopping node gives away at a time.
+const HURRIED_AT_ONCE: usize = 64;
+
+impl ShardCore {
+    /// The table has changed, so there may be partitions to give back.
+    pub(super) fn look_for_misplaced(&mut self, now: Instant) {
+        self.give_back_at = self.give_back_at.min(now + LOOK_EVERY);
+    }
+
+    /// Gives back as many partitions as may move now.
+    pub(super) fn give_back(&mut self, now: Instant) {
+        self.give_back_at = Instant::FAR;
+        let view = Arc::clone(&self.view);
+        if view.leader.is_none() || view.settings.is_none() {
+            // A later view will have a leader and start this again.
+            return;
+        }
+        let under_way = self.led.iter().filter(|index| self.replicas[**index].is_giving_back()).count();
+        let hurried = view.stopping.contains(view.me.slot);
+        let at_once = match hurried {
+            true => HURRIED_AT_ONCE,
+            false => view.table.len() * PER_THOUSAND_AT_ONCE / 1000,
+        };
+        let mut room = (at_once / usize::from(self.options.shards)).max(1).saturating_sub(under_way);
+        let mut look_at = Instant::FAR;
+        for index in self.led.clone() {
+            let partition = self.partition(index);
+            let to = match hurried {
+                true => Self::leaving_to(&view, partition),
+                false => Self::giving_to(&view, partition),
+            };
+            let Some(to) = to else { continue };
+            let may_at = self.replicas[index].may_give_back_at(hurried);
+            if room > 0 && may_at.is_some_and(|at| at <= now) {
+                self.with_replica(now, partition, |replica, out| {
+                    room -= usize::from(replica.give_back(now, to, hurried, out));
+                });
+            }
+            look_at = look_at.min(may_at.unwrap_or(now).max(now + LOOK_EVERY));
+        }
+        self.give_back_at = look_at;
+    }
+
+    /// The target primary that may get `partition` from this node. `None` unless all owners are in sync and no change
+    /// of the record is expected.
+    fn giving_to(view: &View, partition: PartitionId) -> Option<Slot> {
+        let record = view.record(partition)?;
+        let to = view
+            .targets
+            .primary(partition)
+            .filter(|to| view.up.difference(view.stopping).contains(*to) && *to != view.me.slot)?;
+        let is_settled = requires(
+            Rule::GiveBackToInSync,
+            view.targets.owners(partition).set().is_subset(record.in_sync)
+                && record.learners.is_empty()
+                && record.former.is_none(),
+        );
+        is_settled.then_some(to)
+    }
+
+    /// The node that gets `partition` from this stopping node: the one that would be its primary if this node died. If all
+    /// in-sync nodes are stopping, the one in the lowest slot gets it, and ends last.
+    fn leaving_to(view: &View, partition: PartitionId) -> Option<Slot> {
+        let record = view.record(partition).filter(|record| record.former.is_none())?;
+        let there = record.in_sync.intersection(view.up);
+        let others = there.difference(view.stopping);
+        if !holds(Rule::StoppingNodesLeadNothing) {
+            return None;
+        }
+        let ends_last = || {
+            let waits = view.level >= Level::SECOND && view.up != view.stopping;
+            there.lowest().filter(|slot| waits && *slot < view.me.slot)
+        };
+        let heir = view.targets.owners(partition).iter().find(|slot| others.contains(*slot));
+        heir.or_else(|| others.lowest()).or_else(ends_last)
+    }
+}
+
+// ---- kept copies ----------------------------------------------------------------------------------------------------
+// Copies that outlive their process: taken over when it ends, and given to the next one.
+
+/// The kept copies of a shard without a cluster.
+#[derive(Debug, Default)]
+pub(super) struct Keeping {
+    /// Copies from before the start. They count if the founded cluster continues with them.
+    given: BTreeMap<PartitionId, KeptCopy>,
+    /// Replicas of a cluster that this process has left. They do nothing more.
+    ended: Vec<Replica>,
+}
+
+impl ShardCore {
+    /// Gives the shard a kept copy of `partition`. It counts if the founded cluster continues with it.
+    pub fn give_kept(&mut self, partition: PartitionId, copy: KeptCopy) {
+        self.keeping.given.insert(partition, copy);
+    }
+
+    /// Forgets the given copies.
+    pub fn drop_given(&mut self) {
+        self.keeping.given.clear();
+    }
+
+    /// The partitions with a copy after this process has ended, and the last effect in each.
+    pub fn kept(&self) -> impl Iterator<Item = (PartitionId, Position)> + '_ {
+        let acting = if !holds(Rule::NoAcksWhileKeeping) { &self.replicas[..] } else { &[] };
+        let all = self.keeping.ended.iter().chain(acting);
+        all.filter_map(|replica| Some((replica.partition(), replica.last_held()?)))
+    }
+
+    /// About how many bytes these copies have.
+    #[must_use]
+    pub fn kept_bytes(&self) -> u64 {
+        self.keeping.ended.iter().map(|replica| replica.status().bytes as u64).sum()
+    }
+
+    /// Takes one of these copies.
+    pub fn take_kept(&mut self, partition: PartitionId) -> Option<KeptCopy> {
+        if !holds(Rule::NoAcksWhileKeeping) {
+            return self.replica(partition)?.clone().take_copy();
+        }
+        let ended = self.keeping.ended.iter_mut().find(|replica| replica.partition() == partition);
+        ended?.take_copy()
+    }
+
+    /// Stops all replicas because this process ends. Their copies can be taken.
+    pub(super) fn stop_replicas(&mut self) {
+        self.keeping.ended = std::mem::take(&mut self.replicas);
+    }
+
+    /// Gives the kept copies to the replicas, if the cluster continues with them.
+    fn restore_kept(&mut self) {
+        for (partition, copy) in std::mem::take(&mut self.keeping.given) {
+            // A process that only joins later may have an old file.
+            let me = self.view.me;
+            let is_copy = |record: &PartitionRecord| record.in_sync.union(record.reserve.complete).contains(me.slot);
+            let is_named =
+                self.view.registered(me.slot) == Some(me) && self.view.record(partition).is_some_and(is_copy);
+            if !self.view.goes_on || !self.owns(partition) || !is_named {
+                continue;
+            }
+            let index = self.index(partition);
+            let replica = &mut self.replicas[index];
+            replica.restore(copy);
+            let status = replica.status();
+            self.table_keys += status.records as u64;
+            self.table_bytes += status.bytes as u64;
+        }
+    }
+}
+
+// ---- unresponsive ---------------------------------------------------------------------------------------------------
+// Unresponsive copies.
+
+/// Nodes that have left something unanswered for too long in a partition led here. Other partitions needn't wait for
+/// them again until they answer.
+///
+/// Only a primary knows this, and only for its own time. A node that was cut off takes all others for unresponsive, and
+/// may get no answer that proves it wrong before it is a primary again. So a partition uses only what was noticed after
+/// its primary took over, and only for the same incarnation.
+///
+/// It is also forgotten after a while without requests, because a node can't answer if it isn't asked:
+///
+/// 1. A primary is cut off from n3 and evicts it. The link is repaired, and nothing needs n3 for a while.
+/// 2. The primary can only send now, and not receive. It writes to a partition where n3 is in sync.
+/// 3. If n3 still counted as unresponsive, it would be evicted at once, while the proof of the primary's own stream is
+///    still fresh. The last in-sync copy would be one that can't fill others.
+#[derive(Debug, Default)]
+pub(super) struct Unresponsive(BTreeMap<Slot, Silence>);
+
+/// How long this counts without new requests: three times the time after which a request is repeated.
+const LAPSES_AFTER: Duration = Duration::from_millis(500);
+
+#[derive(Debug)]
+struct Silence {
+    node: NodeId,
+    since: Instant,
+    /// When it was last sent something that it has to answer.
+    asked_at: Instant,
+}
+
+impl Unresponsive {
+    /// Notes nodes that partitions want to evict. They are unresponsive since now, or since the first such note.
+    pub(super) fn note(&mut self, now: Instant, slots: SlotSet, registered: impl Fn(Slot) -> Option<NodeId>) {
+        for (slot, node) in slots.iter().filter_map(|slot| Some((slot, registered(slot)?))) {
+            if self.0.get(&slot).is_none_or(|known| known.node != node || known.has_lapsed(now)) {
+                self.0.insert(slot, Silence { node, since: now, asked_at: now });
+            }
+        }
+    }
+
+    /// Notes that the node in `slot` was sent something that it has to answer.
+    pub(super) fn asked(&mut self, now: Instant, slot: Slot) {
+        let Some(silence) = self.0.get_mut(&slot) else { return };
+        if silence.has_lapsed(now) {
+            self.0.remove(&slot);
+        } else {
+            silence.asked_at = now;
+        }
+    }
+
+    /// Notes that the node in `slot` has answered.
+    pub(super) fn answered(&mut self, slot: Slot) {
+        self.0.remove(&slot);
+    }
+
+    /// The nodes that count as unresponsive now for a primary that took over at `since`.
+    pub(super) fn known(&self, now: Instant, since: Instant, registered: impl Fn(Slot) -> Option<NodeId>) -> SlotSet {
+        let counts = |slot: Slot, silence: &Silence| {
+            silence.since >= since && registered(slot) == Some(silence.node) && !silence.has_lapsed(now)
+        };
+        self.0.iter().filter(|(slot, silence)| counts(**slot, silence)).map(|(slot, _)| *slot).collect()
+    }
+}
+
+impl Silence {
+    fn has_lapsed(&self, now: Instant) -> bool {
+        now.since(self.asked_at) > LAPSES_AFTER
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::base::Epoch;
+    use crate::base::Incarnation;
 
     #[test]
     fn primaries_learn_required_acks_at_once_and_copies_new_epochs_and_the_rest_can_wait() {
@@ -314,5 +589,59 @@ mod tests {
         let led_by_another = PartitionRecord { epoch: Epoch(8), primary: Some(Slot(1)), ..known };
         assert_eq!(can_wait_if(true, led_by_another), [false, false, true, true]);
         assert_eq!(can_wait(PartitionRecord { learners: slots(&[2]), ..led_by_another }), [false, false, false, true]);
+    }
+
+    const SLOT: Slot = Slot(2);
+
+    fn node(life: u128) -> NodeId {
+        NodeId::new(SLOT, Incarnation(life))
+    }
+
+    fn at(ms: u64) -> Instant {
+        Instant::ZERO + Duration::from_millis(ms)
+    }
+
+    fn noted_at(ms: u64) -> Unresponsive {
+        let mut unresponsive = Unresponsive::default();
+        unresponsive.note(at(ms), SlotSet::from_iter([SLOT]), |_| Some(node(1)));
+        unresponsive
+    }
+
+    fn knows(unresponsive: &Unresponsive, now_ms: u64, since_ms: u64, life: u128) -> bool {
+        unresponsive.known(at(now_ms), at(since_ms), |_| Some(node(life))).contains(SLOT)
+    }
+
+    #[test]
+    fn a_node_stays_unresponsive_until_it_answers() {
+        let mut unresponsive = noted_at(1000);
+        for ms in (1150..4000).step_by(150) {
+            unresponsive.asked(at(ms), SLOT);
+            assert!(knows(&unresponsive, ms, 0, 1), "at {ms} ms");
+        }
+        unresponsive.answered(SLOT);
+        assert!(!knows(&unresponsive, 4000, 0, 1));
+    }
+
+    #[test]
+    fn without_requests_a_node_stops_counting_as_unresponsive() {
+        let mut unresponsive = noted_at(1000);
+        assert!(knows(&unresponsive, 1500, 0, 1));
+        assert!(!knows(&unresponsive, 1501, 0, 1));
+        unresponsive.asked(at(3000), SLOT);
+        assert!(!knows(&unresponsive, 3000, 0, 1));
+    }
+
+    #[test]
+    fn it_counts_for_that_incarnation_and_for_earlier_primaries() {
+        let unresponsive = noted_at(1000);
+        assert!(knows(&unresponsive, 1000, 1000, 1));
+        assert!(!knows(&unresponsive, 1000, 1001, 1) && !knows(&unresponsive, 1000, 0, 2));
+    }
+
+    #[test]
+    fn an_unresponsive_later_incarnation_counts_from_then_on() {
+        let mut unresponsive = noted_at(1000);
+        unresponsive.note(at(1200), SlotSet::from_iter([SLOT]), |_| Some(node(2)));
+        assert!(knows(&unresponsive, 1200, 1200, 2) && !knows(&unresponsive, 1200, 1201, 2));
     }
 }

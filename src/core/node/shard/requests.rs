@@ -1,15 +1,19 @@
 //! Handling requests: they are executed, forwarded, delayed or refused, and answered at their deadline at the latest.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::memory::Room;
-use super::{InFlight, Origin, SWEEP_EVERY, ShardCore, ShardOutput, Work};
-use crate::api::{Change, Consistency, Error, Operation, Request, Response, Value};
+use super::{SWEEP_EVERY, ShardCore, ShardOutput};
+use crate::api::{BatchPart, Change, Consistency, Error, Key, Operation, Request, Response, Value};
 use crate::base::rule::{Rule, forbids, holds, requires};
-use crate::base::{Epoch, FollowerMode, Instant, Level, NodeId, PartitionId, RequestId, ShardId, limits};
+use crate::base::{
+    Epoch, FollowerMode, Instant, KeyHash, Level, NodeId, PartitionId, RequestId, ShardId, SlotSet, limits,
+};
 use crate::node::message::{AnswerMessage, Forward, PeerMessage, ShardMessage};
 use crate::replica;
+use crate::replica::Replica;
 
 /// How much earlier than the sender the receiver of a forwarded request gives up, or a quarter of the time left. So its
 /// answer that it never began a write arrives before the sender has to report an unknown outcome.
@@ -125,7 +129,7 @@ impl ShardCore {
     }
 
     /// The next node for `work`: the leader, which forwards it if necessary, or the primary, as configured.
-    pub(super) fn next_hop(&self, work: &Work, primary: Option<NodeId>) -> Option<NodeId> {
+    fn next_hop(&self, work: &Work, primary: Option<NodeId>) -> Option<NodeId> {
         if work.hops >= limits::HOPS_MAX {
             return None;
         }
@@ -135,12 +139,7 @@ impl ShardCore {
     }
 
     /// Executes `work` on a partition that this node leads.
-    pub(super) fn execute(
-        &mut self,
-        now: Instant,
-        partition: PartitionId,
-        work: Work,
-    ) -> Option<Result<Response, Error>> {
+    fn execute(&mut self, now: Instant, partition: PartitionId, work: Work) -> Option<Result<Response, Error>> {
         self.scans.note_request(now);
         let index = self.index(partition);
         let is_withheld = work.request.operation.is_write() && self.replicas[index].withholds_writes();
@@ -353,14 +352,14 @@ impl ShardCore {
         });
     }
 
-    pub(super) fn note_in_flight(&mut self, now: Instant, id: RequestId, in_flight: InFlight) {
+    fn note_in_flight(&mut self, now: Instant, id: RequestId, in_flight: InFlight) {
         if self.in_flight.is_empty() && self.sweep_at < now {
             self.sweep_at = now + SWEEP_EVERY;
         }
         self.in_flight.insert(id, in_flight);
     }
 
-    pub(super) fn why_not_served(&self, work: &Work) -> String {
+    fn why_not_served(&self, work: &Work) -> String {
         let Some(leader) = self.view.leader else { return "no leader is known".to_owned() };
         let key = work.request.operation.key().map_or(&[][..], |key| key.as_bytes());
         let Some(partition) = self.view.partition_of(key) else { return "this node knows no cluster yet".to_owned() };
@@ -430,4 +429,345 @@ impl ShardCore {
 /// The answer to a read.
 pub(super) fn found(value: Option<Value>) -> Response {
     value.map_or(Response::NotFound, Response::Value)
+}
+
+// ---- in flight ------------------------------------------------------------------------------------------------------
+// Requests that a shard works on, and their origins.
+
+/// A request and its origin.
+#[derive(Debug)]
+pub(super) struct Work {
+    pub(super) origin: Origin,
+    pub(super) request: Request,
+    pub(super) deadline: Instant,
+    pub(super) hops: u8,
+    pub(super) epoch_min: Epoch,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    Client(RequestId),
+    Peer { node: NodeId, id: RequestId, until: Instant },
+}
+
+/// A request that waits for a replica or another node.
+#[derive(Debug)]
+pub(super) enum InFlight {
+    /// A write that waits for a commit in this shard.
+    Writing { origin: Origin, deadline: Instant },
+    /// A request that another node handles.
+    Forwarded { to: NodeId, work: Box<Work> },
+    /// Without a quorum: a read that was sent to all surviving copies. `asked` has those that haven't refused.
+    Survivors { work: Box<Work>, partition: PartitionId, asked: SlotSet, ask_again_at: Instant, gives_up_at: Instant },
+}
+
+impl InFlight {
+    pub(super) const fn deadline(&self) -> Instant {
+        match self {
+            Self::Writing { deadline, .. } => *deadline,
+            Self::Forwarded { work, .. } | Self::Survivors { work, .. } => work.deadline,
+        }
+    }
+
+    pub(super) const fn origin(&self) -> Origin {
+        match self {
+            Self::Writing { origin, .. } => *origin,
+            Self::Forwarded { work, .. } | Self::Survivors { work, .. } => work.origin,
+        }
+    }
+
+    pub(super) fn is_write(&self) -> bool {
+        match self {
+            Self::Writing { .. } => true,
+            Self::Forwarded { work, .. } | Self::Survivors { work, .. } => work.request.operation.is_write(),
+        }
+    }
+}
+
+// ---- reads at once --------------------------------------------------------------------------------------------------
+// Reads that need no request: this node leads the partition, and can answer at once. Most reads are like that, and a request
+// would cost more than they do.
+
+impl ShardCore {
+    /// The value of `key`, as for a linearizable read. `None` if that needs a [request](Self::handle_request).
+    pub fn read_at_once(&mut self, now: Instant, key: &Key) -> Option<Option<Value>> {
+        let index = self.place_led(now, key)?;
+        let value = self.replicas[index].read(now, key).ok()?;
+        self.scans.note_request(now);
+        self.note_use(now, index, key);
+        Some(value)
+    }
+
+    /// The same for those of `keys` that `nths` numbers. Their searches wait for memory together. Puts each value into
+    /// `found`, in the order of `keys`.
+    pub fn read_all_at_once(
+        &mut self,
+        now: Instant,
+        keys: &[&Key],
+        nths: impl Iterator<Item = usize>,
+        found: &mut [Option<Option<Value>>],
+    ) {
+        let led: Vec<(usize, usize)> = nths.filter_map(|nth| Some((nth, self.place_led(now, keys[nth])?))).collect();
+        if led.is_empty() {
+            return;
+        }
+        self.scans.note_request(now);
+        let places: Vec<(&Replica, &Key)> =
+            led.iter().map(|(nth, index)| (&self.replicas[*index], keys[*nth])).collect();
+        for ((nth, _), value) in led.iter().zip(Replica::read_all(now, &places)) {
+            found[*nth] = value.ok();
+        }
+        for (nth, index) in led.into_iter().filter(|(nth, _)| found[*nth].is_some()) {
+            self.note_use(now, index, keys[nth]);
+        }
+    }
+
+    /// The index of the replica that answers reads of `key`. The conditions are those of a request.
+    fn place_led(&mut self, now: Instant, key: &Key) -> Option<usize> {
+        if now >= self.lease_until || self.view.is_degraded(now) || key.as_bytes().len() > self.options.key_bytes_max {
+            return None;
+        }
+        let partition = self.view.partition_of(key.as_bytes()).filter(|partition| self.owns(*partition))?;
+        self.catch_up(now, partition);
+        let leads = self.view.primary(partition) == Some(self.view.me) && !self.view.table[partition.index()].is_lost();
+        leads.then(|| self.index(partition))
+    }
+}
+
+// ---- atomic batches -------------------------------------------------------------------------------------------------
+// Checks of atomic batches: what one partition can do as a whole.
+
+impl ShardCore {
+    /// Whether a batch is within the limits, and has each key once.
+    fn check_batch(&self, parts: &[BatchPart]) -> Result<(), Error> {
+        let options = &self.options;
+        let (bytes, bytes_max) = (parts.iter().map(value_bytes).sum::<usize>(), options.value_bytes_max);
+        let mut keys = BTreeSet::new();
+        let twice = parts.iter().find(|part| !keys.insert(part.key.as_bytes()));
+        let longest = keys.iter().map(|key| key.len()).max().unwrap_or(0);
+        if parts.is_empty() || parts.len() > limits::BATCH_OPS_MAX {
+            let most = limits::BATCH_OPS_MAX;
+            Err(Error::BadRequest(format!("an atomic batch has 1 to {most} operations, and this one {}", parts.len())))
+        } else if let Some(part) = twice {
+            Err(Error::BadRequest(format!("an atomic batch has each key once, and this one has {} twice", part.key)))
+        } else if longest > options.key_bytes_max {
+            let most = options.key_bytes_max;
+            Err(Error::BadRequest(format!("a key has {longest} bytes; at most {most} are allowed")))
+        } else if bytes > bytes_max {
+            // They travel in one message.
+            Err(Error::ValueTooLarge { bytes: bytes as u64, bytes_max: bytes_max as u64 })
+        } else if self.in_flight.len() + self.waiting.len() + self.gathers.len() >= options.requests_max {
+            Err(Error::Busy(format!("{} requests are waiting", options.requests_max)))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Whether all keys of `operation` are in `partition`. Only there they can change together.
+    fn check_places(&self, partition: PartitionId, operation: &Operation) -> Result<(), Error> {
+        let Operation::Batch(parts) = operation else { return Ok(()) };
+        if self.view.key_hash() == Some(KeyHash::Xxh3) {
+            let why = "this cluster was founded by 0.1.0, and can't keep keys together: atomic batches need a new one";
+            return Err(Error::BadRequest(why.to_owned()));
+        }
+        let first = parts.first().map(|part| part.key.as_str()).unwrap_or_default();
+        let elsewhere = parts.iter().find(|part| self.view.partition_of(part.key.as_bytes()) != Some(partition));
+        elsewhere.map_or(Ok(()), |other| {
+            let other = &other.key;
+            Err(Error::BadRequest(format!(
+                "{first} and {other} are in different partitions; keys with the same {{tag}} can change together"
+            )))
+        })
+    }
+}
+
+fn value_bytes(part: &BatchPart) -> usize {
+    match &part.change {
+        Some(Change::Put { value, .. } | Change::Append(value)) => value.len(),
+        _ => 0,
+    }
+}
+
+// ---- without a quorum -----------------------------------------------------------------------------------------------
+// Without a quorum, surviving copies answer reads, marked as degraded, and writes are refused.
+//
+// This begins when there has been no leader for longer than an election takes
+// ([`View::is_degraded`](crate::node::View::is_degraded)). Earlier requests wait until then.
+//
+// ```text
+// read ──▶ my record has this node in sync ──▶ answered from here, uncommitted writes included
+//     └──▶ otherwise                       ──▶ asks all other in-sync copies of the record; the first answer counts
+//                                               no answer: the partition is unavailable, never empty
+// write ─▶ refused: it did not happen
+// ```
+//
+// A replica may answer if its node's last record has it in sync, and its table is complete
+// ([`Replica::holds_all`](crate::replica::Replica::holds_all)). It has every write that was acknowledged under that
+// record. It may also have writes that the next leader drops, and the record may be outdated if its node was cut off
+// before. So every such answer is marked.
+//
+// A node that is asked answers from its own copy or refuses, so a read takes at most one hop.
+
+/// How long a read waits for survivors. Dead nodes never answer.
+pub(super) const SURVIVORS_AWAITED_FOR: Duration = Duration::from_secs(1);
+/// When they are asked again. A connection may have broken with the request in it.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(200);
+
+impl ShardCore {
+    /// Answers `work` on a partition of this shard without a quorum, now or later.
+    fn route_degraded(&mut self, now: Instant, partition: PartitionId, work: Work) -> Option<Result<Response, Error>> {
+        if work.request.operation.is_write() {
+            let error = Error::NoQuorum("nothing can be written until there is one again".to_owned());
+            return self.answered(work.origin, Err(error));
+        }
+        if let Some(response) = self.read_survivor(now, partition, &work.request.operation) {
+            return self.answered(work.origin, Ok(response));
+        }
+        let others = self.view.record(partition).map_or(SlotSet::EMPTY, |record| record.in_sync);
+        let others = others.without(self.view.me.slot);
+        if others.is_empty() || work.hops >= limits::HOPS_MAX {
+            let error = self.no_survivor(partition);
+            return self.answered(work.origin, Err(error));
+        }
+        let id = match work.origin {
+            Origin::Client(id) => id,
+            Origin::Peer { .. } => self.new_id(),
+        };
+        let gives_up_at = work.deadline.min(now + SURVIVORS_AWAITED_FOR);
+        let work = Box::new(work);
+        self.note_in_flight(
+            now,
+            id,
+            InFlight::Survivors { work, partition, asked: others, ask_again_at: now, gives_up_at },
+        );
+        self.ask_survivors(now, id);
+        None
+    }
+
+    /// Answers a node that has no quorum either.
+    fn answer_survivor(&mut self, now: Instant, origin: Origin, partition: PartitionId, forward: &Forward) {
+        // A node that knows a newer epoch also knows a newer in-sync set.
+        let is_current =
+            self.owns(partition) && self.view.record(partition).is_some_and(|record| record.epoch >= forward.epoch);
+        if is_current {
+            self.catch_up(now, partition);
+        }
+        let response = if is_current { self.read_survivor(now, partition, &forward.request.operation) } else { None };
+        let result = response.ok_or_else(|| self.no_survivor(partition));
+        self.reply(origin, result);
+    }
+
+    /// Handles the answer of a node that was asked. An error means only that this node can't answer.
+    pub(super) fn on_survivor_answered(&mut self, id: RequestId, from: NodeId, result: Result<Response, Error>) {
+        let is_registered = self.view.registered(from.slot) == Some(from);
+        let Some(InFlight::Survivors { asked, partition, .. }) = self.in_flight.get_mut(&id) else { return };
+        if !is_registered || !asked.contains(from.slot) {
+            return;
+        }
+        let partition = *partition;
+        if result.is_err() {
+            asked.remove(from.slot);
+            if !asked.is_empty() {
+                return;
+            }
+        }
+        if let Some(in_flight) = self.in_flight.remove(&id) {
+            let result = result.map_err(|_| self.no_survivor(partition));
+            self.reply(in_flight.origin(), result);
+        }
+    }
+
+    /// Retries requests that were sent to a lost leader, and ends those without an answer.
+    fn sweep_degraded(&mut self, now: Instant) {
+        let is_degraded = self.view.is_degraded(now);
+        self.retry |= is_degraded && !self.waiting.is_empty();
+        let mut again = Vec::new();
+        let mut late = Vec::new();
+        for (id, in_flight) in &self.in_flight {
+            match in_flight {
+                InFlight::Forwarded { work, .. } if is_degraded && !work.request.operation.is_write() => late.push(*id),
+                InFlight::Survivors { gives_up_at, .. } if now >= *gives_up_at => late.push(*id),
+                InFlight::Survivors { ask_again_at, .. } if now >= *ask_again_at => again.push(*id),
+                _ => {}
+            }
+        }
+        for id in late {
+            match self.in_flight.remove(&id) {
+                Some(InFlight::Survivors { work, partition, .. }) if is_degraded || now >= work.deadline => {
+                    let error = self.no_survivor(partition);
+                    self.reply(work.origin, Err(error));
+                }
+                // There is a leader again, or the former one is gone.
+                Some(InFlight::Survivors { work, .. } | InFlight::Forwarded { work, .. }) => {
+                    let origin = work.origin;
+                    if let Some(result) = self.route(now, *work) {
+                        self.reply(origin, result);
+                    }
+                }
+                _ => {}
+            }
+        }
+        again.into_iter().for_each(|id| self.ask_survivors(now, id));
+    }
+
+    /// The error if no copy answers. It names the nodes, and can't be taken for an empty answer.
+    pub(super) fn no_survivor(&self, partition: PartitionId) -> Error {
+        let holders = self.view.record(partition).map_or(SlotSet::EMPTY, |record| record.in_sync);
+        let names: Vec<&str> = holders.iter().map(|slot| self.options.name(slot)).collect();
+        let detail = format!("there is no quorum, and none of its copies answers ({})", names.join(", "));
+        Error::Unavailable { partition, detail }
+    }
+
+    /// What the copy on this node holds, if it may answer.
+    fn read_survivor(&self, now: Instant, partition: PartitionId, operation: &Operation) -> Option<Response> {
+        let key: &Key = operation.key()?;
+        let found = self.replicas[self.index(partition)].read_degraded(now, key).ok()?;
+        Some(found.map_or(Response::NotFoundDegraded, Response::Value))
+    }
+
+    fn ask_survivors(&mut self, now: Instant, id: RequestId) {
+        let view = std::sync::Arc::clone(&self.view);
+        let Some(InFlight::Survivors { work, partition, asked, ask_again_at, .. }) = self.in_flight.get_mut(&id) else {
+            return;
+        };
+        *ask_again_at = now + ASK_AGAIN_AFTER;
+        let Some(key) = work.request.operation.key() else { return };
+        let operation = Operation::Get { key: key.clone(), consistency: Consistency::Degraded };
+        let timeout_ms = u32::try_from(work.deadline.since(now).as_millis()).unwrap_or(u32::MAX).max(1);
+        let epoch = view.record(*partition).map(|record| record.epoch).unwrap_or_default();
+        let request = Request::new(operation, timeout_ms);
+        let forward = Box::new(Forward { id, hops: work.hops + 1, epoch, request });
+        for to in asked.iter().filter_map(|slot| view.registered(slot)) {
+            let message = PeerMessage::Shard(*partition, ShardMessage::Forward(forward.clone()));
+            self.outputs.push_back(ShardOutput::to_peer(to, message));
+        }
+    }
+}
+
+// ---- unsent answers -------------------------------------------------------------------------------------------------
+// Answers that didn't fit into the queue to the node that has asked.
+//
+// A queue has room for a few large values, and twenty reads of such values through one follower need more. No node
+// asks for an answer again, so the client would wait until its deadline and not learn the outcome of a write. So
+// answers are kept and sent again at every sweep. They are dropped when their receiver is gone or has stopped waiting.
+// Late answers would only block the queue for others.
+
+impl ShardCore {
+    /// Keeps an answer for the next sweep. If too many are kept, the oldest is dropped, because its receiver gives up
+    /// first.
+    fn keep_unsent(&mut self, to: NodeId, answer: PeerMessage, until: Instant) {
+        if self.unsent.len() >= self.options.requests_max {
+            self.unsent.pop_front();
+        }
+        self.unsent.push_back((to, answer, until));
+    }
+
+    /// Sends the kept answers again. Those that still don't fit come back in the same order.
+    fn sweep_unsent(&mut self, now: Instant) {
+        for (to, message, until) in std::mem::take(&mut self.unsent) {
+            if now < until && self.view.up.contains(to.slot) && self.view.peer(to.slot) == Some(to) {
+                self.outputs.push_back(ShardOutput::Peer { to, message, until });
+            }
+        }
+    }
 }

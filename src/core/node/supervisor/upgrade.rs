@@ -83,8 +83,8 @@ impl Supervisor {
     /// Processes that announce themselves and are too old for the cluster.
     pub(in crate::core::node) fn refused(&self, now: Instant, state: &ControlState) -> impl Iterator<Item = NodeId> {
         let announces = move |joiner: &&super::Joiner| {
-            let is_mute = now.since(joiner.since) > SPEECH_AWAITED_FOR;
-            is_mute && !joiner.is_second && now.since(joiner.heard_at) < SPEECH_AWAITED_FOR
+            let is_unresponsive = now.since(joiner.since) > SPEECH_AWAITED_FOR;
+            is_unresponsive && !joiner.is_second && now.since(joiner.heard_at) < SPEECH_AWAITED_FOR
         };
         let joiners = self.joiners.values().filter(announces).map(|joiner| joiner.node);
         joiners.filter(move |node| self.is_too_old(state, *node))
