@@ -42,10 +42,19 @@ struct Write {
 impl Queue {
     /// The place of the write with this number, or the place for it.
     fn search(&self, number: u64) -> Result<usize, usize> {
-        if self.writes.back().is_none_or(|last| last.number < number) {
-            return Err(self.writes.len());
+        // The place is nearly always close to the end, which is in the processor's cache. So the search begins there, with
+        // steps that double.
+        let (mut low, mut high, mut step) = (self.writes.len(), self.writes.len(), 1);
+        while low > 0 && self.writes[low - 1].number >= number {
+            high = low - 1;
+            low = high.saturating_sub(step);
+            step *= 2;
         }
-        self.writes.binary_search_by_key(&number, |write| write.number)
+        while low < high {
+            let middle = usize::midpoint(low, high);
+            if self.writes[middle].number < number { low = middle + 1 } else { high = middle }
+        }
+        if self.writes.get(low).is_some_and(|write| write.number == number) { Ok(low) } else { Err(low) }
     }
 
     fn remembered(&self, write: &Write) -> Remembered {

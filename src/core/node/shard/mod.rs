@@ -40,6 +40,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustc_hash::FxHashMap;
+
 use super::feed::{Follower, Resume, Source};
 use super::message::{AnswerMessage, NodeMessage, PeerMessage, ShardMessage};
 use super::{ControlEvent, Load, View};
@@ -154,7 +156,8 @@ pub struct ShardCore {
     /// The bytes of tables that were sent to learners.
     filled_bytes: u64,
     scans: Scans,
-    in_flight: BTreeMap<RequestId, InFlight>,
+    /// Its order is arbitrary: search it with [`ShardCore::in_flight_where`].
+    in_flight: FxHashMap<RequestId, InFlight>,
     /// Waiting requests, with their partitions.
     waiting: Vec<(PartitionId, Work)>,
     gathers: BTreeMap<RequestId, Gather>,
@@ -211,7 +214,7 @@ impl ShardCore {
             table_keys: 0,
             others_bytes: 0,
             filled_bytes: 0,
-            in_flight: BTreeMap::new(),
+            in_flight: FxHashMap::default(),
             waiting: Vec::new(),
             gathers: BTreeMap::new(),
             source: Source::default(),

@@ -18,6 +18,8 @@ use crate::replica::Replica;
 /// How much earlier than the sender the receiver of a forwarded request gives up, or a quarter of the time left. So its
 /// answer that it never began a write arrives before the sender has to report an unknown outcome.
 const ANSWER_TRAVELS_FOR: Duration = SWEEP_EVERY.saturating_mul(3);
+/// A shard keeps the memory for so many requests in flight.
+const IN_FLIGHT_KEPT: usize = 512;
 
 impl ShardCore {
     pub(super) fn check(&self, request: &Request) -> Result<(), Error> {
@@ -352,6 +354,14 @@ impl ShardCore {
         });
     }
 
+    /// The requests in flight for which `is_wanted` holds, the oldest first.
+    pub(super) fn in_flight_where(&self, is_wanted: impl Fn(&InFlight) -> bool) -> Vec<RequestId> {
+        let wanted = self.in_flight.iter().filter(|(_, in_flight)| is_wanted(in_flight));
+        let mut ids: Vec<RequestId> = wanted.map(|(id, _)| *id).collect();
+        ids.sort_unstable();
+        ids
+    }
+
     fn note_in_flight(&mut self, now: Instant, id: RequestId, in_flight: InFlight) {
         if self.in_flight.is_empty() && self.sweep_at < now {
             self.sweep_at = now + SWEEP_EVERY;
@@ -383,12 +393,8 @@ impl ShardCore {
             let answers = view.let_go.contains(to.slot) && work.request.operation.is_write();
             !is_known || !view.up.contains(to.slot) && !answers
         };
-        let gone: Vec<RequestId> = self
-            .in_flight
-            .iter()
-            .filter(|(_, in_flight)| matches!(in_flight, InFlight::Forwarded { to, work } if is_gone(*to, work)))
-            .map(|(id, _)| *id)
-            .collect();
+        let gone = self
+            .in_flight_where(|in_flight| matches!(in_flight, InFlight::Forwarded { to, work } if is_gone(*to, work)));
         for id in gone {
             let Some(InFlight::Forwarded { to, work }) = self.in_flight.remove(&id) else { continue };
             // This is also true with an idempotency key. The write would be executed only once, but the refusal of a
@@ -411,9 +417,9 @@ impl ShardCore {
         self.sweep_feed(now);
         self.sweep_degraded(now);
         self.sweep_unsent(now);
-        let late: Vec<RequestId> =
-            self.in_flight.iter().filter(|(_, in_flight)| now >= in_flight.deadline()).map(|(id, _)| *id).collect();
-        for id in late {
+        // A sweep visits the whole capacity, which a burst of requests leaves large.
+        self.in_flight.shrink_to(IN_FLIGHT_KEPT.max(4 * self.in_flight.len()));
+        for id in self.in_flight_where(|in_flight| now >= in_flight.deadline()) {
             let Some(in_flight) = self.in_flight.remove(&id) else { continue };
             let detail = "the deadline passed while it was under way".to_owned();
             let error =
@@ -681,16 +687,14 @@ impl ShardCore {
     fn sweep_degraded(&mut self, now: Instant) {
         let is_degraded = self.view.is_degraded(now);
         self.retry |= is_degraded && !self.waiting.is_empty();
-        let mut again = Vec::new();
-        let mut late = Vec::new();
-        for (id, in_flight) in &self.in_flight {
-            match in_flight {
-                InFlight::Forwarded { work, .. } if is_degraded && !work.request.operation.is_write() => late.push(*id),
-                InFlight::Survivors { gives_up_at, .. } if now >= *gives_up_at => late.push(*id),
-                InFlight::Survivors { ask_again_at, .. } if now >= *ask_again_at => again.push(*id),
-                _ => {}
-            }
-        }
+        let late = self.in_flight_where(|in_flight| match in_flight {
+            InFlight::Forwarded { work, .. } => is_degraded && !work.request.operation.is_write(),
+            InFlight::Survivors { gives_up_at, .. } => now >= *gives_up_at,
+            InFlight::Writing { .. } => false,
+        });
+        let again = self.in_flight_where(|in_flight| {
+            matches!(in_flight, InFlight::Survivors { gives_up_at, ask_again_at, .. } if (*ask_again_at..*gives_up_at).contains(&now))
+        });
         for id in late {
             match self.in_flight.remove(&id) {
                 Some(InFlight::Survivors { work, partition, .. }) if is_degraded || now >= work.deadline => {
