@@ -188,6 +188,47 @@ pub struct ReplicaStatus {
     pub rotten: usize,
 }
 
+/// What has changed in a replica, for the accounts of its shard: see [`Replica::take_changes`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Changes {
+    /// How many more records it has.
+    pub records: i64,
+    /// How much its table and tail have grown.
+    pub bytes: i64,
+    /// How much its ring has grown.
+    pub ring_bytes: i64,
+    /// How many effects it has applied, and added to its ring.
+    pub applied: u64,
+    /// The last effect in its ring before these.
+    pub applied_after: Seq,
+    /// How many effects have left its ring, because that started over.
+    pub forgotten: usize,
+    /// The bytes of its scans under way, before and now.
+    pub scan_bytes: (u64, u64),
+    /// Whether it can serve requests that it couldn't before.
+    pub serves_more: bool,
+    /// Whether it has become a backup.
+    pub became_backup: bool,
+    /// Whether it has rotten records, if their number has changed.
+    pub has_rotten: Option<bool>,
+}
+
+/// The state of a replica at the last [`Replica::take_changes`].
+#[derive(Clone, Copy, Debug, Default)]
+struct Reported {
+    records: usize,
+    bytes: usize,
+    ring_bytes: usize,
+    ring_held: usize,
+    ring_pushed: u64,
+    ring_last: Seq,
+    scan_bytes: u64,
+    rotten: usize,
+    role: ReplicaRole,
+    serves: bool,
+    withholds_writes: bool,
+}
+
 /// One copy of one partition.
 ///
 /// Invariants ([`Replica::check_invariants`]):
@@ -225,6 +266,7 @@ pub struct Replica {
     verifying: Verifying,
     /// Whether more may be sent to learners.
     scan_room: ScanRoom,
+    reported: Reported,
 }
 
 impl Replica {
@@ -251,6 +293,7 @@ impl Replica {
             unsure: None,
             verifying: Verifying::default(),
             scan_room: ScanRoom { has_room: true, is_hurried: true, ..ScanRoom::default() },
+            reported: Reported::default(),
         }
     }
 
@@ -460,9 +503,45 @@ impl Replica {
         &self.ring
     }
 
-    /// Drops the oldest effect of its ring.
-    pub fn evict_from_ring(&mut self) {
-        self.ring.evict();
+    /// Drops the oldest effect of its ring, and returns the freed bytes. [`Replica::take_changes`] doesn't repeat that.
+    pub fn evict_from_ring(&mut self) -> usize {
+        let Some(bytes) = self.ring.evict() else { return 0 };
+        self.reported.ring_bytes = self.reported.ring_bytes.saturating_sub(bytes);
+        self.reported.ring_held = self.reported.ring_held.saturating_sub(1);
+        bytes
+    }
+
+    /// What has changed since the last call.
+    pub fn take_changes(&mut self) -> Changes {
+        let now = Reported {
+            records: self.table.len(),
+            bytes: self.table.bytes() + self.tail.bytes(),
+            ring_bytes: self.ring.bytes(),
+            ring_held: self.ring.held(),
+            ring_pushed: self.ring.pushed(),
+            ring_last: self.ring.last(),
+            scan_bytes: self.scans_under_way(),
+            rotten: self.verifying.rotten(),
+            role: self.role,
+            serves: self.is_serving(),
+            withholds_writes: self.withholds_writes(),
+        };
+        let before = std::mem::replace(&mut self.reported, now);
+        let applied = now.ring_pushed - before.ring_pushed;
+        Changes {
+            records: now.records as i64 - before.records as i64,
+            bytes: now.bytes as i64 - before.bytes as i64,
+            ring_bytes: now.ring_bytes as i64 - before.ring_bytes as i64,
+            applied,
+            applied_after: before.ring_last,
+            forgotten: before.ring_held + applied as usize - now.ring_held,
+            scan_bytes: (before.scan_bytes, now.scan_bytes),
+            serves_more: now.serves && !before.serves
+                || before.withholds_writes && !now.withholds_writes
+                || now.rotten < before.rotten,
+            became_backup: now.role == ReplicaRole::Backup && before.role != ReplicaRole::Backup,
+            has_rotten: (now.rotten != before.rotten).then_some(now.rotten > 0),
+        }
     }
 
     /// All later versions of this replica are above `floor`. Its successor has its own versions.

@@ -103,10 +103,11 @@ impl Ring {
         self.entries.push_back(entry);
     }
 
-    /// Drops the oldest effect, if there is one.
-    pub(super) fn evict(&mut self) {
-        let Some(entry) = self.entries.pop_front() else { return };
-        self.bytes -= entry.bytes();
+    /// Drops the oldest effect, if there is one, and returns its size.
+    pub(super) fn evict(&mut self) -> Option<usize> {
+        let entry = self.entries.pop_front()?;
+        let bytes = entry.bytes();
+        self.bytes -= bytes;
         (self.base, self.base_stamp) = (entry.seq, entry.stamp);
         if self.entries.is_empty() {
             // An idle partition keeps no large buffer, because there are thousands.
@@ -115,6 +116,7 @@ impl Ring {
             // The same is true of one that was busy once.
             give_back_room(&mut self.entries);
         }
+        Some(bytes)
     }
 
     /// The number of effects.
@@ -226,13 +228,13 @@ mod tests {
     #[test]
     fn dropped_effects_are_a_gap_only_for_viewers_that_have_not_seen_them() {
         let mut ring = ring();
-        (0..2).for_each(|_| ring.evict());
+        (0..2).for_each(|_| _ = ring.evict());
         assert_eq!((ring.base(), ring.last(), numbers(&ring, 2)), (Seq(2), Seq(5), Some(vec![3, 4, 5])));
         assert_eq!(numbers(&ring, 1), None);
         assert_eq!(numbers(&ring, 9), Some(vec![]));
         assert_eq!(ring.resume(&cursor(&[(0, 19)])), None, "2 is gone");
         assert_eq!(ring.resume(&cursor(&[(0, 20)])), Some(Seq(2)));
-        (0..9).for_each(|_| ring.evict());
+        (0..9).for_each(|_| _ = ring.evict());
         ring.check_invariants();
         assert_eq!((ring.base(), ring.bytes(), ring.pushed()), (Seq(5), 0, 5));
         assert_eq!(ring.resume(&cursor(&[(1, 6)])), Some(Seq(5)));
@@ -244,7 +246,7 @@ mod tests {
     fn a_shrinking_ring_frees_memory_before_it_is_empty() {
         let mut ring = Ring::default();
         (1..=1000).for_each(|seq| ring.push(entry(seq, Some(0), seq)));
-        (0..990).for_each(|_| ring.evict());
+        (0..990).for_each(|_| _ = ring.evict());
         assert!(ring.entries.capacity() <= 64, "{} for {}", ring.entries.capacity(), ring.held());
     }
 

@@ -72,10 +72,7 @@ impl ShardCore {
         let bytes_max = (limits::FEED_BYTES_MAX as u64).min(memory / MEMORY_PART);
         while self.ring_order.held() > effects_max || self.ring_bytes > bytes_max {
             let Some(oldest) = self.ring_order.pop() else { return };
-            let replica = &mut self.replicas[oldest];
-            let before = replica.ring().bytes();
-            replica.evict_from_ring();
-            self.ring_bytes -= (before - replica.ring().bytes()) as u64;
+            self.ring_bytes -= self.replicas[oldest].evict_from_ring() as u64;
         }
     }
 

@@ -12,7 +12,7 @@ use crate::base::rule::{Rule, holds, requires};
 use crate::base::{Instant, Level, NodeId, PartitionId, PartitionRecord, Position, Slot, SlotSet};
 use crate::node::View;
 use crate::node::message::{PeerMessage, ShardMessage};
-use crate::replica::{self, KeptCopy, Message, Replica, ReplicaOptions, ScanRoom};
+use crate::replica::{self, Changes, KeptCopy, Message, Replica, ReplicaOptions, ScanRoom};
 
 /// How many replicas learn at a time of a record that can wait. Fewer do if they must drop data, because each dropped
 /// record counts like a replica. This takes some tenths of a millisecond, and then other work gets its turn.
@@ -50,13 +50,8 @@ impl ShardCore {
         self.acts += 1;
         self.acted_on_at[index] = self.acts;
         let replica = &mut self.replicas[index];
-        let before = replica.status();
-        let withheld = replica.withholds_writes();
-        let scans = replica.scans_under_way();
         let shut_out = self.view.shut_out(partition);
-        replica.set_scan_room(ScanRoom { shut_out, ..self.scans.room(now, index, scans) });
-        let ring = (replica.ring().pushed(), replica.ring().last(), replica.ring().bytes() as u64);
-        let in_ring = replica.ring().held();
+        replica.set_scan_room(ScanRoom { shut_out, ..self.scans.room(now, index, replica.scans_under_way()) });
         act(replica, &mut out);
         if let Some(since) = replica.in_office_since() {
             let unresponsive = self.unresponsive.known(now, since, |slot| self.view.registered(slot));
@@ -64,35 +59,38 @@ impl ShardCore {
                 replica.handle_unresponsive(now, unresponsive, &mut out);
             }
         }
-        let after = replica.status();
-        self.table_keys = self.table_keys + after.records as u64 - before.records as u64;
-        self.table_bytes = self.table_bytes + after.bytes as u64 - before.bytes as u64;
-        let pushed = replica.ring().pushed() - ring.0;
-        self.ring_bytes = self.ring_bytes + replica.ring().bytes() as u64 - ring.2;
-        self.scans.note(now, index, (scans, replica.scans_under_way()), replica.waits_to_scan());
-        let serves = !before.serving && after.serving || withheld && !replica.withholds_writes();
-        if serves || after.rotten < before.rotten || pushed > 0 && self.deletes_awaited.remove(&partition) {
+        let changes = replica.take_changes();
+        self.on_replica_changes(now, index, &changes);
+        for output in out.drain(..) {
+            self.on_replica_output(now, partition, output);
+        }
+        self.scratch = out;
+    }
+
+    /// Updates the shard's accounts, timers and feed after a replica has acted.
+    fn on_replica_changes(&mut self, now: Instant, index: usize, changes: &Changes) {
+        let partition = self.partition(index);
+        self.table_keys = self.table_keys.wrapping_add_signed(changes.records);
+        self.table_bytes = self.table_bytes.wrapping_add_signed(changes.bytes);
+        self.ring_bytes = self.ring_bytes.wrapping_add_signed(changes.ring_bytes);
+        self.scans.note(now, index, changes.scan_bytes, self.replicas[index].waits_to_scan());
+        if changes.serves_more || changes.applied > 0 && self.deletes_awaited.remove(&partition) {
             self.retry_in.push(partition);
         }
-        self.verifier.note(now, index, &before, &after);
-        if replica.has_gathered() {
+        self.verifier.note(now, index, changes);
+        if self.replicas[index].has_gathered() {
             self.unflushed.push(index);
             self.unflushed_since = now;
         } else {
             self.arm(now, index);
         }
-        self.ring_order.push(index, pushed);
-        let forgotten = in_ring + pushed as usize - self.replicas[index].ring().held();
-        if forgotten > 0 {
-            self.ring_order.forget(index, forgotten);
+        self.ring_order.push(index, changes.applied);
+        if changes.forgotten > 0 {
+            self.ring_order.forget(index, changes.forgotten);
         }
-        if pushed > 0 {
-            self.on_applied(now, index, ring.1);
+        if changes.applied > 0 {
+            self.on_applied(now, index, changes.applied_after);
         }
-        for output in out.drain(..) {
-            self.on_replica_output(now, partition, output);
-        }
-        self.scratch = out;
     }
 
     /// Sets the timer of a replica, if it is due earlier than before.
@@ -256,7 +254,8 @@ impl ShardCore {
         self.ring_order.clear();
         self.ring_bytes = 0;
         self.gathers.values_mut().for_each(Gather::forget);
-        for (_, in_flight) in std::mem::take(&mut self.in_flight) {
+        for id in self.in_flight_where(|_| true) {
+            let Some(in_flight) = self.in_flight.remove(&id) else { continue };
             let detail = "this node left its cluster".to_owned();
             let is_write = in_flight.is_write();
             let error = if is_write { Error::OutcomeUnknown(detail) } else { Error::NoQuorum(detail) };
@@ -483,9 +482,9 @@ impl ShardCore {
             let index = self.index(partition);
             let replica = &mut self.replicas[index];
             replica.restore(copy);
-            let status = replica.status();
-            self.table_keys += status.records as u64;
-            self.table_bytes += status.bytes as u64;
+            let changes = replica.take_changes();
+            self.table_keys = self.table_keys.wrapping_add_signed(changes.records);
+            self.table_bytes = self.table_bytes.wrapping_add_signed(changes.bytes);
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::api::Key;
 use crate::base::{Instant, NodeId, PartitionId, Rng};
 use crate::node::message::{NodeMessage, PartitionDigest, PeerMessage};
 use crate::node::{ControlEvent, Load};
-use crate::replica::{Damage, Fault, ReplicaRole, ReplicaStatus};
+use crate::replica::{Changes, Damage, Fault, ReplicaRole};
 
 /// The steps of a round: two for each partition, but at most this many.
 const STEPS_MAX: usize = 32;
@@ -115,16 +115,16 @@ impl Verifier {
         self.equal_at[index] = now;
     }
 
-    /// The state of a replica has changed from `before` to `after`.
-    pub(super) fn note(&mut self, now: Instant, index: usize, before: &ReplicaStatus, after: &ReplicaStatus) {
-        if after.role == ReplicaRole::Backup && before.role != ReplicaRole::Backup {
+    /// A replica has changed.
+    pub(super) fn note(&mut self, now: Instant, index: usize, changes: &Changes) {
+        if changes.became_backup {
             // A filled table was hashed on arrival, and a former primary's table is right by definition.
             self.equal_at[index] = now;
         }
-        if after.rotten > 0 {
-            self.rotten.insert(index);
-        } else if before.rotten > 0 {
-            self.rotten.remove(&index);
+        match changes.has_rotten {
+            Some(true) => _ = self.rotten.insert(index),
+            Some(false) => _ = self.rotten.remove(&index),
+            None => {}
         }
     }
 
