@@ -1,6 +1,8 @@
 //! Validated keys and content types.
 
+use std::cmp::Ordering;
 use std::fmt;
+use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use bincode::de::{BorrowDecoder, Decoder};
@@ -11,9 +13,18 @@ use thiserror::Error;
 
 use crate::base::{Blob, borrow_decode_bytes, decode_bytes, encode_bytes, limits};
 
-/// A key: 1 to 1024 bytes of UTF-8. Clones share the bytes. Keys order by their bytes.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Key(Arc<[u8]>);
+/// A key: 1 to 1024 bytes of UTF-8. Clones are cheap. Keys order by their bytes.
+#[derive(Clone)]
+pub struct Key(Form);
+
+/// Keys up to this length need no allocation, and no access to other memory. It makes a key 32 bytes large.
+const INLINE_BYTES_MAX: usize = 30;
+
+#[derive(Clone)]
+enum Form {
+    Inline { length: u8, bytes: [u8; INLINE_BYTES_MAX] },
+    Shared(Arc<[u8]>),
+}
 
 /// The prefix of internal keys, such as chunks of files. U+10FFFF is reserved by Unicode for programs' internal use,
 /// and sorts after all other characters. Listings and the feed include such keys only if the requested prefix begins
@@ -61,25 +72,37 @@ impl Key {
                 return Err(KeyError::TooLong { bytes: count, bytes_max: limits::KEY_BYTES_MAX });
             }
             // Quicker than the check for UTF-8.
-            _ if bytes.is_ascii() => return Ok(Self(Arc::from(bytes))),
+            _ if bytes.is_ascii() => return Ok(Self::of_valid(bytes)),
             _ => {}
         }
         match std::str::from_utf8(bytes) {
-            Ok(_) => Ok(Self(Arc::from(bytes))),
+            Ok(_) => Ok(Self::of_valid(bytes)),
             Err(error) => Err(KeyError::NotUtf8 { at: error.valid_up_to() }),
         }
     }
 
+    #[inline]
+    fn of_valid(valid: &[u8]) -> Self {
+        let mut bytes = [0; INLINE_BYTES_MAX];
+        let Some(place) = bytes.get_mut(..valid.len()) else { return Self(Form::Shared(Arc::from(valid))) };
+        place.copy_from_slice(valid);
+        Self(Form::Inline { length: valid.len() as u8, bytes })
+    }
+
     /// Its bytes.
     #[must_use]
+    #[inline]
     pub fn as_bytes(&self) -> &[u8] {
-        &self.0
+        match &self.0 {
+            Form::Inline { length, bytes } => &bytes[..usize::from(*length).min(INLINE_BYTES_MAX)],
+            Form::Shared(bytes) => bytes,
+        }
     }
 
     /// Whether the key is internal.
     #[must_use]
     pub fn is_reserved(&self) -> bool {
-        self.0.starts_with(RESERVED.as_bytes())
+        self.as_bytes().starts_with(RESERVED.as_bytes())
     }
 
     /// Whether a key with these bytes is internal, or that of a file.
@@ -91,7 +114,7 @@ impl Key {
     /// Its text.
     #[must_use]
     pub fn as_str(&self) -> &str {
-        std::str::from_utf8(&self.0).expect("a key was checked to be UTF-8 when it was made")
+        std::str::from_utf8(self.as_bytes()).expect("a key was checked to be UTF-8 when it was made")
     }
 }
 
@@ -105,7 +128,36 @@ impl std::str::FromStr for Key {
 
 impl std::borrow::Borrow<[u8]> for Key {
     fn borrow(&self) -> &[u8] {
-        &self.0
+        self.as_bytes()
+    }
+}
+
+impl PartialEq for Key {
+    #[inline]
+    fn eq(&self, other: &Self) -> bool {
+        self.as_bytes() == other.as_bytes()
+    }
+}
+
+impl Eq for Key {}
+
+impl Ord for Key {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.as_bytes().cmp(other.as_bytes())
+    }
+}
+
+impl PartialOrd for Key {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Hash for Key {
+    #[inline]
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        self.as_bytes().hash(hasher);
     }
 }
 
@@ -123,7 +175,7 @@ impl fmt::Debug for Key {
 
 impl Encode for Key {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        encode_bytes(&self.0, encoder)
+        encode_bytes(self.as_bytes(), encoder)
     }
 }
 
@@ -233,5 +285,22 @@ impl<Context> Decode<Context> for ContentType {
 impl<'de, Context> BorrowDecode<'de, Context> for ContentType {
     fn borrow_decode<D: BorrowDecoder<'de, Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
         borrow_decode_bytes(decoder, Self::from_stored_bytes)?.ok_or(DecodeError::Other("not a content type"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_and_long_keys_compare_and_hash_by_their_bytes() {
+        let texts: Vec<String> =
+            (1..2 * INLINE_BYTES_MAX).flat_map(|length| ["a".repeat(length), "a".repeat(length) + "\0"]).collect();
+        let key = |text: &String| Key::new(text).expect("a key");
+        for (one, other) in texts.iter().flat_map(|one| texts.iter().map(move |other| (one, other))) {
+            assert_eq!((key(one).cmp(&key(other)), key(one) == key(other)), (one.cmp(other), one == other));
+        }
+        let set: rustc_hash::FxHashSet<Key> = texts.iter().map(key).collect();
+        assert!(texts.iter().all(|text| set.get(text.as_bytes()).is_some_and(|key| key.as_str() == text)));
     }
 }
