@@ -148,7 +148,9 @@ const READ_URL_SAFE: GeneralPurpose = GeneralPurpose::new(&alphabet::URL_SAFE, L
 /// # Errors
 /// If the text is not base64. The error has the position.
 pub fn from_base64(text: &str) -> Result<Vec<u8>, String> {
-    let engine = if text.contains(['-', '_']) { READ_URL_SAFE } else { READ_STANDARD };
+    // Two searches for a byte are many times faster than one for either character.
+    let engine =
+        if text.as_bytes().contains(&b'-') || text.as_bytes().contains(&b'_') { READ_URL_SAFE } else { READ_STANDARD };
     engine.decode(text).map_err(|error| format!("not base64: {error}"))
 }
 
