@@ -13,6 +13,8 @@ mod trio;
 use std::hint::black_box;
 use std::process::ExitCode;
 
+#[cfg(feature = "mimalloc")]
+use jumpgate::adapters::allocator::Allocator;
 use jumpgate::api::Key;
 use jumpgate::base::{KeyHash, Options, SlotSet};
 use jumpgate::placement::{KeyPlaces, PlacementMap};
@@ -23,7 +25,7 @@ use trio::{Carrier, Trio};
 /// That of the program.
 #[cfg(feature = "mimalloc")]
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: Allocator = Allocator;
 
 const PARTITIONS: u16 = 4096;
 /// The records of one partition, if 100,000 keys are spread over all.
@@ -78,6 +80,8 @@ fn writes(carrier: Carrier, at_once: usize, count: usize) {
 }
 
 fn main() -> ExitCode {
+    #[cfg(feature = "mimalloc")]
+    Allocator::open_cache();
     let arguments: Vec<String> = std::env::args().skip(1).filter(|argument| argument != "--bench").collect();
     match arguments.as_slice() {
         [] => {

@@ -39,6 +39,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{Level, debug, info};
 
+#[cfg(feature = "mimalloc")]
+use crate::adapters::allocator::Allocator;
 use crate::base::{self, Incarnation, NodeId, Options, ShardId, Slot, limits};
 use crate::codec::frame::Frame;
 use crate::codec::{Keyring, NameHash};
@@ -495,8 +497,10 @@ fn run(server: impl Future<Output = Result<(), ServerError>>) -> Result<(), Serv
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
         debug!("huge pages stay on: {error}");
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-    let runtime = runtime.map_err(ServerError::system("starting the runtime"))?;
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    #[cfg(feature = "mimalloc")]
+    builder.on_thread_start(Allocator::open_cache).on_thread_stop(Allocator::close_cache);
+    let runtime = builder.enable_all().build().map_err(ServerError::system("starting the runtime"))?;
     let result = runtime.block_on(server);
     // An unresponsive name server may block a thread for longer than a container has to stop.
     runtime.shutdown_background();

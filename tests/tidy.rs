@@ -51,6 +51,7 @@ const LAYOUT: &[Module] = &[
     pure("keep", &["base", "codec", "api", "raft", "store", "replica"]),
     pure("node", &["base", "codec", "api", "raft", "placement", "store", "control", "replica", "keep"]),
     pure("sim", &["base", "codec", "api", "raft", "placement", "store", "control", "replica", "keep", "node"]),
+    adapter("allocator", &[]),
     adapter("telemetry", &["base"]),
     adapter("service", &["base", "codec", "api"]),
     adapter("runtime", &["base", "codec", "api", "replica", "keep", "node", "service", "telemetry"]),
@@ -73,6 +74,7 @@ const LAYOUT: &[Module] = &[
             "replica",
             "keep",
             "node",
+            "allocator",
             "telemetry",
             "service",
             "runtime",
@@ -83,7 +85,7 @@ const LAYOUT: &[Module] = &[
         ],
     ),
     adapter("cli", &["base", "api", "access", "placement", "files", "server", "client", "config"]),
-    adapter("main", &["base", "api", "server", "client", "config", "cli"]),
+    adapter("main", &["base", "api", "allocator", "server", "client", "config", "cli"]),
 ];
 
 /// What a pure module must not use: sockets, clocks, threads, locks.

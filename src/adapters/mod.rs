@@ -1,5 +1,7 @@
-//! What connects the pure core to the world: sockets, threads, the clock, logs and metrics.
+//! What connects the pure core to the world: sockets, threads, the clock, memory, logs and metrics.
 
+#[cfg(feature = "mimalloc")]
+pub mod allocator;
 pub mod net;
 pub mod runtime;
 pub mod service;
