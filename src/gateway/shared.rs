@@ -12,7 +12,7 @@ use super::cors::Origins;
 use super::hosts::Hosts;
 use super::pages::Pages;
 use crate::api::{self, Error, Once, Operation, Outcome};
-use crate::service::{self, Answer, Core};
+use crate::service::{Answer, Core};
 use crate::telemetry::traffic::LogBudget;
 
 /// Shared by all connections of a gateway.
@@ -111,13 +111,13 @@ pub(super) async fn wait(
 ) -> Result<api::Response, Error> {
     let mut later = match answer {
         Answer::Now(result) => return result,
-        Answer::Later(receiver) => receiver,
+        Answer::Later(later) => later,
     };
     if let Ok(result) = tokio::time::timeout_at(ends, &mut later).await {
-        return result.unwrap_or_else(|_| Err(service::stopped()));
+        return result;
     }
     core.answer_overdue();
-    later.try_recv().unwrap_or_else(|_| {
+    later.try_take().unwrap_or_else(|| {
         let waited = humantime::format_duration(timeout);
         Err(Error::OutcomeUnknown(format!("no answer came within {waited}")))
     })

@@ -10,8 +10,10 @@ use jumpgate::api::{
     Returns, SlotMap, Value,
 };
 use jumpgate::base::{Blob, KeyHash, Level, PartitionId, Version};
-use jumpgate::service::{Answer, BoxFuture, Core, FeedItem, FeedSender, FeedSubscription, Health, Leadership};
-use tokio::sync::{oneshot, watch};
+use jumpgate::service::{
+    Answer, BoxFuture, Completion, Core, FeedItem, FeedSender, FeedSubscription, Health, Leadership,
+};
+use tokio::sync::watch;
 
 /// How many events a viewer may be behind.
 pub const FEED_EVENTS_MAX: usize = 64;
@@ -41,7 +43,7 @@ pub struct State {
     pub hangs: bool,
     /// The answer to hanging requests when the gateway asks for overdue ones.
     pub overdue: Option<Error>,
-    pub hanging: Vec<oneshot::Sender<Result<Response, Error>>>,
+    pub hanging: Vec<Completion>,
     /// Whether another task answers requests.
     pub later: bool,
     pub requests: Vec<Request>,
@@ -255,14 +257,22 @@ fn item(key: &[u8], stored: &Stored, values: bool) -> Item {
     }
 }
 
+/// Answers the only request of `completion`.
+pub fn complete(completion: &Completion, result: Result<Response, Error>) {
+    if let Some(waker) = completion.answer(0, result) {
+        waker.wake();
+    }
+}
+
 impl Core for MockCore {
     fn submit(&self, request: Request) -> Answer {
         let mut state = self.state();
         state.requests.push(request.clone());
         if state.hangs {
-            let (sender, receiver) = oneshot::channel();
-            state.hanging.push(sender);
-            return Answer::Later(receiver);
+            let completion = Completion::default();
+            let answer = completion.add();
+            state.hanging.push(completion);
+            return answer;
         }
         let is_write = request.operation.is_write();
         if let Some((_, errors)) = state
@@ -283,9 +293,10 @@ impl Core for MockCore {
         if !state.later {
             return Answer::Now(result);
         }
-        let (sender, receiver) = oneshot::channel();
-        tokio::spawn(async move { sender.send(result) });
-        Answer::Later(receiver)
+        let completion = Completion::default();
+        let answer = completion.add();
+        tokio::spawn(async move { complete(&completion, result) });
+        answer
     }
 
     fn submit_batch(&self, requests: Vec<Request>) -> Vec<Answer> {
@@ -296,7 +307,7 @@ impl Core for MockCore {
     fn answer_overdue(&self) {
         let mut state = self.state();
         if let Some(error) = state.overdue.clone() {
-            state.hanging.drain(..).for_each(|hanging| drop(hanging.send(Err(error.clone()))));
+            state.hanging.drain(..).for_each(|hanging| complete(&hanging, Err(error.clone())));
         }
     }
 

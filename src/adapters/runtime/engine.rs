@@ -3,26 +3,29 @@
 mod requests;
 
 use std::cell::Cell;
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
+use std::task::Waker;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use rustc_hash::FxHashMap;
+use smallvec::SmallVec;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::clock::Clock;
 use super::pulse::{ControlCounts, ControlInput};
 use super::transport::StreamTransport;
-use crate::api::{Error, FeedPart, Response};
+use crate::api::{Error, FeedPart, Request, Response};
 use crate::base::{InSyncChange, Instant, NodeId, Options, PartitionId, RequestId, ShardId, Slot};
 use crate::codec::{CodecError, Envelope, Frame, frame};
 use crate::keep::Offer;
 use crate::node::message::{NodeMessage, PeerMessage};
-use crate::node::{ControlEvent, Destination, Load, ShardCore, ShardOutput, View};
+use crate::node::{ControlEvent, Destination, Load, ShardCore, ShardOutput, Submitted, View};
 use crate::replica::KeptCopy;
-use crate::service::{FeedItem, FeedSender};
+use crate::service::{Answer, Completion, FeedItem, FeedSender};
 use crate::telemetry::metrics::Rejections;
 
 /// The shard that tells other nodes whether this one has clients of the feed.
@@ -60,13 +63,11 @@ pub struct Engine {
     events: EventSink,
 }
 
-type Outcome = Result<Response, Error>;
-type Waiter = oneshot::Sender<Outcome>;
-
 /// What remains to be done after the shard's lock is released.
 #[derive(Default)]
 struct Afterwards {
-    replies: Vec<(Waiter, Outcome)>,
+    /// Tasks whose answers have come.
+    wakers: SmallVec<[Waker; 4]>,
     every_shard: Vec<NodeMessage>,
     /// For other shards of this node.
     messages: Vec<PeerMessage>,
@@ -251,7 +252,7 @@ impl Engine {
         let (result, mut afterwards) = self.act_on(shard, act);
         while !afterwards.is_empty() {
             let now_due = std::mem::take(&mut afterwards);
-            now_due.replies.into_iter().for_each(|(waiter, result)| drop(waiter.send(result)));
+            now_due.wakers.into_iter().for_each(Waker::wake);
             if !now_due.proposals.is_empty() {
                 self.tell_control(ControlInput::Proposals(now_due.proposals));
             }
@@ -310,11 +311,7 @@ impl Engine {
                         state.shard.handle_unsent(to, message, until);
                     }
                 }
-                ShardOutput::Reply { request, result } => {
-                    if let Some(waiter) = state.waiters.remove(&request) {
-                        afterwards.replies.push((waiter, result));
-                    }
-                }
+                ShardOutput::Reply { request, result } => afterwards.wakers.extend(state.answer(request, result)),
                 ShardOutput::EveryShard(message) => afterwards.every_shard.push(message),
                 ShardOutput::OtherShard(message) => afterwards.messages.push(message),
                 ShardOutput::Event { event, cursor } => {
@@ -367,11 +364,11 @@ impl Engine {
 
 impl Afterwards {
     fn is_empty(&self) -> bool {
-        self.replies.is_empty() && self.every_shard.is_empty() && self.messages.is_empty() && self.proposals.is_empty()
+        self.wakers.is_empty() && self.every_shard.is_empty() && self.messages.is_empty() && self.proposals.is_empty()
     }
 
     fn add(&mut self, more: Self) {
-        self.replies.extend(more.replies);
+        self.wakers.extend(more.wakers);
         self.every_shard.extend(more.every_shard);
         self.messages.extend(more.messages);
         self.proposals.extend(more.proposals);
@@ -404,7 +401,8 @@ struct LockedShard {
 /// The shard, and what waits for it.
 struct ShardState {
     shard: ShardCore,
-    waiters: FxHashMap<RequestId, Waiter>,
+    /// In the order of their ids.
+    batches: VecDeque<Batch>,
     /// Resuming clients of the feed that wait for missed changes.
     resuming: FxHashMap<RequestId, oneshot::Sender<Result<FeedPart, Error>>>,
     /// The deadline of the shard's timer.
@@ -419,7 +417,7 @@ impl LockedShard {
         Self {
             core: Mutex::new(ShardState {
                 shard: ShardCore::new(shard, Arc::clone(options)),
-                waiters: FxHashMap::default(),
+                batches: VecDeque::new(),
                 resuming: FxHashMap::default(),
                 wake_at: Instant::FAR,
                 rests_until: Instant::ZERO,
@@ -465,7 +463,48 @@ impl LockedShard {
     }
 }
 
+/// Requests that were submitted together, and wait for their answers.
+struct Batch {
+    /// Rising, and never empty.
+    ids: SmallVec<[RequestId; 2]>,
+    unanswered: usize,
+    completion: Completion,
+}
+
 impl ShardState {
+    /// Submits requests, and passes each answer to `give`. They are noted under the same lock, so no reply can come before.
+    fn submit(&mut self, now: Instant, requests: impl ExactSizeIterator<Item = Request>, mut give: impl FnMut(Answer)) {
+        let (count, mut batch) = (requests.len(), None);
+        for request in requests {
+            give(match self.shard.handle_request(now, request) {
+                Submitted::Now(result) => Answer::Now(result),
+                Submitted::Later(id) => {
+                    let batch = batch.get_or_insert_with(|| Batch {
+                        ids: SmallVec::with_capacity(count),
+                        unanswered: 0,
+                        completion: Completion::with_capacity(count),
+                    });
+                    batch.ids.push(id);
+                    batch.unanswered += 1;
+                    batch.completion.add()
+                }
+            });
+        }
+        self.batches.extend(batch);
+    }
+
+    /// Passes on the shard's one reply to a request. Returns the task that waits for it.
+    fn answer(&mut self, request: RequestId, result: Result<Response, Error>) -> Option<Waker> {
+        let place = self.batches.partition_point(|batch| batch.ids[0] <= request).checked_sub(1)?;
+        let batch = &mut self.batches[place];
+        let waker = batch.completion.answer(batch.ids.binary_search(&request).ok()?, result);
+        batch.unanswered -= 1;
+        if batch.unanswered == 0 {
+            self.batches.remove(place);
+        }
+        waker
+    }
+
     /// Runs the timers that are due, and returns the next deadline.
     fn handle_timeout(&mut self, now: Instant) -> Instant {
         if self.shard.poll_timeout() <= now {
@@ -619,7 +658,7 @@ impl Engine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::{Operation, Precondition, PutMode, Request};
+    use crate::api::{Operation, Precondition, PutMode};
     use crate::base::{Epoch, FollowerMode, Level, NodeId, PartitionRecord, SlotSet, Timing, WhenFull};
     use crate::control::Settings;
     use crate::placement::KeyPlaces;

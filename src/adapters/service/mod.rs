@@ -7,20 +7,20 @@
 //! later". It never waits and never drops silently. A client that reads the feed too slowly is disconnected
 //! ([`FeedEnd::TooSlow`]) and never slows down writes.
 
+mod answers;
 mod subscribers;
 
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use tokio::sync::oneshot;
-
 use crate::api::{
     AdminReport, AdminRequest, ClusterStatus, Error, FeedCursor, FeedPart, Key, LastCopies, Location, PartitionMap,
-    Request, Response, SlotMap, Value,
+    Request, SlotMap, Value,
 };
 use crate::base::{FollowerMode, KeyHash, Level};
 
+pub use answers::{Answer, Completion, LaterAnswer};
 pub use subscribers::{FeedEnd, FeedItem, FeedSender, FeedSubscription};
 
 /// A boxed future that can be sent between threads.
@@ -111,45 +111,6 @@ pub trait Core: Send + Sync + 'static {
     /// A part of the changes after `cursor`. `remaining` is empty at first, then the value from the previous part. A
     /// subscription from before the first part continues without a gap.
     fn feed_since(&self, cursor: &FeedCursor, remaining: Vec<u64>) -> BoxFuture<'_, Result<FeedPart, Error>>;
-}
-
-/// The answer to a request, now or later.
-#[derive(Debug)]
-pub enum Answer {
-    /// It was answered in the call.
-    Now(Result<Response, Error>),
-    /// It comes later. A dropped sender means that the node is stopping.
-    Later(oneshot::Receiver<Result<Response, Error>>),
-}
-
-impl Answer {
-    /// The same, as [`Answer::Now`] if it has come meanwhile.
-    #[must_use]
-    pub fn or_now(self) -> Self {
-        let Self::Later(mut receiver) = self else { return self };
-        match receiver.try_recv() {
-            Ok(result) => Self::Now(result),
-            Err(oneshot::error::TryRecvError::Closed) => Self::Now(Err(stopped())),
-            Err(oneshot::error::TryRecvError::Empty) => Self::Later(receiver),
-        }
-    }
-
-    /// Waits for the answer.
-    ///
-    /// # Errors
-    /// The core's error, or that the node stopped.
-    pub async fn wait(self) -> Result<Response, Error> {
-        match self {
-            Self::Now(result) => result,
-            Self::Later(receiver) => receiver.await.unwrap_or_else(|_| Err(stopped())),
-        }
-    }
-}
-
-/// The error if a core stopped with a request: its outcome is unknown.
-#[must_use]
-pub fn stopped() -> Error {
-    Error::OutcomeUnknown("this node is shutting down".to_owned())
 }
 
 /// The results of `/healthz`, `/readyz` and `/leaderz`.

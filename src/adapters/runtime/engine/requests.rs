@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::{Engine, FEED_SHARD, ShardState};
+use super::{Engine, FEED_SHARD};
 use crate::api::{
     AdminReport, AdminRequest, ClusterStatus, Error, FeedCursor, FeedPart, Key, LastCopies, Location, PartitionMap,
     Request, SlotMap, Value,
 };
 use crate::base::{Instant, KeyHash, Level, PartitionId, ShardId};
-use crate::node::{Destination, Submitted};
+use crate::node::Destination;
 use crate::runtime::pulse::ControlInput;
 use crate::service::{Answer, BoxFuture, Core, FeedSubscription, Health, Leadership};
 
@@ -26,25 +26,25 @@ const PULSE_ALIVE_FOR: Duration = Duration::from_secs(2);
 impl Core for Engine {
     fn submit(&self, request: Request) -> Answer {
         let shard = self.shard_of(&request);
-        self.with_shard(shard, |state, now| state.take(now, request))
+        let mut answer = None;
+        self.with_shard(shard, |state, now| state.submit(now, [request].into_iter(), |given| answer = Some(given)));
+        answer.expect("the request was handed to its shard")
     }
 
     /// Locks each shard once, and combines its messages to each peer.
     fn submit_batch(&self, requests: Vec<Request>) -> Vec<Answer> {
         let shards: Vec<ShardId> = requests.iter().map(|request| self.shard_of(request)).collect();
-        let mut requests: Vec<Option<Request>> = requests.into_iter().map(Some).collect();
-        let mut answers: Vec<Option<Answer>> = requests.iter().map(|_| None).collect();
-        for shard in (0..self.options.shards).map(ShardId).filter(|shard| shards.contains(shard)) {
-            let indices = || (0..shards.len()).filter(|index| shards[*index] == shard);
-            self.with_shard(shard, |state, now| {
-                let keys = indices().filter_map(|index| requests[index].as_ref()?.operation.key());
-                state.shard.prefetch_keys(keys);
-                for index in indices() {
-                    answers[index] = requests[index].take().map(|request| state.take(now, request));
-                }
-            });
+        // The requests of a pipeline often have one tag.
+        if let Some(&shard) = shards.first().filter(|first| shards.iter().all(|shard| shard == *first)) {
+            return self.submit_to(shard, requests);
         }
-        answers.into_iter().map(|answer| answer.expect("each request was handed to its shard")).collect()
+        let mut by_shard: Vec<Vec<Request>> = self.shards.iter().map(|_| Vec::new()).collect();
+        for (request, shard) in requests.into_iter().zip(&shards) {
+            by_shard[shard.index()].push(request);
+        }
+        let submit = |(shard, requests)| self.submit_to(ShardId(shard), requests).into_iter();
+        let mut answers: Vec<_> = (0..).zip(by_shard).map(submit).collect();
+        shards.iter().map(|shard| answers[shard.index()].next().expect("each request has an answer")).collect()
     }
 
     fn read_at_once(&self, keys: &[&Key]) -> Vec<Option<Option<Value>>> {
@@ -205,6 +205,18 @@ impl Core for Engine {
 }
 
 impl Engine {
+    /// Submits requests of one shard.
+    fn submit_to(&self, shard: ShardId, requests: Vec<Request>) -> Vec<Answer> {
+        let mut answers = Vec::with_capacity(requests.len());
+        if !requests.is_empty() {
+            self.with_shard(shard, |state, now| {
+                state.shard.prefetch_keys(requests.iter().filter_map(|request| request.operation.key()));
+                state.submit(now, requests.into_iter(), |answer| answers.push(answer));
+            });
+        }
+        answers
+    }
+
     /// The shard that has `key`.
     fn shard_of_key(&self, key: &Key) -> ShardId {
         Destination::of_key(key, &self.view.load(), self.options.shards)
@@ -213,20 +225,6 @@ impl Engine {
     /// The shard that handles `request`.
     fn shard_of(&self, request: &Request) -> ShardId {
         Destination::of_request(request, &self.view.load(), self.options.shards)
-    }
-}
-
-impl ShardState {
-    /// Submits a request. The waiter is stored under the same lock, so the answer can't come before it.
-    fn take(&mut self, now: Instant, request: Request) -> Answer {
-        match self.shard.handle_request(now, request) {
-            Submitted::Now(result) => Answer::Now(result),
-            Submitted::Later(id) => {
-                let (sender, receiver) = oneshot::channel();
-                self.waiters.insert(id, sender);
-                Answer::Later(receiver)
-            }
-        }
     }
 }
 
