@@ -79,6 +79,14 @@ impl<'de, Context> BorrowDecode<'de, Context> for Blob {
     }
 }
 
+/// Reads some of `bytes`, which brings a short value into the processor's cache. The result means nothing.
+#[inline]
+#[must_use]
+pub fn touch(bytes: &[u8]) -> u8 {
+    let Some((first, last)) = bytes.first().zip(bytes.last()) else { return 0 };
+    first ^ bytes[bytes.len() / 2] ^ last
+}
+
 /// Encodes the length of `bytes`, then the bytes.
 ///
 /// # Errors

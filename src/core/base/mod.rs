@@ -44,7 +44,7 @@ pub mod text;
 mod time;
 pub mod zero_copy;
 
-pub use blob::{Blob, borrow_decode_bytes, decode_bytes, encode_bytes};
+pub use blob::{Blob, borrow_decode_bytes, decode_bytes, encode_bytes, touch};
 pub use capacity::give_back_room;
 pub use duration::parse_duration;
 pub use hash_slot::{HASH_SLOTS, KeyHash, hash_slot};

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
+use std::sync::Arc;
 
 use super::{NotServing, Replica, ReplicaRole, tail};
 use crate::api::{Key, Value};
 use crate::base::rule::{Rule, forbids, holds};
-use crate::base::{Instant, Seq};
-use crate::store::{Record, Stored, Table};
+use crate::base::{Instant, Seq, touch};
+use crate::store::{Effect, Record, Stored, Table};
 
 /// A backup with more uncommitted effects refuses reads instead of searching all of them.
 const PENDING_LOOKED_AT_MAX: usize = 16;
@@ -178,6 +179,11 @@ impl Replica {
         let last = Seq(self.applied.seq.0 + count.min(EFFECTS_TOGETHER.end));
         let effects = || self.tail.range(self.applied.seq.next()..=last).map(|(_, entry)| &*entry.effect);
         let tables: Vec<(&Table, &Key)> = effects().filter_map(|effect| Some((&self.table, effect.key()?))).collect();
+        // Another thread has written most values, and the effects that the new ones will push out of the ring.
+        black_box(effects().filter_map(Effect::value).fold(0, |sum, value| sum ^ touch(value)));
+        black_box(
+            self.ring.oldest(tables.len()).fold(0, |sum, effect| sum ^ effect.bytes() ^ Arc::strong_count(effect)),
+        );
         Table::prefetch(&tables);
         if let Some(recent) = self.table.recent() {
             recent.prefetch(effects().filter_map(|effect| Some(effect.marked()?.once)));

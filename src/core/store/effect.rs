@@ -90,6 +90,12 @@ impl Effect {
         }
     }
 
+    /// The value that it stores.
+    #[must_use]
+    pub const fn value(&self) -> Option<&Blob> {
+        if let Self::Put { value, .. } = self { Some(value) } else { None }
+    }
+
     /// Its version.
     #[must_use]
     pub const fn version(&self) -> Version {

@@ -25,7 +25,7 @@ use super::digest::RecordHash;
 use super::table::{Parts, Record};
 use super::usage::LastUse;
 use crate::api::{ContentType, Key, Value};
-use crate::base::{Blob, Instant, Version, limits};
+use crate::base::{Blob, Instant, Version, limits, touch};
 
 /// Values up to this size are packed. Copying one takes about as long as sharing it.
 const PACKED_VALUE_BYTES_MAX: usize = 1024;
@@ -245,7 +245,7 @@ impl Stored {
     /// Reads some bytes, which brings a small record into the processor's cache.
     pub(super) fn touch(&self) {
         if let Form::Packed(bytes) = &self.0 {
-            black_box((bytes.first().copied(), bytes.get(bytes.len() / 2).copied(), bytes.last().copied()));
+            black_box(touch(bytes));
         }
     }
 
