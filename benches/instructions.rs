@@ -64,7 +64,7 @@ fn placement(count: usize) {
     let places = KeyPlaces::new(KeyHash::Crc16, PARTITIONS);
     let keys: Vec<Key> = (0..64).map(key).collect();
     for key in keys.iter().cycle().take(count) {
-        let partition = places.partition_of(black_box(key.as_str().as_bytes()));
+        let partition = places.partition_of(black_box(key.as_bytes()));
         black_box(map.primary(partition));
     }
 }

@@ -40,7 +40,7 @@ impl<'a, E: Encoder> PartWriter<'a, E> {
     }
 
     /// An integer of any size. After each call of [`Self::bytes`] there is room for twelve integers, or as many bytes.
-    #[inline]
+    #[inline(always)]
     pub fn int(&mut self, int: u64) {
         if int <= u64::from(ONE_BYTE_MAX) {
             self.byte(int as u8);
@@ -145,7 +145,7 @@ impl<'a> PartReader<'a> {
     }
 
     /// An integer in its shortest encoding.
-    #[inline]
+    #[inline(always)]
     pub fn int(&mut self) -> Option<u64> {
         match self.byte()? {
             byte @ 0..=ONE_BYTE_MAX => Some(u64::from(byte)),

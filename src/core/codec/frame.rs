@@ -44,7 +44,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use super::bounded::decode;
 use super::fields::FieldReader;
 use super::handshake::Session;
-use super::header::{Header, HeaderReader, HeaderWriter, KEYED_PREAMBLE, PREAMBLE};
+use super::header::{Header, HeaderReader, HeaderWriter, KEYED_PREAMBLE, PREAMBLE, checksum_of};
 use super::keyring::CODE_BYTES;
 use super::payload::Payload;
 use super::{CodecError, Envelope, NameHash};
@@ -196,7 +196,7 @@ impl FrameDecoder {
             return Ok(None);
         }
         let (payload, rest) = buffer.split_at(header.payload_bytes);
-        if crc32fast::hash(payload) != header.payload_checksum {
+        if checksum_of([payload]) != header.payload_checksum {
             return Err(CodecError::BadChecksum);
         }
         if let Some(session) = &mut self.session {

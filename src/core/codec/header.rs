@@ -4,6 +4,8 @@
 //! header. The sender changes these eight bytes, the receiver compares the others. The header's own checksum follows from
 //! that of the last one: CRC-32 is linear, so each of these bytes adds a term that a table has.
 
+use std::sync::LazyLock;
+
 use super::fields::{FieldReader, put};
 use super::frame::{HEADER_BYTES, PAYLOAD_BYTES_MAX};
 use super::handshake;
@@ -55,6 +57,16 @@ fn share_of(own: [u8; 8]) -> u32 {
     SHARES.iter().zip(own).fold(0, |sum, (shares, byte)| sum ^ shares[usize::from(byte)])
 }
 
+/// The checksum of a payload.
+#[inline]
+pub(super) fn checksum_of<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> u32 {
+    // A new hasher asks which instructions the processor has. That takes a quarter as long as an ack's checksum.
+    static EMPTY: LazyLock<crc32fast::Hasher> = LazyLock::new(crc32fast::Hasher::new);
+    let mut checksum = EMPTY.clone();
+    pieces.into_iter().for_each(|piece| checksum.update(piece));
+    checksum.finalize()
+}
+
 /// A header that was sent or received, for the next one.
 #[derive(Clone, Copy, Debug)]
 struct Known {
@@ -87,9 +99,7 @@ impl HeaderWriter {
             Some(known) => known,
             None => self.0.insert(Known::new(preamble, envelope, name)),
         };
-        let mut checksum = crc32fast::Hasher::new();
-        payload.pieces().for_each(|piece| checksum.update(piece));
-        let own = payload.len() as u64 | u64::from(checksum.finalize()) << 32;
+        let own = payload.len() as u64 | u64::from(checksum_of(payload.pieces())) << 32;
         let own = own.to_le_bytes();
         let mut header = known.bytes;
         header[OWN].copy_from_slice(&own);

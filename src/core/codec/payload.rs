@@ -69,8 +69,11 @@ impl Payload {
     }
 
     /// Empties it and keeps its buffer.
+    #[inline]
     pub fn clear(&mut self) {
-        self.truncate(Mark { written: 0, kept: 0 });
+        self.written.clear();
+        self.kept.clear();
+        self.kept_bytes = 0;
     }
 
     /// Appends one message with its length.

@@ -168,14 +168,14 @@ pub enum Message {
     Newer {
         /// The epoch of the request.
         epoch: Epoch,
-        /// The key before these records.
-        after: Option<Key>,
+        /// The key before these records. Both keys are boxed, so that other messages are cheap to move.
+        after: Box<Option<Key>>,
         /// The records.
         records: Vec<ScannedRecord>,
         /// Deleted keys, each with the version of its delete.
         deleted: Vec<(Key, Version)>,
         /// The last key covered, if there is more after it.
-        reached: Option<Key>,
+        reached: Box<Option<Key>>,
         /// With the last records: recent writes with idempotency keys.
         recent: Vec<Aged>,
     },

@@ -393,7 +393,7 @@ impl Replica {
             Message::Fetched { epoch, record } => self.on_fetched(now, from, epoch, *record, out),
             Message::AskNewer { epoch, above, after } => self.on_ask_newer(now, from, epoch, (above, after), out),
             Message::Newer { epoch, after, records, deleted, reached, recent } => {
-                self.on_newer(now, from, epoch, (after, reached), (records, deleted, recent), out);
+                self.on_newer(now, from, epoch, (*after, *reached), (records, deleted, recent), out);
             }
         }
     }

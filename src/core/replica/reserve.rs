@@ -195,7 +195,7 @@ impl Replica {
             }
         }
         let recent = if reached.is_none() { self.marks(now, &entries) } else { Vec::new() };
-        Message::Newer { epoch: self.epoch, after, records, deleted, reached, recent }
+        Message::Newer { epoch: self.epoch, after: after.into(), records, deleted, reached: reached.into(), recent }
     }
 
     /// The recent writes with idempotency keys, including those in `entries`.

@@ -140,6 +140,11 @@ impl Sums {
         }
     }
 
+    /// The record of `key` has another hash now.
+    pub(super) fn replace(&mut self, key: &[u8], before: RecordHash, after: RecordHash) {
+        self.add(key, RecordHash(after.0.wrapping_sub(before.0)));
+    }
+
     /// Whether a table of this size should have sums of buckets and has none.
     pub(super) fn lacks_buckets(&self, records: usize) -> bool {
         self.buckets.is_none() && records > RECORDS_WITHOUT_BUCKETS

@@ -136,6 +136,7 @@ impl Effect {
     }
 
     /// Its size in memory and, roughly, on the wire.
+    #[inline]
     #[must_use]
     pub fn bytes(&self) -> usize {
         let content = match self {

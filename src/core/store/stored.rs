@@ -122,6 +122,20 @@ impl Stored {
         }
     }
 
+    /// Writes a new value and version over a small record that is the same otherwise and never expires. Returns the hash
+    /// that it had; `None` if it needs [`Stored::replace`].
+    #[inline]
+    pub(super) fn overwrite(&mut self, parts: Parts<'_>, hash: RecordHash) -> Option<RecordHash> {
+        let Form::Packed(bytes) = &mut self.0 else { return None };
+        let (header, rest) = bytes.split_first_chunk_mut::<HEADER_BYTES>()?;
+        let (flags, key_length, before) = (flags(header), key_length(header), number(&header[8..]));
+        let is_alike = parts.expires_at.is_none() && flags != TYPE_FOLLOWS && flags == kind_of(parts.content_type);
+        let value = rest.get_mut(key_length..).filter(|value| is_alike && value.len() == parts.value.len())?;
+        *header = header_of(parts.version, key_length, hash, flags)?;
+        value.copy_from_slice(parts.value);
+        Some(RecordHash(before >> FLAG_BITS))
+    }
+
     /// The bytes of the key.
     #[must_use]
     #[inline]
@@ -360,25 +374,15 @@ impl<'a> Packing<'a> {
     #[inline]
     fn of(key: &'a [u8], parts: Parts<'a>, hash: RecordHash) -> Option<Self> {
         let Parts { value, content_type, version, expires_at } = parts;
-        let fits = value.len() <= PACKED_VALUE_BYTES_MAX
-            && version.0 >> (u64::BITS - KEY_LENGTH_BITS) == 0
-            && hash.0 >> (u64::BITS - FLAG_BITS) == 0;
-        if !fits {
+        if value.len() > PACKED_VALUE_BYTES_MAX {
             return None;
         }
-        let (kind, kind_text) = match content_type {
-            None => (0, &[][..]),
-            Some(kind) => match kind.well_known_index() {
-                Some(index) => (TYPE_WELL_KNOWN + (index << 1), &[][..]),
-                None => (TYPE_FOLLOWS, kind.stored_bytes()),
-            },
-        };
+        let kind = kind_of(content_type);
+        let kind_text = content_type.filter(|_| kind == TYPE_FOLLOWS).map_or(&[][..], ContentType::stored_bytes);
         let kind_length = u8::try_from(kind_text.len()).ok()?;
         let flags = kind | if expires_at.is_some() { EXPIRES } else { 0 };
         let mut head = [0; HEADER_BYTES + 9];
-        head[..8].copy_from_slice(&(version.0 << KEY_LENGTH_BITS | key.len() as u64).to_le_bytes());
-        head[8..16].copy_from_slice(&(hash.0 << FLAG_BITS | u64::from(flags)).to_le_bytes());
-        head[USED].copy_from_slice(&LastUse::at(version.0).0.to_le_bytes());
+        head[..HEADER_BYTES].copy_from_slice(&header_of(version, key.len(), hash, flags)?);
         let mut head_length = HEADER_BYTES;
         if let Some(deadline) = expires_at {
             head[HEADER_BYTES..HEADER_BYTES + 8].copy_from_slice(&deadline.0.to_le_bytes());
@@ -416,6 +420,22 @@ impl<'a> Packing<'a> {
             rest = after;
         }
     }
+}
+
+/// The header of a packed record; `None` if the numbers don't fit into it.
+#[inline]
+fn header_of(version: Version, key_length: usize, hash: RecordHash, flags: u8) -> Option<[u8; HEADER_BYTES]> {
+    let mut header = [0; HEADER_BYTES];
+    header[..8].copy_from_slice(&(version.0 << KEY_LENGTH_BITS | key_length as u64).to_le_bytes());
+    header[8..16].copy_from_slice(&(hash.0 << FLAG_BITS | u64::from(flags)).to_le_bytes());
+    header[USED].copy_from_slice(&LastUse::at(version.0).0.to_le_bytes());
+    (version.0 >> (u64::BITS - KEY_LENGTH_BITS) == 0 && hash.0 >> (u64::BITS - FLAG_BITS) == 0).then_some(header)
+}
+
+/// A content type, as the flags have it.
+#[inline]
+fn kind_of(content_type: Option<&ContentType>) -> u8 {
+    content_type.map_or(0, |kind| kind.well_known_index().map_or(TYPE_FOLLOWS, |index| TYPE_WELL_KNOWN + (index << 1)))
 }
 
 /// Where the key of a packed record begins: after the header, the deadline and the length of its type.

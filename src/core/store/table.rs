@@ -237,6 +237,10 @@ impl Table {
             if stored.version() >= version {
                 return false;
             }
+            if let Some(replaced) = stored.overwrite(parts, hash) {
+                self.sums.replace(key.as_bytes(), replaced, hash);
+                return true;
+            }
             let before = Share::of(stored);
             stored.replace(key, parts, hash);
             let share = Share::of(stored);

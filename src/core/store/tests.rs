@@ -56,6 +56,38 @@ fn effects_add_up_and_the_accounts_with_them() {
 }
 
 #[test]
+fn a_record_that_replaces_another_is_like_one_in_an_empty_table() {
+    let kinds = [None, Some("text/plain"), Some("application/json"), Some("a/b"), Some("c/d")];
+    let values: [&[u8]; 4] = [b"", b"one", b"two", b"longer and longer"];
+    let shapes = || {
+        kinds
+            .iter()
+            .flat_map(|kind| values.iter().flat_map(move |value| [None, Some(9)].map(|ttl_ms| (*kind, *value, ttl_ms))))
+    };
+    let put = |(kind, value, ttl_ms): (Option<&str>, &[u8], Option<u64>), version| {
+        let content_type = kind.and_then(ContentType::new);
+        Effect::Put {
+            key: key("k"),
+            value: value.into(),
+            content_type,
+            version: Version(version),
+            ttl_ms,
+            marked: None,
+        }
+    };
+    let state = |table: Table| {
+        (table.read(&key("k")).map(Stored::to_record), table.is_sound(&key("k")), table.digest(), table.bytes())
+    };
+    for (first, second) in shapes().flat_map(|first| shapes().map(move |second| (first, second))) {
+        // The last version is too high for a packed record.
+        for version in [2, 1 << 60] {
+            let replaced = table_of(&[put(first, 1), put(second, version)]);
+            assert_eq!(state(replaced), state(table_of(&[put(second, version)])), "{first:?}, then {second:?}");
+        }
+    }
+}
+
+#[test]
 fn a_page_begins_after_a_key_and_ends_with_the_prefix() {
     let names = ["a", "a/1", "a/2", "a/3", "b"];
     let table = table_of(&names.map(|name| put(name, 1, None)));

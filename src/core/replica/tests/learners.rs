@@ -474,6 +474,7 @@ fn newer_data_for_a_copy_of_the_reserve_comes_in_parts() {
     loop {
         net.message(1, 2, Message::AskNewer { epoch, above: Version::ZERO, after });
         let Some((_, _, Message::Newer { records, reached, .. })) = net.wire.pop_front() else { panic!("no answer") };
+        let reached = *reached;
         assert!(records.len() <= 2, "{} large values in one message", records.len());
         found.extend(records.into_iter().map(|record| record.key.to_string()));
         (after, parts) = (reached, parts + 1);
