@@ -170,6 +170,13 @@ run_redis() {
     redis-benchmark --cluster -p "$port" -n "$count" -r "$keys" -d 128 -c "$connections" --csv "$@"
 }
 
+# leads PORT TAG: whether that node is the master of the tag's slot. An answer to a SET wouldn't tell: jumpgate forwards it.
+leads() {
+    redis-cli -p "$1" cluster nodes | awk -v slot="$(redis-cli -p "$1" cluster keyslot "$2")" '
+        /myself/ { for (i = 9; i <= NF; i++) { n = split($i, ends, "-"); if (ends[1] + 0 <= slot + 0 && slot + 0 <= ends[n] + 0) found = 1 } }
+        END { exit !found }'
+}
+
 # run_redis_wait PORT COUNT DEPTH [--pipe]: so many SETs, with a WAIT after each DEPTH of them. redis-benchmark can't do that, so
 # redis-cli does, a process for each connection; with --pipe it sends on without waiting for answers. All keys carry one tag of
 # the first master, which WAIT goes to, so that no redirect is met.
@@ -177,7 +184,7 @@ run_redis_wait() {
     local port=$1 count=$2 depth=$3 tag each connection
     shift 3
     for tag in a b c d e f g h i j k l m n o p; do
-        redis-cli -p "$port" set "{$tag}probe" 1 2>/dev/null | grep -q OK && break
+        leads "$port" "$tag" && break
     done
     each=$((count / connections))
     local clients=()
