@@ -39,7 +39,7 @@ where
     }
 }
 
-async fn read(shared: &Shared, call: &Call) -> Reply {
+pub(super) async fn read(shared: &Shared, call: &Call) -> Reply {
     let key = key_of(call.path(), shared.options.key_bytes_max)?;
     call.may_key(shared, Role::Read, key.as_bytes())?;
     let consistency = match call.query().text("consistency")?.as_deref() {

@@ -5,11 +5,12 @@
 //! Then the token is checked for all but the open paths (401, 403, 429). The resulting grant travels with the
 //! request; handlers check it against keys.
 
-use std::future::{Ready, ready};
+use std::future::ready;
 use std::sync::Arc;
 
+use futures_util::FutureExt as _;
 use futures_util::future::Either;
-use hyper::body::Incoming;
+use hyper::body::{Body as _, Incoming};
 use warp::http::header::{CONNECTION, HeaderValue, UPGRADE};
 use warp::http::{Request, Version};
 use warp::reply::Response;
@@ -20,9 +21,11 @@ use super::call::Call;
 use super::connection::Connection;
 use super::headers::fit;
 use super::problem::Problem;
+use super::routes::{is_read_of_value, read_value};
 use super::token_guard;
 use super::whole_body::WholeBody;
 use crate::access::Grant;
+use crate::service::BoxFuture;
 
 /// The service of one connection: the checks, then the routes.
 pub(super) struct Front<S> {
@@ -59,11 +62,11 @@ impl<S> Front<S> {
 
 impl<S> hyper::service::Service<Request<Incoming>> for Front<S>
 where
-    S: hyper::service::Service<Request<WholeBody>, Response = Response>,
+    S: hyper::service::Service<Request<WholeBody>, Response = Response, Error: Send + 'static>,
 {
     type Response = Response;
     type Error = S::Error;
-    type Future = Either<Ready<Result<Response, S::Error>>, S::Future>;
+    type Future = Either<BoxFuture<'static, Result<Response, S::Error>>, S::Future>;
 
     fn call(&self, mut request: Request<Incoming>) -> Self::Future {
         // Only HTTP/1.1 connections can become WebSockets. warp doesn't check the version, so it must not see the
@@ -74,6 +77,9 @@ where
         match self.admit(&request) {
             Ok(grant) => {
                 let call = Call::take(&mut request, grant);
+                if is_read_of_value(&call) && request.body().is_end_stream() {
+                    return Either::Left(Box::pin(read_value(Arc::clone(&self.connection), call).map(Ok)));
+                }
                 request.extensions_mut().insert(Arc::new(call));
                 let is_http2 = request.version() == Version::HTTP_2;
                 Either::Right(self.routes.call(request.map(|body| WholeBody::new(body, is_http2))))
@@ -85,7 +91,7 @@ where
                     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                 }
                 body::let_go(request);
-                Either::Left(ready(Ok(response)))
+                Either::Left(Box::pin(ready(Ok(response))))
             }
         }
     }

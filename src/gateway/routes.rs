@@ -1,6 +1,7 @@
 //! The warp filters: which handler answers which path.
 //!
-//! Values have a filter of their own, which comes first. A request's future has room for the largest one of its route, and is
+//! The most frequent request, a GET of a value, needs no filter ([`read_value`]). Other requests for values have a filter of
+//! their own, which comes first. A request's future has room for the largest one of its route, and is
 //! moved several times. So the futures of all other routes are boxed, to keep reads and writes of values fast.
 
 use std::convert::Infallible;
@@ -43,13 +44,24 @@ pub(super) fn routes(
             finish(&call, body, reply).await
         })
     });
-    let (leaving, is_spare) = (Arc::clone(&connection.shared.options.leaving), connection.is_spare);
+    let connection = Arc::clone(connection);
     // No filter rejects a request on purpose. A rejection's text is for developers, so it goes to the log.
     let answered = values.or(others).unify().recover(async |rejection: warp::Rejection| {
         tracing::error!(?rejection, "a route rejected a request that it should have answered");
         Ok::<_, Infallible>(Problem::internal().into_response(&Method::GET))
     });
-    answered.unify().map(move |response| closing_when(is_spare || leaving.load(Ordering::Relaxed), response))
+    answered.unify().map(move |response| closing_if_last(&connection, response))
+}
+
+/// Whether [`read_value`] answers a request without a body.
+pub(super) fn is_read_of_value(call: &Call) -> bool {
+    call.method == Method::GET && call.path().starts_with("/v1/kv/")
+}
+
+/// Answers as [`routes`] would. The filters would add 6 % to the processor time.
+pub(super) async fn read_value(connection: Arc<Connection>, call: Call) -> Response {
+    let reply = kv::read(&connection.shared, &call).await;
+    closing_if_last(&connection, response_of(&call, reply).await)
 }
 
 /// Everything but `/v1/kv`. `local` answers 404 to unknown paths.
@@ -72,8 +84,8 @@ where
 
 /// Adds `Connection: close` if the node is about to stop or the connection exceeds the limit. A WebSocket handshake
 /// has set the header already.
-fn closing_when(is_last: bool, mut response: Response) -> Response {
-    if is_last {
+fn closing_if_last(connection: &Connection, mut response: Response) -> Response {
+    if connection.is_spare || connection.shared.options.leaving.load(Ordering::Relaxed) {
         response.headers_mut().entry(CONNECTION).or_insert(HeaderValue::from_static("close"));
     }
     response
@@ -98,15 +110,21 @@ fn handshake() -> impl Filter<Extract = (Option<warp::ws::Ws>,), Error = Infalli
     warp::ws().map(Some).or(warp::any().map(|| None)).unify()
 }
 
-/// Completes an answer: compression, caching headers, and no body for HEAD.
+/// Completes an answer, and lets go of the request's body.
 async fn finish<S, B>(call: &Call, body: Body<S>, reply: Reply) -> Response
 where
     S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
     B: Buf,
 {
+    let response = response_of(call, reply).await;
+    body.let_go();
+    response
+}
+
+/// The response with compression, caching headers, and no body for HEAD.
+async fn response_of(call: &Call, reply: Reply) -> Response {
     let response = reply.unwrap_or_else(|problem| problem.explained_to(&call.headers).into_response(&call.method));
     let mut response = compress::for_client(&call.headers, response).await;
     fit(&call.method, &mut response);
-    body.let_go();
     response
 }

@@ -223,6 +223,7 @@ impl Chosen {
 
 /// The result of a round.
 #[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "it is returned once a round, and taken apart at once")]
 pub enum Finished {
     Page(Page),
     /// A second round is needed. It has its own number.
