@@ -275,7 +275,7 @@ async fn shutdown_finishes_requests_in_flight() {
     assert_eq!(closed(&mut viewer).await.0, 1001);
     idle.ended().await;
     let answer = served.core.state().hanging.remove(0);
-    super::mock_core::complete(&answer, Err(Error::NoQuorum("going down".into())));
+    super::mock_core::complete(answer, Err(Error::NoQuorum("going down".into())));
     assert_eq!(busy.answer(false).await.map(|answer| answer.status), Some(503), "a request under way was dropped");
     busy.ended().await;
     drop((viewer, idle));

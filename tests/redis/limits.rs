@@ -203,7 +203,7 @@ async fn a_node_that_stops_answers_what_has_come_and_lets_go_of_the_rest() {
     served.shutdown.cancel();
     assert_eq!(idle.answer().await, "closed");
     let hanging = served.core.state().hanging.remove(0);
-    super::mock_core::complete(&hanging, Ok(jumpgate::api::Response::NotFound));
+    super::mock_core::complete(hanging, Ok(jumpgate::api::Response::NotFound));
     assert_eq!((busy.answer().await, busy.answer().await), ("nil".to_owned(), "closed".to_owned()));
     served.task.await.expect("it ends");
     assert!(tokio::net::TcpStream::connect(served.http).await.is_err());

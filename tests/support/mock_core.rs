@@ -258,7 +258,7 @@ fn item(key: &[u8], stored: &Stored, values: bool) -> Item {
 }
 
 /// Answers the only request of `completion`.
-pub fn complete(completion: &Completion, result: Result<Response, Error>) {
+pub fn complete(mut completion: Completion, result: Result<Response, Error>) {
     if let Some(waker) = completion.answer(0, result) {
         waker.wake();
     }
@@ -269,7 +269,7 @@ impl Core for MockCore {
         let mut state = self.state();
         state.requests.push(request.clone());
         if state.hangs {
-            let completion = Completion::default();
+            let mut completion = Completion::default();
             let answer = completion.add();
             state.hanging.push(completion);
             return answer;
@@ -293,9 +293,9 @@ impl Core for MockCore {
         if !state.later {
             return Answer::Now(result);
         }
-        let completion = Completion::default();
+        let mut completion = Completion::default();
         let answer = completion.add();
-        tokio::spawn(async move { complete(&completion, result) });
+        tokio::spawn(async move { complete(completion, result) });
         answer
     }
 
@@ -307,7 +307,7 @@ impl Core for MockCore {
     fn answer_overdue(&self) {
         let mut state = self.state();
         if let Some(error) = state.overdue.clone() {
-            state.hanging.drain(..).for_each(|hanging| complete(&hanging, Err(error.clone())));
+            state.hanging.drain(..).for_each(|hanging| complete(hanging, Err(error.clone())));
         }
     }
 

@@ -1,4 +1,4 @@
-//! The shards behind their locks, and the messages of other nodes on their way to them. `requests` has the gateways' calls.
+//! The shards behind their locks, the messages on their way to them, and kept copies. `requests` has the gateways' calls.
 
 mod requests;
 
@@ -376,7 +376,6 @@ impl Afterwards {
 }
 
 // ---- one shard ------------------------------------------------------------------------------------------------------
-// One shard behind its lock.
 
 /// A shard's timers that are due within one tick are handled together. Under load each write sets one, and separate
 /// wake-ups would cost more than the timers. The shortest is 5 ms, until a commit is announced.
@@ -467,7 +466,6 @@ impl LockedShard {
 struct Batch {
     /// Rising, and never empty.
     ids: SmallVec<[RequestId; 2]>,
-    unanswered: usize,
     completion: Completion,
 }
 
@@ -481,11 +479,9 @@ impl ShardState {
                 Submitted::Later(id) => {
                     let batch = batch.get_or_insert_with(|| Batch {
                         ids: SmallVec::with_capacity(count),
-                        unanswered: 0,
                         completion: Completion::with_capacity(count),
                     });
                     batch.ids.push(id);
-                    batch.unanswered += 1;
                     batch.completion.add()
                 }
             });
@@ -498,8 +494,7 @@ impl ShardState {
         let place = self.batches.partition_point(|batch| batch.ids[0] <= request).checked_sub(1)?;
         let batch = &mut self.batches[place];
         let waker = batch.completion.answer(batch.ids.binary_search(&request).ok()?, result);
-        batch.unanswered -= 1;
-        if batch.unanswered == 0 {
+        if batch.completion.is_complete() {
             self.batches.remove(place);
         }
         waker

@@ -42,7 +42,10 @@ impl Answer {
 
 /// The core's end of some requests. If it is dropped, the node is stopping, and the outcome of unanswered ones is unknown.
 #[derive(Debug, Default)]
-pub struct Completion(Arc<Places>);
+pub struct Completion {
+    places: Arc<Places>,
+    unanswered: usize,
+}
 
 /// The gateway's end of one request. It gives its answer once.
 #[derive(Debug)]
@@ -82,15 +85,16 @@ impl Completion {
     /// A completion with memory for `count` requests.
     #[must_use]
     pub fn with_capacity(count: usize) -> Self {
-        Self(Arc::new(Places(Mutex::new(SmallVec::with_capacity(count)))))
+        Self { places: Arc::new(Places(Mutex::new(SmallVec::with_capacity(count)))), unanswered: 0 }
     }
 
     /// Adds a request. They are numbered from 0.
     #[must_use]
-    pub fn add(&self) -> Answer {
-        let mut places = self.0.lock();
+    pub fn add(&mut self) -> Answer {
+        self.unanswered += 1;
+        let mut places = self.places.lock();
         places.push(Place::Open(None));
-        Answer::Later(LaterAnswer { places: Arc::clone(&self.0), nth: places.len() - 1 })
+        Answer::Later(LaterAnswer { places: Arc::clone(&self.places), nth: places.len() - 1 })
     }
 
     /// Answers the `nth` request, unless it has an answer. The caller wakes the waiting task once it holds no lock.
@@ -98,15 +102,27 @@ impl Completion {
     /// # Panics
     /// If there is no such request.
     #[must_use]
-    pub fn answer(&self, nth: usize, outcome: Result<Response, Error>) -> Option<Waker> {
-        self.0.lock()[nth].answer(|| outcome)
+    pub fn answer(&mut self, nth: usize, outcome: Result<Response, Error>) -> Option<Waker> {
+        self.places.lock()[nth].answer(|| {
+            self.unanswered -= 1;
+            outcome
+        })
+    }
+
+    /// Whether every request has its answer.
+    #[must_use]
+    pub const fn is_complete(&self) -> bool {
+        self.unanswered == 0
     }
 }
 
 impl Drop for Completion {
     fn drop(&mut self) {
+        if self.is_complete() {
+            return;
+        }
         let stopped = || Err(Error::OutcomeUnknown("this node is shutting down".to_owned()));
-        let wakers: Vec<Waker> = self.0.lock().iter_mut().filter_map(|place| place.answer(stopped)).collect();
+        let wakers: Vec<Waker> = self.places.lock().iter_mut().filter_map(|place| place.answer(stopped)).collect();
         wakers.into_iter().for_each(Waker::wake);
     }
 }
@@ -158,13 +174,14 @@ mod tests {
 
     #[test]
     fn each_request_gets_its_own_answer_without_waiting_for_the_others() {
-        let (completion, tasks) = (Completion::default(), <[Arc<Task>; 2]>::default());
+        let (mut completion, tasks) = (Completion::default(), <[Arc<Task>; 2]>::default());
         let (mut first, mut second, third) = (completion.add(), completion.add(), completion.add());
         let woken = || tasks.each_ref().map(|task| task.0.load(Ordering::Relaxed));
         assert_eq!((poll(&mut first, &tasks[0]), poll(&mut second, &tasks[1])), (Poll::Pending, Poll::Pending));
         completion.answer(1, Ok(Response::NotFound)).expect("a task waits").wake();
         assert_eq!((woken(), poll(&mut second, &tasks[1])), ([0, 1], Poll::Ready(Ok(Response::NotFound))));
         assert!(completion.answer(2, Ok(Response::NotFoundDegraded)).is_none());
+        assert!(completion.answer(2, Ok(Response::NotFound)).is_none() && !completion.is_complete(), "it counts once");
 
         drop(completion);
         assert_eq!(woken(), [1, 1]);
