@@ -11,7 +11,7 @@
 //! | tell | a node learns the next entry of the control log, or skips to a later one |
 //! | write | a client's write begins on a node that serves, even if it was replaced as primary |
 //! | down | a copy is declared down. It may be alive and continue; a dead one just does nothing more |
-//! | mute | the primary takes a copy for unresponsive and proposes its eviction |
+//! | unresponsive | the primary takes a copy for unresponsive and proposes its eviction |
 //! | change | the control log applies or refuses a proposed in-sync change, now or later |
 //! | ring | a node's clock advances by a second, and it does what is due (in the larger bound) |
 //!
@@ -123,7 +123,7 @@ enum Step {
     Tell(usize, usize),
     Write(usize),
     Down(Slot),
-    Mute(usize, Slot),
+    Unresponsive(usize, Slot),
     Change(usize),
     Ring(usize),
 }
@@ -194,7 +194,7 @@ impl State {
             }
             if left.mutes > 0 && replica.is_in_office() {
                 let others = replica.record().in_sync.without(Slot(slot as u8));
-                steps.extend(others.iter().map(|other| Step::Mute(slot, other)));
+                steps.extend(others.iter().map(|other| Step::Unresponsive(slot, other)));
             }
             if left.rings > 0 && replica.next_deadline() != Instant::FAR {
                 steps.push(Step::Ring(slot));
@@ -240,7 +240,7 @@ impl State {
                 let witnesses = SlotSet::first(NODES).without(slot);
                 next.decide(&Command::NodeDown { node: node_id(slot.index()), witnesses });
             }
-            Step::Mute(slot, other) => {
+            Step::Unresponsive(slot, other) => {
                 next.left.mutes -= 1;
                 next.input(slot, |replica, now, out| {
                     replica.handle_unresponsive(now, SlotSet::EMPTY.with(other), out)

@@ -4,7 +4,7 @@
 //! of a page before it reuses one, so nearly each allocation waits for cold memory. The cache returns the block that was
 //! freed last. It also keeps blocks of other threads, which mimalloc would send back to them.
 //!
-//! No other module has unsafe code.
+//! The only other unsafe code is the call of [`Allocator::delay_purges`] in `main`.
 
 #![allow(unsafe_code, reason = "an allocator hands out raw memory")]
 

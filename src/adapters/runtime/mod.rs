@@ -4,7 +4,7 @@
 //! thread "pulse"   its own runtime with only the control core: datagrams, timers, control messages
 //! worker threads   everything else: gateways, streams, shards
 //!
-//!   gateway ─submit─▶ lock shard ─▶ answered at once, or a waiter is stored ─▶ unlock
+//!   gateway ─submit─▶ lock shard ─▶ answered at once, or noted in a batch ─▶ unlock
 //!   stream  ─frame──▶ decode, group by shard, lock each shard once ─▶ outputs into the peers' queues ─▶ unlock
 //! ```
 //!

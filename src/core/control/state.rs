@@ -757,7 +757,7 @@ impl ControlState {
 }
 
 // ---- reserve --------------------------------------------------------------------------------------------------------
-// The reserve of a partition: copies that left its in-sync set and still count (see [`Reserve`]).
+// The reserve of a partition: copies that left its in-sync set and still count (see `Reserve`).
 //
 // At least `min_copies` processes acknowledge each write, either in sync or as counting learners. So while fewer than
 // `min_copies` of them are missing, the others together have every acknowledged write, and a complete copy can become

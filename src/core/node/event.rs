@@ -1,4 +1,4 @@
-//! What a core reports to operators.
+//! What a core reports to operators, also about kept data.
 
 use std::fmt;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What a node's shards and gateways know about the cluster.
+//! What a node's shards and gateways know about the cluster, and what follows from it: clocks, maps, the restart check.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -250,7 +250,7 @@ impl Clocks {
 // ---- partition map --------------------------------------------------------------------------------------------------
 // Which nodes hold each partition, for `/v1/cluster/map` and `/v1/locate/{key}`.
 //
-// It is computed from a [`View`], so the control core isn't involved. Thousands of partitions share a few states, so
+// It is computed from a `View`, so the control core isn't involved. Thousands of partitions share a few states, so
 // the map lists each state once, and each partition has the index of its state.
 
 impl View {
@@ -331,7 +331,7 @@ impl View {
 }
 
 // ---- restart check --------------------------------------------------------------------------------------------------
-// Whether a node can be restarted next, and whether this one may end, as one [`View`] shows it.
+// Whether a node can be restarted next, and whether this one may end, as one `View` shows it.
 //
 // A node has the *last copy* of a partition if no other node that stays has one. A stopping node keeps running while
 // it has such copies and another node can get them.

@@ -570,7 +570,7 @@ impl Raft {
 // ---- timing ---------------------------------------------------------------------------------------------------------
 // Which times a node uses, and how long a leader may rely on promises.
 //
-// A log entry may change the times ([`Raft::propose_timing`]). Until it is committed, some nodes may use the old times
+// A log entry may change the times (`Raft::propose_timing`). Until it is committed, some nodes may use the old times
 // and some the new ones. So each node uses the safest of each:
 //
 // | time | used during a change | why |
@@ -731,7 +731,7 @@ impl Raft {
 // ---- options --------------------------------------------------------------------------------------------------------
 // Options, and the errors of proposals.
 
-/// Options of a [`Raft`](super::Raft).
+/// Options of a [`Raft`].
 #[derive(Clone, Debug)]
 pub struct RaftOptions {
     /// The identity of this node.

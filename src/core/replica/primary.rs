@@ -717,9 +717,9 @@ impl Primary {
         self.proposed.is_empty() && self.evicted.is_empty() && !self.dismisses && !self.giving.is_under_way()
     }
 
-    /// Proposes to evict the `unresponsive` copies whose acks are needed and missing. Returns whether that is new. Other unresponsive
-    /// learners are evicted with them, so that none of them counts next. Otherwise two of them could replace each other
-    /// thousands of times a second.
+    /// Proposes to evict the `unresponsive` copies whose acks are needed and missing. Returns whether that is new.
+    /// Other unresponsive learners are evicted with them, so that none of them counts next. Otherwise two of them could
+    /// replace each other thousands of times a second.
     pub fn evict(&mut self, context: StreamContext<'_>, record: &PartitionRecord, unresponsive: SlotSet) -> bool {
         let last = context.tail.last().seq;
         let needed = record.in_sync.union(record.counting).intersection(unresponsive);

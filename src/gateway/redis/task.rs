@@ -112,7 +112,10 @@ pub(super) enum End {
 
 /// The next step of a task.
 #[derive(Debug, PartialEq)]
-#[allow(clippy::large_enum_variant, reason = "it is taken apart at once, and a box would cost each write an allocation")]
+#[allow(
+    clippy::large_enum_variant,
+    reason = "it is taken apart at once, and a box would cost each write an allocation"
+)]
 pub(super) enum Next {
     /// A request to the store.
     Ask(Operation, Option<Once>),

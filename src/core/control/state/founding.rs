@@ -1,4 +1,4 @@
-//! How a cluster begins, and how it goes on to the next level.
+//! How a cluster begins, empty or with kept data, and how it goes on to the next level.
 
 use super::{ControlState, NodeEntry};
 use crate::base::rule::{Rule, holds};

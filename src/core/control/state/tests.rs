@@ -420,20 +420,20 @@ fn a_learner_that_counts_and_answers_nothing_gives_its_place_to_another() {
     let partition = state.table().iter().position(|record| record.in_sync.contains(Slot(0))).expect("one");
     state.apply(LogIndex(2), &down(0, 1));
     let record = state.table()[partition];
-    let mute = record.counting;
-    assert_eq!(mute.len(), 1, "{record:?}");
+    let unresponsive = record.counting;
+    assert_eq!(unresponsive.len(), 1, "{record:?}");
     let change = InSyncChange {
         partition: PartitionId(partition as u16),
         proposer: state.node(record.primary.expect("a primary")).node.expect("registered"),
         epoch: record.epoch,
         change: record.change,
         add: SlotSet::EMPTY,
-        remove: mute,
+        remove: unresponsive,
         give_to: None,
     };
     assert!(state.apply(LogIndex(3), &Command::ChangeInSync(vec![change])));
     let after = state.table()[partition];
-    assert_eq!((after.counting.len(), after.counting.intersection(mute)), (1, SlotSet::EMPTY), "{after:?}");
+    assert_eq!((after.counting.len(), after.counting.intersection(unresponsive)), (1, SlotSet::EMPTY), "{after:?}");
 }
 
 #[test]

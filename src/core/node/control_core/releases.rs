@@ -1,4 +1,4 @@
-//! The release of each node, and the levels that it knows.
+//! The release of each node, the levels that it knows, and how nodes announce them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ impl Releases {
 // ---- announcing releases --------------------------------------------------------------------------------------------
 // What nodes tell each other about their programs.
 //
-// Each [`Speech`] has its own datagram, because release 0.1.0 doesn't know it and refuses the whole datagram.
+// Each `Speech` has its own datagram, because release 0.1.0 doesn't know it and refuses the whole datagram.
 
 /// How often a member repeats it. Datagrams get lost, and restarted nodes forget what they knew.
 const SPEAKS_EVERY: Duration = Duration::from_secs(2);

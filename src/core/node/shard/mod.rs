@@ -21,7 +21,7 @@
 //! | file | has |
 //! |---|---|
 //! | `requests` | a client's request: executed, forwarded, delayed or refused |
-//! | `partitions` | the replicas: their records, their outputs, and giving partitions back |
+//! | `partitions` | the replicas: records, outputs, giving partitions back, kept copies, unresponsive nodes |
 //! | `listings` | pages of keys from all shards of all nodes |
 //! | `feed_events` | this shard's part of the feed |
 //! | `memory` | the memory limit, and eviction |

@@ -490,7 +490,6 @@ impl ShardCore {
 }
 
 // ---- unresponsive ---------------------------------------------------------------------------------------------------
-// Unresponsive copies.
 
 /// Nodes that have left something unanswered for too long in a partition led here. Other partitions needn't wait for
 /// them again until they answer.

@@ -598,7 +598,7 @@ fn value_bytes(part: &BatchPart) -> usize {
 // Without a quorum, surviving copies answer reads, marked as degraded, and writes are refused.
 //
 // This begins when there has been no leader for longer than an election takes
-// ([`View::is_degraded`](crate::node::View::is_degraded)). Earlier requests wait until then.
+// (`View::is_degraded`). Earlier requests wait until then.
 //
 // ```text
 // read ──▶ my record has this node in sync ──▶ answered from here, uncommitted writes included
@@ -608,7 +608,7 @@ fn value_bytes(part: &BatchPart) -> usize {
 // ```
 //
 // A replica may answer if its node's last record has it in sync, and its table is complete
-// ([`Replica::holds_all`](crate::replica::Replica::holds_all)). It has every write that was acknowledged under that
+// (`Replica::holds_all`). It has every write that was acknowledged under that
 // record. It may also have writes that the next leader drops, and the record may be outdated if its node was cut off
 // before. So every such answer is marked.
 //
@@ -692,8 +692,9 @@ impl ShardCore {
             InFlight::Survivors { gives_up_at, .. } => now >= *gives_up_at,
             InFlight::Writing { .. } => false,
         });
-        let again = self.in_flight_where(|in_flight| {
-            matches!(in_flight, InFlight::Survivors { gives_up_at, ask_again_at, .. } if (*ask_again_at..*gives_up_at).contains(&now))
+        let again = self.in_flight_where(|in_flight| match in_flight {
+            InFlight::Survivors { gives_up_at, ask_again_at, .. } => (*ask_again_at..*gives_up_at).contains(&now),
+            InFlight::Forwarded { .. } | InFlight::Writing { .. } => false,
         });
         for id in late {
             match self.in_flight.remove(&id) {
