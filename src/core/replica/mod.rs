@@ -188,7 +188,7 @@ pub struct ReplicaStatus {
     pub rotten: usize,
 }
 
-/// What has changed in a replica, for the accounts of its shard: see [`Replica::take_changes`].
+/// What has changed in a replica, for the accounts of its shard: see [`Replica::change`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Changes {
     /// How many more records it has.
@@ -213,9 +213,8 @@ pub struct Changes {
     pub has_rotten: Option<bool>,
 }
 
-/// The state of a replica at the last [`Replica::take_changes`].
-#[derive(Clone, Copy, Debug, Default)]
-struct Reported {
+/// The state of a replica, as far as [`Changes`] follow from it.
+struct Counters {
     records: usize,
     bytes: usize,
     ring_bytes: usize,
@@ -266,7 +265,6 @@ pub struct Replica {
     verifying: Verifying,
     /// Whether more may be sent to learners.
     scan_room: ScanRoom,
-    reported: Reported,
 }
 
 impl Replica {
@@ -293,7 +291,6 @@ impl Replica {
             unsure: None,
             verifying: Verifying::default(),
             scan_room: ScanRoom { has_room: true, is_hurried: true, ..ScanRoom::default() },
-            reported: Reported::default(),
         }
     }
 
@@ -503,17 +500,13 @@ impl Replica {
         &self.ring
     }
 
-    /// Drops the oldest effect of its ring, and returns the freed bytes. [`Replica::take_changes`] doesn't repeat that.
+    /// Drops the oldest effect of its ring, and returns the freed bytes.
     pub fn evict_from_ring(&mut self) -> usize {
-        let Some(bytes) = self.ring.evict() else { return 0 };
-        self.reported.ring_bytes = self.reported.ring_bytes.saturating_sub(bytes);
-        self.reported.ring_held = self.reported.ring_held.saturating_sub(1);
-        bytes
+        self.ring.evict().unwrap_or(0)
     }
 
-    /// What has changed since the last call.
-    pub fn take_changes(&mut self) -> Changes {
-        let now = Reported {
+    fn counters(&self) -> Counters {
+        Counters {
             records: self.table.len(),
             bytes: self.table.bytes() + self.tail.bytes(),
             ring_bytes: self.ring.bytes(),
@@ -525,8 +518,18 @@ impl Replica {
             role: self.role,
             serves: self.is_serving(),
             withholds_writes: self.withholds_writes(),
-        };
-        let before = std::mem::replace(&mut self.reported, now);
+        }
+    }
+
+    /// Gives the replica inputs through `act`, and returns what they have changed.
+    pub fn change(&mut self, act: impl FnOnce(&mut Self)) -> Changes {
+        let before = self.counters();
+        act(self);
+        self.changes_since(&before)
+    }
+
+    fn changes_since(&self, before: &Counters) -> Changes {
+        let now = self.counters();
         let applied = now.ring_pushed - before.ring_pushed;
         Changes {
             records: now.records as i64 - before.records as i64,

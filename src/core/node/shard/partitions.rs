@@ -52,14 +52,15 @@ impl ShardCore {
         let replica = &mut self.replicas[index];
         let shut_out = self.view.shut_out(partition);
         replica.set_scan_room(ScanRoom { shut_out, ..self.scans.room(now, index, replica.scans_under_way()) });
-        act(replica, &mut out);
-        if let Some(since) = replica.in_office_since() {
-            let unresponsive = self.unresponsive.known(now, since, |slot| self.view.registered(slot));
-            if !unresponsive.is_empty() {
-                replica.handle_unresponsive(now, unresponsive, &mut out);
+        let changes = replica.change(|replica| {
+            act(replica, &mut out);
+            if let Some(since) = replica.in_office_since() {
+                let unresponsive = self.unresponsive.known(now, since, |slot| self.view.registered(slot));
+                if !unresponsive.is_empty() {
+                    replica.handle_unresponsive(now, unresponsive, &mut out);
+                }
             }
-        }
-        let changes = replica.take_changes();
+        });
         self.on_replica_changes(now, index, &changes);
         for output in out.drain(..) {
             self.on_replica_output(now, partition, output);
@@ -480,9 +481,7 @@ impl ShardCore {
                 continue;
             }
             let index = self.index(partition);
-            let replica = &mut self.replicas[index];
-            replica.restore(copy);
-            let changes = replica.take_changes();
+            let changes = self.replicas[index].change(|replica| replica.restore(copy));
             self.table_keys = self.table_keys.wrapping_add_signed(changes.records);
             self.table_bytes = self.table_bytes.wrapping_add_signed(changes.bytes);
         }
