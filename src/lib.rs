@@ -74,7 +74,7 @@
 //! | folder | contents |
 //! |---|---|
 //! | [`core`] | the pure core: consensus, placement, the table, replication, a node's decisions, the simulator |
-//! | [`adapters`] | sockets, threads, the clock, logs and metrics; the interface between gateways and a node |
+//! | [`adapters`] | sockets, threads, the clock, memory, logs and metrics; the interface between gateways and a node |
 //! | [`gateway`] | HTTP, WebSocket, Redis and FTP |
 //! | [`server`] | builds a node from a configuration |
 //! | [`api`], [`client`] | requests, answers and errors; the Rust client |
