@@ -33,7 +33,7 @@ pub(super) trait Renewable: Send + Sync + 'static {
     fn expires_within(&self, now: SystemTime, time: Duration) -> bool;
     /// Its setting and its file.
     fn name(&self) -> String;
-    /// Those that refuse this node when it has expired.
+    /// The peers or clients that refuse this node when it has expired.
     fn peers(&self) -> &'static str;
 }
 

@@ -450,7 +450,7 @@ impl ControlState {
         ranking.filter(|slot| up.contains(*slot) && !members.contains(*slot)).take(missing).collect()
     }
 
-    /// Chooses the learners that count: as few as `min_copies` needs, first those that count already, then by the
+    /// Chooses the learners that count: as few as `min_copies` needs, first learners that count already, then by the
     /// partition's ranking. Learners in `late` are left out, because writes would wait for their acks. But a partition
     /// with a reserve can't be served without enough copies, so there they come last.
     ///

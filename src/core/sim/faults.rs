@@ -203,7 +203,7 @@ impl Nemesis {
         self.stopping.is_empty() && self.returns.is_empty()
     }
 
-    /// Lets time pass. Meanwhile nodes return, and those that were let go end.
+    /// Lets time pass. Meanwhile failed nodes return, and nodes that were let go end.
     pub(super) fn run(&mut self, world: &mut World, time: Duration) {
         let end = world.now + time;
         while !self.stopping.is_empty() && world.now < end && !world.is_broken() {

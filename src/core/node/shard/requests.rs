@@ -463,7 +463,7 @@ pub(super) enum InFlight {
     Writing { origin: Origin, deadline: Instant },
     /// A request that another node handles.
     Forwarded { to: NodeId, work: Box<Work> },
-    /// Without a quorum: a read that was sent to all surviving copies. `asked` has those that haven't refused.
+    /// Without a quorum: a read that was sent to all surviving copies. `asked` has the nodes that haven't refused.
     Survivors { work: Box<Work>, partition: PartitionId, asked: SlotSet, ask_again_at: Instant, gives_up_at: Instant },
 }
 

@@ -210,7 +210,7 @@ impl Supervisor {
     }
 }
 
-/// The node that is let go next. They go one after the other, because each counts on those that stay. So none goes while a death
+/// The node that is let go next. They go one after the other, because each counts on the nodes that stay. So none goes while a death
 /// is proposed and not yet decided.
 pub(super) fn next_to_go(
     told: Vec<NodeId>,
