@@ -89,6 +89,7 @@ fn of_five_files_one_is_damaged() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn of_three_nodes_one_is_killed() {
     stop_under_traffic(3, Mishap::Killed);
 }

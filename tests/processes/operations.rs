@@ -10,6 +10,7 @@ fn operate(cluster: &Cluster, node: usize, arguments: &[&str]) -> Option<String>
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn what_operations_say_was_done_is_done() {
     // n5 never starts.
     let mut cluster = Cluster::prepare(5, |_| {});

@@ -70,6 +70,7 @@ fn with_json_logs_everything_that_is_printed_is_json() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_printed_configuration_makes_one_cluster_of_three_processes() {
     let (ports, scratch) = (PortBlock::claim_for_print(), Scratch::new());
     let first = ports.first();

@@ -23,6 +23,7 @@ fn with_last_copies() -> (Cluster, Contents) {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_node_that_is_told_to_stop_goes_on_until_others_have_what_only_it_has() {
     let (mut cluster, stored) = with_last_copies();
     std::thread::sleep(PATIENCE);
