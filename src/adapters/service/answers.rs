@@ -121,10 +121,16 @@ impl Drop for Completion {
         if self.is_complete() {
             return;
         }
-        let stopped = || Err(Error::OutcomeUnknown("this node is shutting down".to_owned()));
-        let wakers: Vec<Waker> = self.places.lock().iter_mut().filter_map(|place| place.answer(stopped)).collect();
+        let wakers: Vec<Waker> =
+            self.places.lock().iter_mut().filter_map(|place| place.answer(|| Err(stopped()))).collect();
         wakers.into_iter().for_each(Waker::wake);
     }
+}
+
+/// The error if a core stopped with a request: its outcome is unknown.
+#[must_use]
+pub fn stopped() -> Error {
+    Error::OutcomeUnknown("this node is shutting down".to_owned())
 }
 
 impl LaterAnswer {

@@ -20,7 +20,7 @@ use crate::api::{
 };
 use crate::base::{FollowerMode, KeyHash, Level};
 
-pub use answers::{Answer, Completion, LaterAnswer};
+pub use answers::{Answer, Completion, LaterAnswer, stopped};
 pub use subscribers::{FeedEnd, FeedItem, FeedSender, FeedSubscription};
 
 /// A boxed future that can be sent between threads.

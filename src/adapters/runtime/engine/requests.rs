@@ -14,7 +14,7 @@ use crate::api::{
 use crate::base::{Instant, KeyHash, Level, PartitionId, ShardId};
 use crate::node::Destination;
 use crate::runtime::pulse::ControlInput;
-use crate::service::{Answer, BoxFuture, Core, FeedSubscription, Health, Leadership};
+use crate::service::{Answer, BoxFuture, Core, FeedSubscription, Health, Leadership, stopped};
 
 /// The time-out until every node sends its changes here.
 const FEED_LIVE_WITHIN: Duration = Duration::from_secs(5);
@@ -98,7 +98,6 @@ impl Core for Engine {
     fn admin(&self, request: AdminRequest) -> BoxFuture<'_, Result<AdminReport, Error>> {
         Box::pin(async move {
             let (sender, receiver) = oneshot::channel();
-            let stopped = || Error::OutcomeUnknown("this node is shutting down".to_owned());
             self.control.send(ControlInput::Admin(request, sender)).await.map_err(|_| stopped())?;
             receiver.await.unwrap_or_else(|_| Err(stopped()))
         })
@@ -107,7 +106,6 @@ impl Core for Engine {
     fn prepare_stop(&self) -> BoxFuture<'_, Result<AdminReport, Error>> {
         Box::pin(async move {
             let (sender, receiver) = oneshot::channel();
-            let stopped = || Error::OutcomeUnknown("this node is shutting down".to_owned());
             self.control.send(ControlInput::PrepareStop(sender)).await.map_err(|_| stopped())?;
             receiver.await.unwrap_or_else(|_| Err(stopped()))
         })
