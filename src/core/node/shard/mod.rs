@@ -269,9 +269,14 @@ impl ShardCore {
             return Submitted::Later(id);
         }
         let work = Work { origin: Origin::Client(id), request, deadline, hops: 0, epoch_min: Epoch::ZERO };
-        match self.route(now, work) {
-            Some(result) => Submitted::Now(result),
-            None => Submitted::Later(id),
+        self.route(now, work);
+        // If the reply is there already, the caller needn't prepare to wait for it.
+        match self.outputs.pop_back() {
+            Some(ShardOutput::Reply { request, result }) if request == id => Submitted::Now(result),
+            other => {
+                self.outputs.extend(other);
+                Submitted::Later(id)
+            }
         }
     }
 

@@ -50,34 +50,32 @@ impl ShardCore {
         }
     }
 
-    /// Answers `work` now or later. `Some` is the immediate answer for a client of this node. Other nodes get their
-    /// answers as messages.
-    pub(super) fn route(&mut self, now: Instant, work: Work) -> Option<Result<Response, Error>> {
+    /// Executes, forwards, delays or refuses `work`. Each way ends in [`Self::reply`], now or later.
+    pub(super) fn route(&mut self, now: Instant, work: Work) {
         if now >= work.deadline {
             let error = Error::DeadlineBefore(self.why_not_served(&work));
-            return self.answered(work.origin, Err(error));
+            return self.reply(work.origin, Err(error));
         }
         let key = work.request.operation.key().expect("a listing is gathered, not routed");
         let Some(partition) = self.view.partition_of(key.as_bytes()) else { return self.wait(work) };
         if ShardId::of(partition, self.options.shards) != self.id {
             // It came before this node knew the cluster's partitions.
-            self.forward(now, partition, Epoch::ZERO, self.view.me, work);
-            return None;
+            return self.forward(now, partition, Epoch::ZERO, self.view.me, work);
         }
         if !self.owns(partition) {
             return self.wait(work);
         }
         if work.request.operation.level() > self.view.level {
             let detail = "this works only after the cluster's upgrade is finished (jumpgate upgrade --finish)";
-            return self.answered(work.origin, Err(Error::BadRequest(detail.to_owned())));
+            return self.reply(work.origin, Err(Error::BadRequest(detail.to_owned())));
         }
         if let Err(error) = self.check_places(partition, &work.request.operation) {
-            return self.answered(work.origin, Err(error));
+            return self.reply(work.origin, Err(error));
         }
         self.catch_up(now, partition);
         let record = self.view.table[partition.index()];
         if record.is_lost() {
-            return self.answered(work.origin, Err(Error::PartitionLost(partition)));
+            return self.reply(work.origin, Err(Error::PartitionLost(partition)));
         }
         if record.epoch < work.epoch_min {
             return self.wait(work);
@@ -90,21 +88,18 @@ impl ShardCore {
         if !(next.is_some() && self.reports_use(partition, &work.request.operation))
             && let Some(value) = self.read_as_leader(now, partition, &work.request.operation)
         {
-            return self.answered(work.origin, Ok(found(value)));
+            return self.reply(work.origin, Ok(found(value)));
         }
         if let Operation::Get { key, consistency: Consistency::Stale } = &work.request.operation
             && let Ok(value) = self.replicas[self.index(partition)].read_stale(now, key)
         {
-            return self.answered(work.origin, Ok(found(value)));
+            return self.reply(work.origin, Ok(found(value)));
         }
         if self.view.is_degraded(now) {
             return self.route_degraded(now, partition, work);
         }
         match next {
-            Some(to) => {
-                self.forward(now, partition, record.epoch, to, work);
-                None
-            }
+            Some(to) => self.forward(now, partition, record.epoch, to, work),
             None => self.wait(work),
         }
     }
@@ -141,7 +136,7 @@ impl ShardCore {
     }
 
     /// Executes `work` on a partition that this node leads.
-    fn execute(&mut self, now: Instant, partition: PartitionId, work: Work) -> Option<Result<Response, Error>> {
+    fn execute(&mut self, now: Instant, partition: PartitionId, work: Work) {
         self.scans.note_request(now);
         let index = self.index(partition);
         let is_withheld = work.request.operation.is_write() && self.replicas[index].withholds_writes();
@@ -151,7 +146,8 @@ impl ShardCore {
         // A refusal is a read: it may depend only on committed data, which needs a lease to be current. Other writes
         // are safe without a lease. But a write that begins without a leader couldn't end.
         let may_begin = match work.request.operation.depends_on_state() {
-            true => now < self.lease_until || !holds(Rule::RefusalsNeedLease) && work.request.operation.is_write(),
+            true if work.request.operation.is_write() => requires(Rule::RefusalsNeedLease, now < self.lease_until),
+            true => now < self.lease_until,
             false => self.view.leader.is_some(),
         };
         if !may_begin {
@@ -162,7 +158,7 @@ impl ShardCore {
             Room::Soon => return self.wait(work),
             Room::Never => {
                 let bytes_max = self.options.memory_bytes_max;
-                return self.answered(work.origin, Err(Error::MemoryFull { bytes_max }));
+                return self.reply(work.origin, Err(Error::MemoryFull { bytes_max }));
             }
         }
         match work.request.operation {
@@ -179,34 +175,25 @@ impl ShardCore {
                 match read {
                     Ok(value) => {
                         self.note_use(now, index, key);
-                        self.answered(work.origin, Ok(found(value)))
+                        self.reply(work.origin, Ok(found(value)));
                     }
                     Err(replica::NotServing) => self.wait(work),
                 }
             }
             operation => {
                 let once = work.request.once;
-                // The client's request id also serves for the replica. A request from another node needs an id of this
-                // shard.
-                let id = match work.origin {
-                    Origin::Client(id) => id,
-                    Origin::Peer { .. } => self.new_id(),
-                };
+                let id = self.id_for(work.origin);
                 self.note_in_flight(now, id, InFlight::Writing { origin: work.origin, deadline: work.deadline });
                 let unix_micros = self.unix_micros(now);
                 self.with_replica(now, partition, |replica, out| {
                     replica.handle_write_once(now, unix_micros, (id, once), operation, out);
                 });
-                None
             }
         }
     }
 
     pub(super) fn forward(&mut self, now: Instant, partition: PartitionId, epoch: Epoch, to: NodeId, work: Work) {
-        let id = match work.origin {
-            Origin::Client(id) => id,
-            Origin::Peer { .. } => self.new_id(),
-        };
+        let id = self.id_for(work.origin);
         let mut request = work.request.clone();
         let left = work.deadline.since(now);
         let theirs = left - ANSWER_TRAVELS_FOR.min(left / 4);
@@ -285,19 +272,17 @@ impl ShardCore {
             return self.answer_survivor(now, origin, partition, &forward);
         }
         let work = Work { origin, request: forward.request, deadline, hops: forward.hops, epoch_min: forward.epoch };
-        let answer = self.route(now, work);
-        debug_assert!(answer.is_none(), "a peer is answered by message");
+        self.route(now, work);
     }
 
-    pub(super) fn wait(&mut self, work: Work) -> Option<Result<Response, Error>> {
+    pub(super) fn wait(&mut self, work: Work) {
         if self.waiting.len() >= self.options.requests_max {
             let error = Error::Busy(format!("{} requests are waiting", self.options.requests_max));
-            return self.answered(work.origin, Err(error));
+            return self.reply(work.origin, Err(error));
         }
         let key = work.request.operation.key().map_or(&[][..], |key| key.as_bytes());
         // Before a cluster is known, everything waits for the first news of it.
         self.waiting.push((self.view.partition_of(key).unwrap_or_default(), work));
-        None
     }
 
     /// Retries waiting requests: all of them if something has changed for all, or those for partitions that are served
@@ -312,28 +297,11 @@ impl ShardCore {
             self.waiting.extract_if(.., |(partition, _)| served.contains(partition)).collect()
         };
         for (_, work) in due {
-            let origin = work.origin;
-            if let Some(result) = self.route(now, work) {
-                self.reply(origin, result);
-            }
+            self.route(now, work);
         }
     }
 
-    /// Returns the answer if it is for a client of this node. Other nodes get it as a message.
-    pub(super) fn answered(
-        &mut self,
-        origin: Origin,
-        result: Result<Response, Error>,
-    ) -> Option<Result<Response, Error>> {
-        match origin {
-            Origin::Client(_) => Some(result),
-            Origin::Peer { .. } => {
-                self.reply(origin, result);
-                None
-            }
-        }
-    }
-
+    /// Answers a request: as an output for a client of this node, and as a message for another node.
     pub(super) fn reply(&mut self, origin: Origin, result: Result<Response, Error>) {
         match origin {
             Origin::Client(request) => self.outputs.push_back(ShardOutput::Reply { request, result }),
@@ -360,6 +328,14 @@ impl ShardCore {
         let mut ids: Vec<RequestId> = wanted.map(|(id, _)| *id).collect();
         ids.sort_unstable();
         ids
+    }
+
+    /// The id under which a request is in flight. A request of this node's client has one already.
+    fn id_for(&mut self, origin: Origin) -> RequestId {
+        match origin {
+            Origin::Client(id) => id,
+            Origin::Peer { .. } => self.new_id(),
+        }
     }
 
     fn note_in_flight(&mut self, now: Instant, id: RequestId, in_flight: InFlight) {
@@ -403,10 +379,7 @@ impl ShardCore {
                 let name = self.options.name(to.slot);
                 self.reply(work.origin, Err(Error::OutcomeUnknown(format!("{name} went down while it worked on it"))));
             } else {
-                let origin = work.origin;
-                if let Some(result) = self.route(now, *work) {
-                    self.reply(origin, result);
-                }
+                self.route(now, *work);
             }
         }
     }
@@ -621,24 +594,21 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_millis(200);
 
 impl ShardCore {
     /// Answers `work` on a partition of this shard without a quorum, now or later.
-    fn route_degraded(&mut self, now: Instant, partition: PartitionId, work: Work) -> Option<Result<Response, Error>> {
+    fn route_degraded(&mut self, now: Instant, partition: PartitionId, work: Work) {
         if work.request.operation.is_write() {
             let error = Error::NoQuorum("nothing can be written until there is one again".to_owned());
-            return self.answered(work.origin, Err(error));
+            return self.reply(work.origin, Err(error));
         }
         if let Some(response) = self.read_survivor(now, partition, &work.request.operation) {
-            return self.answered(work.origin, Ok(response));
+            return self.reply(work.origin, Ok(response));
         }
         let others = self.view.record(partition).map_or(SlotSet::EMPTY, |record| record.in_sync);
         let others = others.without(self.view.me.slot);
         if others.is_empty() || work.hops >= limits::HOPS_MAX {
             let error = self.no_survivor(partition);
-            return self.answered(work.origin, Err(error));
+            return self.reply(work.origin, Err(error));
         }
-        let id = match work.origin {
-            Origin::Client(id) => id,
-            Origin::Peer { .. } => self.new_id(),
-        };
+        let id = self.id_for(work.origin);
         let gives_up_at = work.deadline.min(now + SURVIVORS_AWAITED_FOR);
         let work = Box::new(work);
         self.note_in_flight(
@@ -647,7 +617,6 @@ impl ShardCore {
             InFlight::Survivors { work, partition, asked: others, ask_again_at: now, gives_up_at },
         );
         self.ask_survivors(now, id);
-        None
     }
 
     /// Answers a node that has no quorum either.
@@ -704,10 +673,7 @@ impl ShardCore {
                 }
                 // There is a leader again, or the former one is gone.
                 Some(InFlight::Survivors { work, .. } | InFlight::Forwarded { work, .. }) => {
-                    let origin = work.origin;
-                    if let Some(result) = self.route(now, *work) {
-                        self.reply(origin, result);
-                    }
+                    self.route(now, *work);
                 }
                 _ => {}
             }
