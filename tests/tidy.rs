@@ -174,6 +174,11 @@ fn nothing_is_left_unfinished() {
 }
 
 #[test]
+fn no_broken_rule_stands_inside_a_condition() {
+    tidy(|sources| each(sources, check_rules_are_positive));
+}
+
+#[test]
 fn no_line_ends_in_space_or_holds_a_tab() {
     tidy(|sources| each(sources, check_white_space));
 }
@@ -317,6 +322,17 @@ fn compare_lengths(lengths: Vec<(String, usize)>, most: usize, long: &[&str]) ->
 fn check_finished(source: &Source) -> Vec<String> {
     let found = UNFINISHED.iter().flat_map(|word| source.lines_that_name(word).map(move |line| (line, word)));
     found.map(|(line, word)| format!("{}:{line}: {word}", source.path)).collect()
+}
+
+/// `!holds(Rule::…)` may only open a block of its own.
+fn check_rules_are_positive(source: &Source) -> Vec<String> {
+    let opens_a_block = |line: &str| {
+        let rule = line.strip_prefix("if !holds(Rule::").and_then(|rest| rest.strip_suffix(") {"));
+        rule.is_some_and(|rule| rule.chars().all(char::is_alphanumeric))
+    };
+    let is_bad = |line: &str| line.contains("!holds(Rule::") && !line.starts_with("//") && !opens_a_block(line);
+    let bad_lines = source.text.lines().enumerate().filter(|(_, line)| is_bad(line.trim()));
+    bad_lines.map(|(nth, _)| format!("{}:{}: name the rule with requires or forbids", source.path, nth + 1)).collect()
 }
 
 fn check_white_space(source: &Source) -> Vec<String> {
@@ -547,6 +563,15 @@ fn unfinished_work_is_found() {
     breach(check_finished, "src/adapters/net/tcp.rs", "fn f() {\n    todo!()\n}", "2: todo!");
     breach(check_finished, "src/adapters/net/tcp.rs", "let x = dbg!(y);", "1: dbg!");
     fine(check_finished, "src/adapters/net/tcp.rs", "// todo!() is refused\nmy_todo!();");
+}
+
+#[test]
+fn a_broken_rule_inside_a_condition_is_found() {
+    let path = "src/core/raft/mod.rs";
+    for text in ["if is_due || !holds(Rule::A) {", "if !holds(Rule::A) && (is_due) {", "let due = !holds(Rule::A);"] {
+        breach(check_rules_are_positive, path, text, "1: name the rule with requires or forbids");
+    }
+    fine(check_rules_are_positive, path, "    if !holds(Rule::A) {\nif requires(Rule::A, is_due) {");
 }
 
 #[test]

@@ -5,7 +5,11 @@
 //! ```text
 //! if forbids(Rule::OneChangeAtATime, is_changing) { … }      true if it is changing
 //! let may_read = requires(Rule::ReadsNeedLease, has_lease);  true if it has a lease
+//! if holds(Rule::PreVoteFirst) { … } else { … }              the rule's way comes first
 //! ```
+//!
+//! A few rules are broken by additional code. It stands in a block of its own, `if !holds(Rule::…) { … }`, which a
+//! reader may skip.
 //!
 //! A check that has never failed proves nothing. So the simulator's tests break one rule after the other, and must then
 //! find an error. Without the feature `sim` all rules hold, and the compiler removes the switch.

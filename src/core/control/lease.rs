@@ -123,7 +123,7 @@ impl LeaseHolder {
         if grant.asked_at > now.0 {
             return;
         }
-        let from = if !holds(Rule::LeaseCountsFromRequest) { now } else { Instant(grant.asked_at) };
+        let from = if holds(Rule::LeaseCountsFromRequest) { Instant(grant.asked_at) } else { now };
         let until = from + grant.valid;
         if until > self.until {
             self.counted = self.until(applied);

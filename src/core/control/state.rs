@@ -408,7 +408,7 @@ impl ControlState {
             forget_former(&mut record);
             if !record.primary.is_some_and(|primary| up.contains(primary) && record.in_sync.contains(primary)) {
                 let promotable =
-                    if !holds(Rule::PrimaryIsInSync) { record.learners.union(record.in_sync) } else { record.in_sync };
+                    if holds(Rule::PrimaryIsInSync) { record.in_sync } else { record.learners.union(record.in_sync) };
                 record.primary = self.promote(partition, promotable.intersection(up));
                 if record.primary.is_none() {
                     record.primary = self.call_back(partition, &mut record, up);
@@ -664,13 +664,13 @@ impl ControlState {
         let is_target = is_meant && to != from && up.contains(to) && (!stopping.contains(to) || ends_first);
         let record = &mut self.table[change.partition.index()];
         let is_alone = change.add.is_empty() && change.remove.is_empty();
-        if !holds(Rule::GiveBackToInSync) && is_target {
+        if !(is_target && is_alone && requires(Rule::GiveBackToInSync, record.in_sync.contains(to))) {
+            return false;
+        }
+        if !holds(Rule::GiveBackToInSync) {
             record.learners.remove(to);
             record.counting.remove(to);
             record.in_sync.insert(to);
-        }
-        if !(is_target && is_alone && record.in_sync.contains(to)) {
-            return false;
         }
         record.primary = Some(to);
         record.former = Some(from);
@@ -738,7 +738,7 @@ impl ControlState {
         entry.node != Some(node)
             || !entry.up
                 && requires(Rule::StopsNeedPermission, entry.stopping)
-                && (!holds(Rule::StoppingNodesLeadNothing) || !self.table.iter().any(counts))
+                && requires(Rule::StoppingNodesLeadNothing, !self.table.iter().any(counts))
     }
 
     /// Whether `node` is stopping, or was let go and may have ended.

@@ -77,10 +77,10 @@ impl Plan {
 
     fn of_cluster(offers: &Offers<'_>) -> Self {
         let by_age = |offer: &&&Offer| (offer.age(), offer.life);
-        let newest = if !holds(Rule::NewestKeptStateCounts) {
-            offers.values().min_by_key(by_age)
-        } else {
+        let newest = if holds(Rule::NewestKeptStateCounts) {
             offers.values().max_by_key(by_age)
+        } else {
+            offers.values().min_by_key(by_age)
         };
         let Some(newest) = newest else { return Self::default() };
         // By the slots that the nodes had.

@@ -238,10 +238,11 @@ impl Raft {
     pub(super) fn become_pre_candidate(&mut self) {
         self.leader = None;
         self.leader_heard_at = None;
-        if !holds(Rule::PreVoteFirst) {
-            return self.become_candidate(false);
+        if holds(Rule::PreVoteFirst) {
+            self.campaign(true, self.term.next(), false)
+        } else {
+            self.become_candidate(false)
         }
-        self.campaign(true, self.term.next(), false);
     }
 
     pub(super) fn become_candidate(&mut self, transfer: bool) {

@@ -2,7 +2,7 @@
 
 use super::message::{AppendOutcome, INDEX_MAX, Output, Payload, PulseMessage, StreamMessage};
 use super::{Entry, LogPosition, PulseSequence, Raft, Snapshot, Standing, is_sane_timing};
-use crate::base::rule::{Rule, forbids, holds};
+use crate::base::rule::{Rule, forbids, holds, requires};
 use crate::base::{LogIndex, NodeId, Term};
 
 impl Raft {
@@ -48,10 +48,8 @@ impl Raft {
             return;
         }
         self.heard_sequence = sequence;
-        if !holds(Rule::CommitsEndAtMatch) {
-            self.commit_through(commit);
-        } else if self.log.contains(matched) {
-            self.commit_through(commit.min(matched.index));
+        if requires(Rule::CommitsEndAtMatch, self.log.contains(matched)) {
+            self.commit_through(if holds(Rule::CommitsEndAtMatch) { commit.min(matched.index) } else { commit });
         }
         self.ack(from, sequence);
     }
@@ -83,7 +81,7 @@ impl Raft {
         // Committed entries are the same on all nodes. So an append that builds on one matches, even if this log no
         // longer has it.
         let is_known =
-            self.log.contains(previous) || !holds(Rule::AppendsMatchTheLog) && previous.index <= self.log.last().index;
+            previous.index <= self.log.last().index && requires(Rule::AppendsMatchTheLog, self.log.contains(previous));
         if previous.index > self.commit_index && !is_known {
             return self.answer_append(from, previous.index, self.conflict(previous.index));
         }

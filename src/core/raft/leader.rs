@@ -89,10 +89,9 @@ impl Raft {
 
     /// When a leader with a stalled stream plane steps down; never while no entry waits.
     fn stalls_at(&self, leading: &Leading) -> Instant {
-        let Some(pending_since) = leading.pending_since else { return Instant::FAR };
-        if !holds(Rule::LeaderNeedsStreams) {
+        let Some(pending_since) = leading.pending_since.filter(|_| holds(Rule::LeaderNeedsStreams)) else {
             return Instant::FAR;
-        }
+        };
         let of = |node| match node == self.options.me {
             true => Some(self.now),
             false => leading.progress.get(&node).and_then(Progress::stream_heard_at),
@@ -104,7 +103,7 @@ impl Raft {
     pub(super) fn leader_deadline(&self, leading: &Leading, contact: Option<Instant>) -> Instant {
         let transfer = leading.transfer.map_or(Instant::FAR, |transfer| transfer.deadline);
         let contact_ends =
-            if !holds(Rule::LeaderNeedsQuorum) { Instant::FAR } else { self.contact_ends_at(leading, contact) };
+            if holds(Rule::LeaderNeedsQuorum) { self.contact_ends_at(leading, contact) } else { Instant::FAR };
         leading.heartbeat_at.min(transfer).min(contact_ends).min(self.stalls_at(leading))
     }
 
@@ -166,9 +165,9 @@ impl Raft {
                 term: self.term,
                 sequence,
                 matched,
-                commit: match !holds(Rule::CommitsEndAtMatch) {
-                    true => self.commit_index,
-                    false => self.commit_index.min(matched.index),
+                commit: match holds(Rule::CommitsEndAtMatch) {
+                    true => self.commit_index.min(matched.index),
+                    false => self.commit_index,
                 },
             };
             self.outputs.push_back(Output::Pulse { to: *to, message });
@@ -193,8 +192,8 @@ impl Raft {
             leading.progress.entry(node).or_insert_with(|| {
                 // A new peer doesn't wait for the next round.
                 leading.heartbeat_at = self.now;
-                let restarts = !holds(Rule::HeartbeatNumbersRise);
-                Progress::new(next, if restarts { PulseSequence::ZERO } else { leading.numbered })
+                let numbered = if holds(Rule::HeartbeatNumbersRise) { leading.numbered } else { PulseSequence::ZERO };
+                Progress::new(next, numbered)
             });
         }
     }
@@ -405,10 +404,10 @@ impl Raft {
     /// heartbeat acks alone, which don't show that the stream works.
     #[must_use]
     pub fn answered_index(&self, of: NodeId) -> Option<LogIndex> {
-        if !holds(Rule::StreamsAnswerForThemselves) {
-            return self.match_index(of);
+        match holds(Rule::StreamsAnswerForThemselves) {
+            true => self.progress_of(of).map(Progress::answered),
+            false => self.match_index(of),
         }
-        self.progress_of(of).map(Progress::answered)
     }
 
     pub(super) fn on_append_answer(&mut self, from: NodeId, term: Term, previous: LogIndex, outcome: AppendOutcome) {

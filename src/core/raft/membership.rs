@@ -181,9 +181,10 @@ impl Membership {
     /// membership is joint. A membership without voters has no quorum.
     #[must_use]
     pub fn is_quorum(&self, agrees: impl Fn(NodeId) -> bool) -> bool {
-        let half_will_do = usize::from(!holds(Rule::QuorumIsMajority));
-        let majority =
-            |set: &BTreeSet<NodeId>| set.iter().filter(|node| agrees(**node)).count() + half_will_do > set.len() / 2;
+        let majority = |set: &BTreeSet<NodeId>| {
+            let (agreeing, half) = (set.iter().filter(|node| agrees(**node)).count(), set.len() / 2);
+            agreeing >= half && requires(Rule::QuorumIsMajority, agreeing > half)
+        };
         let one_will_do = requires(Rule::JointNeedsBothMajorities, self.outgoing.is_empty());
         majority(&self.voters) && (one_will_do || majority(&self.outgoing))
     }
@@ -191,8 +192,11 @@ impl Membership {
     /// The greatest value that a quorum has reached. `of` gives the value of each voter. `None` without voters.
     pub(super) fn quorum_value<T: Ord>(&self, of: impl Fn(NodeId) -> T) -> Option<T> {
         let reached = |set: &BTreeSet<NodeId>| {
+            if set.is_empty() {
+                return None;
+            }
             let mut values: Vec<T> = set.iter().map(|node| of(*node)).collect();
-            if !holds(Rule::OnlyVotersCommit) && !set.is_empty() {
+            if !holds(Rule::OnlyVotersCommit) {
                 values.extend(self.learners.iter().map(|node| of(*node)));
             }
             values.sort_unstable_by(|left, right| right.cmp(left));

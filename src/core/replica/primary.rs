@@ -119,8 +119,8 @@ impl Primary {
 
     /// All copies whose acks every commit needs.
     fn max_in_sync(&self, record: &PartitionRecord) -> SlotSet {
-        let remaining = if !holds(Rule::EvictedCopiesAckUntilCommitted) { self.evicted } else { SlotSet::EMPTY };
-        let proposed = if !holds(Rule::ProposedCopiesAck) { SlotSet::EMPTY } else { self.proposed };
+        let remaining = if holds(Rule::EvictedCopiesAckUntilCommitted) { SlotSet::EMPTY } else { self.evicted };
+        let proposed = if holds(Rule::ProposedCopiesAck) { self.proposed } else { SlotSet::EMPTY };
         record.in_sync.difference(remaining).union(proposed)
     }
 
@@ -138,12 +138,12 @@ impl Primary {
             slots.without(me).iter().map(|slot| stands(slot).unwrap_or_default()).min().unwrap_or(last)
         };
         let point = all_acked(self.max_in_sync(record));
-        let point = if !holds(Rule::AckAfterCopies) { last } else { point };
+        let point = if holds(Rule::AckAfterCopies) { point } else { last };
         let is_short = forbids(Rule::WritesNeedMinCopies, record.copies() < usize::from(min_copies));
         let counted = match is_short {
             true => Seq::ZERO,
-            false if !holds(Rule::CountingLearnersAck) => last,
-            false => all_stand(record.counting),
+            false if holds(Rule::CountingLearnersAck) => all_stand(record.counting),
+            false => last,
         };
         // If this primary dies, a copy of the reserve may replace it, and needs another copy with these effects.
         let others_settle = self.has_leftovers && !record.reserve.slots().is_empty();
@@ -468,10 +468,8 @@ impl Replica {
 
     /// The next version: the clock, or the last version plus one if that is higher.
     pub(super) fn next_version(&self, unix_micros: u64) -> Version {
-        if !holds(Rule::VersionsRise) {
-            return Version(unix_micros);
-        }
-        self.version_max.next().max(Version(unix_micros))
+        let floor = if holds(Rule::VersionsRise) { self.version_max.next() } else { Version::ZERO };
+        floor.max(Version(unix_micros))
     }
 
     /// Whether the primary accepts writes now.

@@ -33,7 +33,7 @@ use super::message::{Check, Finding, Fingerprint, Message, ScannedRecord};
 use super::peer_copies::Stream;
 use super::{COUNTER_SANE_MAX, Output, Replica, ReplicaRole};
 use crate::api::Key;
-use crate::base::rule::{Rule, forbids, holds, requires};
+use crate::base::rule::{Rule, forbids, requires};
 use crate::base::{Epoch, Instant, NodeId, Seq, Version};
 use crate::store::{BucketSet, Digest, Record, RecordHash, Stored, Table};
 
@@ -238,8 +238,9 @@ impl Replica {
             return;
         }
         let is_repair = matches!(check, Check::Records { .. });
-        let is_at_once = !holds(Rule::CompareEqualHistories) || is_repair && !holds(Rule::RepairsKeepOrder);
-        if seq == self.applied.seq || is_at_once {
+        let is_in_order = requires(Rule::CompareEqualHistories, seq == self.applied.seq);
+        let is_due = if is_repair { requires(Rule::RepairsKeepOrder, is_in_order) } else { is_in_order };
+        if is_due {
             self.look(now, from, check, out);
         } else if seq > self.applied.seq && seq.0 < COUNTER_SANE_MAX {
             let checks = &mut self.verifying.0.get_or_insert_default().checks;

@@ -314,7 +314,7 @@ impl World {
         let names: Vec<String> = (1..=nodes).map(|node| format!("n{node}")).collect();
         let drawn = self.rng.bits_128();
         // Each process must draw a new incarnation. In a simulation, the world draws it.
-        let incarnation = if !holds(Rule::ProcessesHaveNewIdentities) { u128::from(slot.0) + 1 } else { drawn };
+        let incarnation = if holds(Rule::ProcessesHaveNewIdentities) { drawn } else { u128::from(slot.0) + 1 };
         Options {
             cluster_name: NAME.to_owned(),
             me: NodeId::new(slot, Incarnation(incarnation)),

@@ -44,8 +44,8 @@ impl ControlState {
     /// Levels never fall: an earlier level can't read what a later one has written.
     pub(super) fn on_raise_level(&mut self, to: Level) -> bool {
         let is_higher = to > self.level;
-        if is_higher && !holds(Rule::KeysStayInPlace) {
-            self.key_hash = KeyHash::Crc16;
+        if !holds(Rule::KeysStayInPlace) {
+            self.key_hash = if is_higher { KeyHash::Crc16 } else { self.key_hash };
         }
         self.level = self.level.max(to);
         is_higher

@@ -151,7 +151,7 @@ impl PulseOutbox {
 
     /// Adds `message` for `to`. `cluster` is [`ClusterId::NONE`] for messages from outside of any cluster.
     pub fn push(&mut self, cluster: ClusterId, to: NodeId, message: PulseMessage) {
-        let level = if !holds(Rule::MessagesAwaitTheLevel) { Level::FIRST } else { message.level() };
+        let level = if holds(Rule::MessagesAwaitTheLevel) { message.level() } else { Level::FIRST };
         self.waiting.entry((cluster, to, level)).or_default().push(message);
     }
 

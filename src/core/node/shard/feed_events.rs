@@ -238,7 +238,7 @@ impl ShardCore {
 
     /// All new versions are above this one. Only tests change that.
     pub(super) fn version_floor(&self) -> u64 {
-        if !holds(Rule::VersionsRise) { 0 } else { self.source.closed().0 }
+        if holds(Rule::VersionsRise) { self.source.closed().0 } else { 0 }
     }
 }
 

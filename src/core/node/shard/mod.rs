@@ -384,7 +384,7 @@ impl ShardCore {
     /// Reads may be answered until `until`.
     pub fn handle_lease(&mut self, now: Instant, until: Instant) {
         self.retry |= now >= self.lease_until && now < until;
-        self.lease_until = if !holds(Rule::ReadsNeedLease) { Instant::FAR } else { until };
+        self.lease_until = if holds(Rule::ReadsNeedLease) { until } else { Instant::FAR };
         self.maybe_retry(now);
     }
 

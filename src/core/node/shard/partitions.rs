@@ -407,15 +407,12 @@ impl ShardCore {
         let record = view.record(partition).filter(|record| record.former.is_none())?;
         let there = record.in_sync.intersection(view.up);
         let others = there.difference(view.stopping);
-        if !holds(Rule::StoppingNodesLeadNothing) {
-            return None;
-        }
         let ends_last = || {
             let waits = view.level >= Level::SECOND && view.up != view.stopping;
             there.lowest().filter(|slot| waits && *slot < view.me.slot)
         };
         let heir = view.targets.owners(partition).iter().find(|slot| others.contains(*slot));
-        heir.or_else(|| others.lowest()).or_else(ends_last)
+        heir.or_else(|| others.lowest()).or_else(ends_last).filter(|_| holds(Rule::StoppingNodesLeadNothing))
     }
 }
 
@@ -444,7 +441,7 @@ impl ShardCore {
 
     /// The partitions with a copy after this process has ended, and the last effect in each.
     pub fn kept(&self) -> impl Iterator<Item = (PartitionId, Position)> + '_ {
-        let acting = if !holds(Rule::NoAcksWhileKeeping) { &self.replicas[..] } else { &[] };
+        let acting = if holds(Rule::NoAcksWhileKeeping) { &[] } else { &self.replicas[..] };
         let all = self.keeping.ended.iter().chain(acting);
         all.filter_map(|replica| Some((replica.partition(), replica.last_held()?)))
     }

@@ -379,8 +379,10 @@ impl Supervisor {
             let evidence = Evidence { now, raft, measurements, streams: &leadership.streams };
             let verdict = evidence.verdict(node, heard_at, tolerated);
             let leaves = leaving == Some(node);
-            let is_dead = (leaves || verdict.is_some()) && now > granter.ends_at(node.slot)
-                || !holds(Rule::DeathAwaitsLease) && now.since(heard_at) > 2 * timing.heartbeat;
+            let mut is_dead = (leaves || verdict.is_some()) && now > granter.ends_at(node.slot);
+            if !holds(Rule::DeathAwaitsLease) {
+                is_dead |= now.since(heard_at) > 2 * timing.heartbeat;
+            }
             let is_due = if is_up { is_dead } else { state.lingers(node, witnesses) };
             if is_due
                 && !leadership.is_proposed(node, false, state)
