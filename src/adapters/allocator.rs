@@ -31,7 +31,7 @@ const ARENA_PURGE_MULTIPLE: c_int = 24;
 const PURGE_DELAY_MS: c_long = 1000;
 
 unsafe extern "C" {
-    /// Sets an option unless the environment has. It isn't thread-safe.
+    /// Sets an option unless an environment variable has set it. Not thread-safe.
     fn mi_option_set_default(option: c_int, value: c_long);
 }
 

@@ -34,7 +34,7 @@ impl LogFormat {
     /// The names of the formats.
     pub const WORDS: [(&str, Self); 2] = [("text", Self::Text), ("json", Self::Json)];
 
-    /// What stdout shows of `message`: the text itself, or an object like those of the log.
+    /// Formats `message` for stdout: plain text, or a JSON object like those of the log.
     #[must_use]
     pub fn printed(self, message: &str) -> String {
         match self {

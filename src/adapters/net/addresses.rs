@@ -79,14 +79,15 @@ pub(super) struct Dials {
 }
 
 impl Dials {
-    /// A dial of `address` has worked. By the next one, a late answer of the name server would be outdated.
+    /// Remembers that `address` worked. Drops a pending lookup, whose answer would be outdated by the next dial.
     pub fn note_success(&mut self, address: SocketAddr) {
         (self.last, self.lookup) = (Some(address), None);
     }
 
-    /// The addresses to dial for `name`, and the time for each, because a firewall may swallow one without an answer. The
-    /// last one that worked comes first, and alone if the name server fails or is slow: nodes must find each other again
-    /// while it is down. A later dial gets the answer of a slow one.
+    /// The addresses to dial for `name`, and a time limit for each, because a firewall may drop packets silently.
+    ///
+    /// The last address that worked comes first. If the name server fails or is slow, it is the only one, so nodes
+    /// still find each other. A later dial uses the slow answer.
     pub async fn next(&mut self, name: &str, dial_timeout: Duration) -> io::Result<(Vec<SocketAddr>, Duration)> {
         let name = name.to_owned();
         let look_up = || tokio::spawn(async move { lookup_host(name).await.map(Iterator::collect) });

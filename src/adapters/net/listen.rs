@@ -82,8 +82,8 @@ pub fn udp(what: &str, address: &str) -> Result<UdpSocket, BindError> {
     })
 }
 
-/// The address behind `address` (`host:port`), if all of its addresses belong to other machines. Then other nodes
-/// don't reach this one by it, unless addresses are translated. Blocks for the lookup.
+/// Resolves `address` (`host:port`), and returns one result if none of them belongs to this machine. Other nodes then
+/// can't reach this one there, except through NAT. Blocks for the lookup.
 #[must_use]
 pub fn elsewhere(address: &str) -> Option<SocketAddr> {
     let mut foreign = None;

@@ -17,7 +17,7 @@
 //! Invariants:
 //! - no input causes a panic or an unbounded allocation;
 //! - every queue is bounded, and the code that fills it says what happens when it is full;
-//! - no lock is held across an await. The only lock, in [`stream::Outbox`], takes no other.
+//! - no lock is held across an await. The locks in [`stream::Outbox`] and [`Counters`] take no other.
 
 mod addresses;
 mod counters;

@@ -191,13 +191,13 @@ impl Engine {
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 () = locked.wake.notified() => {}
-                // Without a deadline the sleep is ended by another event.
+                // Without a deadline, another branch ends the sleep.
                 () = tokio::time::sleep(wake_at.since(now).min(Duration::from_secs(3600))) => {}
             }
         }
     }
 
-    /// Takes a new view. The shards' own threads pass it on: that takes milliseconds, and the pulse thread must not wait.
+    /// Takes a new view. Each shard's own task applies it: that takes milliseconds, and the pulse thread must not wait.
     pub(super) fn handle_view(&self, view: Arc<View>) {
         let before = self.view.swap(Arc::clone(&view));
         for slot in (0..self.options.slots).map(|slot| Slot(slot as u8)) {
@@ -339,13 +339,13 @@ impl Engine {
         afterwards
     }
 
-    /// Ends the feed after the last client has left. This is checked when the subscription with other nodes is due
-    /// for renewal, so a client that returns within a second finds it active.
+    /// Ends the feed after the last client has left. Runs when the shard's task wakes, at the latest to renew the
+    /// subscription with other nodes. So a client that returns within a second may find the feed still active.
     fn maybe_end_feed(&self, shard: ShardId) {
         let has_none = || self.viewers.load(Ordering::Acquire) == 0;
         if shard == FEED_SHARD && *self.feed_live.borrow() && has_none() {
             self.with_shard(shard, |state, now| {
-                // A new client was counted under this lock and found the feed active.
+                // Check again: a new client may have been counted under this lock and found the feed active.
                 if has_none() {
                     self.feed_live.send_replace(false);
                     state.shard.handle_feed_wanted(now, false);
@@ -470,7 +470,7 @@ struct Batch {
 }
 
 impl ShardState {
-    /// Submits requests, and passes each answer to `give`. They are noted under the same lock, so no reply can come before.
+    /// Submits requests, and passes each answer to `give`. Their batch is queued under the same lock, before any reply.
     fn submit(&mut self, now: Instant, requests: impl ExactSizeIterator<Item = Request>, mut give: impl FnMut(Answer)) {
         let (count, mut batch) = (requests.len(), None);
         for request in requests {
@@ -523,7 +523,8 @@ impl ShardState {
 const MESSAGES_AT_ONCE: usize = 128;
 
 thread_local! {
-    /// The memory for a frame's messages, by shard. Most frames have one, and would need as much time to allocate this.
+    /// Reused buffers that sort a frame's messages by shard. Most frames have one message, and allocating would take as
+    /// long as handling it.
     static SORTED: Cell<Vec<Vec<PeerMessage>>> = const { Cell::new(Vec::new()) };
 }
 
@@ -596,20 +597,20 @@ fn hand_over(core: &mut ShardCore, now: Instant, from: NodeId, message: PeerMess
 // Copies that outlive the process: taken out of the shards at its end, given to them at its start.
 
 impl Engine {
-    /// Gives the shards a copy that was kept, before there is a cluster.
+    /// Gives a kept copy to its shard, before there is a cluster.
     pub fn give_kept(&self, partition: PartitionId, copy: KeptCopy) {
         self.with_shard(self.shard_with(partition), |state, _| state.shard.give_kept(partition, copy));
     }
 
-    /// Takes back all that was given.
+    /// Drops all copies from [`Engine::give_kept`].
     pub fn drop_given(&self) {
         (0..self.options.shards).map(ShardId).for_each(|shard| {
             self.with_shard(shard, |state, _| state.shard.drop_given());
         });
     }
 
-    /// Ends this node: from here on it says and acks nothing. What it knew, and the copies that can be taken out of it; none where
-    /// nothing that it has counts.
+    /// Ends this node: it sends and acknowledges nothing more. Returns what it knew of the cluster and which copies it
+    /// holds, or `None` if it has no data worth keeping.
     pub async fn end(&self) -> Option<Offer> {
         let (sender, receiver) = oneshot::channel();
         self.control.send(ControlInput::End(sender)).await.ok()?;
@@ -621,25 +622,25 @@ impl Engine {
         Some(offer)
     }
 
-    /// Takes one of them out.
+    /// Removes the copy of `partition` from a node that has ended.
     pub fn take_kept(&self, partition: PartitionId) -> Option<KeptCopy> {
         self.with_shard(self.shard_with(partition), |state, _| state.shard.take_kept(partition))
     }
 
-    /// About how many bytes they are.
+    /// The approximate size of the copies of a node that has ended.
     #[must_use]
     pub fn kept_bytes(&self) -> u64 {
         let shards = (0..self.options.shards).map(ShardId);
         shards.map(|shard| self.with_shard(shard, |state, _| ShardCore::kept_bytes(&state.shard))).sum()
     }
 
-    /// Whether no partition waits for a copy that was called back.
+    /// Whether every partition that isn't lost has an in-sync copy with all acknowledged writes.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         self.view.load().is_settled()
     }
 
-    /// Whether as many nodes as a write takes have a copy of every partition.
+    /// Whether every partition has as many in-sync copies as a write needs.
     #[must_use]
     pub fn has_enough_copies(&self) -> bool {
         self.view.load().has_enough_copies()

@@ -44,7 +44,7 @@ pub enum ControlInput {
     Admin(AdminRequest, oneshot::Sender<Result<AdminReport, Error>>),
     /// A request to hand over what the node leads, and to report when it may stop.
     PrepareStop(oneshot::Sender<Result<AdminReport, Error>>),
-    /// The node ends and keeps its data. The answer is what it knew of the cluster, if its data counts.
+    /// The node ends and keeps its data. The answer is what it knew of the cluster, if it has data worth keeping.
     End(oneshot::Sender<Option<Offer>>),
     /// The node stops.
     Stop,
@@ -109,8 +109,8 @@ impl PulseThread {
         Ok(Self { inbox: sender, thread: Some(thread), ended })
     }
 
-    /// Waits until the thread has ended. Without a request to stop that means an invalid state of the core or a
-    /// shard, which are checked several times a second.
+    /// Waits until the thread has ended. Unless it was asked to stop, it found the core or a shard in an invalid state;
+    /// it checks them several times a second.
     pub async fn ended(&self) {
         self.ended.cancelled().await;
     }

@@ -21,7 +21,7 @@ pub enum Answer {
 }
 
 impl Answer {
-    /// The same, as [`Answer::Now`] if it has come meanwhile.
+    /// Turns into [`Answer::Now`] if the answer has arrived meanwhile.
     #[must_use]
     pub fn or_now(self) -> Self {
         let Self::Later(mut later) = self else { return self };
@@ -59,7 +59,7 @@ struct Places(Mutex<SmallVec<[Place; 1]>>);
 
 #[derive(Debug)]
 enum Place {
-    /// With the task that waits for it.
+    /// Unanswered, with the task that waits.
     Open(Option<Waker>),
     /// `None` once it is taken.
     Answered(Option<Outcome>),

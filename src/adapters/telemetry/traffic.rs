@@ -294,7 +294,7 @@ impl Traffic {
         self.on_answers(route, verb, status, took, 1);
     }
 
-    /// Counts several requests whose answers are alike. They weren't counted before.
+    /// Counts `count` answers that are alike, for requests that [`Traffic::on_request`] hasn't counted.
     pub fn on_answers(&self, route: Route, verb: Verb, status: Option<u16>, took: Duration, count: u64) {
         let shard = self.shard();
         let place =

@@ -96,7 +96,7 @@ impl Dialer {
         let renewal = async move {
             tokio::select! {
                 () = until_renewed(changing, &shown) => {}
-                // It may have a new certificate by now.
+                // The peer may have a new certificate by now.
                 () = peer.until_refused(judging) => {}
             }
         };
@@ -151,7 +151,7 @@ pub(super) async fn open(
     Ok((connection, [live, bulk]))
 }
 
-/// A connection that breaks before the proof isn't a matter of trust.
+/// Classifies a failed handshake. A connection that merely broke is no failure to authenticate.
 fn of_handshake(error: ConnectionError, verdict: &Verdict) -> DialError {
     match end_of(error, verdict) {
         End::Broken(error) => DialError::System(error),

@@ -43,7 +43,7 @@ pub struct ListenerOptions {
 impl Default for ListenerOptions {
     fn default() -> Self {
         Self {
-            // One for each peer, another for each that ended without closing, and a reserve.
+            // For each peer: its connection, a stale one that was never closed, and a reserve.
             connections_max: 4 * NODES_MAX,
             // Each takes a few kilobytes and a descriptor, of which a process often has only 1024.
             unauthenticated_max: 256,
@@ -121,14 +121,14 @@ impl ConnectionLimits {
     }
 }
 
-/// Runs `reading` until the connection from `from` ends, and counts the reason. Leaves it at `shutdown`.
+/// Runs `reading` until the connection from `from` ends, and counts the reason. Returns early at `shutdown`.
 pub(in crate::adapters::net) async fn read_until_shutdown<S: FrameSink>(
     from: SocketAddr,
     reading: impl Future<Output = End>,
     shutdown: &CancellationToken,
     (sink, counters): (&S, &Counters),
 ) {
-    // Checks the token only after it has called, not at every read.
+    // Polls the token only after it has woken this task, not at every read.
     let mut stopping: FuturesUnordered<_> = std::iter::once(shutdown.cancelled()).collect();
     tokio::select! {
         end = reading => {

@@ -121,7 +121,7 @@ pub(in crate::adapters::net) struct Dialed<W> {
     pub ends: Vec<BoxFuture<'static, io::Error>>,
     /// Ready when another connection should replace this one.
     pub renewal: BoxFuture<'static, ()>,
-    /// The same as a check, for a writer that is never idle. Called before each batch, so it must be cheap.
+    /// The polled form of `renewal`, for a writer that is never idle. Called before each batch, so it must be cheap.
     pub is_outdated: Box<dyn FnMut() -> bool + Send>,
 }
 
@@ -155,7 +155,7 @@ pub(in crate::adapters::net) async fn run<C: Carrier>(link: Link, mut carrier: C
         let dialed = tokio::select! {
             () = shutdown.cancelled() => return,
             dialed = link.dial(&mut carrier) => dialed,
-            // The peer has just come up. TCP may wait seconds before it repeats what this attempt has sent.
+            // The peer has just come up: dial again. TCP may wait seconds before it retransmits for this attempt.
             () = link.outbox.reachable() => continue,
         };
         match dialed {

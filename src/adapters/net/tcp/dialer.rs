@@ -49,7 +49,7 @@ impl Carrier for Dialer {
                 self.dials.note_success(address);
                 return connected;
             }
-            // That a peer refused says more than that another address doesn't answer.
+            // Keep a failed authentication: it says more than another address that doesn't answer.
             if !matches!(result, Err(DialError::Unproven(_))) {
                 result = connected;
             }

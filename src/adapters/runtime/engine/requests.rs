@@ -178,7 +178,7 @@ impl Core for Engine {
             while matches!(tokio::time::timeout_at(ends, live.wait_for(|live| *live)).await, Ok(Ok(_))) {
                 // Events are sent under the same lock: all before the cursor are sent, none after it.
                 let subscribed = self.with_shard(FEED_SHARD, |state, _| {
-                    // The feed may have ended while this waited for the lock. Then it misses changes until it begins again.
+                    // The feed may have ended while this waited for the lock. A subscription would miss changes then.
                     let viewer = viewer.take_if(|_| *self.feed_live.borrow())?;
                     Some(self.feed.subscribe(state.shard.feed_cursor(), viewer))
                 });
