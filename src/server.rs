@@ -1,4 +1,4 @@
-//! The composition root: builds a node from its configuration. No other module names the adapters.
+//! The composition root: builds a node from its configuration. It alone wires up `net` and `runtime`.
 //!
 //! ```text
 //! Config ─▶ Options ─▶ ControlCore on its thread ◀──▶ PulseSocket
@@ -86,7 +86,7 @@ pub enum ServerError {
     /// The node's state is inconsistent. The log has the details.
     #[error("a bug: this node's state is inconsistent, and it ends so that it can be restarted")]
     Broken,
-    /// The node has ended, but what it held could not be written.
+    /// The node has ended, but could not write its data to its file.
     #[error("this node's data could not be written to its file; the log says why")]
     Unwritten,
     /// A socket could not be bound.
@@ -212,9 +212,9 @@ impl Server {
         &self.counters
     }
 
-    /// Hands over what the node `name` leads and waits until it can stop: a few seconds, or as long as it takes to
-    /// copy data that only this node has. Clients are served meanwhile, and asked to connect to other nodes. If others can't take over,
-    /// it writes its data to the file that the configuration names.
+    /// Hands over what the node `name` leads and waits until it can stop: a few seconds, or as long as it takes to copy
+    /// data that only this node has. Clients are served meanwhile, and asked to connect to other nodes. If no other
+    /// node can take over, it writes its data to the file of `[cluster] keep`.
     ///
     /// # Errors
     /// If that file can't be written.

@@ -17,10 +17,10 @@ use tracing::{info, warn};
 use crate::api::{LastCopies, Prospect};
 use crate::service::Core;
 
-/// How long a node waits if that saves no copy. Handing over takes two seconds. The rest is for a cluster that needs
-/// this node's vote, because another one has just restarted.
+/// How long a node waits while waiting saves no data. Handing over takes two seconds. The rest is for a cluster that
+/// needs this node's vote, because another one has just restarted.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a node stays after it was let go, so that the others learn that while it still acknowledges messages.
+/// How long a node stays after it was let go, so that it still acknowledges messages until the others know.
 const LINGERS_FOR: Duration = Duration::from_millis(100);
 /// How often it checks for last copies.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -98,7 +98,7 @@ fn saves_copies(last: &LastCopies) -> bool {
     last.partitions > 0 && last.prospect == Prospect::Copied
 }
 
-/// Whether a node that got a signal keeps running. `in_vain` is the time without a saved copy.
+/// Whether a node that got a signal keeps running. `in_vain` is how long waiting has saved no data.
 fn stays(last: &LastCopies, is_refused: bool, in_vain: Duration, limit: Duration) -> bool {
     match last.prospect {
         _ if saves_copies(last) => true,

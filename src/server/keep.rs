@@ -1,10 +1,10 @@
-//! Where a node keeps what it holds while none of its cluster runs.
+//! The file that keeps a node's data while the whole cluster is stopped.
 //!
 //! | file | what it is |
 //! |---|---|
-//! | `n1.kept.part` | being written, and worth nothing |
-//! | `n1.kept` | whole: the next founding goes on with it |
-//! | `n1.kept.used` | out of use, since its cluster has gone on; deleted once enough nodes have a copy of everything |
+//! | `n1.kept.part` | incomplete; never read |
+//! | `n1.kept` | complete; the next start of the cluster restores it |
+//! | `n1.kept.used` | outdated, because the cluster has run since; deleted once every partition has enough copies |
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, BufReader, BufWriter, Write as _};
@@ -27,20 +27,20 @@ use crate::keep::{KeptError, Offer, Reader, Word, Writer};
 use crate::node::{ControlCore, ControlEvent, KeptEvent};
 use crate::runtime::{Engine, EventSink};
 
-/// How often it is looked whether a file that is out of use can be deleted.
+/// How often to check whether the outdated file can be deleted.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// Bytes that are read and written at a time.
+/// The buffer size for reading and writing the file.
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// How long a node that keeps what it holds goes on after all are told to stop: some heartbeats, by which the others hear of it.
+/// How long a node runs on before it writes its file: a few heartbeats, so the others learn that all nodes stop.
 const ENDS_AFTER: Duration = Duration::from_millis(200);
-/// It goes on for longer while a partition waits for what only several copies together have.
+/// The longest wait for a primary that still needs writes from other copies.
 const SETTLES_WITHIN: Duration = Duration::from_secs(30);
-/// And how long at the most, while clients wait for answers.
+/// The longest wait for the answers to clients' last requests.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 
 impl Server {
-    /// Writes what this node holds to its file, if it has one. Whether it is there.
+    /// Ends the node and writes its data to its file, if one is configured. Returns whether it wrote the file.
     ///
     /// # Errors
     /// If it can't be written.
@@ -50,7 +50,7 @@ impl Server {
         while !self.engine.is_settled() && begun.elapsed() < SETTLES_WITHIN {
             tokio::time::sleep(ENDS_AFTER).await;
         }
-        // The others hear that all are told to stop while this node still acks, and clients get their last answers.
+        // Keep acknowledging until the others know that all nodes stop, and clients have their last answers.
         self.gateway_shutdown.cancel();
         self.gateway.close();
         let answered = tokio::time::timeout(ANSWERS_WITHIN, self.gateway.wait());
@@ -62,7 +62,7 @@ impl Server {
     }
 }
 
-/// Logs that the node ends while its file is being written, if that is so.
+/// Warns if the node ends while its file is being written. Returns whether it warned.
 pub(super) fn tell_unwritten(keeper: Option<&Arc<Keeper>>) -> bool {
     let writing = keeper.filter(|keeper| keeper.is_writing.load(Ordering::Relaxed));
     if let Some(keeper) = writing {
@@ -74,7 +74,7 @@ pub(super) fn tell_unwritten(keeper: Option<&Arc<Keeper>>) -> bool {
     writing.is_some()
 }
 
-/// Gives the node what it has kept, if anything, and deletes the file when it is superseded.
+/// Loads the node's file, if any, and starts the task that deletes it once it is outdated.
 pub(super) fn begin(
     keeper: Option<&Arc<Keeper>>,
     core: &mut ControlCore,
@@ -87,7 +87,7 @@ pub(super) fn begin(
     tasks.spawn(Arc::clone(keeper).clean_up(Arc::clone(engine), shutdown.clone()));
 }
 
-/// `events`, where `keeper` hears first that its file is out of use.
+/// Wraps `events`, so that `keeper` retires its file before the event for that is passed on.
 pub(super) fn listening(keeper: Option<&Arc<Keeper>>, events: EventSink) -> EventSink {
     let Some(keeper) = keeper.cloned() else { return events };
     Arc::new(move |event, options| {
@@ -98,10 +98,10 @@ pub(super) fn listening(keeper: Option<&Arc<Keeper>>, events: EventSink) -> Even
     })
 }
 
-/// What one node keeps, and where.
+/// Reads and writes one node's file.
 #[derive(Debug)]
 pub(super) struct Keeper {
-    /// What the node is called, and its cluster.
+    /// The node's name.
     node: String,
     cluster: String,
     file: PathBuf,
@@ -110,10 +110,10 @@ pub(super) struct Keeper {
 }
 
 impl Keeper {
-    /// That of the node in `slot`; none where nothing is to be kept.
+    /// The keeper of the node in `slot`; `None` if `[cluster] keep` isn't set.
     ///
     /// # Errors
-    /// Where its folder can't be used.
+    /// If its folder can't be used.
     pub(super) fn of(config: &Config, slot: Slot) -> Result<Option<Arc<Self>>, ServerError> {
         let Some(file) = config.kept_file(slot) else { return Ok(None) };
         let node = config.nodes[slot.index()].id.clone();
@@ -150,7 +150,7 @@ impl Keeper {
         self.with_end(".used")
     }
 
-    /// Makes the folder where there is none, and tries whether a file can be written to it.
+    /// Creates the folder if it is missing, and checks that it is writable.
     fn prepare(&self) -> io::Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(self.folder())?;
         self.create_part()?;
@@ -166,7 +166,7 @@ impl Keeper {
 
     // ---- the start ---------------------------------------------------------------------------------------------
 
-    /// Gives the shards of `engine` what was kept, and says what that is.
+    /// Loads the file into the shards of `engine`, and returns what the node can offer to the cluster.
     pub(super) fn load(&self, engine: &Engine) -> Word {
         let begun = Instant::now();
         match self.read(engine) {
@@ -221,12 +221,12 @@ impl Keeper {
         if let Err(error) = renamed.or_else(unless_missing) {
             error!("{} is out of use and can't be renamed: delete it ({error})", self.file.display());
         }
-        // After a power cut the file must not be back. The caller can't wait for a disk.
+        // The rename must survive a power cut, but the caller can't wait for the disk.
         let folder = self.folder().to_owned();
         std::thread::spawn(move || File::open(folder).and_then(|folder| folder.sync_all()));
     }
 
-    /// Deletes what is out of use as soon as enough nodes have a copy of everything.
+    /// Deletes the outdated file once every partition has enough copies.
     pub(super) async fn clean_up(self: Arc<Self>, engine: Arc<Engine>, shutdown: CancellationToken) {
         while self.used().exists() || self.file.exists() {
             if self.used().exists() && engine.has_enough_copies() {
@@ -244,7 +244,7 @@ impl Keeper {
 
     // ---- the end -----------------------------------------------------------------------------------------------
 
-    /// Writes what the node of `engine` holds, which has ended and knew `offer`. Whether all of it is in the file.
+    /// Writes `offer` and the copies of the ended `engine`. Returns whether the file is complete.
     pub(super) fn write(&self, engine: &Engine, offer: &Offer) -> bool {
         let begun = Instant::now();
         self.is_writing.store(true, Ordering::Relaxed);
@@ -272,13 +272,13 @@ impl Keeper {
 
     fn try_write(&self, engine: &Engine, offer: &Offer) -> io::Result<(u64, u64)> {
         let file = self.create_part()?;
-        // Before anything is freed: what doesn't fit is still in memory then.
+        // Reserve first: if the data doesn't fit, no copy has been freed yet.
         keep_space::reserve(&file, self.folder(), engine.kept_bytes())?;
         let out = BufWriter::with_capacity(BUFFER_BYTES, file);
         let mut writer = Writer::begin(out, &self.cluster, offer, unix_ms())?;
         let mut keys = 0;
         for partition in (0..offer.copies.len()).map(|number| PartitionId(number as u16)) {
-            // Each copy is freed once it is written: the file may take the room of what was in memory.
+            // Each copy is freed once it is written, so a file on tmpfs can reuse its memory.
             if let Some(copy) = engine.take_kept(partition) {
                 keys += copy.table.len() as u64;
                 writer.copy(engine.now(), partition, &copy)?;
@@ -288,7 +288,7 @@ impl Keeper {
         file.flush()?;
         let bytes = io::Seek::stream_position(&mut file)?;
         file.set_len(bytes)?;
-        // On a disk it takes its time, and in memory none.
+        // Slow on a disk, immediate on tmpfs.
         file.sync_all()?;
         fs::rename(self.part(), &self.file)?;
         let _ = fs::remove_file(self.used());
@@ -297,7 +297,7 @@ impl Keeper {
     }
 }
 
-/// What isn't there needn't be removed.
+/// Treats a missing file as success.
 fn unless_missing(error: io::Error) -> io::Result<()> {
     if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) }
 }

@@ -1,4 +1,4 @@
-//! How much room there is for what a node keeps: in its folder, and in memory, where the folder lies there.
+//! The space for a node's kept file: in its folder, and in memory if the folder is on tmpfs.
 
 use std::fs::{self, File};
 use std::io;
@@ -7,22 +7,22 @@ use std::path::Path;
 use indicatif::HumanBytes;
 use rustix::fs::{FallocateFlags, fallocate, statfs};
 
-/// The file system that lies in memory (`linux/magic.h`).
+/// The magic number of tmpfs (`linux/magic.h`).
 const TMPFS: rustix::fs::FsWord = 0x0102_1994;
-/// What the process takes beside its tables, about.
+/// The approximate memory of the process without its tables.
 const BESIDE_TABLES: u64 = 64 << 20;
 
-/// What limits the file of one node.
+/// The limits on the size of a node's file.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Room {
-    /// What is free in the folder.
+    /// The free bytes in the folder.
     free: Option<u64>,
-    /// What the process and the files that it writes to memory may take together, where the folder lies in memory.
+    /// The memory limit that the process shares with its files, if the folder is on tmpfs.
     memory: Option<u64>,
 }
 
 impl Room {
-    /// That of `folder`.
+    /// The limits for a file in `folder`.
     pub(super) fn of(folder: &Path) -> Self {
         let Ok(found) = statfs(folder) else { return Self::default() };
         let free = found.f_bavail.saturating_mul(found.f_bsize.unsigned_abs());
@@ -30,7 +30,7 @@ impl Room {
         Self { free: Some(free), memory: memory_number("memory.max").filter(|_| lies_in_memory) }
     }
 
-    /// Why `bytes` may not fit, if that is so.
+    /// Why `bytes` may not fit; `None` if they do.
     pub(super) fn doubt(self, bytes: u64) -> Option<String> {
         let full = HumanBytes(bytes);
         if let Some(free) = self.free.filter(|free| *free < bytes) {
@@ -47,10 +47,10 @@ impl Room {
     }
 }
 
-/// Sets `bytes` aside for `file` in `folder`, as far as that takes nothing which only the tables can give back.
+/// Preallocates `bytes` for `file` in `folder`. On tmpfs it takes only spare memory: the tables still hold the rest.
 ///
 /// # Errors
-/// Where there is no room.
+/// If there is no room.
 pub(super) fn reserve(file: &File, folder: &Path, bytes: u64) -> io::Result<()> {
     let room = Room::of(folder);
     if let Some(free) = room.free.filter(|free| *free < bytes) {
@@ -70,7 +70,7 @@ pub(super) fn reserve(file: &File, folder: &Path, bytes: u64) -> io::Result<()> 
     }
 }
 
-/// A number about the memory of this process's control group. In a container, the group is the root.
+/// Reads the value `name` of this process's cgroup. In a container, that is the root group.
 fn memory_number(name: &str) -> Option<u64> {
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let own = groups.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or_default();

@@ -91,7 +91,7 @@ impl Numbers {
         families.extend(pulse(status.as_ref()));
         families.extend(self.data(status.as_ref()));
         families.extend(self.copies());
-        // Zeros would look like a restart.
+        // Omitted if the core didn't answer: zeros would look like a restart.
         families.extend(counts.map(|counts| self.refusals(counts)));
         families.extend(process::families());
         families

@@ -60,7 +60,7 @@ pub(super) async fn run(certificate: impl Renewable, counters: Arc<Counters>, sh
     }
 }
 
-/// Uses what was `found` in the files if it is new. Whether it is.
+/// Installs the certificate `found` in the files if it is new. Returns whether it did.
 fn look<C: Renewable>(
     certificate: &C,
     found: Result<C::Pems, ServerError>,

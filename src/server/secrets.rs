@@ -1,7 +1,7 @@
 //! The secret file, reloaded every second so that a secret can be replaced at runtime.
 //!
-//! At the start any problem with the file is fatal. Later it is only logged: the node keeps its secrets. Without any
-//! it would be open to every process, and stopping would reduce the cluster.
+//! At the start any problem with the file is fatal. Later it is only logged, and the node keeps its secrets: without
+//! them it would accept every process, and stopping would cost the cluster a node.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
