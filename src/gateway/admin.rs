@@ -207,7 +207,7 @@ fn node_name(raw: &str) -> Result<String, Problem> {
     String::from_utf8(decoded.into_owned()).map_err(|_| Problem::bad_request("the node's name is not UTF-8"))
 }
 
-/// Refuses the content types of HTML forms. A form always sends one of three others, even without fields.
+/// Refuses any content type but JSON. An HTML form always sends another one, even without fields.
 pub(super) fn refuse_forms(call: &Call) -> Result<(), Problem> {
     let mut lines = call.headers.get_all(CONTENT_TYPE).iter();
     let is_json = |value: &warp::http::HeaderValue| {

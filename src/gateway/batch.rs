@@ -40,8 +40,8 @@ const ALLOWED: &str = "POST, OPTIONS";
 
 /// Operations under way at once.
 const OPS_AT_ONCE: usize = 250;
-/// The first number of simultaneous reads, whose values are in memory together. Later it follows from the largest
-/// value so far and the room in the answer.
+/// How many reads run at once at first; their values are in memory together. Later the number follows from the largest
+/// value so far and the size limit of the answer.
 const READS_AT_FIRST: usize = 32;
 /// The largest body, as a multiple of the largest value: base64 adds a third, and keys need room. At least
 /// [`limits::BATCH_BYTES_MIN`].

@@ -20,7 +20,7 @@ use crate::api::change::{MEDIA_TYPE, read};
 use crate::api::{self, Change, Consistency, Key, Operation, Returns, Value};
 use crate::base::Version;
 
-/// The type that curl declares by default. Forms of web pages can't send a PATCH.
+/// curl's default content type. Accepting it is safe, because HTML forms can't send a PATCH.
 const FORM: &str = "application/x-www-form-urlencoded";
 
 pub(super) async fn patch<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>) -> Reply

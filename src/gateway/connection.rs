@@ -28,7 +28,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// A connection from `peer`, with what it gives back when it ends.
+    /// A connection from `peer`. It holds `permit` and `token` until it is dropped.
     pub(super) fn new(
         shared: Arc<Shared>,
         peer: IpAddr,

@@ -38,14 +38,14 @@ pub(super) fn kept_of(shared: &Shared, headers: &HeaderMap) -> Result<Option<Con
     kept.map_err(Problem::bad_request)
 }
 
-/// The same of an operation in a batch.
+/// The same for an operation in a batch.
 pub(super) fn kept_of_json(
     shared: &Shared,
     kind: Option<&str>,
     headers: &HeadersJson,
 ) -> Result<Option<ContentType>, Problem> {
     let kept = ContentType::from_json(kind, headers).map_err(Problem::bad_request)?;
-    // Without headers, the type is what it was.
+    // If the cluster keeps no headers yet, only the type is stored.
     Ok(if keeps_headers(shared) { kept } else { kept.and_then(|kept| ContentType::new(kept.as_str())) })
 }
 
@@ -53,7 +53,7 @@ fn keeps_headers(shared: &Shared) -> bool {
     shared.core.level() >= ContentType::HEADERS_SINCE
 }
 
-/// Gives back what was kept: the type, or `otherwise` if there is none, and the other headers.
+/// Adds the stored headers to an answer, and the stored type or else `otherwise`.
 pub(super) fn insert_kept(answer: &mut HeaderMap, kept: Option<&ContentType>, otherwise: Option<&str>) {
     insert_content_type(answer, kept.and_then(ContentType::media_type).or(otherwise));
     for (name, value) in kept.into_iter().flat_map(ContentType::headers) {
@@ -61,7 +61,7 @@ pub(super) fn insert_kept(answer: &mut HeaderMap, kept: Option<&ContentType>, ot
     }
 }
 
-/// What a 304 says of it: for how long the client's copy is good from now on (RFC 9110, section 15.4.5).
+/// Adds the stored `Cache-Control` to a 304, which renews the client's copy (RFC 9110, section 15.4.5).
 pub(super) fn insert_kept_for_known(answer: &mut HeaderMap, kept: Option<&ContentType>) {
     let mut headers = kept.into_iter().flat_map(ContentType::headers);
     if let Some((_, value)) = headers.find(|(name, _)| *name == CACHE_CONTROL.as_str()) {

@@ -89,7 +89,7 @@ mod tests {
             html.contains(&format!("<style>{STYLE}</style>")) && html.contains(&format!("<script>{SCRIPT}</script>"))
         );
         assert_eq!((html.matches("<script").count(), html.matches("<style").count()), (1, 1));
-        // What the policy would stop, and what would come from other machines.
+        // The policy would block these, or they load from other machines.
         for forbidden in [" style=\"", " onclick=", " onload=", " src=\"http", "//cdn", "@import", "innerHTML", "eval("]
         {
             assert!(!html.contains(forbidden), "the page has {forbidden:?}");

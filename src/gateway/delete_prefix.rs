@@ -17,7 +17,7 @@ use crate::access::Role;
 use crate::api::json::{DeletedJson, to_base64};
 use crate::api::{Error, Item, Key, Match, Operation, Outcome, Precondition, Request, Response};
 
-/// The allowed parameters. Without one of them, a misspelled one would delete more than was meant.
+/// The allowed parameters. Ignoring a misspelled one could delete more than was meant.
 const PARAMETERS: [&str; 4] = ["prefix", "limit", "cursor", "timeout"];
 /// Deletes under way at once.
 const DELETES_AT_ONCE: usize = 250;
@@ -50,13 +50,14 @@ pub(super) async fn handle(shared: &Shared, call: &Call) -> Reply {
         complete => Some(page.items[complete - 1].key.clone()),
     };
     let is_over = done.complete == page.items.len() && resume.is_none();
-    // Many languages take an empty cursor for none. NUL is a key before all others with the prefix, unless it is the prefix.
+    // The cursor for "from the start". Many languages treat an empty string as no cursor, so it is NUL, which sorts
+    // before every key with the prefix unless the prefix begins with NUL.
     let beginning = if prefix.starts_with(b"\0") { &b""[..] } else { b"\0" };
     let cursor = to_base64(resume.as_ref().map_or(beginning, Key::as_bytes));
     json(&DeletedJson { deleted: done.deleted, changed: done.changed, cursor: Some(cursor).filter(|_| !is_over) })
 }
 
-/// What became of a page.
+/// The result of deleting a page.
 #[derive(Default)]
 struct Done {
     deleted: u64,

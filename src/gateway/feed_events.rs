@@ -29,7 +29,7 @@ use crate::telemetry::traffic::CutOff;
 
 /// Keys on one page of a snapshot.
 const SNAPSHOT_LIMIT: u32 = 1000;
-/// The most changes between two pages of a snapshot: all that a subscription collects.
+/// The most changes sent between two pages of a snapshot: as many as a subscription can hold.
 const PASSED_MAX: usize = 1 << 14;
 /// The time-out for one page or part.
 const PART_TIMEOUT: Duration = Duration::from_secs(15);
@@ -174,8 +174,8 @@ impl Viewing {
                     let after = after.clone();
                     // The client has taken the previous page.
                     self.room = None;
-                    // A snapshot may take longer than the subscription can collect changes. They are older than the next
-                    // page.
+                    // Send waiting changes between pages, or the subscription would overflow during a long snapshot.
+                    // They are older than the next page.
                     if self.passes > 0
                         && let Some(item) = self.subscription.next().now_or_never()
                     {

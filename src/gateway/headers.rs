@@ -1,4 +1,4 @@
-//! Headers of our own, which say more about a value than HTTP can, and the last touch to each answer.
+//! Jumpgate's own headers, and the final adjustments to each answer.
 
 use hyper::body::Body as _;
 use warp::http::Method;
@@ -18,12 +18,12 @@ pub(super) const OCTETS: HeaderValue = HeaderValue::from_static("application/oct
 /// Caches have to revalidate every answer.
 const NO_CACHE: HeaderValue = HeaderValue::from_static("no-cache");
 
-/// Makes an answer fit the method.
+/// Sets the default `Cache-Control` for reads, and drops the body for HEAD.
 pub(super) fn fit(method: &Method, response: &mut Response) {
     if matches!(*method, Method::GET | Method::HEAD) {
         let headers = response.headers_mut();
         // Values change at any time. Without this header a shared cache may keep an answer, even a 404 (RFC 9111,
-        // section 4.2.2). And the writer's header must not keep what may be outdated already.
+        // section 4.2.2). A degraded value may be outdated already, so its stored header is overridden.
         if !headers.contains_key(CACHE_CONTROL) || headers.contains_key(DEGRADED) {
             headers.insert(CACHE_CONTROL, NO_CACHE);
         }

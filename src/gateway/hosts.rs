@@ -90,7 +90,7 @@ impl Hosts {
         if origin.is_some_and(is_same) { Ok(()) } else { Err(Problem::foreign_origin()) }
     }
 
-    /// The host in `authority`, unless it has to be a known name and isn't.
+    /// The host in `authority`. Refuses an unknown name unless `is_told_to_all`.
     fn check_authority<'a>(&self, authority: &'a str, is_told_to_all: bool) -> Result<&'a str, Problem> {
         match host_of(authority) {
             None => Err(Problem::bad_request("the Host header is not a host with an optional port")),

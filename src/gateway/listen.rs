@@ -58,8 +58,8 @@ const STREAMS_MAX: u32 = 256;
 
 /// How long a node that is about to stop answers after its last accept.
 const LAST_REQUESTS: Duration = Duration::from_millis(100);
-/// Limits how much unsent data the kernel buffers for each connection. Its own limit was 2 MiB for each client that
-/// doesn't read: a few hundred of them took all memory for TCP, and the nodes could no longer reach each other.
+/// Limits how much unsent data the kernel buffers for each connection. By default it is 2 MiB for a client that doesn't
+/// read: a few hundred of them would take all memory for TCP, and cut the nodes off from each other.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
 /// Connections beyond the limit, for health checks. A node at its limit is healthy, and monitoring has to see that.

@@ -17,7 +17,7 @@
 //!          kv, list ─▶ api::Request ─▶ service::Core ─▶ api::Response ─▶ HTTP
 //!          files    ─▶ files::Upload, files::Download ─▶ many api::Requests while the bytes flow
 //!          batch    ─▶ many api::Requests ─▶ service::Core::submit_batch
-//!          feed, sse ─▶ service::Core::subscribe ─▶ one JSON message for each event
+//!          websocket, sse ─▶ service::Core::subscribe ─▶ one JSON message for each event
 //!          admin    ─▶ service::Core::admin, or relay ─▶ the leader's gateway
 //!          local    the dashboard, cluster state, health, metrics
 //!        problem  every failure, as RFC 9457 problem+json

@@ -276,7 +276,7 @@ impl Problem {
         Self::new(status, "internal", "Internal error", detail, Extra::Nothing)
     }
 
-    /// Whether the problem may pass by itself.
+    /// Whether the problem is transient.
     pub(super) fn is_of_the_moment(&self) -> bool {
         self.status == StatusCode::SERVICE_UNAVAILABLE
     }

@@ -1,8 +1,8 @@
 //! The warp filters: which handler answers which path.
 //!
-//! The most frequent request, a GET of a value, needs no filter ([`read_value`]). Other requests for values have a filter of
-//! their own, which comes first. A request's future has room for the largest one of its route, and is
-//! moved several times. So the futures of all other routes are boxed, to keep reads and writes of values fast.
+//! The most frequent request, a GET of a value, needs no filter ([`read_value`]). Other requests for values have their
+//! own filter, which comes first. A route's future is as large as that of its largest handler, and is moved several
+//! times. So the futures of all other routes are boxed, to keep reads and writes of values fast.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -110,7 +110,7 @@ fn handshake() -> impl Filter<Extract = (Option<warp::ws::Ws>,), Error = Infalli
     warp::ws().map(Some).or(warp::any().map(|| None)).unify()
 }
 
-/// Completes an answer, and lets go of the request's body.
+/// Completes an answer, and discards the rest of the request's body.
 async fn finish<S, B>(call: &Call, body: Body<S>, reply: Reply) -> Response
 where
     S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,

@@ -24,8 +24,8 @@ use super::request_target::is_below;
 use crate::access::{Access, Denied, Grant, Peer, Refusal, Refused, Role, Throttle};
 use crate::base::Instant;
 
-/// Browsers can't set headers of a WebSocket, so a page offers its token as a subprotocol beside this one, which is
-/// accepted.
+/// The subprotocol that the gateway accepts. Browsers can't set headers of a WebSocket, so a page offers its token as a
+/// second subprotocol.
 pub(super) const SUBPROTOCOL: &str = "jumpgate.feed";
 const SUBPROTOCOL_TOKEN: &str = "bearer.";
 const SCHEME: &str = "bearer ";

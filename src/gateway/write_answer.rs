@@ -23,7 +23,7 @@ const OLD_ETAG: HeaderName = HeaderName::from_static("jumpgate-old-etag");
 /// The write had happened before.
 const REPLAYED: HeaderName = HeaderName::from_static("idempotency-replayed");
 
-/// What a write returns: `value`, old or new, if the client prefers that.
+/// Returns `value` if the client's `Prefer` header asks for it, otherwise [`Returns::Nothing`].
 ///
 /// # Errors
 /// If values that are being sent take too much memory. After the write it would be too late to refuse.
@@ -101,7 +101,7 @@ fn with_value(
     (version, done, copies): (Version, Done, u8),
 ) -> Reply {
     let old = (returns == Returns::Before).then(|| entity_tag(value.version));
-    // The write happened, so its answer is sent whatever else is under way.
+    // The write happened, so its answer ignores the memory limit.
     value.bytes = on_its_way(value.bytes, &shared.download_bytes, usize::MAX)?;
     let mut response = value_response(value, &Method::GET, &HeaderMap::new(), &Precondition::NONE)?;
     if done == Done::Created {

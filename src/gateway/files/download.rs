@@ -75,10 +75,10 @@ pub(super) fn answer(shared: &Arc<Shared>, call: &Call, store: CoreStore, path: 
     Ok(response)
 }
 
-/// Documents of these types name their encoding themselves, and a header would count more.
+/// Documents of these types declare their own encoding, which a `charset` in the header would override.
 const NAMES_ENCODING: [&str; 3] = ["text/css", "text/html", "text/xml"];
 
-/// The type of a file that was stored without one. Browsers would take other text in UTF-8 for Latin-1.
+/// Guesses the type of a file that was stored without one. Text is marked as UTF-8, or browsers would assume Latin-1.
 fn type_by_name(path: &FilePath) -> Option<Cow<'static, str>> {
     let by_name = mime_guess::from_path(path.as_str()).first_raw()?;
     let is_text = by_name.starts_with("text/") && !NAMES_ENCODING.contains(&by_name);

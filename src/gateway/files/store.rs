@@ -14,8 +14,8 @@ use crate::service::Core;
 /// Pause before a retry. A failover takes a few of them.
 const PAUSE: Duration = Duration::from_millis(25);
 
-/// Submits requests to the core, and retries failures that may pass until the time-out. A file takes many requests
-/// and shouldn't fail because one node dies.
+/// Submits requests to the core, and retries transient failures until the time-out. A file takes many requests and
+/// shouldn't fail because one node dies.
 #[derive(Clone)]
 pub(in crate::gateway) struct CoreStore {
     core: Arc<dyn Core>,

@@ -8,8 +8,8 @@
 //!                 └─ beyond it ─▶ 421, closed  └─ it isn't ─▶ closed        └─ a transfer ─▶ data connection
 //! ```
 //!
-//! In FTP the server speaks first. A client that doesn't wait is probably a browser, which a page makes send commands
-//! to this port. It is disconnected before a command is read.
+//! In FTP the server speaks first. A client that doesn't wait is probably a browser that a web page has pointed at this
+//! port. It is disconnected before a command is read.
 //!
 //! # Not supported
 //!

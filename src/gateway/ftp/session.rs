@@ -156,7 +156,7 @@ impl Session {
 
     /// Runs a command.
     async fn answer(&mut self, line: &[u8]) -> Answer {
-        // An unreadable line may have been a transfer, so nothing waits for its data connection.
+        // The unreadable line may have been a transfer command, so close the port for its data connection.
         let (verb, argument) = parse(line).inspect_err(|_| self.state.passive = None)?;
         let is_one_of = |known: &str| known.split(' ').any(|it| it == verb);
         if !is_one_of(OPEN) {
@@ -278,7 +278,7 @@ impl Session {
         let local = self.local.to_canonical();
         let own = if local.is_ipv4() { "1" } else { "2" };
         if verb == "PASV" {
-            // Unlike PASV, EPSV has never refused this. The command that uses the connection does.
+            // Only PASV checks this here. After EPSV, the command that uses the connection does.
             self.check_protection()?;
         } else if argument.eq_ignore_ascii_case("ALL") {
             return Ok(Reply::new(200, "Well"));
@@ -419,7 +419,7 @@ impl Session {
             "RNTO" => {
                 let from = renamed.ok_or_else(|| Reply::new(503, "RNFR comes first"))?;
                 files::rename(&mut asker, &from, &self.file(argument, Role::Write)?).await?;
-                // Clients don't expect a folder to go with its last file. If it does all the same, nothing is lost.
+                // Clients expect a folder to outlive its last file. If this fails, no data is lost.
                 let _ = files::keep_folder(&mut asker, &from, millis_now()).await;
             }
             "DELE" => {
@@ -512,9 +512,9 @@ impl Session {
             }
         };
         let done = self.hear_meanwhile(received).await?;
-        // Clients wait for the end of TLS. One that doesn't has still sent its whole file.
+        // Clients wait for TLS to close. An error doesn't matter: the whole file has arrived.
         let _ = data.end().await;
-        // A client that ends in the middle of an upload closes the data connection first, and then this one.
+        // A client that dies during an upload closes the data connection first, so check the control connection too.
         if let Some(line) = self.read_line().now_or_never() {
             let quits = self.state.waiting.back().is_some_and(|last| parse(last).is_ok_and(|(verb, _)| verb == "QUIT"));
             match line {

@@ -180,7 +180,7 @@ impl Client {
         self.make_room().await?;
         let mut count = self.wait(Goal::Received).await?;
         if self.buffer.len() == self.buffer.capacity() && self.buffer.len() < READ_BYTES {
-            // There is more of a pipeline. Commands that are executed together wait for one commit instead of several.
+            // More of a pipeline may be waiting. Commands that are executed together wait for one commit, not several.
             self.buffer.reserve(READ_BYTES - self.buffer.len());
             let more = self.socket.read_buf(&mut self.buffer).now_or_never();
             count += more.and_then(Result::ok).unwrap_or(0);
@@ -195,7 +195,7 @@ impl Client {
         if let Poll::Ready(done) = poll_fn(|context| Poll::Ready(self.poll(goal, context))).await {
             return done;
         }
-        // A command has time only while more of it is read.
+        // The time limit of an incomplete command runs only while this waits for the rest of it.
         self.begun = self.begun.filter(|_| goal == Goal::Received);
         let mut for_command = if goal == Goal::Received { self.deadline() } else { None };
         let write_timeout = self.shared.options.write_timeout;
@@ -211,7 +211,7 @@ impl Client {
             }
             let deadline = self.outgoing.deadline(write_timeout);
             if for_answers.is_some() && deadline.is_none() {
-                // The client had no chance to go on with its command.
+                // The client was busy reading answers, so the time limit of its command starts again.
                 self.begun = None;
                 for_command = if goal == Goal::Received { self.deadline() } else { None };
             } else if deadline.or(for_command).is_some_and(|deadline| deadline <= Instant::now()) {
@@ -241,7 +241,7 @@ impl Client {
         let (length, capacity) = (self.buffer.len(), self.buffer.capacity());
         if length == 0 {
             self.reserved = None;
-            // This finds the room that executed commands have left, without an allocation.
+            // Reclaims the space of executed commands, without an allocation.
             self.buffer.reserve(IDLE_BYTES);
             if self.buffer.capacity() > IDLE_BYTES {
                 self.buffer = BytesMut::with_capacity(IDLE_BYTES);
@@ -265,7 +265,7 @@ impl Client {
             self.reserved = Some(match Reservation::new(&self.shared.body_bytes, wanted, bytes_max) {
                 Ok(reservation) => reservation,
                 Err(_) => {
-                    // It may take long to get the memory, and nothing is sent meanwhile.
+                    // Send the answers first: getting the memory may take long, and nothing is sent meanwhile.
                     self.wait(Goal::Sent).await?;
                     self.reserve(wanted).await?
                 }

@@ -25,7 +25,7 @@ use crate::service::Core;
 
 /// How long a hash slot must have had the same node before clients are redirected to it.
 const SETTLED_AFTER: Duration = Duration::from_secs(10);
-/// How often the map is looked at for redirections.
+/// How often the map for redirections is refreshed.
 const LOOKED_AT_EVERY: Duration = Duration::from_secs(1);
 
 /// Whether this node belongs to a cluster whose keys have hash slots.
@@ -33,7 +33,7 @@ pub(super) fn has_hash_slots(core: &dyn Core) -> bool {
     core.key_hash() == Some(KeyHash::Crc16)
 }
 
-/// Executes `CLUSTER` with these words behind it.
+/// Executes `CLUSTER` with the arguments `words`.
 pub(super) fn answer(core: &dyn Core, options: &GatewayOptions, words: &[Vec<u8>]) -> Result<Reply, Failure> {
     let subcommand = words.first().map(|word| word.to_ascii_lowercase()).unwrap_or_default();
     let nodes = match core.key_hash() {
@@ -71,7 +71,7 @@ struct Nodes<'a> {
 }
 
 impl<'a> Nodes<'a> {
-    /// `None` if clients can't be told where this node is. The slots of nodes without an address are this node's.
+    /// `None` if this node has no address for Redis clients. It claims the hash slots of other nodes without one.
     fn of(core: &dyn Core, options: &'a GatewayOptions) -> Option<Self> {
         let (mut map, addresses) = (core.slot_map()?, options.redis_addresses.as_slice());
         let has_address = |slot: Slot| addresses.get(slot.index()).is_some_and(Option::is_some);

@@ -451,7 +451,7 @@ fn read_copy(words: Words<'_>) -> Result<Command, Failure> {
     Ok(Command::Store(StoreCommand::Copy { from, to, replaces }))
 }
 
-/// The same name twice only needs an existing key.
+/// `RENAME` and `RENAMENX`. Renaming a key to itself only checks that it exists.
 fn read_rename(name: &str, words: Words<'_>) -> Result<Command, Failure> {
     if words.word(1) != words.word(2) {
         let (from, to) = (words.key(1)?, words.key(2)?);

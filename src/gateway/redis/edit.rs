@@ -15,7 +15,7 @@ use crate::gateway::call::TTL_MS_MAX;
 pub(super) struct State {
     pub(super) record: Option<Record>,
     pub(super) is_changed: bool,
-    /// Not only its time to live.
+    /// Whether the value has changed, not just its time to live.
     pub(super) has_new_value: bool,
 }
 
@@ -126,9 +126,9 @@ impl Left {
         }
     }
 
-    /// The time to live for a write, `elapsed` after the read was sent. A kept one is shortened by that, because a read
-    /// and a write take about as long to reach the primary. The random part makes up for rounding to milliseconds.
-    /// Without it, a counter with a thousand increments a second would expire far too early, or never.
+    /// The time to live for a write that is sent `elapsed` after the read. A time that was read is shortened by
+    /// `elapsed`, because a read and a write take about as long to reach the primary. Rounding to milliseconds is
+    /// random. Otherwise a counter with a thousand increments a second would expire far too early, or never.
     pub(super) fn now(self, elapsed: Duration, random: &mut Rng) -> u64 {
         let ms = match self {
             Self::New(ms) => return ms,
@@ -170,7 +170,7 @@ impl When {
 }
 
 impl Life {
-    /// The remaining time, if it was `before`. An error if the time is already over.
+    /// The new time to live, given the one `before`. An error if it is already over.
     pub(super) fn left(self, before: Option<Left>, now_ms: u64) -> Result<Option<Left>, Over> {
         let ms = match self {
             Self::Forever => return Ok(None),

@@ -30,7 +30,7 @@ use crate::service::{Answer, Core};
 pub(super) const TIMEOUT: Duration = Duration::from_millis(1500);
 /// Tasks under way at once.
 const TASKS_AT_ONCE: usize = 250;
-/// The first number of simultaneous reads, whose values are in memory together. Later it follows from the largest
+/// How many reads run at once at first; their values are in memory together. Later the number follows from the largest
 /// value so far.
 const READS_AT_FIRST: usize = 32;
 /// Memory for the values of simultaneous reads.
@@ -185,7 +185,7 @@ impl Group {
         let count = fitting.count();
         let now = &mut self.tasks.make_contiguous()[..count];
         run(core, now, asker).await;
-        // A long pipeline would wait for each of its parts like this.
+        // If none finished, give up: a long pipeline would otherwise time out once for each of its parts.
         self.gave_up |= count > 0 && !now.iter().any(Task::is_done);
         for task in self.tasks.drain(..count) {
             if let Some(copies) = task.copies() {

@@ -33,7 +33,7 @@ pub(super) struct Outgoing {
     pub(super) output: Output,
     /// Those that are being sent.
     leaving: Output,
-    /// Whether TLS holds back the end of what has left.
+    /// Whether TLS may still buffer written bytes, which need a flush.
     is_held_back: bool,
     reserved: Vec<Reservation>,
     /// Whether other clients use the memory that it needs.
@@ -41,11 +41,11 @@ pub(super) struct Outgoing {
     waits: Option<Waits>,
 }
 
-/// The client accepts nothing at the moment.
+/// A period in which the client's socket is full.
 #[derive(Clone, Copy)]
 struct Waits {
     since: Instant,
-    /// The bytes that it has accepted and sent since then.
+    /// The bytes that the client has accepted since then; `received` counts those it has sent.
     accepted: usize,
     received: u64,
     /// When it last sent some.
@@ -122,7 +122,7 @@ impl Outgoing {
         }
     }
 
-    /// When the client has accepted too little for too long; `None` if no answer waits.
+    /// When to disconnect a client that accepts too little; `None` if no answer waits.
     pub(super) fn deadline(&self, write_timeout: Duration) -> Option<Instant> {
         let waits = self.waits?;
         let at_this_pace = waits.since + write_timeout + Duration::from_secs(waits.received / BYTES_PER_SECOND_MIN);
@@ -134,7 +134,7 @@ impl Outgoing {
         self.is_short
     }
 
-    /// Whether there is memory for more answers. `total` is that of all downloads, which may have `bytes_max`.
+    /// Whether there is memory for more answers. `total` is the memory of all downloads, and `bytes_max` its limit.
     pub(super) fn has_room(&mut self, total: &Arc<BodyBytes>, bytes_max: usize) -> bool {
         let steps = self.len().saturating_sub(FREE_BYTES).div_ceil(STEP_BYTES);
         self.reserved.truncate(steps);

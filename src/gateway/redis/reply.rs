@@ -131,13 +131,13 @@ impl From<api::Error> for Failure {
     }
 }
 
-/// Serialized answers, and how far they have left.
+/// Serialized answers, and how much of them has been sent.
 #[derive(Debug, Default)]
 pub(super) struct Output {
     bytes: Vec<u8>,
-    /// How many of them have left.
+    /// How many of `bytes` have been sent.
     gone: usize,
-    /// Large values that are still to be sent, each with its position in `bytes`. The first one may have left in part.
+    /// Large values that are still to be sent, each with its position in `bytes`. The first may be partly sent.
     large: VecDeque<(usize, Bytes)>,
     large_bytes: usize,
 }
@@ -161,7 +161,7 @@ impl Output {
         }
     }
 
-    /// Notes that the first `count` of the next bytes have left.
+    /// Marks the next `count` bytes as sent.
     pub(super) fn advance(&mut self, count: usize) {
         match self.large.front_mut() {
             Some((at, value)) if *at == self.gone => {

@@ -22,7 +22,7 @@ use crate::base::Blob;
 
 /// The longest run. With the reads and the write, a command has one and a half seconds.
 const TIME_MAX: Duration = Duration::from_millis(500);
-/// The time is looked at after so many instructions.
+/// The time limit is checked after this many instructions.
 const LOOK_EVERY: u32 = 10_000;
 /// The memory of a run, beside the values that it changes.
 const MEMORY_BYTES_MAX: usize = 64 << 20;
@@ -198,7 +198,7 @@ fn library(lua: &Lua) -> mlua::Result<Table> {
     redis.raw_set("status_reply", lua.create_function(move |lua, text| status(lua, ("ok", text)))?)?;
     redis.raw_set("error_reply", lua.create_function(move |lua, text| status(lua, ("err", text)))?)?;
     redis.raw_set("sha1hex", lua.create_function(|_, text: mlua::LuaString| Ok(digest_of(&text.as_bytes())))?)?;
-    // Scripts switch to what happens here anyway, and clients can't read the node's log.
+    // Both do nothing: only a script's effects are replicated anyway, and clients can't read the node's log.
     redis.raw_set("replicate_commands", lua.create_function(|_, ()| Ok(true))?)?;
     redis.raw_set("log", lua.create_function(|_, _: MultiValue| Ok(()))?)?;
     for (level, name) in ["LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"].into_iter().enumerate() {
@@ -283,7 +283,7 @@ mod tests {
         Script { source, keys, arguments: vec![Blob::from_static(b"5")], is_read: false }
     }
 
-    /// A store whose answer is the command.
+    /// Runs a script against a fake store that echoes most commands.
     fn run(text: &str) -> Result<Reply, Failure> {
         script(text).run(&|command| match command {
             b"*1\r\n$4\r\nFAIL\r\n" => Failure::wrong("it failed").into(),

@@ -70,7 +70,7 @@ struct Transaction {
 pub(super) enum Judged {
     /// Send this answer.
     Known(Reply),
-    /// The transaction has the command.
+    /// The command was queued in the transaction.
     Queued,
     /// Execute the command.
     Do(Command),

@@ -28,7 +28,7 @@ impl Entry {
         self.flags.starts_with("write")
     }
 
-    /// Whether only clients may send it, and no scripts.
+    /// Whether scripts are forbidden to call it.
     pub(super) fn is_of_clients(&self) -> bool {
         self.flags.split(' ').any(|flag| flag == "noscript")
     }

@@ -33,7 +33,7 @@ use crate::api::{
 };
 use crate::base::{Instant, Rng, Version};
 
-/// Each partition remembers marks for longer than this: so a write that is unknown then was never executed.
+/// Partitions remember marks for longer than this. So a refusal within it proves that no earlier attempt has run.
 const SURELY_REMEMBERED_FOR: Duration = Duration::from_secs(1);
 /// The time limit of one attempt of a write that the store may refuse. A failover is faster, and leaves time for another
 /// attempt within [`SURELY_REMEMBERED_FOR`].
@@ -72,7 +72,7 @@ pub(super) struct Task {
     copies: Option<u8>,
     /// The size of the value that it has read.
     value_bytes: usize,
-    /// A node doesn't know yet that the upgrade is finished, and refuses changes.
+    /// Set once a node has refused an [`Operation::Change`], because it doesn't know yet that the upgrade is finished.
     sends_values: bool,
 }
 
@@ -87,7 +87,7 @@ struct Unknown {
     error: Error,
 }
 
-/// Reads are moved often, so writes have a place of their own.
+/// Writes are boxed, to keep the stage of a read small and cheap to move.
 #[derive(Debug)]
 enum Stage {
     Begin,
@@ -281,8 +281,8 @@ impl Task {
                 Response::Changed { done, .. } | Response::Replayed { done, .. } => Some(done),
                 _ => Some(Done::Replaced),
             }),
-            // The value is no number, or another node doesn't know yet that the upgrade is finished. The answer is made from
-            // the value.
+            // The value is no number, or another node doesn't know yet that the upgrade is finished. Read the value and
+            // apply the command here.
             (Stage::Decide(asked), Err(Error::Conflict(_) | Error::BadRequest(_)))
                 if self.unknown.is_none() && matches!(asked.0, Operation::Change { .. }) =>
             {
@@ -380,7 +380,7 @@ impl Task {
         Some(Operation::Put { key, value: set.value.clone(), content_type: None, ttl_ms, mode, precondition })
     }
 
-    /// The result of such a request: what it did, if it did anything.
+    /// Answers a command that the store decided on. `done` is `None` if it changed nothing.
     fn decided(&self, done: Option<Done>) -> Stage {
         let reply = match (self.edits.first(), done) {
             (Some(Edit::String(strings::Edit::Set(set))), done) => set.answer(done.is_some(), None),
@@ -433,7 +433,7 @@ impl Task {
                 let mode = if base == Some(None) { PutMode::Create } else { PutMode::Upsert };
                 let ttl_ms = left.map(|left| left.now(world.now.since(self.read_at), world.random));
                 if !state.has_new_value && world.has_changes && !self.sends_values {
-                    // This works without room for the value, which a full node doesn't have.
+                    // A change needs no memory for a second copy of the value, which a full node lacks.
                     Operation::Change { key, change: Change::Ttl(ttl_ms), precondition, returns: Returns::Nothing }
                 } else {
                     Operation::Put { key, value, content_type, ttl_ms, mode, precondition }
@@ -443,8 +443,8 @@ impl Task {
         Stage::Write(Box::new((operation, world.marks.next())), replies)
     }
 
-    /// A refusal after attempts with an unknown outcome counts if none of them was executed, and none ever will be. Forgets
-    /// them then. Returns the pause if another attempt can show it.
+    /// Handles a refusal that follows attempts with an unknown outcome. If none of them was or can still be executed,
+    /// forgets them, so the refusal counts. If a later attempt could prove that, returns the pause before it.
     fn until_refusals_count(&mut self, answer: &Result<Response, Error>, now: Instant) -> Option<Duration> {
         let unknown = self.unknown.as_deref()?;
         let (Stage::Decide(asked) | Stage::Write(asked, _)) = &self.stage else { return None };
@@ -478,7 +478,7 @@ impl Task {
         if let Stage::Decide(write) | Stage::Write(write, _) = &asked
             && is_unknown
         {
-            // The limit began when a node got the request, which was before it answered.
+            // The attempt's time limit began when a node got the request, so before now.
             let until = if is_refusable(&write.0) { now + REFUSABLE_FOR } else { Instant::FAR };
             let since = self.written_at;
             self.unknown.get_or_insert_with(|| Box::new(Unknown { since, until, error })).until = until;

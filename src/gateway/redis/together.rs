@@ -206,7 +206,7 @@ pub(super) async fn execute(
             }
             _ => joint.apply(&mut states, context),
         };
-        // A single key was read at one moment. Several may have changed in between.
+        // Reading one key is atomic. Several keys may have changed between their reads, so the batch checks them.
         if states.len() <= 1 && states.values().all(|(_, state)| !state.is_changed) {
             return Ok(Ended::Done(replies, None));
         }

@@ -32,8 +32,8 @@ impl Client {
         Ok(Reply::OK)
     }
 
-    /// `EXEC`: executes the commands in order. If all keys have the same hash slot, and after `WATCH`, the commands are
-    /// atomic together. Otherwise consecutive commands on one key are.
+    /// `EXEC`: executes the commands in order. They are atomic after `WATCH`, or if their keys share a hash slot and
+    /// one of them writes. Otherwise only consecutive commands on one key are atomic.
     pub(super) async fn execute(&mut self) -> io::Result<()> {
         let begun = Instant::now();
         let commands = match self.session.take_transaction() {
@@ -82,7 +82,7 @@ impl Client {
     }
 
     async fn execute_together(&mut self, watched: Vec<Watched>, commands: Vec<Command>, steps: Vec<Joint>) -> Reply {
-        // All on one key are one task, which works in every cluster.
+        // Commands on a single key run as one task, which needs no hash slots.
         let alone = match watched.as_slice() {
             [only] => {
                 together::edits_of(&only.key, &steps).map(|edits| Task::watching(only.key.clone(), edits, only.version))

@@ -86,7 +86,7 @@ fn key(text: &str) -> Key {
 
 fn world(random: &mut Rng, client: u64) -> World<'_> {
     static MARKS: Marks = Marks::new(1);
-    // Some clients are at nodes that read before they write.
+    // Half of the clients use nodes without changes, which read before they write.
     World { now: NOW, context: CONTEXT, random, marks: &MARKS, has_changes: client.is_multiple_of(2) }
 }
 
@@ -168,7 +168,7 @@ fn a_watched_key_that_was_changed_stops_everything() {
     assert_eq!(store.text("a").as_deref(), Some("3"));
 }
 
-/// Counters under everything that can happen to a request. What was acknowledged is there, and nothing is there twice.
+/// Increments under every failure of a request: each acknowledged one is counted, and none twice.
 #[test]
 fn every_increment_is_executed_once_whatever_is_lost() {
     let mut all_unknown = 0;
@@ -177,7 +177,7 @@ fn every_increment_is_executed_once_whatever_is_lost() {
         let store = &mut Store::default();
         let (mut acknowledged, mut unknown_count) = (0, 0);
         let mut clients: Vec<(Task, u32)> = (0..4).map(|_| (Task::new(key("n"), vec![ADD]), 0)).collect();
-        // Requests whose answer came before them.
+        // Requests that reach the store after their client got an error.
         let mut late = Vec::new();
         for _ in 0..400 {
             let client = random.below(4);
@@ -274,7 +274,7 @@ fn a_delete_with_a_lost_answer_that_finds_nothing_then_is_unknown() {
     }
 }
 
-/// A lock that another client holds, while a node dies: its owner's name comes after the pause, not an error.
+/// A node dies while a client asks for a lock that another holds. After a pause it gets a refusal, not an error.
 #[test]
 fn a_refusal_counts_once_the_time_of_lost_attempts_is_over() {
     let held = || Err(Error::Exists { current: Version(5) });
