@@ -26,8 +26,8 @@ pub struct ChangeOptions {
     pub with_value: bool,
     /// How long the call may take. Without it the client's own limit applies.
     pub timeout: Option<Duration>,
-    /// The cluster executes the change once for each key, however often it is sent: 1 to 255 visible ASCII characters.
-    /// By default each call has a random key.
+    /// The cluster executes the change once for this key, however often it is sent. It has 1 to 255 visible ASCII
+    /// characters. By default each call has a random key.
     pub idempotency_key: Option<String>,
 }
 

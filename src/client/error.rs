@@ -66,7 +66,7 @@ pub enum ClientError {
         /// Its reason.
         problem: Box<ProblemJson>,
     },
-    /// The answer is not one of a gateway.
+    /// The answer doesn't look like a gateway's.
     #[error("{url} does not answer as a jumpgate gateway would: {reason}")]
     Unexpected {
         /// The sender of the answer.

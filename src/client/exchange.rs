@@ -25,14 +25,14 @@ const BODY_BYTES_MAX: usize = 64 << 20;
 const _: () = assert!((limits::PAGE_BYTES_MAX + limits::VALUE_BYTES_MAX) / 3 * 4 < BODY_BYTES_MAX);
 const _: () = assert!(limits::PAGE_BYTES_MAX * 6 < BODY_BYTES_MAX);
 
-/// The type of a problem whose value no node has any more. It is a 503, but waiting doesn't help.
+/// The problem type of a lost partition. It is a 503, but waiting doesn't help.
 pub(super) const PROBLEM_LOST: &str = "urn:jumpgate:problem:partition-lost";
 
-/// The type of the problem that a key has no value. A wrong path is another problem with the same status.
+/// The problem type of a missing key. An unknown path has the same status and another type.
 const PROBLEM_NOT_FOUND: &str = "urn:jumpgate:problem:not-found";
 
-/// A gateway gets this much less time than its client waits. It checks deadlines every 20 ms, and its answer has to
-/// travel.
+/// A gateway's deadline is at least this much earlier than its client's. It checks deadlines every 20 ms, and its
+/// answer has to travel.
 const MARGIN_MIN: Duration = Duration::from_millis(50);
 
 /// Whether a call may be repeated.
@@ -141,7 +141,7 @@ impl Reply {
         root_of(&self.uri)
     }
 
-    /// Decides whether this answers `call`, or only this attempt.
+    /// Returns the reply if it settles `call`, otherwise the failure of this attempt.
     fn judge(self, call: &Call) -> Result<Self, Failure> {
         let status = self.status;
         let temporary = matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS);
@@ -174,8 +174,8 @@ fn version_of(tag: &str) -> Option<Version> {
 }
 
 impl Inner {
-    /// Sends `call` to `gateway`, follows redirects and judges the answer. Gives up if it hasn't begun at `until`, or isn't
-    /// complete at `complete_at`.
+    /// Sends `call` to `gateway`, follows redirects and judges the answer. `until` has two deadlines: for the start of
+    /// the answer, and for its end.
     ///
     /// It is boxed, so that the HTTP code is compiled here once, and not again for every program with a client.
     pub(super) fn exchange<'a>(

@@ -61,7 +61,7 @@ impl Feed {
     pub async fn next(&mut self) -> Result<EventJson, ClientError> {
         loop {
             tokio::select! {
-                // Messages that wait are read before the time without any counts.
+                // Read waiting messages before checking for silence.
                 biased;
                 message = self.socket.next() => match message {
                     Some(Ok(Message::Text(text))) => return self.event(text.as_str()),

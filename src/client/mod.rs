@@ -372,7 +372,7 @@ impl Client {
             };
             let until = (rounds.attempt_ends(call.safety, call.body.len()), rounds.answer_ends());
             match self.inner.exchange(gateway, call, until).await {
-                // This node may only be cut off. Another one may know more; otherwise this is the best answer.
+                // This node may just be cut off. Try the others, and keep this answer as a fallback.
                 Ok(reply) if reply.header("jumpgate-degraded") == Some("true") && !rounds.is_round_over() => {
                     degraded = Some(reply);
                 }

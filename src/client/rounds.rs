@@ -164,13 +164,13 @@ impl<'a> Rounds<'a> {
                 self.repeats_end.get_or_insert(self.attempt_begun + REPEATS_WITHIN);
                 Ok(())
             }
-            // If an earlier attempt may have happened, the call doesn't end with the word that it did not.
+            // If an earlier attempt may have happened, report that: this error would claim that it did not.
             Failure::Final(error) => Err(self.unknown.take().unwrap_or(error)),
         }
     }
 
-    /// An attempt got a final answer. An error means that it doesn't decide the call: it is a refusal, and an earlier
-    /// attempt may still happen. (If the earlier one had happened already, the answer would say so.)
+    /// Records a final answer. Fails if it is a refusal and an earlier attempt may still happen. (If that attempt had
+    /// happened already, the answer would say so.)
     pub(super) fn judged(&mut self, is_refused: bool) -> Result<(), ClientError> {
         if is_refused && let Some(error) = self.unknown.take() { Err(error) } else { Ok(()) }
     }
