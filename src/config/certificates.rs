@@ -12,7 +12,7 @@ const LABEL_BYTES_MAX: usize = 63;
 const HASHED: &str = "x--";
 /// The context of that hash.
 const CONTEXT: &str = "jumpgate 2026 certificates: names of nodes and clusters";
-/// The length of that hash. Two names with the same hash can't be found.
+/// The length of that hash, enough to rule out collisions.
 const HASH_BYTES: usize = 16;
 
 /// `path` with the node's id instead of the placeholder.

@@ -72,7 +72,7 @@ pub struct ClusterConfig {
     pub min_copies: u8,
     /// The number of partitions of a new cluster.
     pub partitions: u16,
-    /// Where a node keeps what it holds when all are told to stop; nowhere where it isn't set. See [`Config::kept_file`].
+    /// The folder for a node's data while all nodes are stopped; by default nothing is kept. See [`Config::kept_file`].
     pub keep: Option<PathBuf>,
     /// How often copies are compared.
     pub sync_interval: Duration,
@@ -178,9 +178,9 @@ pub struct LimitsConfig {
     pub value_bytes: usize,
     /// All keys and values with their overhead.
     pub memory_bytes: u64,
-    /// What is done with writes when that is used up.
+    /// What happens to writes when memory is full.
     pub when_full: WhenFull,
-    /// Clients' connections at once.
+    /// The most simultaneous connections of clients.
     pub connections: usize,
 }
 
@@ -208,7 +208,7 @@ pub struct NodeConfig {
     pub pulse: Address,
     /// The address for streams from other nodes.
     pub stream: Address,
-    /// The address for clients' requests that other nodes relay.
+    /// The address for clients, and for operators' requests that other nodes pass on.
     pub gateway: Address,
     /// The URL that clients are given (`http://host:port`, or `https://`).
     pub advertise: String,
@@ -218,9 +218,9 @@ pub struct NodeConfig {
     pub bind_stream: Address,
     /// The address on which it listens for clients: `gateway`, unless `bind_gateway` is set.
     pub bind_gateway: Address,
-    /// Where it listens for Redis clients; nowhere where it isn't set.
+    /// The address on which it listens for Redis clients, if any.
     pub redis: Option<Address>,
-    /// The address that Redis clients are given, unless it follows from the others.
+    /// The address that Redis clients are given; by default see [`NodeConfig::redis_address`].
     pub advertise_redis: Option<Address>,
 }
 
@@ -308,7 +308,7 @@ impl Config {
         })
     }
 
-    /// The file in which the node in `slot` keeps what it holds while no node runs; none where it keeps nothing.
+    /// The file for the data of the node in `slot` while all nodes are stopped; `None` if `keep` isn't set.
     #[must_use]
     pub fn kept_file(&self, slot: Slot) -> Option<PathBuf> {
         let id = &self.nodes.get(slot.index())?.id;

@@ -154,7 +154,7 @@ fn every_setting_is_read() {
     assert_eq!(node.advertise, "https://store.example.org");
     assert!(!node.is_loopback());
 
-    // The text that it is written as gives the same configuration.
+    // Writing and parsing it again gives the same configuration.
     assert_eq!(parse(&config.to_toml()).expect("what was written"), (config, vec![]));
 }
 

@@ -148,7 +148,7 @@ fn write_node(out: &mut String, node: &NodeConfig, scheme: &str) -> fmt::Result 
     if node.advertise != format!("{scheme}://{}", node.gateway) {
         setting(out, "advertise", quoted(&node.advertise), "the URL that clients are given")?;
     }
-    // Programs of 0.1.0 refuse a file with it.
+    // Release 0.1.0 refuses a file with this setting.
     if let Some(redis) = &node.redis {
         setting(out, "redis", quoted(redis), "Redis clients")?;
     }
