@@ -100,7 +100,7 @@ pub struct BatchResultsJson {
     pub results: Vec<BatchResultJson>,
 }
 
-/// The result of one operation, as of a single request.
+/// The result of one operation, as a single request would get it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BatchResultJson {
     /// The HTTP status.
@@ -149,7 +149,7 @@ pub struct Asked {
     pub ops: Vec<Result<BatchOpJson, String>>,
 }
 
-/// A body whose operations are parsed, or not yet.
+/// A request body. `T` is a parsed operation, or its raw JSON.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 #[serde(bound = "T: Deserialize<'de>")]

@@ -101,7 +101,7 @@ fn ttl(value: &RawValue) -> Result<Option<u64>, String> {
     }
 }
 
-/// A JSON number, digit by digit. Some programs write large and small ones with an exponent.
+/// Parses a JSON number exactly. Some programs write large and small ones with an exponent.
 fn number(text: &str) -> Result<Decimal, String> {
     let plain = match text.split_once(['e', 'E']) {
         None => Some(text.to_owned()),

@@ -1,7 +1,6 @@
 //! The headers that are kept with a value beside its content type.
 //!
-//! A record has one text for both, so that everything that copies, hashes and counts the content type does the same with
-//! the headers:
+//! A record stores both in one text. So code that copies, hashes or counts the content type covers the headers too:
 //!
 //! ```text
 //! text/html                                     a content type alone, as release 0.1.0 writes it
@@ -9,8 +8,8 @@
 //! \negzip                                       headers without a content type
 //! ```
 //!
-//! No content type has a line break, so a text without one means what it always did. Nodes of release 0.1.0 refuse the
-//! others: gateways write headers only [from this level on](ContentType::HEADERS_SINCE).
+//! No content type has a line break, so a text without one is a plain content type. Nodes of release 0.1.0 refuse any
+//! other, so gateways store headers only from [`ContentType::HEADERS_SINCE`] on.
 
 use std::collections::BTreeMap;
 
@@ -33,8 +32,8 @@ impl ContentType {
         KEPT.into_iter().map(|(name, _)| name)
     }
 
-    /// `kind` with the headers that `value_of` gives for their names. An empty header is none, and so is one that says
-    /// only what readers are told anyway.
+    /// Combines `kind` with the headers that `value_of` returns for their names. Skips empty headers, and the defaults
+    /// `Cache-Control: no-cache` and `Content-Encoding: identity`.
     ///
     /// # Errors
     /// If a header has control characters, or all are too long together. The text says so to the client.
@@ -87,7 +86,7 @@ impl ContentType {
         (kept.and_then(Self::media_type).map(str::to_owned), headers)
     }
 
-    /// What such JSON says.
+    /// The inverse of [`ContentType::to_json`].
     ///
     /// # Errors
     /// If the content type or a header can't be kept. The text says so to the client.
@@ -109,7 +108,7 @@ impl ContentType {
         })
     }
 
-    /// Whether a record may have this text, which is no content type alone.
+    /// Whether `text` is a valid stored form with headers.
     pub(super) fn is_with_headers(text: &str) -> bool {
         let Some((kind, headers)) = text.split_once('\n') else { return false };
         let is_header = |line: &str| {

@@ -11,7 +11,7 @@ pub enum Error {
     /// The request is invalid.
     #[error("{0}")]
     BadRequest(String),
-    /// The operation isn't possible at the moment.
+    /// The operation isn't possible in the current state.
     #[error("{0}")]
     Conflict(String),
     /// The idempotency key belongs to another request.

@@ -160,12 +160,12 @@ pub fn is_doubtful(text: &str, bytes: &[u8]) -> bool {
     text.bytes().all(|byte| byte.is_ascii_alphabetic()) && std::str::from_utf8(bytes).is_err()
 }
 
-/// Parses an optional whole number, also in the forms `60000.0` and `6e4` of programs that only know fractions.
+/// Parses an optional whole number. Accepts `60000.0` and `6e4` too, from languages that only have floats.
 ///
 /// # Errors
 /// If it is something else.
 pub fn whole_number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
-    /// Above this, a fraction may be lost.
+    /// Above this, `f64` can't represent every whole number.
     const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
     let Some(number) = Option::<serde_json::Number>::deserialize(deserializer)? else { return Ok(None) };
     let written_as_fraction = || {

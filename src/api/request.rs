@@ -12,7 +12,7 @@ pub struct Request {
     pub operation: Operation,
     /// The idempotency key of a write.
     pub once: Option<Once>,
-    /// Milliseconds until the deadline. An operation that can't begin before is refused.
+    /// Milliseconds until the deadline. An operation that can't begin by then is refused.
     pub timeout_ms: u32,
 }
 

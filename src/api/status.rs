@@ -110,7 +110,7 @@ pub struct PartitionCounts {
     pub unavailable: u32,
     /// No copy is left.
     pub lost: u32,
-    /// The primary isn't the target primary. The partition returns to that once it is completely in sync.
+    /// The primary isn't the target primary, which takes over once it is completely in sync.
     #[serde(default)]
     pub misplaced: u32,
 }
@@ -163,19 +163,19 @@ pub struct NodeStatus {
     pub keys: Option<u64>,
     /// The memory of its data.
     pub memory_bytes: Option<u64>,
-    /// How *this* node sees the links to the other nodes, if known.
+    /// Its own view of its links to the other nodes, if known.
     #[serde(default)]
     pub peers: Vec<PeerStatus>,
-    /// Whether an operator has its copies moved to other nodes.
+    /// Whether an operator is draining it: its copies move to other nodes.
     #[serde(default)]
     pub draining: bool,
-    /// Milliseconds since its slowest data worker made progress; `None` if all do.
+    /// Milliseconds since its slowest data worker made progress; `None` if none is stalled.
     #[serde(default)]
     pub workers_stalled_ms: Option<u64>,
     /// The integrity of its copies, if known.
     #[serde(default)]
     pub verification: Option<VerificationStatus>,
-    /// Why it gets no copies although it answers; `None` if it does.
+    /// Why it gets no copies although it answers; `None` if it isn't held back.
     #[serde(default)]
     pub held_back: Option<HeldBackStatus>,
     /// Whether its memory is nearly full. Then it takes only the copies that `min_copies` needs, and at its limit no
