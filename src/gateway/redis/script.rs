@@ -22,16 +22,22 @@ use crate::base::Blob;
 
 /// The longest run. With the reads and the write, a command has one and a half seconds.
 const TIME_MAX: Duration = Duration::from_millis(500);
-/// The time limit is checked after this many instructions.
-const LOOK_EVERY: u32 = 10_000;
-/// The memory of a run, beside the values that it changes.
+/// The time limit is checked after this many instructions. One of them may copy megabytes. A search for a pattern is one
+/// instruction, too, and nothing interrupts it.
+const LOOK_EVERY: u32 = 100;
+/// The memory of a run, beside the values that it changes. It also limits each command and the result, because copies of
+/// them lie outside of Lua's memory, and may name one string many times.
 const MEMORY_BYTES_MAX: usize = 64 << 20;
+/// How deep tables may be nested in a result. A table may contain itself.
+const RESULT_DEPTH_MAX: usize = 128;
+/// Replaces the functions that bad arguments could crash.
+const GUARDS: &str = include_str!("script_guards.lua");
 /// The most scripts that are known by their digests. The oldest are forgotten, and clients send them again.
 const KNOWN_MAX: usize = 1_000;
 /// Their length together.
 const KNOWN_BYTES_MAX: usize = 16 << 20;
 /// Functions that read files, load compiled chunks, or could outlast the time limit.
-const REMOVED: [&str; 11] = [
+const REMOVED: [&str; 12] = [
     "dofile",
     "loadfile",
     "load",
@@ -43,6 +49,7 @@ const REMOVED: [&str; 11] = [
     "pcall",
     "xpcall",
     "coroutine",
+    "newproxy",
 ];
 
 /// A script with its keys and arguments.
@@ -160,6 +167,7 @@ impl Script {
             let error = || mlua::Error::runtime(format!("it took longer than {} ms", TIME_MAX.as_millis()));
             if is_over { Err(error()) } else { Ok(VmState::Continue) }
         })?;
+        lua.load(GUARDS).set_name("=library").exec()?;
         let globals = lua.globals();
         REMOVED.iter().try_for_each(|name| globals.raw_remove(*name))?;
         globals.raw_set("KEYS", strings(&lua, self.keys.iter().map(Key::as_bytes))?)?;
@@ -174,7 +182,7 @@ impl Script {
             redis.raw_set("pcall", scope.create_function(move |lua, words| ask(lua, words, false))?)?;
             globals.raw_set("redis", &redis)?;
             let chunk = lua.load(&text[..]).set_name("=script").set_mode(ChunkMode::Text);
-            of_lua(chunk.into_function()?.call(())?)
+            of_lua(chunk.into_function()?.call(())?, 0, &mut 0)
         })
     }
 }
@@ -217,11 +225,19 @@ fn command_of(words: MultiValue) -> mlua::Result<Vec<u8>> {
             Value::Number(number) => number.to_string().into_bytes(),
             _ => return Err(mlua::Error::runtime("the arguments of a command are strings or numbers")),
         };
+        check_size("a command", command.len() + word.len())?;
         command.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
         command.extend_from_slice(&word);
         command.extend_from_slice(b"\r\n");
     }
     Ok(command)
+}
+
+fn check_size(what: &str, bytes: usize) -> mlua::Result<()> {
+    if bytes > MEMORY_BYTES_MAX {
+        return Err(mlua::Error::runtime(format!("{what} is larger than {} MiB", MEMORY_BYTES_MAX >> 20)));
+    }
+    Ok(())
 }
 
 fn told(failure: &Failure) -> String {
@@ -251,22 +267,36 @@ fn to_lua(lua: &Lua, reply: Reply) -> mlua::Result<Value> {
     }
 }
 
-fn of_lua(value: Value) -> mlua::Result<Reply> {
+/// Converts a part of the result that lies inside of `depth` tables. `bytes` counts the memory of all parts.
+fn of_lua(value: Value, depth: usize, bytes: &mut usize) -> mlua::Result<Reply> {
+    if depth > RESULT_DEPTH_MAX {
+        return Err(mlua::Error::runtime(format!("the result has more than {RESULT_DEPTH_MAX} levels of tables")));
+    }
+    let mut count = |more: usize| {
+        *bytes += more;
+        check_size("the result", *bytes)
+    };
+    count(size_of::<Reply>())?;
     Ok(match value {
         Value::Integer(number) => Reply::Number(number),
         // As in Redis, the fraction is lost.
         Value::Number(number) => Reply::Number(number as i64),
         Value::Boolean(true) => Reply::Number(1),
-        Value::String(text) => Reply::Text(Blob::from(&text.as_bytes()[..])),
+        Value::String(text) => {
+            count(text.as_bytes().len())?;
+            Reply::Text(Blob::from(&text.as_bytes()[..]))
+        }
         Value::Table(table) => {
             if let Value::String(error) = table.raw_get("err")? {
+                count(error.as_bytes().len())?;
                 return Ok(Failure::new("", error.to_string_lossy()).into());
             }
             if let Value::String(status) = table.raw_get("ok")? {
+                count(status.as_bytes().len())?;
                 return Ok(Reply::Status(status.to_string_lossy()));
             }
             // Up to the first missing item.
-            let items = table.sequence_values::<Value>().map(|item| of_lua(item?));
+            let items = table.sequence_values::<Value>().map(|item| of_lua(item?, depth + 1, bytes));
             Reply::List(items.collect::<mlua::Result<_>>()?)
         }
         _ => Reply::Null,
@@ -293,6 +323,11 @@ mod tests {
         })
     }
 
+    fn refused(text: &str, why: &str) {
+        let failure = run(text).expect_err(text);
+        assert!(failure.kind == "ERR" && failure.detail.contains(why), "{text}: {failure:?}");
+    }
+
     #[test]
     fn values_are_converted_as_in_redis() {
         let text = |text: &str| Ok(Reply::text(text));
@@ -312,10 +347,6 @@ mod tests {
 
     #[test]
     fn a_script_ends_in_time_and_reaches_nothing_else() {
-        let refused = |text: &str, why: &str| {
-            let failure = run(text).expect_err(text);
-            assert!(failure.kind == "ERR" && failure.detail.contains(why), "{text}: {failure:?}");
-        };
         refused("redis.call('FAIL')", "it failed");
         refused("while true do end", "longer than 500 ms");
         refused("local s = 'x' while true do s = s .. s end", "memory");
@@ -323,6 +354,43 @@ mod tests {
         refused("\u{1b}Lua", "");
         for name in REMOVED.into_iter().chain(["os", "io", "debug", "package"]) {
             assert_eq!(run(&format!("return {name} == nil")), Ok(Reply::Number(1)), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_result_or_a_command_that_names_one_value_many_times_is_limited() {
+        refused("local t = {} t[1] = t return t", "128 levels");
+        refused("local t = {} for i = 1, 60 do t = {t, t} end return t", "the result is larger than 64 MiB");
+        let many = |item| format!("local s, t = ('x'):rep(1000):rep(100), {{}} for i = 1, 1000 do t[i] = {item} end");
+        for item in ["s", "{ok = s}", "{err = s}"] {
+            refused(&format!("{} return t", many(item)), "the result is larger than 64 MiB");
+        }
+        refused(&format!("{} redis.call(unpack(t))", many("s")), "a command is larger than 64 MiB");
+    }
+
+    #[test]
+    fn arguments_that_would_crash_lua_are_refused() {
+        refused("return unpack({1}, 0, 2^31 - 1)", "too many results");
+        refused("return unpack({1}, '-2147483648', 0)", "too many results");
+        for search in ["find(p)", "match(p)", "gmatch(p)()", "gfind(p)()", "gsub(p, '')"] {
+            refused(&format!("local s, p = ('a'):rep(3e5), ('a?'):rep(3e5) return s:{search}"), "too complex");
+        }
+        refused("local function f() return string.gsub('a', 'a', f) end f()", "nested too deeply");
+    }
+
+    #[test]
+    fn guarded_functions_work_as_in_lua() {
+        for (call, result) in [
+            ("unpack({'a', 'b', 'c'})", "a b c"),
+            ("unpack({'a', 'b', 'c'}, 2, 2)", "b"),
+            ("string.find('a1a22', '(%d+)', 3)", "4 5 22"),
+            ("string.find(('-'):rep(400), ('-'):rep(300), 2, true)", "2 301"),
+            ("string.match('a=1 b=2', '(%a)=(%d)', 4)", "b 2"),
+            ("string.gmatch('a=1', '(%a)=(%d)')()", "a 1"),
+            ("string.gsub('abc', '.', function(it) return (it:gsub('.', '%0%0')) end, 2)", "aabbc 2"),
+        ] {
+            let repeated = format!("for i = 1, 100 do found = {{{call}}} end return table.concat(found, ' ')");
+            assert_eq!(run(&repeated), Ok(Reply::text(result)), "{call}");
         }
     }
 

@@ -120,7 +120,7 @@ impl Joint {
                 vec![edit.apply(state, context)]
             }
             // Sessions refuse it within `MULTI`.
-            Self::Script(_) => vec![Failure::wrong("a script can't be a part of something else").into()],
+            Self::Script(_) => vec![Failure::wrong("a script can't be part of MULTI").into()],
             Self::Commands(steps) => steps.iter().flat_map(|step| step.apply(states, context)).collect(),
         }
     }
