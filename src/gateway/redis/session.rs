@@ -120,6 +120,7 @@ impl Session {
             Command::Session(Multi) => Judged::Known(Failure::wrong("MULTI calls can not be nested").into()),
             Command::Session(Watch(_)) => Judged::Known(Failure::wrong("WATCH inside MULTI is not allowed").into()),
             Command::Joint(Joint::Script(_)) => {
+                transaction.is_broken = true;
                 Judged::Known(Failure::wrong("a script can't be part of MULTI; it is a transaction by itself").into())
             }
             Command::Session(Exec | Discard | Quit | Reset) => Judged::Do(command),
