@@ -218,6 +218,8 @@ async fn parameters_reach_the_core() {
     assert_eq!(client.ask("GET /v1/kv/a?consistency=stale", b"").await.header("jumpgate-stale"), "true");
     let timeouts: Vec<u32> = served.core.state().requests.iter().map(|request| request.timeout_ms).collect();
     assert_eq!(timeouts, [250, 60_000, 5_000, 5_000]);
+    let missing = client.ask("GET /v1/kv/c?consistency=stale", b"").await;
+    assert_eq!((missing.status, missing.header("jumpgate-stale")), (404, "true"));
     served.core.state().degraded = true;
     assert_eq!(client.ask("GET /v1/kv/a", b"").await.header("jumpgate-degraded"), "true");
     let handed_in = served.core.state().requests.len();

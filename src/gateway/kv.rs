@@ -61,6 +61,7 @@ pub(super) async fn read(shared: &Shared, call: &Call) -> Reply {
             value.bytes = on_its_way(value.bytes, &shared.download_bytes, shared.options.bodies_bytes_max)?;
             value_response(value, &call.method, &call.headers, &condition)
         }
+        api::Response::NotFound if consistency == Consistency::Stale => Err(Problem::no_such_key_stale()),
         api::Response::NotFound => Err(Problem::no_such_key()),
         api::Response::NotFoundDegraded => Err(Problem::no_such_key_degraded()),
         other => Err(unexpected(&other)),

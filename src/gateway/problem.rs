@@ -13,7 +13,7 @@ use warp::http::{HeaderMap, Method, StatusCode};
 use warp::reply::Response;
 
 use super::entity_tags::{entity_tag, has_weak_tag, tag_value};
-use super::headers::{DEGRADED, TRUE};
+use super::headers::{DEGRADED, STALE, TRUE};
 use crate::access::{Denied, Refusal, Refused};
 use crate::api::batch::BatchResultJson;
 use crate::api::json::ProblemJson;
@@ -54,6 +54,8 @@ enum Extra {
     Challenge(&'static str),
     /// The answer was given without a quorum.
     Degraded,
+    /// A copy other than the primary may have given the answer.
+    Stale,
 }
 
 /// The accepted types of a PATCH (RFC 5789).
@@ -128,6 +130,11 @@ impl Problem {
     pub(super) const fn no_such_key() -> Self {
         let detail = Cow::Borrowed("there is no such key");
         Self::new(StatusCode::NOT_FOUND, "not-found", "Not found", detail, Extra::Nothing)
+    }
+
+    /// The copy that answered a stale read doesn't have the key.
+    pub(super) fn no_such_key_stale() -> Self {
+        Self { extra: Extra::Stale, ..Self::no_such_key() }
     }
 
     /// No surviving copy has the key, and there is no quorum.
@@ -344,6 +351,9 @@ impl Extra {
             }
             Self::Degraded => {
                 headers.insert(DEGRADED, TRUE);
+            }
+            Self::Stale => {
+                headers.insert(STALE, TRUE);
             }
             Self::Challenge(challenge) => {
                 headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
