@@ -12,7 +12,7 @@ use warp::http::HeaderMap;
 use warp::http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE, HeaderValue, VARY};
 use warp::reply::Response;
 
-use super::pages::{Room, keep};
+use super::pages::{PagePermit, keep};
 
 /// Shorter answers fit into a few packets anyway.
 const COMPRESSED_FROM_BYTES: usize = 4 << 10;
@@ -21,7 +21,7 @@ const AT_ONCE_BYTES_MAX: usize = 64 << 10;
 
 /// The uncompressed body, kept beside the answer, and the memory reservation of a listing.
 #[derive(Clone)]
-struct Plain(Bytes, Option<Arc<Room>>);
+struct Plain(Bytes, Option<Arc<PagePermit>>);
 
 /// A generated answer with this content type.
 pub(super) fn answer(content_type: &'static str, body: impl Into<Bytes>) -> Response {
@@ -29,13 +29,13 @@ pub(super) fn answer(content_type: &'static str, body: impl Into<Bytes>) -> Resp
 }
 
 /// The same for a page of a listing, which keeps its reservation until it is sent.
-pub(super) fn page(content_type: &'static str, body: Vec<u8>, room: Room) -> Response {
-    let room = Arc::new(room);
-    make(content_type, keep(body.into(), &room), Some(room))
+pub(super) fn page(content_type: &'static str, body: Vec<u8>, permit: PagePermit) -> Response {
+    let permit = Arc::new(permit);
+    make(content_type, keep(body.into(), &permit), Some(permit))
 }
 
-fn make(content_type: &'static str, body: Bytes, room: Option<Arc<Room>>) -> Response {
-    let plain = (body.len() >= COMPRESSED_FROM_BYTES).then(|| Plain(body.clone(), room));
+fn make(content_type: &'static str, body: Bytes, permit: Option<Arc<PagePermit>>) -> Response {
+    let plain = (body.len() >= COMPRESSED_FROM_BYTES).then(|| Plain(body.clone(), permit));
     let mut response = Response::new(body.into());
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     if let Some(plain) = plain {
@@ -46,7 +46,7 @@ fn make(content_type: &'static str, body: Bytes, room: Option<Arc<Room>>) -> Res
 
 /// Compresses the answer if it is generated, long enough, and the client accepts gzip.
 pub(super) async fn for_client(headers: &HeaderMap, mut response: Response) -> Response {
-    let Some(Plain(plain, room)) = response.extensions_mut().remove::<Plain>() else { return response };
+    let Some(Plain(plain, permit)) = response.extensions_mut().remove::<Plain>() else { return response };
     response.headers_mut().append(VARY, HeaderValue::from_static("accept-encoding"));
     if !takes_gzip(headers) {
         return response;
@@ -58,7 +58,8 @@ pub(super) async fn for_client(headers: &HeaderMap, mut response: Response) -> R
     };
     if let Some(compressed) = compressed {
         let compressed = Bytes::from(compressed);
-        *response.body_mut() = room.map_or_else(|| compressed.clone(), |room| keep(compressed.clone(), &room)).into();
+        *response.body_mut() =
+            permit.map_or_else(|| compressed.clone(), |permit| keep(compressed.clone(), &permit)).into();
         response.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     }
     response

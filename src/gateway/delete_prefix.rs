@@ -36,7 +36,7 @@ pub(super) async fn handle(shared: &Shared, call: &Call) -> Reply {
     let timeout = call.timeout(&shared.options)?;
     call.redirect(shared)?;
     let begun = Instant::now();
-    let _room = shared.pages.room(limit, false, timeout).await?;
+    let _permit = shared.pages.reserve(limit, false, timeout).await?;
     let left = timeout.saturating_sub(begun.elapsed()).max(Duration::from_millis(1));
     let page = listed(shared, &prefix, after.clone(), (limit, false), left).await?;
     call.confirm(shared)?;

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 
-use super::pages::Room;
+use super::pages::PagePermit;
 use super::problem::Problem;
 use super::request_target::Query;
 use super::shared::Shared;
@@ -35,7 +35,7 @@ const PASSED_MAX: usize = 1 << 14;
 const PART_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The client's parameters.
-pub(super) struct Wish {
+pub(super) struct Parameters {
     pub(super) prefix: Vec<u8>,
     pub(super) values: bool,
     since: Option<Since>,
@@ -47,7 +47,7 @@ struct Since {
     cursor: FeedCursor,
 }
 
-impl Wish {
+impl Parameters {
     /// Reads the parameters. `last`, a cursor from a header, takes precedence over `since=`.
     pub(super) fn read(query: Query<'_>, last: Option<&str>) -> Result<Self, Problem> {
         let prefix = query.bytes("prefix")?.unwrap_or_default().into_owned();
@@ -95,11 +95,11 @@ enum Stage {
 pub(super) struct Viewing {
     shared: Arc<Shared>,
     subscription: FeedSubscription,
-    wish: Wish,
+    parameters: Parameters,
     stage: Stage,
     ready: VecDeque<EventJson>,
     /// The reservation of the snapshot page in `ready`.
-    room: Option<Room>,
+    permit: Option<PagePermit>,
     /// How many waiting changes are passed on before the next page of a snapshot.
     passes: usize,
     /// The last change of each partition that was sent before `live`.
@@ -113,7 +113,7 @@ impl Drop for Viewing {
 }
 
 impl Viewing {
-    pub(super) fn new(shared: &Arc<Shared>, subscription: FeedSubscription, wish: Wish) -> Self {
+    pub(super) fn new(shared: &Arc<Shared>, subscription: FeedSubscription, parameters: Parameters) -> Self {
         shared.options.traffic.viewers.add();
         shared.options.traffic.viewers_begun.add();
         let mut viewing = Self {
@@ -121,12 +121,12 @@ impl Viewing {
             subscription,
             stage: Stage::Missed { remaining: Vec::new() },
             ready: VecDeque::new(),
-            room: None,
+            permit: None,
             passes: 0,
             told: HashMap::new(),
-            wish,
+            parameters,
         };
-        if viewing.wish.since.is_none() {
+        if viewing.parameters.since.is_none() {
             viewing.go_live();
         }
         viewing
@@ -134,17 +134,19 @@ impl Viewing {
 
     /// The next event. Dropping the future loses nothing.
     pub(super) async fn next(&mut self) -> Result<EventJson, End> {
-        let next = self.find_next().await;
-        if let Err(end) = &next {
-            self.shared.options.traffic.on_cut_off(match end {
-                End::Feed(FeedEnd::TooSlow { .. }) => CutOff::TooSlow,
-                End::Feed(FeedEnd::Interrupted) => CutOff::Interrupted,
-                End::Feed(FeedEnd::Closed) => CutOff::ShuttingDown,
-                End::Later(_) => CutOff::CatchUp,
-                End::Revoked => CutOff::Revoked,
-            });
-        }
-        next
+        self.find_next().await.map_err(|end| self.cut_off(end))
+    }
+
+    /// Counts that the feed ends for this reason, and returns it.
+    pub(super) fn cut_off(&self, end: End) -> End {
+        self.shared.options.traffic.on_cut_off(match end {
+            End::Feed(FeedEnd::TooSlow { .. }) => CutOff::TooSlow,
+            End::Feed(FeedEnd::Interrupted) => CutOff::Interrupted,
+            End::Feed(FeedEnd::Closed) => CutOff::ShuttingDown,
+            End::Later(_) => CutOff::CatchUp,
+            End::Revoked => CutOff::Revoked,
+        });
+        end
     }
 
     /// The next event if it is available at once.
@@ -160,7 +162,7 @@ impl Viewing {
             }
             match &self.stage {
                 Stage::Live => {
-                    self.room = None;
+                    self.permit = None;
                     let item = self.subscription.next().await.map_err(End::Feed)?;
                     if let Some(event) = self.on_item(&item) {
                         return Ok(event);
@@ -173,7 +175,7 @@ impl Viewing {
                 Stage::Snapshot { after } => {
                     let after = after.clone();
                     // The client has taken the previous page.
-                    self.room = None;
+                    self.permit = None;
                     // Send waiting changes between pages, or the subscription would overflow during a long snapshot.
                     // They are older than the next page.
                     if self.passes > 0
@@ -182,7 +184,7 @@ impl Viewing {
                         self.passes -= 1;
                         let item = item.map_err(End::Feed)?;
                         let event = self.on_item(&item);
-                        let cursor = self.wish.since.as_ref().map(|since| since.text.clone()).unwrap_or_default();
+                        let cursor = self.parameters.since.as_ref().map(|since| since.text.clone()).unwrap_or_default();
                         self.ready.extend(event.map(|event| event.with_cursor(cursor)));
                         continue;
                     }
@@ -197,7 +199,7 @@ impl Viewing {
         let event = &item.event;
         let is_told = self.told.get(&event.partition).is_some_and(|told| event.version <= *told);
         (!is_told && self.wants(event))
-            .then(|| EventJson::of(event, self.wish.values).with_cursor(item.cursor.as_ref().to_owned()))
+            .then(|| EventJson::of(event, self.parameters.values).with_cursor(item.cursor.as_ref().to_owned()))
     }
 
     fn wants(&self, event: &FeedEvent) -> bool {
@@ -206,12 +208,12 @@ impl Viewing {
 
     /// Internal keys are sent only if the prefix asks for them.
     fn wants_key(&self, key: &Key) -> bool {
-        let prefix = self.wish.prefix.as_slice();
+        let prefix = self.parameters.prefix.as_slice();
         key.as_bytes().starts_with(prefix) && (!key.is_reserved() || prefix.starts_with(RESERVED.as_bytes()))
     }
 
     async fn ask_for_missed(&mut self, remaining: Vec<u64>) -> Result<(), End> {
-        let Some(since) = self.wish.since.clone() else {
+        let Some(since) = self.parameters.since.clone() else {
             self.go_live();
             return Ok(());
         };
@@ -229,7 +231,7 @@ impl Viewing {
             let told = self.told.entry(event.partition).or_default();
             *told = event.version.max(*told);
             if self.wants(&event) {
-                self.ready.push_back(EventJson::of(&event, self.wish.values).with_cursor(since.text.clone()));
+                self.ready.push_back(EventJson::of(&event, self.parameters.values).with_cursor(since.text.clone()));
             }
         }
         if part.remaining.is_empty() {
@@ -241,18 +243,18 @@ impl Viewing {
     }
 
     async fn ask_for_page(&mut self, after: Option<Key>) -> Result<(), End> {
-        let prefix = Blob::from(self.wish.prefix.as_slice());
-        let values = self.wish.values;
+        let prefix = Blob::from(self.parameters.prefix.as_slice());
+        let values = self.parameters.values;
         let pages = &self.shared.snapshots;
-        let mut room = pages.room(SNAPSHOT_LIMIT, values, PART_TIMEOUT).await.map_err(|_| later())?;
+        let mut permit = pages.reserve(SNAPSHOT_LIMIT, values, PART_TIMEOUT).await.map_err(|_| later())?;
         let operation = Operation::List { prefix, after, limit: SNAPSHOT_LIMIT, values };
         let page = match self.shared.submit(operation, PART_TIMEOUT).await {
             Ok(api::Response::Page(page)) => page,
             Ok(_) => return Err(later()),
             Err(error) => return Err(End::Later(error.to_string())),
         };
-        pages.settle(&mut room, values, page.items.iter().map(Item::bytes).sum::<usize>() / 3 * 4);
-        self.room = Some(room);
+        pages.settle(&mut permit, values, page.items.iter().map(Item::bytes).sum::<usize>() / 3 * 4);
+        self.permit = Some(permit);
         let wanted: Vec<_> =
             page.items.iter().filter(|item| self.wants_key(&item.key)).map(EventJson::snapshot).collect();
         self.ready.extend(wanted);

@@ -35,14 +35,14 @@ pub(super) async fn handle(shared: &Shared, call: &Call) -> Reply {
     let timeout = call.timeout(&shared.options)?;
     call.redirect(shared)?;
     let begun = Instant::now();
-    let mut room = shared.pages.room(limit, values, timeout).await?;
+    let mut permit = shared.pages.reserve(limit, values, timeout).await?;
     let timeout = timeout.saturating_sub(begun.elapsed()).max(Duration::from_millis(1));
     let page = listed(shared, &prefix, after, (limit, values), timeout).await?;
     call.confirm(shared)?;
     let degraded = page.degraded;
     let body = page_json(page);
-    shared.pages.settle(&mut room, values, body.len());
-    let mut response = compress::page("application/json", body, room);
+    shared.pages.settle(&mut permit, values, body.len());
+    let mut response = compress::page("application/json", body, permit);
     if degraded {
         response.headers_mut().insert(DEGRADED, TRUE);
     }

@@ -36,7 +36,7 @@ pub(super) struct Pages {
 
 #[derive(Debug)]
 struct Priority {
-    room: Arc<Semaphore>,
+    free: Arc<Semaphore>,
     /// The size of recent large pages. A page with one large value exceeds the usual size, and the next may do so
     /// too.
     expected: AtomicUsize,
@@ -44,12 +44,12 @@ struct Priority {
 
 /// The reservation for one page, released on drop.
 #[derive(Debug)]
-pub(super) struct Room(OwnedSemaphorePermit);
+pub(super) struct PagePermit(OwnedSemaphorePermit);
 
 impl Default for Pages {
     fn default() -> Self {
         let priority = || Priority {
-            room: Arc::new(Semaphore::new(ALL_BYTES_MAX / PIECE_BYTES)),
+            free: Arc::new(Semaphore::new(ALL_BYTES_MAX / PIECE_BYTES)),
             expected: AtomicUsize::new(PAGE_BYTES),
         };
         Self { keys: priority(), values: priority() }
@@ -58,27 +58,27 @@ impl Default for Pages {
 
 impl Pages {
     /// Waits for a reservation for up to `limit` keys.
-    pub(super) async fn room(&self, limit: u32, values: bool, wait: Duration) -> Result<Room, Problem> {
+    pub(super) async fn reserve(&self, limit: u32, values: bool, wait: Duration) -> Result<PagePermit, Problem> {
         let priority = if values { &self.values } else { &self.keys };
         let expected = priority.expected.load(Ordering::Relaxed);
         let bytes = if values { expected } else { expected.min(limit as usize * KEY_BYTES) };
-        match timeout(wait, Arc::clone(&priority.room).acquire_many_owned(pieces(bytes))).await {
-            Ok(Ok(permit)) => Ok(Room(permit)),
+        match timeout(wait, Arc::clone(&priority.free).acquire_many_owned(pieces(bytes))).await {
+            Ok(Ok(permit)) => Ok(PagePermit(permit)),
             _ => Err(Error::Busy("too many pages of listings are under way".to_owned()).into()),
         }
     }
 
     /// Adjusts the reservation to the actual size of the page.
-    pub(super) fn settle(&self, room: &mut Room, values: bool, bytes: usize) {
+    pub(super) fn settle(&self, permit: &mut PagePermit, values: bool, bytes: usize) {
         let priority = if values { &self.values } else { &self.keys };
         priority
             .expected
             .store(bytes.max(priority.expected.load(Ordering::Relaxed) / 2).max(PAGE_BYTES), Ordering::Relaxed);
-        let (has, needs) = (room.0.num_permits(), pieces(bytes) as usize);
+        let (has, needs) = (permit.0.num_permits(), pieces(bytes) as usize);
         if needs < has {
-            drop(room.0.split(has - needs));
-        } else if let Ok(more) = Arc::clone(&priority.room).try_acquire_many_owned((needs - has) as u32) {
-            room.0.merge(more);
+            drop(permit.0.split(has - needs));
+        } else if let Ok(more) = Arc::clone(&priority.free).try_acquire_many_owned((needs - has) as u32) {
+            permit.0.merge(more);
         }
     }
 }
@@ -90,7 +90,7 @@ fn pieces(bytes: usize) -> u32 {
 /// Bytes that are being sent, with their reservation.
 struct Kept {
     bytes: Bytes,
-    _room: Arc<Room>,
+    _permit: Arc<PagePermit>,
 }
 
 impl AsRef<[u8]> for Kept {
@@ -99,9 +99,9 @@ impl AsRef<[u8]> for Kept {
     }
 }
 
-/// Ties `room` to the life of `bytes`.
-pub(super) fn keep(bytes: Bytes, room: &Arc<Room>) -> Bytes {
-    Bytes::from_owner(Kept { bytes, _room: Arc::clone(room) })
+/// Ties `permit` to the life of `bytes`.
+pub(super) fn keep(bytes: Bytes, permit: &Arc<PagePermit>) -> Bytes {
+    Bytes::from_owner(Kept { bytes, _permit: Arc::clone(permit) })
 }
 
 #[cfg(test)]
@@ -113,21 +113,21 @@ mod tests {
     #[tokio::test]
     async fn pages_that_are_under_way_have_a_bound_in_bytes() {
         let pages = Pages::default();
-        let mut rooms = Vec::new();
-        while let Ok(room) = pages.room(1000, true, SOON).await {
-            rooms.push(room);
+        let mut permits = Vec::new();
+        while let Ok(permit) = pages.reserve(1000, true, SOON).await {
+            permits.push(permit);
         }
-        assert_eq!(rooms.len(), ALL_BYTES_MAX / PAGE_BYTES);
-        assert!(pages.room(1000, false, SOON).await.is_ok(), "a small page waits for exports");
-        pages.settle(&mut rooms[0], true, 10_000);
-        assert!(pages.room(1000, true, SOON).await.is_ok(), "a short page keeps the room of a long one");
-        rooms.clear();
-        let mut room = pages.room(1, true, SOON).await.expect("there is room");
-        pages.settle(&mut room, true, ALL_BYTES_MAX / 2 + 1);
-        assert!(pages.room(1, true, SOON).await.is_err(), "two pages with a large value each were made at once");
-        let page = keep(Bytes::from_static(b"page"), &Arc::new(room));
-        assert!(pages.room(1, true, SOON).await.is_err(), "a page that isn't sent has given its room back");
+        assert_eq!(permits.len(), ALL_BYTES_MAX / PAGE_BYTES);
+        assert!(pages.reserve(1000, false, SOON).await.is_ok(), "a small page waits for exports");
+        pages.settle(&mut permits[0], true, 10_000);
+        assert!(pages.reserve(1000, true, SOON).await.is_ok(), "a short page keeps the memory of a long one");
+        permits.clear();
+        let mut permit = pages.reserve(1, true, SOON).await.expect("there is room");
+        pages.settle(&mut permit, true, ALL_BYTES_MAX / 2 + 1);
+        assert!(pages.reserve(1, true, SOON).await.is_err(), "two pages with a large value each were made at once");
+        let page = keep(Bytes::from_static(b"page"), &Arc::new(permit));
+        assert!(pages.reserve(1, true, SOON).await.is_err(), "a page that isn't sent has given its memory back");
         drop(page);
-        assert!(pages.room(1, true, SOON).await.is_ok());
+        assert!(pages.reserve(1, true, SOON).await.is_ok());
     }
 }

@@ -27,7 +27,7 @@ use warp::sse::Event;
 
 use super::call::{Call, Reply, options};
 use super::connection::{Connection, Streaming};
-use super::feed_events::{End, Viewing, Wish};
+use super::feed_events::{End, Parameters, Viewing};
 use super::problem::Problem;
 use super::shared::Shared;
 use crate::access::{Grant, Role};
@@ -53,8 +53,8 @@ pub(super) async fn handle(connection: &Arc<Connection>, call: &Call) -> Reply {
     }
     let shared = &connection.shared;
     let last = call.headers.get(LAST_EVENT_ID).map(|last| last.to_str().unwrap_or("not ASCII"));
-    let wish = Wish::read(call.query(), last)?;
-    call.may_below(shared, Role::Read, &wish.prefix)?;
+    let parameters = Parameters::read(call.query(), last)?;
+    call.may_below(shared, Role::Read, &parameters.prefix)?;
     let wait = call.timeout(&shared.options)?;
     let begun = match call.redirect(shared) {
         Ok(()) => subscribe(shared, wait).await,
@@ -68,7 +68,7 @@ pub(super) async fn handle(connection: &Arc<Connection>, call: &Call) -> Reply {
     // The stream lasts longer than any request, so the idle time-out doesn't apply.
     let streaming = connection.on_stream();
     let (sender, receiver) = mpsc::channel(WAITING_MAX);
-    tokio::spawn(serve(subscription, wish, streaming, call.grant().clone(), sender));
+    tokio::spawn(serve(subscription, parameters, streaming, call.grant().clone(), sender));
     let events = stream::unfold(receiver, |mut receiver| async move {
         let event = receiver.recv().await?;
         Some((Ok::<_, Infallible>(event), receiver))
@@ -100,7 +100,7 @@ async fn subscribed(shared: &Shared) -> FeedSubscription {
 /// Sends events until the feed ends or the client disconnects. A slow client delays only this task.
 async fn serve(
     subscription: Option<FeedSubscription>,
-    wish: Wish,
+    parameters: Parameters,
     streaming: Streaming,
     grant: Grant,
     sender: mpsc::Sender<Event>,
@@ -116,12 +116,12 @@ async fn serve(
             () = sender.closed() => return,
         },
     };
-    let mut viewing = Viewing::new(shared, subscription, wish);
+    let mut viewing = Viewing::new(shared, subscription, parameters);
     loop {
         let next = tokio::select! {
             next = viewing.next() => next,
-            () = &mut revoked => Err(End::Revoked),
-            () = shared.shutdown.cancelled() => Err(End::Feed(FeedEnd::Closed)),
+            () = &mut revoked => Err(viewing.cut_off(End::Revoked)),
+            () = shared.shutdown.cancelled() => Err(viewing.cut_off(End::Feed(FeedEnd::Closed))),
             () = sender.closed() => return,
         };
         let (event, is_last) = match next {
@@ -130,7 +130,7 @@ async fn serve(
         };
         let sent = tokio::select! {
             sent = sender.send(event) => sent,
-            () = &mut revoked, if !is_last => return,
+            () = &mut revoked, if !is_last => return drop(viewing.cut_off(End::Revoked)),
             () = shared.abort.cancelled() => return,
         };
         if sent.is_err() || is_last {

@@ -25,7 +25,7 @@ use warp::ws::{Message, WebSocket, Ws};
 
 use super::call::{Call, Reply, options};
 use super::connection::Connection;
-use super::feed_events::{End, Viewing, Wish};
+use super::feed_events::{End, Parameters, Viewing};
 use super::problem::Problem;
 use super::token_guard;
 use crate::access::{Grant, Role};
@@ -62,8 +62,8 @@ pub(super) async fn handle(connection: &Arc<Connection>, call: &Call, handshake:
         _ => return Err(Problem::method_not_allowed(ALLOWED)),
     }
     let shared = &connection.shared;
-    let wish = Wish::read(call.query(), None)?;
-    call.may_below(shared, Role::Read, &wish.prefix)?;
+    let parameters = Parameters::read(call.query(), None)?;
+    call.may_below(shared, Role::Read, &parameters.prefix)?;
     let wait = call.timeout(&shared.options)?;
     call.redirect(shared)?;
     let handshake = handshake.ok_or_else(Problem::upgrade_required)?;
@@ -75,7 +75,7 @@ pub(super) async fn handle(connection: &Arc<Connection>, call: &Call, handshake:
     let grant = call.grant().clone();
     let answer = handshake.max_message_size(INCOMING_BYTES_MAX).max_frame_size(INCOMING_BYTES_MAX).on_upgrade(
         move |socket| async move {
-            let viewing = Viewing::new(&connection.shared, subscription, wish);
+            let viewing = Viewing::new(&connection.shared, subscription, parameters);
             let viewer = Viewer { socket, viewing, grant };
             // The connection is held until here, with its permit. A shutdown waits for it.
             tokio::select! {
@@ -146,8 +146,10 @@ impl Viewer {
                     }
                     self.socket.send(Message::ping("")).await?;
                 }
-                () = &mut revoked => return Ok(closing(&End::Revoked)),
-                () = connection.shared.shutdown.cancelled() => return Ok(closing(&End::Feed(FeedEnd::Closed))),
+                () = &mut revoked => return Ok(closing(&self.viewing.cut_off(End::Revoked))),
+                () = connection.shared.shutdown.cancelled() => {
+                    return Ok(closing(&self.viewing.cut_off(End::Feed(FeedEnd::Closed))));
+                }
             }
         }
     }

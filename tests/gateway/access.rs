@@ -5,6 +5,7 @@ use std::sync::Arc;
 use jumpgate::access::{self, Access, Role};
 use jumpgate::api::EventKind;
 use jumpgate::gateway::{GatewayOptions, Guard};
+use jumpgate::telemetry::traffic::{CutOff, Traffic};
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 
 use super::feed::{closed, next, read_until};
@@ -16,6 +17,7 @@ const JSON: &str = "Content-Type: application/json";
 struct Guarded {
     served: Served,
     guard: Arc<Guard>,
+    traffic: Arc<Traffic>,
     lines: [String; 4],
     tokens: [String; 4],
 }
@@ -40,7 +42,8 @@ impl Guarded {
         ];
         let guard = Arc::new(Guard::new(Access::parse(lines.join("\n").as_bytes()).expect("a good file")));
         let options = GatewayOptions { guard: Arc::clone(&guard), ..Default::default() };
-        Self { served: Served::start(options).await, guard, lines, tokens }
+        let traffic = Arc::clone(&options.traffic);
+        Self { served: Served::start(options).await, guard, traffic, lines, tokens }
     }
 
     /// Revokes one token.
@@ -163,6 +166,7 @@ async fn a_token_that_is_taken_back_is_dead_on_open_connections() {
     let (code, reason) = closed(&mut viewer).await;
     assert!(code == 1008 && reason.contains("not valid any more"), "{code} {reason}");
     assert!(read_until(&mut events, "event:end").await.contains("not valid any more"));
+    assert!(guarded.traffic.cut_off().any(|reason| reason == (CutOff::Revoked, 2)));
     let answer = kept.ask(&format!("GET /v1/kv/a\r\n{header}"), b"").await;
     assert_eq!((answer.status, answer.problem()), (401, "unauthorized".into()));
     assert!(answer.header("www-authenticate").contains("invalid_token"), "{answer:?}");

@@ -85,14 +85,20 @@ async fn a_request_whose_connection_ends_is_counted_and_nothing_stays_in_flight(
 
 #[tokio::test]
 async fn a_viewer_that_is_told_to_go_is_counted_with_the_reason() {
-    let (served, traffic) = with_peers().await;
-    let mut client = served.connect().await;
-    client.send(b"GET /v1/feed/sse HTTP/1.1\r\nHost: localhost\r\n\r\n").await;
-    until(|| traffic.viewers.value() == 1).await;
-    served.core.end_feed();
-    until(|| traffic.viewers.value() == 0).await;
-    assert!(traffic.cut_off().any(|reason| reason == (CutOff::ShuttingDown, 1)));
-    assert_eq!(traffic.viewers_begun.value(), 1);
+    for stops in [false, true] {
+        let (served, traffic) = with_peers().await;
+        let mut client = served.connect().await;
+        client.send(b"GET /v1/feed/sse HTTP/1.1\r\nHost: localhost\r\n\r\n").await;
+        until(|| traffic.viewers.value() == 1).await;
+        if stops {
+            served.shutdown.cancel()
+        } else {
+            served.core.end_feed()
+        }
+        until(|| traffic.viewers.value() == 0).await;
+        assert!(traffic.cut_off().any(|reason| reason == (CutOff::ShuttingDown, 1)));
+        assert_eq!(traffic.viewers_begun.value(), 1);
+    }
 }
 
 #[tokio::test]

@@ -113,8 +113,8 @@ fn name(item: &Item) -> Reply {
 
 /// A page of keys that begin with `prefix`, without internal ones.
 async fn page(shared: &Shared, prefix: &[u8], after: Option<Key>, limit: u32) -> Result<Page, Failure> {
-    let room = shared.pages.room(limit, false, PAGE_TIMEOUT).await;
-    let _room = room.map_err(|_| Failure::new("UNAVAILABLE", "too many listings at once"))?;
+    let permit = shared.pages.reserve(limit, false, PAGE_TIMEOUT).await;
+    let _permit = permit.map_err(|_| Failure::new("UNAVAILABLE", "too many listings at once"))?;
     let operation = Operation::List { prefix: Blob::from(prefix), after, limit, values: false };
     match shared.submit(operation, PAGE_TIMEOUT).await {
         Ok(Response::Page(mut page)) => {
