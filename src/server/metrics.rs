@@ -110,7 +110,8 @@ impl Numbers {
         vec![
             status.map_or(info.clone(), |status| info.with(labels(status), 1)),
             known.map_or(cluster.clone(), |id| cluster.with(vec![("id", text(id))], 1)),
-            Family::gauge("jumpgate_alive", "Whether the threads of the node make progress.").of(Some(health.alive)),
+            Family::gauge("jumpgate_alive", "Whether the control thread of the node makes progress.")
+                .of(Some(health.alive)),
             Family::gauge("jumpgate_ready", "Whether the node can serve.").of(Some(health.ready)),
             Family::counter(
                 "jumpgate_log_lines_dropped_total",

@@ -1,11 +1,12 @@
 //! The reasons for refused messages, as labels of metrics.
 
 /// Reasons that are shown from the start with 0, so that alerts can use them. `docs/metrics.md` explains them.
-pub(super) const PULSE_REASONS: [&str; 19] = [
+pub(super) const PULSE_REASONS: [&str; 20] = [
     "announcement_from_inside",
     "bad_checksum",
     "bad_code",
     "bad_magic",
+    "ended",
     "impossible_sender",
     "malformed",
     "no_secret",
@@ -22,7 +23,8 @@ pub(super) const PULSE_REASONS: [&str; 19] = [
     "unauthenticated",
     "unencodable",
 ];
-pub(super) const STREAM_REASONS: [&str; 36] = [
+pub(super) const STREAM_REASONS: [&str; 38] = [
+    "above_level",
     "bad_certificate",
     "bad_checksum",
     "bad_code",
@@ -33,6 +35,7 @@ pub(super) const STREAM_REASONS: [&str; 36] = [
     "certificate_not_yet_valid",
     "certificate_other_node",
     "displaced",
+    "ended",
     "half_frame",
     "impossible_sender",
     "malformed",
