@@ -2,7 +2,7 @@
 //!
 //! A few servers share the data, and clients see one store, whichever server they ask. A write is acknowledged when
 //! every in-sync copy has it. Reads see all acknowledged writes. With the default number of copies, half of the servers
-//! (rounded down) can fail at once without losing a stored value. Nothing is written to disk.
+//! (rounded down) can fail at once without losing a stored value. The data lives in memory.
 //!
 //! # Use it from Rust
 //!
@@ -27,7 +27,7 @@
 //! # What is promised
 //!
 //! - An acknowledged write is on every in-sync copy, and on at least `min_copies` nodes. It stays until it is replaced,
-//!   deleted or expired, unless more nodes fail at once than there are backups.
+//!   deleted, expired or evicted, unless more nodes fail at once than there are backups.
 //! - Reads are linearizable, unless they ask for `consistency=stale`. Without a majority of the nodes, surviving copies
 //!   answer reads and mark them as degraded.
 //! - A failed write says whether it happened: `definite` (it did not and never will) or `unknown`.

@@ -94,7 +94,7 @@ async fn execute(shared: &Shared, call: &Call, mut ops: Vec<Op>, timeout: Durati
     let begun = Instant::now();
     let ends = begun + timeout + GRACE.min(timeout);
     let mut stopped: HashSet<Key> = HashSet::new();
-    let mut room = body_bytes_max(shared);
+    let mut bytes_left = body_bytes_max(shared);
     let (mut reads_at_once, mut largest) = (READS_AT_FIRST, 0);
     for wave in waves(&ops) {
         let mut rest = &wave[..];
@@ -111,7 +111,7 @@ async fn execute(shared: &Shared, call: &Call, mut ops: Vec<Op>, timeout: Durati
                     results[op.index] = problem.into_result(op.is_write);
                 } else if stopped.contains(&op.key) {
                     results[op.index] = Problem::from(after_unknown()).into_result(op.is_write);
-                } else if !op.is_write && room == 0 {
+                } else if !op.is_write && bytes_left == 0 {
                     results[op.index] = answer_full().into_result(false);
                 } else {
                     let operation = op.operation.take().expect("each operation is in one wave");
@@ -131,7 +131,7 @@ async fn execute(shared: &Shared, call: &Call, mut ops: Vec<Op>, timeout: Durati
                 if op.is_write && answer.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown) {
                     stopped.insert(op.key.clone());
                 }
-                results[op.index] = result(answer, op.is_write, &mut room);
+                results[op.index] = result(answer, op.is_write, &mut bytes_left);
             }
             if part.iter().any(|&nth| !ops[nth].is_write) {
                 reads_at_once = (body_bytes_max(shared) / largest.max(1)).clamp(1, OPS_AT_ONCE);
@@ -180,8 +180,8 @@ fn answer_full() -> Problem {
     Problem::batch_too_large("earlier values fill the answer; read this key in another batch")
 }
 
-/// The result of one operation. Values are included as long as there is `room`.
-fn result(answer: Result<Response, Error>, is_write: bool, room: &mut usize) -> BatchResultJson {
+/// The result of one operation. Values are included while they fit into `bytes_left`.
+fn result(answer: Result<Response, Error>, is_write: bool, bytes_left: &mut usize) -> BatchResultJson {
     let version = |version: Version| Some(version.0);
     match answer {
         Ok(Response::Written { version: stored, created, copies }) => BatchResultJson {
@@ -200,12 +200,12 @@ fn result(answer: Result<Response, Error>, is_write: bool, room: &mut usize) -> 
             replayed: true,
             ..BatchResultJson::default()
         },
-        Ok(Response::Value(value)) if value.bytes.len() > *room => {
-            *room = 0;
+        Ok(Response::Value(value)) if value.bytes.len() > *bytes_left => {
+            *bytes_left = 0;
             answer_full().into_result(is_write)
         }
         Ok(Response::Value(value)) => {
-            *room -= value.bytes.len();
+            *bytes_left -= value.bytes.len();
             let (content_type, headers) = ContentType::to_json(value.content_type.as_ref());
             BatchResultJson {
                 status: 200,

@@ -52,8 +52,8 @@ async fn hand_over_within(core: &dyn Core, name: &str, limit: Duration, look_eve
         }
         if !stays(&last, refusal.is_some(), now - useful_at, limit) {
             match refusal {
-                Some(error) => info!("what this node leads was not handed over: {error}"),
-                None => info!("what this node leads was not handed over within {:.1?}", now - begun.0),
+                Some(error) => info!("this node's partitions were not handed over: {error}"),
+                None => info!("this node's partitions were not handed over within {:.1?}", now - begun.0),
             }
             return false;
         }

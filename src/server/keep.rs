@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{error, info, warn};
 
-use super::keep_space::{self, Room};
+use super::keep_space::{self, Space};
 use super::{Server, ServerError};
 use crate::base::{PartitionId, Slot};
 use crate::config::Config;
@@ -67,7 +67,7 @@ pub(super) fn tell_unwritten(keeper: Option<&Arc<Keeper>>) -> bool {
     let writing = keeper.filter(|keeper| keeper.is_writing.load(Ordering::Relaxed));
     if let Some(keeper) = writing {
         warn!(
-            "{} is told again to stop and ends at once: its data is lost, because the file isn't complete",
+            "{} got a second signal and ends at once: its data is lost, because the file isn't complete",
             keeper.node
         );
     }
@@ -123,7 +123,7 @@ impl Keeper {
             ServerError::Refused(format!("[cluster] keep: {folder} can't be used: {error}"))
         })?;
         let needed = config.limits.memory_bytes;
-        if let Some(doubt) = Room::of(keeper.folder()).doubt(needed) {
+        if let Some(doubt) = Space::of(keeper.folder()).doubt(needed) {
             warn!(
                 "[cluster] keep: {} may not be able to keep all of its data when all nodes are stopped: {doubt}",
                 keeper.node
@@ -178,7 +178,7 @@ impl Keeper {
             Ok(None) if self.used().exists() => {
                 let (used, file) = (self.used(), self.file.display());
                 warn!(
-                    "{} is from before the last start: what was written since isn't in it. To go on with it all the same, \
+                    "{} is from before the last start: what was written since isn't in it. To use it anyway, \
                      rename it to {file} on every node, and start all of them again",
                     used.display()
                 );
@@ -219,7 +219,7 @@ impl Keeper {
     fn put_out_of_use(&self) {
         let renamed = fs::rename(&self.file, self.used()).or_else(|_| fs::remove_file(&self.file));
         if let Err(error) = renamed.or_else(unless_missing) {
-            error!("{} is out of use and can't be renamed: delete it ({error})", self.file.display());
+            error!("{} must not be used again, but can't be renamed: delete it ({error})", self.file.display());
         }
         // The rename must survive a power cut, but the caller can't wait for the disk.
         let folder = self.folder().to_owned();
@@ -231,7 +231,7 @@ impl Keeper {
         while self.used().exists() || self.file.exists() {
             if self.used().exists() && engine.has_enough_copies() {
                 match fs::remove_file(self.used()) {
-                    Ok(()) => info!("{} is deleted: enough nodes have what was in it", self.used().display()),
+                    Ok(()) => info!("{} is deleted: enough nodes have its data", self.used().display()),
                     Err(error) => warn!("{} can't be deleted: {error}", self.used().display()),
                 }
                 return;
@@ -253,7 +253,7 @@ impl Keeper {
         match written {
             Ok((keys, bytes)) => {
                 info!(
-                    "{} keeps {} keys in {} ({}), written within {:.1?}: the next start of all nodes goes on with them",
+                    "{} keeps {} keys in {} ({}), written within {:.1?}: the cluster continues with them when all nodes start again",
                     self.node,
                     HumanCount(keys),
                     self.file.display(),

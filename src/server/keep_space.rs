@@ -14,14 +14,14 @@ const BESIDE_TABLES: u64 = 64 << 20;
 
 /// The limits on the size of a node's file.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Room {
+pub(super) struct Space {
     /// The free bytes in the folder.
     free: Option<u64>,
     /// The memory limit that the process shares with its files, if the folder is on tmpfs.
     memory: Option<u64>,
 }
 
-impl Room {
+impl Space {
     /// The limits for a file in `folder`.
     pub(super) fn of(folder: &Path) -> Self {
         let Ok(found) = statfs(folder) else { return Self::default() };
@@ -42,7 +42,7 @@ impl Room {
         let memory = self.memory.filter(|memory| *memory < needed)?;
         let (memory, needed) = (HumanBytes(memory), HumanBytes(needed));
         Some(format!(
-            "its folder lies in memory, so that tables of {full} take {needed}, and the process may take {memory}"
+            "its folder is in memory, so tables of {full} need {needed} with their file, and the process is limited to {memory}"
         ))
     }
 }
@@ -52,13 +52,13 @@ impl Room {
 /// # Errors
 /// If there is no room.
 pub(super) fn reserve(file: &File, folder: &Path, bytes: u64) -> io::Result<()> {
-    let room = Room::of(folder);
-    if let Some(free) = room.free.filter(|free| *free < bytes) {
+    let space = Space::of(folder);
+    if let Some(free) = space.free.filter(|free| *free < bytes) {
         let (free, bytes) = (HumanBytes(free), HumanBytes(bytes));
         return Err(io::Error::other(format!("there is room for {free}, and {bytes} are needed")));
     }
     let taken = memory_number("memory.current").unwrap_or_default();
-    let spare = room.memory.map_or(u64::MAX, |memory| memory.saturating_sub(taken + BESIDE_TABLES));
+    let spare = space.memory.map_or(u64::MAX, |memory| memory.saturating_sub(taken + BESIDE_TABLES));
     let bytes = bytes.min(spare);
     if bytes == 0 {
         return Ok(());
@@ -84,17 +84,18 @@ mod tests {
 
     #[test]
     fn what_may_not_fit_is_said_with_its_reason() {
-        let room = |free, memory| Room { free: Some(free), memory };
+        let space = |free, memory| Space { free: Some(free), memory };
         let gib = 1 << 30;
-        assert_eq!(room(gib, None).doubt(gib), None);
-        assert_eq!(room(8 * gib, Some(4 * gib)).doubt(gib), None);
-        let doubt = |room: Room| room.doubt(gib).unwrap_or_default();
+        assert_eq!(space(gib, None).doubt(gib), None);
+        assert_eq!(space(8 * gib, Some(4 * gib)).doubt(gib), None);
+        let doubt = |space: Space| space.doubt(gib).unwrap_or_default();
         assert!(
-            doubt(room(gib - 1, None)).starts_with("its folder has room for 1024.00 MiB, and tables may take 1.00 GiB")
+            doubt(space(gib - 1, None))
+                .starts_with("its folder has room for 1024.00 MiB, and tables may take 1.00 GiB")
         );
         assert!(
-            doubt(room(gib, Some(2 * gib)))
-                .ends_with("tables of 1.00 GiB take 2.06 GiB, and the process may take 2.00 GiB")
+            doubt(space(gib, Some(2 * gib)))
+                .ends_with("tables of 1.00 GiB need 2.06 GiB with their file, and the process is limited to 2.00 GiB")
         );
     }
 }

@@ -33,8 +33,8 @@ pub(super) async fn complain_until_ready(server: &Server, node: &NodeConfig) {
         // Looking up a name blocks.
         if let Ok(Some(at)) = tokio::task::spawn_blocking(move || listen::elsewhere(&asked)).await {
             warn!(
-                "others look for {name} at {pulse}, which is {at} and no address of this machine: unless addresses are \
-                 translated on the way, a second process is {name}; stop one of them, or give it an id of its own"
+                "others look for {name} at {pulse}, which is {at} and no address of this machine. If no NAT explains \
+                 this, a second process is {name}: stop one of them, or give it an id of its own"
             );
         }
         pause = (2 * pause).min(COMPLAIN_EVERY_MAX);

@@ -174,10 +174,10 @@ impl Session {
             "USER" | "PASS" => self.log_in(&verb, argument),
             "AUTH" | "PBSZ" | "PROT" => self.protect(&verb, argument),
             "QUIT" => Ok(Reply::new(221, "Goodbye")),
-            "NOOP" | "ALLO" => Ok(Reply::new(200, "Well")),
+            "NOOP" | "ALLO" => Ok(Reply::new(200, "OK")),
             "TYPE" | "MODE" | "STRU" => {
                 let is_known = SETTINGS.iter().any(|it| it.eq_ignore_ascii_case(&format!("{verb} {argument}")));
-                if is_known { Ok(Reply::new(200, "Well")) } else { Err(Reply::new(504, SETTINGS.join(", "))) }
+                if is_known { Ok(Reply::new(200, "OK")) } else { Err(Reply::new(504, SETTINGS.join(", "))) }
             }
             "ABOR" => Ok(Reply::new(226, "Nothing is under way any more")),
             "SYST" => Ok(Reply::new(215, "UNIX Type: L8")),
@@ -247,7 +247,7 @@ impl Session {
             ("PROT", "C") if !self.shared.only_tls() => false,
             _ => return Err(Reply::new(536, "there is PBSZ 0, then PROT P; PROT C where TLS isn't required")),
         };
-        Ok(Reply::new(200, "Well"))
+        Ok(Reply::new(200, "OK"))
     }
 
     fn check_protection(&self) -> Result<(), Reply> {
@@ -281,7 +281,7 @@ impl Session {
             // Only PASV checks this here. After EPSV, the command that uses the connection does.
             self.check_protection()?;
         } else if argument.eq_ignore_ascii_case("ALL") {
-            return Ok(Reply::new(200, "Well"));
+            return Ok(Reply::new(200, "OK"));
         } else if !["", own].contains(&argument) {
             return Err(Reply::new(522, format!("this connection has another protocol, use ({own})")));
         }
@@ -520,7 +520,7 @@ impl Session {
             match line {
                 Ok(line) if parse(&line).is_ok_and(|(verb, _)| verb == "ABOR") => {
                     self.state.waiting.push_front(line);
-                    return Err(Reply::new(426, "the transfer is broken off"));
+                    return Err(Reply::new(426, "the transfer was aborted"));
                 }
                 Ok(line) => self.state.waiting.push_back(line),
                 Err(_) if quits => {}
@@ -561,7 +561,7 @@ impl Session {
                 line = self.read_line(), if self.state.waiting.len() < WAITING_MAX => match line {
                     Ok(line) if is(&line, "ABOR") => {
                         self.state.waiting.push_front(line);
-                        return Err(Reply::new(426, "the transfer is broken off"));
+                        return Err(Reply::new(426, "the transfer was aborted"));
                     }
                     Ok(line) => self.state.waiting.push_back(line),
                     // After QUIT the client waits only for the end of the transfer.

@@ -273,12 +273,12 @@ impl Raw {
 }
 
 /// A peer in slot 1 that accepts a connection and reads only one byte.
-pub(in crate::adapters::net) enum Mute {
+pub(in crate::adapters::net) enum SilentPeer {
     Tcp(tokio::net::TcpListener),
     Quic(certified::Listening),
 }
 
-impl Mute {
+impl SilentPeer {
     pub async fn listen(wire: Wire) -> Self {
         match wire {
             Wire::Tcp => Self::Tcp(tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port")),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use tokio::sync::oneshot;
 
-use super::testing::{Mute, Raw, Receiver, Sender, Wire, envelope, in_time, sealed};
+use super::testing::{Raw, Receiver, Sender, SilentPeer, Wire, envelope, in_time, sealed};
 use super::{LinkEvent, ListenerOptions};
 use crate::base::{Blob, Incarnation, Priority, Slot};
 use crate::codec::frame::SHORT_PAYLOAD_BYTES_MAX;
@@ -174,10 +174,10 @@ async fn each_lane_is_in_order_and_both_arrive_though_the_writer_ends(wire: Wire
 }
 
 async fn what_a_broken_connection_had_taken_no_longer_fills_the_queue(wire: Wire) {
-    let mute = Mute::listen(wire).await;
-    let mut sender = Sender::start(wire, mute.address());
+    let silent = SilentPeer::listen(wire).await;
+    let mut sender = Sender::start(wire, silent.address());
     let ((end, until), (came, coming)) = (oneshot::channel(), oneshot::channel());
-    let accepting = tokio::spawn(mute.accept_until(until, came));
+    let accepting = tokio::spawn(silent.accept_until(until, came));
     assert_eq!(sender.event().await, LinkEvent::Connected(Slot(1)));
     sender.outbox.push(Priority::Live, &envelope(1), &vec![0_u8; 30 << 20]).expect("there is room");
     // A part has arrived, so the queue has been emptied.

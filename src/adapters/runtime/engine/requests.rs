@@ -186,7 +186,7 @@ impl Core for Engine {
                     return Ok(subscription);
                 }
             }
-            Err(Error::NoQuorum("not every node sends its changes here yet".to_owned()))
+            Err(Error::NoQuorum("not every node has confirmed that it sends its changes".to_owned()))
         })
     }
 
