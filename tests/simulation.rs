@@ -424,6 +424,15 @@ fn run(seeds: std::ops::Range<u64>, nodes: usize) {
     }
 }
 
+/// `JUMPGATE_REPLICA_SEEDS=5000` tries more, which takes minutes. Do that after changes of the protocol.
+#[test]
+fn the_copies_of_one_partition_keep_their_promises_and_converge() {
+    let seeds = std::env::var("JUMPGATE_REPLICA_SEEDS").map_or(200, |seeds| seeds.parse().expect("a number"));
+    let [acked, reads, promotions, admitted] = jumpgate::replica::simulation::run_all(0..seeds);
+    let happens = acked > 10_000 && reads > 10_000 && promotions > 1_000 && admitted > 500;
+    assert!(happens, "too little: {acked} acked, {reads} reads, {promotions} promotions, {admitted} admitted");
+}
+
 #[test]
 fn three_nodes_survive_faults() {
     run(0..200, 3);

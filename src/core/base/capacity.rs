@@ -9,12 +9,12 @@ const KEPT_MAX: usize = 8;
 ///
 /// A queue doubles its capacity when it is full, and keeps it for ever. There are thousands of queues, and each would
 /// end up with the most that it ever needed. With this rule, each entry is moved at most once more.
-pub fn give_back_room<T>(queue: &mut VecDeque<T>) {
-    let room = queue.capacity();
-    if room <= KEPT_MAX || queue.len() >= room / 4 {
+pub fn shrink_if_sparse<T>(queue: &mut VecDeque<T>) {
+    let capacity = queue.capacity();
+    if capacity <= KEPT_MAX || queue.len() >= capacity / 4 {
         return;
     }
-    queue.shrink_to(if queue.is_empty() { 0 } else { room / 2 });
+    queue.shrink_to(if queue.is_empty() { 0 } else { capacity / 2 });
 }
 
 #[cfg(test)]
@@ -28,7 +28,7 @@ mod tests {
         while queue.len() > 1 {
             queue.pop_front();
             let before = queue.capacity();
-            give_back_room(&mut queue);
+            shrink_if_sparse(&mut queue);
             moves += usize::from(queue.capacity() < before);
             assert!(queue.capacity() <= KEPT_MAX.max(4 * queue.len() + 4), "{} for {}", queue.capacity(), queue.len());
         }

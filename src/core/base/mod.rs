@@ -20,7 +20,7 @@
 //! | [`text`] | text files with byte-order marks or in UTF-16 |
 //! | [`pem`] | certificates and keys in PEM |
 //! | `rng` | [`Rng`] |
-//! | `capacity` | [`give_back_room`], frees unused memory of queues |
+//! | `capacity` | [`shrink_if_sparse`], frees unused memory of queues |
 //! | `options` | [`Options`] of all cores |
 //! | `rule` | rules that simulations break on purpose |
 //! | `limits` | limits of the formats, checked at compile time |
@@ -45,7 +45,7 @@ mod time;
 pub mod zero_copy;
 
 pub use blob::{Blob, borrow_decode_bytes, decode_bytes, encode_bytes, touch};
-pub use capacity::give_back_room;
+pub use capacity::shrink_if_sparse;
 pub use duration::parse_duration;
 pub use hash_slot::{HASH_SLOTS, KeyHash, hash_slot};
 pub use ids::{

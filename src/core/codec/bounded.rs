@@ -53,7 +53,7 @@ pub fn encoded_bytes<T: Encode>(value: &T) -> Result<usize, CodecError> {
 /// Appends the encoding of `value` if it has at most `bytes_max` bytes. Otherwise leaves `out` unchanged.
 pub(super) fn encode_capped<T: Encode>(value: &T, out: &mut Vec<u8>, bytes_max: usize) -> Result<(), CodecError> {
     let start = out.len();
-    let result = encode_with(value, CappedWriter { out, room: bytes_max }, bytes_max);
+    let result = encode_with(value, CappedWriter { out, bytes_left: bytes_max }, bytes_max);
     if result.is_err() {
         out.truncate(start);
     }
@@ -71,12 +71,12 @@ pub(super) fn encode_with<T: Encode>(value: &T, writer: impl Writer, bytes_max: 
 /// Appends to a vector up to a limit.
 struct CappedWriter<'a> {
     out: &'a mut Vec<u8>,
-    room: usize,
+    bytes_left: usize,
 }
 
 impl Writer for CappedWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
-        self.room = self.room.checked_sub(bytes.len()).ok_or(EncodeError::UnexpectedEnd)?;
+        self.bytes_left = self.bytes_left.checked_sub(bytes.len()).ok_or(EncodeError::UnexpectedEnd)?;
         self.out.extend_from_slice(bytes);
         Ok(())
     }

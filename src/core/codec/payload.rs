@@ -84,7 +84,7 @@ impl Payload {
         let mark = self.mark();
         put(&mut self.written, [0; LENGTH_BYTES]);
         let start = self.len();
-        let appender = Appender { payload: self, room: MESSAGE_BYTES_MAX };
+        let appender = Appender { payload: self, bytes_left: MESSAGE_BYTES_MAX };
         if let Err(error) = encode_with(message, appender, MESSAGE_BYTES_MAX) {
             self.truncate(mark);
             return Err(error);
@@ -167,13 +167,13 @@ impl From<Vec<u8>> for Payload {
 /// Appends to a payload up to a limit. Keeps the handles of large values.
 struct Appender<'a> {
     payload: &'a mut Payload,
-    room: usize,
+    bytes_left: usize,
 }
 
 impl Writer for Appender<'_> {
     #[inline]
     fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
-        self.room = self.room.checked_sub(bytes.len()).ok_or(EncodeError::UnexpectedEnd)?;
+        self.bytes_left = self.bytes_left.checked_sub(bytes.len()).ok_or(EncodeError::UnexpectedEnd)?;
         if bytes.len() >= LENT_BYTES_MIN && self.payload.keep(bytes) {
             return Ok(());
         }

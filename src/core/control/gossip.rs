@@ -194,18 +194,18 @@ impl GossipView {
             .into_iter()
             .filter(|(entry, _)| entry.slot != my_slot)
             .map(|(entry, at)| GossipEntry { age: now.since(*at), ..entry.clone() });
-        let mut room = GOSSIP_BYTES_MAX;
+        let mut bytes_left = GOSSIP_BYTES_MAX;
         let mut told: Vec<(GossipEntry, Vec<PeerWord>)> = Vec::new();
         for mut entry in std::iter::once(myself).chain(others).take(ENTRIES_MAX) {
             let peers = std::mem::take(&mut entry.peers);
-            let Some(left) = room.checked_sub(size_bytes(&entry)) else { break };
-            room = left;
+            let Some(left) = bytes_left.checked_sub(size_bytes(&entry)) else { break };
+            bytes_left = left;
             told.push((entry, peers));
         }
         let with_peers = |(entry, peers): (GossipEntry, Vec<PeerWord>)| {
             let fits = |word: &PeerWord| {
-                let left = room.checked_sub(size_bytes(word));
-                room = left.unwrap_or(0);
+                let left = bytes_left.checked_sub(size_bytes(word));
+                bytes_left = left.unwrap_or(0);
                 left.is_some()
             };
             GossipEntry { peers: peers.into_iter().take_while(fits).collect(), ..entry }

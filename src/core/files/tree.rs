@@ -161,7 +161,7 @@ pub async fn rename<S: Store>(asker: &mut Asker<S>, from: &FilePath, to: &FilePa
         if from == to {
             return Ok(());
         }
-        check_room(asker, to).await?;
+        check_path_is_free(asker, to).await?;
         return rename_file(asker, from, to, entry).await;
     }
     let (from_folder, to_folder) = (from.as_folder(), to.as_folder());
@@ -281,7 +281,7 @@ async fn rename_file<S: Store>(
 }
 
 /// Fails if no file can have this path: because something above it is a file, or because it is a folder.
-pub(super) async fn check_room<S: Store>(asker: &mut Asker<S>, path: &FilePath) -> Result<(), FileError> {
+pub(super) async fn check_path_is_free<S: Store>(asker: &mut Asker<S>, path: &FilePath) -> Result<(), FileError> {
     check_above(asker, path).await?;
     if asker.is_there(&path.as_folder()).await? {
         return Err(FileError::Conflict("a folder has this name".to_owned()));

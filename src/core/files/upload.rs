@@ -79,7 +79,7 @@ impl<S: Store> Upload<S> {
         conditions.check(entry.as_ref())?;
         base(placement, entry.as_ref())?;
         if entry.is_none() {
-            super::tree::check_room(&mut asker, &path).await?;
+            super::tree::check_path_is_free(&mut asker, &path).await?;
         }
         let (bytes, kind) = Record::new(State::Uploading, &path).to_value();
         if asker.set(id.key(), bytes, kind, None).await? == Set::Lost {
@@ -299,7 +299,7 @@ fn base(placement: Placement, entry: Option<&Entry>) -> Result<Vec<Segment>, Fil
     }
     if segments.len() >= SEGMENTS_MAX {
         return Err(FileError::TooLarge(format!(
-            "the file was appended to {SEGMENTS_MAX} times; write the whole file again to continue"
+            "the file consists of {SEGMENTS_MAX} uploads; write the whole file again to continue"
         )));
     }
     Ok(segments)

@@ -137,7 +137,7 @@ pub enum ControlEvent {
         when_full: WhenFull,
     },
     /// This node's memory has become less full.
-    MemoryRoomy {
+    MemoryRelieved {
         /// How full it still is.
         fullness: Fullness,
         /// The size of its tables.
@@ -282,7 +282,7 @@ impl ControlEvent {
             Self::MemoryCrowded { fullness, bytes, bytes_max, when_full } => {
                 takes("", (*bytes, *bytes_max), follows(*fullness, *when_full))
             }
-            Self::MemoryRoomy { fullness, bytes, bytes_max, when_full } => {
+            Self::MemoryRelieved { fullness, bytes, bytes_max, when_full } => {
                 takes(" again", (*bytes, *bytes_max), follows(*fullness, *when_full))
             }
             Self::TooOld { .. } | Self::OutOfDate { .. } | Self::UpgradeReady { .. } | Self::LevelRaised { .. } => {

@@ -157,7 +157,7 @@ impl LoadWatch {
         let fullness = said(fullness);
         match fullness.cmp(&said(before)) {
             Ordering::Greater => Some(ControlEvent::MemoryCrowded { fullness, bytes, bytes_max, when_full }),
-            Ordering::Less => Some(ControlEvent::MemoryRoomy { fullness, bytes, bytes_max, when_full }),
+            Ordering::Less => Some(ControlEvent::MemoryRelieved { fullness, bytes, bytes_max, when_full }),
             Ordering::Equal => None,
         }
     }
@@ -222,17 +222,18 @@ mod tests {
         assert_eq!(handle(799), None);
         let crowded =
             |fullness, bytes| Some(ControlEvent::MemoryCrowded { fullness, bytes, bytes_max: 1000, when_full });
-        let roomy = |fullness, bytes| Some(ControlEvent::MemoryRoomy { fullness, bytes, bytes_max: 1000, when_full });
+        let relieved =
+            |fullness, bytes| Some(ControlEvent::MemoryRelieved { fullness, bytes, bytes_max: 1000, when_full });
         assert_eq!(handle(800), crowded(Fullness::Crowded, 800));
         assert_eq!((handle(899), handle(760), handle(800)), (None, None, None));
-        assert_eq!(handle(749), roomy(Fullness::Ample, 749));
+        assert_eq!(handle(749), relieved(Fullness::Ample, 749));
         assert_eq!((handle(750), handle(799)), (None, None));
         assert_eq!(handle(1000), crowded(Fullness::Full, 1000), "again, and what is worse");
         assert_eq!((handle(950), handle(1599)), (None, None));
         assert_eq!(handle(1600), crowded(Fullness::Overfull, 1600));
-        assert_eq!(handle(1549), roomy(Fullness::Full, 1549));
-        assert_eq!(handle(949), roomy(Fullness::Tight, 949));
-        assert_eq!(handle(0), roomy(Fullness::Ample, 0));
+        assert_eq!(handle(1549), relieved(Fullness::Full, 1549));
+        assert_eq!(handle(949), relieved(Fullness::Tight, 949));
+        assert_eq!(handle(0), relieved(Fullness::Ample, 0));
     }
 
     #[test]

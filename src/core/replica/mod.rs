@@ -66,16 +66,17 @@
 //! | `message` | [`Message`] |
 //! | `peer_copies` | what a primary knows about one other copy |
 //! | `tail`, `ring` | effects that aren't committed yet; the last committed ones, for the feed |
+//! | `simulation` | for tests: the copies of one partition under faults from a seed |
 
 mod backup;
-#[cfg(test)]
-mod cluster_tests;
 mod message;
 mod peer_copies;
 mod primary;
 mod reads;
 mod reserve;
 mod ring;
+#[cfg(feature = "sim")]
+pub mod simulation;
 mod tail;
 #[cfg(test)]
 mod tests;
@@ -88,7 +89,7 @@ use std::time::Duration;
 use thiserror::Error;
 
 pub use message::{AttachId, Check, Finding, Fingerprint, Message, ScannedRecord};
-pub use peer_copies::{CHUNK_COSTS, ScanRoom, ScanWaits};
+pub use peer_copies::{CHUNK_COSTS, ScanPermit, ScanWaits};
 pub use ring::{Ring, RingEntry, Stamp};
 pub use verify::{Damage, Fault};
 
@@ -264,7 +265,7 @@ pub struct Replica {
     unsure: Option<Box<Unsure>>,
     verifying: Verifying,
     /// Whether more may be sent to learners.
-    scan_room: ScanRoom,
+    scan_permit: ScanPermit,
 }
 
 impl Replica {
@@ -290,7 +291,7 @@ impl Replica {
             reunion: None,
             unsure: None,
             verifying: Verifying::default(),
-            scan_room: ScanRoom { has_room: true, is_hurried: true, ..ScanRoom::default() },
+            scan_permit: ScanPermit { may_send: true, is_hurried: true, ..ScanPermit::default() },
         }
     }
 

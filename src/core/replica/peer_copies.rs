@@ -18,7 +18,7 @@ pub const CHUNK_COSTS: u64 = 4 << 10;
 const RESEND_SLOWED_MAX: u32 = 4;
 /// How many effects a message mostly has at the most.
 const EFFECTS_USUAL: u64 = 256;
-/// How soon a scan that waits for room checks by itself.
+/// How soon a scan that waits for a permit checks by itself.
 const WAITS_AT_MOST: Duration = Duration::from_secs(1);
 
 /// Another copy, as the primary of an epoch sees it.
@@ -71,9 +71,9 @@ pub struct Filling {
     pub resend_at: Option<Instant>,
     /// How often this was done since its last progress.
     pub resends: u32,
-    /// Whether the next chunk, or the whole filling, waits for room.
+    /// Whether the next chunk, or the whole filling, waits for a permit.
     pub waits: bool,
-    /// Whether a chunk is under way, or the first message after there was room.
+    /// Whether a chunk is under way, or the first message after a permit.
     pub is_under_way: bool,
     /// The size of the last chunk sent. `acked_bytes` is the size of all acked ones.
     pub chunk_bytes: u64,
@@ -104,22 +104,22 @@ pub struct StreamContext<'a> {
     /// The damaged records.
     pub verifying: &'a Verifying,
     /// Whether more of a scan may be sent now.
-    pub scan_room: ScanRoom,
+    pub scan_permit: ScanPermit,
 }
 
 /// Whether a primary may send more to its learners.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ScanRoom {
-    /// Whether there is room for another chunk.
-    pub has_room: bool,
-    /// Whether a copy is missing that was there before. If not, a learner isn't even contacted before there is room,
+pub struct ScanPermit {
+    /// Whether another chunk may be sent.
+    pub may_send: bool,
+    /// Whether a copy is missing that was there before. If not, a learner isn't even contacted without a permit,
     /// because it gets all new effects from then on.
     pub is_hurried: bool,
     /// The nodes that get nothing because they are short of memory.
     pub shut_out: SlotSet,
 }
 
-/// A scan that waits for room.
+/// A scan that waits for a permit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScanWaits {
     /// Whether it has begun. If not, its learner hasn't been contacted.
@@ -194,7 +194,7 @@ impl PeerCopy {
     }
 
     /// Begins to fill a learner that was never contacted. If it `is_urgent`, this happens at once, and otherwise when
-    /// there is room here and on its node. Until then nothing is sent and nothing is kept for it. Returns whether to
+    /// it has a permit and its node has memory. Until then nothing is sent and nothing is kept for it. Returns whether to
     /// contact it now.
     pub fn begin_filling(
         &mut self,
@@ -204,17 +204,17 @@ impl PeerCopy {
     ) -> bool {
         self.attach_anew(attach, previous);
         self.since = context.now;
-        let ScanRoom { has_room, is_hurried, shut_out } = context.scan_room;
+        let ScanPermit { may_send, is_hurried, shut_out } = context.scan_permit;
         let is_unhurried = !is_urgent && !is_hurried;
         // Counting learners get new effects even then. Without their acks, clients could delete nothing.
         let is_shut_out = !is_urgent && shut_out.contains(self.node.slot);
         let Some(filling) = &mut self.filling else { return true };
-        filling.waits = is_shut_out || is_unhurried && !has_room;
+        filling.waits = is_shut_out || is_unhurried && !may_send;
         filling.is_under_way = is_unhurried && !filling.waits;
         !filling.waits
     }
 
-    /// Whether it is a learner that wasn't contacted yet, because there is no room.
+    /// Whether it is a learner that wasn't contacted yet, because it has no permit.
     pub fn waits_to_be_greeted(&self) -> bool {
         self.stream == Stream::Greeting && self.waits_to_scan()
     }
@@ -309,10 +309,10 @@ impl PeerCopy {
 
     /// Sends the next chunk of the scan.
     pub fn send_chunk(&mut self, context: StreamContext<'_>, table: &Table, out: &mut Vec<Output>) {
-        let ScanRoom { has_room, shut_out, .. } = context.scan_room;
-        let has_room = has_room && !shut_out.contains(self.node.slot);
+        let ScanPermit { may_send, shut_out, .. } = context.scan_permit;
+        let may_send = may_send && !shut_out.contains(self.node.slot);
         let Some(filling) = &mut self.filling else { return };
-        filling.waits = !has_room && !filling.is_under_way;
+        filling.waits = !may_send && !filling.is_under_way;
         if filling.waits {
             filling.resend_at = Some(context.now + WAITS_AT_MOST);
             return;
@@ -440,12 +440,12 @@ impl PeerCopy {
         filling.map_or(0, |filling| filling.chunk_bytes + CHUNK_COSTS)
     }
 
-    /// Whether its scan waits for room.
+    /// Whether its scan waits for a permit.
     pub fn waits_to_scan(&self) -> bool {
         self.filling.as_ref().is_some_and(|filling| filling.waits)
     }
 
-    /// Whether its scan waits for room, and its node has memory for it.
+    /// Whether its scan waits for a permit, and its node has memory for it.
     pub fn waits_for_room(&self, shut_out: SlotSet) -> bool {
         self.waits_to_scan() && !shut_out.contains(self.node.slot)
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rustc_hash::FxHashMap;
 
 use super::message::AttachId;
-use super::peer_copies::{Filling, PeerCopy, ScanRoom, ScanWaits, Stream, StreamContext};
+use super::peer_copies::{Filling, PeerCopy, ScanPermit, ScanWaits, Stream, StreamContext};
 use super::ring::{RingEntry, Stamp};
 use super::tail::{Entry, Tail};
 use super::{Output, Replica, ReplicaRole};
@@ -188,7 +188,7 @@ impl Replica {
                 committed: self.applied.seq,
                 tail: &self.tail,
                 verifying: &self.verifying,
-                scan_room: self.scan_room,
+                scan_permit: self.scan_permit,
             },
             table: &self.table,
             record: &self.record,
@@ -734,7 +734,7 @@ impl Primary {
         is_news
     }
 
-    /// The learner whose scan continues next when there is room. Scans that have begun come first.
+    /// The learner whose scan continues with the next permit. Scans that have begun come first.
     fn next_to_fill(&self, shut_out: SlotSet) -> Option<usize> {
         let waiting = (0..self.members.len()).filter(|place| self.members[*place].1.waits_for_room(shut_out));
         waiting.min_by_key(|place| self.members[*place].1.waits_to_be_greeted())
@@ -796,7 +796,7 @@ impl Replica {
     #[must_use]
     pub fn shut_out(&self) -> usize {
         let members = self.primary.iter().flat_map(|primary| &primary.members).map(|(_, member)| member);
-        let shut_out = self.scan_room.shut_out;
+        let shut_out = self.scan_permit.shut_out;
         members.filter(|member| member.waits_to_scan() && shut_out.contains(member.node.slot)).count()
     }
 
@@ -808,26 +808,26 @@ impl Replica {
         streaming.collect::<SlotSet>().union(self.record.in_sync)
     }
 
-    /// The next scan that waits for room. Learners that are shut out don't count.
+    /// The next scan that waits for a permit. Learners that are shut out don't count.
     #[must_use]
     pub fn waits_to_scan(&self) -> Option<ScanWaits> {
         let primary = self.primary.as_deref()?;
-        let (_, member) = &primary.members[primary.next_to_fill(self.scan_room.shut_out)?];
+        let (_, member) = &primary.members[primary.next_to_fill(self.scan_permit.shut_out)?];
         let acked_bytes = member.filling.as_ref().map_or(0, |filling| filling.acked_bytes);
         let bytes = (self.table.bytes() as u64).saturating_sub(acked_bytes);
         Some(ScanWaits { has_begun: !member.waits_to_be_greeted(), bytes })
     }
 
-    /// Sets whether there is room for another chunk.
-    pub const fn set_scan_room(&mut self, room: ScanRoom) {
-        self.scan_room = room;
+    /// Sets whether another chunk may be sent.
+    pub const fn set_scan_permit(&mut self, permit: ScanPermit) {
+        self.scan_permit = permit;
     }
 
-    /// Continues the next scan, because there is room for it.
+    /// Continues the next scan, because it has a permit.
     pub fn go_on_scanning(&mut self, now: Instant, out: &mut Vec<Output>) {
         let Some(Office { primary, context, table, record, applied, version_max }) = self.office(now) else { return };
         let attach = primary.next_attach();
-        let shut_out = context.scan_room.shut_out;
+        let shut_out = context.scan_permit.shut_out;
         let Some(place) = primary.next_to_fill(shut_out) else { return };
         let (_, member) = &mut primary.members[place];
         if !member.waits_to_be_greeted() {

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::api::{EventKind, FeedCursor, FeedEvent};
-use crate::base::{NodeId, PartitionId, Seq, Version, give_back_room};
+use crate::base::{NodeId, PartitionId, Seq, Version, shrink_if_sparse};
 use crate::store::Effect;
 
 /// The overhead of an entry, in bytes.
@@ -114,7 +114,7 @@ impl Ring {
             self.entries = VecDeque::new();
         } else {
             // The same is true of one that was busy once.
-            give_back_room(&mut self.entries);
+            shrink_if_sparse(&mut self.entries);
         }
         Some(bytes)
     }

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use crate::base::rule::{Rule, requires};
-use crate::base::{Epoch, Instant, Position, Seq, give_back_room};
+use crate::base::{Epoch, Instant, Position, Seq, shrink_if_sparse};
 use crate::store::Effect;
 
 /// The capacity that an empty tail keeps, so that a partition with few writes doesn't allocate for each of them.
@@ -114,7 +114,7 @@ impl Tail {
             // An idle partition keeps no large buffer, because there are thousands.
             self.entries = VecDeque::new();
         } else if self.entries.capacity() > ENTRIES_LARGE {
-            give_back_room(&mut self.entries);
+            shrink_if_sparse(&mut self.entries);
         }
         entry
     }

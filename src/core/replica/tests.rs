@@ -17,6 +17,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::simulation::committed_since;
 use super::*;
 use crate::api::{self, EventKind, FeedEvent, IdempotencyKey, Key, Match, Once, Precondition, PutMode};
 use crate::base::{Blob, Incarnation, Rng, Slot, SlotSet};
@@ -41,13 +42,6 @@ const CLOCK: u64 = 1_000_000;
 
 fn node(slot: u8) -> NodeId {
     NodeId::new(Slot(slot), Incarnation(u128::from(slot) + 100))
-}
-
-/// The effects that this primary has committed since its ring had `pushed` effects. Empty for other roles.
-pub(super) fn committed_since(replica: &Replica, pushed: u64) -> Vec<FeedEvent> {
-    let count = replica.ring().pushed() - pushed;
-    let news = replica.ring().after(Seq(replica.ring().last().0 - count)).into_iter().flatten();
-    news.filter(|_| replica.is_in_office()).filter_map(|entry| entry.event(replica.partition())).collect()
 }
 
 fn set(slots: &[u8]) -> SlotSet {

@@ -458,8 +458,8 @@ impl Replica {
         if self.table.next_deadline() > now || self.check_writable().is_err() {
             return;
         }
-        let room = self.options.tail_effects_max - self.uncommitted();
-        for (key, _) in self.table.poll_expired(now, room.min(self.options.expire_max)) {
+        let free = self.options.tail_effects_max - self.uncommitted();
+        for (key, _) in self.table.poll_expired(now, free.min(self.options.expire_max)) {
             // A pending effect replaces or deletes the record anyway.
             if self.primary.as_ref().is_some_and(|primary| !primary.pending.contains_key(&key)) {
                 self.order_expiry(now, key, unix_micros);

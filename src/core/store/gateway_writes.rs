@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::api::{Done, Once};
-use crate::base::{Instant, Version, give_back_room};
+use crate::base::{Instant, Version, shrink_if_sparse};
 
 use super::effect::{Marked, Remembered};
 
@@ -120,7 +120,7 @@ impl GatewayWrites {
                 queue.writes.pop_front();
                 self.len -= 1;
             }
-            give_back_room(&mut queue.writes);
+            shrink_if_sparse(&mut queue.writes);
             !queue.writes.is_empty()
         });
     }

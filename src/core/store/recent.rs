@@ -16,7 +16,7 @@ use rustc_hash::FxHashMap;
 use super::effect::{Marked, Remembered};
 use super::gateway_writes::GatewayWrites;
 use crate::api::{Done, Fingerprint, IdempotencyKey, Once};
-use crate::base::{Instant, Version, give_back_room};
+use crate::base::{Instant, Version, shrink_if_sparse};
 
 /// How long a write is remembered: longer than any client retries by itself.
 const KEPT_FOR: Duration = Duration::from_secs(10 * 60);
@@ -135,7 +135,7 @@ impl Recent {
         {
             self.by_key.remove(&key);
         }
-        give_back_room(&mut self.order);
+        shrink_if_sparse(&mut self.order);
         if self.by_key.len() < self.by_key.capacity() / 8 {
             self.by_key.shrink_to(self.by_key.len() * 2);
         }

@@ -284,15 +284,15 @@ impl Advisor {
             self.calm = None;
             return;
         }
-        let roomy = step_for(base, silence * CALM_PERCENT / 100);
-        if roomy >= self.need.step {
+        let with_margin = step_for(base, silence * CALM_PERCENT / 100);
+        if with_margin >= self.need.step {
             self.calm = None;
             return;
         }
-        let roomy = Need { step: roomy, cause: if roomy == 0 { Cause::None } else { cause } };
-        let (since, widest) = self.calm.get_or_insert((now, roomy));
-        if roomy.step >= widest.step {
-            *widest = roomy;
+        let with_margin = Need { step: with_margin, cause: if with_margin == 0 { Cause::None } else { cause } };
+        let (since, widest) = self.calm.get_or_insert((now, with_margin));
+        if with_margin.step >= widest.step {
+            *widest = with_margin;
         }
         if now.since(*since) >= CALM {
             self.need = *widest;

@@ -367,18 +367,10 @@ impl Member {
         self.supervisor.releases.clone_from(releases);
         self.adapt_timeouts(now, options, out);
         self.maybe_recover(now, options, out);
-        // Decisions need the state after the last input.
+        // Decisions need the entries that the input has committed. Their proposals then leave in the same call: the next
+        // call may come a heartbeat later, and a failover would wait for it.
         self.drain_raft(now, pulses, out);
-        self.tell_kept(now, out);
-        if self.is_leader() && now >= self.supervise_at {
-            self.supervise_at = now + self.raft.timing().heartbeat / 2;
-            self.supervisor.supervise(now, &mut self.raft, &self.state, &self.granter, &self.measurements, options);
-            self.held = self.supervisor.held_back(now, &self.state, &self.measurements, options);
-            out.extend(self.supervisor.take_events().into_iter().map(ControlOutput::Event));
-        }
-        self.advance_stopping(now, out);
-        self.maybe_abdicate(now);
-        self.advance_handover(now);
+        self.decide(now, options, out);
         self.drain_raft(now, pulses, out);
         if self.raft.is_ready_leader()
             && !self.withholds_leases()
@@ -399,6 +391,21 @@ impl Member {
         self.is_removed || self.waits_in_vain(now)
     }
 
+    /// Makes the decisions that follow from the applied state.
+    fn decide(&mut self, now: Instant, options: &Options, out: &mut Vec<ControlOutput>) {
+        self.tell_kept(now, out);
+        if self.is_leader() && now >= self.supervise_at {
+            self.supervise_at = now + self.raft.timing().heartbeat / 2;
+            self.supervisor.supervise(now, &mut self.raft, &self.state, &self.granter, &self.measurements, options);
+            self.held = self.supervisor.held_back(now, &self.state, &self.measurements, options);
+            out.extend(self.supervisor.take_events().into_iter().map(ControlOutput::Event));
+        }
+        self.advance_stopping(now, out);
+        self.maybe_abdicate(now);
+        self.advance_handover(now);
+    }
+
+    /// Sends Raft's messages and applies its committed entries.
     fn drain_raft(&mut self, now: Instant, pulses: &mut PulseOutbox, out: &mut Vec<ControlOutput>) {
         while let Some(output) = self.raft.poll_output() {
             match output {

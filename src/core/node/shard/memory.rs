@@ -29,12 +29,12 @@ const EVICTED_BY_WRITE_MAX: usize = 8;
 /// The most values that are evicted by the clock at once. Then other work of the shard gets its turn.
 const EVICTED_AT_ONCE_MAX: usize = 256;
 
-/// Whether there is memory for a write.
+/// When there is memory for a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Room {
+pub(super) enum Admission {
     /// It may begin.
-    Enough,
-    /// It has to wait: room is being made.
+    Now,
+    /// It has to wait for evictions.
     Soon,
     /// It is refused.
     Never,
@@ -81,8 +81,8 @@ impl ShardCore {
         self.others_bytes = others_bytes;
     }
 
-    /// Whether `work`, a write to the partition at `index`, may begin. Makes room for it if that is configured.
-    pub(super) fn room_for(&mut self, now: Instant, index: usize, work: &Work) -> Room {
+    /// Whether `work`, a write to the partition at `index`, may begin. Evicts values for it if that is configured.
+    pub(super) fn admit(&mut self, now: Instant, index: usize, work: &Work) -> Admission {
         let operation = &work.request.operation;
         let bytes = match operation {
             // These are small, and deleting a file begins with one.
@@ -95,42 +95,42 @@ impl ShardCore {
             _ => 0,
         };
         if bytes == 0 {
-            return Room::Enough;
+            return Admission::Now;
         }
         let bytes = bytes as u64;
         match self.options.when_full {
-            WhenFull::Refuse if self.has_memory_for(index, bytes, 100) => Room::Enough,
+            WhenFull::Refuse if self.has_memory_for(index, bytes, 100) => Admission::Now,
             // A write that was done before needs no more memory.
-            _ if work.request.once.is_some_and(|once| self.replicas[index].remembers(&once)) => Room::Enough,
-            WhenFull::Refuse => Room::Never,
-            WhenFull::Evict => self.make_room(now, (index, operation), bytes),
+            _ if work.request.once.is_some_and(|once| self.replicas[index].remembers(&once)) => Admission::Now,
+            WhenFull::Refuse => Admission::Never,
+            WhenFull::Evict => self.evict_for(now, (index, operation), bytes),
         }
     }
 
-    fn make_room(&mut self, now: Instant, (index, operation): (usize, &Operation), bytes: u64) -> Room {
+    fn evict_for(&mut self, now: Instant, (index, operation): (usize, &Operation), bytes: u64) -> Admission {
         let fits = self.has_memory_for(index, bytes, FITS_PERCENT);
         if fits && !self.is_short() && !self.relieves(index) {
             self.evictor.balance = 0;
-            return Room::Enough;
+            return Admission::Now;
         }
         if bytes > self.memory_bytes_max(100) {
-            return Room::Never;
+            return Admission::Never;
         }
         let price = (bytes * PRICE) as i64;
         let mut evicted = 0;
         while self.evictor.balance < price && evicted < EVICTED_BY_WRITE_MAX {
             if !self.evict_one(now, Some((index, operation))) {
                 self.evictor.balance = 0;
-                return if fits { Room::Enough } else { Room::Never };
+                return if fits { Admission::Now } else { Admission::Never };
             }
             evicted += 1;
         }
         if fits || self.evictor.balance >= price {
             self.evictor.balance -= price;
-            Room::Enough
+            Admission::Now
         } else {
             self.evictor.awaited = self.evictor.awaited.max(price);
-            Room::Soon
+            Admission::Soon
         }
     }
 

@@ -391,8 +391,8 @@ impl ShardCore {
     /// Handles the passing of time. It may be called at any time.
     pub fn handle_timeout(&mut self, now: Instant) {
         // Of all that replicas do by the clock, only deletes of expired records can be many.
-        let mut room = EXPIRED_AT_ONCE;
-        while let Some(&(_, index)) = self.timers.first().filter(|(at, _)| *at <= now && room > 0) {
+        let mut budget = EXPIRED_AT_ONCE;
+        while let Some(&(_, index)) = self.timers.first().filter(|(at, _)| *at <= now && budget > 0) {
             self.timers.pop_first();
             let index = usize::from(index);
             self.armed[index] = Instant::FAR;
@@ -401,7 +401,7 @@ impl ShardCore {
             self.with_replica(now, partition, |replica, out| replica.handle_timeout(now, unix_micros, out));
             // It may have just learned that it should hold nothing any more.
             let ordered = self.replicas[index].status().last.seq.0.saturating_sub(before.0);
-            room = room.saturating_sub(ordered);
+            budget = budget.saturating_sub(ordered);
         }
         if self.evictor.is_behind() {
             self.catch_up_evicting(now);

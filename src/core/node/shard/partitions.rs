@@ -12,7 +12,7 @@ use crate::base::rule::{Rule, holds, requires};
 use crate::base::{Instant, Level, NodeId, PartitionId, PartitionRecord, Position, Slot, SlotSet};
 use crate::node::View;
 use crate::node::message::{PeerMessage, ShardMessage};
-use crate::replica::{self, Changes, KeptCopy, Message, Replica, ReplicaOptions, ScanRoom};
+use crate::replica::{self, Changes, KeptCopy, Message, Replica, ReplicaOptions, ScanPermit};
 
 /// How many replicas learn at a time of a record that can wait. Fewer do if they must drop data, because each dropped
 /// record counts like a replica. This takes some tenths of a millisecond, and then other work gets its turn.
@@ -21,7 +21,7 @@ const TOLD_AT_ONCE: usize = 128;
 const TELL_EVERY: Duration = Duration::from_millis(4);
 
 impl ShardCore {
-    /// Continues waiting scans while there is room.
+    /// Continues the waiting scans that may send now.
     pub(super) fn go_on_scanning(&mut self, now: Instant) {
         while let Some(index) = self.scans.next(now) {
             let partition = self.partition(index);
@@ -51,7 +51,7 @@ impl ShardCore {
         self.acted_on_at[index] = self.acts;
         let replica = &mut self.replicas[index];
         let shut_out = self.view.shut_out(partition);
-        replica.set_scan_room(ScanRoom { shut_out, ..self.scans.room(now, index, replica.scans_under_way()) });
+        replica.set_scan_permit(ScanPermit { shut_out, ..self.scans.permit(now, index, replica.scans_under_way()) });
         let changes = replica.change(|replica| {
             act(replica, &mut out);
             if let Some(since) = replica.in_office_since() {
@@ -202,10 +202,10 @@ impl ShardCore {
 
     /// Tells some of the replicas whose records could wait.
     pub(super) fn tell_more(&mut self, now: Instant) {
-        let mut room = TOLD_AT_ONCE;
-        while let Some(&index) = self.untold.first().filter(|_| room > 0) {
+        let mut budget = TOLD_AT_ONCE;
+        while let Some(&index) = self.untold.first().filter(|_| budget > 0) {
             let partition = self.partition(index);
-            room = room.saturating_sub(1 + self.forgets(partition));
+            budget = budget.saturating_sub(1 + self.forgets(partition));
             self.tell_record(now, partition);
         }
         self.tell_at = if self.untold.is_empty() { Instant::FAR } else { now + TELL_EVERY };
@@ -364,7 +364,7 @@ impl ShardCore {
             true => HURRIED_AT_ONCE,
             false => view.table.len() * PER_THOUSAND_AT_ONCE / 1000,
         };
-        let mut room = (at_once / usize::from(self.options.shards)).max(1).saturating_sub(under_way);
+        let mut budget = (at_once / usize::from(self.options.shards)).max(1).saturating_sub(under_way);
         let mut look_at = Instant::FAR;
         for index in self.led.clone() {
             let partition = self.partition(index);
@@ -374,9 +374,9 @@ impl ShardCore {
             };
             let Some(to) = to else { continue };
             let may_at = self.replicas[index].may_give_back_at(hurried);
-            if room > 0 && may_at.is_some_and(|at| at <= now) {
+            if budget > 0 && may_at.is_some_and(|at| at <= now) {
                 self.with_replica(now, partition, |replica, out| {
-                    room -= usize::from(replica.give_back(now, to, hurried, out));
+                    budget -= usize::from(replica.give_back(now, to, hurried, out));
                 });
             }
             look_at = look_at.min(may_at.unwrap_or(now).max(now + LOOK_EVERY));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::memory::Room;
+use super::memory::Admission;
 use super::{SWEEP_EVERY, ShardCore, ShardOutput};
 use crate::api::{BatchPart, Change, Consistency, Error, Key, Operation, Request, Response, Value};
 use crate::base::rule::{Rule, forbids, holds, requires};
@@ -153,10 +153,10 @@ impl ShardCore {
         if !may_begin {
             return self.wait(work);
         }
-        match self.room_for(now, index, &work) {
-            Room::Enough => {}
-            Room::Soon => return self.wait(work),
-            Room::Never => {
+        match self.admit(now, index, &work) {
+            Admission::Now => {}
+            Admission::Soon => return self.wait(work),
+            Admission::Never => {
                 let bytes_max = self.options.memory_bytes_max;
                 return self.reply(work.origin, Err(Error::MemoryFull { bytes_max }));
             }

@@ -20,7 +20,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::base::{Instant, PartitionRecord};
-use crate::replica::{CHUNK_COSTS, Message, Replica, ScanRoom, ScanWaits};
+use crate::replica::{CHUNK_COSTS, Message, Replica, ScanPermit, ScanWaits};
 
 /// What contacting a learner counts. It also causes entries in the control log.
 const GREETING_COSTS: u64 = 16 << 10;
@@ -130,12 +130,12 @@ impl Scans {
 
     /// What the replica at `index` may send now, with `own` bytes under way. If clients need the processors, it must be
     /// its turn.
-    pub(super) fn room(&mut self, now: Instant, index: usize, own: u64) -> ScanRoom {
+    pub(super) fn permit(&mut self, now: Instant, index: usize, own: u64) -> ScanPermit {
         let is_hurried = self.partition(index).is_short;
         let fits = self.under_way.saturating_sub(own) < self.under_way_max;
         let is_its_turn = own == 0 && self.turn.as_ref().is_some_and(|turn| turn.members.contains(&(index as u16)));
         let needs_no_turn = is_hurried && !self.is_beside_clients(now);
-        ScanRoom { has_room: fits && (needs_no_turn || is_its_turn), is_hurried, ..ScanRoom::default() }
+        ScanPermit { may_send: fits && (needs_no_turn || is_its_turn), is_hurried, ..ScanPermit::default() }
     }
 
     fn is_beside_clients(&self, now: Instant) -> bool {
@@ -316,7 +316,7 @@ mod tests {
     fn send(scans: &mut Scans, now: Instant) -> Vec<usize> {
         let mut sent = Vec::new();
         while let Some(index) = scans.next(now) {
-            assert!(scans.room(now, index, 0).has_room, "it is its turn");
+            assert!(scans.permit(now, index, 0).may_send, "it is its turn");
             scans.note(now, index, (0, CHUNK), None);
             sent.push(index);
         }
@@ -333,10 +333,10 @@ mod tests {
         let mut scans = scans(u64::MAX);
         wait(&mut scans, 0..3);
         assert_eq!(send(&mut scans, at(0)), [0]);
-        assert!(!scans.room(at(0), 1, 0).has_room);
+        assert!(!scans.permit(at(0), 1, 0).may_send);
         assert!(send(&mut scans, at(900)).is_empty(), "it is under way");
         // Its next chunk waits like all others, but before scans that haven't begun.
-        assert!(!scans.room(at(900), 0, CHUNK).has_room);
+        assert!(!scans.permit(at(900), 0, CHUNK).may_send);
         scans.note(at(1000), 0, (CHUNK, 0), Some(GOES_ON));
         assert_eq!((send(&mut scans, at(2999)), scans.go_on_at()), (vec![], at(3000)));
         assert_eq!(send(&mut scans, at(3000)), [0]);
@@ -396,7 +396,7 @@ mod tests {
         (1..10).for_each(|index| scans.note_copies(index, Some(&with_copies(2)), &with_copies(1), 2));
         assert_eq!(send(&mut scans, at(0)), [1, 2, 3, 4], "the bound on bytes under way");
         assert!(
-            !scans.room(at(0), 1, 0).has_room && scans.room(at(0), 1, CHUNK).has_room,
+            !scans.permit(at(0), 1, 0).may_send && scans.permit(at(0), 1, CHUNK).may_send,
             "its own chunk is just being acked"
         );
         scans.note(at(1), 1, (CHUNK, 0), None);
@@ -404,7 +404,7 @@ mod tests {
         // It is complete again. Further copies aren't urgent.
         scans.note_copies(6, Some(&with_copies(1)), &with_copies(2), 2);
         scans.note_copies(6, Some(&with_copies(2)), &with_copies(2), 3);
-        assert!(!scans.room(at(1), 6, 0).is_hurried && scans.room(at(1), 7, 0).is_hurried);
+        assert!(!scans.permit(at(1), 6, 0).is_hurried && scans.permit(at(1), 7, 0).is_hurried);
     }
 
     #[test]

@@ -262,16 +262,16 @@ impl ShardCore {
         let due = share(all, elapsed, self.verifier.hashing.length).min(most);
         // More than a whole round needn't be made up for.
         self.verifier.hashing.due = (self.verifier.hashing.due + due as i64).min(all as i64);
-        let mut room = STEP_BYTES_MAX;
-        while self.verifier.hashing.due > 0 && room > 0 {
+        let mut budget = STEP_BYTES_MAX;
+        while self.verifier.hashing.due > 0 && budget > 0 {
             let index = self.verifier.hashing.index;
-            let scrubbed = self.replicas[index].table().scrub(self.verifier.hashing.after.as_ref(), room);
+            let scrubbed = self.replicas[index].table().scrub(self.verifier.hashing.after.as_ref(), budget);
             self.verifier.load.scrubbed_records += scrubbed.records;
             self.verifier.load.scrubbed_bytes += scrubbed.bytes;
             let is_end = scrubbed.reached.is_none();
             let partition_bytes = if is_end { PARTITION_BYTES } else { 0 };
             self.verifier.hashing.due -= (work(scrubbed.records, scrubbed.bytes) + partition_bytes) as i64;
-            room = room.saturating_sub(scrubbed.bytes + partition_bytes);
+            budget = budget.saturating_sub(scrubbed.bytes + partition_bytes);
             self.verifier.hashing.after = scrubbed.reached;
             if !scrubbed.rotten.is_empty() {
                 let partition = self.partition(index);

@@ -165,8 +165,8 @@ impl Supervisor {
             return;
         }
         let (evictions, others): (Vec<_>, Vec<_>) = changes.into_iter().partition(|change| !change.remove.is_empty());
-        let room = PROPOSALS_MAX.saturating_sub(self.proposals.len());
-        self.proposals.extend(others.into_iter().take(room));
+        let free = PROPOSALS_MAX.saturating_sub(self.proposals.len());
+        self.proposals.extend(others.into_iter().take(free));
         for change in evictions {
             let known = self.evictions.get(&change.partition).is_some_and(|(known, _)| *known == change);
             if !known && self.evictions.len() < PROPOSALS_MAX {

@@ -384,12 +384,12 @@ fn unacked_messages_are_sent_again_less_and_less_often() {
     assert!(net.wire.iter().any(|(_, to, _)| to.slot == Slot(1)));
 }
 
-/// Sets whether there is room for a scan that isn't urgent.
-fn set_room(net: &mut Net, has_room: bool) {
-    net.replicas[0].set_scan_room(ScanRoom { has_room, ..ScanRoom::default() });
+/// Sets whether a scan that isn't urgent may send.
+fn set_permit(net: &mut Net, may_send: bool) {
+    net.replicas[0].set_scan_permit(ScanPermit { may_send, ..ScanPermit::default() });
 }
 
-/// Whether a scan of the primary's table, which isn't empty, waits for room to begin.
+/// Whether a scan of the primary's table, which isn't empty, waits for a permit to begin.
 fn waits_to_begin(primary: &Replica) -> bool {
     matches!(primary.waits_to_scan(), Some(ScanWaits { has_begun: false, bytes: 1.. }))
 }
@@ -399,7 +399,7 @@ fn a_learner_that_is_not_urgent_is_contacted_when_there_is_room() {
     let mut net = Net::new(3, &[0, 1], 2);
     net.write(0, 1, put("a", "old"));
     net.settle();
-    set_room(&mut net, false);
+    set_permit(&mut net, false);
     net.change(|record| record.learners = set(&[2]));
     net.tell_all();
     assert!(net.wire.is_empty() && waits_to_begin(&net.replicas[0]));
@@ -410,7 +410,7 @@ fn a_learner_that_is_not_urgent_is_contacted_when_there_is_room() {
     }
     let primary = &net.replicas[0];
     assert_eq!((primary.tail.len(), primary.next_deadline(), net.replicas[2].status().records), (0, Instant::FAR, 0));
-    set_room(&mut net, true);
+    set_permit(&mut net, true);
     net.run(0, |replica, now, out| replica.go_on_scanning(now, out));
     assert!(matches!(net.wire.front(), Some((_, _, Message::AttachLearner { .. }))));
     assert!(net.replicas[0].scans_under_way() > 0, "its scan begins at once");
@@ -421,7 +421,7 @@ fn a_learner_that_is_not_urgent_is_contacted_when_there_is_room() {
 #[test]
 fn a_counting_learner_is_contacted_without_room() {
     let mut net = Net::new(3, &[0], 1);
-    set_room(&mut net, false);
+    set_permit(&mut net, false);
     net.change(|record| record.learners = set(&[1, 2]));
     net.tell(0);
     assert_eq!(net.wire.len(), 0);
@@ -437,7 +437,7 @@ fn a_learner_whose_node_is_short_of_memory_gets_nothing_until_there_is_room() {
     net.write(0, 1, put("a", "old"));
     net.settle();
     let shut_out = |net: &mut Net, slots: &[u8]| {
-        net.replicas[0].set_scan_room(ScanRoom { has_room: true, is_hurried: true, shut_out: set(slots) });
+        net.replicas[0].set_scan_permit(ScanPermit { may_send: true, is_hurried: true, shut_out: set(slots) });
     };
     shut_out(&mut net, &[2]);
     net.change(|record| record.learners = set(&[2]));
@@ -448,7 +448,7 @@ fn a_learner_whose_node_is_short_of_memory_gets_nothing_until_there_is_room() {
     shut_out(&mut net, &[]);
     assert!(waits_to_begin(&net.replicas[0]));
     net.run(0, |replica, now, out| replica.go_on_scanning(now, out));
-    // It gets new effects from now on, and its scan stops when there is no room again.
+    // It gets new effects from now on, and its scan stops without a permit.
     shut_out(&mut net, &[2]);
     net.deliver();
     assert_eq!((net.replicas[2].status().records, net.replicas[0].holders()), (0, set(&[0, 1, 2])));

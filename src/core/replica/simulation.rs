@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::tests::committed_since;
 use super::*;
 use crate::api::{FeedEvent, Key, Match, Precondition, PutMode};
 use crate::base::{Blob, Incarnation, Rng, Slot, SlotSet};
@@ -561,6 +560,13 @@ impl World {
     }
 }
 
+/// The effects that this primary has committed since its ring had `pushed` effects. Empty for other roles.
+pub(super) fn committed_since(replica: &Replica, pushed: u64) -> Vec<FeedEvent> {
+    let count = replica.ring().pushed() - pushed;
+    let news = replica.ring().after(Seq(replica.ring().last().0 - count)).into_iter().flatten();
+    news.filter(|_| replica.is_in_office()).filter_map(|entry| entry.event(replica.partition())).collect()
+}
+
 fn run(seed: u64, steps: usize) -> World {
     let mut world = World::new(seed);
     for _ in 0..steps {
@@ -570,7 +576,12 @@ fn run(seed: u64, steps: usize) -> World {
     world
 }
 
-fn run_all(seeds: std::ops::Range<u64>) -> [usize; 4] {
+/// Runs these seeds. Returns the numbers of acknowledged writes, reads, promotions and admitted learners.
+///
+/// # Panics
+/// If a promise is broken.
+#[must_use]
+pub fn run_all(seeds: std::ops::Range<u64>) -> [usize; 4] {
     let mut sums = [0; 4];
     for seed in seeds {
         let result = std::panic::catch_unwind(|| run(seed, 2_000));
@@ -580,13 +591,4 @@ fn run_all(seeds: std::ops::Range<u64>) -> [usize; 4] {
         }
     }
     sums
-}
-
-/// `JUMPGATE_REPLICA_SEEDS=5000` tries more, which takes minutes. Do that after changes of the protocol.
-#[test]
-fn clusters_of_many_seeds_keep_their_promises_and_converge() {
-    let seeds = std::env::var("JUMPGATE_REPLICA_SEEDS").map_or(200, |seeds| seeds.parse().expect("a number"));
-    let [acked, reads, promotions, admitted] = run_all(0..seeds);
-    let happens = acked > 10_000 && reads > 10_000 && promotions > 1_000 && admitted > 500;
-    assert!(happens, "too little: {acked} acked, {reads} reads, {promotions} promotions, {admitted} admitted");
 }
