@@ -15,7 +15,7 @@ use rustc_hash::FxHashMap;
 
 use super::effect::{Marked, Remembered};
 use super::gateway_writes::GatewayWrites;
-use crate::api::{Done, Fingerprint, IdempotencyKey, Once};
+use crate::api::{Decimal, Done, Fingerprint, IdempotencyKey, Once};
 use crate::base::{Instant, Version, shrink_if_sparse};
 
 /// How long a write is remembered: longer than any client retries by itself.
@@ -27,7 +27,7 @@ const COUNT_USUAL: usize = 256;
 const KEPT_AT_LEAST_FOR: Duration = Duration::from_secs(30);
 /// The most writes that one partition remembers.
 const COUNT_MAX: usize = 1 << 14;
-/// The accounted size of one write: its place in the map, the map's unused part, and its place in the order.
+/// The accounted size of one write: its places in the maps and in the order, and their unused parts.
 const BYTES_EACH: usize = 112;
 
 /// A remembered write on its way to a learner.
@@ -44,27 +44,32 @@ pub struct Aged {
 /// Most lookups find nothing, and cost mainly the access to cold memory. A hash map touches one cache line, a tree
 /// several. Nothing depends on the map's order: it is only used for lookups.
 ///
-/// Invariant: `order` names exactly the keys of the map, oldest first.
+/// Invariants: `order` names exactly the keys of `by_key`, oldest first. `sums` has those that added to a counter.
 #[derive(Clone, Debug, Default)]
 pub struct Recent {
     by_key: FxHashMap<IdempotencyKey, Kept>,
+    /// The new numbers of counters. In [`Kept`] they would more than double the size of all other writes.
+    sums: FxHashMap<IdempotencyKey, Decimal>,
     order: Order,
     of_gateways: GatewayWrites,
 }
 
 /// What is kept of a write beside its key.
 #[derive(Clone, Copy, Debug)]
+#[repr(Rust, packed)]
 struct Kept {
     request: Fingerprint,
-    done: Done,
     version: Version,
+    kind: Kind,
 }
 
-impl Kept {
-    const fn remembered(self, key: IdempotencyKey) -> Remembered {
-        let Self { request, done, version } = self;
-        Remembered { marked: Marked { once: Once { key, request }, done }, version }
-    }
+/// [`Done`] without its number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Created,
+    Replaced,
+    Deleted,
+    Added,
 }
 
 impl Recent {
@@ -72,8 +77,19 @@ impl Recent {
     pub fn find(&self, once: &Once) -> Option<Remembered> {
         match once.gateway_and_number() {
             Some(id) => self.of_gateways.find(id),
-            None => self.by_key.get(&once.key).map(|kept| kept.remembered(once.key)),
+            None => self.of_client(once.key),
         }
+    }
+
+    fn of_client(&self, key: IdempotencyKey) -> Option<Remembered> {
+        let Kept { request, version, kind } = *self.by_key.get(&key)?;
+        let done = match kind {
+            Kind::Created => Done::Created,
+            Kind::Replaced => Done::Replaced,
+            Kind::Deleted => Done::Deleted,
+            Kind::Added => Done::Added(self.sums[&key]),
+        };
+        Some(Remembered { marked: Marked { once: Once { key, request }, done }, version })
     }
 
     /// Brings the places of new writes into the processor's cache, and those of as many old ones, which they will replace.
@@ -86,7 +102,7 @@ impl Recent {
 
     /// All remembered writes.
     pub fn iter(&self, now: Instant) -> impl Iterator<Item = Aged> {
-        let of_clients = self.order.iter().filter_map(|(at, key)| Some((*at, self.by_key.get(key)?.remembered(*key))));
+        let of_clients = self.order.iter().filter_map(|(at, key)| Some((*at, self.of_client(*key)?)));
         let aged =
             move |(at, done)| Aged { done, age_ms: u64::try_from(now.since(at).as_millis()).unwrap_or(u64::MAX) };
         of_clients.chain(self.of_gateways.iter()).map(aged)
@@ -105,15 +121,25 @@ impl Recent {
             return self.of_gateways.remember(at, id, version, done);
         }
         let Once { key, request } = once;
-        let kept = Kept { request, done, version };
+        let kind = match done {
+            Done::Created => Kind::Created,
+            Done::Replaced => Kind::Replaced,
+            Done::Deleted => Kind::Deleted,
+            Done::Added(_) => Kind::Added,
+        };
+        let kept = Kept { request, version, kind };
         let order = &mut self.order;
         match self.by_key.entry(key) {
             Entry::Vacant(place) => drop(place.insert(kept)),
-            Entry::Occupied(mut known) if known.get().version < version => {
+            Entry::Occupied(mut known) if { known.get().version } < version => {
                 known.insert(kept);
+                self.sums.remove(&key);
                 order.retain(|(_, other)| *other != key);
             }
             Entry::Occupied(_) => return,
+        }
+        if let Done::Added(sum) = done {
+            self.sums.insert(key, sum);
         }
         // It is usually the newest. Only writes that a learner receives at the end of its scan may be older.
         if order.back().is_none_or(|(newest, _)| *newest <= at) {
@@ -133,11 +159,14 @@ impl Recent {
         while is_old(&self.order, now)
             && let Some((_, key)) = self.order.pop_front()
         {
-            self.by_key.remove(&key);
+            if self.by_key.remove(&key).is_some_and(|kept| kept.kind == Kind::Added) {
+                self.sums.remove(&key);
+            }
         }
         shrink_if_sparse(&mut self.order);
         if self.by_key.len() < self.by_key.capacity() / 8 {
             self.by_key.shrink_to(self.by_key.len() * 2);
+            self.sums.shrink_to(self.sums.len() * 2);
         }
     }
 
@@ -157,6 +186,8 @@ impl Recent {
         assert!(self.order.iter().is_sorted_by_key(|(at, _)| *at), "writes are remembered out of order");
         assert_eq!(self.order.len(), self.by_key.len(), "the order and the map of remembered writes differ");
         assert!(self.order.iter().all(|(_, key)| self.by_key.contains_key(key)), "the order names an unknown write");
+        let added = self.by_key.values().filter(|kept| kept.kind == Kind::Added).count();
+        assert_eq!(added, self.sums.len(), "the writes to counters and their numbers differ");
     }
 }
 
@@ -237,6 +268,23 @@ mod tests {
         recent.forget_old(at(KEPT_FOR + Duration::from_secs(5)));
         assert!(knows(&recent, 1));
         assert_eq!(recent.find(&again.marked.once).map(|known| known.version), Some(Version(2)));
+    }
+
+    #[test]
+    fn each_kind_of_write_is_found_as_it_was_done() {
+        let added = |text: &str| Done::Added(Decimal::parse(text.as_bytes()).expect("a number"));
+        let mut recent = Recent::default();
+        for (nth, kind) in (1..).zip([added("-1.5"), Done::Replaced, Done::Deleted, Done::Created, added("2")]) {
+            let write = Remembered { marked: Marked { done: kind, ..done(1).marked }, version: Version(nth) };
+            recent.remember(at(Duration::ZERO), write);
+            // An older write with this key changes nothing.
+            let older = Remembered { marked: Marked { done: added("9"), ..write.marked }, version: Version(0) };
+            recent.remember(at(Duration::ZERO), older);
+            assert!(knows(&recent, 1));
+            assert_eq!(recent.find(&write.marked.once), Some(write));
+        }
+        recent.forget_old(at(2 * KEPT_FOR));
+        assert!(!knows(&recent, 1));
     }
 
     #[test]
