@@ -186,8 +186,8 @@ fn a_primary_reads_without_a_request_while_it_has_a_lease() {
     let mut here = ShardCore::new(ShardId(0), Arc::new(options(HERE)));
     here.handle_view(at(0), &view);
     here.catch_up_with(at(1), &view, at(100));
-    assert!(matches!(here.handle_request(at(1), write()), Submitted::Later(_)));
-    assert!(matches!(drain(&mut here).1, Some(Ok(Response::Written { .. }))));
+    assert!(matches!(here.handle_request(at(1), write()), Submitted::Now(Ok(Response::Written { .. }))));
+    assert_eq!(drain(&mut here).1, None, "it is answered once");
     let mut read = |now| {
         let mut found = vec![None; 2];
         here.read_all_at_once(now, &[&keys[0], &keys[1]], 0..2, &mut found);

@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::*;
 use crate::api::{FeedEvent, Key, Match, Precondition, PutMode};
 use crate::base::{Blob, Incarnation, Rng, Slot, SlotSet};
+use crate::codec;
 use crate::store::{Effect, Stored};
 
 const PARTITION: PartitionId = PartitionId(7);
@@ -193,10 +194,10 @@ impl World {
     }
 
     fn send(&mut self, from: NodeId, to: NodeId, message: Message) {
-        let configuration = bincode::config::standard().with_limit::<{ 1 << 20 }>();
-        let bytes = bincode::encode_to_vec(&message, configuration).expect("a message encodes");
-        let (decoded, length) = bincode::borrow_decode_from_slice(&bytes, configuration).expect("and decodes");
-        assert_eq!((&message, bytes.len()), (&decoded, length));
+        let mut bytes = Vec::new();
+        codec::encode_into(&message, &mut bytes).expect("a message encodes");
+        let decoded: Message = codec::decode(&bytes).expect("and decodes");
+        assert_eq!(message, decoded);
         let link = self.links.entry((from.slot, to.slot)).or_default();
         if self.nodes[to.slot.index()].id == to && self.nodes[to.slot.index()].up {
             let at = self.now + self.rng.duration(Duration::from_millis(4));
