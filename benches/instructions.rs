@@ -2,6 +2,28 @@
 //!
 //! `benches/instructions.sh` runs this program under valgrind, each operation twice with different counts. The
 //! difference is the cost of the operation, without the setup. Without arguments the program lists the operations.
+//!
+//! The script sets `cfg(own_core)`. Then this program compiles the core itself instead of linking the library. So only the
+//! code that it calls is optimized, in an eighth of the time.
+
+#![cfg_attr(own_core, allow(unused, missing_docs, reason = "little of the core is called"))]
+
+#[cfg(own_core)]
+extern crate self as jumpgate;
+
+#[cfg(all(own_core, feature = "mimalloc"))]
+#[path = "../src/adapters"]
+mod adapters {
+    pub mod allocator;
+}
+#[cfg(own_core)]
+#[path = "../src/api/mod.rs"]
+mod api;
+#[cfg(own_core)]
+#[path = "../src/core/mod.rs"]
+mod core;
+#[cfg(own_core)]
+use self::core::*;
 
 #[path = "support/pieces.rs"]
 #[allow(dead_code, reason = "each bench uses some of the pieces")]

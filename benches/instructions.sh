@@ -19,13 +19,9 @@ if [ "${1:-}" != --update ] && ! grep -qxF "# $rustc" "$baseline"; then
     exit 0
 fi
 
-# The dependencies as the tests have them built already; the crate itself as a release is, but for link-time optimisation.
-program=$(cargo build --locked --bench instructions --message-format=json \
-    --config 'profile.dev.package.jumpgate.opt-level=3' \
-    --config 'profile.dev.package.jumpgate.debug-assertions=false' \
-    --config 'profile.dev.package.jumpgate.overflow-checks=false' \
-    --config 'profile.dev.package.jumpgate.debug=false' \
-    --config 'profile.dev.package.jumpgate.codegen-units=1' </dev/null |
+# The dependencies as the tests have them built already, and the core as an installed program has it: optimized as one unit.
+program=$(cargo rustc --locked --profile test --bench instructions --message-format=json-render-diagnostics -- \
+    --cfg own_core -C opt-level=3 -C codegen-units=1 -C debug-assertions=off -C overflow-checks=off </dev/null |
     sed -n 's/.*"name":"instructions".*"executable":"\([^"]*\)".*/\1/p' | tail -n 1)
 [ -x "$program" ] || { echo "the program was not built" >&2; exit 1; }
 
