@@ -187,9 +187,9 @@ fn token(line: &str) -> Result<Token, String> {
     Ok(Token { name: name.to_owned(), role, prefixes, hash })
 }
 
-/// The prefixes among the words after a hash. A comment must never extend a token's permissions. So a `#` attached to
-/// a word begins a comment only after a prefix and before further words. Otherwise it belongs to a prefix, as version
-/// 0.1.0 writes them. A single `#` at the end is one too.
+/// The prefixes among the words after a hash. A comment must never extend a token's permissions. A lone `#` begins a
+/// comment unless it is the last word. `#word` begins one only after a prefix, and if a later word has no leading `#`.
+/// Otherwise both are prefixes, as version 0.1.0 writes them.
 fn without_comment<'a, 'b>(words: &'a [&'b str]) -> &'a [&'b str] {
     let begins = |(nth, word): (usize, &&str)| {
         let further = &words[nth + 1..];
