@@ -15,7 +15,7 @@ pub const KEY_BYTES_MAX: usize = 1024;
 pub const VALUE_BYTES_MAX: usize = 16 << 20;
 /// A content type.
 pub const CONTENT_TYPE_BYTES_MAX: usize = 255;
-/// The headers that are kept beside it: a file name of 255 bytes, written in both ways that HTTP has, fits.
+/// The headers stored with a content type. A file name of 255 bytes fits, in both of HTTP's encodings.
 pub const CONTENT_HEADERS_BYTES_MAX: usize = 1024;
 /// Operations in one batch.
 pub const BATCH_OPS_MAX: usize = 1000;

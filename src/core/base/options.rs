@@ -90,7 +90,7 @@ pub struct Options {
     pub replicas_auto: bool,
     /// A node that is away for this long is replaced by copies on other nodes.
     pub replace_after: Duration,
-    /// Whether nodes keep what they hold when all of them are told to stop.
+    /// Whether nodes save their data to a file when all of them are told to stop.
     pub keeps: bool,
     /// A voter that is silent for this long loses its vote.
     pub demote_after: Duration,

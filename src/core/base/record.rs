@@ -51,7 +51,7 @@ pub struct PartitionRecord {
 pub struct Reserve {
     /// The copies that left the in-sync set last. They had every acknowledged write then.
     pub complete: SlotSet,
-    /// Learners that have counted for writes since fewer than `min_copies` copies are in sync.
+    /// Learners that have counted for writes while fewer than `min_copies` copies were in sync.
     pub partial: SlotSet,
     /// The number of processes that have ended with a complete or partial copy since then.
     pub ended: u8,
@@ -59,7 +59,7 @@ pub struct Reserve {
     pub is_called_back: bool,
     /// The copies from which it takes them.
     pub sources: SlotSet,
-    /// No in-sync copy is left, but a complete copy can become primary once more of the other copies are up.
+    /// No in-sync copy is left, but a complete copy can become primary when enough other copies are up.
     pub can_return: bool,
 }
 

@@ -26,7 +26,7 @@
 //! | A leader that answers from its backup has a lease. | A leader whose lease has ended steps down before another one is elected. |
 //! | Leases and promises allow for clocks that drift by 0.1 %. | With the default times, 10 to 20 ms lie between them, which is more. |
 
-/// Declares the rules. What happens without one is its comment, and what `examples/mutants.rs` prints.
+/// Declares the rules. Each doc comment says what goes wrong without the rule; `examples/mutants.rs` prints it.
 macro_rules! rules {
     ($($(#[doc = $breach:literal])+ $rule:ident,)+) => {
         /// A rule of the protocol. Its comment says what happens without it.
@@ -442,14 +442,14 @@ pub const fn holds(_: Rule) -> bool {
     true
 }
 
-/// Whether `condition` is true, as `rule` requires. Without the rule, anything goes.
+/// Whether `condition` is true, as `rule` requires. Always true if a test has broken the rule.
 #[must_use]
 #[inline]
 pub fn requires(rule: Rule, condition: bool) -> bool {
     condition || !holds(rule)
 }
 
-/// Whether `rule` forbids to go on, because `condition` is true. Without the rule, nothing is forbidden.
+/// Whether `condition` is true, which `rule` forbids. Always false if a test has broken the rule.
 #[must_use]
 #[inline]
 pub fn forbids(rule: Rule, condition: bool) -> bool {

@@ -9,7 +9,7 @@ use bincode::error::{DecodeError, EncodeError};
 
 use super::PartitionRecord;
 
-/// How many records are copied when one of them changes. While a node joins, a log entry changes a hundred of
+/// How many records are copied when one changes. While a node joins, a log entry changes about a hundred records out of
 /// thousands.
 const BLOCK: usize = 16;
 

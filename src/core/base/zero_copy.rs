@@ -14,8 +14,7 @@ use bytes::Bytes;
 /// Copying fewer bytes takes no longer than keeping a handle and a separate allocation.
 pub const LENT_BYTES_MIN: usize = 16 << 10;
 
-/// A value shares a buffer only if it leaves less than one part in so many unused, because the unused part stays in
-/// memory, too.
+/// A value shares a buffer only if it leaves at most 1/8 of it unused, because the unused part stays in memory, too.
 const UNUSED_PART_MAX: usize = 8;
 
 type Word = Cell<Option<Bytes>>;
