@@ -13,9 +13,9 @@ const TWO_BYTES: u8 = 251;
 const FOUR_BYTES: u8 = 252;
 const EIGHT_BYTES: u8 = 253;
 
-/// Parts are collected in so many bytes.
+/// The size of the buffer that collects short parts.
 const PENDING_BYTES: usize = 512;
-/// So many of them are left for the integers that follow bytes.
+/// The room that stays free in it after a byte string, for the integers that follow.
 const INTS_BYTES: usize = 128;
 
 /// Writes parts to an encoder. Collects short ones, because each call of the encoder's writer costs more than they do.

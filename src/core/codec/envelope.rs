@@ -14,7 +14,7 @@ use crate::base::{ClusterId, Generation, Incarnation, NodeId, Slot};
 pub struct Envelope {
     /// The sender's cluster.
     pub cluster: ClusterId,
-    /// The number of forced recoveries of that cluster that the sender knows.
+    /// The generation of that cluster, as the sender knows it.
     pub generation: Generation,
     /// The sender.
     pub from: NodeId,

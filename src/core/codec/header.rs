@@ -21,7 +21,7 @@ pub(super) const PREAMBLE: [u8; 8] = preamble(0);
 pub(super) const KEYED_PREAMBLE: [u8; 8] = preamble(KEYED);
 const CHECKSUM_BYTES: usize = 4;
 const CHECKED_BYTES: usize = HEADER_BYTES - CHECKSUM_BYTES;
-/// The place of the payload's length and checksum, which no two frames have in common.
+/// The offsets of the payload's length and checksum, which change from frame to frame.
 const OWN: std::ops::Range<usize> = 8..16;
 
 const _: () = assert!(HEADER_BYTES == PREAMBLE.len() + 4 + 4 + 8 + Envelope::BYTES + CHECKSUM_BYTES);
@@ -67,12 +67,12 @@ pub(super) fn checksum_of<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> u32
     checksum.finalize()
 }
 
-/// A header that was sent or received, for the next one.
+/// The last header sent or received, cached to build or check the next one.
 #[derive(Clone, Copy, Debug)]
 struct Known {
     envelope: Envelope,
     name: NameHash,
-    /// With zeros in [`OWN`], and the checksum of that.
+    /// The header with zeros in [`OWN`]. `checksum` belongs to these bytes.
     bytes: [u8; HEADER_BYTES],
     checksum: u32,
 }
