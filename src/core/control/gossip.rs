@@ -129,7 +129,7 @@ pub struct GossipEntry {
     pub filling: Option<FillingWord>,
     /// For how many milliseconds its slowest worker made no progress.
     pub stalled_ms: u32,
-    /// How many seconds earlier, rounded up, all its records had been hashed; `u16::MAX` if never.
+    /// The age of its last check of all records, in seconds, rounded up; `u16::MAX` if there was none.
     pub verified_s: u16,
     /// How many of its records were found damaged, and how many of these were repaired.
     pub damage: Option<(u32, u32)>,

@@ -167,8 +167,8 @@ impl ControlState {
             record.learners.remove(node.slot);
             record.counting.remove(node.slot);
             // Without a live witness, the node stays in the set. Nothing commits without it from now on, so its copy is
-            // complete if the process returns. Under heavy load nodes are silent together, and the set would otherwise
-            // keep only dead ones.
+            // complete if the process returns. Under heavy load several nodes fall silent at once, and the set could
+            // otherwise keep only dead ones.
             if !record.in_sync.intersection(alive).is_empty() {
                 record.in_sync.remove(node.slot);
             }
@@ -427,8 +427,8 @@ impl ControlState {
             }
             dismiss_stand_ins(&mut record, owners, self.min_copies());
             if record.primary.is_none() {
-                // Without a primary no node fills these learners. A node that should hold nothing would wait for this
-                // in vain.
+                // Without a primary, learners aren't filled. Drop those on nodes that should hold nothing, or they
+                // would wait in vain.
                 record.learners = record.learners.intersection(self.roster.staying());
             }
             self.count_learners(partition, &mut record, SlotSet::EMPTY);
@@ -651,9 +651,9 @@ impl ControlState {
         self.table.iter().enumerate().filter(is_misplaced).count()
     }
 
-    /// The primary gives the partition to its target primary. A stopping primary may choose any in-sync node that stays. If
-    /// there is none, it may choose one in a lower slot that is stopping, too: so all but one can end, and the last one waits
-    /// for further copies. The in-sync set stays the same: the new primary must wait for the ack of the former one, which
+    /// The primary gives the partition to its target primary. A stopping primary may choose any in-sync node that
+    /// stays, or failing that, a stopping one in a lower slot. So all but one can end, and the last one waits for
+    /// further copies. The in-sync set stays the same: the new primary must wait for the ack of the former one, which
     /// answers no reads from then on.
     fn on_given_back(&mut self, epoch: Epoch, change: &InSyncChange) -> bool {
         let Some(to) = change.give_to else { return false };
@@ -779,7 +779,7 @@ impl ControlState {
         let reserve = &mut record.reserve;
         reserve.ended = reserve.ended.saturating_add(ended_here.len() as u8);
         if !dropped.is_empty() {
-            // Copies that left earlier have missed more. Deleted values could return with them.
+            // Replace the copies that left earlier: they have missed more, and could bring deleted values back.
             reserve.complete = dropped;
         }
         reserve.complete = reserve.complete.difference(gone);

@@ -6,7 +6,8 @@ use crate::base::{ChangeNumber, Epoch, KeyHash, Level, LogIndex, NodeId, Partiti
 use crate::control::{Recovery, Roster, Settings};
 
 impl ControlState {
-    /// How keys are hashed follows from the level at which the cluster begins, and stays so: other places would lose them.
+    /// Founds the cluster. `key_hash` never changes afterwards: another hash would look for keys in the wrong
+    /// partitions.
     pub(super) fn on_found(
         &mut self,
         epoch: Epoch,
