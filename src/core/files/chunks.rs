@@ -21,7 +21,7 @@ pub struct Chunker {
 }
 
 impl Chunker {
-    /// Makes chunks of so many bytes, at least one.
+    /// Makes chunks of `chunk_bytes` bytes, at least 1.
     #[must_use]
     pub fn new(chunk_bytes: usize) -> Self {
         Self { chunk_bytes: chunk_bytes.max(1), filling: Vec::new(), hasher: blake3::Hasher::new(), size: 0 }

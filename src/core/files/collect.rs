@@ -17,10 +17,10 @@ use crate::base::{Instant, Version};
 
 use futures_util::StreamExt as _;
 
-/// An upload without a change for so long is abandoned. It is several times as long as the interval of changes, and
-/// longer than any request.
+/// An upload whose record is unchanged for this long is abandoned. This is several times the interval at which uploads
+/// renew their records, and longer than any request.
 const UPLOAD_GRACE: Duration = Duration::from_secs(600);
-/// How long replaced chunks stay for their readers. Longer than any rename takes, because a claim must not meet one.
+/// How long replaced chunks stay for their readers. Longer than any rename, so that no claim races with one.
 const RETIRED_GRACE: Duration = Duration::from_secs(60);
 
 /// Records on a page.
@@ -29,7 +29,7 @@ const PAGE_KEYS: u32 = 1000;
 const UPLOADS_MAX: usize = 1000;
 /// The settled records that a round checks. A client may have deleted their manifests by their keys.
 const SETTLED_CHECKED: usize = 100;
-/// The most in a round, if rounds before it have found such records.
+/// The upper limit of that number, which grows while rounds find records without a manifest.
 const SETTLED_CHECKED_MAX: usize = 100 * SETTLED_CHECKED;
 /// The most uploads that are watched at once. Later ones are found when these are done.
 const WATCHED_MAX: usize = 100_000;
@@ -124,8 +124,8 @@ impl Collector {
     }
 }
 
-/// Looks through all manifests for these uploads, which no manifest names where their records say. A client may have moved a
-/// manifest by its key, or an export may be older than a rename. An upload that is found nowhere is retired.
+/// Searches all manifests for uploads that aren't at the paths in their records. A client may have moved a manifest by
+/// its key, or an export may be older than a rename. An upload that is found nowhere is retired.
 async fn find_again<S: Store>(
     asker: &mut Asker<S>,
     unnamed: BTreeMap<UploadId, (Version, Record)>,

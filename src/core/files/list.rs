@@ -10,8 +10,8 @@ use super::store::{self, Asker, Store};
 use crate::api::{Item, Key, RESERVED};
 use crate::base::limits::KEY_BYTES_MAX;
 
-/// Keys in one request. Their values have a few hundred bytes each. It begins with few and asks for more each time, because a
-/// subfolder needs only one.
+/// Keys in one request; their values have a few hundred bytes each. A listing begins with small pages and lets them
+/// grow, because one key is enough to show a subfolder.
 const PAGE_KEYS_MIN: usize = 16;
 const PAGE_KEYS_MAX: usize = 1000;
 
@@ -78,7 +78,7 @@ pub async fn list<S: Store>(
         }
         // If the page ended inside a folder, skip the rest of that folder.
         behind = Some(match (inside(&prefix, &next), listing.entries.last()) {
-            // Names that no path can have may come after that.
+            // The page may already have ended beyond that point, on a key that is no valid path.
             (Some(name), Some(last)) if last.name == name => {
                 keys_max = PAGE_KEYS_MIN;
                 self::behind(&prefix, &cursor(last))?.max(next)

@@ -92,7 +92,7 @@ impl Manifest {
     #[must_use]
     pub fn content_type(&self) -> Option<ContentType> {
         let kind = self.content_type.as_deref();
-        // Headers that can't be are those of a client that wrote the manifest itself.
+        // Ignore invalid headers. They come from a client that wrote the manifest itself.
         let both = ContentType::from_json(kind, &self.headers);
         both.unwrap_or_else(|_| kind.and_then(ContentType::new))
     }
@@ -134,7 +134,7 @@ impl Manifest {
     }
 }
 
-/// The tag of content with these headers. Otherwise a cache would keep those of an earlier upload.
+/// Mixes the headers into the tag. Otherwise a cache would keep the headers of an earlier upload of the same content.
 fn with_headers(etag: &str, headers: &HeadersJson) -> String {
     let mut hasher = blake3::Hasher::new_derive_key("jumpgate 2026 hash of a file with headers");
     hasher.update(etag.as_bytes());

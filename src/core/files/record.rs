@@ -109,10 +109,10 @@ impl Record {
     }
 }
 
-/// The record to store for one that an import brings. `present` is the cluster's own, which may know other paths. `None` while
-/// the chunks are being deleted.
+/// Merges an imported record with `present`, the cluster's own, which may know other paths. Returns `None` while the
+/// chunks are being deleted.
 ///
-/// Neither may name the file's path: it may have moved since the manifest was exported. A collector finds it.
+/// Both may lack the file's path, if it has moved since the manifest was exported. A collector finds it.
 #[must_use]
 pub fn imported_record(imported: &[u8], present: Option<&[u8]>) -> Option<Blob> {
     let Some(record) = Record::read(imported) else { return Some(Blob::from(imported)) };

@@ -71,7 +71,7 @@ pub async fn set_modified<S: Store>(asker: &mut Asker<S>, path: &TreePath, modif
     Err(FileError::Busy)
 }
 
-/// Deletes a file. Returns on how many nodes that is done.
+/// Deletes a file. Returns the number of nodes that have the delete.
 ///
 /// # Errors
 /// If there is none, the conditions don't hold, or the store refuses.
@@ -116,7 +116,7 @@ pub async fn create_folder<S: Store>(
     }
 }
 
-/// Lets the folder of `path` exist without files, if that was its last one.
+/// Writes a marker for the folder of `path` if it has become empty, so that it still exists.
 ///
 /// # Errors
 /// If the store refuses.
