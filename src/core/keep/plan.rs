@@ -83,7 +83,7 @@ impl Plan {
             offers.values().min_by_key(by_age)
         };
         let Some(newest) = newest else { return Self::default() };
-        // By the slots that the nodes had.
+        // Maps each node's former slot to its present slot and its offer.
         let current: BTreeMap<Slot, (Slot, &Offer)> = offers
             .iter()
             .filter(|(_, offer)| offer.generation == newest.generation)
