@@ -128,7 +128,7 @@ pub struct Node {
     /// How many of a million messages to other nodes meet a full queue.
     #[cfg(feature = "sim")]
     crowding: u32,
-    /// When each shard learns of them, unless it acts earlier; [`Instant::FAR`] if it knows.
+    /// When each shard learns of a new view or lease, unless it acts earlier; [`Instant::FAR`] if it knows.
     hears_at: Vec<Instant>,
 }
 
@@ -331,7 +331,7 @@ impl Node {
         self.control.is_at_rest() && self.shards.iter().all(ShardCore::is_at_rest)
     }
 
-    /// Damages the copy of `partition`. Only the accounting of memory follows.
+    /// Damages the copy of `partition`, for tests. The shard's memory accounting follows the change.
     #[cfg(feature = "sim")]
     pub fn harm(&mut self, now: Instant, partition: PartitionId, act: impl FnOnce(&mut Replica)) {
         let shard = ShardId::of(partition, self.options.shards);

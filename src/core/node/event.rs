@@ -196,7 +196,7 @@ pub enum ControlEvent {
         /// The damage.
         damage: Damage,
     },
-    /// More damage than is worth a line each.
+    /// Sums up damage that is too frequent to log record by record.
     MoreDamage {
         /// The number of further damaged or repaired records.
         count: u64,

@@ -152,7 +152,7 @@ impl LoadWatch {
         if fullness != before {
             self.fullness = FullnessWord { level: fullness, changes: self.fullness.changes.wrapping_add(1) };
         }
-        // A node that evicts goes to and fro between these two.
+        // An evicting node keeps moving between `Crowded` and `Tight`, so don't report that.
         let said = |level: Fullness| if evicts && level == Fullness::Tight { Fullness::Crowded } else { level };
         let fullness = said(fullness);
         match fullness.cmp(&said(before)) {

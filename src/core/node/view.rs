@@ -155,7 +155,7 @@ impl View {
     }
 
     /// The nodes that get no more data of `partition` because they are short of memory. Copies that `min_copies` needs
-    /// get data as long as there is a reserve.
+    /// get data until their node is overfull.
     #[must_use]
     pub fn shut_out(&self, partition: PartitionId) -> SlotSet {
         let Shortage { tight, overfull, .. } = self.shortage;
@@ -219,7 +219,7 @@ impl Clocks {
     pub(super) fn note_peer(&self, now: Instant, slot: Slot, sent_at: u64, since: Option<Duration>) {
         let Some(ahead) = self.ahead.get(slot.index()) else { return };
         let seen = sent_at.cast_signed().wrapping_sub(now.0.cast_signed());
-        // A slower message says less. The known value stays, minus the possible drift since then.
+        // A slower message gives a weaker bound. Keep the known one, minus the possible drift, if it is higher.
         let known = since.map(|since| {
             let drift = i64::try_from(since.as_micros()).unwrap_or(i64::MAX).saturating_mul(DRIFT_MAX);
             ahead.load(Ordering::Relaxed).saturating_sub(drift)

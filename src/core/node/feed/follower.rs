@@ -206,7 +206,7 @@ impl Follower {
         let Some(stream) = known.filter(|stream| stream.session == session) else { return };
         let is_next = stream.take(number);
         match body {
-            // All that it closes is in earlier messages.
+            // This counts only if all earlier messages have arrived, because they have the changes that it closes.
             FeedBody::Closed(closed) if requires(Rule::FeedGapsAreNoticed, is_next) && closed.0 < COUNTER_SANE_MAX => {
                 stream.closed = stream.closed.max(closed);
             }

@@ -47,8 +47,7 @@ const WANTED_FOR: Duration = Duration::from_secs(3);
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
 /// Higher versions and numbers from peers are invalid.
 const COUNTER_SANE_MAX: u64 = 1 << 62;
-/// Higher versions from followers are ignored. This node's own versions go beyond the highest one, and JSON's exact
-/// numbers end here.
+/// Followers' floors from here on are ignored: new versions exceed the floor, and must stay exact as JSON numbers.
 const FLOOR_SANE_MAX: u64 = 1 << 53;
 
 // ---- messages -------------------------------------------------------------------------------------------------------
@@ -81,8 +80,8 @@ pub enum FeedBody {
     },
     /// Changes of one partition.
     Events(PartitionEvents),
-    /// All changes of this shard up to this version are in earlier messages of the stream, also those that are still to
-    /// come.
+    /// Earlier messages of the stream have all changes of this shard up to this version. Future changes get higher
+    /// versions.
     Closed(Version),
 }
 

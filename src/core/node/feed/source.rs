@@ -9,7 +9,7 @@ use crate::base::rule::{Rule, holds};
 use crate::base::{Instant, NodeId, RequestId, Seq, Version};
 use crate::replica::Replica;
 
-/// How long many changes are kept for viewers that have gone.
+/// How long the rings keep their full size after the last viewer has gone.
 const RETURNS_WITHIN: Duration = Duration::from_secs(15 * 60);
 
 /// The subscribers of a shard's changes, and the version up to which they are closed.
@@ -21,7 +21,7 @@ pub struct Source {
     sessions: u64,
     closed: Version,
     floor: Version,
-    /// Until then a viewer may come back that has been here.
+    /// Until then an earlier viewer may return.
     returns_until: Instant,
 }
 
@@ -34,8 +34,8 @@ struct Subscriber {
 }
 
 impl Source {
-    /// Handles a subscription of `node`. Returns whether a stream begins. The caller then sends its heads, and
-    /// otherwise what is closed.
+    /// Handles a subscription of `node`. Returns whether a stream begins. If so, the caller sends its heads, and
+    /// otherwise the closed version.
     pub fn handle_wanted(&mut self, now: Instant, node: NodeId, id: RequestId, floor: Version, restart: bool) -> bool {
         if floor.0 < FLOOR_SANE_MAX {
             self.floor = self.floor.max(floor);

@@ -232,7 +232,7 @@ pub fn silence(
     links: impl Iterator<Item = Link>,
 ) -> (Duration, Cause) {
     let late_by = late * 2;
-    // Workers may hang three times as long as a node may be silent, and half as long again is expected.
+    // Workers may hang for three times `down`. With a margin of 50 %, a hang counts as a silence of half its length.
     let mut widest = (workers / 2, Cause::Workers(millis(workers)));
     let own = (heartbeat + late_by, Cause::Late(millis(late)));
     if own.0 >= widest.0 {

@@ -62,7 +62,7 @@ impl Verdict {
     }
 }
 
-/// The faults that the leader bears in a node, because the cluster would be worse off without it.
+/// The faults that the leader tolerates in a node, because the cluster would be worse off without it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tolerated {
     pub(super) hanging: bool,

@@ -19,8 +19,8 @@ const STALL_ELECTIONS: u32 = 4;
 /// The same for the previous leader, in half election timeouts. It stepped down after two election timeouts without any
 /// confirmation, so its own stream plane may be the cause.
 const STALL_HALVES_OF_PREDECESSOR: u32 = 5;
-/// How recently a primary's stream must have worked for its evictions to count. A copy may leave something unanswered
-/// for longer than this. So the primary could receive answers while it waited.
+/// How recently a primary's stream must have worked for its evictions to count. A primary waits longer than this before
+/// it evicts a copy, so this proves that it could have received the answer.
 const HEARD_WITHIN: Duration = Duration::from_millis(400);
 
 /// What a leader knows about the others' streams.

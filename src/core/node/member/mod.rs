@@ -560,8 +560,8 @@ impl Member {
     }
 
     /// Whether this process should start over. Founding needs every process to be without a cluster, so one that waits
-    /// for ever would block it. Learners and founders that never voted have promised nothing. If most founders have
-    /// restarted, their promises don't matter any more.
+    /// for ever would block it. Learners and founders that never voted have promised nothing. Before the founding, a
+    /// founder's promises are void once at least half of the founders have restarted.
     fn waits_in_vain(&mut self, now: Instant) -> bool {
         let has_promised = self.raft.role() != RaftRole::Learner && self.raft.term() > Term::ZERO;
         if has_promised && !self.is_left_with_nothing() || self.may_hold_the_last_copy() {

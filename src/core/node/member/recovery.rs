@@ -61,8 +61,8 @@ impl Member {
         others.chain([(self.me, own)]).collect()
     }
 
-    /// Whether `node` continues after a recovery, if it is alive: it has a vote, or it lost that while it was cut off and may
-    /// have data. Nodes of level 1 refuse a plan with the latter.
+    /// Whether `node`, if alive, continues after a recovery: it is a voter, or it lost its vote while cut off and may
+    /// have data. The second case needs level 2, because older nodes refuse such a plan.
     fn can_survive(&self, node: NodeId) -> bool {
         let is_registered = || self.state.level() >= Level::SECOND && self.state.node(node.slot).node == Some(node);
         self.raft.membership().all_voters().contains(&node) || is_registered()

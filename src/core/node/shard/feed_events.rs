@@ -12,7 +12,7 @@ use crate::node::message::{AnswerMessage, NodeMessage, PartitionSet, PeerMessage
 
 /// How long a returning viewer waits for missing partitions before it asks again.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
-/// The share of a shard's memory for its rings.
+/// The rings may use 1/8 of a shard's memory.
 const MEMORY_PART: u64 = 8;
 /// How many effects the rings keep while there are no viewers. Many would push more useful data out of the processor's
 /// cache.
@@ -236,7 +236,7 @@ impl ShardCore {
         }
     }
 
-    /// All new versions are above this one. Only tests change that.
+    /// The version that the feed has closed; new versions must be higher. 0 if a test breaks `Rule::VersionsRise`.
     pub(super) fn version_floor(&self) -> u64 {
         if holds(Rule::VersionsRise) { self.source.closed().0 } else { 0 }
     }

@@ -165,7 +165,8 @@ impl ShardCore {
 /// The second round asks up to this many partitions one by one. With more of them the values are small, and it asks all
 /// shards.
 const ASKED_ALONE_MAX: usize = 256;
-/// The second round allows for so many new keys in a shard. With more of them the page ends earlier.
+/// The second round asks each shard for this many extra keys, in case new ones were written. If more were, the page
+/// ends earlier.
 const SPARE_KEYS: usize = 16;
 /// The expected size of a key.
 const KEY_BYTES_EXPECTED: usize = 32;

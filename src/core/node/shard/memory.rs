@@ -44,7 +44,7 @@ pub(super) enum Admission {
 #[derive(Debug)]
 pub(super) struct Evictor {
     rng: Rng,
-    /// The bytes that were evicted beyond the price of all writes. Below zero, so many are still to be evicted.
+    /// The bytes evicted beyond the price of all writes. Negative if bytes remain to be evicted.
     balance: i64,
     /// The highest price of a waiting write.
     awaited: i64,
@@ -70,13 +70,13 @@ impl Evictor {
         self.balance += bytes as i64;
         self.keys += 1;
         self.bytes += bytes;
-        // One value says little.
+        // A moving average, because single values vary widely.
         self.idle = Some(self.idle.map_or(idle, |known| (u64::from(known) * 7 / 8) as u32 + idle / 8));
     }
 }
 
 impl ShardCore {
-    /// Takes the memory that the other shards of this node use.
+    /// Notes how much memory the other shards of this node use.
     pub const fn handle_neighbours(&mut self, others_bytes: u64) {
         self.others_bytes = others_bytes;
     }
@@ -85,7 +85,7 @@ impl ShardCore {
     pub(super) fn admit(&mut self, now: Instant, index: usize, work: &Work) -> Admission {
         let operation = &work.request.operation;
         let bytes = match operation {
-            // These are small, and deleting a file begins with one.
+            // Upload records are free: they are small, and deleting a file begins by writing one.
             Operation::Put { key, .. } if key.as_bytes().starts_with(UPLOADS.as_bytes()) => 0,
             Operation::Put { key, value, .. } => key.as_bytes().len() + value.len(),
             Operation::Change { key, change, .. } => grows_by(key, change),
@@ -210,7 +210,7 @@ impl ShardCore {
         !tight.is_empty() && !tight.intersection(self.replicas[index].holders()).is_empty()
     }
 
-    /// Whether this shard evicts whatever its node says.
+    /// Whether the node is so full that this shard evicts without waiting for it to report a shortage.
     fn is_short(&self) -> bool {
         self.node_bytes() > self.memory_bytes_max(SHORT_PERCENT)
     }
@@ -220,7 +220,7 @@ impl ShardCore {
         self.memory_bytes() + self.others_bytes
     }
 
-    /// A part of the node's memory.
+    /// `percent` of the node's memory limit.
     fn memory_bytes_max(&self, percent: u64) -> u64 {
         self.options.memory_bytes_max / 100 * percent
     }

@@ -135,7 +135,7 @@ pub struct ShardCore {
     lease_until: Instant,
     /// The replicas, by partition number divided by the number of shards.
     replicas: Vec<Replica>,
-    /// How often any replica was used, and for each the count at its last use.
+    /// Counts uses of replicas. `acted_on_at` has the count at each replica's last use.
     acts: u64,
     acted_on_at: Vec<u64>,
     /// When each replica's timer fires, and all timers in order of time. A timer is only moved to an earlier time, so a
@@ -390,7 +390,7 @@ impl ShardCore {
 
     /// Handles the passing of time. It may be called at any time.
     pub fn handle_timeout(&mut self, now: Instant) {
-        // Of all that replicas do by the clock, only deletes of expired records can be many.
+        // Deletes of expired records are the only timer work that can pile up.
         let mut budget = EXPIRED_AT_ONCE;
         while let Some(&(_, index)) = self.timers.first().filter(|(at, _)| *at <= now && budget > 0) {
             self.timers.pop_first();
@@ -399,7 +399,7 @@ impl ShardCore {
             let (unix_micros, partition) = (self.unix_micros(now), self.partition(index));
             let before = self.replicas[index].status().last.seq;
             self.with_replica(now, partition, |replica, out| replica.handle_timeout(now, unix_micros, out));
-            // It may have just learned that it should hold nothing any more.
+            // Saturate, because the replica may just have dropped its copy.
             let ordered = self.replicas[index].status().last.seq.0.saturating_sub(before.0);
             budget = budget.saturating_sub(ordered);
         }

@@ -14,10 +14,10 @@ use crate::node::View;
 use crate::node::message::{PeerMessage, ShardMessage};
 use crate::replica::{self, Changes, KeptCopy, Message, Replica, ReplicaOptions, ScanPermit};
 
-/// How many replicas learn at a time of a record that can wait. Fewer do if they must drop data, because each dropped
-/// record counts like a replica. This takes some tenths of a millisecond, and then other work gets its turn.
+/// How many replicas are told a deferred record in one step. Each value that a replica must drop counts like a replica.
+/// A step takes some tenths of a millisecond, and then other work gets its turn.
 const TOLD_AT_ONCE: usize = 128;
-/// The pause before the next ones.
+/// The pause between two such steps.
 const TELL_EVERY: Duration = Duration::from_millis(4);
 
 impl ShardCore {
@@ -417,7 +417,7 @@ impl ShardCore {
 }
 
 // ---- kept copies ----------------------------------------------------------------------------------------------------
-// Copies that outlive their process: taken over when it ends, and given to the next one.
+// Copies that outlive their process: taken from the shard when it ends, and given to the next process.
 
 /// The kept copies of a shard without a cluster.
 #[derive(Debug, Default)]
@@ -434,7 +434,7 @@ impl ShardCore {
         self.keeping.given.insert(partition, copy);
     }
 
-    /// Forgets the given copies.
+    /// Drops the copies from [`Self::give_kept`].
     pub fn drop_given(&mut self) {
         self.keeping.given.clear();
     }
@@ -446,13 +446,13 @@ impl ShardCore {
         all.filter_map(|replica| Some((replica.partition(), replica.last_held()?)))
     }
 
-    /// About how many bytes these copies have.
+    /// The approximate size of the copies that [`Self::kept`] lists.
     #[must_use]
     pub fn kept_bytes(&self) -> u64 {
         self.keeping.ended.iter().map(|replica| replica.status().bytes as u64).sum()
     }
 
-    /// Takes one of these copies.
+    /// Takes the copy of `partition` from its stopped replica, to write it to a file.
     pub fn take_kept(&mut self, partition: PartitionId) -> Option<KeptCopy> {
         if !holds(Rule::NoAcksWhileKeeping) {
             return self.replica(partition)?.clone().take_copy();
@@ -503,7 +503,7 @@ impl ShardCore {
 #[derive(Debug, Default)]
 pub(super) struct Unresponsive(BTreeMap<Slot, Silence>);
 
-/// How long this counts without new requests: three times the time after which a request is repeated.
+/// How long a node stays unresponsive without new requests: a little over three resend intervals.
 const LAPSES_AFTER: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]

@@ -15,10 +15,10 @@ use crate::node::message::{AnswerMessage, Forward, PeerMessage, ShardMessage};
 use crate::replica;
 use crate::replica::Replica;
 
-/// How much earlier than the sender the receiver of a forwarded request gives up, or a quarter of the time left. So its
-/// answer that it never began a write arrives before the sender has to report an unknown outcome.
+/// The receiver of a forwarded request gives up this much earlier than the sender, at most by a quarter of the time
+/// left. So its answer that it never began a write arrives before the sender has to report an unknown outcome.
 const ANSWER_TRAVELS_FOR: Duration = SWEEP_EVERY.saturating_mul(3);
-/// A shard keeps the memory for so many requests in flight.
+/// The capacity that the map of requests in flight keeps when it shrinks.
 const IN_FLIGHT_KEPT: usize = 512;
 
 impl ShardCore {
@@ -477,8 +477,8 @@ impl ShardCore {
         Some(value)
     }
 
-    /// The same for those of `keys` that `nths` numbers. Their searches wait for memory together. Puts each value into
-    /// `found`, in the order of `keys`.
+    /// Like [`Self::read_at_once`], for the `keys` at the indices `nths`. Their cache misses overlap. Puts each value
+    /// into `found`, at the index of its key.
     pub fn read_all_at_once(
         &mut self,
         now: Instant,
@@ -542,7 +542,7 @@ impl ShardCore {
         }
     }
 
-    /// Whether all keys of `operation` are in `partition`. Only there they can change together.
+    /// Checks that all keys of a batch are in `partition`. Keys of different partitions can't change atomically.
     fn check_places(&self, partition: PartitionId, operation: &Operation) -> Result<(), Error> {
         let Operation::Batch(parts) = operation else { return Ok(()) };
         if self.view.key_hash() == Some(KeyHash::Xxh3) {

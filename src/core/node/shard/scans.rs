@@ -22,9 +22,9 @@ use std::time::Duration;
 use crate::base::{Instant, PartitionRecord};
 use crate::replica::{CHUNK_COSTS, Message, Replica, ScanPermit, ScanWaits};
 
-/// What contacting a learner counts. It also causes entries in the control log.
+/// The cost of contacting a learner, in bytes. Each contact also causes entries in the control log.
 const GREETING_COSTS: u64 = 16 << 10;
-/// What a turn may count. A chunk of a large partition fills it.
+/// The budget of a turn, in bytes. A chunk of a large partition fills it.
 const TURN_COSTS: u64 = 256 << 10;
 /// The pause after a turn, as a multiple of the turn's time, and its upper limit.
 const RESTS: Rests = Rests { times: 2, at_most: Duration::from_millis(50) };
@@ -70,7 +70,7 @@ struct Turn {
     is_hurried: bool,
     /// The partitions with bytes under way.
     members: Vec<u16>,
-    /// What all its learners count.
+    /// The total cost of its learners, in bytes.
     costs: u64,
 }
 
@@ -85,7 +85,7 @@ struct Partition {
     /// Whether it has lost a copy that isn't replaced yet.
     is_short: bool,
     is_queued: bool,
-    /// What it counts in a turn.
+    /// Its cost in a turn, in bytes.
     costs: u64,
 }
 
@@ -219,7 +219,7 @@ impl Scans {
         None
     }
 
-    /// Whether a learner that counts `costs` may be filled now, in the present turn or a new one.
+    /// Whether a learner with these `costs` may be filled now, in the present turn or a new one.
     fn may_take_turn(&mut self, now: Instant, is_hurried: bool, costs: u64) -> bool {
         if let Some(turn) = self.turn_before(is_hurried)
             && now.since(turn.begun) < GIVEN_UP_AFTER

@@ -21,7 +21,7 @@ use crate::replica::{Changes, Damage, Fault, ReplicaRole};
 
 /// The steps of a round: two for each partition, but at most this many.
 const STEPS_MAX: usize = 32;
-/// The shortest pause between two steps. The next constant is the longest.
+/// The limits of the pause between two steps.
 const STEP_EVERY_MIN: Duration = Duration::from_millis(10);
 const STEP_EVERY_MAX: Duration = Duration::from_millis(500);
 /// How soon the next step comes if one couldn't do everything that was due.
@@ -260,7 +260,7 @@ impl ShardCore {
         self.verifier.stepped_at = now;
         let most = share(HASHED_PER_SECOND / u64::from(self.options.shards.max(1)), elapsed, Duration::from_secs(1));
         let due = share(all, elapsed, self.verifier.hashing.length).min(most);
-        // More than a whole round needn't be made up for.
+        // Limit the backlog to one round.
         self.verifier.hashing.due = (self.verifier.hashing.due + due as i64).min(all as i64);
         let mut budget = STEP_BYTES_MAX;
         while self.verifier.hashing.due > 0 && budget > 0 {

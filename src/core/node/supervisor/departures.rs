@@ -17,11 +17,11 @@ const LEARNER_LOST_AFTER: Duration = Duration::from_secs(3);
 
 impl Supervisor {
     /// Takes the votes of nodes that were silent for `demote_after`, if most of the other voters are up. So a cluster
-    /// survives more losses than half, one after another. The nodes stay registered, because they may hold data, and
-    /// return as learners.
+    /// can lose more than half of its nodes, one after another. The nodes stay registered, because they may hold data,
+    /// and return as learners.
     ///
-    /// An odd number of voters remains. Two voters decide as rarely as three, so the third does no harm and makes up
-    /// for another one that restarts.
+    /// An odd number of voters remains. Two voters need the same quorum as three, so a silent third does no harm, and
+    /// may return to stand in for one that restarts.
     pub(super) fn demote_silent(&mut self, now: Instant, raft: &mut Raft, state: &ControlState, options: &Options) {
         let Some(leadership) = &self.leadership else { return };
         let membership = raft.membership();
@@ -47,8 +47,8 @@ impl Supervisor {
         }
     }
 
-    /// Whether most of `voters` are up and stay. A new leader must have heard them itself: one that only has time to
-    /// answer may be dead. A node that was told to stop may end at any moment.
+    /// Whether most of `voters` are up and stay. Only recent acks count: a node in a new leader's grace period may be
+    /// dead. A node that was told to stop may end at any moment.
     fn can_decide(
         &self,
         now: Instant,

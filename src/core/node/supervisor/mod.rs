@@ -55,7 +55,7 @@ const PROPOSALS_MAX: usize = 1 << 14;
 const EVICTION_KEPT_FOR: Duration = Duration::from_secs(2);
 /// A process that wants to join is forgotten this long after its last announcement.
 const JOINER_HEARD_FOR: Duration = Duration::from_millis(500);
-/// A process that was replaced in its slot is let in again once it was heard for so long.
+/// A process that was replaced in its slot is let in again once it has been heard for this long.
 const REPLACED_HEARD_FOR: Duration = Duration::from_secs(3);
 /// How long the first node of a new generation tries to let the other survivors in.
 const SURVIVORS_CALLED_FOR: Duration = Duration::from_secs(10);
@@ -99,7 +99,7 @@ struct Leadership {
     began_at: Instant,
     /// The leader before, and when it was last heard. Its silence counts from then.
     predecessor: Option<(NodeId, Instant)>,
-    /// The index of the proposed founding. `changing` and `roster` are the same for other proposals.
+    /// The log index of the proposed founding. `changing` has that of in-sync changes, `roster` that of a new roster.
     founding: Option<LogIndex>,
     /// The level that this leader has proposed.
     raised_to: Option<Level>,
@@ -444,8 +444,8 @@ impl Supervisor {
                 holder == options.me || now.since(leadership.heard_at(holder, raft)) < 2 * raft.timing().down
             });
             joiner.is_second = holder_lives;
-            // A replaced process may come back if its successor has died. Then it is heard all the time, other than a late
-            // datagram of an ended process.
+            // A replaced process may come back if its successor has died. Unlike a late datagram of an ended process,
+            // it is heard for a long time.
             let is_brief = now.since(joiner.since) < REPLACED_HEARD_FOR;
             if holder_lives || self.replaced.contains(joiner.node) && is_brief {
                 continue;
@@ -558,8 +558,8 @@ fn may_read(
 ) -> bool {
     let Some(record) = state.table().get(change.partition.index()) else { return false };
     let former = record.former.filter(|former| change.remove.contains(*former));
-    // Only its own change of primary counts, or a later one of this partition. The node may give away hundreds of
-    // partitions, and this eviction must not wait for the last of them.
+    // Wait only for the leases from before this partition's epoch began. The node may give away hundreds of partitions,
+    // and this eviction must not wait for the last of them.
     let given =
         former.and_then(|former| former_read_until.range((former, Epoch::ZERO)..=(former, record.epoch)).next_back());
     forbids(Rule::FormerLeaseEndsFirst, given.is_some_and(|(_, until)| now <= *until))
