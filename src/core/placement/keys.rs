@@ -1,4 +1,4 @@
-//! Key → partition, as a cluster's kind has it.
+//! Key → partition, by the cluster's [`KeyHash`].
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ const ORDERED_BY_BACKUP: u8 = 5;
 /// A clone costs as much as a reference.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyPlaces {
-    /// [`KeyHash::Xxh3`]: the hash points to one of so many partitions.
+    /// [`KeyHash::Xxh3`]: the hash selects one of this number of partitions.
     Xxh3(u16),
     /// [`KeyHash::Crc16`]: each partition has the same share of hash slots, in this order.
     Crc16(Arc<[PartitionId]>),
@@ -86,13 +86,13 @@ fn of_slot(order: &[PartitionId], slot: u16) -> PartitionId {
 /// The partitions in the order in which they take hash slots.
 ///
 /// Clients of Redis Cluster are told which node serves which slots, range by range. So partitions that the same node
-/// leads should lie side by side, whatever the number of nodes. Questions divide the partitions into smaller and smaller
-/// groups: would the second node lead it, if there were two? Would the third, if there were three? Three nodes lead 3
-/// ranges, five lead 27 and ten about 500; in the order of their numbers it would be thousands.
+/// leads should lie side by side, whatever the number of nodes. A series of questions splits them into ever smaller
+/// groups: would the second of two nodes lead the partition? Would the third of three? This gives 3 ranges for three
+/// nodes, 27 for five and about 500 for ten. Ordering by partition number would give thousands.
 fn in_slot_order(partitions: u16) -> Vec<PartitionId> {
     let numbers = || (0..partitions).map(PartitionId);
     let led: Vec<SlotSet> = numbers().map(|partition| front_slots(partition, u64::from(ORDERED_BY))).collect();
-    // Each partition behind the answers so far, one bit each. Partitions with the same answers are a group.
+    // Each partition with its answers so far, one bit each. Partitions with the same answers are a group.
     let mut order: Vec<(u128, PartitionId)> = numbers().map(|partition| (0, partition)).collect();
     for slot in (1..ORDERED_BY).map(Slot) {
         divide(&mut order, |partition| led[partition.index()].contains(slot));
