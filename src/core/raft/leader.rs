@@ -422,7 +422,7 @@ impl Raft {
         let is_news = match outcome {
             AppendOutcome::Matched { through } => match self.log.term_at(through) {
                 Some(term) => progress.on_stream_matched(self.now, LogPosition::new(through, term)),
-                // It was compacted in between, so it is no news; or it is past the end of the log, which can't be true.
+                // `through` is compacted, so it is no news, or past the end of the log, which is invalid.
                 None => false,
             },
             AppendOutcome::Conflict { found, first_of_term } => {

@@ -655,7 +655,7 @@ impl Raft {
     }
 }
 
-/// Takes over the times that may be longer on one node than on others.
+/// Raises the election timeout, its jitter and `down` to those of `other`. These may differ between nodes.
 fn wait_longer(kept: &mut Timing, other: &Timing) {
     kept.election = kept.election.max(other.election);
     kept.election_jitter = kept.election_jitter.max(other.election_jitter);
