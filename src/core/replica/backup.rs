@@ -122,7 +122,8 @@ impl Replica {
         let end = Seq(previous.seq.0 + effects.len() as u64);
         // Effects that this primary has confirmed, or any primary has committed, are never replaced.
         let settled = self.following.matched;
-        // All of them or none: a part of a batch must not stay here. What is committed by now leaves the tail at once.
+        // Take all effects or none, so that no partial batch stays here. Committed effects leave the tail at once, so
+        // they don't count towards its limit.
         let uncommitted_from = self.tail.base().seq.max(commit.min(settled));
         let is_full = end.0.saturating_sub(uncommitted_from.0) > self.tail_entries_max() as u64;
         for (offset, (ordered_in, effect)) in effects.into_iter().enumerate() {
@@ -393,7 +394,7 @@ impl Replica {
             }
             self.table.pass(scanning.reached.as_ref().filter(|_| !last), &keys);
             if last {
-                // This copy already remembers newer ones. So the newest of these go first, each before all that are there.
+                // This copy already remembers newer writes. Insert these newest first, so that each goes to the front.
                 let sane = recent.into_iter().rev().filter(|aged| aged.done.version.0 < COUNTER_SANE_MAX);
                 if holds(Rule::LearnersGetIdempotencyKeys) {
                     sane.for_each(|aged| self.table.remember_aged(now, aged));

@@ -261,7 +261,7 @@ pub struct Replica {
     kept: Option<Box<Kept>>,
     /// Set while a copy of the reserve is about to become primary.
     reunion: Option<Box<Reunion>>,
-    /// Writes with an idempotency key of which no copy knows whether they happened, and when this copy became primary.
+    /// Idempotency keys of writes whose outcome no copy knows, each with the time when this copy became primary.
     unsure: Option<Box<Unsure>>,
     verifying: Verifying,
     /// Whether more may be sent to learners.

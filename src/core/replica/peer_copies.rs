@@ -16,7 +16,7 @@ pub const CHUNK_COSTS: u64 = 4 << 10;
 /// Without answers, each resend waits twice as long as the one before, up to this factor. If the link is just full,
 /// repeats would make it worse.
 const RESEND_SLOWED_MAX: u32 = 4;
-/// How many effects a message mostly has at the most.
+/// The most effects that a message allocates room for in advance. Few messages have more.
 const EFFECTS_USUAL: u64 = 256;
 /// How soon a scan that waits for a permit checks by itself.
 const WAITS_AT_MOST: Duration = Duration::from_secs(1);
@@ -178,7 +178,7 @@ impl PeerCopy {
         Some(if self.stream == Stream::Greeting { filling.previous.seq } else { self.matched })
     }
 
-    /// The learner is so far behind that nothing is kept for it any more. It starts over when its timer rings. Not at
+    /// The learner is so far behind that nothing is kept for it any more. It starts over after `resend_after`, not at
     /// once, because the cause of its delay is still there.
     pub fn lapse(&mut self, context: StreamContext<'_>) {
         self.reset();
@@ -206,7 +206,7 @@ impl PeerCopy {
         self.since = context.now;
         let ScanPermit { may_send, is_hurried, shut_out } = context.scan_permit;
         let is_unhurried = !is_urgent && !is_hurried;
-        // Counting learners get new effects even then. Without their acks, clients could delete nothing.
+        // Counting learners get new effects even if short of memory. Without their acks, clients could delete nothing.
         let is_shut_out = !is_urgent && shut_out.contains(self.node.slot);
         let Some(filling) = &mut self.filling else { return true };
         filling.waits = is_shut_out || is_unhurried && !may_send;

@@ -19,7 +19,7 @@ use crate::base::{
 };
 use crate::store::{Effect, Table};
 
-/// An idle partition keeps room for so many pending keys, and no more, because there are thousands.
+/// The most capacity that an idle partition keeps for pending keys, because there are thousands of partitions.
 const PENDING_KEPT_MAX: usize = 16;
 
 /// What only the primary of an epoch has.
@@ -34,7 +34,7 @@ pub struct Primary {
     pub(super) since: Instant,
     /// The epoch's first effect.
     pub epoch_start: Seq,
-    /// Whether it had effects then that weren't known to be committed.
+    /// Whether it had effects that weren't known to be committed when it took over.
     has_leftovers: bool,
     pub(super) members: Vec<(Slot, PeerCopy)>,
     /// Learners proposed for the in-sync set while the record had change number `proposed_under`.

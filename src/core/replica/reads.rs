@@ -78,7 +78,7 @@ impl Replica {
     /// the commit. A client wants to see its own last write.
     pub fn read_stale(&self, now: Instant, key: &Key) -> Result<Option<Value>, NotServing> {
         if !holds(Rule::StaleReadsAreCommitted) {
-            // Without the mark that says that the value may be uncommitted.
+            // Only with the rule broken: return a value that may be uncommitted, and don't mark it.
             let read = self.read_degraded(now, key)?;
             return Ok(read.map(|value| Value { degraded: false, ..value }));
         }
@@ -150,13 +150,13 @@ impl Replica {
 // Brings what several inputs or effects will need into the processor's cache at once. One by one, each would wait for memory
 // several times.
 
-/// How many uncommitted effects of a replica are looked at before a message. If it commits more, they fetch the rest.
+/// How many uncommitted effects are prefetched before a message is handled. A commit of more prefetches its own.
 const FIRST_EFFECTS: usize = 2;
 /// With fewer effects there is little to gain, and more don't fit into the cache.
 const EFFECTS_TOGETHER: std::ops::Range<u64> = 4..512;
 
 impl Replica {
-    /// For reads and writes of several keys, each with its replica.
+    /// Prefetches the records of several keys, each with its replica.
     pub fn prefetch(places: &[(&Self, &Key)]) {
         black_box(places.iter().filter(|(replica, _)| replica.primary.is_some()).count());
         black_box(places.iter().filter(|(replica, _)| replica.is_serving()).count());
@@ -170,7 +170,7 @@ impl Replica {
         entries.filter_map(|(_, entry)| entry.effect.key())
     }
 
-    /// For the effects up to `point`, which are about to be applied.
+    /// Prefetches for the effects up to `point`, which are about to be applied.
     pub(super) fn prefetch_through(&self, point: Seq) {
         let count = point.0.saturating_sub(self.applied.seq.0);
         if count < EFFECTS_TOGETHER.start {
@@ -179,7 +179,7 @@ impl Replica {
         let last = Seq(self.applied.seq.0 + count.min(EFFECTS_TOGETHER.end));
         let effects = || self.tail.range(self.applied.seq.next()..=last).map(|(_, entry)| &*entry.effect);
         let tables: Vec<(&Table, &Key)> = effects().filter_map(|effect| Some((&self.table, effect.key()?))).collect();
-        // Another thread has written most values, and the effects that the new ones will push out of the ring.
+        // Load the values, and the effects that they will push out of the ring: another thread wrote most of them.
         black_box(effects().filter_map(Effect::value).fold(0, |sum, value| sum ^ touch(value)));
         black_box(
             self.ring.oldest(tables.len()).fold(0, |sum, effect| sum ^ effect.bytes() ^ Arc::strong_count(effect)),

@@ -530,7 +530,7 @@ impl Replica {
         }
     }
 
-    /// Whether `node` is the primary, or one of the other copies at the primary.
+    /// Whether `node` is this backup's primary, or one of this primary's other copies.
     fn is_partner(&self, node: NodeId) -> bool {
         match &self.primary {
             Some(primary) => primary.members.iter().any(|(_, member)| member.node == node),

@@ -23,7 +23,7 @@ struct Current {
     version: Version,
 }
 
-/// The current value of a key, for a write.
+/// The current version and state of a key, without its value.
 pub(super) struct Found {
     pub(super) version: Option<Version>,
     /// It comes from an uncommitted effect.
@@ -308,7 +308,7 @@ impl Replica {
         self.stream_soon(now, out);
     }
 
-    /// What `parts` come to; the index of the part that prevents it, and why.
+    /// The effects and results of `parts`, or the index of the first part that fails and its error.
     fn judge(
         &self,
         now: Instant,
@@ -367,7 +367,7 @@ impl Replica {
 /// How long a write with an unknown outcome is remembered. Clients don't retry by themselves for longer.
 const UNSURE_FOR: Duration = Duration::from_secs(60);
 
-/// Idempotency keys of which no copy knows whether their write happened, and since when.
+/// Idempotency keys of writes whose outcome no copy knows, each with the time when it was noted.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Unsure(pub(super) Vec<(Instant, IdempotencyKey)>);
 
@@ -444,8 +444,8 @@ impl Replica {
         self.table.read(key).is_some_and(|record| record.is_expired(now)) && !self.tells_by_clock()
     }
 
-    /// Whether the clock of this primary alone decides, because no other copy can become primary. It also does if there
-    /// are too few copies to commit a delete, so that reads go on.
+    /// Whether this primary may report an expiry by its clock, before the delete is committed. It may if no other copy
+    /// can become primary, or if too few copies are left to commit a delete, so that reads go on.
     pub(super) fn tells_by_clock(&self) -> bool {
         if !holds(Rule::ExpiryIsCommitted) {
             return !self.is_giving_back();
@@ -540,10 +540,10 @@ impl Replica {
         self.table.note_use(key, now);
     }
 
-    /// Whether the primary should hear of a read of `key` that this backup can answer. Values are evicted after `idle`
-    /// steps without a use, or were never: then the age of this one counts.
+    /// Whether the primary should hear of a read of `key` that this backup can answer. `idle` is how many steps evicted
+    /// values had gone unused. The value's own age is used instead if it is less, or if nothing was evicted yet.
     ///
-    /// The last write of the partition tells the time, because the clocks of two nodes may differ.
+    /// The partition's last version serves as the time, because the clocks of two nodes may differ.
     pub fn reports_use(&mut self, key: &Key, idle: Option<u32>) -> bool {
         let now = LastUse::at(self.version_max.0);
         let Some(stored) = self.table.read(key) else { return false };
