@@ -117,7 +117,7 @@ impl Effect {
         }
     }
 
-    /// The number of effects that replicas have only together, if this is the next one and `left` are still missing.
+    /// How many effects of an atomic batch are missing after this one, if `left` were missing before it.
     #[must_use]
     pub const fn left_after(&self, left: u16) -> u16 {
         match self {

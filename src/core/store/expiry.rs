@@ -21,8 +21,8 @@ impl Expiry {
         self.due.insert((deadline, key));
     }
 
-    /// `key`, which was to expire at `deadline`, is gone or replaced. If damaged memory shows a wrong deadline, the key is
-    /// looked for.
+    /// Removes `key`, which was to expire at `deadline`. If damaged memory has changed the deadline, this searches all
+    /// entries for the key.
     pub fn remove(&mut self, deadline: Instant, key: &Key) {
         let entry = (deadline, key.clone());
         if !self.due.remove(&entry) && !self.polled.remove(&entry) {

@@ -20,16 +20,16 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::Stored;
 use super::separators::Separators;
 
-/// The most handles in a run. Moving so many is cheap.
+/// The most handles in a run: few enough that shifting them is cheap.
 const RUN_MAX: usize = 64;
-/// Neighbours with at most so many records together are joined. That leaves room, so that they aren't split again at
-/// once.
+/// Neighbouring runs are joined if they have at most this many records together. That leaves room, so that they aren't
+/// split again at once.
 const JOIN_MAX: usize = RUN_MAX / 2;
 /// Keys that a search for a place reads at once.
 const KEYS_AT_ONCE: usize = 7;
 /// Marks that are compared at once.
 const MARKS_AT_ONCE: usize = 8;
-/// A full run grows by so many handles. Doubling would leave a quarter unused.
+/// A full run grows by this many handles. Doubling would leave a quarter unused.
 const GROWTH: usize = 8;
 
 /// A short hash of a key, so that many fit into a cache line. One in a thousand runs has two keys with the same mark.
@@ -168,8 +168,8 @@ impl Index {
         run.find(Mark::of(key), key).map(|place| &mut run.records[place])
     }
 
-    /// Up to `count` neighbours, at a place that is drawn by the random `bits` among the keys below `end`. Where a run
-    /// ends, its first records follow.
+    /// Up to `count` neighbouring records of one run, wrapping around at its end. The random `bits` choose the run,
+    /// among those up to the key `end`, and the first record.
     pub fn sample(&self, end: &[u8], bits: u64, count: usize) -> impl Iterator<Item = &Stored> {
         let runs = &self.runs[..self.runs.len().min(self.run_of(end) + 1)];
         let drawn = |part: u64, length: usize| (part as usize).checked_rem(length).unwrap_or(0);

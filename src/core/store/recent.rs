@@ -73,7 +73,7 @@ enum Kind {
 }
 
 impl Recent {
-    /// The write under the key of `once`. It may be another request.
+    /// The write with the idempotency key of `once`. Another request may have used that key.
     pub fn find(&self, once: &Once) -> Option<Remembered> {
         match once.gateway_and_number() {
             Some(id) => self.of_gateways.find(id),

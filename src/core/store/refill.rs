@@ -1,8 +1,8 @@
 //! A table that is filled over an older copy of the same partition.
 //!
-//! A learner that was in sync a moment ago keeps its records while the primary's scan passes over them, because they may be
-//! called back if the primary dies. Until the scan or the live stream has named a key, what is here of it is *old*: any word of
-//! the primary replaces it, whatever the versions say.
+//! A learner that was in sync a moment ago keeps its records during the primary's scan, because it may have to take
+//! over if the primary dies. A record is *old* until the scan or the live stream has named its key. Anything that the
+//! primary sends replaces an old record, whatever their versions.
 
 use std::collections::BTreeSet;
 
@@ -49,7 +49,7 @@ impl Table {
         self.refill.as_ref().is_some_and(|refill| refill.is_old(key))
     }
 
-    /// The live stream brings an effect on `key`.
+    /// Drops the old record of `key`, because the live stream brings an effect on it.
     pub(super) fn name(&mut self, key: &Key) {
         if self.is_old(key) {
             self.forget_old(key);
@@ -59,7 +59,7 @@ impl Table {
         }
     }
 
-    /// The scan brings a record of `key`.
+    /// Drops the old record of `key`, unless the scan brings the same one.
     pub fn make_way(&mut self, key: &Key, version: Version, hash: RecordHash) {
         let is_same = |stored: &Stored| (stored.version(), stored.hash()) == (version, hash);
         if self.is_old(key) && !self.read(key).is_some_and(is_same) {
@@ -67,7 +67,8 @@ impl Table {
         }
     }
 
-    /// The scan has passed all keys up to `through`, or all there are, and brought only those in `keys`, which are sorted.
+    /// Drops the old records that the scan has passed without bringing them. It has reached `through` (`None`: the
+    /// end), and brought `keys`, which are sorted.
     pub fn pass(&mut self, through: Option<&Key>, keys: &[Key]) {
         let Some(refill) = &self.refill else { return };
         let is_passed = |key: &Key| through.is_none_or(|through| key <= through);

@@ -33,7 +33,8 @@ fn head_of(rest: &[u8]) -> Head {
 
 impl Separators {
     /// The number of separators that are not above `key`. `separator` returns one of them.
-    // Most tables are small and need none. Their searches are faster without room for this one's variables.
+    // Not inlined: most tables are small and have no separators, and their searches are faster with a small stack
+    // frame.
     #[inline(never)]
     pub fn count_through<'a>(&self, key: &[u8], separator: impl Fn(usize) -> &'a [u8]) -> usize {
         let (start, rest) = key.split_at(key.len().min(self.prefix.len()));

@@ -110,7 +110,7 @@ impl Stored {
         }
     }
 
-    /// Replaces the record by another one of the same key. It stays where it is if both take the same room.
+    /// Replaces the record by another one of the same key, in place if both pack to the same size.
     pub(super) fn replace(&mut self, key: &Key, parts: Parts<'_>, hash: RecordHash) {
         if let Form::Packed(bytes) = &mut self.0
             && let Some(packing) = Packing::of(key.as_bytes(), parts, hash)
@@ -146,7 +146,7 @@ impl Stored {
         }
     }
 
-    /// The key. If damaged memory made it unreadable, this is similar.
+    /// The key. If damaged memory has made it invalid, a readable substitute.
     #[must_use]
     pub fn key(&self) -> Key {
         match &self.0 {
@@ -165,7 +165,7 @@ impl Stored {
         }
     }
 
-    /// The value, for keeping.
+    /// The value as an owned blob: copied if the record is packed, else shared.
     #[must_use]
     #[inline]
     pub fn to_blob(&self) -> Blob {
@@ -432,7 +432,7 @@ fn header_of(version: Version, key_length: usize, hash: RecordHash, flags: u8) -
     (version.0 >> (u64::BITS - KEY_LENGTH_BITS) == 0 && hash.0 >> (u64::BITS - FLAG_BITS) == 0).then_some(header)
 }
 
-/// A content type, as the flags have it.
+/// The flag bits for a content type.
 #[inline]
 fn kind_of(content_type: Option<&ContentType>) -> u8 {
     content_type.map_or(0, |kind| kind.well_known_index().map_or(TYPE_FOLLOWS, |index| TYPE_WELL_KNOWN + (index << 1)))

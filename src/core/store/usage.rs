@@ -3,11 +3,11 @@
 //! Each record has four bytes for it. A write counts as a use, and a record's version is the time of its write, so only
 //! reads have to be noted.
 
-/// The moment of a use, on a coarse clock: 16 ms are one step, and it begins anew every two years.
+/// The moment of a use, on a coarse clock that has steps of 16 ms and wraps every two years.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LastUse(pub(super) u32);
 
-/// A step is 2 to the power of so many microseconds.
+/// A step is 2¹⁴ microseconds.
 const STEP_BITS: u32 = 14;
 /// How far another node's clock may be ahead: a day and a half.
 const AHEAD_MAX: u32 = 1 << 23;
