@@ -28,8 +28,9 @@ fn longest_write(world: &mut World, is_over: impl Fn(&World) -> bool) -> Duratio
     let end = world.now + PATIENCE;
     for turn in 0.. {
         let (slot, nth) = (Slot(rng.below(3) as u8), rng.below(KEYS as u64) as usize);
-        if let Some((shard, Submitted::Later(id))) = world.submit(slot, Request::new(writing(nth), 1500)) {
-            asked.push((world.now, slot, shard, id));
+        match world.submit(slot, Request::new(writing(nth), 1500)).expect("the node runs") {
+            (shard, Submitted::Later(id)) => asked.push((world.now, slot, shard, id)),
+            (_, Submitted::Now(answer)) => assert!(matches!(answer, Ok(Response::Written { .. })), "{answer:?}"),
         }
         world.run(Duration::from_micros(200));
         for (since, slot, shard, id) in std::mem::take(&mut asked) {
