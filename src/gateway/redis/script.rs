@@ -22,8 +22,8 @@ use crate::base::Blob;
 
 /// The longest run. With the reads and the write, a command has one and a half seconds.
 const TIME_MAX: Duration = Duration::from_millis(500);
-/// The time limit is checked after this many instructions. One of them may copy megabytes. A search for a pattern is one
-/// instruction, too, and nothing interrupts it.
+/// The time limit is checked after this many instructions. One of them may copy megabytes. A call of a library function
+/// is one instruction, too, and nothing interrupts it.
 const LOOK_EVERY: u32 = 100;
 /// The memory of a run, beside the values that it changes. It also limits each command and the result, because copies of
 /// them lie outside of Lua's memory, and may name one string many times.
@@ -392,6 +392,7 @@ mod tests {
             let repeated = format!("for i = 1, 100 do found = {{{call}}} end return table.concat(found, ' ')");
             assert_eq!(run(&repeated), Ok(Reply::text(result)), "{call}");
         }
+        refused("\nlocal found = string.match(false, 'a')", "script:2: bad argument #1 to 'match'");
     }
 
     #[test]

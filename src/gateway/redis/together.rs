@@ -137,7 +137,12 @@ async fn run_script(script: &Script, mut states: States, context: Context) -> Re
         let reply = script.run(&call)?;
         Ok((states, vec![reply]))
     });
-    run.await.unwrap_or_else(|_| Err(Failure::wrong("internal error; see the node's log")))
+    // Only a library function that nothing interrupts takes so long. Its thread goes on, but its changes are dropped.
+    let late = |_| Failure::wrong("Error running script: a function of Lua's library took too long");
+    tokio::time::timeout(TIMEOUT, run)
+        .await
+        .map_err(late)?
+        .unwrap_or_else(|_| Err(Failure::wrong("internal error; see the node's log")))
 }
 
 /// Executes a command of a script on the keys that were read for it.
