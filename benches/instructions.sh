@@ -19,7 +19,7 @@ if [ "${1:-}" != --update ] && ! grep -qxF "# $rustc" "$baseline"; then
     exit 0
 fi
 
-# The dependencies as the tests have them built already, and the core as an installed program has it: optimized as one unit.
+# The dependencies as the tests have them built already, and the core optimized as one unit, with the switches of its rules.
 program=$(cargo rustc --locked --profile test --bench instructions --message-format=json-render-diagnostics -- \
     --cfg own_core -C opt-level=3 -C codegen-units=1 -C debug-assertions=off -C overflow-checks=off </dev/null |
     sed -n 's/.*"name":"instructions".*"executable":"\([^"]*\)".*/\1/p' | tail -n 1)
