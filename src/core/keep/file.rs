@@ -161,7 +161,7 @@ impl<R: Read> Reader<R> {
             Block::Head { unix_ms, offer, .. } if offer.is_sound() => {
                 (reader.offer, reader.unix_ms) = (*offer, unix_ms);
             }
-            _ => return Err(KeptError::Damaged("it begins with something else")),
+            _ => return Err(KeptError::Damaged("its first part is wrong")),
         }
         reader.open_next()?;
         Ok(reader)
@@ -219,7 +219,7 @@ impl<R: Read> Reader<R> {
                 Ok(())
             }
             Block::End if self.source.read(&mut [0])? == 0 => Ok(()),
-            _ => Err(KeptError::Damaged("its parts are in another order")),
+            _ => Err(KeptError::Damaged("its parts are in the wrong order")),
         }
     }
 
@@ -229,7 +229,7 @@ impl<R: Read> Reader<R> {
         self.source.read_exact(&mut sum)?;
         let length = u32::from_le_bytes(length) as usize;
         if length > FRAME_BYTES_MAX {
-            return Err(KeptError::Damaged("a length is beyond what it may be"));
+            return Err(KeptError::Damaged("a length is too large"));
         }
         self.buffer.resize(length, 0);
         self.source.read_exact(&mut self.buffer)?;
@@ -329,7 +329,7 @@ mod tests {
             assert!(why.starts_with("it is damaged: "), "a bit is flipped at {place}: {why}");
         }
         let longer = [&bytes[..], &[0]].concat();
-        assert_eq!(refused(&longer), "it is damaged: its parts are in another order");
+        assert_eq!(refused(&longer), "it is damaged: its parts are in the wrong order");
         assert_eq!(refused(b"some other file of more than eight bytes"), "it was not written by jumpgate");
         let mut newer = bytes.clone();
         newer[8] = 2;

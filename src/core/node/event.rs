@@ -270,7 +270,7 @@ impl ControlEvent {
                 format!("{} has been silent for {} s: it loses its vote", name(node), silent_for.as_secs())
             }
             Self::Replaced { slot } => {
-                format!("{} stays away: other nodes get its copies until it returns", options.name(*slot))
+                format!("{} is still down: other nodes get its copies until it returns", options.name(*slot))
             }
             Self::StreamStalls { node } => {
                 format!(
@@ -367,8 +367,8 @@ const fn follows(fullness: Fullness, when_full: WhenFull) -> &'static str {
         Fullness::Overfull if matches!(when_full, WhenFull::Evict) => {
             "it evicts more than is written, and accepts no copies"
         }
-        Fullness::Crowded => "beyond that writes are refused",
-        Fullness::Tight => "it takes only copies without which writes would stop, so partitions may lack copies",
+        Fullness::Crowded => "writes are refused at the limit",
+        Fullness::Tight => "it accepts only the copies that writes need, so partitions may lack copies",
         Fullness::Full => "writes that need room here are refused",
         Fullness::Overfull => "writes that need room here are refused, and it takes no copies at all",
     }
@@ -495,7 +495,7 @@ impl KeptEvent {
                 "nodes have kept data, and {} runs a release that can't continue with it: start it with the release of the others",
                 names(slots)
             ),
-            Self::OutOfUse => "the data that this node had kept is out of use from now on".to_owned(),
+            Self::OutOfUse => "this node's kept file won't be used again".to_owned(),
         }
     }
 }

@@ -73,7 +73,7 @@ impl PendingRequest {
 
     /// The answer if it took too long.
     pub(in crate::core::node) fn answer_late(self) -> ControlOutput {
-        self.answer(Err(Error::OutcomeUnknown("it was begun and is not done yet: see the status".to_owned())))
+        self.answer(Err(Error::OutcomeUnknown("the operation has begun but not ended: see the status".to_owned())))
     }
 }
 
@@ -388,7 +388,7 @@ impl Member {
         if !upgrade.behind.is_empty() {
             let behind: Vec<String> = upgrade.behind.iter().map(|slot| describe(*slot)).collect();
             return Err(Error::Conflict(format!(
-                "{}: start it with the new release, or take it out with `jumpgate node remove`; level {} takes all nodes",
+                "{}: start it with the new release, or take it out with `jumpgate node remove`; level {} needs the new release on all nodes",
                 behind.join("; "),
                 upgrade.to
             )));
@@ -399,7 +399,7 @@ impl Member {
         }
         steps.push(format!("the cluster goes from level {level} to {}; there is no way back", upgrade.to));
         let brings = level.until(upgrade.to).flat_map(Level::brings);
-        steps.extend(brings.map(|what| format!("begins to work: {what}")));
+        steps.extend(brings.map(|what| format!("enables: {what}")));
         if dry_run {
             return Ok((report(steps), None));
         }

@@ -199,14 +199,14 @@ impl Member {
             return Err(Error::Conflict(why.to_owned()));
         }
         if !survivors.contains(&self.me) || !survivors.iter().all(|survivor| self.can_survive(*survivor)) {
-            return Err(Error::Conflict("it knows other members".to_owned()));
+            return Err(Error::Conflict("its list of members differs from the plan's".to_owned()));
         }
         self.check_recoverable(survivors)?;
         let heard = self.survivors(now);
         if let Some((node, _)) = heard.iter().find(|(node, _)| !survivors.contains(node)) {
             let name = options.name(node.slot);
             return Err(Error::Conflict(format!(
-                "it hears {name}, which the plan takes for dead: ask it for the plan"
+                "it hears {name}, which is dead according to the plan: ask it for the plan"
             )));
         }
         match self.longest(&heard) {

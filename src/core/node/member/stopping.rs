@@ -72,7 +72,7 @@ impl Member {
         let voters = self.raft.membership();
         let conflict = |why: &str| Some(Err(Error::Conflict(why.to_owned())));
         if !voters.is_quorum(|node| node != self.me) {
-            return conflict("the others would be no majority without this node");
+            return conflict("without this node the others would have no majority");
         }
         if !self.is_leader() && self.state.is_gone(self.me) {
             return Some(Ok(()));
@@ -148,7 +148,7 @@ impl Member {
             return Err("leadership is being handed over already".to_owned());
         }
         if !self.raft.is_ready_leader() {
-            return Err("this node doesn't lead, or has only just begun to".to_owned());
+            return Err("this node isn't the leader, or was only just elected".to_owned());
         }
         if self.goes(to) {
             return Err("the other node was told to stop".to_owned());

@@ -259,7 +259,7 @@ impl ShardCore {
                 .is_some_and(|key| self.view.partition_of(key.as_bytes()).is_none_or(|of_key| of_key == partition));
         if !is_sound {
             self.reject("unsound_forward");
-            return self.reply(origin, Err(Error::BadRequest("a node forwarded what can't be forwarded".to_owned())));
+            return self.reply(origin, Err(Error::BadRequest("a node forwarded an invalid request".to_owned())));
         }
         if let Err(error) = self.check(&forward.request) {
             return self.reply(origin, Err(error));
