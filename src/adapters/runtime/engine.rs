@@ -249,7 +249,15 @@ impl Engine {
 
     /// Runs `act` on a shard under its lock, then passes on its outputs, also to other shards.
     fn with_shard<T>(&self, shard: ShardId, act: impl FnOnce(&mut ShardState, Instant) -> T) -> T {
-        let (result, mut afterwards) = self.act_on(shard, act);
+        let (result, afterwards) = self.act_on(shard, act);
+        if !afterwards.is_empty() {
+            self.carry_out(afterwards);
+        }
+        result
+    }
+
+    /// Does what had to wait until a shard's lock was released, and all that follows from it in other shards.
+    fn carry_out(&self, mut afterwards: Afterwards) {
         while !afterwards.is_empty() {
             let now_due = std::mem::take(&mut afterwards);
             now_due.wakers.into_iter().for_each(Waker::wake);
@@ -270,7 +278,6 @@ impl Engine {
                 afterwards.add(more);
             }
         }
-        result
     }
 
     fn act_on<T>(&self, shard: ShardId, act: impl FnOnce(&mut ShardState, Instant) -> T) -> (T, Afterwards) {
