@@ -15,10 +15,12 @@ pub struct Level(pub u8);
 impl Level {
     /// The level of release 0.1.0.
     pub const FIRST: Self = Self(1);
-    /// The log can raise the level, and snapshots contain it.
+    /// The level of release 0.2.0. The log can raise the level, and snapshots contain it.
     pub const SECOND: Self = Self(2);
+    /// The level of release 0.3.0.
+    pub const THIRD: Self = Self(3);
     /// The highest level that this program knows.
-    pub const NEWEST: Self = Self::SECOND;
+    pub const NEWEST: Self = Self::THIRD;
 
     /// What this level adds, for users.
     #[must_use]
@@ -33,6 +35,7 @@ impl Level {
                 "values are changed in one step (touch, add, append), and writes can return the old value",
                 "the feed tells evicted values from expired ones",
             ],
+            Self::THIRD => &["a copy that is called back knows which of its last writes the cluster has kept"],
             _ => &[],
         }
     }
@@ -69,6 +72,8 @@ pub struct Release {
 impl Release {
     /// The first release. Its nodes don't send a [`Speech`], so a node without one runs this release.
     pub const FIRST: Self = Self { major: 0, minor: 1, patch: 0 };
+    /// The release that brought level 2.
+    pub const SECOND: Self = Self { major: 0, minor: 2, patch: 0 };
     /// The release of this program.
     pub const THIS: Self = Self {
         major: number(env!("CARGO_PKG_VERSION_MAJOR")),
@@ -108,7 +113,11 @@ impl Speech {
     /// The message of this program if it knows levels up to `newest`, in a cluster of level `cluster`.
     #[must_use]
     pub fn new(newest: Level, cluster: Level) -> Self {
-        let release = if newest == Level::FIRST { Release::FIRST } else { Release::THIS };
+        let release = match newest {
+            Level::FIRST => Release::FIRST,
+            Level::SECOND => Release::SECOND,
+            _ => Release::THIS,
+        };
         Self { newest, release, cluster }
     }
 
@@ -123,7 +132,7 @@ mod tests {
     #[test]
     fn a_release_is_the_version_of_the_package() {
         assert_eq!(Release::THIS.to_string(), env!("CARGO_PKG_VERSION"));
-        assert!(Release::FIRST < Release::THIS);
+        assert!(Release::FIRST < Release::SECOND && Release::SECOND < Release::THIS);
     }
 
     #[test]

@@ -17,32 +17,38 @@ use crate::sim::world::NAME;
 const SEEDS_FOR_RELEASES: u64 = 5;
 
 /// Changes the release of restarted nodes, and sometimes finishes the upgrade.
-pub(super) struct Upgrades(Rng);
+pub(super) struct Upgrades {
+    rng: Rng,
+    /// The level of the release that the cluster is upgraded from.
+    earlier: Level,
+}
 
 impl Upgrades {
     /// The upgrades of `seed`, if it has any. They are drawn separately, so that other random choices stay the same.
     pub(super) fn of(seed: u64) -> Option<Self> {
         let mut rng = Rng::new(seed ^ 0x07_9ade);
-        (rng.below(SEEDS_FOR_RELEASES) == 0).then_some(Self(rng))
+        let has_upgrades = rng.below(SEEDS_FOR_RELEASES) == 0;
+        let earlier = Level(1 + rng.below(u64::from(Level::NEWEST.0) - 1) as u8);
+        has_upgrades.then_some(Self { rng, earlier })
     }
 
     /// The levels of the first processes.
     pub(super) fn first_releases(&mut self, nodes: usize) -> Vec<Level> {
-        let is_mixed = self.0.below(4) != 0;
-        (0..nodes).map(|_| if is_mixed && self.0.below(2) == 0 { Level::FIRST } else { Level::NEWEST }).collect()
+        let is_mixed = self.rng.below(4) != 0;
+        (0..nodes).map(|_| if is_mixed && self.rng.below(2) == 0 { self.earlier } else { Level::NEWEST }).collect()
     }
 
     /// Called before a process starts in `slot`, which may get another release. After a finished upgrade, old releases
     /// are rare.
     pub(super) fn reinstall(&mut self, world: &mut World, slot: Slot) {
-        let is_finished = world.level() > Level::FIRST;
-        let is_old = self.0.below(if is_finished { 8 } else { 2 }) == 0;
-        world.install(slot, if is_old { Level::FIRST } else { Level::NEWEST });
+        let is_finished = world.level() > self.earlier;
+        let is_old = self.rng.below(if is_finished { 8 } else { 2 }) == 0;
+        world.install(slot, if is_old { self.earlier } else { Level::NEWEST });
     }
 
     /// Sometimes asks to finish the upgrade, whether that is possible or not.
     pub(super) fn maybe_finish(&mut self, world: &mut World) {
-        if self.0.below(4) == 0
+        if self.rng.below(4) == 0
             && let Some(leader) = world.leader()
         {
             world.admin(leader, AdminAction::FinishUpgrade);
