@@ -135,7 +135,25 @@ impl Server {
     /// # Errors
     /// If the configuration or the system prevents it.
     pub fn start(config: &Config, slot: Slot, sockets: Sockets, events: EventSink) -> Result<Self, ServerError> {
-        let options = options(config, slot);
+        Self::start_with(options(config, slot), config, sockets, events)
+    }
+
+    /// For tests: like [`Self::start`], but the node knows no level above `speaks`, like one of an earlier release.
+    ///
+    /// # Errors
+    /// If the configuration or the system prevents it.
+    #[cfg(feature = "sim")]
+    pub fn start_at_level(
+        speaks: base::Level,
+        config: &Config,
+        slot: Slot,
+        sockets: Sockets,
+    ) -> Result<Self, ServerError> {
+        Self::start_with(Options { speaks, ..options(config, slot) }, config, sockets, Arc::new(|_, _| {}))
+    }
+
+    fn start_with(options: Options, config: &Config, sockets: Sockets, events: EventSink) -> Result<Self, ServerError> {
+        let slot = options.me.slot;
         let counters = Arc::new(Counters::default());
         let (shutdown, tasks) = (CancellationToken::new(), TaskTracker::new());
 

@@ -8,7 +8,7 @@ use jumpgate::api::Error;
 use jumpgate::gateway::{GatewayOptions, Guard};
 
 use super::resp::Resp;
-use super::{Served, talk};
+use super::{Mocked, Served, talk};
 
 /// Longer than anything here takes.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -98,7 +98,7 @@ async fn a_pipeline_of_any_length_is_answered_in_order() {
 /// Otherwise the first part would be committed before the rest is read.
 #[tokio::test]
 async fn a_pipeline_that_arrives_as_one_is_executed_as_one() {
-    let served = Served::new().await;
+    let served = Mocked::new().await;
     let mut client = served.connect().await;
     let set = |nth: usize| format!("SET key{nth} {}\r\n", "v".repeat(200));
     client.send_raw((0..64).map(set).collect::<String>().as_bytes()).await;
@@ -156,7 +156,7 @@ async fn one_client_too_many_is_told_so() {
 
 #[tokio::test]
 async fn what_fails_is_told_in_words_that_no_library_takes_for_try_again() {
-    let served = Served::new().await;
+    let served = Mocked::new().await;
     let mut client = served.connect().await;
     served.core.state().failures = vec![Error::MemoryFull { bytes_max: 1 }];
     assert!(client.ask("SET a 1").await.starts_with("!OOM "));
@@ -173,7 +173,7 @@ async fn what_fails_is_told_in_words_that_no_library_takes_for_try_again() {
 
 #[tokio::test]
 async fn after_a_command_without_an_answer_those_that_came_with_it_are_not_tried() {
-    let served = Served::new().await;
+    let served = Mocked::new().await;
     let mut client = served.connect().await;
     assert_eq!(client.ask("MULTI").await, "OK");
     for key in ["a", "b", "c"] {
@@ -190,7 +190,7 @@ async fn after_a_command_without_an_answer_those_that_came_with_it_are_not_tried
 
 #[tokio::test]
 async fn a_node_that_stops_answers_what_has_come_and_lets_go_of_the_rest() {
-    let served = Served::new().await;
+    let served = Mocked::new().await;
     let (mut idle, mut busy) = (served.connect().await, served.connect().await);
     assert_eq!((idle.ask("PING").await, busy.ask("SET a 1").await), ("PONG".to_owned(), "OK".to_owned()));
     served.core.state().hangs = true;
