@@ -11,6 +11,7 @@
 //! | `hostile` | attacks and mistakes that must do no harm |
 //! | `faults` | a bad network, and a paused leader, as clients see them |
 //! | `operations` | operators' requests: a command returns when it is done |
+//! | `pauses` | writes that have waited for a paused node, in every gateway |
 //! | `secrets` | secrets that are replaced under load, and many connections without a secret |
 //! | `keep` | a planned stop of all nodes, which loses nothing |
 //! | `stops` | stopping nodes that have the last copies |
@@ -45,6 +46,8 @@ mod keep;
 mod load;
 #[path = "processes/operations.rs"]
 mod operations;
+#[path = "processes/pauses.rs"]
+mod pauses;
 #[path = "support/processes.rs"]
 #[allow(dead_code, reason = "what measures is used by examples/faults")]
 mod processes;

@@ -37,7 +37,7 @@ pub(super) async fn execute(
     let operation = Operation::Batch(parts.collect::<Result<_, Problem>>()?);
     call.confirm(shared)?;
     let once = once_of(&call.headers, &operation)?;
-    let results = match shared.submit_once(operation, once, timeout).await? {
+    let results = match shared.submit_once(operation, once, call.arrival, timeout).await? {
         Response::Batch { parts, copies } => parts.into_iter().map(|done| result(done, copies)).collect(),
         // The versions of the single changes aren't remembered.
         Response::Replayed { copies, .. } => {

@@ -150,10 +150,13 @@ fn fitting(ops: &[Op], places: &[usize], reads_at_once: usize) -> usize {
     fits.count()
 }
 
-/// Checks the client's permissions when the operation is about to begin.
+/// Checks the client's permissions, and a write's arrival, when the operation is about to begin.
 fn may(shared: &Shared, call: &Call, op: &Op) -> Result<(), Problem> {
     let needed = if op.is_write { Role::Write } else { Role::Read };
     call.may_key(shared, needed, op.key.as_bytes())?;
+    if op.is_write {
+        call.arrival.check(&*shared.core)?;
+    }
     call.confirm(shared)
 }
 

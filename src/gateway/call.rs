@@ -14,7 +14,7 @@ use warp::reply::Response;
 use super::body::Body;
 use super::problem::Problem;
 use super::request_target::{Plus, Query, percent_decode};
-use super::shared::Shared;
+use super::shared::{Arrival, Shared};
 use super::token_guard::FEED_PATH;
 use super::{GatewayOptions, compress};
 use crate::access::{Grant, Role};
@@ -26,6 +26,7 @@ pub(super) struct Call {
     pub(super) method: Method,
     uri: Uri,
     pub(super) headers: HeaderMap,
+    pub(super) arrival: Arrival,
     grant: Grant,
 }
 
@@ -40,7 +41,7 @@ impl Call {
         } else {
             std::mem::take(request.headers_mut())
         };
-        Self { method: request.method().clone(), uri: request.uri().clone(), headers, grant }
+        Self { method: request.method().clone(), uri: request.uri().clone(), headers, arrival: Arrival::now(), grant }
     }
 
     pub(super) fn path(&self) -> &str {

@@ -49,7 +49,7 @@ where
     let returns = returns(shared, &call.headers, Returns::After)?;
     let operation = Operation::Change { key: key.clone(), change, precondition, returns };
     let once = once_of(&call.headers, &operation)?;
-    let answer = shared.submit_once(operation, once, timeout).await?;
+    let answer = shared.submit_once(operation, once, call.arrival, timeout).await?;
     if returns == Returns::After
         && let api::Response::Replayed { version, done, copies } = answer
         && let Some(value) = unchanged(shared, key, version, timeout).await

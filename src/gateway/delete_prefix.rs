@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::call::{Call, Reply, json};
 use super::list::{listed, prefix_of};
 use super::problem::Problem;
-use super::shared::{GRACE, Shared, wait};
+use super::shared::{Arrival, GRACE, Shared, wait};
 use super::value_answer::unexpected;
 use crate::access::Role;
 use crate::api::json::{DeletedJson, to_base64};
@@ -40,7 +40,7 @@ pub(super) async fn handle(shared: &Shared, call: &Call) -> Reply {
     let left = timeout.saturating_sub(begun.elapsed()).max(Duration::from_millis(1));
     let page = listed(shared, &prefix, after.clone(), (limit, false), left).await?;
     call.confirm(shared)?;
-    let done = delete(shared, &page.items, (begun, timeout)).await;
+    let done = delete(shared, &page.items, call.arrival, (begun, timeout)).await;
     let resume = match done.complete {
         complete if complete == page.items.len() => page.next_after,
         0 => match done.failure {
@@ -69,12 +69,16 @@ struct Done {
 }
 
 /// Deletes the listed versions until the first failure, or until the time is up.
-async fn delete(shared: &Shared, items: &[Item], (begun, timeout): (Instant, Duration)) -> Done {
+async fn delete(shared: &Shared, items: &[Item], arrival: Arrival, (begun, timeout): (Instant, Duration)) -> Done {
     let ends = begun + timeout + GRACE.min(timeout);
     let mut done = Done::default();
     for part in items.chunks(DELETES_AT_ONCE) {
         let left = timeout.saturating_sub(begun.elapsed());
         if left.is_zero() && done.complete > 0 {
+            break;
+        }
+        if let Err(error) = arrival.check(&*shared.core) {
+            done.failure = Some(error);
             break;
         }
         let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);

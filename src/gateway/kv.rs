@@ -99,7 +99,7 @@ where
         Operation::Change { key, change, precondition, returns }
     };
     let once = once_of(&call.headers, &operation)?;
-    write_answer::answer(shared, shared.submit_once(operation, once, timeout).await?, returns)
+    write_answer::answer(shared, shared.submit_once(operation, once, call.arrival, timeout).await?, returns)
 }
 
 async fn delete(shared: &Shared, call: &Call) -> Reply {
@@ -115,5 +115,5 @@ async fn delete(shared: &Shared, call: &Call) -> Reply {
         Operation::Change { key, change: Change::Delete, precondition, returns }
     };
     let once = once_of(&call.headers, &operation)?;
-    write_answer::answer(shared, shared.submit_once(operation, once, timeout).await?, returns)
+    write_answer::answer(shared, shared.submit_once(operation, once, call.arrival, timeout).await?, returns)
 }

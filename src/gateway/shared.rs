@@ -46,21 +46,50 @@ const AGAIN_AFTER: Duration = Duration::from_millis(20);
 /// Limit for repeating a write: a busy partition may forget idempotency keys after 30 s.
 const AGAIN_FOR: Duration = Duration::from_secs(20);
 
-impl Shared {
-    /// Submits an operation and waits for the answer, at most for `timeout` and a grace period.
-    pub(super) async fn submit(&self, operation: Operation, timeout: Duration) -> Result<api::Response, Error> {
-        self.submit_once(operation, None, timeout).await
+/// When a gateway began to read a request.
+///
+/// The core refuses writes for a moment after a pause of its process. That is not enough for a request that is retried,
+/// has several steps or a long body, or follows others in a pipeline:
+///
+/// 1. The request waits in the socket of a paused node.
+/// 2. Its client gives up, and writes newer values through another node.
+/// 3. The node goes on, and reaches the request's write when the core takes writes again.
+///
+/// So a gateway checks the arrival before each attempt to write.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Arrival(Instant);
+
+impl Arrival {
+    pub(super) fn now() -> Self {
+        Self(Instant::now())
     }
 
-    /// Submits an operation with an optional idempotency key. With a key, a write with an unknown outcome is repeated
+    /// Refuses a write of a request that may have waited during a pause. Once it has, it always will.
+    pub(super) fn check(self, core: &dyn Core) -> Result<(), Error> {
+        if core.was_paused_around(self.0.elapsed()) {
+            return Err(Error::Busy("it was paused, and the request may have waited".to_owned()));
+        }
+        Ok(())
+    }
+}
+
+impl Shared {
+    /// Submits a read and waits for the answer, at most for `timeout` and a grace period.
+    pub(super) async fn submit(&self, operation: Operation, timeout: Duration) -> Result<api::Response, Error> {
+        self.attempt(operation, None, timeout).await
+    }
+
+    /// Submits a write with an optional idempotency key. With a key, a write with an unknown outcome is repeated
     /// while there is time: it happens only once, and the client learns its result. If later attempts fail, the first
     /// result stands, because they say nothing about it.
     pub(super) async fn submit_once(
         &self,
         operation: Operation,
         once: Option<Once>,
+        arrival: Arrival,
         timeout: Duration,
     ) -> Result<api::Response, Error> {
+        arrival.check(&*self.core)?;
         let Some(key) = once else { return self.attempt(operation, once, timeout).await };
         let begun = Instant::now();
         let first = self.attempt(operation.clone(), once, timeout).await;
@@ -81,6 +110,9 @@ impl Shared {
         let ends = begun + timeout.min(AGAIN_FOR);
         while Instant::now() + AGAIN_AFTER < ends {
             tokio::time::sleep(AGAIN_AFTER).await;
+            if Arrival(begun).check(&*self.core).is_err() {
+                break;
+            }
             let left = ends.saturating_duration_since(Instant::now());
             if let Ok(done) = self.attempt(operation.clone(), Some(once), left).await {
                 return Ok(done);

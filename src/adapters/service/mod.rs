@@ -13,6 +13,7 @@ mod subscribers;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::api::{
     AdminReport, AdminRequest, ClusterStatus, Error, FeedCursor, FeedPart, Key, LastCopies, Location, PartitionMap,
@@ -45,6 +46,12 @@ pub trait Core: Send + Sync + 'static {
     /// begun. A gateway calls this before it gives up, because after a pause of the machine both wake up at the same
     /// time.
     fn answer_overdue(&self) {}
+
+    /// Whether this process was paused shortly before the moment `ago`, or after it. Then a request that it began to
+    /// read at that moment may have waited until its client gave up.
+    fn was_paused_around(&self, _ago: Duration) -> bool {
+        false
+    }
 
     /// The cluster as this node sees it.
     fn status(&self) -> BoxFuture<'_, ClusterStatus>;

@@ -38,7 +38,7 @@ use crate::base::Rng;
 use crate::gateway::body::{Reservation, on_its_way};
 use crate::gateway::connection::Connection;
 use crate::gateway::local::STATUS_TIMEOUT;
-use crate::gateway::shared::Shared;
+use crate::gateway::shared::{Arrival, Shared};
 use crate::gateway::tls::Socket;
 use crate::telemetry::traffic::{Route, Verb};
 
@@ -81,6 +81,8 @@ pub(super) struct Client {
     group: Group,
     /// A command got no answer in time. Those that arrived with it aren't tried.
     gave_up: bool,
+    /// All commands that the client has sent are read.
+    is_idle: bool,
 }
 
 /// What a client's task waits for.
@@ -108,7 +110,7 @@ impl Client {
         let session = Session::new(Arc::clone(&options.guard), peer, common.next_client());
         let value_bytes_max = options.value_bytes_max;
         let command_bytes_max = value_bytes_max.saturating_mul(COMMAND_VALUES).max(COMMAND_BYTES_MIN);
-        let asker = Asker { common, random: Rng::new(rand::random()), value_bytes_max };
+        let asker = Asker { common, random: Rng::new(rand::random()), arrival: Arrival::now(), value_bytes_max };
         Self {
             socket,
             session,
@@ -122,6 +124,7 @@ impl Client {
             begun: None,
             group: Group::default(),
             gave_up: false,
+            is_idle: true,
             shared,
         }
     }
@@ -231,9 +234,21 @@ impl Client {
             return Poll::Pending;
         }
         match goal {
-            Goal::Received => pin!(self.socket.read_buf(&mut self.buffer)).poll(context),
+            Goal::Received => self.poll_read(context),
             Goal::Room | Goal::Sent => Poll::Ready(Ok(0)),
         }
+    }
+
+    /// Reads, and notes the arrival of commands that follow no others.
+    fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        let read = pin!(self.socket.read_buf(&mut self.buffer)).poll(context);
+        if read.is_pending() {
+            // A task that has used up its turn reads nothing, even if more has arrived.
+            self.is_idle |= self.buffer.is_empty() && tokio::task::coop::has_budget_remaining();
+        } else if std::mem::take(&mut self.is_idle) {
+            self.asker.arrival = Arrival::now();
+        }
+        read
     }
 
     /// Resizes the buffer: small while idle, and large enough for a long command once a part of it has arrived.

@@ -22,7 +22,7 @@ use super::task::{End, Next, Task, World};
 use crate::api::{Key, Request};
 use crate::base::{Level, Rng};
 use crate::gateway::clock::now;
-use crate::gateway::shared::{GRACE, wait};
+use crate::gateway::shared::{Arrival, GRACE, wait};
 use crate::service::{Answer, Core};
 
 /// The time limit of a command. With [`GRACE`], each answer comes within two seconds, before libraries give up and resend
@@ -46,6 +46,8 @@ pub(super) struct Asker {
     pub(super) common: Arc<Common>,
     pub(super) random: Rng,
     pub(super) value_bytes_max: usize,
+    /// When the connection last had nothing to read, and then got more. All commands since may have been sent together.
+    pub(super) arrival: Arrival,
 }
 
 impl Asker {
@@ -288,6 +290,7 @@ fn read_at_once(core: &dyn Core, tasks: &mut [Task], world: &mut World<'_>) {
 /// Runs tasks on different keys side by side, until they are done or the time is over.
 pub(super) async fn run(core: &dyn Core, tasks: &mut [Task], asker: &mut Asker) {
     let (ends, mut left) = (Moment::now() + TIMEOUT, TIMEOUT);
+    let arrival = asker.arrival;
     loop {
         if left.as_millis() == 0 {
             return;
@@ -298,8 +301,15 @@ pub(super) async fn run(core: &dyn Core, tasks: &mut [Task], asker: &mut Asker) 
             return;
         }
         let (mut asking, mut requests) = (Vec::with_capacity(tasks.len()), Vec::with_capacity(tasks.len()));
+        let mut late = None;
         for task in &mut *tasks {
             if let Next::Ask(operation, once) = task.next(&mut world) {
+                if operation.is_write()
+                    && let Err(error) = late.get_or_insert_with(|| arrival.check(core))
+                {
+                    task.give_up(error.clone());
+                    continue;
+                }
                 let limit = task.time_limit().map_or(left, |limit| limit.min(left));
                 let timeout_ms = u32::try_from(limit.as_millis()).unwrap_or(u32::MAX);
                 asking.push(task);

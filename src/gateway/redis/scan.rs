@@ -103,7 +103,7 @@ pub(super) async fn answer(shared: &Shared, asker: &mut Asker, command: StoreCom
             let count = page.items.len() as u64;
             Ok(if count == 0 { Reply::Null } else { name(&page.items[asker.random.below(count) as usize]) })
         }
-        StoreCommand::Flush => flush(shared).await,
+        StoreCommand::Flush => flush(shared, asker).await,
     }
 }
 
@@ -191,10 +191,17 @@ pub(super) fn about(status: &crate::api::ClusterStatus) -> u64 {
 }
 
 /// Deletes the listed versions, so newer values stay.
-async fn flush(shared: &Shared) -> Result<Reply, Failure> {
-    let (mut after, mut moved_at) = (None, Moment::now());
+async fn flush(shared: &Shared, asker: &Asker) -> Result<Reply, Failure> {
+    let (mut after, mut moved_at, mut has_begun) = (None, Moment::now(), false);
     loop {
         let page = page(shared, b"", after.clone(), FLUSHED).await?;
+        match asker.arrival.check(&*shared.core) {
+            Ok(()) => has_begun = true,
+            Err(error) if has_begun => {
+                return Err(Failure::new("UNKNOWN", format!("not all keys are deleted: {error}")));
+            }
+            Err(error) => return Err(error.into()),
+        }
         let timeout_ms = PAGE_TIMEOUT.as_millis() as u32;
         let delete = |item: &Item| {
             let precondition =

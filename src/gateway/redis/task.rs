@@ -319,6 +319,12 @@ impl Task {
         pause
     }
 
+    /// Ends the task without another attempt. The outcome of an earlier one may stay unknown.
+    pub(super) fn give_up(&mut self, error: Error) {
+        let error = self.unknown.take().map_or(error, |unknown| unknown.error);
+        self.stage = Stage::Done(End::Failed(error.into()));
+    }
+
     /// The result. An unfinished task has run out of time.
     pub(super) fn end(self) -> End {
         match self.stage {

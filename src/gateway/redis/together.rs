@@ -221,7 +221,7 @@ pub(super) async fn execute(
         let write = |(key, (version, state))| part(key, version, state, (elapsed, &mut *world.random));
         let parts = states.into_iter().map(write).collect();
         let left = ends.saturating_duration_since(Instant::now());
-        match shared.submit_once(Operation::Batch(parts), Some(once), left).await {
+        match shared.submit_once(Operation::Batch(parts), Some(once), asker.arrival, left).await {
             Ok(Response::Batch { copies, .. } | Response::Replayed { copies, .. }) => {
                 return Ok(Ended::Done(replies, Some(copies)));
             }

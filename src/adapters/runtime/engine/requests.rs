@@ -69,6 +69,11 @@ impl Core for Engine {
         }
     }
 
+    fn was_paused_around(&self, ago: Duration) -> bool {
+        let (now, view) = (self.now(), self.view.load());
+        view.clocks.has_just_woken(now) || view.clocks.has_just_woken(now - ago)
+    }
+
     fn status(&self) -> BoxFuture<'_, ClusterStatus> {
         Box::pin(async move {
             let (sender, receiver) = oneshot::channel();
