@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::call::{Call, Reply, json};
 use super::list::{listed, prefix_of};
 use super::problem::Problem;
-use super::shared::{Arrival, GRACE, Shared, wait};
+use super::shared::{Arrival, GRACE, Shared, no_quorum, wait};
 use super::value_answer::unexpected;
 use crate::access::Role;
 use crate::api::json::{DeletedJson, to_base64};
@@ -40,6 +40,9 @@ pub(super) async fn handle(shared: &Shared, call: &Call) -> Reply {
     let left = timeout.saturating_sub(begun.elapsed()).max(Duration::from_millis(1));
     let page = listed(shared, &prefix, after.clone(), (limit, false), left).await?;
     call.confirm(shared)?;
+    if page.degraded {
+        return Err(no_quorum().into());
+    }
     let done = delete(shared, &page.items, call.arrival, (begun, timeout)).await;
     let resume = match done.complete {
         complete if complete == page.items.len() => page.next_after,

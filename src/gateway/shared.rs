@@ -73,6 +73,17 @@ impl Arrival {
     }
 }
 
+/// The error for a write whose answer would come from a degraded read. Without a quorum the copy may be old, so not even
+/// "nothing to change" is known.
+pub(super) fn no_quorum() -> Error {
+    Error::NoQuorum("nothing can be written until there is one again".to_owned())
+}
+
+/// Whether a read was answered without a quorum.
+pub(super) const fn is_degraded(response: &api::Response) -> bool {
+    matches!(response, api::Response::NotFoundDegraded | api::Response::Value(api::Value { degraded: true, .. }))
+}
+
 impl Shared {
     /// Submits a read and waits for the answer, at most for `timeout` and a grace period.
     pub(super) async fn submit(&self, operation: Operation, timeout: Duration) -> Result<api::Response, Error> {

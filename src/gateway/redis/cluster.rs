@@ -47,7 +47,7 @@ pub(super) fn answer(core: &dyn Core, options: &GatewayOptions, words: &[Vec<u8>
         (b"slots", 1) => Ok(nodes.slots()),
         (b"shards", 1) => Ok(nodes.shards(options)),
         (b"nodes", 1) => Ok(nodes.lines()),
-        (b"info", 1) => Ok(nodes.info()),
+        (b"info", 1) => Ok(nodes.info(core.health().ready)),
         (b"myid" | b"myshardid", 1) => Ok(Reply::text(id(nodes.map.me))),
         (b"keyslot", 2) => Ok(Reply::number(hash_slot(&words[1]))),
         (b"countkeysinslot" | b"getkeysinslot", _) => {
@@ -145,10 +145,11 @@ impl<'a> Nodes<'a> {
         Reply::text(text)
     }
 
-    fn info(&self) -> Reply {
+    /// `is_ready` is what `/readyz` says. Balancers read it here.
+    fn info(&self, is_ready: bool) -> Reply {
         let count = self.map.nodes.len();
         let facts = [
-            ("cluster_state", "ok".to_owned()),
+            ("cluster_state", if is_ready { "ok" } else { "fail" }.to_owned()),
             ("cluster_slots_assigned", HASH_SLOTS.to_string()),
             ("cluster_slots_ok", HASH_SLOTS.to_string()),
             ("cluster_slots_pfail", "0".to_owned()),

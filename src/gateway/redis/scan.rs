@@ -19,7 +19,7 @@ use crate::access::{Denied, Grant, Role};
 use crate::api::{Consistency, Error, Item, Key, Match, Operation, Page, Precondition, RESERVED, Request, Response};
 use crate::base::{Blob, limits};
 use crate::gateway::list::hide_reserved;
-use crate::gateway::shared::{GRACE, Shared, wait};
+use crate::gateway::shared::{GRACE, Shared, is_degraded, no_quorum, wait};
 
 /// The most cursors. The oldest is removed first.
 const CURSORS_MAX: usize = 10_000;
@@ -195,7 +195,7 @@ async fn flush(shared: &Shared, asker: &Asker) -> Result<Reply, Failure> {
     let (mut after, mut moved_at, mut has_begun) = (None, Moment::now(), false);
     loop {
         let page = page(shared, b"", after.clone(), FLUSHED).await?;
-        match asker.arrival.check(&*shared.core) {
+        match if page.degraded { Err(no_quorum()) } else { asker.arrival.check(&*shared.core) } {
             Ok(()) => has_begun = true,
             Err(error) if has_begun => {
                 return Err(Failure::new("UNKNOWN", format!("not all keys are deleted: {error}")));
@@ -239,6 +239,7 @@ async fn flush(shared: &Shared, asker: &Asker) -> Result<Reply, Failure> {
 async fn copy(shared: &Shared, asker: &mut Asker, from: Key, to: Key, replaces: bool) -> Result<Reply, Failure> {
     let read = Operation::Get { key: from, consistency: Consistency::Linearizable };
     let value = match shared.submit(read, PAGE_TIMEOUT / 2).await {
+        Ok(response) if is_degraded(&response) => return Err(no_quorum().into()),
         Ok(Response::Value(value)) => value,
         Ok(_) => return Ok(Reply::Number(0)),
         Err(error) => return Err(Failure::unread(error)),

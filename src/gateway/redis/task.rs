@@ -32,6 +32,7 @@ use crate::api::{
     Returns, Value,
 };
 use crate::base::{Instant, Rng, Version};
+use crate::gateway::shared::{is_degraded, no_quorum};
 
 /// Partitions remember marks for longer than this. So a refusal within it proves that no earlier attempt has run.
 const SURELY_REMEMBERED_FOR: Duration = Duration::from_secs(1);
@@ -255,6 +256,10 @@ impl Task {
         if let Some(pause) = self.until_refusals_count(&answer, world.now) {
             return pause;
         }
+        let answer = match answer {
+            Ok(response) if is_degraded(&response) && !self.is_read() => Err(no_quorum()),
+            answer => answer,
+        };
         let asked = std::mem::replace(&mut self.stage, Stage::Begin);
         if let Ok(
             Response::Written { copies, .. }

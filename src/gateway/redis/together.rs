@@ -26,7 +26,7 @@ use crate::api::{
     BatchPart, Change, Consistency, Error, Key, Match, Operation, Precondition, PutMode, Request, Response,
 };
 use crate::base::{Blob, Rng, Version, hash_slot, limits};
-use crate::gateway::shared::{GRACE, Shared, wait};
+use crate::gateway::shared::{GRACE, Shared, is_degraded, no_quorum, wait};
 
 /// Keys that are read at once, whose values are in memory together.
 const READS_AT_ONCE: usize = 32;
@@ -78,7 +78,12 @@ impl Joint {
 
     /// Whether it can't change anything.
     pub(super) fn is_read(&self) -> bool {
-        matches!(self, Self::One(_, edit) if edit.is_read())
+        match self {
+            Self::One(_, edit) => edit.is_read(),
+            Self::Script(script) => script.is_read,
+            Self::Commands(steps) => steps.iter().all(Self::is_read),
+            Self::CreateAll(_) | Self::Rename { .. } | Self::Copy { .. } => false,
+        }
     }
 
     fn apply(&self, states: &mut States, context: Context) -> Vec<Reply> {
@@ -197,7 +202,7 @@ pub(super) async fn execute(
     }
     loop {
         let read_at = Instant::now();
-        let mut states = read(shared, &keys, ends).await?;
+        let mut states = read(shared, &keys, joint, ends).await?;
         let is_same = |watched: &Watched| states.get(&watched.key).is_some_and(|(found, _)| *found == watched.version);
         if !watched.iter().all(is_same) {
             return Ok(Ended::Changed);
@@ -238,7 +243,7 @@ pub(super) async fn execute(
     }
 }
 
-async fn read(shared: &Shared, keys: &BTreeSet<&Key>, ends: Instant) -> Result<States, Failure> {
+async fn read(shared: &Shared, keys: &BTreeSet<&Key>, joint: &Joint, ends: Instant) -> Result<States, Failure> {
     let get = |key: &&Key| Operation::Get { key: (*key).clone(), consistency: Consistency::Linearizable };
     let (mut states, mut bytes, keys) = (States::new(), 0, keys.iter().copied().collect::<Vec<_>>());
     for keys in keys.chunks(READS_AT_ONCE) {
@@ -247,6 +252,7 @@ async fn read(shared: &Shared, keys: &BTreeSet<&Key>, ends: Instant) -> Result<S
         let requests = keys.iter().map(|key| Request::new(get(key), timeout_ms)).collect();
         for (key, answer) in keys.iter().zip(shared.core.submit_batch(requests)) {
             let found = match wait(&*shared.core, answer, ends + GRACE, left).await {
+                Ok(response) if is_degraded(&response) && !joint.is_read() => return Err(no_quorum().into()),
                 Ok(Response::Value(value)) => {
                     bytes += value.bytes.len();
                     (Some(value.version), State::of(Some(value.into())))
