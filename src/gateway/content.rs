@@ -8,7 +8,7 @@ use warp::http::header::{
 use super::headers::OCTETS;
 use super::problem::Problem;
 use super::shared::Shared;
-use crate::api::{ContentType, HeadersJson};
+use crate::api::{ContentType, Error, HeadersJson};
 
 /// Prevents a stored page from running scripts.
 const SANDBOX: HeaderValue = HeaderValue::from_static("default-src 'none'; sandbox");
@@ -23,7 +23,7 @@ const INERT_KINDS: [&[u8]; 3] = [b"audio/", b"image/", b"video/"];
 /// The content type and the other headers to keep with a PUT.
 pub(super) fn kept_of(shared: &Shared, headers: &HeaderMap) -> Result<Option<ContentType>, Problem> {
     let kind = content_type_of(headers)?;
-    if !keeps_headers(shared) {
+    if knows_level(shared) && !keeps_headers(shared) {
         return Ok(kind);
     }
     let kept = ContentType::with_headers(kind.as_ref(), |name| {
@@ -35,7 +35,7 @@ pub(super) fn kept_of(shared: &Shared, headers: &HeaderMap) -> Result<Option<Con
             String::from_utf8(value).unwrap_or_else(|error| error.as_bytes().iter().copied().map(char::from).collect()),
         )
     });
-    kept.map_err(Problem::bad_request)
+    as_stored(shared, kept.map_err(Problem::bad_request)?)
 }
 
 /// The same for an operation in a batch.
@@ -44,9 +44,24 @@ pub(super) fn kept_of_json(
     kind: Option<&str>,
     headers: &HeadersJson,
 ) -> Result<Option<ContentType>, Problem> {
-    let kept = ContentType::from_json(kind, headers).map_err(Problem::bad_request)?;
-    // If the cluster keeps no headers yet, only the type is stored.
-    Ok(if keeps_headers(shared) { kept } else { kept.and_then(|kept| ContentType::new(kept.as_str())) })
+    as_stored(shared, ContentType::from_json(kind, headers).map_err(Problem::bad_request)?)
+}
+
+/// If the cluster keeps no headers yet, only the type is stored. A node that knows no cluster can't tell.
+fn as_stored(shared: &Shared, kept: Option<ContentType>) -> Result<Option<ContentType>, Problem> {
+    // A node learns the level before the cluster, so it is asked in the other order.
+    let is_known = knows_level(shared);
+    if keeps_headers(shared) {
+        return Ok(kept);
+    }
+    if !is_known && kept.as_ref().is_some_and(|kept| kept.headers().next().is_some()) {
+        return Err(Error::NoQuorum("this node knows no cluster yet".to_owned()).into());
+    }
+    Ok(kept.and_then(|kept| ContentType::new(kept.as_str())))
+}
+
+fn knows_level(shared: &Shared) -> bool {
+    shared.core.key_hash().is_some()
 }
 
 fn keeps_headers(shared: &Shared) -> bool {

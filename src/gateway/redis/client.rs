@@ -513,7 +513,10 @@ impl Client {
                 Reply::Number(i64::from(copies.saturating_sub(1)))
             }
             Command::Session(command) => {
-                self.session.is_in_cluster = cluster::has_hash_slots(&*shared.core);
+                // Libraries choose their mode by its answer.
+                if matches!(command, SessionCommand::Hello { .. }) && self.has_hash_slots().await.is_none() {
+                    return cluster::loading("LOADING").into();
+                }
                 self.session.change(command).into()
             }
             Command::One(..) | Command::Many(..) => Failure::wrong("internal error").into(),
@@ -524,7 +527,7 @@ impl Client {
         timeout(STATUS_TIMEOUT, self.shared.core.status()).await.unwrap_or_default()
     }
 
-    async fn tell_locally(&self, command: LocalCommand) -> Result<Reply, Failure> {
+    async fn tell_locally(&mut self, command: LocalCommand) -> Result<Reply, Failure> {
         match command {
             LocalCommand::Ping(None) => Ok(Reply::Word("PONG")),
             LocalCommand::Ping(Some(text)) | LocalCommand::Echo(text) => Ok(Reply::Text(text)),
@@ -539,7 +542,7 @@ impl Client {
             }
             LocalCommand::Info(sections) => {
                 let uptime_s = self.asker.common.begun.elapsed().as_secs();
-                let is_cluster = cluster::has_hash_slots(&*self.shared.core);
+                let is_cluster = self.has_hash_slots().await;
                 Ok(info::info(&self.status().await, &self.shared.options, (uptime_s, is_cluster), &sections))
             }
             LocalCommand::Config(words) => info::config(&words, &self.shared.options),

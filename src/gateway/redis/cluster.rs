@@ -27,10 +27,28 @@ use crate::service::Core;
 const SETTLED_AFTER: Duration = Duration::from_secs(10);
 /// How often the map for redirections is refreshed.
 const LOOKED_AT_EVERY: Duration = Duration::from_secs(1);
+/// How long a command waits for a node that has just started. With its own time limit, it still ends within two seconds.
+const CLUSTER_AWAITED_FOR: Duration = Duration::from_millis(200);
+/// How often it looks meanwhile.
+const CLUSTER_LOOKED_FOR_EVERY: Duration = Duration::from_millis(10);
 
-/// Whether this node belongs to a cluster whose keys have hash slots.
-pub(super) fn has_hash_slots(core: &dyn Core) -> bool {
-    core.key_hash() == Some(KeyHash::Crc16)
+/// Whether the keys of this node's cluster have hash slots; `None` while it knows no cluster.
+pub(super) fn has_hash_slots(core: &dyn Core) -> Option<bool> {
+    core.key_hash().map(|hash| hash == KeyHash::Crc16)
+}
+
+/// Like [`has_hash_slots`], but waits a moment for a cluster.
+pub(super) async fn awaited_hash_slots(core: &dyn Core) -> Option<bool> {
+    let ends = Instant::now() + CLUSTER_AWAITED_FOR;
+    while core.key_hash().is_none() && Instant::now() < ends {
+        tokio::time::sleep(CLUSTER_LOOKED_FOR_EVERY).await;
+    }
+    has_hash_slots(core)
+}
+
+/// The error of this `kind` for a command that depends on whether there are hash slots.
+pub(super) fn loading(kind: &'static str) -> Failure {
+    Failure::new(kind, "this node is loading, and knows no cluster yet")
 }
 
 /// Executes `CLUSTER` with the arguments `words`.
@@ -39,7 +57,7 @@ pub(super) fn answer(core: &dyn Core, options: &GatewayOptions, words: &[Vec<u8>
     let nodes = match core.key_hash() {
         Some(KeyHash::Crc16) => Nodes::of(core, options),
         Some(KeyHash::Xxh3) => None,
-        None => return Err(Failure::new("CLUSTERDOWN", "this node knows no cluster yet")),
+        None => return Err(loading("CLUSTERDOWN")),
     };
     // Libraries compare this text.
     let nodes = nodes.ok_or_else(|| Failure::wrong("This instance has cluster support disabled"))?;

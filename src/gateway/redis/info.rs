@@ -15,7 +15,12 @@ use crate::telemetry::traffic::Route;
 pub(super) const REDIS_VERSION: &str = "7.4.0";
 
 /// The given sections of `INFO`, or all of them.
-pub(super) fn info(status: &ClusterStatus, options: &GatewayOptions, node: (u64, bool), sections: &[String]) -> Reply {
+pub(super) fn info(
+    status: &ClusterStatus,
+    options: &GatewayOptions,
+    node: (u64, Option<bool>),
+    sections: &[String],
+) -> Reply {
     let is_asked_for = |name: &str| {
         let all = ["all", "default", "everything", name];
         sections.is_empty()
@@ -33,18 +38,18 @@ pub(super) fn info(status: &ClusterStatus, options: &GatewayOptions, node: (u64,
 /// The names and values of a section.
 type Facts = Vec<(&'static str, String)>;
 
-/// `node` is the uptime in seconds, and whether keys have hash slots.
+/// `node` is the uptime in seconds, and whether keys have hash slots. While that isn't known, the node is loading.
 fn facts(
     status: &ClusterStatus,
     options: &GatewayOptions,
-    (uptime_s, is_cluster): (u64, bool),
-) -> [(&'static str, Facts); 7] {
+    (uptime_s, is_cluster): (u64, Option<bool>),
+) -> [(&'static str, Facts); 8] {
     let me = status.nodes.iter().find(|node| node.name == status.node);
     let traffic = &options.traffic;
     let commands: u64 = [false, true].iter().map(|writes| traffic.latencies(Route::Redis, *writes).count()).sum();
-    let server = vec![
-        ("redis_version", REDIS_VERSION.to_owned()),
-        ("redis_mode", if is_cluster { "cluster" } else { "standalone" }.to_owned()),
+    let mut server = vec![("redis_version", REDIS_VERSION.to_owned())];
+    server.extend(is_cluster.map(|it| ("redis_mode", if it { "cluster" } else { "standalone" }.to_owned())));
+    server.extend([
         ("server_name", "jumpgate".to_owned()),
         ("jumpgate_version", env!("CARGO_PKG_VERSION").to_owned()),
         ("os", std::env::consts::OS.to_owned()),
@@ -52,7 +57,7 @@ fn facts(
         ("run_id", me.map(|me| me.incarnation.clone()).unwrap_or_default()),
         ("uptime_in_seconds", uptime_s.to_string()),
         ("uptime_in_days", (uptime_s / 86_400).to_string()),
-    ];
+    ]);
     let clients = vec![
         ("connected_clients", traffic.connections.value().to_string()),
         ("maxclients", options.connections_max.to_string()),
@@ -79,9 +84,10 @@ fn facts(
         ("Server", server),
         ("Clients", clients),
         ("Memory", memory),
+        ("Persistence", vec![("loading", u8::from(is_cluster.is_none()).to_string())]),
         ("Stats", stats),
         ("Replication", replication),
-        ("Cluster", vec![("cluster_enabled", u8::from(is_cluster).to_string())]),
+        ("Cluster", is_cluster.iter().map(|it| ("cluster_enabled", u8::from(*it).to_string())).collect()),
         ("Keyspace", keys),
     ]
 }
@@ -227,7 +233,7 @@ mod tests {
         for (options, policy) in [(GatewayOptions::default(), "noeviction"), (cache, "allkeys-lru")] {
             let told = config(&["get".to_owned(), "maxmemory-policy".to_owned()], &options);
             assert_eq!(told, Ok(Reply::Map(vec![(Reply::fixed("maxmemory-policy"), Reply::fixed(policy))])));
-            let Reply::Text(told) = info(&ClusterStatus::default(), &options, (7, false), &["memory".to_owned()])
+            let Reply::Text(told) = info(&ClusterStatus::default(), &options, (7, Some(false)), &["memory".to_owned()])
             else {
                 panic!("no text")
             };
@@ -245,9 +251,11 @@ mod tests {
             partitions: PartitionCounts { total: 96, ..PartitionCounts::default() },
             ..ClusterStatus::default()
         };
-        let told = info(&status, &GatewayOptions::default(), (7, true), &["keyspace".to_owned()]);
+        let told = info(&status, &GatewayOptions::default(), (7, Some(true)), &["keyspace".to_owned()]);
         assert_eq!(told, Reply::fixed("# Keyspace\r\ndb0:keys=30,expires=0,avg_ttl=0\r\n"));
-        let Reply::Text(all) = info(&status, &GatewayOptions::default(), (7, true), &[]) else { panic!("no text") };
+        let Reply::Text(all) = info(&status, &GatewayOptions::default(), (7, Some(true)), &[]) else {
+            panic!("no text")
+        };
         let all = String::from_utf8_lossy(&all).into_owned();
         assert!(all.contains("\r\n\r\n# Clients\r\n") && all.contains("\r\ncluster_enabled:1\r\n"), "{all}");
     }

@@ -18,8 +18,18 @@ use crate::gateway::redis::together::{self, Ended, Joint, check_slots};
 use crate::telemetry::traffic::Verb;
 
 impl Client {
+    /// Whether keys have hash slots; `None` if this node knows no cluster yet. Commands that have arrived together wait
+    /// for one only once.
+    pub(super) async fn has_hash_slots(&mut self) -> Option<bool> {
+        let core = &*self.shared.core;
+        let known = if self.gave_up { cluster::has_hash_slots(core) } else { cluster::awaited_hash_slots(core).await };
+        self.gave_up |= known.is_none();
+        self.session.is_in_cluster = known.unwrap_or(self.session.is_in_cluster);
+        known
+    }
+
     pub(super) async fn watch(&mut self, keys: Vec<Key>) -> Result<Reply, Failure> {
-        self.session.is_in_cluster = cluster::has_hash_slots(&*self.shared.core);
+        self.has_hash_slots().await.ok_or_else(loading)?;
         for key in self.session.may_watch(keys)? {
             let read = Operation::Get { key: key.clone(), consistency: Consistency::Linearizable };
             let version = match self.shared.submit(read, TIMEOUT).await {
@@ -50,6 +60,10 @@ impl Client {
         }
         let steps = together::steps(&commands).unwrap_or_default();
         let keys: BTreeSet<&Key> = steps.iter().flat_map(Joint::keys).collect();
+        if keys.len() > 1 && self.has_hash_slots().await.is_none() {
+            self.tell(loading().into(), Verb::Other, begun.elapsed());
+            return Ok(());
+        }
         let is_on_keys = |command: &Command| matches!(command, Command::One(..) | Command::Many(..));
         let is_divided = keys.len() > 1 || keys.len() == 1 && !commands.iter().all(is_on_keys);
         let is_joint = is_divided
@@ -133,7 +147,10 @@ impl Client {
         watched: &[Watched],
         joint: &Joint,
     ) -> Result<Option<Vec<Reply>>, Failure> {
-        check_slots(cluster::has_hash_slots(&*self.shared.core), &joint.keys())?;
+        let keys = joint.keys();
+        if !keys.is_empty() {
+            check_slots(self.has_hash_slots().await.ok_or_else(loading)?, &keys)?;
+        }
         match together::execute(&self.shared, &mut self.asker, watched, joint).await? {
             Ended::Changed => Ok(None),
             Ended::Done(replies, copies) => {
@@ -142,4 +159,9 @@ impl Client {
             }
         }
     }
+}
+
+/// Not `LOADING`, after which some libraries resend a whole pipeline.
+fn loading() -> Failure {
+    cluster::loading("UNAVAILABLE")
 }
