@@ -8,12 +8,13 @@ mod limits;
 #[allow(dead_code, reason = "other tests ask for more")]
 mod mock_core;
 #[path = "redis/nodes.rs"]
-#[allow(dead_code, reason = "not all of it has a test yet")]
 mod nodes;
 #[path = "support/resp.rs"]
 mod resp;
 #[path = "redis/secured.rs"]
 mod secured;
+#[path = "redis/writes.rs"]
+mod writes;
 
 use jumpgate::api::{ContentType, Key, Operation, Precondition, PutMode, Response};
 use jumpgate::base::{Blob, Level};
