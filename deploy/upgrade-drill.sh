@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Upgrades a cluster of five processes under load and checks that nothing is lost: `deploy/upgrade-drill.sh OLD NEW`.
 #
-# OLD and NEW are two jumpgate programs, the previous release and this one. All nodes begin with OLD. They are
+# OLD and NEW are two jumpgate programs, an earlier release and this one. All nodes begin with OLD. They are
 # replaced by NEW one by one, with one killed in between, then by OLD, then by NEW again. Then the upgrade is
 # finished, and a process of OLD has to be refused. Meanwhile one client writes, one watches every change, and files
 # are stored. After each round every record is compared. At the end every acknowledged write has to be there, and the
@@ -152,7 +152,7 @@ back_and_forth() {
     start n4 "$old"
     wait_until_whole "after the death of n4" || exit 1
     if "$program" upgrade --finish --yes >/dev/null 2>"$work/refused"; then
-        die "the upgrade could be finished while nodes of the release before were there"
+        die "the upgrade could be finished while nodes of the earlier release were there"
     fi
     round "all nodes become new" "$new"
     round "all nodes become old again" "$old"
@@ -164,7 +164,7 @@ round "all nodes become new" "$new"
 "$program" upgrade --finish --yes >&2
 compare "after the upgrade was finished"
 
-say "a node of the release before comes back"
+say "a node of the earlier release comes back"
 stop -TERM n5
 start n5 "$old"
 for _ in $(seq 50); do

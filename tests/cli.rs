@@ -10,6 +10,8 @@ mod change;
 mod import;
 #[path = "cli/mock_gateway.rs"]
 mod mock_gateway;
+#[path = "cli/released.rs"]
+mod released;
 #[path = "support/scratch.rs"]
 mod scratch;
 #[path = "cli/terminal.rs"]

@@ -14,6 +14,8 @@ use jumpgate::sim::{World, WorldOptions, is_whole};
 
 const PATIENCE: Duration = Duration::from_secs(10);
 const NODES: usize = 3;
+/// The level of each earlier release, with its name.
+const RELEASED: [(Level, &str); 2] = [(Level::FIRST, "0.1.0"), (Level::SECOND, "0.2.0")];
 
 fn world(releases: [Level; NODES], seed: u64) -> World {
     let mut world = World::new(WorldOptions { releases: releases.to_vec(), ..WorldOptions::default() }, seed);
@@ -69,30 +71,36 @@ fn levels(world: &World) -> Vec<Level> {
 fn a_new_cluster_begins_at_the_highest_level_that_all_founders_speak() {
     for seed in 0..10 {
         assert_eq!(levels(&world([Level::NEWEST; NODES], seed)), [Level::NEWEST; NODES], "seed {seed}");
-        let mixed = world([Level::NEWEST, Level::FIRST, Level::NEWEST], seed);
-        assert_eq!(levels(&mixed), [Level::FIRST; NODES], "seed {seed}");
+        for (earlier, _) in RELEASED {
+            let mixed = world([Level::NEWEST, earlier, Level::NEWEST], seed);
+            assert_eq!(levels(&mixed), [earlier; NODES], "seed {seed}");
+        }
     }
 }
 
 #[test]
 fn an_upgrade_goes_node_by_node_back_and_forth_and_ends_when_all_nodes_know_the_level() {
-    let mut world = world([Level::FIRST; NODES], 1);
-    for (round, speaks) in [Level::NEWEST, Level::FIRST, Level::NEWEST].into_iter().enumerate() {
+    RELEASED.into_iter().for_each(upgrade_back_and_forth);
+}
+
+fn upgrade_back_and_forth((earlier, release): (Level, &str)) {
+    let mut world = world([earlier; NODES], 1);
+    for (round, speaks) in [Level::NEWEST, earlier, Level::NEWEST].into_iter().enumerate() {
         for slot in (0..NODES as u8).map(Slot) {
             if slot == Slot(2) && speaks == Level::NEWEST {
                 lead(&mut world, "n1");
                 let refused = finish(&mut world, false).expect_err("n3 is behind");
-                assert!(refused.to_string().contains("n3 runs 0.1.0"), "{refused}");
+                assert!(refused.to_string().contains(&format!("n3 runs {release}")), "{refused}");
             }
             replace(&mut world, slot, speaks);
             assert!(world.run_until(PATIENCE, is_whole), "{slot} did not come back: {:?}", world.complaints());
             write(&mut world, slot, &format!("{round} {slot}"));
-            assert_eq!(levels(&world), [Level::FIRST; NODES], "no operator has finished the upgrade");
+            assert_eq!(levels(&world), [earlier; NODES], "no operator has finished the upgrade");
         }
     }
     let plan = finish(&mut world, true).expect("a plan");
     assert!(plan.steps.iter().any(|step| step.contains("no way back")), "{plan:?}");
-    assert_eq!(levels(&world), [Level::FIRST; NODES], "it was a plan");
+    assert_eq!(levels(&world), [earlier; NODES], "it was a plan");
     finish(&mut world, false).expect("every node knows it");
     assert!(world.run_until(PATIENCE, |world| levels(world) == [Level::NEWEST; NODES]));
     assert!(is_there(&mut world, "2 s2"), "keys stay where they are");
@@ -101,17 +109,21 @@ fn an_upgrade_goes_node_by_node_back_and_forth_and_ends_when_all_nodes_know_the_
     assert!(world.complaints().is_empty(), "{:?}", world.complaints());
 }
 
-/// An old process replaces n3 after the upgrade was finished. It must be refused and reported.
 #[test]
 fn a_process_that_is_too_old_is_refused_and_named() {
+    RELEASED.into_iter().for_each(come_back_too_old);
+}
+
+/// An old process replaces n3 after the upgrade was finished. It must be refused and reported.
+fn come_back_too_old((earlier, release): (Level, &str)) {
     let mut world = world([Level::NEWEST; NODES], 2);
-    replace(&mut world, Slot(2), Level::FIRST);
+    replace(&mut world, Slot(2), earlier);
     world.run(Duration::from_secs(5));
     assert!(world.node(Slot(2)).is_some_and(|node| node.view().settings.is_none()), "it was let in");
     let leader = world.leader().expect("the others are a majority");
     let local = world.clock(leader);
     let status = world.node(leader).expect("it lives").control().status(local);
-    assert_eq!(status.nodes[2].too_old.as_deref(), Some("0.1.0"), "{status:?}");
+    assert_eq!(status.nodes[2].too_old.as_deref(), Some(release), "{status:?}");
     write(&mut world, Slot(0), "in the meantime");
     replace(&mut world, Slot(2), Level::NEWEST);
     assert!(world.run_until(PATIENCE, is_whole), "the right release is let in");
