@@ -81,7 +81,7 @@ pub fn write(change: &Change) -> Option<String> {
         Change::Ttl(Some(ttl_ms)) => Some(format!(r#"{{"ttl":"{ttl_ms}ms"}}"#)),
         Change::Add(number) => Some(format!(r#"{{"add":{number}}}"#)),
         Change::Append(bytes) => Some(format!(r#"{{"append":"{}"}}"#, to_base64(bytes))),
-        Change::Put { .. } | Change::Delete | Change::AddWhole(_) => None,
+        Change::Put { .. } | Change::Delete | Change::AddWhole(_) | Change::Rewrite { .. } => None,
     }
 }
 

@@ -158,6 +158,10 @@ fn add_change(change: &Change, mut field: impl FnMut(&[u8])) {
             field(format!("{mode:?} {ttl_ms:?} {content_type:?}").as_bytes());
             field(&xxh3_128(value).to_le_bytes());
         }
+        Change::Rewrite { value, content_type, expiry_of } => {
+            field(format!("rewrite {expiry_of:?} {content_type:?}").as_bytes());
+            field(&xxh3_128(value).to_le_bytes());
+        }
         Change::Delete => field(b"delete"),
         Change::AddWhole(number) => field(format!("add whole {number}").as_bytes()),
     }

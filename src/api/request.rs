@@ -118,6 +118,37 @@ pub enum Change {
     Delete,
     /// Adds this to the whole number that it holds, as Redis does: it refuses any other text. It has no JSON form.
     AddWhole(i64),
+    /// Replaces it, and keeps an expiry exactly. It has no JSON form.
+    Rewrite {
+        /// The new value.
+        value: Blob,
+        /// The type of the value.
+        content_type: Option<ContentType>,
+        /// The value expires when that of this key would have. This is the key itself, or another one of the same batch.
+        expiry_of: Key,
+    },
+}
+
+impl Change {
+    /// The first level at which all nodes know the change.
+    #[must_use]
+    pub const fn level(&self) -> Level {
+        match self {
+            Self::Ttl(_) | Self::Add(_) | Self::Append(_) | Self::Put { .. } | Self::Delete | Self::AddWhole(_) => {
+                Level::SECOND
+            }
+            Self::Rewrite { .. } => Level::THIRD,
+        }
+    }
+
+    /// The bytes that it brings for the value.
+    #[must_use]
+    pub const fn value(&self) -> Option<&Blob> {
+        match self {
+            Self::Append(value) | Self::Put { value, .. } | Self::Rewrite { value, .. } => Some(value),
+            Self::Ttl(_) | Self::Add(_) | Self::Delete | Self::AddWhole(_) => None,
+        }
+    }
 }
 
 /// Which value the answer to a change includes.
@@ -138,7 +169,20 @@ impl Operation {
     pub const fn level(&self) -> Level {
         match self {
             Self::Get { .. } | Self::Put { .. } | Self::Delete { .. } | Self::List { .. } => Level::FIRST,
-            Self::Change { .. } | Self::Batch(_) => Level::SECOND,
+            Self::Change { change, .. } => change.level(),
+            Self::Batch(parts) => {
+                // A constant function can't use an iterator.
+                let (mut level, mut rest) = (Level::SECOND, parts.as_slice());
+                while let [part, others @ ..] = rest {
+                    if let Some(change) = &part.change
+                        && change.level().0 > level.0
+                    {
+                        level = change.level();
+                    }
+                    rest = others;
+                }
+                level
+            }
         }
     }
 

@@ -106,7 +106,9 @@ impl Client {
 
 const fn method(change: &Change) -> Method {
     match change {
-        Change::Ttl(_) | Change::Add(_) | Change::Append(_) | Change::AddWhole(_) => Method::PATCH,
+        Change::Ttl(_) | Change::Add(_) | Change::Append(_) | Change::AddWhole(_) | Change::Rewrite { .. } => {
+            Method::PATCH
+        }
         Change::Put { mode: PutMode::Upsert, .. } => Method::PUT,
         Change::Put { mode: PutMode::Create, .. } => Method::POST,
         Change::Delete => Method::DELETE,

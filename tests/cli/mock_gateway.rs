@@ -332,7 +332,9 @@ impl State {
                 entry.value = answer.clone().into_bytes();
                 headers.push(("content-type", "application/json".to_owned()));
             }
-            Change::Put { .. } | Change::Delete | Change::AddWhole(_) => unreachable!("they have no JSON form"),
+            Change::Put { .. } | Change::Delete | Change::AddWhole(_) | Change::Rewrite { .. } => {
+                unreachable!("they have no JSON form")
+            }
         }
         self.entries.insert(key, entry);
         let status = if !answer.is_empty() {

@@ -133,7 +133,9 @@ impl MockCore {
                 added = Some(sum.ok_or_else(|| Error::Conflict("no number".to_owned()))?);
                 (Blob::from(sum.expect("it was checked").to_string().into_bytes()), content_type, ttl_ms, mode)
             }
-            Change::AddWhole(_) => unreachable!("Redis clients count at nodes of a cluster at level 2"),
+            Change::AddWhole(_) | Change::Rewrite { .. } => {
+                unreachable!("Redis clients count at nodes of a cluster at level 2")
+            }
             Change::Append(more) => (Blob::from([&bytes[..], &more[..]].concat()), content_type, ttl_ms, mode),
             Change::Put { value, content_type, ttl_ms, mode } => (value, content_type, ttl_ms, mode),
             Change::Delete => {

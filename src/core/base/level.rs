@@ -35,7 +35,10 @@ impl Level {
                 "values are changed in one step (touch, add, append), and writes can return the old value",
                 "the feed tells evicted values from expired ones",
             ],
-            Self::THIRD => &["a copy that is called back knows which of its last writes the cluster has kept"],
+            Self::THIRD => &[
+                "transactions stay whole when a late copy takes over, also with three or more copies",
+                "Redis commands and scripts that keep an expiry keep it exactly",
+            ],
             _ => &[],
         }
     }

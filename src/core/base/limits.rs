@@ -9,6 +9,8 @@ pub const PARTITIONS_MAX: usize = 1 << 14;
 pub const DATAGRAM_BYTES_MAX: usize = 1200;
 /// A frame with its header. The largest value fits with its key and headers.
 pub const FRAME_BYTES_MAX: usize = 32 << 20;
+/// The effects of one atomic batch, with the whole new value of each key that it changes. They travel in one frame.
+pub const BATCH_EFFECTS_BYTES_MAX: usize = FRAME_BYTES_MAX - 4096;
 /// A key, in bytes of UTF-8.
 pub const KEY_BYTES_MAX: usize = 1024;
 /// A value, whatever the configuration allows, because a value travels in one frame.

@@ -207,6 +207,8 @@ rules! {
     KeysStayInPlace,
     /// A member may get a part of an atomic batch, and keep that as the next primary.
     BatchesTravelWhole,
+    /// A batch is ordered whose effects fit into no frame.
+    EffectsFitIntoFrames,
     /// A process that doesn't know the cluster's level is let in.
     MembersKnowTheLevel,
     /// A node that was paused acts at once on an old request for a forced recovery.
@@ -384,8 +386,8 @@ mod switch {
         /// remembered.
         pub const OF_WAITING: [Self; 1] = [Self::LateRequestsAreDropped];
 
-        /// `src/core/replica/tests/batch.rs` notices this. It needs a primary that dies between two messages.
-        pub const OF_BATCHES: [Self; 1] = [Self::BatchesTravelWhole];
+        /// `src/core/replica/tests/batch.rs` notices these. They need batches of megabytes.
+        pub const OF_BATCHES: [Self; 2] = [Self::BatchesTravelWhole, Self::EffectsFitIntoFrames];
 
         /// Rules of the feed. `tests/feed.rs` breaks them, too, because all its clusters have returning viewers. Only that
         /// test notices a breach of `NumbersRiseAfterLoss`, because an operator has to run `accept-loss` first.

@@ -87,7 +87,7 @@ impl PeerMessage {
             Self::Control(message) => message.level(),
             Self::Shard(_, ShardMessage::Replica(message)) => message.level(),
             Self::Shard(_, ShardMessage::Forward(forward)) => forward.request.operation.level(),
-            Self::Shard(_, ShardMessage::Asked { .. }) => Level::SECOND,
+            Self::Shard(_, ShardMessage::Asked { forward, .. }) => forward.request.operation.level().max(Level::SECOND),
             Self::EveryShard(message) => message.level(),
             Self::Answer(_, message) => message.level(),
         }

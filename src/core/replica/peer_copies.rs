@@ -8,7 +8,7 @@ use super::verify::Verifying;
 use super::{Output, ReplicaOptions};
 use crate::api::Key;
 use crate::base::rule::{Rule, requires};
-use crate::base::{ChangeNumber, Epoch, Instant, NodeId, PartitionRecord, Position, Seq, SlotSet, Version};
+use crate::base::{ChangeNumber, Epoch, Instant, NodeId, PartitionRecord, Position, Seq, SlotSet, Version, limits};
 use crate::store::{Effect, Table};
 
 /// The overhead of a scan's chunk, besides its records. Small partitions have many such chunks.
@@ -471,6 +471,16 @@ impl PeerCopy {
             // A member that has a part of a batch could become primary and keep only that.
             if bytes >= context.options.prepare_bytes && requires(Rule::BatchesTravelWhole, left == 0) {
                 break;
+            }
+            // A batch may fill a frame by itself.
+            if let Effect::BatchStart { count, .. } = *entry.effect
+                && !effects.is_empty()
+            {
+                let batch = context.tail.range(seq..=Seq(seq.0 + u64::from(count)));
+                let batch_bytes: usize = batch.map(|(_, entry)| entry.effect.bytes()).sum();
+                if bytes + batch_bytes > limits::BATCH_EFFECTS_BYTES_MAX {
+                    break;
+                }
             }
             left = entry.effect.left_after(left);
             bytes += entry.effect.bytes();

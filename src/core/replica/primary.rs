@@ -431,11 +431,11 @@ impl Replica {
         self.expire(now, unix_micros, out);
     }
 
-    /// Adds an effect of this epoch to the tail.
-    pub(super) fn append(&mut self, now: Instant, effect: Effect) -> Seq {
+    /// Adds an effect of this epoch to the tail. Its time to live counts from `received`.
+    pub(super) fn append(&mut self, received: Instant, effect: Effect) -> Seq {
         self.version_max = self.version_max.max(effect.version());
         let (key, marked) = (effect.key().cloned(), effect.marked());
-        let seq = self.tail.push(Entry { epoch: self.epoch, received: now, effect: Arc::new(effect) }).seq;
+        let seq = self.tail.push(Entry { epoch: self.epoch, received, effect: Arc::new(effect) }).seq;
         if let (Some(primary), Some(key)) = (&mut self.primary, key) {
             primary.pending.insert(key, seq);
             primary.pending_marks.extend(marked.map(|marked| (marked.once.key, seq)));

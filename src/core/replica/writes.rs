@@ -11,16 +11,23 @@ use crate::api::{
     BatchPart, Change, ContentType, Decimal, Done, Error, IdempotencyKey, Key, Once, Operation, PutMode, Response,
     Returns, Value,
 };
-use crate::base::rule::{Rule, holds, requires};
-use crate::base::{Blob, Instant, Level, RequestId, Version};
-use crate::store::{Effect, LastUse, Marked, Remembered, Stored};
+use crate::base::rule::{Rule, forbids, holds, requires};
+use crate::base::{Blob, Instant, Level, RequestId, Version, limits};
+use crate::store::{Effect, LastUse, Marked, Record, Remembered, Stored};
 
 /// The current value of a key, for a write.
 struct Current {
     bytes: Blob,
     content_type: Option<ContentType>,
-    ttl_ms: Option<u64>,
+    expires_at: Option<Instant>,
     version: Version,
+}
+
+/// An effect that is ready for the tail.
+struct Decided {
+    effect: Effect,
+    /// The moment from which its time to live counts.
+    since: Instant,
 }
 
 /// The current version and state of a key, without its value.
@@ -33,31 +40,32 @@ pub(super) struct Found {
 }
 
 impl Current {
-    /// For a write that gets the version `next`.
-    fn of_stored(now: Instant, stored: &Stored, next: Version) -> Self {
-        Self {
-            bytes: stored.to_blob(),
-            content_type: stored.content_type(),
-            ttl_ms: stored.expires_at().map(|at| rounded_ms(at.since(now), next)),
-            version: stored.version(),
-        }
+    fn of_stored(stored: &Stored) -> Self {
+        let (content_type, expires_at) = (stored.content_type(), stored.expires_at());
+        Self { bytes: stored.to_blob(), content_type, expires_at, version: stored.version() }
     }
 
-    /// The same for an uncommitted effect that arrived `age` ago.
-    fn of_effect(effect: &Effect, age: Duration, next: Version) -> Option<Self> {
-        let Effect::Put { value, content_type, version, ttl_ms, .. } = effect else { return None };
-        let left = ttl_ms.map(|ttl_ms| Duration::from_millis(ttl_ms).saturating_sub(age));
-        (left != Some(Duration::ZERO)).then(|| Self {
-            bytes: value.clone(),
-            content_type: content_type.clone(),
-            ttl_ms: left.map(|left| rounded_ms(left, next)),
-            version: *version,
-        })
+    fn of_record(Record { value, content_type, version, expires_at }: Record) -> Self {
+        Self { bytes: value, content_type, expires_at, version }
     }
 
-    fn into_value(self) -> Value {
-        let Self { bytes, content_type, ttl_ms, version } = self;
-        Value { bytes, version, content_type, expires_in_ms: ttl_ms, stale: false, degraded: false }
+    /// The whole milliseconds left, rounded up.
+    fn ttl_ms(&self, now: Instant) -> Option<u64> {
+        self.expires_at.map(|at| at.0.saturating_sub(now.0).div_ceil(1_000_000))
+    }
+
+    /// The effect that stores it. An effect has whole milliseconds, so they count from up to 1 ms before `now`. Then the
+    /// value ends exactly when it should, however often it is changed.
+    fn to_effect(&self, now: Instant, key: Key, marked: Option<Marked>) -> Decided {
+        let (value, content_type, ttl_ms) = (self.bytes.clone(), self.content_type.clone(), self.ttl_ms(now));
+        let since = self.expires_at.zip(ttl_ms).map_or(now, |(at, ttl_ms)| at - Duration::from_millis(ttl_ms));
+        Decided { effect: Effect::Put { key, value, content_type, version: self.version, ttl_ms, marked }, since }
+    }
+
+    fn into_value(self, now: Instant) -> Value {
+        let expires_in_ms = self.ttl_ms(now);
+        let Self { bytes, content_type, version, .. } = self;
+        Value { bytes, version, content_type, expires_in_ms, stale: false, degraded: false }
     }
 }
 
@@ -98,29 +106,28 @@ impl Replica {
         }
         let version = self.next_version(unix_micros);
         let mark = |done| once.map(|once| Marked { once, done });
-        let (effect, answer) = match operation {
+        let (Decided { effect, since }, answer) = match operation {
             Operation::Put { key, value, content_type, ttl_ms, .. } => {
                 let created = found.version.is_none();
                 let marked = mark(if created { Done::Created } else { Done::Replaced });
-                (
-                    Effect::Put { key, value, content_type, version, ttl_ms, marked },
-                    Answer::Written { version, created },
-                )
+                let effect = Effect::Put { key, value, content_type, version, ttl_ms, marked };
+                (Decided { effect, since: now }, Answer::Written { version, created })
             }
             Operation::Delete { key, .. } => {
                 let marked = mark(Done::Deleted);
-                (Effect::Delete { key, version, expired: false, marked }, Answer::Deleted { version })
+                let effect = Effect::Delete { key, version, expired: false, marked };
+                (Decided { effect, since: now }, Answer::Deleted { version })
             }
             Operation::Change { key, change, returns, .. } => {
                 match self.apply_change(now, key, change, (version, returns, once)) {
-                    Ok((effect, done, value)) => (effect, Answer::Changed { version, done, value }),
+                    Ok((decided, done, value)) => (decided, Answer::Changed { version, done, value }),
                     // The error shows the key's state, so that has to be committed first.
                     Err(error) => return self.refuse(request, Err(error), found.is_pending, out),
                 }
             }
             Operation::Get { .. } | Operation::List { .. } | Operation::Batch(_) => unreachable!("others take these"),
         };
-        let seq = self.append(now, effect);
+        let seq = self.append(since, effect);
         self.answer_once_committed(seq, request, answer);
         self.stream_soon(now, out);
     }
@@ -136,22 +143,23 @@ impl Replica {
         key: Key,
         change: Change,
         (version, returns, once): (Version, Returns, Option<Once>),
-    ) -> Result<(Effect, Done, Option<Value>), Error> {
-        let before = self.current(now, &key, version);
+    ) -> Result<(Decided, Done, Option<Value>), Error> {
+        let before = self.current(now, &key);
         let done = if before.is_some() { Done::Replaced } else { Done::Created };
-        let (bytes, content_type, ttl_ms) = match &before {
-            Some(before) => (before.bytes.clone(), before.content_type.clone(), before.ttl_ms),
+        let (bytes, content_type, expires_at) = match &before {
+            Some(before) => (before.bytes.clone(), before.content_type.clone(), before.expires_at),
             None => (Blob::default(), None, None),
         };
+        let after_ms = |ttl_ms: Option<u64>| ttl_ms.map(|ttl_ms| now + Duration::from_millis(ttl_ms));
         let (after, done) = match change {
-            Change::Ttl(ttl_ms) => (Some((bytes, content_type, ttl_ms)), done),
+            Change::Ttl(ttl_ms) => (Some((bytes, content_type, after_ms(ttl_ms))), done),
             Change::Add(number) => {
                 let known = if before.is_some() { Decimal::parse(&bytes) } else { Some(Decimal::default()) };
                 let known = known.ok_or_else(|| Error::Conflict("the value is no number to add to".to_owned()))?;
                 let sum = known.plus(number).ok_or_else(|| {
                     Error::Conflict(format!("the sum of {known} and {number} has more than 18 digits"))
                 })?;
-                (Some((Blob::from(sum.to_string().into_bytes()), content_type, ttl_ms)), Done::Added(sum))
+                (Some((Blob::from(sum.to_string().into_bytes()), content_type, expires_at)), Done::Added(sum))
             }
             Change::AddWhole(number) => {
                 let known = if before.is_some() { Decimal::parse_whole(&bytes) } else { Some(0) };
@@ -159,7 +167,7 @@ impl Replica {
                     Error::Conflict("the value is no whole number, or the sum is out of range".to_owned())
                 })?;
                 (
-                    Some((Blob::from(sum.to_string().into_bytes()), content_type, ttl_ms)),
+                    Some((Blob::from(sum.to_string().into_bytes()), content_type, expires_at)),
                     Done::Added(Decimal::whole(sum)),
                 )
             }
@@ -168,25 +176,30 @@ impl Replica {
                 if length > bytes_max {
                     return Err(Error::ValueTooLarge { bytes: length as u64, bytes_max: bytes_max as u64 });
                 }
-                (Some((Blob::from([&bytes[..], &more[..]].concat()), content_type, ttl_ms)), done)
+                (Some((Blob::from([&bytes[..], &more[..]].concat()), content_type, expires_at)), done)
             }
-            Change::Put { value, content_type, ttl_ms, .. } => (Some((value, content_type, ttl_ms)), done),
+            Change::Put { value, content_type, ttl_ms, .. } => (Some((value, content_type, after_ms(ttl_ms))), done),
+            Change::Rewrite { value, content_type, expiry_of } => {
+                let expires_at = match expiry_of == key {
+                    true => expires_at,
+                    false => self.current(now, &expiry_of).and_then(|other| other.expires_at),
+                };
+                (Some((value, content_type, expires_at)), done)
+            }
             Change::Delete => (None, Done::Deleted),
         };
         let marked = once.map(|once| Marked { once, done });
-        let (effect, after) = match after {
-            Some((value, content_type, ttl_ms)) => {
-                let after = Current { bytes: value.clone(), content_type: content_type.clone(), ttl_ms, version };
-                (Effect::Put { key, value, content_type, version, ttl_ms, marked }, Some(after))
-            }
-            None => (Effect::Delete { key, version, expired: false, marked }, None),
+        let after = after.map(|(bytes, content_type, expires_at)| Current { bytes, content_type, expires_at, version });
+        let decided = match &after {
+            Some(after) => after.to_effect(now, key, marked),
+            None => Decided { effect: Effect::Delete { key, version, expired: false, marked }, since: now },
         };
         let told = match returns {
             Returns::Nothing => None,
             Returns::Before => before,
             Returns::After => after,
         };
-        Ok((effect, done, told.map(Current::into_value)))
+        Ok((decided, done, told.map(|told| told.into_value(now))))
     }
 
     /// The current version of `key` for a write, by the last effect on it, committed or not.
@@ -209,25 +222,13 @@ impl Replica {
         Found { version, is_pending: true, has_run_out }
     }
 
-    fn current(&self, now: Instant, key: &Key, next: Version) -> Option<Current> {
-        match self.last_ordered(key) {
-            Some(entry) => Current::of_effect(&entry.effect, now.since(entry.received), next),
-            None => {
-                let stored = self.table.read(key).filter(|stored| !stored.is_expired(now))?;
-                Some(Current::of_stored(now, stored, next))
-            }
-        }
+    fn current(&self, now: Instant, key: &Key) -> Option<Current> {
+        let current = match self.last_ordered(key) {
+            Some(entry) => Record::of(entry.received, &entry.effect).map(Current::of_record),
+            None => self.table.read(key).map(Current::of_stored),
+        };
+        current.filter(|current| current.expires_at.is_none_or(|at| at > now))
     }
-}
-
-/// The time left in whole milliseconds, rounded up or down so that it is right on average. Otherwise a counter with more
-/// than a thousand additions a second would never expire, or far too early. `next` differs for each write.
-fn rounded_ms(left: Duration, next: Version) -> u64 {
-    const NANOS: u64 = 1_000_000;
-    // The multiplier spreads versions that follow each other over the whole range.
-    let spread = ((next.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) * NANOS) >> 32;
-    let nanos = u64::try_from(left.as_nanos()).unwrap_or(u64::MAX);
-    (nanos.saturating_add(spread) / NANOS).max(1)
 }
 
 /// The refusal of `operation` for a key with this version; `None` if the operation is allowed.
@@ -263,9 +264,12 @@ pub(super) fn refusal(operation: &Operation, current: Option<Version>) -> Option
 // The primary checks all conditions, and then orders the changes one behind the other, each as a put or delete of its
 // own. A copy takes a Prepare as a whole, and acks only its end. So the commit point is never inside of a batch, and
 // every later primary has all of it or nothing.
+//
+// An effect has the whole new value, also if the request only changes its expiry or appends a byte. So a small request
+// can have effects that fit into no frame. It is refused, because no copy could ever ack them.
 
 /// What a batch does: its effects, and for each part the version and what was done.
-type Judged = (Vec<Effect>, Vec<Option<(Version, Done)>>);
+type Judged = (Vec<Decided>, Vec<Option<(Version, Done)>>);
 
 impl Replica {
     /// Does all changes, or none if a condition doesn't hold.
@@ -292,34 +296,31 @@ impl Replica {
         }
         let is_pending = parts.iter().any(|part| self.find(now, &part.key).is_pending);
         match self.judge(now, self.next_version(unix_micros), parts, once) {
-            Err((part, error)) => {
-                let error = Error::BatchRefused { part, detail: error.to_string() };
-                self.refuse(request, Err(error), is_pending, out);
-            }
+            Err(error) => self.refuse(request, Err(error), is_pending, out),
             Ok((effects, parts)) if effects.is_empty() => {
                 let copies = self.record.in_sync.len() as u8;
                 self.refuse(request, Ok(Response::Batch { parts, copies }), is_pending, out);
             }
             Ok((effects, parts)) => {
-                effects.into_iter().for_each(|effect| _ = self.append(now, effect));
+                effects.into_iter().for_each(|Decided { effect, since }| _ = self.append(since, effect));
                 self.answer_once_committed(self.tail.last().seq, request, Answer::Batch(parts));
             }
         }
         self.stream_soon(now, out);
     }
 
-    /// The effects and results of `parts`, or the index of the first part that fails and its error.
-    fn judge(
-        &self,
-        now: Instant,
-        first: Version,
-        parts: Vec<BatchPart>,
-        once: Option<Once>,
-    ) -> Result<Judged, (u16, Error)> {
+    /// The effects and results of `parts`, or why none of them is done.
+    fn judge(&self, now: Instant, first: Version, parts: Vec<BatchPart>, once: Option<Once>) -> Result<Judged, Error> {
         let (mut version, mut effects, mut told) = (first, Vec::with_capacity(parts.len() + 1), Vec::new());
-        effects.push(Effect::BatchStart { version, count: 0 });
+        let start = |count| Effect::BatchStart { version: first, count };
+        let mut bytes = start(0).bytes();
+        effects.push(Decided { effect: start(0), since: now });
         for (index, BatchPart { key, change, precondition }) in parts.into_iter().enumerate() {
-            let refused = |error| (index as u16, error);
+            let refused = |error: Error| match error {
+                // Gateways take a refused batch for a lost race, and try again.
+                Error::ValueTooLarge { .. } => error,
+                _ => Error::BatchRefused { part: index as u16, detail: error.to_string() },
+            };
             let current = self.find(now, &key).version;
             let Some(change) = change else {
                 if !precondition.holds(current) {
@@ -337,21 +338,27 @@ impl Replica {
                     let Operation::Change { key, change, returns, .. } = operation else { continue };
                     version = version.next();
                     let judged = self.apply_change(now, key, change, (version, returns, None));
-                    let (effect, done, _) = judged.map_err(refused)?;
-                    effects.push(effect);
+                    let (decided, done, _) = judged.map_err(refused)?;
+                    bytes += decided.effect.bytes();
+                    if forbids(Rule::EffectsFitIntoFrames, bytes > limits::BATCH_EFFECTS_BYTES_MAX) {
+                        let bytes_max = limits::BATCH_EFFECTS_BYTES_MAX as u64;
+                        return Err(Error::ValueTooLarge { bytes: bytes as u64, bytes_max });
+                    }
+                    effects.push(decided);
                     told.push(Some((version, done)));
                 }
             }
         }
         // A copy that has the last change has all of them, so the idempotency key goes with that.
-        if let Some(Effect::Put { marked, .. } | Effect::Delete { marked, .. }) = effects.last_mut()
+        if let Some(Effect::Put { marked, .. } | Effect::Delete { marked, .. }) =
+            effects.last_mut().map(|last| &mut last.effect)
             && let Some((_, done)) = told.iter().copied().flatten().last()
         {
             *marked = once.map(|once| Marked { once, done });
         }
         match effects.len() - 1 {
             0 => effects.clear(),
-            count => effects[0] = Effect::BatchStart { version: first, count: count as u16 },
+            count => effects[0].effect = start(count as u16),
         }
         Ok((effects, told))
     }

@@ -135,7 +135,7 @@ impl Effect {
         }
     }
 
-    /// Its size in memory and, roughly, on the wire.
+    /// Its size in memory. On the wire it takes no more, with its epoch.
     #[inline]
     #[must_use]
     pub fn bytes(&self) -> usize {

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bincode::Encode;
 use thiserror::Error;
 use tokio::sync::Notify;
+use tracing::error;
 
 use crate::base::Priority;
 use crate::codec::{CodecError, Envelope, Payload, frame};
@@ -94,14 +95,19 @@ impl Outbox {
     /// Appends `message` to a priority, for a frame with `envelope`.
     ///
     /// # Errors
-    /// If the queue is full (counted), or the message is too large for a frame.
+    /// If the queue is full (counted), or the message is too large for a frame (logged).
     pub fn push<T: Encode>(&self, priority: Priority, envelope: &Envelope, message: &T) -> Result<(), PushError> {
         let was_empty = {
             let mut queue = self.lock();
             let was_empty = queue.chunks[priority as usize].is_empty();
             if let Err(error) = queue.append(priority, envelope, message, self.bytes_max) {
-                if matches!(error, PushError::Full { .. }) {
-                    self.counters.messages_refused.add(1);
+                drop(queue);
+                match error {
+                    PushError::Full { .. } => self.counters.messages_refused.add(1),
+                    // The limits of requests and effects are meant to rule this out.
+                    PushError::Codec(error) => {
+                        error!(peer = %envelope.to.slot, "a message can't be sent, which is a bug: {error}");
+                    }
                 }
                 return Err(error);
             }

@@ -237,7 +237,9 @@ impl ShardCore {
 /// How many bytes a change adds at most.
 fn grows_by(key: &Key, change: &Change) -> usize {
     match change {
-        Change::Put { value, .. } | Change::Append(value) => key.as_bytes().len() + value.len(),
+        Change::Put { value, .. } | Change::Append(value) | Change::Rewrite { value, .. } => {
+            key.as_bytes().len() + value.len()
+        }
         Change::Add(_) | Change::AddWhole(_) => key.as_bytes().len(),
         Change::Ttl(_) | Change::Delete => 0,
     }

@@ -11,6 +11,8 @@ use crate::base::rule::{Rule, forbids, holds, requires};
 use crate::base::{
     Epoch, FollowerMode, Instant, KeyHash, Level, NodeId, PartitionId, RequestId, ShardId, SlotSet, limits,
 };
+use crate::codec::encoded_bytes;
+use crate::codec::frame::MESSAGE_BYTES_MAX;
 use crate::node::message::{AnswerMessage, Forward, PeerMessage, ShardMessage};
 use crate::replica;
 use crate::replica::Replica;
@@ -32,11 +34,12 @@ impl ShardCore {
             }
         }
         match &request.operation {
-            Operation::Put { value, .. }
-            | Operation::Change { change: Change::Put { value, .. } | Change::Append(value), .. }
-                if value.len() > options.value_bytes_max =>
-            {
-                Err(Error::ValueTooLarge { bytes: value.len() as u64, bytes_max: options.value_bytes_max as u64 })
+            operation if value_bytes(operation) > options.value_bytes_max => {
+                let bytes = value_bytes(operation) as u64;
+                Err(Error::ValueTooLarge { bytes, bytes_max: options.value_bytes_max as u64 })
+            }
+            Operation::Change { key, change: Change::Rewrite { expiry_of, .. }, .. } if expiry_of != key => {
+                Err(foreign_expiry(expiry_of))
             }
             Operation::Batch(parts) => self.check_batch(parts),
             Operation::List { limit, .. } if *limit == 0 || *limit as usize > limits::PAGE_ITEMS_MAX => {
@@ -216,16 +219,26 @@ impl ShardCore {
 
     /// A message didn't fit into the queue to node `to`. A forwarded request in it never left this node and is refused.
     /// An answer is kept, because no node asks for it again. Senders repeat everything else.
+    ///
+    /// A request or an answer that fits into no frame never will, so its client gets an error at once.
     pub fn handle_unsent(&mut self, to: NodeId, message: PeerMessage, until: Instant) {
+        let fits = encoded_bytes(&message).is_ok_and(|bytes| bytes <= MESSAGE_BYTES_MAX);
         let forward = match message {
             PeerMessage::Shard(_, ShardMessage::Forward(forward) | ShardMessage::Asked { forward, .. }) => forward,
+            PeerMessage::Answer(id, AnswerMessage::Forwarded(_)) if !fits => {
+                let error = Error::OutcomeUnknown("the answer is too large to be sent between nodes".to_owned());
+                return self.answer_until(until, to, id, AnswerMessage::Forwarded(Err(error)));
+            }
             PeerMessage::Answer(_, AnswerMessage::Forwarded(_)) => return self.keep_unsent(to, message, until),
             _ => return,
         };
         match self.in_flight.remove(&forward.id) {
             Some(InFlight::Forwarded { to, work }) => {
                 let name = self.options.name(to.slot);
-                let error = Error::Busy(format!("the queue to {name} is full"));
+                let error = match fits {
+                    true => Error::Busy(format!("the queue to {name} is full")),
+                    false => Error::BadRequest(format!("the request is too large to be sent to {name}")),
+                };
                 self.reply(work.origin, Err(error));
             }
             // Other nodes were asked, too.
@@ -520,10 +533,13 @@ impl ShardCore {
     /// Whether a batch is within the limits, and has each key once.
     fn check_batch(&self, parts: &[BatchPart]) -> Result<(), Error> {
         let options = &self.options;
-        let (bytes, bytes_max) = (parts.iter().map(value_bytes).sum::<usize>(), options.value_bytes_max);
         let mut keys = BTreeSet::new();
         let twice = parts.iter().find(|part| !keys.insert(part.key.as_bytes()));
         let longest = keys.iter().map(|key| key.len()).max().unwrap_or(0);
+        let foreign = parts.iter().find_map(|part| match &part.change {
+            Some(Change::Rewrite { expiry_of, .. }) if !keys.contains(expiry_of.as_bytes()) => Some(expiry_of),
+            _ => None,
+        });
         if parts.is_empty() || parts.len() > limits::BATCH_OPS_MAX {
             let most = limits::BATCH_OPS_MAX;
             Err(Error::BadRequest(format!("an atomic batch has 1 to {most} operations, and this one {}", parts.len())))
@@ -532,9 +548,8 @@ impl ShardCore {
         } else if longest > options.key_bytes_max {
             let most = options.key_bytes_max;
             Err(Error::BadRequest(format!("a key has {longest} bytes; at most {most} are allowed")))
-        } else if bytes > bytes_max {
-            // They travel in one message.
-            Err(Error::ValueTooLarge { bytes: bytes as u64, bytes_max: bytes_max as u64 })
+        } else if let Some(key) = foreign {
+            Err(foreign_expiry(key))
         } else if self.in_flight.len() + self.waiting.len() + self.gathers.len() >= options.requests_max {
             Err(Error::Busy(format!("{} requests are waiting", options.requests_max)))
         } else {
@@ -560,11 +575,20 @@ impl ShardCore {
     }
 }
 
-fn value_bytes(part: &BatchPart) -> usize {
-    match &part.change {
-        Some(Change::Put { value, .. } | Change::Append(value)) => value.len(),
-        _ => 0,
+/// The bytes that an operation brings for values. Those of a batch count together, because they travel in one message.
+fn value_bytes(operation: &Operation) -> usize {
+    let of = |change: &Change| change.value().map_or(0, |value| value.len());
+    match operation {
+        Operation::Put { value, .. } => value.len(),
+        Operation::Change { change, .. } => of(change),
+        Operation::Batch(parts) => parts.iter().filter_map(|part| part.change.as_ref()).map(of).sum(),
+        Operation::Get { .. } | Operation::Delete { .. } | Operation::List { .. } => 0,
     }
+}
+
+/// Only the keys of a write are known to be in its partition.
+fn foreign_expiry(key: &Key) -> Error {
+    Error::BadRequest(format!("a value can't take the expiry of {key}, which the write doesn't name"))
 }
 
 // ---- without a quorum -----------------------------------------------------------------------------------------------

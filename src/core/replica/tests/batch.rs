@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::api::{BatchPart, Change, Done, Match};
+use crate::codec::{encoded_bytes, frame::MESSAGE_BYTES_MAX};
 
 /// A put that may create or replace; a condition; and a delete.
 fn part(name: &str, change: Option<Change>, precondition: Precondition) -> BatchPart {
@@ -72,4 +73,65 @@ fn the_next_primary_has_all_of_a_batch() {
 fn a_batch_that_is_sent_in_parts_is_noticed() {
     let found = crate::base::rule::with_broken(Rule::BatchesTravelWhole, found_after_death);
     assert!(found.contains(&true) && found.contains(&false), "{found:?}");
+}
+
+/// Stores `count` values of 64 KiB. Then a write of almost 1 MiB and a batch that makes `change` to each value wait for the
+/// same flush. Returns the batch's answer, if it comes at once, and the size of the largest message.
+fn change_all(count: usize, change: &Change) -> (Option<Result<Response, Error>>, usize) {
+    let mut net = Net::new(2, &[0, 1], 2);
+    let names: Vec<String> = (0..count).map(|nth| nth.to_string()).collect();
+    let stored = value(64 << 10);
+    let all = |change: &Option<Change>| {
+        Operation::Batch(names.iter().map(|name| part(name, change.clone(), Precondition::NONE)).collect())
+    };
+    let Operation::Batch(parts) = all(&stored) else { unreachable!() };
+    for parts in parts.chunks(100) {
+        net.write(0, 1, Operation::Batch(parts.to_vec()));
+        net.deliver();
+    }
+    net.replies();
+    net.run(0, |replica, now, out| {
+        let before = Operation::Batch(vec![part("before", value(1000 << 10), Precondition::NONE)]);
+        replica.handle_write(now, CLOCK, RequestId(2), before, out);
+        replica.handle_write(now, CLOCK, RequestId(3), all(&Some(change.clone())), out);
+    });
+    let largest = net.wire.iter().map(|(_, _, message)| encoded_bytes(message).unwrap_or(usize::MAX)).max();
+    (net.replies().pop().map(|(_, answer)| answer), largest.expect("something is sent"))
+}
+
+#[test]
+fn a_batch_whose_effects_fit_into_no_frame_is_refused() {
+    for change in [Change::Ttl(Some(60_000)), Change::Append(Blob::from_static(b"x"))] {
+        let (answer, largest) = change_all(600, &change);
+        assert!(matches!(answer, Some(Err(Error::ValueTooLarge { .. }))), "{answer:?}");
+        assert!(largest <= MESSAGE_BYTES_MAX, "a message has {largest} bytes");
+    }
+    #[cfg(feature = "sim")]
+    {
+        let unlimited = || change_all(600, &Change::Ttl(None));
+        assert!(crate::base::rule::with_broken(Rule::EffectsFitIntoFrames, unlimited).1 > MESSAGE_BYTES_MAX);
+    }
+}
+
+#[test]
+fn a_batch_that_fills_a_frame_travels_alone() {
+    let (answer, largest) = change_all(510, &Change::Ttl(Some(60_000)));
+    assert_eq!(answer, None, "it waits for its commit");
+    assert!(((510 * 64) << 10..=MESSAGE_BYTES_MAX).contains(&largest), "a message has {largest} bytes");
+}
+
+#[test]
+fn no_effect_takes_more_on_the_wire_than_is_counted() {
+    let (key, version) = (key(&"k".repeat(1024)), Version(u64::MAX));
+    let once = Once::of_gateway(u64::MAX, u64::MAX);
+    let marked = Some(crate::store::Marked { once, done: Done::Added(crate::api::Decimal::whole(i64::MIN)) });
+    let content_type = Some(api::ContentType::new(&format!("text/{}", "x".repeat(250))).expect("a content type"));
+    let value = Blob::from(vec![0; 1 << 20]);
+    for effect in [
+        Effect::Put { key: key.clone(), value, content_type, version, ttl_ms: Some(u64::MAX), marked },
+        Effect::Delete { key, version, expired: false, marked },
+        Effect::BatchStart { version, count: u16::MAX },
+    ] {
+        assert!(encoded_bytes(&(Epoch(u64::MAX), &effect)).is_ok_and(|bytes| bytes <= effect.bytes()));
+    }
 }

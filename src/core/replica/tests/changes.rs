@@ -1,7 +1,7 @@
 //! Changes of a value in one step.
 
 use super::*;
-use crate::api::{Change, Decimal, Done, Returns};
+use crate::api::{BatchPart, Change, Decimal, Done, Returns};
 
 fn change(name: &str, change: Change, returns: Returns) -> Operation {
     Operation::Change { key: key(name), change, precondition: Precondition::NONE, returns }
@@ -59,19 +59,47 @@ fn whole_numbers_are_counted_and_any_other_text_is_refused() {
     }
 }
 
-/// Each addition takes over what is left, in whole milliseconds.
+fn rewrite(expiry_of: &str) -> Change {
+    Change::Rewrite { value: Blob::from_static(b"1"), content_type: None, expiry_of: key(expiry_of) }
+}
+
+fn deadline(net: &Net, slot: usize, name: &str) -> Option<Instant> {
+    net.replicas[slot].table.read(&key(name)).expect("it is there").expires_at()
+}
+
 #[test]
-fn a_counter_expires_in_time_however_often_it_counts() {
-    let mut net = Net::new(2, &[0, 1], 2);
-    asked(&mut net, change("n", Change::AddWhole(1), Returns::Nothing)).expect("it is counted");
-    asked(&mut net, change("n", Change::Ttl(Some(60_000)), Returns::Nothing)).expect("it is there");
-    for _ in 0..3000 {
-        net.now = net.now + Duration::from_micros(100);
+fn a_change_that_keeps_the_expiry_keeps_it_exactly() {
+    for keeping in [Change::AddWhole(1), Change::Append(Blob::from_static(b"1")), rewrite("n")] {
+        let mut net = Net::new(2, &[0, 1], 2);
         asked(&mut net, change("n", Change::AddWhole(1), Returns::Nothing)).expect("it is counted");
+        asked(&mut net, change("n", Change::Ttl(Some(60_000)), Returns::Nothing)).expect("it is there");
+        let end = net.now + Duration::from_secs(60);
+        for _ in 0..300 {
+            // The first change is uncommitted when the second one comes.
+            for request in 1..=2 {
+                net.now = net.now + Duration::from_micros(137);
+                net.write(0, request, change("n", keeping.clone(), Returns::Nothing));
+            }
+            net.deliver();
+            assert_eq!(deadline(&net, 0, "n"), Some(end), "{keeping:?}");
+        }
+        let at_backup = deadline(&net, 1, "n").expect("it expires");
+        assert!(at_backup >= end && at_backup.since(end) < Duration::from_millis(2), "{at_backup} is not {end}");
     }
-    let value = net.replicas[0].read(net.now, &key("n")).expect("it serves").expect("it is there");
-    let left = value.expires_in_ms.expect("it expires");
-    assert!((59_600..59_800).contains(&left), "after 300 ms of a minute {left} ms are left");
+}
+
+#[test]
+fn a_value_that_moves_to_another_key_takes_its_expiry_along() {
+    let mut net = Net::new(2, &[0, 1], 2);
+    asked(&mut net, put("from", "1")).expect("it is stored");
+    asked(&mut net, change("from", Change::Ttl(Some(60_000)), Returns::Nothing)).expect("it is there");
+    let end = deadline(&net, 0, "from");
+    net.now = net.now + Duration::from_micros(1500);
+    let part = |name, change| BatchPart { key: key(name), change: Some(change), precondition: Precondition::NONE };
+    asked(&mut net, Operation::Batch(vec![part("from", Change::Delete), part("to", rewrite("from"))])).expect("done");
+    assert_eq!(deadline(&net, 0, "to"), end);
+    asked(&mut net, change("new", rewrite("new"), Returns::Nothing)).expect("it is stored");
+    assert_eq!(deadline(&net, 0, "new"), None);
 }
 
 #[test]
