@@ -1,4 +1,6 @@
-//! Writes keep their word at a node that has just started, and without a quorum.
+//! Writes keep their word: at a node that has just started, without a quorum, and when they keep an expiry.
+
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use jumpgate::api::{Consistency, Operation, Response};
@@ -7,9 +9,9 @@ use jumpgate::config::Replicas;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use super::nodes::until;
+use super::nodes::{at_levels_from, until};
 use super::resp::Resp;
-use super::{Served, talk};
+use super::{Served, at_each_level, talk};
 
 /// The answer to the last of these commands, which are sent one by one.
 async fn last_answer(client: &mut Resp, commands: &[&str]) -> String {
@@ -112,4 +114,100 @@ async fn without_a_quorum_no_write_is_answered_from_the_old_copy() {
     ];
     talk(&mut client, &reads).await;
     assert!(client.ask("CLUSTER INFO").await.contains("cluster_state:fail"));
+}
+
+/// Commands that change the value of `{t}a` and keep its expiry. Each leaves a number there.
+const KEEPING: [&[&str]; 7] = [
+    &["SET {t}a 1 KEEPTTL", "APPEND {t}a 0"],
+    &["INCRBYFLOAT {t}a 0.5", "INCRBYFLOAT {t}a 0.5"],
+    &["SETRANGE {t}a 0 7"],
+    &["EVAL return(redis.call('incr',KEYS[1])) 1 {t}a"],
+    &["MULTI", "INCR {t}a", "INCR {t}b", "EXEC"],
+    &["RENAME {t}a {t}b", "RENAME {t}b {t}a"],
+    &["MULTI", "RENAME {t}a {t}b", "INCR {t}b", "COPY {t}b {t}c REPLACE", "SET {t}a 1", "RENAME {t}c {t}a", "EXEC"],
+];
+
+/// The earliest and the latest moment at which `{t}a` may end. They hold however slow the machine is.
+async fn end(client: &mut Resp) -> (Instant, Instant) {
+    let mut bounds = Vec::new();
+    for _ in 0..10 {
+        let (sent, answer) = (Instant::now(), client.ask("PTTL {t}a").await);
+        let left = Duration::from_millis(answer[1..].parse().unwrap_or_else(|_| panic!("it has no end: {answer}")));
+        bounds.push((sent + left - Duration::from_millis(1), Instant::now() + left));
+    }
+    bounds.into_iter().reduce(|one, other| (one.0.max(other.0), one.1.min(other.1))).expect("ten of them")
+}
+
+#[tokio::test]
+async fn a_change_that_keeps_the_expiry_keeps_it_exactly() {
+    // With one node, no other copy with its own clock takes over.
+    let served = Served::new().await;
+    let mut client = served.connect().await;
+    for commands in KEEPING {
+        assert_eq!(client.ask("SET {t}a 1 EX 1000").await, "OK");
+        let before = end(&mut client).await;
+        for _ in 0..50 {
+            let answer = last_answer(&mut client, commands).await;
+            assert!(!answer.contains('!'), "{commands:?}: {answer}");
+        }
+        let after = end(&mut client).await;
+        let moved = after.0.saturating_duration_since(before.1).max(before.0.saturating_duration_since(after.1));
+        assert_eq!(moved, Duration::ZERO, "{commands:?}");
+    }
+}
+
+#[test]
+fn a_busy_key_ends() {
+    at_each_level(async |served| {
+        let mut client = served.connect().await;
+        // The others need hash slots.
+        for commands in if served.level == Level::FIRST { &KEEPING[..3] } else { &KEEPING } {
+            assert_eq!(client.ask("SET {t}a 1 EX 1000").await, "OK");
+            let answer = last_answer(&mut client, commands).await;
+            assert!(!answer.contains('!'), "{commands:?}: {answer}");
+            talk(&mut client, &[("TTL {t}a", ":900..=1000"), ("PEXPIRE {t}a 50", ":1")]).await;
+            let begun = Instant::now();
+            // Once it has ended, it is missing or is created without an end.
+            while !client.ask("PTTL {t}a").await.starts_with(":-") {
+                assert!(begun.elapsed() < Duration::from_secs(30), "{commands:?}");
+                last_answer(&mut client, commands).await;
+            }
+        }
+    });
+}
+
+#[test]
+fn transactions_that_meet_each_other_are_repeated() {
+    at_levels_from(Level::SECOND, async |served| {
+        let transfers = async |node| {
+            let (mut client, mut done) = (served.connect_to(node).await, 0);
+            while done < 20 {
+                let answer = last_answer(&mut client, &["MULTI", "DECR {t}a", "INCR {t}b", "EXEC"]).await;
+                assert!(answer.starts_with("[:-") || answer.starts_with("!UNAVAILABLE "), "{answer}");
+                done += usize::from(answer.starts_with('['));
+            }
+        };
+        assert_eq!(served.connect().await.ask("SET {t}a 0 EX 1000").await, "OK");
+        join_all((0..3).map(transfers)).await;
+        let lines = [("MGET {t}a {t}b", "[\"-60\", \"60\"]"), ("TTL {t}a", ":900..=1001")];
+        talk(&mut served.connect().await, &lines).await;
+    });
+}
+
+#[tokio::test]
+async fn a_transaction_that_is_too_large_to_replicate_is_refused_and_blocks_nothing() {
+    let served = Served::cluster(3, Level::NEWEST, |_| {}).await;
+    let mut client = served.connect().await;
+    let (keys, value) = (|| (0..600).map(|nth| format!("{{t}}{nth}")), "v".repeat(64 << 10));
+    for key in keys() {
+        assert_eq!(client.ask(&format!("SET {key} {value}")).await, "OK");
+    }
+    let expires: Vec<String> = keys().map(|key| format!("EXPIRE {key} 1000")).collect();
+    let commands: Vec<&str> = ["MULTI"].into_iter().chain(expires.iter().map(String::as_str)).chain(["EXEC"]).collect();
+    // At the primary the reads need no network, so they end in time on a busy machine.
+    let slot = usize::from(jumpgate::base::hash_slot(b"t"));
+    let primary = served.core(0).slot_map().and_then(|map| map.by_hash_slot().nth(slot)).expect("it has one");
+    let answer = last_answer(&mut served.connect_to(primary.index()).await, &commands).await;
+    assert!(answer.starts_with("!ERR ") && answer.contains("too large"), "{answer}");
+    talk(&mut client, &[("TTL {t}0", ":-1"), ("SET {t}0 next", "OK")]).await;
 }

@@ -2,12 +2,10 @@
 //!
 //! An [`Edit`] is pure: it changes a [`State`] and returns the answer. [`super::task`] reads and writes the record.
 
-use std::time::Duration;
-
 use super::reply::{Failure, Reply};
 use super::strings;
-use crate::api::{ContentType, Value};
-use crate::base::{Blob, Rng};
+use crate::api::{ContentType, Key, Value};
+use crate::base::Blob;
 use crate::gateway::call::TTL_MS_MAX;
 
 /// The content of a key, and whether it has changed.
@@ -17,6 +15,10 @@ pub(super) struct State {
     pub(super) is_changed: bool,
     /// Whether the value has changed, not just its time to live.
     pub(super) has_new_value: bool,
+    /// What the key held when it was read, if that expires.
+    pub(super) before: Option<Record>,
+    /// The key that a [`Left::Read`] was read from, if the record was renamed or copied.
+    pub(super) expiry_of: Option<Key>,
 }
 
 /// A value. Its content type stays until it is replaced.
@@ -125,29 +127,17 @@ impl Left {
             Self::Read(ms) | Self::New(ms) => ms,
         }
     }
-
-    /// The time to live for a write that is sent `elapsed` after the read. A time that was read is shortened by
-    /// `elapsed`, because a read and a write take about as long to reach the primary. Rounding to milliseconds is
-    /// random. Otherwise a counter with a thousand increments a second would expire far too early, or never.
-    pub(super) fn now(self, elapsed: Duration, random: &mut Rng) -> u64 {
-        let ms = match self {
-            Self::New(ms) => return ms,
-            Self::Read(ms) => ms,
-        };
-        let micros = ms.saturating_mul(1000) + 500 + random.below(1000);
-        let elapsed = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
-        (micros.saturating_sub(elapsed) / 1000).max(1)
-    }
 }
 
 impl State {
     /// What a key holds, before any change.
-    pub(super) const fn of(record: Option<Record>) -> Self {
-        Self { record, is_changed: false, has_new_value: false }
+    pub(super) fn of(record: Option<Record>) -> Self {
+        let before = record.as_ref().filter(|record| record.left.is_some()).cloned();
+        Self { record, before, ..Self::default() }
     }
 
     pub(super) fn put(&mut self, record: Option<Record>) {
-        *self = Self { record, is_changed: true, has_new_value: true };
+        (self.record, self.is_changed, self.has_new_value) = (record, true, true);
     }
 
     /// Changes the time to live of an existing value.
@@ -359,18 +349,5 @@ mod tests {
         assert_eq!(delete(When::Other(Box::new(Blob::from_static(b"v")))), (Reply::Number(0), true));
         let missing = Edit::Delete { when: When::Other(Box::default()) }.apply(&mut State::default(), CONTEXT);
         assert_eq!(missing, Reply::Number(0));
-    }
-
-    #[test]
-    fn what_a_counter_has_left_neither_grows_nor_shrinks_by_counting() {
-        let mut random = Rng::new(9);
-        let mut now = |left: Left| left.now(Duration::from_micros(2_250), &mut random);
-        let ten_thousand = 10_000;
-        let sum: u64 = (0..ten_thousand).map(|_| now(Left::Read(60_000))).sum();
-        // It was read 2.25 ms ago, and rounded down by half a millisecond on average.
-        let mean_us = sum * 1000 / ten_thousand;
-        assert!(mean_us.abs_diff(60_000_500 - 2_250) < 50, "{mean_us}");
-        assert_eq!(now(Left::New(5)), 5);
-        assert_eq!(now(Left::Read(1)), 1, "nothing is stored without an end by that");
     }
 }

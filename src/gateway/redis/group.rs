@@ -20,7 +20,7 @@ use super::edit::{Context, Edit};
 use super::reply::{Failure, Reply};
 use super::task::{End, Next, Task, World};
 use crate::api::{Key, Request};
-use crate::base::{Level, Rng};
+use crate::base::Rng;
 use crate::gateway::clock::now;
 use crate::gateway::shared::{Arrival, GRACE, wait};
 use crate::service::{Answer, Core};
@@ -55,8 +55,7 @@ impl Asker {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now_ms = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
         let context = Context { now_ms, value_bytes_max: self.value_bytes_max };
-        let has_changes = core.level() >= Level::SECOND;
-        World { now: now(), context, random: &mut self.random, marks: &self.common.marks, has_changes }
+        World { now: now(), context, random: &mut self.random, marks: &self.common.marks, level: core.level() }
     }
 }
 

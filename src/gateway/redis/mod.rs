@@ -13,6 +13,7 @@
 //! | `edit`, `strings` | the effect of commands on one key; each type has its own file | yes |
 //! | `number`, `glob` | numbers in values, and patterns of keys | yes |
 //! | `task` | translates commands on one key into requests | yes |
+//! | `expiry` | chooses the write that keeps a key's expiry | yes |
 //! | `group` | executes commands together | |
 //! | `together` | commands on several keys that are done together | |
 //! | `scan`, `info` | commands on all keys, and on the node | |
@@ -37,6 +38,7 @@ mod client;
 mod cluster;
 mod command;
 mod edit;
+mod expiry;
 mod glob;
 mod group;
 mod info;

@@ -8,7 +8,7 @@
 //! SET a 1 NX, XX; DEL a   ─▶ Put or Delete with a condition                    ─▶ OK, nil, 1, 0
 //! INCR a; EXPIRE a 60     ─▶ Change, if the cluster has level 2                ─▶ 7, 1, 0
 //! any other               ─▶ Get ─▶ apply ─▶ no change                         ─▶ answers
-//!                             ▲         └─▶ Put or Delete if the version is the same ─▶ answers
+//!                             ▲         └─▶ a write if the version is the same ───────▶ answers
 //!                             └────────────────── another version ◀┘
 //! ```
 //!
@@ -25,13 +25,14 @@ use std::time::Duration;
 use smallvec::SmallVec;
 
 use super::edit::{Context, Edit, Left, Life, Only, Record, State, When};
+use super::expiry::{Reads, Writing};
 use super::reply::{Failure, Reply};
 use super::strings::{self, Told};
 use crate::api::{
     Change, Consistency, Done, Error, Key, Match, Once, Operation, Outcome, Precondition, PutMode, Response, Retry,
     Returns, Value,
 };
-use crate::base::{Instant, Rng, Version};
+use crate::base::{Instant, Level, Rng, Version};
 use crate::gateway::shared::{is_degraded, no_quorum};
 
 /// Partitions remember marks for longer than this. So a refusal within it proves that no earlier attempt has run.
@@ -59,8 +60,9 @@ pub(super) struct Task {
     /// The version that the key must still have, or `Some(None)` if it must still be missing.
     watched: Option<Option<Version>>,
     stage: Stage,
-    /// When the last read was sent.
-    read_at: Instant,
+    reads: Reads,
+    /// When the time to live of a write that isn't sent yet was estimated.
+    estimated_at: Option<Instant>,
     /// When the current write was sent.
     written_at: Instant,
     /// Attempts to write with an unknown outcome.
@@ -129,8 +131,8 @@ pub(super) struct World<'a> {
     pub(super) context: Context,
     pub(super) random: &'a mut Rng,
     pub(super) marks: &'a Marks,
-    /// Whether all nodes know [`Operation::Change`].
-    pub(super) has_changes: bool,
+    /// The level of the cluster. Other nodes may learn of a new one later.
+    pub(super) level: Level,
 }
 
 /// Makes the idempotency marks of one gateway.
@@ -159,7 +161,8 @@ impl Task {
             edits: edits.into(),
             watched: None,
             stage: Stage::Begin,
-            read_at: Instant::ZERO,
+            reads: Reads::default(),
+            estimated_at: None,
             written_at: Instant::ZERO,
             unknown: None,
             trouble: None,
@@ -220,7 +223,7 @@ impl Task {
 
     /// Takes a value that needed no request.
     pub(super) fn on_read(&mut self, value: Option<Value>, world: &mut World<'_>) {
-        self.read_at = world.now;
+        self.reads.on_sent(world.now);
         self.on_answer(Ok(value.map_or(Response::NotFound, Response::Value)), world);
     }
 
@@ -229,9 +232,16 @@ impl Task {
         if let Stage::Begin = self.stage {
             self.stage = self.begin(world);
         }
+        // The tasks beside it may have held it up. Later attempts are the same as the first.
+        if let Some(estimated_at) = self.estimated_at.take()
+            && let Stage::Write(asked, _) = &mut self.stage
+            && let Operation::Put { ttl_ms: Some(ttl_ms), .. } = &mut asked.0
+        {
+            *ttl_ms = ttl_ms.saturating_sub(world.now.since(estimated_at).as_millis() as u64);
+        }
         match &self.stage {
             Stage::Begin | Stage::Read => {
-                self.read_at = world.now;
+                self.reads.on_sent(world.now);
                 Next::Ask(Operation::Get { key: self.key.clone(), consistency: Consistency::Linearizable }, None)
             }
             Stage::Decide(asked) | Stage::Write(asked, _) => {
@@ -342,7 +352,7 @@ impl Task {
         }
     }
 
-    fn begin(&self, world: &mut World<'_>) -> Stage {
+    fn begin(&mut self, world: &mut World<'_>) -> Stage {
         if self.watched.is_some() {
             return Stage::Read;
         }
@@ -368,7 +378,7 @@ impl Task {
             }
             _ => None,
         };
-        if let Some(change) = change.filter(|_| world.has_changes) {
+        if let Some(change) = change.filter(|_| world.level >= Level::SECOND) {
             let (precondition, returns) = (Precondition::NONE, Returns::Nothing);
             return Some(Operation::Change { key, change, precondition, returns });
         }
@@ -418,7 +428,8 @@ impl Task {
         }
     }
 
-    fn apply(&self, found: Option<(Version, Record)>, world: &mut World<'_>) -> Stage {
+    fn apply(&mut self, found: Option<(Version, Record)>, world: &mut World<'_>) -> Stage {
+        self.reads.on_answer(world.now);
         let (version, record) = found.map_or((None, None), |(version, record)| (Some(version), Some(record)));
         if self.watched.is_some_and(|watched| watched != version) {
             return Stage::Done(End::Changed);
@@ -428,7 +439,7 @@ impl Task {
 
     /// Applies all commands to `state`. Writes the result if the key still has the version `base`, or always if `base` is
     /// `None`.
-    fn apply_to(&self, mut state: State, base: Option<Option<Version>>, world: &mut World<'_>) -> Stage {
+    fn apply_to(&mut self, mut state: State, base: Option<Option<Version>>, world: &mut World<'_>) -> Stage {
         let replies = self.edits.iter().map(|edit| edit.apply(&mut state, world.context)).collect();
         let is_gone = state.record.is_none();
         // The key was missing, and is missing again.
@@ -438,18 +449,20 @@ impl Task {
         let if_match = base.flatten().map(|version| Match::Versions(vec![version]));
         let precondition = Precondition { if_match, if_none_match: None };
         let key = self.key.clone();
-        let operation = match state.record {
-            None => Operation::Delete { key, precondition },
-            Some(Record { value, content_type, left }) => {
+        let level = if self.sends_values { Level::FIRST } else { world.level };
+        let writing = Writing { level, reads: self.reads, now: world.now, now_ms: world.context.now_ms };
+        let (change, is_estimated) = writing.change(&key, state);
+        if is_estimated && self.reads.are_too_few() {
+            return Stage::Read;
+        }
+        self.estimated_at = is_estimated.then_some(world.now);
+        let operation = match change {
+            Change::Delete => Operation::Delete { key, precondition },
+            Change::Put { value, content_type, ttl_ms, .. } => {
                 let mode = if base == Some(None) { PutMode::Create } else { PutMode::Upsert };
-                let ttl_ms = left.map(|left| left.now(world.now.since(self.read_at), world.random));
-                if !state.has_new_value && world.has_changes && !self.sends_values {
-                    // A change needs no memory for a second copy of the value, which a full node lacks.
-                    Operation::Change { key, change: Change::Ttl(ttl_ms), precondition, returns: Returns::Nothing }
-                } else {
-                    Operation::Put { key, value, content_type, ttl_ms, mode, precondition }
-                }
+                Operation::Put { key, value, content_type, ttl_ms, mode, precondition }
             }
+            change => Operation::Change { key, change, precondition, returns: Returns::Nothing },
         };
         Stage::Write(Box::new((operation, world.marks.next())), replies)
     }
@@ -512,6 +525,9 @@ fn is_refusable(operation: &Operation) -> bool {
             value.len() <= REFUSABLE_BYTES_MAX && (*mode == PutMode::Create || *precondition != Precondition::NONE)
         }
         Operation::Delete { .. } | Operation::Change { change: Change::Ttl(_), .. } => true,
+        Operation::Change { change, precondition, .. } => {
+            change.value().is_none_or(|value| value.len() <= REFUSABLE_BYTES_MAX) && *precondition != Precondition::NONE
+        }
         _ => false,
     }
 }

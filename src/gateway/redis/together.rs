@@ -17,15 +17,15 @@ use tokio::time::Instant;
 
 use super::command::{Command, LocalCommand, StoreCommand, Words, crossing, read as read_command};
 use super::edit::{Context, Edit, Record, State};
+use super::expiry::{Reads, Writing};
 use super::group::{Asker, TIMEOUT, folded};
 use super::parse::Parser;
 use super::reply::{Failure, Reply};
 use super::script::Script;
 use super::session::Watched;
-use crate::api::{
-    BatchPart, Change, Consistency, Error, Key, Match, Operation, Precondition, PutMode, Request, Response,
-};
-use crate::base::{Blob, Rng, Version, hash_slot, limits};
+use crate::api::{BatchPart, Consistency, Error, Key, Match, Operation, Precondition, Request, Response};
+use crate::base::{Blob, Level, Version, hash_slot, limits};
+use crate::gateway::clock::now;
 use crate::gateway::shared::{GRACE, Shared, is_degraded, no_quorum, wait};
 
 /// Keys that are read at once, whose values are in memory together.
@@ -93,6 +93,13 @@ impl Joint {
                 state.put(record);
             }
         };
+        let take_expiry = |states: &mut States, from: &Key, to: &Key| {
+            let origin =
+                states.get(from).and_then(|(_, state)| state.expiry_of.clone()).unwrap_or_else(|| from.clone());
+            if let Some((_, state)) = states.get_mut(to) {
+                state.expiry_of = Some(origin);
+            }
+        };
         match self {
             Self::CreateAll(pairs) if pairs.iter().any(|(key, _)| is_there(states, key)) => vec![Reply::Number(0)],
             Self::CreateAll(pairs) => {
@@ -110,6 +117,7 @@ impl Joint {
                 }
                 put(states, from, None);
                 put(states, to, Some(record));
+                take_expiry(states, from, to);
                 vec![if *replaces { Reply::OK } else { Reply::Number(1) }]
             }
             Self::Copy { from, to, replaces } => {
@@ -118,6 +126,7 @@ impl Joint {
                     return vec![Reply::Number(0)];
                 };
                 put(states, to, Some(record));
+                take_expiry(states, from, to);
                 vec![Reply::Number(1)]
             }
             Self::One(key, edit) => {
@@ -200,9 +209,11 @@ pub(super) async fn execute(
         let (count, most) = (keys.len(), limits::BATCH_OPS_MAX);
         return Err(Failure::wrong(format!("at most {most} keys can change together, and these are {count}")));
     }
+    let (mut reads, mut level_max) = (Reads::default(), Level::NEWEST);
     loop {
-        let read_at = Instant::now();
+        reads.on_sent(now());
         let mut states = read(shared, &keys, joint, ends).await?;
+        reads.on_answer(now());
         let is_same = |watched: &Watched| states.get(&watched.key).is_some_and(|(found, _)| *found == watched.version);
         if !watched.iter().all(is_same) {
             return Ok(Ended::Changed);
@@ -220,13 +231,23 @@ pub(super) async fn execute(
         if states.len() <= 1 && states.values().all(|(_, state)| !state.is_changed) {
             return Ok(Ended::Done(replies, None));
         }
+        // The primary can't check this for a change that brings only the difference.
+        let bytes = states.values().map(|(_, state)| new_value_bytes(state)).sum::<usize>();
+        if bytes > asker.value_bytes_max {
+            return Err(too_large(asker.value_bytes_max as u64));
+        }
         let world = asker.world(&*shared.core);
-        let once = world.marks.next();
-        let elapsed = read_at.elapsed();
-        let write = |(key, (version, state))| part(key, version, state, (elapsed, &mut *world.random));
-        let parts = states.into_iter().map(write).collect();
+        let level = world.level.min(level_max);
+        let writing = Writing { level, reads, now: world.now, now_ms: world.context.now_ms };
+        let (parts, estimated): (Vec<_>, Vec<_>) =
+            states.into_iter().map(|(key, (version, state))| part(key, version, state, &writing)).unzip();
+        if estimated.contains(&true) && reads.are_too_few() {
+            continue;
+        }
+        let (batch, once) = (Operation::Batch(parts), world.marks.next());
+        let needs = batch.level();
         let left = ends.saturating_duration_since(Instant::now());
-        match shared.submit_once(Operation::Batch(parts), Some(once), asker.arrival, left).await {
+        match shared.submit_once(batch, Some(once), asker.arrival, left).await {
             Ok(Response::Batch { copies, .. } | Response::Replayed { copies, .. }) => {
                 return Ok(Ended::Done(replies, Some(copies)));
             }
@@ -237,10 +258,23 @@ pub(super) async fn execute(
             Err(Error::BatchRefused { .. }) => {
                 return Err(Failure::new("UNAVAILABLE", "too many other clients change these keys"));
             }
+            // Another node doesn't know yet that the upgrade is finished.
+            Err(Error::BadRequest(_)) if needs > Level::SECOND => level_max = Level::SECOND,
+            Err(Error::ValueTooLarge { bytes_max, .. }) => return Err(too_large(bytes_max)),
             Err(error) => return Err(error.into()),
             Ok(_) => return Err(Failure::wrong("internal error")),
         }
     }
+}
+
+fn new_value_bytes(state: &State) -> usize {
+    state.record.as_ref().filter(|_| state.has_new_value).map_or(0, |record| record.value.len())
+}
+
+fn too_large(bytes_max: u64) -> Failure {
+    Failure::wrong(format!(
+        "these values are too large to change together: at most {bytes_max} bytes can; nothing was done"
+    ))
 }
 
 async fn read(shared: &Shared, keys: &BTreeSet<&Key>, joint: &Joint, ends: Instant) -> Result<States, Failure> {
@@ -270,26 +304,18 @@ async fn read(shared: &Shared, keys: &BTreeSet<&Key>, joint: &Joint, ends: Insta
     Ok(states)
 }
 
-/// The write of one key. It requires the version that was read.
-fn part(key: Key, version: Option<Version>, state: State, (elapsed, random): (Duration, &mut Rng)) -> BatchPart {
+/// The write of one key, and whether its time to live is an estimate. It requires the version that was read.
+fn part(key: Key, version: Option<Version>, state: State, writing: &Writing) -> (BatchPart, bool) {
     let precondition = match version {
         Some(version) => Precondition { if_match: Some(Match::Versions(vec![version])), if_none_match: None },
         None => Precondition { if_match: None, if_none_match: Some(Match::Any) },
     };
-    let change = match state.record {
-        _ if !state.is_changed => None,
-        // It was missing, and is missing again.
-        None => version.map(|_| Change::Delete),
-        Some(Record { value, content_type, left }) => {
-            let ttl_ms = left.map(|left| left.now(elapsed, random));
-            Some(if state.has_new_value {
-                Change::Put { value, content_type, ttl_ms, mode: PutMode::Upsert }
-            } else {
-                Change::Ttl(ttl_ms)
-            })
-        }
-    };
-    BatchPart { key, change, precondition }
+    // A key that was missing may be missing again.
+    if !state.is_changed || version.is_none() && state.record.is_none() {
+        return (BatchPart { key, change: None, precondition }, false);
+    }
+    let (change, is_estimated) = writing.change(&key, state);
+    (BatchPart { key, change: Some(change), precondition }, is_estimated)
 }
 
 /// The commands of a transaction that use keys; `None` if one of them uses all keys.
@@ -347,7 +373,8 @@ mod tests {
         let rename = |replaces, to| {
             let mut states = states(&[("a", Some("1")), ("b", to)]);
             let replies = Joint::Rename { from: key("a"), to: key("b"), replaces }.apply(&mut states, CONTEXT);
-            let write = |(key, (version, state))| part(key, version, state, (Duration::ZERO, &mut Rng::new(7)));
+            let writing = Writing { level: Level::NEWEST, reads: Reads::default(), now: now(), now_ms: 0 };
+            let write = |(key, (version, state))| part(key, version, state, &writing).0;
             let parts: Vec<_> = states.into_iter().map(write).collect();
             (replies, parts.iter().map(|part| part.change.is_some()).collect::<Vec<_>>())
         };

@@ -87,7 +87,8 @@ fn key(text: &str) -> Key {
 fn world(random: &mut Rng, client: u64) -> World<'_> {
     static MARKS: Marks = Marks::new(1);
     // Half of the clients use nodes without changes, which read before they write.
-    World { now: NOW, context: CONTEXT, random, marks: &MARKS, has_changes: client.is_multiple_of(2) }
+    let level = if client.is_multiple_of(2) { Level::NEWEST } else { Level::FIRST };
+    World { now: NOW, context: CONTEXT, random, marks: &MARKS, level }
 }
 
 fn set(value: &'static str, when: When, told: Told) -> Edit {
@@ -317,4 +318,98 @@ fn a_new_expiry_sends_no_value() {
         assert_eq!(matches!(write, Operation::Put { .. }), sends_value, "{write:?}");
         assert!(matches!(write, Operation::Put { .. } | Operation::Change { change: Change::Ttl(Some(5000)), .. }));
     }
+}
+
+const OVERWRITE: Edit = Edit::String(strings::Edit::Overwrite(0, Blob::from_static(b"x")));
+
+fn expiring(left_ms: u64) -> Result<Response, Error> {
+    let (bytes, version, expires_in_ms) = (Blob::from_static(b"1"), Version(1), Some(left_ms));
+    Ok(Response::Value(Value { bytes, version, content_type: None, expires_in_ms, stale: false, degraded: false }))
+}
+
+/// A gateway of the first level, and a primary with one key that expires. Times are in microseconds.
+struct Timeline {
+    now: u64,
+    /// When the key ends at the primary.
+    end: u64,
+    /// How long a message takes.
+    way: u64,
+    random: Rng,
+}
+
+impl Timeline {
+    fn world(&mut self) -> World<'_> {
+        let context = Context { now_ms: self.now / 1000, ..CONTEXT };
+        World { now: Instant(self.now * 1000), context, ..world(&mut self.random, 1) }
+    }
+
+    /// Changes the value. The first read waits for a primary for `failover`, and the write is sent after `held_up`.
+    /// Returns false if the key has ended.
+    fn change(&mut self, mut failover: u64, held_up: u64) -> bool {
+        let mut task = Task::new(key("a"), vec![OVERWRITE]);
+        while let Next::Ask(operation, _) = task.next(&mut self.world()) {
+            self.now += self.way + std::mem::take(&mut failover);
+            if self.now >= self.end {
+                return false;
+            }
+            let answer = match operation {
+                Operation::Put { ttl_ms: Some(ttl_ms), .. } => {
+                    self.end = self.now + 1000 * ttl_ms;
+                    Ok(Response::Written { version: Version(2), created: false, copies: 2 })
+                }
+                _ => expiring((self.end - self.now).div_ceil(1000)),
+            };
+            self.now += self.way;
+            task.on_answer(answer, &mut self.world());
+            self.now += if matches!(task.stage, Stage::Write(..)) { held_up } else { 0 };
+        }
+        true
+    }
+}
+
+#[test]
+fn without_the_primary_s_help_a_busy_key_still_ends_on_time() {
+    for (way, between) in [(5, 10), (50, 130), (400, 7), (70, 3_333), (2_100, 500), (20_000, 1)] {
+        for end in (0..10).map(|nth| 3_000_000 + 1_037 * nth) {
+            let mut timeline = Timeline { now: 2_000_000, end, way, random: Rng::new(1) };
+            while timeline.change(0, 0) {
+                // A write that is under way when the key ends stores it once more.
+                assert!(timeline.end.abs_diff(end) <= 8_000 + way, "{way}, {between}: {} for {end}", timeline.end);
+                timeline.now += between;
+            }
+        }
+    }
+}
+
+#[test]
+fn waiting_for_a_read_or_for_other_tasks_moves_no_end() {
+    for (failover, held_up) in [(140_000, 0), (0, 140_000)] {
+        let mut timeline = Timeline { now: 2_000_000, end: 3_000_000, way: 100, random: Rng::new(1) };
+        assert!(timeline.change(failover, held_up));
+        assert!(timeline.end.abs_diff(3_000_000) <= 2_000, "{failover}, {held_up}: {}", timeline.end);
+    }
+}
+
+#[test]
+fn a_rewrite_is_repeated_as_it_was_and_replaced_only_if_no_attempt_is_open() {
+    let refusal = || Err(Error::BadRequest("this works only after the cluster's upgrade is finished".to_owned()));
+    let (mut random, mut task) = (Rng::new(4), Task::new(key("a"), vec![OVERWRITE]));
+    let mut answer = |task: &mut Task, client, answer| {
+        let asked = task.next(&mut world(&mut random, client));
+        task.on_answer(answer, &mut world(&mut random, client));
+        asked
+    };
+    answer(&mut task, 2, expiring(501));
+    let first = answer(&mut task, 2, Err(unknown()));
+    assert!(matches!(first, Next::Ask(Operation::Change { change: Change::Rewrite { .. }, .. }, Some(_))));
+    assert_eq!(answer(&mut task, 1, refusal()), first);
+    assert!(matches!(task.end(), End::Failed(failure) if failure.kind == "UNKNOWN"));
+
+    let mut task = Task::new(key("a"), vec![OVERWRITE]);
+    for given in [expiring(501), refusal(), expiring(501)] {
+        answer(&mut task, 2, given);
+    }
+    let second = answer(&mut task, 2, Err(unknown()));
+    assert!(matches!(second, Next::Ask(Operation::Put { ttl_ms: Some(500), .. }, Some(_))), "{second:?}");
+    assert_eq!(answer(&mut task, 2, Err(unknown())), second);
 }
