@@ -266,10 +266,8 @@ impl Task {
         if let Some(pause) = self.until_refusals_count(&answer, world.now) {
             return pause;
         }
-        let answer = match answer {
-            Ok(response) if is_degraded(&response) && !self.is_read() => Err(no_quorum()),
-            answer => answer,
-        };
+        let needs_quorum = answer.as_ref().is_ok_and(is_degraded) && !self.is_read();
+        let answer = if needs_quorum { Err(no_quorum()) } else { answer };
         let asked = std::mem::replace(&mut self.stage, Stage::Begin);
         if let Ok(
             Response::Written { copies, .. }
