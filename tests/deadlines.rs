@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jumpgate::api::{Consistency, Error, Operation, Outcome, Precondition, PutMode, Request, Response};
+use jumpgate::api::{Consistency, Error, Operation, Outcome, Precondition, PutMode, Request, Response, Value};
 use jumpgate::base::{
     Blob, ChangeNumber, ClusterId, Epoch, FollowerMode, Incarnation, Instant, NodeId, Options, PartitionRecord,
     ShardId, Slot, SlotSet, Timing, WhenFull,
@@ -253,6 +253,29 @@ fn an_answer_that_could_not_be_sent_is_sent_later() {
     there.handle_unsent(node(HERE), answer[0].clone(), at(300));
     there.handle_timeout(at(300));
     assert_eq!(drain(&mut there).0, []);
+}
+
+/// No queue would ever take it, so waiting or repeating is of no use.
+#[test]
+fn a_request_or_answer_that_fits_into_no_frame_fails_at_once() {
+    let huge = Blob::from(vec![0; jumpgate::base::limits::FRAME_BYTES_MAX]);
+    let mut here = shard(HERE, Some(2));
+    let PeerMessage::Shard(partition, ShardMessage::Forward(mut forward)) = ask(&mut here).remove(0) else {
+        panic!("it is handed on")
+    };
+    let id = forward.id;
+    if let Operation::Put { value, .. } = &mut forward.request.operation {
+        *value = huge.clone();
+    }
+    here.handle_unsent(node(LEADER), PeerMessage::Shard(partition, ShardMessage::Forward(forward)), Instant::FAR);
+    assert!(matches!(drain(&mut here).1, Some(Err(Error::BadRequest(_)))));
+
+    let mut there = shard(LEADER, None);
+    let version = jumpgate::base::Version(1);
+    let value = Value { bytes: huge, version, content_type: None, expires_in_ms: None, stale: false, degraded: false };
+    let answer = PeerMessage::Answer(id, AnswerMessage::Forwarded(Ok(Response::Value(value))));
+    there.handle_unsent(node(HERE), answer, at(400));
+    assert!(matches!(drain(&mut there).0[..], [PeerMessage::Answer(_, AnswerMessage::Forwarded(Err(_)))]));
 }
 
 /// The receiver never began the request, and says so before the sender must give up.

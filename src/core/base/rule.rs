@@ -119,6 +119,16 @@ rules! {
     ReserveHasAckedWrites,
     /// A primary from the reserve serves before it has the newer writes of the other copies.
     ReserveCatchesUp,
+    /// A primary from the reserve applies uncommitted writes key by key, also those that a later primary has dropped.
+    ReserveKeepsOneHistory,
+    /// A primary from the reserve goes by its own history, without asking the other copies for theirs.
+    ReserveComparesHistories,
+    /// A copy that is called back and declared down at once forgets its uncommitted writes.
+    CalledBackCopiesStayInReserve,
+    /// A late copy replaces its records by a scan before it has the new primary's uncommitted writes.
+    RefillsFollowTheStream,
+    /// A new primary commits writes of earlier epochs before its own first effect.
+    LeftoversCommitWithEpochStart,
     /// A late copy is emptied when it becomes a learner.
     LateCopiesAreKept,
     /// A node votes twice in a term.
@@ -270,11 +280,13 @@ mod switch {
 
     impl Rule {
         /// All rules except those below, each with its heading in `docs/protocol.md`.
-        pub const ALL: [(Self, &'static str); 73] = [
+        pub const ALL: [(Self, &'static str); 75] = [
             (Self::RulesAwaitTheLevel, "Levels"),
             (Self::LateCopiesAreKept, "Late copies"),
             (Self::ReserveHasAckedWrites, "Late copies"),
             (Self::ReserveCatchesUp, "Late copies"),
+            (Self::ReserveKeepsOneHistory, "Late copies"),
+            (Self::ReserveComparesHistories, "Late copies"),
             (Self::KeysStayInPlace, "Levels"),
             (Self::MembersKnowTheLevel, "Levels"),
             (Self::MessagesAwaitTheLevel, "Levels"),
@@ -388,6 +400,10 @@ mod switch {
 
         /// `src/core/replica/tests/batch.rs` notices these. They need batches of megabytes.
         pub const OF_BATCHES: [Self; 2] = [Self::BatchesTravelWhole, Self::EffectsFitIntoFrames];
+
+        /// `src/core/replica/tests/reserve.rs` notices these. Each needs a second failure within a round trip.
+        pub const OF_RESERVE: [Self; 3] =
+            [Self::CalledBackCopiesStayInReserve, Self::RefillsFollowTheStream, Self::LeftoversCommitWithEpochStart];
 
         /// Rules of the feed. `tests/feed.rs` breaks them, too, because all its clusters have returning viewers. Only that
         /// test notices a breach of `NumbersRiseAfterLoss`, because an operator has to run `accept-loss` first.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::message::{AttachId, Message, ScannedRecord};
 use super::ring::{RingEntry, Stamp};
 use super::tail::Entry;
-use super::{COUNTER_SANE_MAX, Output, Replica, ReplicaRole};
+use super::{COUNTER_SANE_MAX, History, Output, Replica, ReplicaRole};
 use crate::api::Key;
 use crate::base::rule::{Rule, forbids, holds, requires};
 use crate::base::{ChangeNumber, Epoch, Instant, NodeId, Position, Seq, Version};
@@ -95,6 +95,7 @@ impl Replica {
         self.heard = self.heard.max(change);
         self.following.primary = Some(from);
         self.role = ReplicaRole::Backup;
+        self.leads_since = None;
         let message = Message::NewEpochAck { epoch, applied: self.applied, runs: self.tail.runs() };
         out.push(Output::Send { to: from, message });
     }
@@ -224,6 +225,9 @@ impl Replica {
         self.prefetch_through(point);
         while self.applied.seq < point {
             let entry = self.tail.take_first();
+            if entry.epoch != self.applied.epoch {
+                self.history.end_at(self.applied);
+            }
             self.applied = self.tail.base();
             self.table.apply(entry.received, &entry.effect);
             self.applied_version = entry.effect.version();
@@ -288,7 +292,7 @@ impl Replica {
             // would fill this learner.
             self.table.clear();
             self.kept = None;
-            self.begin_filling(Position::ZERO);
+            self.begin_filling(Position::ZERO, History::default());
         }
     }
 
@@ -297,7 +301,7 @@ impl Replica {
         &mut self,
         from: NodeId,
         (epoch, change, attach): (Epoch, ChangeNumber, AttachId),
-        previous: Position,
+        (previous, history): (Position, History),
         version_max: Version,
         out: &mut Vec<Output>,
     ) {
@@ -340,13 +344,14 @@ impl Replica {
         if keeps {
             // This copy may still become primary while it is being filled.
             self.keep_uncommitted();
+            self.note_refilled();
             self.table.begin_refill();
         } else {
             self.table.clear();
             self.kept = None;
         }
         self.role = ReplicaRole::Learner;
-        self.begin_filling(previous);
+        self.begin_filling(previous, history);
         self.version_max = highest;
         if let Some(scanning) = &mut self.following.filling {
             scanning.begun_at = version_max;
@@ -370,6 +375,11 @@ impl Replica {
         out: &mut Vec<Output>,
     ) {
         if !self.follows(from, epoch, out) || self.following.answers_under() != attach {
+            return;
+        }
+        // The primary's table may lack acknowledged effects that it doesn't know to be committed yet. A chunk would replace
+        // them here, so the stream has to bring them first. The primary sends the chunk again.
+        if forbids(Rule::RefillsFollowTheStream, self.table.is_refilled() && self.tail.last().epoch < epoch) {
             return;
         }
         let mut rotten = Vec::new();
@@ -402,6 +412,7 @@ impl Replica {
                 // Keep the deletes until this copy is in sync. Before that it may have to report them to another copy.
                 self.applied_version = self.applied_version.max(scanning.begun_at);
                 self.following.filling = None;
+                self.kept.iter_mut().for_each(|kept| kept.supersede(|_| true));
             }
         }
         self.handle_rotten(rotten, out);
@@ -436,7 +447,9 @@ impl Replica {
         out.push(Output::Send { to, message });
     }
 
-    fn begin_filling(&mut self, previous: Position) {
+    fn begin_filling(&mut self, previous: Position, mut history: History) {
+        history.end_at(previous);
+        (self.history, self.leads_since) = (history, None);
         self.verifying.clear();
         self.table.begin_scan();
         self.applied = previous;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bincode::{Decode, Encode};
 
+use super::History;
 use crate::api::{ContentType, Key};
 use crate::base::{Blob, ChangeNumber, Epoch, Instant, Level, Position, Seq, Version};
 use crate::store::{Aged, BucketSet, Buckets, Digest, Effect, Record, RecordHash, Stored};
@@ -179,6 +180,44 @@ pub enum Message {
         /// With the last records: recent writes with idempotency keys.
         recent: Vec<Aged>,
     },
+    /// [`Message::AttachLearner`], with the epochs that lead up to `previous`.
+    AttachWithHistory {
+        /// The primary's epoch.
+        epoch: Epoch,
+        /// The change number of the record that the primary knows.
+        change: ChangeNumber,
+        /// The number of this filling.
+        attach: AttachId,
+        /// New effects begin after this one.
+        previous: Position,
+        /// The highest version so far.
+        version_max: Version,
+        /// The primary's history, at least up to `previous`.
+        history: Box<History>,
+    },
+    /// A copy of the reserve that will be primary asks another one for the newest history that it knows.
+    AskHistory {
+        /// The epoch in which the sender will be primary.
+        epoch: Epoch,
+    },
+    /// That history.
+    History {
+        /// The epoch of the request.
+        epoch: Epoch,
+        /// The history.
+        history: Box<History>,
+    },
+    /// [`Message::AskNewer`], for the data of one history.
+    AskNewerIn {
+        /// The epoch in which the sender will be primary.
+        epoch: Epoch,
+        /// The sender has every acknowledged effect up to this version.
+        above: Version,
+        /// The last key that it has reached.
+        after: Option<Key>,
+        /// Uncommitted effects count only if they belong to this history.
+        history: Box<History>,
+    },
 }
 
 impl Message {
@@ -203,6 +242,10 @@ impl Message {
             | Self::Fetch { .. }
             | Self::Fetched { .. } => Level::FIRST,
             Self::AskNewer { .. } | Self::Newer { .. } => Level::SECOND,
+            Self::AttachWithHistory { .. }
+            | Self::AskHistory { .. }
+            | Self::History { .. }
+            | Self::AskNewerIn { .. } => Level::THIRD,
         }
     }
 }
@@ -286,7 +329,11 @@ impl Message {
     pub const fn asks(&self) -> bool {
         matches!(
             self,
-            Self::NewEpoch { .. } | Self::Prepare { .. } | Self::AttachLearner { .. } | Self::ScanChunk { .. }
+            Self::NewEpoch { .. }
+                | Self::Prepare { .. }
+                | Self::AttachLearner { .. }
+                | Self::AttachWithHistory { .. }
+                | Self::ScanChunk { .. }
         )
     }
 
@@ -332,7 +379,11 @@ impl Message {
             | Self::Fetch { epoch, .. }
             | Self::Fetched { epoch, .. }
             | Self::AskNewer { epoch, .. }
-            | Self::Newer { epoch, .. } => *epoch,
+            | Self::Newer { epoch, .. }
+            | Self::AttachWithHistory { epoch, .. }
+            | Self::AskHistory { epoch }
+            | Self::History { epoch, .. }
+            | Self::AskNewerIn { epoch, .. } => *epoch,
         }
     }
 }

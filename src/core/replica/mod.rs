@@ -62,6 +62,7 @@
 //! | `backup` | fencing, appending, following the commit point; how a learner is filled |
 //! | `reads` | reads on primaries, backups and survivors |
 //! | `reserve` | copies that left the in-sync set and still count, and how one of them becomes primary |
+//! | `history` | where each epoch has ended, which tells the reserve what was kept |
 //! | `verify` | anti-entropy: comparing copies and repairing damage |
 //! | `message` | [`Message`] |
 //! | `peer_copies` | what a primary knows about one other copy |
@@ -69,6 +70,7 @@
 //! | `simulation` | for tests: the copies of one partition under faults from a seed |
 
 mod backup;
+mod history;
 mod message;
 mod peer_copies;
 mod primary;
@@ -88,6 +90,7 @@ use std::time::Duration;
 
 use thiserror::Error;
 
+pub use history::History;
 pub use message::{AttachId, Check, Finding, Fingerprint, Message, ScannedRecord};
 pub use peer_copies::{CHUNK_COSTS, ScanPermit, ScanWaits};
 pub use ring::{Ring, RingEntry, Stamp};
@@ -96,13 +99,13 @@ pub use verify::{Damage, Fault};
 use crate::api::{Error, Once, Operation, Response};
 use crate::base::rule::{Rule, forbids, holds, requires};
 use crate::base::{
-    ChangeNumber, Epoch, InSyncChange, Instant, NodeId, PartitionId, PartitionRecord, Position, RequestId, Seq,
+    ChangeNumber, Epoch, InSyncChange, Instant, Level, NodeId, PartitionId, PartitionRecord, Position, RequestId, Seq,
     SlotSet, Version,
 };
 use crate::store::Table;
 use backup::Following;
 use primary::Primary;
-use reserve::{Kept, Reunion};
+use reserve::{Kept, Reunion, Wanted};
 use tail::Tail;
 use verify::Verifying;
 use writes::Unsure;
@@ -249,6 +252,10 @@ pub struct Replica {
     table: Table,
     /// The last applied effect. It is certainly committed.
     applied: Position,
+    /// The epochs before that of `applied`.
+    history: History,
+    /// The first epoch in which it was primary since it last followed another one.
+    leads_since: Option<Epoch>,
     tail: Tail,
     ring: Ring,
     version_max: Version,
@@ -266,6 +273,8 @@ pub struct Replica {
     verifying: Verifying,
     /// Whether more may be sent to learners.
     scan_permit: ScanPermit,
+    /// The cluster's level. It sends no message of a later one.
+    level: Level,
 }
 
 impl Replica {
@@ -281,6 +290,8 @@ impl Replica {
             role: ReplicaRole::None,
             table: Table::default(),
             applied: Position::ZERO,
+            history: History::default(),
+            leads_since: None,
             tail: Tail::default(),
             ring: Ring::default(),
             version_max: Version::ZERO,
@@ -292,7 +303,13 @@ impl Replica {
             unsure: None,
             verifying: Verifying::default(),
             scan_permit: ScanPermit { may_send: true, is_hurried: true, ..ScanPermit::default() },
+            level: Level::FIRST,
         }
+    }
+
+    /// Sets the cluster's level.
+    pub const fn set_level(&mut self, level: Level) {
+        self.level = level;
     }
 
     /// Handles the partition's record, which may be the same as before. `nodes` are the registered nodes by slot.
@@ -319,10 +336,14 @@ impl Replica {
         let registered = |slot: crate::base::Slot| nodes.get(slot.index()).copied().flatten();
         let me = self.options.me;
         self.following.primary = record.primary.and_then(registered);
+        // It was called back, and declared down before it was known to serve. It will have to ask the others again.
+        let is_recalled = record.reserve.is_called_back && record.in_sync.contains(me.slot);
         let role = if registered(me.slot) != Some(me) {
             ReplicaRole::None
         } else if record.primary == Some(me.slot) {
             ReplicaRole::Primary
+        } else if forbids(Rule::CalledBackCopiesStayInReserve, is_recalled) {
+            ReplicaRole::Reserve
         } else if record.in_sync.contains(me.slot) {
             ReplicaRole::Backup
         } else if record.learners.contains(me.slot) {
@@ -334,7 +355,7 @@ impl Replica {
         };
         if role != ReplicaRole::Primary {
             self.leave_office(out);
-            self.reunion = None;
+            self.reunion.take_if(|_| !is_recalled);
         } else if forbids(Rule::ReserveCatchesUp, record.reserve.is_called_back && self.primary.is_none()) {
             self.reunite(now, nodes, out);
             return;
@@ -347,7 +368,7 @@ impl Replica {
         }
         if matches!(role, ReplicaRole::Learner | ReplicaRole::Reserve)
             && role != self.role
-            && record.reserve.slots().contains(me.slot)
+            && (is_recalled || record.reserve.slots().contains(me.slot))
         {
             self.keep_uncommitted();
         }
@@ -371,7 +392,11 @@ impl Replica {
             }
             Message::Commit { epoch, seq } => self.on_commit(now, from, epoch, seq, out),
             Message::AttachLearner { epoch, change, attach, previous, version_max } => {
-                self.on_attach_learner(from, (epoch, change, attach), previous, version_max, out);
+                let begins = (previous, History::since(previous.epoch));
+                self.on_attach_learner(from, (epoch, change, attach), begins, version_max, out);
+            }
+            Message::AttachWithHistory { epoch, change, attach, previous, version_max, history } => {
+                self.on_attach_learner(from, (epoch, change, attach), (previous, *history), version_max, out);
             }
             Message::ScanChunk { epoch, attach, after, records, last, recent } => {
                 self.on_scan_chunk(now, from, (epoch, attach), (after, records, last), recent, out);
@@ -389,7 +414,15 @@ impl Replica {
             Message::Finding { epoch, finding } => self.on_finding(now, from, epoch, *finding, out),
             Message::Fetch { epoch, key, version } => self.on_fetch(now, from, (epoch, key, version), out),
             Message::Fetched { epoch, record } => self.on_fetched(now, from, epoch, *record, out),
-            Message::AskNewer { epoch, above, after } => self.on_ask_newer(now, from, epoch, (above, after), out),
+            Message::AskHistory { epoch } => self.on_ask_history(from, epoch, out),
+            Message::History { epoch, history } => self.on_history(now, from, epoch, *history, out),
+            Message::AskNewer { epoch, above, after } => {
+                let wanted = Wanted { above, after, history: self.newest_history() };
+                self.on_ask_newer(now, from, epoch, wanted, out);
+            }
+            Message::AskNewerIn { epoch, above, after, history } => {
+                self.on_ask_newer(now, from, epoch, Wanted { above, after, history: *history }, out);
+            }
             Message::Newer { epoch, after, records, deleted, reached, recent } => {
                 self.on_newer(now, from, epoch, (*after, *reached), (records, deleted, recent), out);
             }
@@ -632,7 +665,7 @@ impl Replica {
 
     /// Starts a new history after `base`.
     fn number_from(&mut self, base: Position) {
-        self.applied = base;
+        (self.applied, self.history) = (base, History::default());
         self.tail.reset(base);
         self.ring.reset(base.seq, None);
         self.following.detach(base.seq);
@@ -643,7 +676,7 @@ impl Replica {
         self.role = ReplicaRole::None;
         self.table.clear();
         self.verifying.clear();
-        self.applied = Position::ZERO;
+        (self.applied, self.history, self.leads_since) = (Position::ZERO, History::default(), None);
         self.version_max = Version::ZERO;
         self.tail.reset(Position::ZERO);
         self.ring.reset(Seq::ZERO, None);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::message::{AttachId, Message, ScannedRecord};
 use super::tail::Tail;
 use super::verify::Verifying;
-use super::{Output, ReplicaOptions};
+use super::{History, Output, ReplicaOptions};
 use crate::api::Key;
 use crate::base::rule::{Rule, requires};
 use crate::base::{ChangeNumber, Epoch, Instant, NodeId, PartitionRecord, Position, Seq, SlotSet, Version, limits};
@@ -101,6 +101,8 @@ pub struct StreamContext<'a> {
     pub committed: Seq,
     /// The primary's tail.
     pub tail: &'a Tail,
+    /// The epochs before that of the commit point, if the cluster's level lets learners be told.
+    pub history: Option<&'a History>,
     /// The damaged records.
     pub verifying: &'a Verifying,
     /// Whether more of a scan may be sent now.
@@ -232,15 +234,14 @@ impl PeerCopy {
         version_max: Version,
         out: &mut Vec<Output>,
     ) {
-        let message = match &self.filling {
-            None => Message::NewEpoch { epoch: context.epoch, change },
-            Some(filling) => Message::AttachLearner {
-                epoch: context.epoch,
-                change,
-                attach: self.attach,
-                previous: filling.previous,
-                version_max,
-            },
+        let (epoch, attach) = (context.epoch, self.attach);
+        let message = match (self.filling.as_ref().map(|filling| filling.previous), context.history) {
+            (None, _) => Message::NewEpoch { epoch, change },
+            (Some(previous), None) => Message::AttachLearner { epoch, change, attach, previous, version_max },
+            (Some(previous), Some(history)) => {
+                let history = Box::new(history.clone());
+                Message::AttachWithHistory { epoch, change, attach, previous, version_max, history }
+            }
         };
         out.push(Output::Send { to: self.node, message });
         let again_at = context.now + context.options.resend_after;

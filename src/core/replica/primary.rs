@@ -14,8 +14,8 @@ use super::{Output, Replica, ReplicaRole};
 use crate::api::{Done, Error, IdempotencyKey, Key, Response, Value};
 use crate::base::rule::{Rule, forbids, holds};
 use crate::base::{
-    ChangeNumber, Epoch, InSyncChange, Instant, NodeId, PartitionRecord, Position, RequestId, Seq, Slot, SlotSet,
-    Version,
+    ChangeNumber, Epoch, InSyncChange, Instant, Level, NodeId, PartitionRecord, Position, RequestId, Seq, Slot,
+    SlotSet, Version,
 };
 use crate::store::{Effect, Table};
 
@@ -126,7 +126,8 @@ impl Primary {
 
     /// The last effect that all required copies have acked. Writes of this epoch also need the counting learners, and
     /// `min_copies` copies in all. Effects of earlier epochs need only in-sync copies, so that reads go on. But while
-    /// the partition has a reserve, they need the counting learners, too.
+    /// the partition has a reserve, they need the counting learners, too. They are committed with this epoch's first effect,
+    /// not before: a copy that has acked them then knows that this history is newer than one that dropped them.
     /// Acks of a learner count only after it has confirmed its data under this record. The primary may have missed a
     /// record that removed the learner, and then it has dropped what it had acked.
     fn commit_point(&self, record: &PartitionRecord, me: Slot, min_copies: u8, last: Seq) -> Seq {
@@ -148,7 +149,8 @@ impl Primary {
         // If this primary dies, a copy of the reserve may replace it, and needs another copy with these effects.
         let others_settle = self.has_leftovers && !record.reserve.slots().is_empty();
         let settled_alone = if others_settle { Seq::ZERO } else { self.epoch_start };
-        point.min(counted.max(settled_alone))
+        let point = point.min(counted.max(settled_alone));
+        if forbids(Rule::LeftoversCommitWithEpochStart, point < self.epoch_start) { Seq::ZERO } else { point }
     }
 
     /// Panics if the primary contradicts itself or the tail.
@@ -187,6 +189,7 @@ impl Replica {
                 epoch: self.epoch,
                 committed: self.applied.seq,
                 tail: &self.tail,
+                history: (self.level >= Level::THIRD).then_some(&self.history),
                 verifying: &self.verifying,
                 scan_permit: self.scan_permit,
             },
@@ -207,6 +210,7 @@ impl Replica {
         assert!(self.following.filling.is_none(), "{} is made primary in the middle of a scan", self.options.me);
         self.role = ReplicaRole::Primary;
         self.kept = None;
+        self.leads_since.get_or_insert(self.epoch);
         self.table.end_scan();
         #[cfg(feature = "sim")]
         if !holds(Rule::PrimaryKnowsIdempotencyKeys) {
@@ -334,6 +338,10 @@ impl Replica {
         self.prefetch_through(point);
         let Some(primary) = self.primary.as_deref_mut() else { return };
         for (seq, entry) in self.tail.range(self.applied.seq.next()..=point) {
+            if entry.epoch != self.applied.epoch {
+                self.history.end_at(self.applied);
+            }
+            self.applied = Position::new(entry.epoch, seq);
             self.table.apply(entry.received, &entry.effect);
             self.applied_version = entry.effect.version();
             if let Some(key) = entry.effect.key()
@@ -351,7 +359,6 @@ impl Replica {
         if primary.pending.is_empty() && primary.pending.capacity() > PENDING_KEPT_MAX {
             (primary.pending, primary.pending_marks) = Default::default();
         }
-        self.applied = self.tail.position(point);
         let copies = primary.max_in_sync(&self.record).union(self.record.counting).len() as u8;
         while primary.waiting.front().is_some_and(|waiting| waiting.seq <= point)
             && let Some(waiting) = primary.waiting.pop_front()

@@ -2,24 +2,32 @@
 //!
 //! ```text
 //!  complete copy, to become primary           another copy of the reserve, perhaps incomplete
-//!    │ AskNewer(epoch, above) ───────────────▶ │ fences every lower epoch
+//!    │ AskHistory(epoch) ────────────────────▶ │ fences every lower epoch                      (from level 3 on)
+//!    │ ◀─────────────────────────── History ── │
+//!    │ … from all of them; the one with the last epoch counts
+//!    │ AskNewerIn(epoch, above, history) ────▶ │
 //!    │ ◀──── Newer(records, deletes, marks) ── │ its data above that version, by key, until the end
 //!    │ … from all of them
-//!    │ adds its own uncommitted effects, if no other copy has named their keys
+//!    │ adds its own uncommitted effects that the history contains
 //!    │ becomes primary; numbers continue after all earlier ones
 //! ```
 //!
-//! Versions show which data is newer, because they rise with every acknowledged effect. The copy's own uncommitted
-//! effects may have been dropped by the next primary, whose versions may be lower. So they count only for keys of which
-//! no other copy knows a newer version.
+//! Versions show which committed data is newer, because they rise within a history. An uncommitted effect may have been
+//! dropped by the next primary, which then judged other writes without it. Applying it after all would tear a batch, or
+//! let a write land whose condition no longer holds. So only effects of the newest history count, and the result is a prefix
+//! of that history. It has every acknowledged write: some copy that is asked has acked an effect of the write's epoch.
+//!
+//! At level 2 the copies can't compare histories, and each goes by its own. That is exact for a former primary. Effects
+//! that a former backup can't place count for the keys of which no other copy knows a newer version.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::message::{Message, ScannedRecord};
 use super::tail::Entry;
-use super::{Output, Replica, ReplicaRole, first_after_loss};
+use super::{History, Output, Replica, ReplicaRole, first_after_loss};
 use crate::api::Key;
-use crate::base::{Epoch, Instant, NodeId, Position, Slot, Version};
+use crate::base::rule::{Rule, forbids, requires};
+use crate::base::{Epoch, Instant, Level, NodeId, Position, Seq, Slot, Version};
 use crate::store::{Aged, Effect, RecordHash, Remembered, Table};
 
 /// What a copy has besides its table.
@@ -27,12 +35,23 @@ use crate::store::{Aged, Effect, RecordHash, Remembered, Table};
 pub(super) struct Kept {
     /// It has every acknowledged effect up to this version.
     through: Version,
+    /// The newest history that it followed before its present one.
+    history: History,
     /// Effects that weren't known to be committed when it left the in-sync set. If they were acknowledged, all copies
     /// of that set had them.
-    in_sync: Vec<Entry>,
+    in_sync: Vec<Uncommitted>,
     /// Effects that weren't known to be committed when a filling ended early. They may have been acknowledged because
     /// of this copy.
-    learnt: Vec<Entry>,
+    learnt: Vec<Uncommitted>,
+}
+
+/// An effect that has left the tail without being applied.
+#[derive(Clone, Debug)]
+struct Uncommitted {
+    position: Position,
+    entry: Entry,
+    /// A later filling has brought the state of its key.
+    is_refilled: bool,
 }
 
 /// A copy that collects newer data before it becomes primary.
@@ -40,12 +59,55 @@ pub(super) struct Kept {
 pub(super) struct Reunion {
     /// The registered nodes by slot.
     nodes: Vec<Option<NodeId>>,
+    /// The newest history that is known.
+    history: History,
+    comparison: Comparison,
     /// The copies that have more data, and the last key received from each.
     sources: Vec<(NodeId, Option<Key>)>,
     /// The copies that have sent everything.
     heard: Vec<NodeId>,
     /// All keys that they have named.
     named: BTreeSet<Key>,
+}
+
+/// How far the histories of the copies are compared.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Comparison {
+    /// The cluster's level has no messages for it.
+    Impossible,
+    /// These copies have sent theirs. No data is asked for yet.
+    UnderWay(Vec<NodeId>),
+    /// The history is chosen. A copy that comes up later has no acknowledged write that the others lack.
+    Done,
+}
+
+/// What a copy that will be primary asks for.
+pub(super) struct Wanted {
+    /// Only higher versions.
+    pub(super) above: Version,
+    /// Only later keys.
+    pub(super) after: Option<Key>,
+    /// Only uncommitted effects that this history hasn't dropped.
+    pub(super) history: History,
+}
+
+impl Uncommitted {
+    fn of((seq, entry): (Seq, &Entry)) -> Self {
+        Self { position: Position::new(entry.epoch, seq), entry: entry.clone(), is_refilled: false }
+    }
+
+    fn is_dropped_by(&self, history: &History) -> bool {
+        forbids(Rule::ReserveKeepsOneHistory, history.contains(self.position) == Some(false))
+    }
+}
+
+impl Kept {
+    /// Notes the keys whose state a filling has brought.
+    pub(super) fn supersede(&mut self, is_refilled: impl Fn(&Key) -> bool) {
+        for uncommitted in &mut self.in_sync {
+            uncommitted.is_refilled |= uncommitted.entry.effect.key().is_some_and(&is_refilled);
+        }
+    }
 }
 
 impl Replica {
@@ -55,96 +117,168 @@ impl Replica {
         if !was_in_sync && self.role != ReplicaRole::Learner {
             return;
         }
+        // What it ordered itself was acknowledged, if at all, by a successor, and then the counting learners have it.
+        let leads_since = self.leads_since.take();
+        let is_own = |entry: &Entry| leads_since.is_some_and(|epoch| entry.epoch >= epoch);
         let uncommitted = self.uncommitted_entries();
-        let mut uncommitted: Vec<Entry> = uncommitted.map(|(_, entry)| entry.clone()).collect();
+        let uncommitted = uncommitted.filter(|(_, entry)| !forbids(Rule::ReserveKeepsOneHistory, is_own(entry)));
+        let mut uncommitted: Vec<Uncommitted> = uncommitted.map(Uncommitted::of).collect();
+        let history = self.newest_history();
         self.tail.truncate_after(self.applied.seq);
         self.following.detach(self.applied.seq);
         let kept = self.kept.get_or_insert_default();
         if was_in_sync {
-            **kept = Kept { through: self.applied_version, in_sync: uncommitted, learnt: Vec::new() };
+            **kept = Kept { through: self.applied_version, history, in_sync: uncommitted, learnt: Vec::new() };
         } else {
+            kept.history = history;
             kept.learnt.append(&mut uncommitted);
         }
+    }
+
+    /// Notes how far a refill has come, before it ends early.
+    pub(super) fn note_refilled(&mut self) {
+        if let Some(kept) = self.kept.as_mut().filter(|_| self.table.is_refilled()) {
+            kept.supersede(|key| !self.table.is_old(key));
+        }
+    }
+
+    /// The newest history that this copy has followed.
+    pub(super) fn newest_history(&self) -> History {
+        let mut history = self.history.clone();
+        history.end_at(self.applied);
+        let runs = self.tail.runs().into_iter().filter(|run| run.seq > self.applied.seq);
+        runs.for_each(|run| history.end_at(run));
+        self.kept.iter().for_each(|kept| history.keep_newer(kept.history.clone()));
+        history
     }
 
     /// The record makes this copy of the reserve the primary. It first asks the other copies for newer data.
     pub(super) fn reunite(&mut self, now: Instant, nodes: &[Option<NodeId>], out: &mut Vec<Output>) {
         self.keep_uncommitted();
         self.role = ReplicaRole::Reserve;
-        if self.reunion.is_none() {
-            let kept = self.kept.get_or_insert_default();
-            if self.table.is_refilled() {
-                // Drop effects on keys that the filling has brought since.
-                let table = &self.table;
-                kept.in_sync.retain(|entry| entry.effect.key().is_none_or(|key| table.is_old(key)));
-                self.table.end_refill();
-            }
-            self.table.begin_scan();
-            std::mem::take(&mut kept.learnt).iter().for_each(|entry| self.table.apply(entry.received, &entry.effect));
-            self.following.filling = None;
-        }
+        let mut reunion = self.reunion.take().unwrap_or_else(|| self.begin_reunion());
         let wanted = self.record.reserve.sources.iter().filter_map(|slot| nodes.get(slot.index()).copied().flatten());
-        let before = self.reunion.take().map(|reunion| *reunion);
-        let mut reunion = before.unwrap_or_else(|| Reunion {
-            nodes: Vec::new(),
-            sources: Vec::new(),
-            heard: Vec::new(),
-            named: BTreeSet::new(),
-        });
         let known = std::mem::take(&mut reunion.sources);
         let reached =
             |node: NodeId| known.iter().find(|(other, _)| *other == node).and_then(|(_, after)| after.clone());
         reunion.sources =
             wanted.filter(|node| !reunion.heard.contains(node)).map(|node| (node, reached(node))).collect();
         reunion.nodes = nodes.to_vec();
-        self.reunion = Some(Box::new(reunion));
+        reunion.maybe_end_comparison();
+        self.reunion = Some(reunion);
         self.ask_again(now, out);
         self.maybe_take_office(now, out);
     }
 
+    fn begin_reunion(&mut self) -> Box<Reunion> {
+        self.note_refilled();
+        self.table.end_refill();
+        self.table.begin_scan();
+        self.following.filling = None;
+        let compares = forbids(Rule::ReserveComparesHistories, self.level >= Level::THIRD);
+        Box::new(Reunion {
+            nodes: Vec::new(),
+            history: self.newest_history(),
+            comparison: if compares { Comparison::UnderWay(Vec::new()) } else { Comparison::Impossible },
+            sources: Vec::new(),
+            heard: Vec::new(),
+            named: BTreeSet::new(),
+        })
+    }
+
+    /// Whether the record of this copy's epoch names it as the primary. A reunion rests while its node is declared down.
+    fn is_named_primary(&self) -> bool {
+        self.record.epoch == self.epoch && self.record.primary == Some(self.options.me.slot)
+    }
+
     /// Asks the copies that haven't sent everything.
     pub(super) fn ask_again(&mut self, now: Instant, out: &mut Vec<Output>) {
-        let Some(reunion) = &self.reunion else { return };
-        reunion.sources.iter().for_each(|(node, after)| self.ask_newer(*node, after.clone(), out));
+        let Some(reunion) = self.reunion.as_ref().filter(|_| self.is_named_primary()) else { return };
+        reunion.sources.iter().for_each(|(node, after)| self.ask(*node, after.clone(), out));
         self.following.nudge_at = now + self.options.resend_after;
     }
 
-    fn ask_newer(&self, to: NodeId, after: Option<Key>, out: &mut Vec<Output>) {
-        let above = self.kept.as_ref().map_or(Version::ZERO, |kept| kept.through);
-        out.push(Output::Send { to, message: Message::AskNewer { epoch: self.epoch, above, after } });
+    /// Asks a copy for what is missing next: its history, or its data after a key.
+    fn ask(&self, to: NodeId, after: Option<Key>, out: &mut Vec<Output>) {
+        let Some(reunion) = &self.reunion else { return };
+        let (epoch, above) = (self.epoch, self.kept.as_ref().map_or(Version::ZERO, |kept| kept.through));
+        let message = match &reunion.comparison {
+            Comparison::Impossible => Message::AskNewer { epoch, above, after },
+            Comparison::UnderWay(told) if told.contains(&to) => return,
+            Comparison::UnderWay(_) => Message::AskHistory { epoch },
+            Comparison::Done => Message::AskNewerIn { epoch, above, after, history: Box::new(reunion.history.clone()) },
+        };
+        out.push(Output::Send { to, message });
     }
 
-    /// Handles the question of a copy that will be primary.
+    /// Whether `from` may ask as the primary of `epoch`. If so, this copy acks nothing from earlier primaries any more.
+    fn yields_to(&mut self, from: NodeId, epoch: Epoch, out: &mut Vec<Output>) -> bool {
+        if epoch < self.epoch {
+            self.reject(from, out);
+            return false;
+        }
+        let is_known = self.record.epoch == epoch || (self.epoch == epoch && self.following.primary.is_some());
+        if is_known && self.following.primary != Some(from) {
+            return false;
+        }
+        if epoch > self.epoch {
+            self.fence(epoch, out);
+        }
+        true
+    }
+
+    /// Tells a copy that will be primary which history this one has followed.
+    pub(super) fn on_ask_history(&mut self, from: NodeId, epoch: Epoch, out: &mut Vec<Output>) {
+        if self.yields_to(from, epoch, out) {
+            let history = Box::new(self.newest_history());
+            out.push(Output::Send { to: from, message: Message::History { epoch, history } });
+        }
+    }
+
+    /// Handles the history of another copy. After the last one, asks for their data.
+    pub(super) fn on_history(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        epoch: Epoch,
+        history: History,
+        out: &mut Vec<Output>,
+    ) {
+        let Some(reunion) = self.reunion.as_mut().filter(|_| epoch == self.epoch) else { return };
+        let Comparison::UnderWay(told) = &mut reunion.comparison else { return };
+        if told.contains(&from) || reunion.sources.iter().all(|(node, _)| *node != from) {
+            return;
+        }
+        told.push(from);
+        reunion.history.keep_newer(history);
+        if reunion.maybe_end_comparison() {
+            self.ask_again(now, out);
+        }
+    }
+
+    /// Sends a copy that will be primary the next part of the newer data.
     pub(super) fn on_ask_newer(
         &mut self,
         now: Instant,
         from: NodeId,
         epoch: Epoch,
-        (above, after): (Version, Option<Key>),
+        wanted: Wanted,
         out: &mut Vec<Output>,
     ) {
-        if epoch < self.epoch {
-            self.reject(from, out);
-            return;
+        if self.yields_to(from, epoch, out) {
+            out.push(Output::Send { to: from, message: self.newer(now, wanted) });
         }
-        let is_known = self.record.epoch == epoch || (self.epoch == epoch && self.following.primary.is_some());
-        if is_known && self.following.primary != Some(from) {
-            return;
-        }
-        if epoch > self.epoch {
-            // From now on this copy acks nothing from other primaries.
-            self.fence(epoch, out);
-        }
-        out.push(Output::Send { to: from, message: self.newer(now, above, after) });
     }
 
-    /// The data of this copy above a version, as much as fits into one message.
-    fn newer(&self, now: Instant, above: Version, after: Option<Key>) -> Message {
+    /// The wanted data of this copy, as much as fits into one message.
+    fn newer(&self, now: Instant, Wanted { above, after, history }: Wanted) -> Message {
         // The copy that asks was in sync, too, so it has all acknowledged effects of in-sync copies.
         let is_learner = self.role == ReplicaRole::Learner;
-        let uncommitted = self.uncommitted_entries().filter(|_| is_learner);
-        let learnt = self.kept.iter().flat_map(|kept| &kept.learnt);
-        let entries: Vec<&Entry> = learnt.chain(uncommitted.map(|(_, entry)| entry)).collect();
+        let in_tail = self.uncommitted_entries().filter(|_| is_learner).map(Uncommitted::of);
+        let learnt = self.kept.iter().flat_map(|kept| kept.learnt.iter().cloned());
+        let kept = learnt.chain(in_tail).filter(|it| !it.is_dropped_by(&history)).map(|it| it.entry);
+        // The copy that asks may have seen an older effect's key deleted since.
+        let entries: Vec<Entry> = kept.filter(|entry| entry.effect.version() > above).collect();
         // Effects that aren't applied yet, as a separate table.
         let mut pending = Table::default();
         pending.begin_scan();
@@ -199,9 +333,9 @@ impl Replica {
     }
 
     /// The recent writes with idempotency keys, including those in `entries`.
-    fn marks(&self, now: Instant, entries: &[&Entry]) -> Vec<Aged> {
+    fn marks(&self, now: Instant, entries: &[Entry]) -> Vec<Aged> {
         let known = self.table.recent().map(|recent| recent.iter(now).collect::<Vec<_>>()).unwrap_or_default();
-        let of = |entry: &&Entry| {
+        let of = |entry: &Entry| {
             let done = Remembered { marked: entry.effect.marked()?, version: entry.effect.version() };
             Some(Aged { done, age_ms: now.since(entry.received).as_millis() as u64 })
         };
@@ -241,7 +375,7 @@ impl Replica {
         match reached {
             Some(reached) => {
                 reunion.sources[place].1 = Some(reached.clone());
-                self.ask_newer(from, Some(reached), out);
+                self.ask(from, Some(reached), out);
             }
             None => {
                 reunion.sources.remove(place);
@@ -254,22 +388,48 @@ impl Replica {
 
     /// Becomes primary once all other copies have sent everything.
     fn maybe_take_office(&mut self, now: Instant, out: &mut Vec<Output>) {
-        let Some(reunion) = self.reunion.take_if(|reunion| reunion.sources.is_empty()) else { return };
-        let own = self.kept.take().map(|kept| kept.in_sync).unwrap_or_default();
-        let is_superseded = |entry: &&Entry| entry.effect.key().is_some_and(|key| reunion.named.contains(key));
-        for marked in own.iter().filter(is_superseded).filter_map(|entry| entry.effect.marked()) {
+        let is_named = self.is_named_primary();
+        let Some(reunion) = self.reunion.take_if(|reunion| is_named && reunion.sources.is_empty()) else { return };
+        let Kept { in_sync, learnt, .. } = self.kept.take().map(|kept| *kept).unwrap_or_default();
+        let is_placed = |it: &Uncommitted| {
+            let is_compared = reunion.comparison == Comparison::Done;
+            is_compared && forbids(Rule::ReserveKeepsOneHistory, reunion.history.contains(it.position).is_some())
+        };
+        let is_superseded = |it: &Uncommitted| {
+            let is_named = it.entry.effect.key().is_some_and(|key| reunion.named.contains(key));
+            let is_refilled = it.is_refilled
+                && requires(Rule::ReserveKeepsOneHistory, reunion.history.contains(it.position).is_none());
+            !is_placed(it) && (is_named || is_refilled)
+        };
+        let is_kept = |it: &Uncommitted| !it.is_dropped_by(&reunion.history);
+        let (superseded, own): (Vec<_>, Vec<_>) = in_sync.into_iter().filter(is_kept).partition(is_superseded);
+        for Uncommitted { entry, .. } in own.into_iter().chain(learnt.into_iter().filter(is_kept)) {
+            self.version_max = self.version_max.max(entry.effect.version());
+            self.table.apply(entry.received, &entry.effect);
+        }
+        for marked in superseded.iter().filter_map(|it| it.entry.effect.marked()) {
             // The key has a later write, so it is unknown whether this one took effect before it.
             if self.table.recent().is_none_or(|recent| recent.find(&marked.once).is_none()) {
                 self.unsure.get_or_insert_default().0.push((now, marked.once.key));
             }
         }
-        for entry in own.iter().filter(|entry| !is_superseded(entry)) {
-            self.version_max = self.version_max.max(entry.effect.version());
-            self.table.apply(entry.received, &entry.effect);
-        }
+        // If it has to ask again, older records must not come back whose deletes it has forgotten by then.
+        self.applied_version = self.version_max;
         self.number_from(Position::new(Epoch::ZERO, first_after_loss(self.epoch)));
         let registered = |slot: Slot| reunion.nodes.get(slot.index()).copied().flatten();
         self.become_primary(now, &registered, out);
+    }
+}
+
+impl Reunion {
+    /// Chooses the history once all sources have sent theirs. Returns whether that happened now.
+    fn maybe_end_comparison(&mut self) -> bool {
+        let Comparison::UnderWay(told) = &self.comparison else { return false };
+        let is_done = self.sources.iter().all(|(node, _)| told.contains(node));
+        if is_done {
+            self.comparison = Comparison::Done;
+        }
+        is_done
     }
 }
 

@@ -9,6 +9,8 @@ mod learners;
 mod primary_transfer;
 mod reads;
 #[cfg(feature = "sim")]
+mod reserve;
+#[cfg(feature = "sim")]
 mod unresponsive;
 #[cfg(feature = "sim")]
 mod verify;
@@ -590,5 +592,5 @@ fn without_a_quorum_the_newest_known_value_is_read_and_marked() {
 
 #[test]
 fn an_idle_replica_is_small() {
-    assert!(size_of::<Replica>() <= 640, "{} bytes, some thousand times", size_of::<Replica>());
+    assert!(size_of::<Replica>() <= 688, "{} bytes, some thousand times", size_of::<Replica>());
 }

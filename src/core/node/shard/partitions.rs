@@ -52,6 +52,7 @@ impl ShardCore {
         let replica = &mut self.replicas[index];
         let shut_out = self.view.shut_out(partition);
         replica.set_scan_permit(ScanPermit { shut_out, ..self.scans.permit(now, index, replica.scans_under_way()) });
+        replica.set_level(self.view.level);
         let changes = replica.change(|replica| {
             act(replica, &mut out);
             if let Some(since) = replica.in_office_since() {

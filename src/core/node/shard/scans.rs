@@ -151,7 +151,7 @@ impl Scans {
     pub(super) fn charge(&mut self, message: &Message, filling_bytes: u64) {
         match message {
             Message::ScanChunk { .. } => self.allowance.take(filling_bytes + CHUNK_COSTS),
-            Message::AttachLearner { .. } => self.allowance.take(GREETING_COSTS),
+            Message::AttachLearner { .. } | Message::AttachWithHistory { .. } => self.allowance.take(GREETING_COSTS),
             _ => {}
         }
     }
