@@ -13,7 +13,7 @@ use jumpgate::sim::Scenario;
 const SIZES: [usize; 4] = [3, 4, 5, 7];
 
 /// A part of a complaint, and the check that it comes from. The first match counts.
-const CHECKS: [(&str, &str); 45] = [
+const CHECKS: [(&str, &str); 48] = [
     ("Demotion:", "probe: a node that was away for long gets its vote back"),
     ("Viewers:", "probe: returning viewers see everything"),
     ("Recover:", "probe: survivors continue by force"),
@@ -39,6 +39,9 @@ const CHECKS: [(&str, &str); 45] = [
     ("which is in sync, is in epoch", "no service before the epoch's start"),
     ("a datagram that was", "invalid messages have no effect"),
     ("damaged frame", "damaged messages are refused"),
+    ("half a transfer", "transfers keep their sum"),
+    ("the journal", "transfers are done once"),
+    ("after its lock had another owner", "writes that depend on a lock"),
     ("no order of its", "linearizability"),
     ("was acknowledged with", "copies of an acknowledged write"),
     ("unseated", "probe: a lost follower disturbs no other node"),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jumpgate::api::{
-    Consistency, Error, EventKind, Key, Once, Operation, Outcome, Precondition, PutMode, Request, Response,
+    Change, Consistency, Error, EventKind, Key, Once, Operation, Outcome, Precondition, PutMode, Request, Response,
 };
 use jumpgate::base::rule::{Rule, with_broken};
 use jumpgate::base::{Blob, Slot, SlotSet};
@@ -465,6 +465,25 @@ fn a_seed_tells_the_same_story_twice() {
     }
 }
 
+/// The number of variants of an enum: a decoder names the last one when it meets a higher number.
+fn variants<T: bincode::Decode<()>>() -> usize {
+    use bincode::error::{AllowedEnumVariants, DecodeError};
+    match bincode::decode_from_slice::<T, _>(&[250], bincode::config::standard()) {
+        Err(DecodeError::UnexpectedVariant { allowed: AllowedEnumVariants::Range { max, .. }, .. }) => {
+            *max as usize + 1
+        }
+        _ => panic!("it is no enum with fewer than 250 variants"),
+    }
+}
+
+/// An operation that is never drawn is never tried under faults.
+#[test]
+fn clients_draw_every_operation_and_every_change() {
+    let kinds: std::collections::BTreeSet<&str> = (0..8).flat_map(|seed| Scenario::of(3).run(seed).kinds).collect();
+    let drawn = |of: &str| kinds.iter().filter(|kind| kind.starts_with(of)).count();
+    assert_eq!((drawn("Operation::"), drawn("Change::")), (variants::<Operation>(), variants::<Change>()), "{kinds:?}");
+}
+
 /// Some broken rules, each of which is noticed soon. `examples/mutants.rs` breaks all of them.
 #[test]
 fn broken_rules_are_noticed() {
@@ -479,6 +498,7 @@ fn broken_rules_are_noticed() {
         Rule::LeaderReadsInSync,
         Rule::ProposedCopiesAck,
         Rule::PrimaryKnowsIdempotencyKeys,
+        Rule::ReserveKeepsOneHistory,
     ] {
         let noticed = (0..400).any(|seed| {
             let scenario = Scenario::of([3, 4, 5][seed as usize % 3]);

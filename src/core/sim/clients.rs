@@ -10,8 +10,10 @@ use std::time::Duration;
 use super::counters::{self, Addition, Counters};
 use super::history::{Asked, History, Question};
 use super::linear::Verdict;
+use super::transactions::{Step, Transactions};
 use crate::api::{
-    Consistency, Error, Key, Match, Once, Operation, Outcome, Page, Precondition, PutMode, Request, Response,
+    Change, Consistency, Done, Error, Key, Match, Once, Operation, Outcome, Page, Precondition, PutMode, Request,
+    Response, Returns,
 };
 use crate::base::{Blob, Instant, PartitionId, RequestId, Rng, ShardId, Slot, Version};
 use crate::placement::KeyPlaces;
@@ -40,6 +42,7 @@ pub struct Clients {
     clients: Vec<Client>,
     keys: BTreeMap<Key, History>,
     counters: Counters,
+    pub(super) transactions: Transactions,
     /// The values that full nodes have evicted, with the versions of the evictions.
     evicted: BTreeSet<(Key, Version)>,
     /// Partitions that lost their last copy by a fault. Nothing is expected of their keys.
@@ -60,6 +63,8 @@ pub struct Clients {
     pub acknowledged: u64,
     /// Acknowledged writes that an earlier attempt had done.
     pub replayed: u64,
+    /// The kinds of operations that have succeeded, as `Operation::Get` or `Change::Add`.
+    pub kinds: BTreeSet<&'static str>,
     /// When a client was last answered.
     now: Instant,
     rng: Rng,
@@ -88,6 +93,7 @@ struct UnderWay {
 enum Kind {
     One(Key, Question),
     Count(Addition),
+    Transaction(Step),
     /// Asks for a page with this limit. The map has what was known about each key.
     List(u32, BTreeMap<Key, Question>),
 }
@@ -98,6 +104,7 @@ impl Clients {
             clients: Vec::new(),
             keys: BTreeMap::new(),
             counters: Counters::default(),
+            transactions: Transactions::default(),
             evicted: BTreeSet::new(),
             void: Vec::new(),
             places: None,
@@ -110,6 +117,7 @@ impl Clients {
             failed: 0,
             acknowledged: 0,
             replayed: 0,
+            kinds: BTreeSet::new(),
             now: Instant::ZERO,
             rng,
         }
@@ -197,12 +205,17 @@ impl Clients {
             self.clients[client].under_way = Some(UnderWay { began_at: now, waits_for: None, left: None, ..again });
             return request;
         }
-        let (kind, operation) = match self.rng.below(24) {
+        let (kind, operation) = match self.rng.below(28) {
             0 => self.next_list(now),
             1 => {
                 self.writes += 1;
                 let (addition, operation) = self.counters.begin(&mut self.rng);
                 (Kind::Count(addition), operation)
+            }
+            2..=5 => {
+                self.writes += 1;
+                let (step, operation) = self.transactions.draw(&mut self.rng);
+                (Kind::Transaction(step), operation)
             }
             _ => self.next_on_one_key(now),
         };
@@ -246,7 +259,8 @@ impl Clients {
         };
         let ttl_ms = is_brief.then(|| 1 + self.rng.below(TTL_MS_MAX));
         let question = history.begin(asked.clone(), now, moment);
-        (Kind::One(key.clone(), question), operation(key, asked, ttl_ms))
+        let operation = operation(key.clone(), asked, ttl_ms);
+        (Kind::One(key, question), if self.rng.below(6) == 0 { as_change(operation) } else { operation })
     }
 
     pub(super) fn handle_pending(&mut self, client: usize, slot: Slot, shard: ShardId, request: RequestId) {
@@ -321,11 +335,17 @@ impl Clients {
         match result {
             Ok(response) => {
                 self.done += 1;
+                self.kinds.extend(kinds_of(&under_way.request.operation));
                 self.acknowledged += u64::from(is_write_done(response));
             }
             Err(_) => self.failed += 1,
         }
-        if let Ok(Response::Written { copies, .. } | Response::Deleted { copies, .. }) = result
+        if let Ok(
+            Response::Written { copies, .. }
+            | Response::Deleted { copies, .. }
+            | Response::Changed { copies, .. }
+            | Response::Batch { copies, .. },
+        ) = result
             && *copies < MIN_COPIES
         {
             self.complaints.push(format!("a write was acknowledged with {copies} copies"));
@@ -338,7 +358,7 @@ impl Clients {
         match kind {
             Kind::One(key, question) => {
                 let history = self.keys.get_mut(&key).expect("it was asked about");
-                if let Err(words) = history.end((now, moment), &question, result) {
+                if let Err(words) = history.end((now, moment), &question, &result.clone().map(as_plain_write)) {
                     self.complain(&key, &words);
                 }
             }
@@ -347,6 +367,7 @@ impl Clients {
                     self.complain(&addition.key(), &words);
                 }
             }
+            Kind::Transaction(step) => self.transactions.end(step, result),
             Kind::List(limit, questions) => match result {
                 Ok(Response::Page(page)) if page.degraded => {}
                 Ok(Response::Page(page)) => self.judge_page(limit, &questions, page),
@@ -440,7 +461,11 @@ impl Clients {
 fn is_write_done(response: &Response) -> bool {
     matches!(
         response,
-        Response::Written { .. } | Response::Deleted { .. } | Response::Replayed { .. } | Response::Changed { .. }
+        Response::Written { .. }
+            | Response::Deleted { .. }
+            | Response::Replayed { .. }
+            | Response::Changed { .. }
+            | Response::Batch { .. }
     )
 }
 
@@ -467,4 +492,53 @@ fn operation(key: Key, asked: Asked, ttl_ms: Option<u64>) -> Operation {
         Asked::Delete => Operation::Delete { key, precondition: Precondition::NONE },
         Asked::Remove(version) => Operation::Delete { key, precondition: only(version) },
     }
+}
+
+/// The same write as an [`Operation::Change`].
+fn as_change(operation: Operation) -> Operation {
+    let (key, change, precondition) = match operation {
+        // These keys never have an expiry to keep.
+        Operation::Put { key, value, content_type, ttl_ms: None, mode: PutMode::Upsert, precondition } => {
+            (key.clone(), Change::Rewrite { value, content_type, expiry_of: key }, precondition)
+        }
+        Operation::Put { key, value, content_type, ttl_ms, mode, precondition } => {
+            (key, Change::Put { value, content_type, ttl_ms, mode }, precondition)
+        }
+        Operation::Delete { key, precondition } => (key, Change::Delete, precondition),
+        other => return other,
+    };
+    Operation::Change { key, change, precondition, returns: Returns::Before }
+}
+
+/// The answer that the write would have got without [`as_change`].
+fn as_plain_write(response: Response) -> Response {
+    match response {
+        Response::Changed { version, done: Done::Deleted, copies, .. } => Response::Deleted { version, copies },
+        Response::Changed { version, done, copies, .. } => {
+            Response::Written { version, created: done == Done::Created, copies }
+        }
+        other => other,
+    }
+}
+
+/// The variant of `operation`, and that of its change.
+fn kinds_of(operation: &Operation) -> impl Iterator<Item = &'static str> {
+    let of_change = |change: &Change| match change {
+        Change::Ttl(_) => "Change::Ttl",
+        Change::Add(_) => "Change::Add",
+        Change::Append(_) => "Change::Append",
+        Change::Put { .. } => "Change::Put",
+        Change::Delete => "Change::Delete",
+        Change::AddWhole(_) => "Change::AddWhole",
+        Change::Rewrite { .. } => "Change::Rewrite",
+    };
+    let (kind, change) = match operation {
+        Operation::Get { .. } => ("Operation::Get", None),
+        Operation::Put { .. } => ("Operation::Put", None),
+        Operation::Delete { .. } => ("Operation::Delete", None),
+        Operation::List { .. } => ("Operation::List", None),
+        Operation::Change { change, .. } => ("Operation::Change", Some(of_change(change))),
+        Operation::Batch(_) => ("Operation::Batch", None),
+    };
+    std::iter::once(kind).chain(change)
 }

@@ -143,12 +143,13 @@ impl World {
             self.complain(words);
         }
         (0..self.data.take_given_back()).for_each(|_| self.count("given back"));
-        (0..self.data.take_called_back()).for_each(|_| self.count("called back"));
+        (0..self.data.take_called_back()).for_each(|_| self.note_call_back());
     }
 
     fn find_wrong(&mut self, slot: Slot) -> Result<(), String> {
         let Some(node) = self.nodes[slot.index()].node.as_ref() else { return Ok(()) };
         self.check_own_level(slot)?;
+        self.check_accounts(slot)?;
         let has_applied = self.consensus.look(&self.nodes, node)?;
         let decided = if has_applied { self.consensus.newest_state(node) } else { None };
         let process = &self.nodes[slot.index()];

@@ -11,6 +11,7 @@
 //! | `requests` | requests of clients, tests and operators |
 //! | `network` | delays, losses, damage, cuts, broken connections |
 //! | `clients`, `counters` | clients with their keys and counters |
+//! | `transactions` | their atomic batches: transfers that keep their sum, and writes that depend on a lock |
 //! | `history`, `linear` | checks of everything that clients were told about a key |
 //! | `checks` | checks after every input, which see all nodes at once |
 //! | `faults`, `probes` | faults, and definite results that some of them must have |
@@ -46,6 +47,7 @@ mod releases;
 mod requests;
 mod scenario;
 mod trace;
+mod transactions;
 mod viewers;
 mod world;
 

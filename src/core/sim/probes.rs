@@ -2,6 +2,7 @@
 //!
 //! Each begins with a complete and quiet cluster, so that nothing else can be the cause.
 
+mod calling_back;
 mod demoting;
 mod draining;
 mod forcing;
@@ -67,9 +68,11 @@ pub(super) enum Probe {
     Viewers,
     /// A majority is lost at once, and the survivors continue by force.
     Recover,
+    /// A copy with uncommitted batches is cut off, its successor dies, and it is called back. No batch is torn.
+    CallBack,
 }
 
-const ALL: [Probe; 19] = [
+const ALL: [Probe; 21] = [
     Probe::LostLeader,
     Probe::LeaderWithoutPulse,
     Probe::LeaderWithoutAnswers,
@@ -89,6 +92,9 @@ const ALL: [Probe; 19] = [
     Probe::Viewers,
     Probe::Recover,
     Probe::Decay,
+    // Twice, because it has many variants.
+    Probe::CallBack,
+    Probe::CallBack,
 ];
 
 impl Probe {
@@ -133,6 +139,7 @@ impl Probe {
             Self::Demotion => return demoting::demote(world, leader, other),
             Self::Viewers => return viewing::view(world, rng),
             Self::Recover => return forcing::recover(world, rng),
+            Self::CallBack => return calling_back::call_back(world, rng),
             Self::Decay => return world.probe_decay(rng),
             Self::LostFollower | Self::HalfLostFollower | Self::Bridge => {
                 return self.lose_follower(world, rng, leader, other);

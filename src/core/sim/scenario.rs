@@ -1,6 +1,6 @@
 //! Scenarios: faults for a while, then a quiet time, after which everything must be well.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
@@ -59,6 +59,8 @@ pub struct Outcome {
     pub undecided: u64,
     /// How often each fault and other event happened.
     pub counts: BTreeMap<&'static str, u64>,
+    /// The kinds of operations that have succeeded: see [`super::Clients::kinds`].
+    pub kinds: BTreeSet<&'static str>,
     /// The errors found; empty if the run has passed.
     pub complaints: Vec<String>,
     /// The last lines of the trace, if the world kept them.
@@ -109,6 +111,7 @@ impl Scenario {
             acknowledged: world.clients.acknowledged,
             undecided,
             counts: world.counts.clone(),
+            kinds: world.clients.kinds.clone(),
             complaints,
             story: world.story(),
         }
@@ -176,6 +179,7 @@ impl Scenario {
             lost_keys(world);
             weight.check(world);
             count(world);
+            world.check_transactions();
             use_every_partition(world);
         }
         if world.is_broken() { 0 } else { judge_orders(world) }
