@@ -38,6 +38,7 @@ impl Level {
             Self::THIRD => &[
                 "transactions stay whole when a late copy takes over, also with three or more copies",
                 "Redis commands and scripts that keep an expiry keep it exactly",
+                "a full cache evicts the least recently used values, whichever node leads them",
             ],
             _ => &[],
         }

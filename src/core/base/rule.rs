@@ -243,6 +243,16 @@ rules! {
     LostVotesShrinkQuorum,
     /// A value is evicted although a write of its key isn't committed.
     PendingValuesStay,
+    /// A partition loses values although another one of its shard has older ones.
+    OldestPartitionEvicts,
+    /// A shard evicts its values although another one of its node has older ones.
+    OtherShardsEvict,
+    /// A node evicts the values that it leads although it backs up older ones.
+    OtherNodesEvict,
+    /// A sample for an eviction has only neighbouring keys.
+    SamplesAreSpread,
+    /// A write is refused although values can be evicted in a moment.
+    WritesAwaitRoom,
     /// A digest still contains deleted records.
     DigestsDropDeleted,
     /// Copies are compared although they have applied different writes.
@@ -418,6 +428,15 @@ mod switch {
         /// The rule that `src/core/replica/tests/eviction.rs` breaks. To clients it looks as if the written value had been
         /// evicted.
         pub const OF_EVICTION: [Self; 1] = [Self::PendingValuesStay];
+
+        /// `tests/eviction.rs` notices these. They need a cache that is full.
+        pub const OF_FULL_CACHES: [Self; 5] = [
+            Self::OldestPartitionEvicts,
+            Self::OtherShardsEvict,
+            Self::OtherNodesEvict,
+            Self::SamplesAreSpread,
+            Self::WritesAwaitRoom,
+        ];
 
         /// More rules of anti-entropy, which `src/core/replica/tests/verify.rs` breaks. Each needs damage at a
         /// particular moment.

@@ -5,7 +5,9 @@ use bincode::{Decode, Encode};
 use super::Report;
 use super::feed::{FeedBody, FeedMessage, Since, SincePart};
 use crate::api::{Error, FeedEvent, Item, Request, Response};
-use crate::base::{Blob, Epoch, InSyncChange, Level, NodeId, PartitionId, Priority, RequestId, Seq, Speech, Version};
+use crate::base::{
+    Blob, Epoch, InSyncChange, Level, NodeId, PartitionId, Priority, RequestId, Seq, SlotSet, Speech, Version,
+};
 use crate::control::{Announcement, GossipEntry, LeaseGrant, LeaseRequest};
 use crate::store::Digest;
 use crate::{api, keep, raft, replica};
@@ -88,6 +90,7 @@ impl PeerMessage {
             Self::Shard(_, ShardMessage::Replica(message)) => message.level(),
             Self::Shard(_, ShardMessage::Forward(forward)) => forward.request.operation.level(),
             Self::Shard(_, ShardMessage::Asked { forward, .. }) => forward.request.operation.level().max(Level::SECOND),
+            Self::Shard(_, ShardMessage::Evict(_)) => Level::THIRD,
             Self::EveryShard(message) => message.level(),
             Self::Answer(_, message) => message.level(),
         }
@@ -114,6 +117,7 @@ impl NodeMessage {
             | Self::FeedFetch { .. }
             | Self::FeedSince(_)
             | Self::Digests(_) => Level::FIRST,
+            Self::AskOldest { .. } => Level::THIRD,
         }
     }
 }
@@ -130,6 +134,7 @@ impl AnswerMessage {
                 Ok(Response::Changed { .. } | Response::Batch { .. }) | Err(Error::BatchRefused { .. }),
             ) => Level::SECOND,
             Self::Forwarded(_) | Self::Scanned(_) | Self::Feed(_) => Level::FIRST,
+            Self::EvictionOffer(_) => Level::THIRD,
         }
     }
 }
@@ -185,6 +190,8 @@ pub enum ShardMessage {
         /// The operation.
         forward: Box<Forward>,
     },
+    /// The receiving shard has offered the least recently used values, and is to evict some, of any of its partitions.
+    Evict(EvictionOrder),
 }
 
 /// A client's operation on its way to the partition's primary.
@@ -227,6 +234,13 @@ pub enum NodeMessage {
     FeedSince(Since),
     /// The digests of partitions that the sender leads, for comparison by in-sync backups.
     Digests(Vec<PartitionDigest>),
+    /// Asks how long the least recently used value is unused, of those that the receiver leads.
+    AskOldest {
+        /// The sender's number for the question.
+        id: RequestId,
+        /// Only values with a copy on one of these nodes count.
+        short: SlotSet,
+    },
 }
 
 /// The digest that a backup's copy of one partition should have.
@@ -273,6 +287,36 @@ pub enum AnswerMessage {
     Feed(FeedMessage),
     /// The answer to [`NodeMessage::FeedSince`].
     Since(SincePart),
+    /// The answer to [`NodeMessage::AskOldest`] and [`ShardMessage::Evict`].
+    EvictionOffer(EvictionOffer),
+}
+
+/// Tells a shard to evict its least recently used values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct EvictionOrder {
+    /// The sender's number for it.
+    pub id: RequestId,
+    /// Only values with a copy on one of these nodes.
+    pub short: SlotSet,
+    /// How much memory to free.
+    pub bytes: u64,
+    /// Only values that are unused for this long. Other shards have such values, too.
+    pub idle_min_micros: u64,
+}
+
+/// What a shard can evict next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct EvictionOffer {
+    /// The shard's number in its node.
+    pub shard: u16,
+    /// How many shards that node has.
+    pub shards: u16,
+    /// For how long its least recently used value is unused; `None` if it can evict nothing now.
+    pub idle_micros: Option<u64>,
+    /// Whether it has values that it can evict later, or has evicted some a moment ago.
+    pub is_busy: bool,
+    /// The memory of the values that it has evicted for the order.
+    pub evicted_bytes: u32,
 }
 
 /// One shard's part of a page.

@@ -510,9 +510,30 @@ impl Replica {
         self.check_writable().is_ok()
     }
 
-    /// Up to `count` neighbouring records at a random place, without those that must stay.
+    /// Up to `count` random records from all over the table, without those that must stay.
     pub fn evictable(&self, random: u64, count: usize) -> impl Iterator<Item = &Stored> {
         self.table.sample(random, count).filter(|stored| self.may_evict(stored.key_bytes()))
+    }
+
+    /// The first record that may be evicted, for a table in which a sample finds none. Only uncommitted writes make the
+    /// search longer.
+    #[must_use]
+    pub fn first_evictable(&self) -> Option<&Stored> {
+        self.table.values().find(|stored| self.may_evict(stored.key_bytes()))
+    }
+
+    /// The record of `key`, if it can be evicted now.
+    #[must_use]
+    pub fn read_evictable(&self, key: &Key) -> Option<&Stored> {
+        self.table.read(key).filter(|_| self.can_evict() && self.may_evict(key.as_bytes()))
+    }
+
+    /// Whether a value that isn't part of a file has an uncommitted effect. Its memory can be freed after the commit.
+    #[must_use]
+    pub fn has_pending_values(&self) -> bool {
+        self.uncommitted_entries()
+            .filter_map(|(_, entry)| entry.effect.key())
+            .any(|key| !Key::is_of_file(key.as_bytes()))
     }
 
     fn may_evict(&self, key: &[u8]) -> bool {
@@ -528,10 +549,7 @@ impl Replica {
         key: Key,
         out: &mut Vec<Output>,
     ) -> Option<u64> {
-        let bytes = self.table.read(&key)?.bytes() as u64;
-        if !self.can_evict() || !self.may_evict(key.as_bytes()) {
-            return None;
-        }
+        let bytes = self.read_evictable(&key)?.bytes() as u64;
         if level >= Level::SECOND {
             let version = self.next_version(unix_micros);
             self.append(now, Effect::Evict { key, version });

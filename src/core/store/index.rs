@@ -13,12 +13,13 @@
 //! record has its key's mark.
 
 use std::hint::black_box;
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Stored;
 use super::separators::Separators;
+use crate::base::rule::{Rule, holds};
 
 /// The most handles in a run: few enough that shifting them is cheap.
 const RUN_MAX: usize = 64;
@@ -168,14 +169,24 @@ impl Index {
         run.find(Mark::of(key), key).map(|place| &mut run.records[place])
     }
 
-    /// Up to `count` neighbouring records of one run, wrapping around at its end. The random `bits` choose the run,
-    /// among those up to the key `end`, and the first record.
-    pub fn sample(&self, end: &[u8], bits: u64, count: usize) -> impl Iterator<Item = &Stored> {
-        let runs = &self.runs[..self.runs.len().min(self.run_of(end) + 1)];
-        let drawn = |part: u64, length: usize| (part as usize).checked_rem(length).unwrap_or(0);
-        let records = runs.get(drawn(bits >> 32, runs.len())).map_or(&[][..], |run| &run.records);
-        let (before, from) = records.split_at(drawn(bits & u64::from(u32::MAX), records.len()));
-        from.iter().chain(before).take(count)
+    /// Up to `count` records at even distances, from the runs up to the key `end` but not those that lie within `skipped`.
+    /// The random `bits` choose the first one. Neighbours would be a poor sample: keys often rise with time.
+    pub fn sample(&self, skipped: Range<&[u8]>, end: &[u8], bits: u64, count: usize) -> impl Iterator<Item = &Stored> {
+        let before = self.run_of(skipped.start) + 1;
+        let gap = self.run_of(skipped.end).saturating_sub(before);
+        let runs = (self.run_of(end) + 1 - gap) as u64;
+        let count = count.min(self.len) as u64;
+        // Each record of the sample has a stretch of this length. A run has `count` of them.
+        let (stretch, first) = (1 << 32, bits >> 32);
+        (0..count).map(move |nth| {
+            let at = match holds(Rule::SamplesAreSpread) {
+                true => (nth * stretch + first) * runs,
+                false => first * runs / stretch * count * stretch + nth * stretch,
+            };
+            let (run, within) = ((at / (count * stretch)) as usize, at % (count * stretch));
+            let records = &self.runs[if run < before { run } else { run + gap }].records;
+            &records[(within * records.len() as u64 / (count * stretch)) as usize]
+        })
     }
 
     /// Inserts a record and returns the one that it replaces.
@@ -496,6 +507,21 @@ mod tests {
         assert!(index.runs.iter().filter(|run| shares_mark(run)).count() > 2, "no two keys shared a mark");
         for nth in 0..20_000 {
             assert_eq!(index.find(name(nth).as_bytes()).map(|stored| stored.version().0), Some(nth));
+        }
+    }
+
+    #[test]
+    fn a_sample_is_spread_over_all_keys_but_the_skipped_ones() {
+        let mut index = Index::default();
+        assert_eq!(index.sample(b"b"..b"c", b"d", 7, 16).count(), 0);
+        for (prefix, count) in [("a", 1_000), ("b", 5_000), ("c", 1_000), ("d", 5_000)] {
+            (0..count).for_each(|nth| drop(index.replace(stored(&format!("{prefix}{nth:04}"), nth))));
+        }
+        for bits in [0, 1 << 63, u64::MAX] {
+            let sample = keys(index.sample(b"b"..b"c", b"d", bits, 16));
+            let count = |prefix| sample.iter().filter(|(key, _)| key.starts_with(prefix)).count();
+            assert!(count("a") >= 7 && count("c") >= 7, "{sample:?}");
+            assert!(sample.windows(2).all(|pair| pair[0].1.abs_diff(pair[1].1) > 64), "{sample:?}");
         }
     }
 

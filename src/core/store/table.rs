@@ -10,7 +10,7 @@ use super::index::Index;
 use super::recent::{Aged, Recent};
 use super::refill::Refill;
 use super::{Effect, LastUse, Remembered, Stored};
-use crate::api::{ContentType, Key, RESERVED};
+use crate::api::{ContentType, FILES, Key, RESERVED};
 use crate::base::rule::{Rule, holds};
 use crate::base::{Blob, Instant, Version};
 
@@ -77,6 +77,8 @@ pub struct Scrubbed {
 
 /// How many records are fetched from memory before they are hashed.
 const SCRUBBED_AT_ONCE: usize = 16;
+/// The first key after all that begin with [`FILES`].
+const AFTER_FILES: &[u8] = b"files0";
 
 /// The committed records of one partition, in key order.
 ///
@@ -291,9 +293,17 @@ impl Table {
         Some(before)
     }
 
-    /// Up to `count` neighbouring records at a random place, without the internal ones, which come after all others.
+    /// Up to `count` records from all over the table, chosen by the random `bits`. Few of them belong to files, however many
+    /// files there are.
     pub fn sample(&self, bits: u64, count: usize) -> impl Iterator<Item = &Stored> {
-        self.records.sample(RESERVED.as_bytes(), bits, count)
+        self.records.sample(FILES.as_bytes()..AFTER_FILES, RESERVED.as_bytes(), bits, count)
+    }
+
+    /// The records that don't belong to files, in key order. It skips the files without reading them.
+    pub fn values(&self) -> impl Iterator<Item = &Stored> {
+        let before = self.records.iter().take_while(|stored| stored.key_bytes() < FILES.as_bytes());
+        let after = self.records.range(Bound::Included(AFTER_FILES));
+        before.chain(after.take_while(|stored| stored.key_bytes() < RESERVED.as_bytes()))
     }
 
     /// The next expiry time that was not polled; [`Instant::FAR`] if there is none.

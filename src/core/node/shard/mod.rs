@@ -24,10 +24,14 @@
 //! | `partitions` | the replicas: records, outputs, giving partitions back, kept copies, unresponsive nodes |
 //! | `listings` | pages of keys from all shards of all nodes |
 //! | `feed_events` | this shard's part of the feed |
-//! | `memory` | the memory limit, and eviction |
+//! | `memory` | the memory limit, and the price of writes when memory is short |
+//! | `eviction` | which shard evicts for a write |
+//! | `candidates` | which value a shard evicts |
 //! | `scans` | how fast learners are filled |
 //! | `verify` | when copies are compared |
 
+mod candidates;
+mod eviction;
 mod feed_events;
 mod listings;
 mod memory;
@@ -43,15 +47,16 @@ use std::time::Duration;
 use rustc_hash::FxHashMap;
 
 use super::feed::{Follower, Resume, Source};
-use super::message::{AnswerMessage, NodeMessage, PeerMessage, ShardMessage};
+use super::message::{AnswerMessage, EvictionOrder, NodeMessage, PeerMessage, ShardMessage};
 use super::{ControlEvent, Load, View};
 use crate::api::{Consistency, Error, FeedEvent, FeedPart, Operation, Request, Response};
 use crate::base::rule::{Rule, holds};
 use crate::base::{Epoch, InSyncChange, Instant, NodeId, Options, PartitionId, RequestId, ShardId};
 use crate::replica::{self, Replica};
+use candidates::Candidates;
+use eviction::Evictor;
 use feed_events::RingOrder;
 use listings::Gather;
-use memory::Evictor;
 use partitions::{Keeping, Unresponsive};
 use requests::{InFlight, Origin, Work};
 use scans::Scans;
@@ -186,6 +191,7 @@ pub struct ShardCore {
     verifier: Verifier,
     keeping: Keeping,
     evictor: Evictor,
+    candidates: Candidates,
     rejected: BTreeMap<&'static str, u64>,
 }
 
@@ -235,7 +241,8 @@ impl ShardCore {
             unsent: VecDeque::new(),
             scratch: Vec::new(),
             keeping: Keeping::default(),
-            evictor: Evictor::new(seed ^ 0x0e71_c7ed),
+            evictor: Evictor::default(),
+            candidates: Candidates::new(seed ^ 0x0e71_c7ed),
             rejected: BTreeMap::new(),
         }
     }
@@ -297,6 +304,7 @@ impl ShardCore {
             }
             ShardMessage::Forward(forward) => self.on_forward(now, from, partition, (*forward, None)),
             ShardMessage::Asked { at, forward } => self.on_forward(now, from, partition, (*forward, Some(Instant(at)))),
+            ShardMessage::Evict(order) => self.on_eviction_order(now, from, order),
         }
         self.go_on_scanning(now);
         self.maybe_retry(now);
@@ -316,6 +324,9 @@ impl ShardCore {
                 self.answer(from, since.id, AnswerMessage::Since(part));
             }
             NodeMessage::Digests(digests) => self.on_digests(now, from, digests),
+            NodeMessage::AskOldest { id, short } => {
+                self.on_eviction_order(now, from, EvictionOrder { id, short, bytes: 0, idle_min_micros: 0 });
+            }
         }
     }
 
@@ -339,6 +350,7 @@ impl ShardCore {
             }
             AnswerMessage::Feed(message) => self.on_feed_message(now, from, id, message),
             AnswerMessage::Since(part) => self.on_since_part(id, part),
+            AnswerMessage::EvictionOffer(offer) => self.on_eviction_offer(now, from, id, offer),
         }
         self.maybe_retry(now);
     }
@@ -403,7 +415,7 @@ impl ShardCore {
             let ordered = self.replicas[index].status().last.seq.0.saturating_sub(before.0);
             budget = budget.saturating_sub(ordered);
         }
-        if self.evictor.is_behind() {
+        if now >= self.evictor.due_at() {
             self.catch_up_evicting(now);
         }
         if now >= self.tell_at {
@@ -428,9 +440,6 @@ impl ShardCore {
     /// When [`ShardCore::handle_timeout`] is due next.
     #[must_use]
     pub fn poll_timeout(&self) -> Instant {
-        if self.evictor.is_behind() {
-            return Instant::ZERO;
-        }
         let timer = self.timers.first().map_or(Instant::FAR, |(at, _)| *at);
         let is_busy = !(self.in_flight.is_empty()
             && self.waiting.is_empty()
@@ -439,7 +448,7 @@ impl ShardCore {
             && self.unsent.is_empty()
             && self.source.is_empty());
         let sweep_at = if is_busy { self.sweep_at } else { Instant::FAR };
-        let rounds = self.give_back_at.min(self.verifier.step_at).min(self.tell_at);
+        let rounds = self.give_back_at.min(self.verifier.step_at).min(self.tell_at).min(self.evictor.due_at());
         timer.min(sweep_at).min(self.follower.ask_at).min(rounds).min(self.scans.go_on_at())
     }
 

@@ -80,6 +80,7 @@ impl ShardCore {
             self.retry_in.push(partition);
         }
         self.verifier.note(now, index, changes);
+        self.candidates.note_change(index);
         if self.replicas[index].has_gathered() {
             self.unflushed.push(index);
             self.unflushed_since = now;
@@ -190,6 +191,7 @@ impl ShardCore {
             self.scans.note_copies(index, before.record(partition), &record, wanted);
             set_member(&mut self.with_learners, index, !record.learners.is_empty());
             set_member(&mut self.led, index, view.primary(partition) == Some(view.me));
+            self.candidates.note_record(index);
             let replica = &self.replicas[index];
             let is_idle = replica.uncommitted() == 0;
             if replaced.is_empty() && can_wait(replica.record(), &record, view.me.slot, is_idle) {
@@ -246,6 +248,7 @@ impl ShardCore {
         self.timers.clear();
         self.with_learners.clear();
         self.led.clear();
+        self.candidates.clear();
         self.untold.clear();
         self.tell_at = Instant::FAR;
         self.verifier.stop();
@@ -312,6 +315,7 @@ impl ShardCore {
                     committing.push(replica);
                 }
                 ShardMessage::Replica(_) => {}
+                ShardMessage::Evict(_) => {}
                 ShardMessage::Forward(forward) | ShardMessage::Asked { forward, .. } => {
                     places.extend(forward.request.operation.key().map(|key| (replica, key)));
                 }

@@ -54,6 +54,23 @@ fn files_and_values_that_are_being_written_stay() {
 }
 
 #[test]
+fn the_only_value_is_found_among_many_files() {
+    for name in ["a", "files", "files0", "z"] {
+        let mut net = Net::new(2, &[0, 1], 2);
+        for nth in 0..200 {
+            let folder = if nth % 2 == 0 { api::FILES } else { api::RESERVED };
+            net.write(0, nth, put(&format!("{folder}{nth}"), "v"));
+            net.settle();
+        }
+        assert!(net.replicas[0].first_evictable().is_none());
+        net.write(0, 200, put(name, "v"));
+        assert!(net.replicas[0].first_evictable().is_none() && net.replicas[0].has_pending_values());
+        net.settle();
+        assert_eq!(net.replicas[0].first_evictable().map(Stored::key), Some(key(name)));
+    }
+}
+
+#[test]
 fn reads_count_as_use_and_the_leader_reports_them_now_and_then() {
     let mut net = Net::new(2, &[0, 1], 2);
     net.write(0, 1, put("k", "v"));
