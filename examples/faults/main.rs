@@ -22,6 +22,9 @@
 //! | `viewers` | a gateway with a thousand viewers of the feed dies |
 //! | `chaos` | random faults, with a host for each node |
 //! | `pauses` | nodes are paused, and another one is killed meanwhile |
+//! | `transactions` | faults overlap while Redis clients transfer, count and lock |
+//! | `bank` | those clients, and what must hold for them |
+//! | `redis` | a client of Redis' protocol |
 //! | `soak` | a long load with faults, in which nothing may grow |
 //! | `expiry` | many keys expire at once |
 //! | `crowd` | two thousand slow clients |
@@ -46,6 +49,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use report::{Row, Verdict};
 use steal::Ticks;
 
+mod bank;
 mod chaos;
 mod churn;
 mod crowd;
@@ -71,6 +75,7 @@ mod pauses;
 #[path = "../../tests/support/processes.rs"]
 #[allow(dead_code, reason = "the tests use the rest")]
 mod processes;
+mod redis;
 #[path = "../../tests/support/relay.rs"]
 mod relay;
 mod report;
@@ -81,6 +86,7 @@ mod stage;
 mod statistics;
 mod steal;
 mod too_many;
+mod transactions;
 mod viewers;
 mod vitals;
 #[path = "../../tests/support/weather.rs"]
@@ -305,6 +311,11 @@ enum Scenario {
         #[arg(long, default_value_t = 150)]
         mebibytes: usize,
     },
+    /// Transfer, count and lock over Redis' protocol, while a second fault comes before the first has healed.
+    Transactions {
+        #[arg(long, default_value_t = 600)]
+        seconds: u64,
+    },
     /// Run load with faults for long. Neither memory nor descriptors may rise.
     Soak {
         #[arg(long, default_value_t = 60)]
@@ -430,6 +441,7 @@ impl Scenario {
             Self::SlowBackup { seconds } => slow::backup(time(seconds), seed),
             Self::Chaos { minutes } => chaos::run(time(60 * minutes), seed),
             Self::Pauses { minutes, mebibytes } => pauses::run(time(60 * minutes), mebibytes, seed),
+            Self::Transactions { seconds } => transactions::run(time(seconds), seed),
             Self::Soak { minutes } => soak::run(time(60 * minutes), seed),
             Self::Expiry { keys } => expiry::run(keys, seed),
             Self::Crowd { clients, seconds } => crowd::run(clients, time(seconds), seed),
@@ -463,6 +475,7 @@ impl Scenario {
             Self::SlowBackup { .. } => "slow backup",
             Self::Chaos { .. } => "chaos",
             Self::Pauses { .. } => "pauses",
+            Self::Transactions { .. } => "transactions",
             Self::Soak { .. } => "soak",
             Self::Expiry { .. } => "expiry",
             Self::Crowd { .. } => "crowd",
