@@ -235,8 +235,8 @@ fn batch_of(tag: &str, count: usize, bytes: usize) -> Operation {
 
 /// Sixteen clients at a time write values and batches that are like 1 to 8 MiB to a node of 64 MiB. Returns the
 /// errors, and the most that a node held between two such bursts, in percent.
-fn write_large_values() -> (Vec<Error>, u64) {
-    let (mut world, mut rng, mut errors, mut most) = (cache(), Rng::new(5), Vec::new(), 0);
+fn write_large_values(options: WorldOptions) -> (Vec<Error>, u64) {
+    let (mut world, mut rng, mut errors, mut most) = (cache_with(options), Rng::new(5), Vec::new(), 0);
     for round in 0..8 {
         let write = |nth| {
             let (name, bytes) = (format!("{round} {nth}"), (1 + rng.below(8) as usize) * MEMORY as usize / 64);
@@ -251,9 +251,11 @@ fn write_large_values() -> (Vec<Error>, u64) {
 
 #[test]
 fn many_large_values_and_batches_at_once_are_all_written() {
-    let (errors, most) = write_large_values();
-    assert_eq!(errors, []);
-    assert!(most < 160, "a node held {most} %");
+    for options in [WorldOptions::default(), before_the_upgrade()] {
+        let (errors, most) = write_large_values(options);
+        assert_eq!(errors, []);
+        assert!(most < 160, "a node held {most} %");
+    }
 }
 
 #[test]
@@ -293,7 +295,7 @@ fn each_broken_rule_loses_new_values_or_refuses_writes() {
             Rule::OtherShardsEvict => gone_of_a_busy_tag(before_the_upgrade(), 15),
             Rule::OtherNodesEvict => gone_of_a_busy_tag(WorldOptions::default(), 65),
             Rule::SamplesAreSpread => gone_of_rising_keys(),
-            Rule::WritesAwaitRoom => write_large_values().0.len(),
+            Rule::WritesAwaitRoom => write_large_values(WorldOptions::default()).0.len(),
             other => unreachable!("{other:?} has no test"),
         });
         assert!(harm > 0, "nothing went wrong without {rule:?}");
