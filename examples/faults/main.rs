@@ -315,6 +315,9 @@ enum Scenario {
     Transactions {
         #[arg(long, default_value_t = 600)]
         seconds: u64,
+        /// Number of partitions. An unoptimized program needs few, such as 64.
+        #[arg(long, default_value_t = stage::PARTITIONS)]
+        partitions: u16,
     },
     /// Run load with faults for long. Neither memory nor descriptors may rise.
     Soak {
@@ -441,7 +444,7 @@ impl Scenario {
             Self::SlowBackup { seconds } => slow::backup(time(seconds), seed),
             Self::Chaos { minutes } => chaos::run(time(60 * minutes), seed),
             Self::Pauses { minutes, mebibytes } => pauses::run(time(60 * minutes), mebibytes, seed),
-            Self::Transactions { seconds } => transactions::run(time(seconds), seed),
+            Self::Transactions { seconds, partitions } => transactions::run(time(seconds), partitions, seed),
             Self::Soak { minutes } => soak::run(time(60 * minutes), seed),
             Self::Expiry { keys } => expiry::run(keys, seed),
             Self::Crowd { clients, seconds } => crowd::run(clients, time(seconds), seed),

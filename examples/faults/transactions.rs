@@ -17,7 +17,7 @@ use super::redis::{Failure, Redis};
 use super::relay::Relays;
 use super::report::{Row, Verdict};
 use super::say;
-use super::stage::{NODES, PARTITIONS};
+use super::stage::NODES;
 use super::weather::{Cut, Cuts, Weather, around, between};
 
 /// The tags that the clients use: enough for every pair of nodes to hold some.
@@ -43,12 +43,12 @@ const REDIS_PORT_OFFSET: u16 = 20;
 const BREACHES_SHOWN: usize = 5;
 
 /// Runs rounds for `time`, or until an invariant is broken.
-pub fn run(time: Duration, seed: u64) -> Row {
+pub fn run(time: Duration, partitions: u16, seed: u64) -> Row {
     let done =
         format!("transfers, counters and locks by Redis clients under overlapping faults for {time:?}, seed {seed}");
     let mut row = Row::new("transactions", done, "sums stay, increments count once, no write after a lock's end");
     let (bank, stop, mut rng) = (Bank::default(), AtomicBool::new(false), Rng::new(seed));
-    let mut drill = Drill::start(&bank, seed);
+    let mut drill = Drill::start(&bank, partitions, seed);
     let (ports, end) = (drill.ports.clone(), Instant::now() + time);
     let (mut rounds, mut called_back) = (0, 0);
     thread::scope(|scope| {
@@ -160,10 +160,10 @@ struct Drill<'a> {
 }
 
 impl<'a> Drill<'a> {
-    fn start(bank: &'a Bank, seed: u64) -> Self {
+    fn start(bank: &'a Bank, partitions: u16, seed: u64) -> Self {
         let mut cluster = Cluster::prepare(NODES as u16, |config| {
             config.timing = TimingConfig::default();
-            config.cluster.partitions = PARTITIONS;
+            config.cluster.partitions = partitions;
             for node in &mut config.nodes {
                 node.redis = Some(Address { port: node.gateway.port + REDIS_PORT_OFFSET, ..node.gateway.clone() });
             }
