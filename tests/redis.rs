@@ -1,5 +1,7 @@
 //! Redis' protocol over real sockets with real nodes at each level: the effects and answers of commands, and the limits of clients.
 
+#[path = "redis/budget.rs"]
+mod budget;
 #[path = "redis/cluster.rs"]
 mod cluster;
 #[path = "redis/limits.rs"]

@@ -162,6 +162,7 @@ impl Server {
         let hosts = Hosts::new(&options.hosts);
         let (shutdown, abort) = (CancellationToken::new(), CancellationToken::new());
         let origins = Origins::new(options.peers.iter().map(|peer| peer.advertised.as_str()));
+        let redis = Arc::new(redis::Common::new(options.bodies_bytes_max));
         let (body_bytes, download_bytes) = <(Arc<BodyBytes>, Arc<BodyBytes>)>::default();
         let log_budget = LogBudget::default();
         let shared = Shared {
@@ -184,7 +185,7 @@ impl Server {
             permits,
             spares: Arc::new(Semaphore::new(SPARES_MAX)),
             refusals: Arc::new(Semaphore::new(REFUSALS_MAX)),
-            redis: Arc::default(),
+            redis,
             tracker: TaskTracker::new(),
         }
     }

@@ -18,7 +18,7 @@ pub struct GatewayOptions {
     /// The largest key; at most [`limits::KEY_BYTES_MAX`].
     pub key_bytes_max: usize,
     /// Memory for the request bodies of all connections; beyond it a body is refused with 429. Downloads of files
-    /// have a second limit of the same size.
+    /// have a second limit of the same size, and what commands of Redis clients build has a third.
     pub bodies_bytes_max: usize,
     /// The largest request line and headers together; at least 8 KiB, which the parser requires.
     pub head_bytes_max: usize,

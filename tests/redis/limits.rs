@@ -47,6 +47,138 @@ async fn a_token_opens_what_it_is_for() {
     assert!(client.ask("GET a/b").await.starts_with("!NOAUTH "), "its token was taken back");
 }
 
+/// Options with a token for each role, and those tokens.
+fn guarded<const N: usize>(roles: [Role; N]) -> (GatewayOptions, [String; N]) {
+    let tokens = std::array::from_fn(|nth| access::token_of([nth as u8; 32]));
+    let line = |nth: usize| access::line(&format!("t{nth}"), roles[nth], &[], &tokens[nth]).expect("it can be written");
+    let access = Access::parse((0..N).map(line).collect::<Vec<_>>().join("\n").as_bytes()).expect("a good file");
+    (GatewayOptions { guard: Arc::new(Guard::new(access)), ..Default::default() }, tokens)
+}
+
+#[tokio::test]
+async fn a_client_without_a_token_gets_no_memory_for_long_commands() {
+    let (options, [token]) = guarded([Role::Write]);
+    let (guard, served) = (Arc::clone(&options.guard), Served::start(options).await);
+    let (auth, set) = (format!("AUTH {token}\r\n"), "*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1000000\r\n");
+    let many_words = format!("*100000\r\n{}", "$1\r\na\r\n".repeat(5000));
+    for beginning in [set, &many_words, &"a".repeat(30_000), &format!("{auth}RESET\r\n{set}")] {
+        let mut stranger = served.connect().await;
+        stranger.send_raw(beginning.as_bytes()).await;
+        let mut answer = stranger.answer().await;
+        while ["OK", "RESET"].contains(&answer.as_str()) {
+            answer = stranger.answer().await;
+        }
+        assert!(answer.starts_with("!NOAUTH "), "{beginning:.30}: {answer}");
+        assert_eq!(stranger.answer().await, "closed");
+    }
+    let mut client = served.connect().await;
+    client.send_raw(format!("{auth}{set}{}\r\n", "v".repeat(1_000_000)).as_bytes()).await;
+    assert_eq!([client.answer().await, client.answer().await], ["OK", "OK"], "it needn't wait for the answer to AUTH");
+    guard.replace(Access::parse(b"").expect("a good file"));
+    client.send_raw(set.as_bytes()).await;
+    assert!(client.answer().await.starts_with("!NOAUTH "), "its token was taken back");
+}
+
+#[tokio::test]
+async fn a_client_without_a_token_gets_no_memory_for_unread_answers() {
+    let (options, _) = guarded([Role::Read]);
+    let served = Served::start(GatewayOptions { write_timeout: Duration::from_secs(1), ..options }).await;
+    let (mut stranger, count) = (served.connect().await, 400_000);
+    // More than the sockets hold in either direction.
+    stranger.send_raw(format!("GET {}\r\n", "k".repeat(100)).repeat(count).as_bytes()).await;
+    for _ in 0..count {
+        if stranger.answer().await == "closed" {
+            return;
+        }
+    }
+    panic!("the node kept all answers");
+}
+
+#[tokio::test]
+async fn flushdb_is_refused_while_a_client_believes_in_another_database() {
+    let served = Served::new().await;
+    let mut client = served.connect().await;
+    // The first word of each answer.
+    for (commands, answers) in [
+        ("SELECT 1,FLUSHDB,FLUSHDB ASYNC,EXISTS a", "!ERR !ERR !ERR :1"),
+        ("SELECT cache,FLUSHDB,EXISTS a", "!ERR !ERR :1"),
+        ("SELECT 1,MULTI,DEL a,FLUSHDB,EXEC,EXISTS a", "!ERR OK QUEUED !ERR !EXECABORT :1"),
+        ("MULTI,SELECT 1,EXEC,FLUSHDB,EXISTS a", "OK !ERR !EXECABORT !ERR :1"),
+        ("SELECT 1,MULTI,SELECT 0,DISCARD,FLUSHDB,EXISTS a", "!ERR OK QUEUED OK !ERR :1"),
+        ("SELECT 1,MULTI,SELECT 0,FLUSHDB,EXEC,EXISTS a", "!ERR OK QUEUED QUEUED [OK, :0"),
+        ("SELECT 1,SELECT 0,FLUSHDB,EXISTS a", "!ERR OK OK :0"),
+        ("SELECT 1,RESET,FLUSHDB,EXISTS a", "!ERR RESET OK :0"),
+        ("SELECT 1,FLUSHALL,EXISTS a", "!ERR OK :0"),
+    ] {
+        talk(&mut client, &[("RESET", "RESET"), ("SET a 1", "OK")]).await;
+        client.send_raw(format!("{}\n", commands.replace(',', "\n")).as_bytes()).await;
+        for answer in answers.split(' ') {
+            let given = client.answer().await;
+            assert_eq!(given.split(' ').next(), Some(answer), "{commands}: {given}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn listings_of_one_client_end_no_cursor_of_another() {
+    let served = Served::new().await;
+    let (mut slow, mut busy) = (served.connect().await, served.connect().await);
+    assert_eq!(slow.ask("MSET a 1 b 1 c 1").await, "OK");
+    let page = slow.ask("SCAN 0 COUNT 2").await;
+    let cursor = page.split('"').nth(1).expect("a cursor");
+    busy.send_raw("SCAN 0 COUNT 1\n".repeat(10_001).as_bytes()).await;
+    for _ in 0..10_001 {
+        assert!(busy.answer().await.ends_with("[\"a\"]]"));
+    }
+    for why in ["it is still open", "the answer may have been lost"] {
+        assert_eq!(slow.ask(&format!("SCAN {cursor}")).await, "[\"0\", [\"c\"]]", "{why}");
+    }
+}
+
+#[tokio::test]
+async fn loaded_scripts_stay_until_a_writer_flushes_them() {
+    let (options, tokens) = guarded([Role::Write, Role::Read]);
+    let served = Served::start(options).await;
+    let (mut writer, mut reader) = (served.connect().await, served.connect().await);
+    assert_eq!(writer.ask(&format!("AUTH {}", tokens[0])).await, "OK");
+    assert_eq!(reader.ask(&format!("AUTH {}", tokens[1])).await, "OK");
+    let run = format!("EVALSHA {} 0", writer.ask("SCRIPT LOAD return(7)").await.trim_matches('"'));
+    // Together they are longer than what a node keeps.
+    let long = |nth| format!("return({nth})--{}", "x".repeat(1 << 20));
+    for nth in 0..17 {
+        assert_eq!(writer.ask(&format!("EVAL {} 0", long(nth))).await, format!(":{nth}"));
+    }
+    assert_eq!(writer.ask(&run).await, ":7", "EVAL pushed it out");
+    for nth in 0..17 {
+        assert!(reader.ask(&format!("SCRIPT LOAD {}", long(nth))).await.starts_with('"'));
+    }
+    assert!(reader.ask("SCRIPT FLUSH").await.starts_with("!NOPERM "));
+    talk(&mut writer, &[(&run, ":7"), ("SCRIPT FLUSH", "OK")]).await;
+    assert!(writer.ask(&run).await.starts_with("!NOSCRIPT "));
+}
+
+#[tokio::test]
+async fn command_knows_the_keys_of_scripts_and_filters_its_list() {
+    let served = Served::new().await;
+    let mut client = served.connect().await;
+    let lines = [
+        ("COMMAND GETKEYS EVAL s 2 a b c", "[\"a\", \"b\"]"),
+        ("COMMAND GETKEYS EVALSHA_RO s 1 a", "[\"a\"]"),
+        ("COMMAND GETKEYS EVAL s 0", "[]"),
+        ("COMMAND GETKEYS EVAL s 3 a", "[]"),
+        ("COMMAND GETKEYS EVAL s -1 a", "[]"),
+        ("COMMAND LIST FILTERBY PATTERN GETR*", "[\"getrange\"]"),
+        ("COMMAND LIST FILTERBY ACLCAT TRANSACTION", "[\"discard\", \"exec\", \"multi\", \"unwatch\", \"watch\"]"),
+        ("COMMAND LIST FILTERBY ACLCAT nope", "[]"),
+        ("COMMAND LIST FILTERBY MODULE json", "[]"),
+        ("COMMAND LIST FILTERBY x y", "!ERR syntax error"),
+        ("COMMAND LIST FILTERBY", "!ERR syntax error"),
+    ];
+    talk(&mut client, &lines).await;
+    let keys = r#"["type", "keynum", "spec", ["keynumidx", :0, "firstkey", :1, "keystep", :1]]"#;
+    assert!(client.ask("COMMAND INFO EVAL").await.contains(keys));
+}
+
 #[tokio::test]
 async fn a_page_in_a_browser_gives_no_commands() {
     let served = Served::new().await;

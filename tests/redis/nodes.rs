@@ -44,8 +44,13 @@ impl Served {
     /// One node at the newest level, behind a gateway with options that no setting reaches.
     pub async fn start(options: GatewayOptions) -> Self {
         let mut served = Self::new().await;
-        served.redis = Listening::start(served.core(0), options).await.redis;
+        served.serve_with(0, options).await;
         served
+    }
+
+    /// Lets [`Self::connect`] use a further gateway of `node`, with these options.
+    pub async fn serve_with(&mut self, node: usize, options: GatewayOptions) {
+        self.redis = Listening::start(self.core(node), options).await.redis;
     }
 
     /// A cluster whose nodes all serve. `change` may alter its settings.

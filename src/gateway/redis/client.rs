@@ -24,6 +24,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Common;
+use super::budget::{Charge, Refusal};
 use super::cluster;
 use super::command::{Command, LocalCommand, SessionCommand, Words};
 use super::group::{Asker, Group, not_tried};
@@ -32,8 +33,9 @@ use super::outgoing::{BYTES_PER_SECOND_MIN, Outgoing};
 use super::parse::{Parser, ProtocolError};
 use super::reply::{Failure, Reply};
 use super::scan;
-use super::session::{Judged, Session};
+use super::session::{Judged, Session, no_token};
 use super::together::Joint;
+use super::turn::Turn;
 use crate::base::Rng;
 use crate::gateway::body::{Reservation, on_its_way};
 use crate::gateway::connection::Connection;
@@ -51,9 +53,14 @@ const UNPROVEN_BYTES_MAX: usize = 1 << 20;
 /// The largest command, as a multiple of the largest value. At least [`COMMAND_BYTES_MIN`].
 const COMMAND_VALUES: usize = 4;
 const COMMAND_BYTES_MIN: usize = 16 << 20;
-/// Limits of a group: parts and bytes of commands.
+/// The longest command that a client without a token may begin. Its buffer then needs no reservation.
+const STRANGER_BYTES_MAX: usize = 16 << 10;
+/// The memory of a parsed command, or of one of its keys, with its answer.
+const PART_BYTES: usize = 192;
+/// Limits of a group: parts, bytes of commands, and bytes that they announce to build.
 const GROUP_PARTS_MAX: usize = 1000;
 const GROUP_BYTES_MAX: usize = 1 << 20;
+const GROUP_ANNOUNCED_BYTES_MAX: usize = 16 << 20;
 /// Answers of this length are sent before the following ones are ready.
 const OUTPUT_BYTES: usize = 256 << 10;
 /// How long a client may take to close after its last answer.
@@ -83,6 +90,7 @@ pub(super) struct Client {
     gave_up: bool,
     /// All commands that the client has sent are read.
     is_idle: bool,
+    turn: Turn,
 }
 
 /// What a client's task waits for.
@@ -107,10 +115,19 @@ impl Client {
     pub(super) fn new(connection: &Connection, common: Arc<Common>, socket: Socket, peer: SocketAddr) -> Self {
         let shared = Arc::clone(&connection.shared);
         let options = &shared.options;
-        let session = Session::new(Arc::clone(&options.guard), peer, common.next_client());
+        let client = common.next_client();
+        let session = Session::new(Arc::clone(&options.guard), peer, client);
         let value_bytes_max = options.value_bytes_max;
         let command_bytes_max = value_bytes_max.saturating_mul(COMMAND_VALUES).max(COMMAND_BYTES_MIN);
-        let asker = Asker { common, random: Rng::new(rand::random()), arrival: Arrival::now(), value_bytes_max };
+        let charge = Charge::new(&common.budget);
+        let asker = Asker {
+            common,
+            client,
+            charge,
+            random: Rng::new(rand::random()),
+            arrival: Arrival::now(),
+            value_bytes_max,
+        };
         Self {
             socket,
             session,
@@ -125,6 +142,7 @@ impl Client {
             group: Group::default(),
             gave_up: false,
             is_idle: true,
+            turn: Turn::begin(),
             shared,
         }
     }
@@ -229,7 +247,7 @@ impl Client {
             sent => sent.is_ready(),
         };
         let shared = &self.shared;
-        let bytes_max = shared.options.bodies_bytes_max;
+        let bytes_max = if self.session.is_known() { shared.options.bodies_bytes_max } else { 0 };
         if !is_sent && (goal == Goal::Sent || !self.outgoing.has_room(&shared.download_bytes, bytes_max)) {
             return Poll::Pending;
         }
@@ -315,14 +333,14 @@ impl Client {
                 self.queued.push(reservation);
                 Reply::Word("QUEUED")
             }
-            Err(_) => self.session.refuse_transaction(),
+            Err(_) => self.session.refuse(Failure::new("UNAVAILABLE", "the memory for transactions is in use")),
         }
     }
 
     /// Executes all complete commands and sends the answers.
     async fn take_commands(&mut self) -> Result<Stay, Broken> {
         let (mut group, mut bytes) = (std::mem::take(&mut self.group), 0);
-        self.gave_up = false;
+        (self.gave_up, self.turn) = (false, Turn::begin());
         loop {
             let length = match self.parser.next(&self.buffer) {
                 Ok(Some(length)) => length,
@@ -334,9 +352,11 @@ impl Client {
             };
             self.begun = None;
             bytes += length;
-            match self.next_command(length).map(|judged| self.redirected(judged)) {
+            let parts = self.charge_parts();
+            let refusal = parts.as_ref().and_then(|parts| parts.check().err());
+            match self.next_command(length, refusal).map(|judged| self.redirected(judged)) {
                 None => {}
-                Some(Judged::Queued) => group.add_known(self.reserve_queued(length)),
+                Some(Judged::Queued(parts)) => group.add_known(self.reserve_queued(length + parts * PART_BYTES)),
                 Some(Judged::Known(reply)) => group.add_known(reply),
                 Some(Judged::Do(command)) if self.gave_up && command.asks_nodes() => {
                     group.add_known(not_tried().into())
@@ -348,16 +368,20 @@ impl Client {
                     if self.carry_out(command).await? == Stay::No {
                         return Ok(Stay::No);
                     }
-                    self.make_way().await?;
                 }
             }
-            if group.len() >= GROUP_PARTS_MAX || bytes >= GROUP_BYTES_MAX {
+            let builds_much = group.announced_bytes() >= GROUP_ANNOUNCED_BYTES_MAX;
+            if group.len() >= GROUP_PARTS_MAX || bytes >= GROUP_BYTES_MAX || builds_much {
                 self.settle(&mut group).await?;
                 bytes = 0;
             }
         }
         self.settle(&mut group).await?;
         self.group = group;
+        if self.parser.awaited().max(self.buffer.len()) > STRANGER_BYTES_MAX && !self.session.is_still_known() {
+            self.tell(no_token().into(), Verb::Other, Duration::ZERO).await?;
+            return Ok(Stay::No);
+        }
         self.wait(Goal::Room).await?;
         Ok(Stay::Yes)
     }
@@ -370,8 +394,22 @@ impl Client {
         Ok(())
     }
 
+    /// The charge for parsing the next command, if that has many words. They take much more memory then than as bytes.
+    fn charge_parts(&self) -> Option<Charge> {
+        (self.parser.count() > GROUP_PARTS_MAX && self.session.is_known()).then(|| {
+            let mut charge = Charge::new(&self.asker.common.budget);
+            // The charge keeps a refusal.
+            let _ = charge.add(self.parser.count() * PART_BYTES);
+            charge
+        })
+    }
+
     /// The command in the first `length` bytes of the buffer. `None` for an empty line.
-    fn next_command(&mut self, length: usize) -> Option<Judged> {
+    fn next_command(&mut self, length: usize, refusal: Option<Refusal>) -> Option<Judged> {
+        if let Some(refusal) = refusal {
+            self.buffer = BytesMut::from(&self.buffer[length..]);
+            return Some(Judged::Known(self.session.refuse(refusal.into())));
+        }
         let is_empty = self.parser.count() == 0;
         // A long value keeps this buffer. The rest moves to a new one.
         if length >= READ_BYTES {
@@ -405,7 +443,12 @@ impl Client {
             let (mut took, mut alike) = (begun.elapsed(), None::<(Verb, u16, u64)>);
             while let Some((reply, is_write)) = group.next_reply() {
                 let verb = if is_write { Verb::Put } else { Verb::Get };
-                let status = self.write(reply, verb);
+                let reply = if is_write { reply } else { self.reserved_answer(reply) };
+                let status = reply.status();
+                match reply {
+                    Reply::List(_) => self.write(reply).await?,
+                    _ => self.outgoing.output.write(self.session.protocol, &reply),
+                }
                 match &mut alike {
                     Some((of_verb, of_status, count)) if (*of_verb, *of_status) == (verb, status) => *count += 1,
                     _ => self.count(alike.replace((verb, status, 1)), took),
@@ -417,6 +460,9 @@ impl Client {
                 }
             }
             self.count(alike, took);
+            if group.len() > 2 {
+                self.turn.maybe_yield().await;
+            }
             if group.is_done() {
                 self.session.copies = group.copies().or(self.session.copies);
                 self.gave_up |= group.gave_up();
@@ -427,17 +473,34 @@ impl Client {
         }
     }
 
-    /// Writes and counts an answer.
-    fn tell(&mut self, reply: Reply, verb: Verb, took: Duration) {
-        let status = self.write(reply, verb);
-        self.count(Some((verb, status, 1)), took);
+    /// Writes and counts the answer to a command outside of a group, and releases what that has built.
+    async fn tell(&mut self, reply: Reply, verb: Verb, took: Duration) -> io::Result<()> {
+        self.count(Some((verb, reply.status(), 1)), took);
+        self.asker.charge.keep_for(std::slice::from_ref(&reply));
+        self.write(reply).await?;
+        self.asker.charge.clear();
+        self.turn.maybe_yield().await;
+        Ok(())
     }
 
-    /// Writes an answer and returns its status.
-    fn write(&mut self, reply: Reply, verb: Verb) -> u16 {
-        let reply = if verb == Verb::Get { self.reserved_answer(reply) } else { reply };
-        self.outgoing.output.write(self.session.protocol, &reply);
-        reply.status()
+    /// Writes an answer. A list goes item by item as the client reads, because it may name one value many times.
+    async fn write(&mut self, reply: Reply) -> io::Result<()> {
+        let (mut next, mut lists) = (Some(reply), Vec::new());
+        loop {
+            match next {
+                Some(Reply::List(items)) => {
+                    self.outgoing.output.begin_list(items.len());
+                    lists.push(items.into_iter());
+                }
+                Some(reply) => {
+                    self.outgoing.output.write(self.session.protocol, &reply);
+                    self.make_way().await?;
+                }
+                None => drop(lists.pop()),
+            }
+            let Some(items) = lists.last_mut() else { return Ok(()) };
+            next = items.next();
+        }
     }
 
     /// Counts answers with the same verb and status.
@@ -474,7 +537,7 @@ impl Client {
         }
         let reply = match command {
             Command::Session(SessionCommand::Quit) => {
-                self.tell(Reply::OK, Verb::Other, begun.elapsed());
+                self.tell(Reply::OK, Verb::Other, begun.elapsed()).await?;
                 return Ok(Stay::No);
             }
             Command::Session(SessionCommand::Exec) => {
@@ -484,7 +547,7 @@ impl Client {
             }
             command => self.answer(command).await,
         };
-        self.tell(reply, Verb::Other, begun.elapsed());
+        self.tell(reply, Verb::Other, begun.elapsed()).await?;
         Ok(Stay::Yes)
     }
 
@@ -531,7 +594,7 @@ impl Client {
         match command {
             LocalCommand::Ping(None) => Ok(Reply::Word("PONG")),
             LocalCommand::Ping(Some(text)) | LocalCommand::Echo(text) => Ok(Reply::Text(text)),
-            LocalCommand::Script(words) => self.asker.common.scripts.answer(&words),
+            LocalCommand::Script(words) => self.asker.common.scripts.answer(&words, self.session.may_write()),
             LocalCommand::Role => {
                 Ok(Reply::List(vec![Reply::fixed("master"), Reply::Number(0), Reply::List(Vec::new())]))
             }

@@ -1,34 +1,88 @@
 //! Patterns of `KEYS` and `SCAN`: `*`, `?`, `[a-c]`, `[^a]` and `\`, on bytes.
 
-/// Whether `pattern` matches `text`. The time is at most proportional to the product of their lengths.
-pub(super) fn fits(pattern: &[u8], text: &[u8]) -> bool {
-    let (mut rest, mut left) = (pattern, text);
-    // The pattern after the last star, and the text where it was tried last.
-    let mut star: Option<(&[u8], &[u8])> = None;
-    loop {
-        if let [b'*', after @ ..] = rest {
-            star = Some((after, left));
-            rest = after;
-            continue;
+use crate::base::limits;
+
+/// A parsed pattern. However long its text is, it has at most twice as many elements as a key has bytes.
+pub(super) struct Pattern(Vec<Element>);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Element {
+    Star,
+    One(ByteSet),
+}
+
+/// One bit for each byte.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct ByteSet([u128; 2]);
+
+impl Pattern {
+    pub(super) fn new(mut rest: &[u8]) -> Self {
+        let (mut elements, mut bytes) = (Vec::new(), 0);
+        // What needs more bytes than a key has matches no key, whatever follows.
+        while bytes <= limits::KEY_BYTES_MAX {
+            let element;
+            (element, rest) = match rest {
+                [] => break,
+                [b'*', after @ ..] => (Element::Star, &after[after.iter().take_while(|it| **it == b'*').count()..]),
+                [b'?', after @ ..] => (Element::One(ByteSet::default().negated()), after),
+                [b'[', set @ ..] => read_set(set),
+                [b'\\', byte, after @ ..] | [byte, after @ ..] => {
+                    (Element::One(ByteSet::default().with(*byte, *byte)), after)
+                }
+            };
+            bytes += usize::from(element != Element::Star);
+            elements.push(element);
         }
-        match (one(rest, left.first().copied()), left) {
-            (None, []) if rest.is_empty() => return true,
-            (Some(after), [_, next @ ..]) => (rest, left) = (after, next),
-            _ => {
-                let Some((after, [_, next @ ..])) = star else { return false };
-                star = Some((after, next));
-                (rest, left) = (after, next);
+        Self(elements)
+    }
+
+    /// Whether it matches `text`, which is no longer than a key. The time is at most proportional to the square of that length.
+    pub(super) fn matches(&self, text: &[u8]) -> bool {
+        let (mut rest, mut left) = (self.0.as_slice(), text);
+        // The pattern after the last star, and the text where it was tried last.
+        let mut star: Option<(&[Element], &[u8])> = None;
+        loop {
+            match (rest, left) {
+                ([], []) | ([Element::Star], _) => return true,
+                ([Element::Star, after @ ..], _) => (star, rest) = (Some((after, left)), after),
+                ([Element::One(set), after @ ..], [byte, next @ ..]) if set.contains(*byte) => {
+                    (rest, left) = (after, next);
+                }
+                _ => {
+                    let Some((after, [_, next @ ..])) = star else { return false };
+                    (star, rest, left) = (Some((after, next)), after, next);
+                }
             }
         }
     }
 }
 
-/// The common prefix of all matching keys.
+impl ByteSet {
+    const fn contains(&self, byte: u8) -> bool {
+        self.0[byte as usize / 128] >> (byte % 128) & 1 == 1
+    }
+
+    /// Adds the bytes from `first` to `last`.
+    const fn with(mut self, first: u8, last: u8) -> Self {
+        if first < 128 && last >= 128 {
+            return self.with(first, 127).with(128, last);
+        }
+        self.0[first as usize / 128] |= (u128::MAX << (first % 128)) & (u128::MAX >> (127 - last % 128));
+        self
+    }
+
+    const fn negated(self) -> Self {
+        Self([!self.0[0], !self.0[1]])
+    }
+}
+
+/// The common prefix of all matching keys, up to the length of a key.
 pub(super) fn beginning(pattern: &[u8]) -> Vec<u8> {
     let mut beginning = Vec::new();
     let mut rest = pattern;
     loop {
         rest = match rest {
+            _ if beginning.len() == limits::KEY_BYTES_MAX => return beginning,
             [] | [b'*' | b'?' | b'[', ..] | [b'\\'] => return beginning,
             [b'\\', byte, after @ ..] | [byte, after @ ..] => {
                 beginning.push(*byte);
@@ -38,45 +92,23 @@ pub(super) fn beginning(pattern: &[u8]) -> Vec<u8> {
     }
 }
 
-/// The rest of the pattern if its first element matches `byte`.
-fn one(pattern: &[u8], byte: Option<u8>) -> Option<&[u8]> {
-    let byte = byte?;
-    match pattern {
-        [] => None,
-        [b'?', after @ ..] => Some(after),
-        [b'[', set @ ..] => {
-            let (fits, after) = in_set(set, byte);
-            fits.then_some(after)
-        }
-        [b'\\', literal, after @ ..] | [literal, after @ ..] => (*literal == byte).then_some(after),
-    }
-}
-
-/// Whether `byte` is in the set, and the rest of the pattern. An unclosed set extends to the end of the pattern.
-fn in_set(set: &[u8], byte: u8) -> (bool, &[u8]) {
-    let (is_negated, mut rest) = match set {
+/// The set after a `[`, and the rest of the pattern. An unclosed set extends to the end of the pattern.
+fn read_set(text: &[u8]) -> (Element, &[u8]) {
+    let (is_negated, mut rest) = match text {
         [b'^', rest @ ..] => (true, rest),
         rest => (false, rest),
     };
-    let mut is_in = false;
-    loop {
-        rest = match rest {
-            [] => return (is_in != is_negated, rest),
-            [b']', after @ ..] => return (is_in != is_negated, after),
-            [b'\\', literal, after @ ..] => {
-                is_in |= *literal == byte;
-                after
-            }
-            [first, b'-', last, after @ ..] => {
-                is_in |= (*first.min(last)..=*first.max(last)).contains(&byte);
-                after
-            }
-            [literal, after @ ..] => {
-                is_in |= *literal == byte;
-                after
-            }
+    let mut set = ByteSet::default();
+    let after = loop {
+        (set, rest) = match rest {
+            [] => break rest,
+            [b']', after @ ..] => break after,
+            [b'\\', literal, after @ ..] => (set.with(*literal, *literal), after),
+            [first, b'-', last, after @ ..] => (set.with(*first.min(last), *first.max(last)), after),
+            [literal, after @ ..] => (set.with(*literal, *literal), after),
         };
-    }
+    };
+    (Element::One(if is_negated { set.negated() } else { set }), after)
 }
 
 #[cfg(test)]
@@ -85,19 +117,44 @@ mod tests {
 
     use super::*;
 
+    fn fits(pattern: &[u8], text: &[u8]) -> bool {
+        Pattern::new(pattern).matches(text)
+    }
+
     /// A simple implementation for comparison.
-    fn tried(pattern: &[u8], text: &[u8]) -> bool {
+    fn tried(pattern: &[Element], text: &[u8]) -> bool {
         match pattern {
             [] => text.is_empty(),
-            [b'*', after @ ..] => (0..=text.len()).any(|from| tried(after, &text[from..])),
-            _ => one(pattern, text.first().copied()).is_some_and(|after| tried(after, &text[1..])),
+            [Element::Star, after @ ..] => (0..=text.len()).any(|from| tried(after, &text[from..])),
+            [Element::One(set), after @ ..] => {
+                text.first().is_some_and(|byte| set.contains(*byte)) && tried(after, &text[1..])
+            }
         }
+    }
+
+    #[test]
+    fn a_long_pattern_is_short_once_it_is_parsed() {
+        let key = "a".repeat(limits::KEY_BYTES_MAX);
+        let set = format!("*[{}a]", "b".repeat(100_000));
+        for (text, is_matching) in [("*".repeat(100_000), true), (set, true), ("*a".repeat(100_000), false)] {
+            let pattern = Pattern::new(text.as_bytes());
+            assert!(pattern.0.len() <= 2 * (key.len() + 1));
+            assert_eq!(pattern.matches(key.as_bytes()), is_matching);
+        }
+        assert!(fits(key.as_bytes(), key.as_bytes()) && !fits(format!("{key}a").as_bytes(), key.as_bytes()));
     }
 
     proptest! {
         #[test]
         fn it_finds_what_trying_everything_finds(pattern in "[ab*?\\[\\]^\\\\-]{0,8}", text in "[ab]{0,8}") {
-            prop_assert_eq!(fits(pattern.as_bytes(), text.as_bytes()), tried(pattern.as_bytes(), text.as_bytes()));
+            prop_assert_eq!(fits(pattern.as_bytes(), text.as_bytes()), tried(&Pattern::new(pattern.as_bytes()).0, text.as_bytes()));
+        }
+
+        #[test]
+        fn a_range_has_the_bytes_between_its_ends(one: u8, other: u8) {
+            let (first, last) = (one.min(other), one.max(other));
+            let set = ByteSet::default().with(first, last);
+            prop_assert!((0..=u8::MAX).all(|byte| set.contains(byte) == (first..=last).contains(&byte)));
         }
 
         #[test]

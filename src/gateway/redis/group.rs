@@ -15,6 +15,7 @@ use rustc_hash::FxHashMap;
 use tokio::time::Instant as Moment;
 
 use super::Common;
+use super::budget::{Charge, Refusal, SMALL_BYTES};
 use super::command::{Command, Fold};
 use super::edit::{Context, Edit};
 use super::reply::{Failure, Reply};
@@ -44,6 +45,10 @@ const ANSWER_BYTES_MAX: usize = 64 << 20;
 pub(super) struct Asker {
     /// The state of all clients.
     pub(super) common: Arc<Common>,
+    /// The client's number on this node.
+    pub(super) client: u64,
+    /// What the current command has built, unless it belongs to a group.
+    pub(super) charge: Charge,
     pub(super) random: Rng,
     pub(super) value_bytes_max: usize,
     /// When the connection last had nothing to read, and then got more. All commands since may have been sent together.
@@ -55,7 +60,8 @@ impl Asker {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now_ms = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
         let context = Context { now_ms, value_bytes_max: self.value_bytes_max };
-        World { now: now(), context, random: &mut self.random, marks: &self.common.marks, level: core.level() }
+        let Common { marks, budget, .. } = &*self.common;
+        World { now: now(), context, random: &mut self.random, marks, budget, level: core.level() }
     }
 }
 
@@ -77,6 +83,21 @@ pub(super) struct Group {
     copies: Option<u8>,
     /// No command got an answer in time, so the following ones needn't wait for one.
     gave_up: bool,
+    /// Whether a command can change a key.
+    writes: bool,
+    memory: Memory,
+}
+
+/// The memory of a group's large values and answers.
+#[derive(Default)]
+struct Memory {
+    /// What the commands build, as far as that shows beforehand.
+    announced_bytes: usize,
+    /// The charges of finished tasks whose answers wait, and their sum.
+    waiting: FxHashMap<usize, Box<Charge>>,
+    waiting_bytes: usize,
+    /// The charges of answers that are being written.
+    leaving: Vec<Charge>,
 }
 
 /// A command of the group.
@@ -105,7 +126,7 @@ impl Group {
             Command::Many(parts, _) => &parts.iter().map(|(key, edit)| (key, edit)).collect::<Vec<_>>(),
             _ => return false,
         };
-        let reads = self.tasks.iter().all(Task::is_read) && parts.iter().all(|(_, edit)| edit.is_read());
+        let reads = !self.writes && parts.iter().all(|(_, edit)| edit.is_read());
         let is_one = |first: &Key| self.tasks.len() == 1 && parts.iter().all(|(key, _)| *key == first);
         reads || self.tasks.front().is_none_or(|task| is_one(task.key()))
     }
@@ -113,6 +134,11 @@ impl Group {
     /// The number of commands and parts.
     pub(super) fn len(&self) -> usize {
         self.commands.len() + self.parts.len()
+    }
+
+    /// How many bytes the commands build, as far as that shows beforehand.
+    pub(super) const fn announced_bytes(&self) -> usize {
+        self.memory.announced_bytes
     }
 
     /// The smallest number of nodes that have a write of this group.
@@ -135,6 +161,7 @@ impl Group {
         self.parts.clear();
         self.commands.clear();
         self.ends.clear();
+        (self.writes, self.memory) = (false, Memory::default());
         (self.told, self.told_parts, self.largest, self.copies, self.gave_up) = (0, 0, 0, None, false);
     }
 
@@ -162,7 +189,15 @@ impl Group {
         {
             self.by_key.insert(only.key().clone(), 0);
         }
-        if let Some(&task) = self.by_key.get(&key) {
+        let known = self.by_key.get(&key).copied();
+        self.writes |= !edit.is_read();
+        // Further writes to a key change its value in place.
+        if let Edit::String(edit) = &edit
+            && (known.is_none() || edit.is_read())
+        {
+            self.memory.announced_bytes += edit.announced_bytes();
+        }
+        if let Some(task) = known {
             self.parts.push((task, self.tasks[task].push(edit)));
             return;
         }
@@ -176,8 +211,21 @@ impl Group {
 
     /// Executes the next tasks.
     pub(super) async fn proceed(&mut self, core: &dyn Core, asker: &mut Asker) {
-        let at_once =
+        self.memory.leaving.clear();
+        let mut at_once =
             READ_BYTES.checked_div(self.largest).map_or(READS_AT_FIRST, |reads| reads.clamp(1, TASKS_AT_ONCE));
+        // Values from other nodes are charged only when they arrive, so ask for few while the budget is used up.
+        if self.tasks.len() > 1 && !asker.common.budget.has_room(SMALL_BYTES + 1) {
+            at_once = 1;
+            if let bytes @ SMALL_BYTES.. = self.memory.waiting_bytes {
+                let refusal = match bytes {
+                    ..=ANSWER_BYTES_MAX => Refusal::InUse { bytes },
+                    _ => Refusal::TooLarge { bytes_max: ANSWER_BYTES_MAX },
+                };
+                self.ends.extend(self.tasks.drain(..).map(|_| End::Failed(refusal.into())));
+                return;
+            }
+        }
         let mut reads = 0;
         let fitting = self.tasks.iter().take(TASKS_AT_ONCE).take_while(|task| {
             reads += usize::from(task.reads());
@@ -188,7 +236,11 @@ impl Group {
         run(core, now, asker).await;
         // If none finished, give up: a long pipeline would otherwise time out once for each of its parts.
         self.gave_up |= count > 0 && !now.iter().any(Task::is_done);
-        for task in self.tasks.drain(..count) {
+        for mut task in self.tasks.drain(..count) {
+            if let Some(charge) = task.take_charge() {
+                self.memory.waiting_bytes += charge.bytes();
+                self.memory.waiting.insert(self.ends.len(), charge);
+            }
             if let Some(copies) = task.copies() {
                 self.copies = Some(self.copies.map_or(copies, |before| before.min(copies)));
             }
@@ -211,7 +263,7 @@ impl Group {
             Asked::Parts { count, fold, is_write } => (*count, *fold, *is_write),
         };
         let parts = self.told_parts..self.told_parts + count;
-        if self.parts[parts.clone()].iter().any(|(task, _)| *task >= self.ends.len()) {
+        if self.parts[parts.clone()].iter().rev().any(|(task, _)| *task >= self.ends.len()) {
             return None;
         }
         self.told += 1;
@@ -226,6 +278,11 @@ impl Group {
 
     fn take(&mut self, part: usize) -> Reply {
         let (task, nth) = self.parts[part];
+        let is_last = !matches!(&self.ends[task], End::Replies(replies) if nth + 1 < replies.len());
+        if is_last && let Some(charge) = self.memory.waiting.remove(&task) {
+            self.memory.waiting_bytes -= charge.bytes();
+            self.memory.leaving.push(*charge);
+        }
         match &mut self.ends[task] {
             End::Replies(replies) => std::mem::replace(&mut replies[nth], Reply::Null),
             End::Failed(failure) => failure.clone().into(),

@@ -2,7 +2,8 @@
 
 use std::fmt::Write as _;
 
-use super::glob;
+use super::glob::Pattern;
+use super::number;
 use super::reply::{Failure, Reply};
 use super::scan::about;
 use super::table::{self, COMMANDS, Entry};
@@ -13,6 +14,8 @@ use crate::telemetry::traffic::Route;
 
 /// The release of Redis that has these commands. Libraries use it to select features.
 pub(super) const REDIS_VERSION: &str = "7.4.0";
+/// The most names or patterns that `COMMAND` and `CONFIG GET` take. Each adds much more to the work than to the command.
+const NAMES_MAX: usize = 1000;
 
 /// The given sections of `INFO`, or all of them.
 pub(super) fn info(
@@ -119,11 +122,17 @@ pub(super) fn config(words: &[String], options: &GatewayOptions) -> Result<Reply
         ("save", String::new()),
         ("timeout", "0".to_owned()),
     ];
-    let fits = |name: &str| {
-        patterns.iter().any(|pattern| glob::fits(pattern.to_ascii_lowercase().as_bytes(), name.as_bytes()))
-    };
-    let found = settings.into_iter().filter(|(name, _)| fits(name));
+    check_count(patterns.len())?;
+    let mut is_asked_for = settings.each_ref().map(|_| false);
+    for pattern in patterns.iter().map(|pattern| Pattern::new(pattern.to_ascii_lowercase().as_bytes())) {
+        settings.iter().zip(&mut is_asked_for).for_each(|((name, _), is)| *is |= pattern.matches(name.as_bytes()));
+    }
+    let found = settings.into_iter().zip(is_asked_for).filter_map(|(setting, is)| is.then_some(setting));
     Ok(Reply::Map(found.map(|(name, value)| (Reply::fixed(name), Reply::text(value))).collect()))
+}
+
+fn check_count(names: usize) -> Result<(), Failure> {
+    if names > NAMES_MAX { Err(Failure::wrong(format!("ask for at most {NAMES_MAX} names at once"))) } else { Ok(()) }
 }
 
 /// `COMMAND` and its subcommands.
@@ -131,19 +140,25 @@ pub(super) fn describe(words: &[Vec<u8>]) -> Result<Reply, Failure> {
     let Some((subcommand, names)) = words.split_first() else {
         return Ok(Reply::List(COMMANDS.iter().map(details).collect()));
     };
-    let found = || names.iter().map(|name| table::find(name));
+    let found = || check_count(names.len()).map(|()| names.iter().map(|name| table::find(name)));
     match subcommand.to_ascii_lowercase().as_slice() {
         b"count" => Ok(Reply::number(COMMANDS.len())),
-        b"list" => Ok(Reply::List(COMMANDS.iter().map(|entry| Reply::fixed(entry.name)).collect())),
+        b"list" => list(names),
         b"info" if names.is_empty() => Ok(Reply::List(COMMANDS.iter().map(details).collect())),
-        b"info" => Ok(Reply::List(found().map(|entry| entry.map_or(Reply::NullList, details)).collect())),
+        b"info" => Ok(Reply::List(found()?.map(|entry| entry.map_or(Reply::NullList, details)).collect())),
         b"docs" if names.is_empty() => Ok(Reply::Map(COMMANDS.iter().map(documentation).collect())),
-        b"docs" => Ok(Reply::Map(found().flatten().map(documentation).collect())),
+        b"docs" => Ok(Reply::Map(found()?.flatten().map(documentation).collect())),
         b"getkeys" => {
             let entry = names.first().and_then(|name| table::find(name));
             let entry = entry.ok_or_else(|| Failure::wrong("invalid command specified"))?;
             if !entry.takes(names.len()) {
                 return Err(Failure::wrong("invalid number of arguments specified for command"));
+            }
+            if entry.counts_keys() {
+                let count = number::whole(&names[2]).and_then(|count| usize::try_from(count).ok());
+                // As in Redis, a wrong number means no keys.
+                let keys = count.and_then(|count| names[3..].get(..count)).unwrap_or_default();
+                return Ok(Reply::List(keys.iter().map(|key| Reply::Text(key.as_slice().into())).collect()));
             }
             let keys = entry.key_places(names.len()).filter_map(|place| names.get(place));
             let keys: Vec<Reply> = keys.map(|key| Reply::Text(key.as_slice().into())).collect();
@@ -154,6 +169,29 @@ pub(super) fn describe(words: &[Vec<u8>]) -> Result<Reply, Failure> {
             }
         }
         _ => Err(Failure::wrong("unknown subcommand; there are COUNT, DOCS, GETKEYS, INFO and LIST")),
+    }
+}
+
+/// `COMMAND LIST`, with the words after it.
+fn list(filter: &[Vec<u8>]) -> Result<Reply, Failure> {
+    let names = |is_listed: &dyn Fn(&Entry) -> bool| {
+        Ok(Reply::List(
+            COMMANDS.iter().filter(|entry| is_listed(entry)).map(|entry| Reply::fixed(entry.name)).collect(),
+        ))
+    };
+    let (kind, argument) = match filter {
+        [] => return names(&|_| true),
+        [by, kind, argument] if by.eq_ignore_ascii_case(b"filterby") => (kind, argument.to_ascii_lowercase()),
+        _ => return Err(Failure::wrong("syntax error")),
+    };
+    match kind.to_ascii_lowercase().as_slice() {
+        b"module" => names(&|_| false),
+        b"aclcat" => names(&|entry| words(entry.categories).any(|category| category.as_bytes() == argument)),
+        b"pattern" => {
+            let pattern = Pattern::new(&argument);
+            names(&|entry| pattern.matches(entry.name.as_bytes()))
+        }
+        _ => Err(Failure::wrong("syntax error")),
     }
 }
 
@@ -173,7 +211,11 @@ fn details(entry: &Entry) -> Reply {
         step,
         Reply::Set(categories.collect()),
         Reply::List(Vec::new()),
-        Reply::List(if entry.keys[0] == 0 { Vec::new() } else { vec![key_specification(entry)] }),
+        Reply::List(if entry.keys[0] == 0 && !entry.counts_keys() {
+            Vec::new()
+        } else {
+            vec![key_specification(entry)]
+        }),
         Reply::List(Vec::new()),
     ])
 }
@@ -184,15 +226,19 @@ fn key_specification(entry: &Entry) -> Reply {
     // Here the last position is relative to the first.
     let last = if last < 0 { last } else { last - first };
     let named = |name, value| (Reply::fixed(name), value);
-    let place = vec![named("index", Reply::Number(first))];
-    let range = [("lastkey", last), ("keystep", step), ("limit", 0)];
+    let (index, kind, range) = if entry.counts_keys() {
+        (2, "keynum", [("keynumidx", 0), ("firstkey", 1), ("keystep", 1)])
+    } else {
+        (first, "range", [("lastkey", last), ("keystep", step), ("limit", 0)])
+    };
+    let place = vec![named("index", Reply::Number(index))];
     let range = range.map(|(name, number)| named(name, Reply::Number(number)));
     let way = |kind, specification| Reply::Map(vec![named("type", Reply::fixed(kind)), named("spec", specification)]);
     let flags = if entry.is_write() { "RW" } else { "RO" };
     Reply::Map(vec![
         named("flags", Reply::Set(vec![Reply::Word(flags)])),
         named("begin_search", way("index", Reply::Map(place))),
-        named("find_keys", way("range", Reply::Map(range.to_vec()))),
+        named("find_keys", way(kind, Reply::Map(range.to_vec()))),
     ])
 }
 

@@ -17,6 +17,9 @@
 //! | `group` | executes commands together | |
 //! | `together` | commands on several keys that are done together | |
 //! | `scan`, `info` | commands on all keys, and on the node | |
+//! | `cursors` | where the listings of `SCAN` continue | |
+//! | `budget` | the memory for what commands build | |
+//! | `turn` | shares a worker thread during long work | |
 //! | `cluster` | the map of hash slots for clients of Redis Cluster, and redirections | |
 //! | `script` | Lua scripts | |
 //! | `session` | the client's permissions and transaction | |
@@ -28,15 +31,19 @@
 //! - A command is executed once or not at all. If the outcome is unknown, the client gets an error within two seconds,
 //!   and no library resends the command because of it.
 //! - Answers leave in the order of the commands. Commands on the same key run in their order.
+//! - What commands build counts against one budget of the node before it is allocated. A refusal changes nothing.
+//! - A client without a token gets no share of any budget.
 //! - Web pages can't send commands: an HTTP request closes the connection before its body is parsed.
 //!
 //! # What is left out
 //!
 //! Types other than strings, and publish and subscribe.
 
+mod budget;
 mod client;
 mod cluster;
 mod command;
+mod cursors;
 mod edit;
 mod expiry;
 mod glob;
@@ -53,6 +60,7 @@ mod strings;
 mod table;
 mod task;
 mod together;
+mod turn;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -78,7 +86,8 @@ const KEEP_ALIVE: Duration = Duration::from_secs(300);
 /// State that all Redis clients of a node share.
 #[derive(Debug)]
 pub(super) struct Common {
-    cursors: scan::Cursors,
+    budget: Arc<budget::Budget>,
+    cursors: cursors::Cursors,
     redirects: cluster::Redirects,
     scripts: script::Scripts,
     marks: task::Marks,
@@ -86,10 +95,12 @@ pub(super) struct Common {
     begun: Instant,
 }
 
-impl Default for Common {
-    fn default() -> Self {
+impl Common {
+    /// `bytes_max` is the memory for what commands build.
+    pub(super) fn new(bytes_max: usize) -> Self {
         Self {
-            cursors: scan::Cursors::default(),
+            budget: budget::Budget::new(bytes_max),
+            cursors: cursors::Cursors::default(),
             redirects: cluster::Redirects::default(),
             scripts: script::Scripts::default(),
             marks: task::Marks::new(rand::random()),
@@ -97,9 +108,7 @@ impl Default for Common {
             begun: Instant::now(),
         }
     }
-}
 
-impl Common {
     fn next_client(&self) -> u64 {
         self.clients.fetch_add(1, Ordering::Relaxed) + 1
     }

@@ -9,10 +9,12 @@ const DIGITS: u32 = 17;
 const ONE: i128 = 10_i128.pow(DIGITS);
 /// Smaller numbers are exact.
 const EXACT_BELOW: i128 = 10_i128.pow(20) * ONE;
+/// Longer texts are no numbers, as in Redis. So no command reads a large value to find that out.
+pub(super) const TEXT_BYTES_MAX: usize = (5 << 10) - 1;
 
 /// Parses an integer in its shortest form, as nodes do when they count.
 pub(super) fn whole(text: &[u8]) -> Option<i64> {
-    Decimal::parse_whole(text)
+    if text.len() > TEXT_BYTES_MAX { None } else { Decimal::parse_whole(text) }
 }
 
 /// The sum of two decimal numbers. `None` if one of them or the sum isn't finite.

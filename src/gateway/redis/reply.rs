@@ -77,6 +77,19 @@ impl Reply {
         }
     }
 
+    /// Its memory, as if it shared none.
+    pub(super) fn bytes(&self) -> usize {
+        size_of::<Self>()
+            + match self {
+                Self::Text(text) => text.len(),
+                Self::Status(text) => text.len(),
+                Self::Error(failure) => failure.detail.len(),
+                Self::List(items) | Self::Set(items) => items.iter().map(Self::bytes).sum(),
+                Self::Map(pairs) => pairs.iter().map(|(name, value)| name.bytes() + value.bytes()).sum(),
+                Self::Word(_) | Self::Number(_) | Self::Null | Self::NullList => 0,
+            }
+    }
+
     /// Static text.
     pub(super) const fn fixed(text: &'static str) -> Self {
         Self::Text(Blob::from_static(text.as_bytes()))

@@ -1,32 +1,27 @@
 //! Commands on all keys, and `COPY`.
-//!
-//! The store continues a listing after a key, but Redis' cursors are numbers. So each node remembers the key of each
-//! cursor. All its connections share them, because pools alternate between connections.
 
-use std::collections::{HashMap, VecDeque};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant as Moment;
 
+use super::budget::Charge;
 use super::command::StoreCommand;
 use super::edit::{Edit, Left, Record, When};
-use super::glob;
+use super::glob::{self, Pattern};
 use super::group::{Asker, run};
 use super::reply::{Failure, Reply};
 use super::task::{End, Task};
+use super::turn::Turn;
 use crate::access::{Denied, Grant, Role};
 use crate::api::{Consistency, Error, Item, Key, Match, Operation, Page, Precondition, RESERVED, Request, Response};
 use crate::base::{Blob, limits};
 use crate::gateway::list::hide_reserved;
 use crate::gateway::shared::{GRACE, Shared, is_degraded, no_quorum, wait};
 
-/// The most cursors. The oldest is removed first.
-const CURSORS_MAX: usize = 10_000;
-/// Some languages can't represent larger integers.
-const CURSOR_BITS: u32 = 53;
 /// The default `COUNT` of `SCAN`.
 const SCANNED: u32 = 1000;
+/// Keys that are compared with a pattern between two looks at the clock.
+const MATCHED_AT_ONCE: usize = 8;
 /// The most keys that `KEYS` returns.
 const KEYS_MAX: usize = 250_000;
 /// `DBSIZE` counts up to this many keys. For more, it returns the nodes' estimate, which is a few seconds old.
@@ -39,37 +34,6 @@ const FLUSH_PATIENCE: Duration = Duration::from_millis(2500);
 const FLUSH_PAUSE: Duration = Duration::from_millis(20);
 /// Keys that `FLUSHALL` deletes at once.
 const FLUSHED: u32 = 500;
-
-/// The cursors of all clients of a node.
-#[derive(Debug, Default)]
-pub(in crate::gateway) struct Cursors(Mutex<Known>);
-
-#[derive(Debug, Default)]
-struct Known {
-    keys: HashMap<u64, Key>,
-    order: VecDeque<u64>,
-}
-
-impl Cursors {
-    fn find(&self, cursor: u64) -> Option<Key> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).keys.get(&cursor).cloned()
-    }
-
-    /// Creates a cursor that continues after `key`.
-    fn remember(&self, key: Key, random: u64) -> u64 {
-        let cursor = (random >> (u64::BITS - CURSOR_BITS)).max(1);
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if known.keys.insert(cursor, key).is_none() {
-            known.order.push_back(cursor);
-        }
-        if known.order.len() > CURSORS_MAX
-            && let Some(oldest) = known.order.pop_front()
-        {
-            known.keys.remove(&oldest);
-        }
-        cursor
-    }
-}
 
 /// Checks the client's permissions.
 pub(super) fn may(grant: &Grant, command: &StoreCommand) -> Result<(), Denied> {
@@ -96,7 +60,7 @@ pub(super) async fn answer(shared: &Shared, asker: &mut Asker, command: StoreCom
                 if is_of_strings { scan(shared, asker, cursor, &pattern, count).await? } else { (0, vec![]) };
             Ok(Reply::List(vec![Reply::text(cursor.to_string()), Reply::List(keys)]))
         }
-        StoreCommand::Keys(pattern) => keys(shared, &pattern).await.map(Reply::List),
+        StoreCommand::Keys(pattern) => keys(shared, &pattern, &mut asker.charge).await.map(Reply::List),
         StoreCommand::Count => count(shared).await,
         StoreCommand::Random => {
             let page = page(shared, b"", None, limits::PAGE_ITEMS_MAX as u32).await?;
@@ -144,16 +108,37 @@ async fn scan(
     };
     let limit = count.unwrap_or(SCANNED).min(limits::PAGE_ITEMS_MAX as u32);
     let page = page(shared, &glob::beginning(pattern), after, limit).await?;
-    let fitting = page.items.iter().filter(|item| glob::fits(pattern, item.key.as_bytes())).map(name).collect();
-    let cursor = page.next_after.map_or(0, |after| asker.common.cursors.remember(after, asker.random.bits()));
-    Ok((cursor, fitting))
+    let mut keys = Vec::new();
+    add_matching(&mut keys, &page, &Pattern::new(pattern), &mut asker.charge).await?;
+    let cursors = &asker.common.cursors;
+    cursors.on_used(cursor);
+    Ok((page.next_after.map_or(0, |after| cursors.open(asker.client, after, asker.random.bits())), keys))
 }
 
-async fn keys(shared: &Shared, pattern: &[u8]) -> Result<Vec<Reply>, Failure> {
-    let (prefix, mut after, mut keys) = (glob::beginning(pattern), None, Vec::new());
+/// Adds the keys of `page` that match to `keys`.
+async fn add_matching(
+    keys: &mut Vec<Reply>,
+    page: &Page,
+    pattern: &Pattern,
+    charge: &mut Charge,
+) -> Result<(), Failure> {
+    let mut turn = Turn::begin();
+    // One long key can take a millisecond.
+    for items in page.items.chunks(MATCHED_AT_ONCE) {
+        let before = keys.len();
+        keys.extend(items.iter().filter(|item| pattern.matches(item.key.as_bytes())).map(name));
+        charge.add(keys[before..].iter().map(Reply::bytes).sum())?;
+        turn.maybe_yield().await;
+    }
+    Ok(())
+}
+
+async fn keys(shared: &Shared, pattern: &[u8], charge: &mut Charge) -> Result<Vec<Reply>, Failure> {
+    let (prefix, pattern) = (glob::beginning(pattern), Pattern::new(pattern));
+    let (mut after, mut keys) = (None, Vec::new());
     loop {
         let page = page(shared, &prefix, after, limits::PAGE_ITEMS_MAX as u32).await?;
-        keys.extend(page.items.iter().filter(|item| glob::fits(pattern, item.key.as_bytes())).map(name));
+        add_matching(&mut keys, &page, &pattern, charge).await?;
         if keys.len() > KEYS_MAX {
             return Err(Failure::wrong(format!("more than {KEYS_MAX} keys match; use SCAN")));
         }
@@ -254,5 +239,26 @@ async fn copy(shared: &Shared, asker: &mut Asker, from: Key, to: Key, replaces: 
         End::Replies(mut replies) => Ok(replies.pop().unwrap_or(Reply::Number(0))),
         End::Failed(failure) => Err(failure),
         End::Changed => Ok(Reply::Number(0)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+    use crate::base::Version;
+    use crate::gateway::redis::budget::Budget;
+
+    #[tokio::test]
+    async fn a_slow_pattern_lets_other_tasks_run() {
+        // A quarter of a million steps for each key.
+        let pattern = Pattern::new(format!("*{}b", "a".repeat(500)).as_bytes());
+        let key = "a".repeat(1000).parse().expect("a key");
+        let item =
+            Item { key, version: Version(1), value_bytes: 0, content_type: None, expires_in_ms: None, value: None };
+        let page = Page { items: vec![item; 1000], ..Page::default() };
+        let mut charge = Charge::new(&Budget::new(usize::MAX));
+        assert!(add_matching(&mut Vec::new(), &page, &pattern, &mut charge).now_or_never().is_none());
     }
 }

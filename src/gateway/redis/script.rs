@@ -5,8 +5,10 @@
 //! once. If a key has changed meanwhile, it runs again. If it fails, nothing is written.
 //!
 //! Each run has a Lua state of its own, without files, other programs, or compiled chunks, and with limits for time and
-//! memory.
+//! memory. Lua can't ask for memory while it allocates. So a run gets a part of the budget beforehand, and a script that needs
+//! more runs again with a larger part.
 
+use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};
 use std::fmt::Write as _;
 use std::sync::{Mutex, PoisonError};
@@ -15,7 +17,9 @@ use std::time::{Duration, Instant};
 use mlua::chunk::ChunkMode;
 use mlua::{HookTriggers, Lua, LuaOptions, MultiValue, StdLib, Table, Value, VmState};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use tokio::sync::{Semaphore, SemaphorePermit};
 
+use super::budget::Charge;
 use super::reply::{Failure, Reply};
 use crate::api::Key;
 use crate::base::Blob;
@@ -28,12 +32,18 @@ const LOOK_EVERY: u32 = 100;
 /// The memory of a run, beside the values that it changes. It also limits each command and the result, because copies of
 /// them lie outside of Lua's memory, and may name one string many times.
 const MEMORY_BYTES_MAX: usize = 64 << 20;
+/// The memory of the first run. Locks and rate limits need a twentieth of it.
+const MEMORY_BYTES_MIN: usize = 1 << 20;
+/// Each further run gets this many times as much.
+const MEMORY_GROWTH: usize = 4;
+/// Scripts that run at once, if the machine has fewer cores. More threads would take the processors from the node's workers.
+const RUNNING_MIN: usize = 16;
 /// How deep tables may be nested in a result. A table may contain itself.
 const RESULT_DEPTH_MAX: usize = 128;
 /// Replaces the functions that bad arguments could crash.
 const GUARDS: &str = include_str!("script_guards.lua");
-/// The most scripts that are known by their digests. The oldest are forgotten, and clients send them again.
-const KNOWN_MAX: usize = 1_000;
+/// The most scripts of one [`Origin`] that are known by their digests. The oldest are forgotten, and clients send them again.
+const KNOWN_MAX: usize = 10_000;
 /// Their length together.
 const KNOWN_BYTES_MAX: usize = 16 << 20;
 /// Functions that read files, load compiled chunks, or could outlast the time limit.
@@ -69,9 +79,22 @@ pub(super) enum Source {
     Digest(String),
 }
 
-/// Scripts that clients may name by their digests.
-#[derive(Debug, Default)]
-pub(super) struct Scripts(Mutex<Known>);
+/// The scripts of a node: those that clients may name by their digests, and those that run.
+#[derive(Debug)]
+pub(super) struct Scripts {
+    /// By their [`Origin`].
+    known: Mutex<[Known; 3]>,
+    running: Semaphore,
+}
+
+/// How a script became known. It pushes out only scripts of the same origin.
+#[derive(Clone, Copy)]
+enum Origin {
+    Loaded,
+    /// Loaded by a client that may only read.
+    LoadedByReader,
+    Evaluated,
+}
 
 #[derive(Debug, Default)]
 struct Known {
@@ -81,11 +104,24 @@ struct Known {
     bytes: usize,
 }
 
+impl Default for Scripts {
+    fn default() -> Self {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        Self { known: Mutex::default(), running: Semaphore::new(cores.max(RUNNING_MIN)) }
+    }
+}
+
 impl Scripts {
-    /// Remembers a script and returns its digest.
-    pub(super) fn add(&self, text: &Blob) -> String {
-        let name = digest_of(text);
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+    /// Waits until another script may run, at most until it could no longer end before `deadline`.
+    pub(super) async fn admit(&self, deadline: tokio::time::Instant) -> Result<SemaphorePermit<'_>, Failure> {
+        let permit = tokio::time::timeout_at(deadline - TIME_MAX, self.running.acquire()).await;
+        permit.ok().and_then(Result::ok).ok_or_else(|| Failure::new("UNAVAILABLE", "too many scripts run at once"))
+    }
+
+    /// Remembers a script and returns its digest; `None` if it is too long for that.
+    fn add(&self, text: &Blob, origin: Origin) -> Option<String> {
+        let name = (text.len() <= KNOWN_BYTES_MAX).then(|| digest_of(text))?;
+        let known = &mut self.known.lock().unwrap_or_else(PoisonError::into_inner)[origin as usize];
         if known.by_digest.insert(name.clone(), text.clone()).is_none() {
             known.order.push_back(name.clone());
             known.bytes += text.len();
@@ -95,20 +131,24 @@ impl Scripts {
         {
             known.bytes -= known.by_digest.remove(&oldest).map_or(0, |text| text.len());
         }
-        name
+        Some(name)
     }
 
     /// The answer to `SCRIPT`.
-    pub(super) fn answer(&self, words: &[Blob]) -> Result<Reply, Failure> {
+    pub(super) fn answer(&self, words: &[Blob], may_write: bool) -> Result<Reply, Failure> {
         let subcommand = words.first().map(|word| word.to_ascii_uppercase()).unwrap_or_default();
         match (subcommand.as_slice(), words.len()) {
-            (b"LOAD", 2) => Ok(Reply::text(self.add(&words[1]))),
+            (b"LOAD", 2) => {
+                let name = self.add(&words[1], if may_write { Origin::Loaded } else { Origin::LoadedByReader });
+                let too_long = || Failure::wrong(format!("a script may have {} MiB", KNOWN_BYTES_MAX >> 20));
+                name.map(Reply::text).ok_or_else(too_long)
+            }
             (b"EXISTS", 2..) => {
                 let is_known = |name: &Blob| self.find(&String::from_utf8_lossy(name)).is_some();
                 Ok(Reply::List(words[1..].iter().map(|name| Reply::Number(i64::from(is_known(name)))).collect()))
             }
             (b"FLUSH", 1 | 2) => {
-                *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Known::default();
+                *self.known.lock().unwrap_or_else(PoisonError::into_inner) = Default::default();
                 Ok(Reply::OK)
             }
             (b"KILL", 1) => Err(Failure::new("NOTBUSY", "No scripts in execution right now.")),
@@ -122,7 +162,7 @@ impl Scripts {
     pub(super) fn resolve(&self, script: Script) -> Result<Script, Failure> {
         let text = match &script.source {
             Source::Text(text) => {
-                self.add(text);
+                self.add(text, Origin::Evaluated);
                 return Ok(script);
             }
             // Libraries send the text after this error.
@@ -134,8 +174,9 @@ impl Scripts {
     }
 
     fn find(&self, name: &str) -> Option<Blob> {
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        known.by_digest.get(&name.to_ascii_lowercase()).cloned()
+        let name = name.to_ascii_lowercase();
+        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        known.iter().find_map(|known| known.by_digest.get(&name)).cloned()
     }
 }
 
@@ -148,19 +189,48 @@ fn digest_of(text: &[u8]) -> String {
 }
 
 impl Script {
-    /// Runs it. `call` executes a command, which it gets as an array in Redis' protocol.
-    pub(super) fn run(&self, call: &dyn Fn(&[u8]) -> Reply) -> Result<Reply, Failure> {
-        self.evaluate(call).map_err(|error| {
-            let cause = error.chain().last().map_or_else(|| error.to_string(), ToString::to_string);
-            let line = cause.lines().next().unwrap_or_default().trim_start_matches("runtime error: ").to_owned();
-            Failure::wrong(format!("Error running script: {line}"))
-        })
+    /// Runs it on a copy of `keys`, and returns that with the result. `call` executes a command, which it gets as an array in
+    /// Redis' protocol.
+    pub(super) fn run<K: Clone>(
+        &self,
+        keys: &K,
+        charge: &mut Charge,
+        call: impl Fn(&[u8], &mut K, &mut Charge) -> Reply,
+    ) -> Result<(K, Reply), Failure> {
+        let (before, mut memory_bytes) = (charge.bytes(), MEMORY_BYTES_MIN);
+        loop {
+            charge.add(memory_bytes)?;
+            let changed = RefCell::new(keys.clone());
+            let call = |command: &[u8], charge: &mut Charge| call(command, &mut changed.borrow_mut(), charge);
+            let lua = Lua::new_with(StdLib::MATH | StdLib::STRING | StdLib::TABLE, LuaOptions::default());
+            let lua = lua.map_err(|error| failure_of(&error))?;
+            let result = self.evaluate(&lua, memory_bytes, &RefCell::new(&mut *charge), &call);
+            // Some functions of Lua's library report a lack of memory in their own words.
+            let is_nearly_full = lua.used_memory() > memory_bytes / 2;
+            drop(lua);
+            charge.check()?;
+            match result {
+                Ok(reply) => {
+                    charge.set(charge.bytes() - memory_bytes);
+                    return Ok((changed.into_inner(), reply));
+                }
+                Err(error) if memory_bytes < MEMORY_BYTES_MAX && may_lack_memory(&error, is_nearly_full) => {}
+                Err(error) => return Err(failure_of(&error)),
+            }
+            charge.set(before);
+            memory_bytes = MEMORY_BYTES_MAX.min(memory_bytes * MEMORY_GROWTH);
+        }
     }
 
-    fn evaluate(&self, call: &dyn Fn(&[u8]) -> Reply) -> mlua::Result<Reply> {
+    fn evaluate(
+        &self,
+        lua: &Lua,
+        memory_bytes: usize,
+        charge: &RefCell<&mut Charge>,
+        call: &dyn Fn(&[u8], &mut Charge) -> Reply,
+    ) -> mlua::Result<Reply> {
         let Source::Text(text) = &self.source else { return Err(mlua::Error::runtime("the script is unknown")) };
-        let lua = Lua::new_with(StdLib::MATH | StdLib::STRING | StdLib::TABLE, LuaOptions::default())?;
-        lua.set_memory_limit(MEMORY_BYTES_MAX)?;
+        lua.set_memory_limit(memory_bytes)?;
         let ends = Instant::now() + TIME_MAX;
         lua.set_hook(HookTriggers::new().every_nth_instruction(LOOK_EVERY), move |_, _| {
             let is_over = Instant::now() >= ends;
@@ -170,21 +240,52 @@ impl Script {
         lua.load(GUARDS).set_name("=library").exec()?;
         let globals = lua.globals();
         REMOVED.iter().try_for_each(|name| globals.raw_remove(*name))?;
-        globals.raw_set("KEYS", strings(&lua, self.keys.iter().map(Key::as_bytes))?)?;
-        globals.raw_set("ARGV", strings(&lua, self.arguments.iter().map(|argument| &argument[..]))?)?;
-        let redis = library(&lua)?;
+        globals.raw_set("KEYS", strings(lua, self.keys.iter().map(Key::as_bytes))?)?;
+        globals.raw_set("ARGV", strings(lua, self.arguments.iter().map(|argument| &argument[..]))?)?;
+        let redis = library(lua)?;
         lua.scope(|scope| {
-            let ask = |lua: &Lua, words: MultiValue, raises: bool| match call(&command_of(words)?) {
-                Reply::Error(failure) if raises => Err(mlua::Error::runtime(told(&failure))),
-                reply => to_lua(lua, reply),
+            let ask = |lua: &Lua, words: MultiValue, raises: bool| {
+                let reply = {
+                    let charge = &mut **charge.borrow_mut();
+                    let reply = call(&command_of(words, charge)?, charge);
+                    charge.check().map_err(|_| refused())?;
+                    reply
+                };
+                match reply {
+                    Reply::Error(failure) if raises => Err(mlua::Error::runtime(told(&failure))),
+                    reply => to_lua(lua, reply),
+                }
             };
             redis.raw_set("call", scope.create_function(move |lua, words| ask(lua, words, true))?)?;
             redis.raw_set("pcall", scope.create_function(move |lua, words| ask(lua, words, false))?)?;
             globals.raw_set("redis", &redis)?;
             let chunk = lua.load(&text[..]).set_name("=script").set_mode(ChunkMode::Text);
-            of_lua(chunk.into_function()?.call(())?, 0, &mut 0)
+            let result = chunk.into_function()?.call(())?;
+            of_lua(result, 0, &mut 0, &mut charge.borrow_mut())
         })
     }
+}
+
+fn failure_of(error: &mlua::Error) -> Failure {
+    let cause = error.chain().last().map_or_else(|| error.to_string(), ToString::to_string);
+    let line = cause.lines().next().unwrap_or_default().trim_start_matches("runtime error: ").to_owned();
+    Failure::wrong(format!("Error running script: {line}"))
+}
+
+/// Whether a run with more memory could avoid `error`.
+fn may_lack_memory(error: &mlua::Error, is_nearly_full: bool) -> bool {
+    match error.chain().last().and_then(|cause| cause.downcast_ref()) {
+        Some(mlua::Error::MemoryError(_) | mlua::Error::StackError) => true,
+        Some(mlua::Error::RuntimeError(text)) => {
+            is_nearly_full && ["stack overflow", "too many results"].iter().any(|words| text.contains(words))
+        }
+        _ => false,
+    }
+}
+
+/// Ends a run after its charge was refused. The client is told the refusal instead.
+fn refused() -> mlua::Error {
+    mlua::Error::runtime("refused")
 }
 
 fn strings<'a>(lua: &Lua, words: impl Iterator<Item = &'a [u8]>) -> mlua::Result<Table> {
@@ -215,8 +316,8 @@ fn library(lua: &Lua) -> mlua::Result<Table> {
     Ok(redis)
 }
 
-/// The command as an array in Redis' protocol.
-fn command_of(words: MultiValue) -> mlua::Result<Vec<u8>> {
+/// The command as an array in Redis' protocol. Its words are charged, because they may become values.
+fn command_of(words: MultiValue, charge: &mut Charge) -> mlua::Result<Vec<u8>> {
     let mut command = format!("*{}\r\n", words.len()).into_bytes();
     for word in words {
         let word = match word {
@@ -226,6 +327,7 @@ fn command_of(words: MultiValue) -> mlua::Result<Vec<u8>> {
             _ => return Err(mlua::Error::runtime("the arguments of a command are strings or numbers")),
         };
         check_size("a command", command.len() + word.len())?;
+        charge.add(word.len()).map_err(|_| refused())?;
         command.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
         command.extend_from_slice(&word);
         command.extend_from_slice(b"\r\n");
@@ -268,13 +370,14 @@ fn to_lua(lua: &Lua, reply: Reply) -> mlua::Result<Value> {
 }
 
 /// Converts a part of the result that lies inside of `depth` tables. `bytes` counts the memory of all parts.
-fn of_lua(value: Value, depth: usize, bytes: &mut usize) -> mlua::Result<Reply> {
+fn of_lua(value: Value, depth: usize, bytes: &mut usize, charge: &mut Charge) -> mlua::Result<Reply> {
     if depth > RESULT_DEPTH_MAX {
         return Err(mlua::Error::runtime(format!("the result has more than {RESULT_DEPTH_MAX} levels of tables")));
     }
     let mut count = |more: usize| {
         *bytes += more;
-        check_size("the result", *bytes)
+        check_size("the result", *bytes)?;
+        charge.add(more).map_err(|_| refused())
     };
     count(size_of::<Reply>())?;
     Ok(match value {
@@ -296,7 +399,7 @@ fn of_lua(value: Value, depth: usize, bytes: &mut usize) -> mlua::Result<Reply> 
                 return Ok(Reply::Status(status.to_string_lossy()));
             }
             // Up to the first missing item.
-            let items = table.sequence_values::<Value>().map(|item| of_lua(item?, depth + 1, bytes));
+            let items = table.sequence_values::<Value>().map(|item| of_lua(item?, depth + 1, bytes, charge));
             Reply::List(items.collect::<mlua::Result<_>>()?)
         }
         _ => Reply::Null,
@@ -306,6 +409,7 @@ fn of_lua(value: Value, depth: usize, bytes: &mut usize) -> mlua::Result<Reply> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::gateway::redis::budget::Budget;
 
     fn script(text: &str) -> Script {
         let keys = vec!["a".parse().expect("a key")];
@@ -315,12 +419,13 @@ mod tests {
 
     /// Runs a script against a fake store that echoes most commands.
     fn run(text: &str) -> Result<Reply, Failure> {
-        script(text).run(&|command| match command {
+        let call = |command: &[u8], (): &mut (), _: &mut Charge| match command {
             b"*1\r\n$4\r\nFAIL\r\n" => Failure::wrong("it failed").into(),
             b"*1\r\n$2\r\nOK\r\n" => Reply::OK,
             b"*1\r\n$4\r\nNONE\r\n" => Reply::Null,
             _ => Reply::Text(Blob::from(command)),
-        })
+        };
+        script(text).run(&(), &mut Charge::new(&Budget::new(256 << 20)), call).map(|((), reply)| reply)
     }
 
     fn refused(text: &str, why: &str) {
@@ -369,6 +474,18 @@ mod tests {
     }
 
     #[test]
+    fn a_script_gets_more_memory_wherever_it_runs_out() {
+        for work in ["redis.call(unpack(t))", "select('#', ('x'):rep(7000):byte(1, -1))", "table.concat(t, pad[1])"] {
+            for kib in (0..MEMORY_BYTES_MIN >> 10).step_by(32) {
+                let pad =
+                    format!("local pad, piece = {{'x'}}, ('x'):rep(1000) for i = 2, {kib} do pad[i] = piece .. i end");
+                let text = format!("local t = {{}} for i = 1, 7000 do t[i] = 'a' end {pad} local it = {work} return 1");
+                assert_eq!(run(&text), Ok(Reply::Number(1)), "{work} after {kib} KiB");
+            }
+        }
+    }
+
+    #[test]
     fn arguments_that_would_crash_lua_are_refused() {
         refused("return unpack({1}, 0, 2^31 - 1)", "too many results");
         refused("return unpack({1}, '-2147483648', 0)", "too many results");
@@ -399,9 +516,9 @@ mod tests {
     fn known_scripts_are_found_by_their_digest() {
         let (scripts, text) = (Scripts::default(), Blob::from_static(b"return 1"));
         let by_digest = |name: &str| Script { source: Source::Digest(name.to_owned()), ..script("") };
-        let name = scripts.add(&text);
+        let name = scripts.add(&text, Origin::Evaluated).expect("it is short");
         assert_eq!(scripts.resolve(by_digest(&name.to_uppercase())).map(|found| found.source), Ok(Source::Text(text)));
-        (0..KNOWN_MAX).for_each(|nth| drop(scripts.add(&Blob::from(nth.to_string().into_bytes()))));
+        (0..KNOWN_MAX).for_each(|nth| drop(scripts.add(&Blob::from(nth.to_string().into_bytes()), Origin::Evaluated)));
         assert_eq!(scripts.resolve(by_digest(&name)).expect_err("it was forgotten").kind, "NOSCRIPT");
     }
 }

@@ -22,7 +22,7 @@ use super::table::Entry;
 use super::together::{Joint, check_slots};
 use crate::access::{Denied, Grant, Role};
 use crate::api::Key;
-use crate::base::{Blob, Version};
+use crate::base::{Blob, Version, limits};
 use crate::gateway::{Guard, Refused};
 
 /// The longest client name, in bytes.
@@ -40,6 +40,8 @@ pub(super) struct Session {
     /// The name and release of its library.
     library: [String; 2],
     transaction: Option<Transaction>,
+    /// Whether its last `SELECT` was refused. Some libraries ignore that, and believe that they use another database.
+    has_other_database: bool,
     pub(super) watched: Vec<Watched>,
     /// Whether it has asked for the nodes of hash slots, as only clients of Redis Cluster do.
     pub(super) understands_redirects: bool,
@@ -63,6 +65,8 @@ struct Transaction {
     bytes: usize,
     /// Whether a command was refused.
     is_broken: bool,
+    /// Whether it has a `SELECT 0`.
+    selects: bool,
 }
 
 /// What to do with a command.
@@ -70,8 +74,8 @@ struct Transaction {
 pub(super) enum Judged {
     /// Send this answer.
     Known(Reply),
-    /// The command was queued in the transaction.
-    Queued,
+    /// The command was queued in the transaction. It has this many parts.
+    Queued(usize),
     /// Execute the command.
     Do(Command),
 }
@@ -89,6 +93,7 @@ impl Session {
             name: String::new(),
             library: Default::default(),
             transaction: None,
+            has_other_database: false,
             watched: Vec::new(),
             understands_redirects: false,
             is_in_cluster: false,
@@ -101,16 +106,21 @@ impl Session {
         self.grant.is_some()
     }
 
+    /// Whether the client has any permission by the tokens that are valid now.
+    pub(super) fn is_still_known(&self) -> bool {
+        self.grant.as_ref().is_some_and(|grant| self.guard.confirm(grant).is_ok()) || self.guard.access().is_open()
+    }
+
     /// Parses and checks a command. A transaction may have `bytes_max` bytes.
     pub(super) fn judge(&mut self, words: Words<'_>, bytes_max: usize) -> Judged {
-        let judged = read(words).and_then(|(entry, command)| self.may(entry, &command).map(|()| command));
+        let judged = read(words).and_then(|(entry, command)| {
+            self.may(entry, &command).and_then(|()| self.check_database(entry)).map(|()| command)
+        });
         let command = match judged {
             Ok(command) => command,
             Err(failure) => {
-                if let Some(transaction) = &mut self.transaction {
-                    transaction.is_broken = true;
-                }
-                return Judged::Known(failure.into());
+                self.has_other_database |= words.word(0).eq_ignore_ascii_case(b"select") && words.word(1) != b"0";
+                return Judged::Known(self.refuse(failure));
             }
         };
         self.understands_redirects |= asks_for_map(&command);
@@ -136,12 +146,25 @@ impl Session {
                     transaction.commands.clear();
                     return Judged::Known(failure.into());
                 }
+                transaction.selects |= matches!(command, Command::Session(SessionCommand::Select));
+                let parts = if matches!(command, Command::One(..)) { 1 } else { words.count() };
                 if !transaction.is_broken {
                     transaction.commands.push(command);
                 }
-                Judged::Queued
+                Judged::Queued(parts)
             }
         }
+    }
+
+    /// Refuses a `FLUSHDB` that is meant for another database. `FLUSHALL` means database 0, too.
+    fn check_database(&self, entry: &Entry) -> Result<(), Failure> {
+        let selects = self.transaction.as_ref().is_some_and(|transaction| transaction.selects);
+        if self.has_other_database && entry.name == "flushdb" && !selects {
+            return Err(Failure::wrong(
+                "this connection's SELECT was refused, so FLUSHDB would empty database 0; send SELECT 0 if you mean that",
+            ));
+        }
+        Ok(())
     }
 
     /// Checks that the client's token is still valid and allows the command.
@@ -158,7 +181,7 @@ impl Session {
             *grant = guard.judge(peer.ip(), None, false).ok();
         }
         let Some(grant) = grant else {
-            return Err(Failure::new("NOAUTH", "Authentication required: send AUTH with a token"));
+            return Err(no_token());
         };
         let asked = allowed(grant, entry, command);
         match (guard.require(asked), asked) {
@@ -199,6 +222,10 @@ impl Session {
                 Ok(self.hello())
             }
             SessionCommand::Client(words) => self.client(&words),
+            SessionCommand::Select => {
+                self.has_other_database = false;
+                Ok(Reply::OK)
+            }
             SessionCommand::Multi => {
                 self.transaction = Some(Transaction::default());
                 Ok(Reply::OK)
@@ -220,13 +247,18 @@ impl Session {
         }
     }
 
-    /// Refuses the transaction, because it takes too much memory.
-    pub(super) fn refuse_transaction(&mut self) -> Reply {
+    /// Refuses a command, and with it the transaction.
+    pub(super) fn refuse(&mut self, failure: Failure) -> Reply {
         if let Some(transaction) = &mut self.transaction {
             transaction.is_broken = true;
             transaction.commands.clear();
         }
-        Failure::new("UNAVAILABLE", "the memory for transactions is in use").into()
+        failure.into()
+    }
+
+    /// Whether the client may change any key.
+    pub(super) fn may_write(&self) -> bool {
+        self.grant.as_ref().is_some_and(|grant| grant.may(Role::Write).is_ok())
     }
 
     /// Ends the transaction and returns its commands.
@@ -243,7 +275,9 @@ impl Session {
     pub(super) fn may_watch(&self, keys: Vec<Key>) -> Result<BTreeSet<Key>, Failure> {
         let known: BTreeSet<&Key> = self.watched.iter().map(|watched| &watched.key).collect();
         check_slots(self.is_in_cluster, &keys.iter().chain(known.iter().copied()).collect())?;
-        Ok(keys.iter().filter(|key| !known.contains(key)).cloned().collect())
+        let new: BTreeSet<&Key> = keys.iter().filter(|key| !known.contains(key)).collect();
+        // One key too many makes `EXEC` fail, so further ones needn't be kept.
+        Ok(new.into_iter().take((limits::BATCH_OPS_MAX + 1).saturating_sub(known.len())).cloned().collect())
     }
 
     fn hello(&self) -> Reply {
@@ -306,6 +340,11 @@ impl Session {
     }
 }
 
+/// The answer to a client that has shown no valid token.
+pub(super) fn no_token() -> Failure {
+    Failure::new("NOAUTH", "Authentication required: send AUTH with a token")
+}
+
 /// `CLIENT LIST` separates names by spaces.
 fn checked_name(name: &str) -> Result<String, Failure> {
     let is_word = name.len() <= NAME_BYTES_MAX && name.bytes().all(|byte| byte.is_ascii_graphic());
@@ -334,7 +373,8 @@ fn goes_with(command: &Command, watched: &[Watched], is_in_cluster: bool) -> Res
     if watched.is_empty() {
         return Ok(());
     }
-    let watched = watched.iter().map(|watched| &watched.key);
+    // They can all change together, so the first stands for the others.
+    let watched = watched.iter().take(1).map(|watched| &watched.key);
     match command {
         Command::One(key, _) => check_slots(is_in_cluster, &watched.chain([key]).collect()),
         Command::Many(parts, _) => {
@@ -361,6 +401,11 @@ fn allowed(grant: &Grant, entry: &Entry, command: &Command) -> Result<(), Denied
         Command::Store(command) => scan::may(grant, command),
         Command::Session(SessionCommand::Watch(keys)) => {
             keys.iter().try_for_each(|key| grant.may_key(Role::Read, key.as_bytes()))
+        }
+        Command::Local(LocalCommand::Script(words))
+            if words.first().is_some_and(|word| word.eq_ignore_ascii_case(b"flush")) =>
+        {
+            grant.may(Role::Write)
         }
         Command::Local(_) | Command::Session(_) => {
             debug_assert!(entry.keys == [0; 3], "the keys of {} are not checked", entry.name);

@@ -3,7 +3,7 @@
 use super::edit::{Context, Life, Over, Record, State, When};
 use super::number;
 use super::reply::{Failure, Reply};
-use crate::base::Blob;
+use crate::base::{Blob, limits};
 
 /// The effect of a command on a string.
 #[derive(Clone, Debug, PartialEq)]
@@ -69,14 +69,42 @@ impl Edit {
         )
     }
 
+    /// How many bytes [`Self::apply`] allocates, beyond those of a number.
+    pub(super) fn allocated_bytes(&self, record: Option<&Record>, context: Context) -> usize {
+        let length = value(record).len();
+        let end = match self {
+            Self::Part(first, last) => {
+                return Some(part(*first, *last, length).len()).filter(|part| is_copied(*part, length)).unwrap_or(0);
+            }
+            Self::Append(more) if !more.is_empty() => length + more.len(),
+            Self::Overwrite(at, new) if !new.is_empty() => at.saturating_add(new.len()).max(length),
+            _ => return 0,
+        };
+        match record {
+            _ if end > context.value_bytes_max => 0,
+            Some(record) if record.value.0.is_unique() => end - length,
+            _ => end,
+        }
+    }
+
+    /// How many bytes it builds at most beyond its own, as far as that shows without the value.
+    pub(super) fn announced_bytes(&self) -> usize {
+        let bytes = match self {
+            Self::Overwrite(at, _) => *at,
+            Self::Part(first, last) if (*first < 0) == (*last < 0) => usize::try_from(last - first).unwrap_or(0),
+            _ => 0,
+        };
+        bytes.min(limits::VALUE_BYTES_MAX / 2)
+    }
+
     pub(super) fn apply(&self, state: &mut State, context: Context) -> Result<Reply, Failure> {
         let record = state.record.as_ref();
         match self {
             Self::Get => Ok(whole(record)),
             Self::Length => Ok(Reply::number(record.map_or(0, |record| record.value.len()))),
             Self::Part(first, last) => Ok(Reply::Text(record.map_or_else(Blob::default, |record| {
-                let value = &record.value.0;
-                Blob(value.slice(part(*first, *last, value.len())))
+                let (value, part) = (&record.value.0, part(*first, *last, record.value.len()));
+                if is_copied(part.len(), value.len()) { Blob::from(&value[part]) } else { Blob(value.slice(part)) }
             }))),
             Self::Take => {
                 let reply = whole(record);
@@ -105,29 +133,41 @@ impl Edit {
                 }
                 Ok(reply)
             }
-            Self::Append(more) => {
-                let before = value(record);
-                let value = (!more.is_empty() || record.is_none()).then(|| [before, more].concat());
-                let length = before.len() + more.len();
-                replace(state, value, context).map(|()| Reply::number(length))
-            }
-            Self::Overwrite(at, new) => {
-                let before = value(record);
-                let end = at.saturating_add(new.len());
-                if new.is_empty() {
-                    return Ok(Reply::number(before.len()));
-                }
-                check_length(end, context)?;
-                let mut value = before.to_vec();
-                value.resize(before.len().max(end), 0);
-                value[*at..end].copy_from_slice(new);
-                let length = value.len();
-                replace(state, Some(value), context).map(|()| Reply::number(length))
-            }
+            Self::Append(more) if more.is_empty() && record.is_some() => Ok(Reply::number(value(record).len())),
+            Self::Append(more) => overwrite(state, value(state.record.as_ref()).len(), more, context),
+            Self::Overwrite(_, new) if new.is_empty() => Ok(Reply::number(value(record).len())),
+            Self::Overwrite(at, new) => overwrite(state, *at, new, context),
             Self::Add(number) => add(state, *number, context),
             Self::AddDecimal(number) => add_decimal(state, number, context),
         }
     }
+}
+
+/// Whether an answer copies a part of a value. A short part would otherwise keep the whole value in memory.
+const fn is_copied(part_bytes: usize, value_bytes: usize) -> bool {
+    part_bytes < value_bytes / 2
+}
+
+/// Writes `new` from the index `at` on. The value is copied only if the store or an answer shares it.
+fn overwrite(state: &mut State, at: usize, new: &[u8], context: Context) -> Result<Reply, Failure> {
+    let end = at.saturating_add(new.len());
+    let length = end.max(value(state.record.as_ref()).len());
+    check_length(length, context)?;
+    let before = state.record.as_mut().map(|record| std::mem::take(&mut record.value.0)).unwrap_or_default();
+    let mut value = if before.is_unique() {
+        let mut value = Vec::from(before);
+        // Spare capacity would stay allocated as long as the value. Allocators grow most blocks in place.
+        value.reserve_exact(length - value.len());
+        value.resize(length, 0);
+        value.shrink_to_fit();
+        value
+    } else {
+        let mut value = vec![0; length];
+        value[..before.len()].copy_from_slice(&before);
+        value
+    };
+    value[at..end].copy_from_slice(new);
+    replace(state, value, context).map(|()| Reply::number(length))
 }
 
 fn add(state: &mut State, number: i64, context: Context) -> Result<Reply, Failure> {
@@ -135,16 +175,18 @@ fn add(state: &mut State, number: i64, context: Context) -> Result<Reply, Failur
     let before = before.ok_or_else(|| Failure::wrong("value is not an integer or out of range"))?;
     let sum = before.checked_add(number);
     let sum = sum.ok_or_else(|| Failure::wrong("increment or decrement would overflow"))?;
-    replace(state, Some(sum.to_string().into_bytes()), context).map(|()| Reply::Number(sum))
+    replace(state, sum.to_string().into_bytes(), context).map(|()| Reply::Number(sum))
 }
 
 fn add_decimal(state: &mut State, number: &str, context: Context) -> Result<Reply, Failure> {
-    let before = state.record.as_ref().map_or(Ok("0"), |record| std::str::from_utf8(&record.value));
-    let before = before.ok().filter(|before| number::decimal(before).is_some());
+    let before = state.record.as_ref().map_or(&b"0"[..], |record| &record.value);
+    let before = Some(before).filter(|before| before.len() <= number::TEXT_BYTES_MAX);
+    let before =
+        before.and_then(|before| std::str::from_utf8(before).ok()).filter(|before| number::decimal(before).is_some());
     let before = before.ok_or_else(|| Failure::wrong("value is not a valid float"))?;
     let sum = number::add(before, number);
     let sum = sum.ok_or_else(|| Failure::wrong("increment would produce NaN or Infinity"))?;
-    replace(state, Some(sum.clone().into_bytes()), context).map(|()| Reply::text(sum))
+    replace(state, sum.clone().into_bytes(), context).map(|()| Reply::text(sum))
 }
 
 fn whole(record: Option<&Record>) -> Reply {
@@ -162,8 +204,7 @@ fn check_length(bytes: usize, context: Context) -> Result<(), Failure> {
 }
 
 /// Replaces the value. Its type and expiry stay.
-fn replace(state: &mut State, value: Option<Vec<u8>>, context: Context) -> Result<(), Failure> {
-    let Some(value) = value else { return Ok(()) };
+fn replace(state: &mut State, value: Vec<u8>, context: Context) -> Result<(), Failure> {
     check_length(value.len(), context)?;
     let (content_type, left) = state.record.take().map_or((None, None), |record| (record.content_type, record.left));
     state.put(Some(Record { value: Blob::from(value), content_type, left }));

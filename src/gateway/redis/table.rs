@@ -33,6 +33,11 @@ impl Entry {
         self.flags.split(' ').any(|flag| flag == "noscript")
     }
 
+    /// Whether its third word is the number of keys, which follow it.
+    pub(super) fn counts_keys(&self) -> bool {
+        self.flags.ends_with("movablekeys")
+    }
+
     /// The positions of the keys in a command of this many words.
     pub(super) fn key_places(&self, words: usize) -> impl Iterator<Item = usize> {
         let [first, last, step] = self.keys.map(isize::from);

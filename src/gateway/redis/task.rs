@@ -19,11 +19,13 @@
 //!
 //! A task is pure. The caller sends its requests and passes in the answers.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use smallvec::SmallVec;
 
+use super::budget::{Budget, Charge, Refusal, own_bytes};
 use super::edit::{Context, Edit, Left, Life, Only, Record, State, When};
 use super::expiry::{Reads, Writing};
 use super::reply::{Failure, Reply};
@@ -77,6 +79,8 @@ pub(super) struct Task {
     value_bytes: usize,
     /// Set once a node has refused an [`Operation::Change`], because it doesn't know yet that the upgrade is finished.
     sends_values: bool,
+    /// The memory of the value and the answers, if they are large.
+    charge: Option<Box<Charge>>,
 }
 
 /// Attempts to write that may have been executed, or still may be.
@@ -131,6 +135,7 @@ pub(super) struct World<'a> {
     pub(super) context: Context,
     pub(super) random: &'a mut Rng,
     pub(super) marks: &'a Marks,
+    pub(super) budget: &'a Arc<Budget>,
     /// The level of the cluster. Other nodes may learn of a new one later.
     pub(super) level: Level,
 }
@@ -170,6 +175,7 @@ impl Task {
             copies: None,
             value_bytes: 0,
             sends_values: false,
+            charge: None,
         }
     }
 
@@ -189,7 +195,7 @@ impl Task {
     }
 
     /// Whether no command can change the key.
-    pub(super) fn is_read(&self) -> bool {
+    fn is_read(&self) -> bool {
         self.edits.iter().all(Edit::is_read)
     }
 
@@ -211,6 +217,11 @@ impl Task {
     /// The size of the value that it has read.
     pub(super) const fn value_bytes(&self) -> usize {
         self.value_bytes
+    }
+
+    /// The memory of its answers. Keep it as long as them.
+    pub(super) fn take_charge(&mut self) -> Option<Box<Charge>> {
+        self.charge.take()
     }
 
     /// Whether it reads the key next.
@@ -329,6 +340,13 @@ impl Task {
                 Stage::Done(End::Failed(Failure::wrong("internal error; see the node's log")))
             }
         };
+        match (&self.stage, &mut self.charge) {
+            (Stage::Done(End::Replies(replies)), Some(charge)) => charge.keep_for(replies),
+            (Stage::Write(..), _) => {}
+            // Other commands use the memory that it needs.
+            (_, Some(charge)) if charge.check().is_err() => (self.charge, pause) = (None, PAUSE),
+            _ => self.charge = None,
+        }
         pause
     }
 
@@ -417,6 +435,9 @@ impl Task {
 
     fn on_value(&mut self, value: Value, world: &mut World<'_>) -> Stage {
         self.value_bytes = value.bytes.len();
+        if let bytes @ 1.. = own_bytes(&value.bytes) {
+            self.charge.insert(Box::new(Charge::new(world.budget))).set(bytes);
+        }
         match *self.edits {
             // The most frequent command needs no copy.
             [Edit::String(strings::Edit::Get)] if self.watched.is_none() => {
@@ -438,7 +459,19 @@ impl Task {
     /// Applies all commands to `state`. Writes the result if the key still has the version `base`, or always if `base` is
     /// `None`.
     fn apply_to(&mut self, mut state: State, base: Option<Option<Version>>, world: &mut World<'_>) -> Stage {
-        let replies = self.edits.iter().map(|edit| edit.apply(&mut state, world.context)).collect();
+        let earlier = self.charge.take().filter(|charge| charge.check().is_ok());
+        let mut charge = earlier.map_or_else(|| Charge::new(world.budget), |charge| *charge);
+        let replies = self.edits.iter().map(|edit| charge.apply(edit, &mut state, world.context)).collect();
+        match charge.check() {
+            Ok(()) => self.charge = charge.if_counted(),
+            Err(refusal @ Refusal::TooLarge { .. }) => return Stage::Done(End::Failed(refusal.into())),
+            Err(refusal @ Refusal::InUse { .. }) => {
+                self.trouble = Some(Box::new(Error::Busy(Failure::from(refusal).detail.into_owned())));
+                charge.set(0);
+                self.charge = Some(Box::new(charge));
+                return Stage::Read;
+            }
+        }
         let is_gone = state.record.is_none();
         // The key was missing, and is missing again.
         if !state.is_changed || base == Some(None) && is_gone {

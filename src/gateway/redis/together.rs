@@ -9,12 +9,12 @@
 //! The store does the write as one atomic batch. Its keys must be in one partition. As in Redis Cluster, they have to
 //! have the same hash slot.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::budget::{Charge, own_bytes};
 use super::command::{Command, LocalCommand, StoreCommand, Words, crossing, read as read_command};
 use super::edit::{Context, Edit, Record, State};
 use super::expiry::{Reads, Writing};
@@ -86,7 +86,7 @@ impl Joint {
         }
     }
 
-    fn apply(&self, states: &mut States, context: Context) -> Vec<Reply> {
+    fn apply(&self, states: &mut States, context: Context, charge: &mut Charge) -> Vec<Reply> {
         let is_there = |states: &States, key: &Key| states.get(key).is_some_and(|(_, state)| state.record.is_some());
         let put = |states: &mut States, key: &Key, record: Option<Record>| {
             if let Some((_, state)) = states.get_mut(key) {
@@ -131,36 +131,45 @@ impl Joint {
             }
             Self::One(key, edit) => {
                 let (_, state) = states.get_mut(key).expect("all keys were read");
-                vec![edit.apply(state, context)]
+                vec![charge.apply(edit, state, context)]
             }
             // Sessions refuse it within `MULTI`.
             Self::Script(_) => vec![Failure::wrong("a script can't be part of MULTI").into()],
-            Self::Commands(steps) => steps.iter().flat_map(|step| step.apply(states, context)).collect(),
+            Self::Commands(steps) => steps.iter().flat_map(|step| step.apply(states, context, charge)).collect(),
         }
     }
 }
 
 /// Runs a script on a thread for long work, because it may take half a second.
-async fn run_script(script: &Script, mut states: States, context: Context) -> Result<(States, Vec<Reply>), Failure> {
-    let script = script.clone();
+async fn run_script(
+    script: &Script,
+    states: States,
+    context: Context,
+    charge: &mut Charge,
+) -> Result<(States, Vec<Reply>), Failure> {
+    let (script, mut lent) = (script.clone(), charge.take());
     let run = tokio::task::spawn_blocking(move || {
-        let shared = RefCell::new(&mut states);
-        let call = |command: &[u8]| {
-            call_by_script(command, script.is_read, &mut shared.borrow_mut(), context).unwrap_or_else(Reply::Error)
-        };
-        let reply = script.run(&call)?;
-        Ok((states, vec![reply]))
+        let result = script.run(&states, &mut lent, |command, states, charge| {
+            call_by_script(command, script.is_read, states, context, charge).unwrap_or_else(Reply::Error)
+        });
+        (result, lent)
     });
     // Only a library function that nothing interrupts takes so long. Its thread goes on, but its changes are dropped.
     let late = |_| Failure::wrong("Error running script: a function of Lua's library took too long");
-    tokio::time::timeout(TIMEOUT, run)
-        .await
-        .map_err(late)?
-        .unwrap_or_else(|_| Err(Failure::wrong("internal error; see the node's log")))
+    let ended = tokio::time::timeout(TIMEOUT, run).await.map_err(late)?;
+    let result;
+    (result, *charge) = ended.map_err(|_| Failure::wrong("internal error; see the node's log"))?;
+    result.map(|(states, reply)| (states, vec![reply]))
 }
 
 /// Executes a command of a script on the keys that were read for it.
-fn call_by_script(bytes: &[u8], is_read: bool, states: &mut States, context: Context) -> Result<Reply, Failure> {
+fn call_by_script(
+    bytes: &[u8],
+    is_read: bool,
+    states: &mut States,
+    context: Context,
+    charge: &mut Charge,
+) -> Result<Reply, Failure> {
     let mut parser = Parser::new(usize::MAX);
     let is_whole = parser.next(bytes).is_ok_and(|length| length == Some(bytes.len())) && parser.count() > 0;
     let words = Words { parser: &parser, bytes, whole: None };
@@ -179,7 +188,7 @@ fn call_by_script(bytes: &[u8], is_read: bool, states: &mut States, context: Con
     if let Some(other) = steps.iter().flat_map(Joint::keys).find(|key| !states.contains_key(*key)) {
         return Err(Failure::wrong(format!("the script uses the key {other}, which the command doesn't name")));
     }
-    let replies = steps.iter().flat_map(|step| step.apply(states, context)).collect();
+    let replies = steps.iter().flat_map(|step| step.apply(states, context, charge)).collect();
     Ok(match command {
         Command::Many(_, fold) => folded(replies, fold, entry.is_write()),
         _ => replies.into_iter().next().unwrap_or(Reply::Null),
@@ -202,8 +211,8 @@ pub(super) async fn execute(
     asker: &mut Asker,
     watched: &[Watched],
     joint: &Joint,
+    ends: Instant,
 ) -> Result<Ended, Failure> {
-    let ends = Instant::now() + TIMEOUT;
     let keys: BTreeSet<&Key> = joint.keys().into_iter().chain(watched.iter().map(|watched| &watched.key)).collect();
     if keys.len() > limits::BATCH_OPS_MAX {
         let (count, most) = (keys.len(), limits::BATCH_OPS_MAX);
@@ -211,8 +220,9 @@ pub(super) async fn execute(
     }
     let (mut reads, mut level_max) = (Reads::default(), Level::NEWEST);
     loop {
+        asker.charge.clear();
         reads.on_sent(now());
-        let mut states = read(shared, &keys, joint, ends).await?;
+        let mut states = read(shared, &keys, joint, ends, &mut asker.charge).await?;
         reads.on_answer(now());
         let is_same = |watched: &Watched| states.get(&watched.key).is_some_and(|(found, _)| *found == watched.version);
         if !watched.iter().all(is_same) {
@@ -221,12 +231,14 @@ pub(super) async fn execute(
         let context = asker.world(&*shared.core).context;
         let replies = match joint {
             Joint::Script(script) => {
+                let _permit = asker.common.scripts.admit(ends).await?;
                 let replies;
-                (states, replies) = run_script(script, states, context).await?;
+                (states, replies) = run_script(script, states, context, &mut asker.charge).await?;
                 replies
             }
-            _ => joint.apply(&mut states, context),
+            _ => joint.apply(&mut states, context, &mut asker.charge),
         };
+        asker.charge.check()?;
         // Reading one key is atomic. Several keys may have changed between their reads, so the batch checks them.
         if states.len() <= 1 && states.values().all(|(_, state)| !state.is_changed) {
             return Ok(Ended::Done(replies, None));
@@ -277,7 +289,13 @@ fn too_large(bytes_max: u64) -> Failure {
     ))
 }
 
-async fn read(shared: &Shared, keys: &BTreeSet<&Key>, joint: &Joint, ends: Instant) -> Result<States, Failure> {
+async fn read(
+    shared: &Shared,
+    keys: &BTreeSet<&Key>,
+    joint: &Joint,
+    ends: Instant,
+    charge: &mut Charge,
+) -> Result<States, Failure> {
     let get = |key: &&Key| Operation::Get { key: (*key).clone(), consistency: Consistency::Linearizable };
     let (mut states, mut bytes, keys) = (States::new(), 0, keys.iter().copied().collect::<Vec<_>>());
     for keys in keys.chunks(READS_AT_ONCE) {
@@ -289,6 +307,7 @@ async fn read(shared: &Shared, keys: &BTreeSet<&Key>, joint: &Joint, ends: Insta
                 Ok(response) if is_degraded(&response) && !joint.is_read() => return Err(no_quorum().into()),
                 Ok(Response::Value(value)) => {
                     bytes += value.bytes.len();
+                    charge.add(own_bytes(&value.bytes))?;
                     (Some(value.version), State::of(Some(value.into())))
                 }
                 Ok(_) => (None, State::default()),
@@ -350,9 +369,14 @@ pub(super) fn edits_of(key: &Key, steps: &[Joint]) -> Option<Vec<Edit>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::gateway::redis::budget::Budget;
     use crate::gateway::redis::script::Source;
 
     const CONTEXT: Context = Context { now_ms: 0, value_bytes_max: 100 };
+
+    fn charge() -> Charge {
+        Charge::new(&Budget::new(usize::MAX))
+    }
 
     fn key(text: &str) -> Key {
         text.parse().expect("a key")
@@ -372,7 +396,8 @@ mod tests {
     fn a_renamed_key_takes_its_value_along() {
         let rename = |replaces, to| {
             let mut states = states(&[("a", Some("1")), ("b", to)]);
-            let replies = Joint::Rename { from: key("a"), to: key("b"), replaces }.apply(&mut states, CONTEXT);
+            let replies =
+                Joint::Rename { from: key("a"), to: key("b"), replaces }.apply(&mut states, CONTEXT, &mut charge());
             let writing = Writing { level: Level::NEWEST, reads: Reads::default(), now: now(), now_ms: 0 };
             let write = |(key, (version, state))| part(key, version, state, &writing).0;
             let parts: Vec<_> = states.into_iter().map(write).collect();
@@ -387,10 +412,10 @@ mod tests {
     fn all_keys_are_created_or_none() {
         let create = Joint::CreateAll(vec![(key("a"), Blob::default()), (key("b"), Blob::default())]);
         let mut free = states(&[("a", None), ("b", None)]);
-        assert_eq!(create.apply(&mut free, CONTEXT), [Reply::Number(1)]);
+        assert_eq!(create.apply(&mut free, CONTEXT, &mut charge()), [Reply::Number(1)]);
         assert!(free.values().all(|(_, state)| state.is_changed));
         let mut taken = states(&[("a", None), ("b", Some("1"))]);
-        assert_eq!(create.apply(&mut taken, CONTEXT), [Reply::Number(0)]);
+        assert_eq!(create.apply(&mut taken, CONTEXT, &mut charge()), [Reply::Number(0)]);
         assert!(taken.values().all(|(_, state)| !state.is_changed));
     }
 
@@ -399,7 +424,7 @@ mod tests {
         let run = async |text: &str, is_read| {
             let source = Source::Text(Blob::from(text.as_bytes()));
             let script = Script { source, keys: vec![key("a")], arguments: vec![Blob::from_static(b"me")], is_read };
-            run_script(&script, states(&[("a", Some("me"))]), CONTEXT).await
+            run_script(&script, states(&[("a", Some("me"))]), CONTEXT, &mut charge()).await
         };
         let release = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end return 0";
         let (states, replies) = run(release, false).await.expect("it has the lock");

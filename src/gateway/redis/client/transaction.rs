@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::Client;
 use crate::api::{Consistency, Key, Operation, Response};
+use crate::gateway::redis::budget::Refusal;
 use crate::gateway::redis::cluster;
 use crate::gateway::redis::command::{Command, StoreCommand};
 use crate::gateway::redis::group::{Group, TIMEOUT, folded, not_tried, run};
@@ -49,20 +50,17 @@ impl Client {
         let commands = match self.session.take_transaction() {
             Ok(commands) => commands,
             Err(failure) => {
-                self.tell(failure.into(), Verb::Other, begun.elapsed());
-                return Ok(());
+                return self.tell(failure.into(), Verb::Other, begun.elapsed()).await;
             }
         };
         let watched = std::mem::take(&mut self.session.watched);
         if self.gave_up {
-            self.tell(not_tried().into(), Verb::Other, begun.elapsed());
-            return Ok(());
+            return self.tell(not_tried().into(), Verb::Other, begun.elapsed()).await;
         }
         let steps = together::steps(&commands).unwrap_or_default();
         let keys: BTreeSet<&Key> = steps.iter().flat_map(Joint::keys).collect();
         if keys.len() > 1 && self.has_hash_slots().await.is_none() {
-            self.tell(loading().into(), Verb::Other, begun.elapsed());
-            return Ok(());
+            return self.tell(loading().into(), Verb::Other, begun.elapsed()).await;
         }
         let is_on_keys = |command: &Command| matches!(command, Command::One(..) | Command::Many(..));
         let is_divided = keys.len() > 1 || keys.len() == 1 && !commands.iter().all(is_on_keys);
@@ -70,15 +68,18 @@ impl Client {
             && (keys.len() == 1 || !steps.iter().all(Joint::is_read))
             && check_slots(self.session.is_in_cluster, &keys).is_ok();
         if is_joint || !watched.is_empty() {
-            let reply = self.execute_together(watched, commands, steps).await;
-            self.tell(reply, Verb::Put, begun.elapsed());
-            return Ok(());
+            return match self.execute_together(watched, steps).await {
+                Ok(Some(done)) => self.tell_together(commands, done, begun).await,
+                Ok(None) => self.tell(Reply::NullList, Verb::Put, begun.elapsed()).await,
+                Err(failure) => self.tell(failure.into(), Verb::Put, begun.elapsed()).await,
+            };
         }
         self.outgoing.output.begin_list(commands.len());
         let mut group = Group::default();
         for command in commands {
             if !group.may_go_with(&command) {
                 self.settle(&mut group).await?;
+                self.turn.maybe_yield().await;
             }
             match command {
                 command if self.gave_up && command.asks_nodes() => group.add_known(not_tried().into()),
@@ -87,15 +88,19 @@ impl Client {
                 command => {
                     self.settle(&mut group).await?;
                     let reply = self.answer(command).await;
-                    self.tell(reply, Verb::Other, begun.elapsed());
-                    self.make_way().await?;
+                    self.tell(reply, Verb::Other, begun.elapsed()).await?;
                 }
             }
         }
         self.settle(&mut group).await
     }
 
-    async fn execute_together(&mut self, watched: Vec<Watched>, commands: Vec<Command>, steps: Vec<Joint>) -> Reply {
+    /// The answers of the steps; `None` if a watched key has changed.
+    async fn execute_together(
+        &mut self,
+        watched: Vec<Watched>,
+        steps: Vec<Joint>,
+    ) -> Result<Option<Vec<Reply>>, Failure> {
         // Commands on a single key run as one task, which needs no hash slots.
         let alone = match watched.as_slice() {
             [only] => {
@@ -108,37 +113,42 @@ impl Client {
                 .and_then(|key| together::edits_of(key, &steps).map(|edits| Task::new(key.clone(), edits))),
             _ => None,
         };
-        let done = match alone {
-            Some(task) => {
-                let mut tasks = [task];
-                let shared = Arc::clone(&self.shared);
-                run(&*shared.core, &mut tasks, &mut self.asker).await;
-                let [task] = tasks;
-                self.session.copies = task.copies().or(self.session.copies);
-                match task.end() {
-                    End::Changed => return Reply::NullList,
-                    End::Failed(failure) => return failure.into(),
-                    End::Replies(replies) => replies.into_vec(),
-                }
-            }
-            None => match self.do_together(&watched, &Joint::Commands(steps)).await {
-                Ok(Some(replies)) => replies,
-                Ok(None) => return Reply::NullList,
-                Err(failure) => return failure.into(),
-            },
-        };
+        let Some(task) = alone else { return self.do_together(&watched, &Joint::Commands(steps)).await };
+        let mut tasks = [task];
+        let shared = Arc::clone(&self.shared);
+        run(&*shared.core, &mut tasks, &mut self.asker).await;
+        let [mut task] = tasks;
+        self.session.copies = task.copies().or(self.session.copies);
+        if let Some(charge) = task.take_charge() {
+            self.asker.charge = *charge;
+        }
+        match task.end() {
+            End::Changed => Ok(None),
+            End::Failed(failure) => Err(failure),
+            End::Replies(replies) => Ok(Some(replies.into_vec())),
+        }
+    }
+
+    /// Writes the answer to `EXEC`. `done` has the answers of the steps. Commands without keys are executed one by one as the
+    /// client reads.
+    async fn tell_together(&mut self, commands: Vec<Command>, done: Vec<Reply>, begun: Instant) -> io::Result<()> {
+        self.count(Some((Verb::Put, Reply::OK.status(), 1)), begun.elapsed());
+        self.asker.charge.keep_for(&done);
+        self.outgoing.output.begin_list(commands.len());
         let mut done = done.into_iter();
-        let mut replies = Vec::with_capacity(commands.len());
         for command in commands {
-            replies.push(match command {
+            let reply = match command {
                 Command::One(..) | Command::Joint(_) | Command::Store(StoreCommand::Copy { .. }) => {
                     done.next().unwrap_or(Reply::Null)
                 }
                 Command::Many(parts, fold) => folded(done.by_ref().take(parts.len()).collect(), fold, true),
                 command => self.answer(command).await,
-            });
+            };
+            self.write(reply).await?;
+            self.turn.maybe_yield().await;
         }
-        Reply::List(replies)
+        self.asker.charge.clear();
+        Ok(())
     }
 
     /// The answers; `None` if a watched key has changed.
@@ -151,7 +161,17 @@ impl Client {
         if !keys.is_empty() {
             check_slots(self.has_hash_slots().await.ok_or_else(loading)?, &keys)?;
         }
-        match together::execute(&self.shared, &mut self.asker, watched, joint).await? {
+        let ends = Instant::now() + TIMEOUT;
+        let ended = loop {
+            let ended = together::execute(&self.shared, &mut self.asker, watched, joint, ends).await;
+            let Err(Refusal::InUse { bytes }) = self.asker.charge.check() else { break ended };
+            // Waiting commands hold no memory, so they can't block each other. Half of the time is left for the work.
+            self.asker.charge.clear();
+            if !self.asker.common.budget.wait_for_room(bytes, ends - TIMEOUT / 2).await {
+                break ended;
+            }
+        };
+        match ended? {
             Ended::Changed => Ok(None),
             Ended::Done(replies, copies) => {
                 self.session.copies = copies.or(self.session.copies);

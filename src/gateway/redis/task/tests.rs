@@ -1,6 +1,7 @@
 //! Tasks at a store that answers, fails, or loses answers.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use super::*;
 use crate::api::{Decimal, IdempotencyKey, Value};
@@ -86,9 +87,10 @@ fn key(text: &str) -> Key {
 
 fn world(random: &mut Rng, client: u64) -> World<'_> {
     static MARKS: Marks = Marks::new(1);
+    static BUDGET: LazyLock<Arc<Budget>> = LazyLock::new(|| Budget::new(usize::MAX));
     // Half of the clients use nodes without changes, which read before they write.
     let level = if client.is_multiple_of(2) { Level::NEWEST } else { Level::FIRST };
-    World { now: NOW, context: CONTEXT, random, marks: &MARKS, level }
+    World { now: NOW, context: CONTEXT, random, marks: &MARKS, budget: &BUDGET, level }
 }
 
 fn set(value: &'static str, when: When, told: Told) -> Edit {
