@@ -234,7 +234,7 @@ fn lonely(there: &Path, missing: &Path) -> Failure {
     Failure::Failed(format!("{} is there without {}; choose another --out", there.display(), missing.display()))
 }
 
-/// All names of the gateways: those in `advertise` and `gateway`, and those in `hosts`.
+/// All names of the gateways: those in `advertise`, `gateway` and `hosts`, and those that Redis clients are given.
 fn gateway_names(config: &Config) -> Vec<String> {
     let host = |url: &str| {
         let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
@@ -246,9 +246,10 @@ fn gateway_names(config: &Config) -> Vec<String> {
     };
     let advertised = config.nodes.iter().map(|node| host(&node.advertise));
     let listening = config.nodes.iter().map(|node| node.gateway.host.clone());
+    let redis = config.nodes.iter().filter_map(|node| Some(node.redis_address()?.host));
     let further = config.gateway.hosts.iter().cloned();
     let local = ["localhost", "127.0.0.1"].map(str::to_owned);
-    let all: BTreeSet<String> = advertised.chain(listening).chain(further).chain(local).collect();
+    let all: BTreeSet<String> = advertised.chain(listening).chain(redis).chain(further).chain(local).collect();
     all.into_iter().collect()
 }
 
@@ -414,6 +415,18 @@ mod tests {
         let scratch = Scratch::new("names");
         let config = serve::read(&scratch.file("cluster.toml")).expect("a configuration");
         assert_eq!(gateway_names(&config), ["127.0.0.1", "localhost", "store.example.org", "two.example.org"]);
+    }
+
+    #[test]
+    fn gateways_are_called_what_redis_clients_are_told() {
+        let scratch = Scratch::new("redis");
+        let mut config = serve::read(&scratch.file("cluster.toml")).expect("a configuration");
+        let address = |host: &str| Some(crate::config::Address { host: host.to_owned(), port: 6379 });
+        config.nodes[0].redis = address("0.0.0.0");
+        config.nodes[0].advertise_redis = address("redis.example.org");
+        config.nodes[1].redis = address("10.0.0.2");
+        let names = ["10.0.0.2", "127.0.0.1", "localhost", "redis.example.org", "store.example.org", "two.example.org"];
+        assert_eq!(gateway_names(&config), names);
     }
 
     #[test]
