@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Checks the files of this folder and the Compose file: `deploy/check.sh [--install]`. Each tool first has to refuse a
-# broken copy. A missing tool is skipped, with a line that says so.
+# Checks the files of this folder, the Compose file and the example for nginx: `deploy/check.sh [--install]`. Each tool first
+# has to refuse a broken copy. A missing tool is skipped, with a line that says so.
 #
 # | what | tool | where it comes from |
 # |---|---|---|
@@ -9,6 +9,7 @@
 # | kubernetes.yaml | kubernetes-validate, with the schemas of Kubernetes | PyPI |
 # | the cluster.toml in it | jumpgate on the path, or JUMPGATE=path | cargo build |
 # | alerts.yaml | promtool, which also runs alerts.test.yaml | Debian's package prometheus |
+# | the example in docs/proxies.md | nginx -t | Debian's package nginx |
 # | jumpgate.service | systemd-analyze verify | systemd |
 #
 #   --install   installs kubernetes-validate in a virtual environment below target/
@@ -108,6 +109,28 @@ if command -v promtool >/dev/null; then
     good "alerts.yaml, by promtool" alerts deploy
 else
     skip "alerts.yaml, because promtool isn't there"
+fi
+
+# nginx -t resolves hosts, reads certificates and binds ports, so the example gets local ones. It starts no server.
+nginx_example() {
+    local kind
+    {
+        echo "pid $work/nginx.pid; events {} http { access_log off;"
+        for kind in client_body proxy fastcgi uwsgi scgi; do echo "${kind}_temp_path $work/$kind;"; done
+        sed -e '1,/^```nginx/d' -e '/^```/,$d' -e 's/server n\([0-9]\):/server 127.0.0.\1:/' \
+            -e "s|/etc/nginx/|$work/|" -e "s|listen 443|listen unix:$work/nginx.sock|" "$1"
+        echo "}"
+    } >"$work/nginx.conf"
+    nginx -t -e stderr -p "$work" -c "$work/nginx.conf"
+}
+if command -v nginx >/dev/null && command -v openssl >/dev/null; then
+    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=store.example.com \
+        -keyout "$work/store.key" -out "$work/store.pem" 2>/dev/null
+    copy=$(broken docs/proxies.md '/ssl_certificate/d')
+    refuses "an example for nginx" nginx_example "$copy"
+    good "the example in docs/proxies.md, by nginx" nginx_example docs/proxies.md
+else
+    skip "the example for nginx, because nginx or openssl isn't there"
 fi
 
 # A configuration that can be read is refused for the node's id alone.
