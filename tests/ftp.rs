@@ -18,6 +18,8 @@ mod limits;
 #[path = "support/mock_core.rs"]
 #[allow(dead_code, reason = "other tests ask for more")]
 mod mock_core;
+#[path = "ftp/resume.rs"]
+mod resume;
 #[path = "support/scratch.rs"]
 mod scratch;
 #[path = "ftp/secured.rs"]

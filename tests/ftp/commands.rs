@@ -132,6 +132,37 @@ fn listings_take_patterns_and_options() {
 }
 
 #[test]
+fn a_name_that_exists_is_no_pattern_and_no_option() {
+    let cluster = Cluster::start(1, |_| {});
+    let mut ftp = cluster.ftp(0);
+    let folders = ["why?", "a*", "-old", "-old logs", "d/-x"];
+    for name in
+        folders.iter().map(|folder| format!("{folder}/in")).chain(["whys", "-file", "-a", "b?", "bb"].map(Into::into))
+    {
+        assert_eq!(ftp.give(&format!("STOR {name}"), b"x"), 226);
+    }
+    for folder in folders {
+        assert_eq!(ftp.lines(&format!("NLST {folder}")), ["in"], "{folder}");
+        let long = ftp.lines(&format!("LIST -la {folder}"));
+        assert!(long.len() == 1 && long[0].ends_with(" in"), "{folder}: {long:?}");
+        assert!(ftp.ask(&format!("STAT {folder}")).1.contains(" in\r\n"), "{folder}");
+    }
+    assert_eq!(ftp.lines("NLST -file"), ["-file"]);
+    assert_eq!(ftp.lines("NLST b?"), ["b?", "bb"], "only a folder ends a pattern");
+    assert_eq!(ftp.lines("NLST -old/i*"), ["-old/in"]);
+    assert_eq!(ftp.lines("NLST b*"), ["b?", "bb"]);
+    assert_eq!(ftp.lines("NLST -a"), ftp.lines("NLST"));
+}
+
+#[test]
+fn only_epsv_opens_a_port_after_epsv_all() {
+    let cluster = Cluster::start(1, |_| {});
+    let mut ftp = cluster.ftp(0);
+    assert_eq!(["PASV", "EPSV ALL", "PASV"].map(|command| ftp.ask(command).0), [227, 200, 503]);
+    assert_eq!(ftp.give("STOR a", b"x"), 226);
+}
+
+#[test]
 fn folders_have_dates_but_no_size_and_files_no_right_to_be_run() {
     let cluster = Cluster::start(1, |_| {});
     let mut ftp = cluster.ftp(0);

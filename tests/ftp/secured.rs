@@ -83,6 +83,20 @@ fn commands_and_files_go_through_tls() {
     assert_eq!(ftp.reply().expect("a reply").0, 226);
 }
 
+#[test]
+fn a_session_ends_with_close_notify() {
+    let made = Made::new();
+    let cluster = made.cluster(true);
+    let mut ftp = made.connect(cluster.ftp[0]).logged_in();
+    assert_eq!(ftp.ask("QUIT").0, 221);
+    ftp.control.read_to_end(&mut Vec::new()).expect("TLS is closed after QUIT");
+
+    let mut ftp = made.connect(cluster.ftp[0]).logged_in();
+    drop(cluster);
+    assert_eq!(ftp.reply().expect("a reply").0, 421);
+    ftp.control.read_to_end(&mut Vec::new()).expect("TLS is closed when the node stops");
+}
+
 /// Python's `ftplib` does this after an upload, and raises an error without an answer.
 #[test]
 fn an_upload_ends_with_the_last_word_of_both_sides() {

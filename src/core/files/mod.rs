@@ -59,6 +59,7 @@
 //! | `record` | an upload's record, and its changes |
 //! | `store` | [`Store`], and how to ask it |
 //! | `upload`, `download` | writing and reading one file |
+//! | `replacing` | the note that keeps a broken upload from being resumed on the old file |
 //! | `tree` | deleting, renaming, folders |
 //! | `list` | the entries of a folder |
 //! | `collect` | [`Collector`] |
@@ -85,6 +86,7 @@ mod list;
 mod manifest;
 mod path;
 mod record;
+mod replacing;
 mod store;
 mod tree;
 mod upload;
@@ -97,7 +99,8 @@ pub use error::FileError;
 pub use list::{Found, Listing, list};
 pub use manifest::{Conditions, Entry, Manifest, Segment, Tags};
 pub use path::{FilePath, FolderPath, PathError, TreePath};
-pub use record::{UploadId, imported_record};
+pub use record::{Replacing, UploadId, imported_record};
+pub use replacing::{note_replacing, replacing};
 pub use store::{Asker, Store};
 pub use tree::{Stat, create_folder, delete, keep_folder, remove_folder, rename, set_modified, stat};
 pub use upload::{Placement, Upload, Written};

@@ -34,6 +34,24 @@ pub(super) struct Record {
     /// Counts changes, so that even one that alters nothing else is visible.
     #[serde(default)]
     pub(super) beat: u64,
+    /// Another upload was to replace the file that begins with this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) replacing: Option<Replacing>,
+}
+
+/// What is known of an upload that was to replace a file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Replacing {
+    /// It is under way, or its node has failed.
+    Begun,
+    /// Its node saw it break.
+    Broken {
+        /// The address of its client.
+        client: String,
+        /// When, in milliseconds since 1970, by that node's clock.
+        at_ms: u64,
+    },
 }
 
 /// The states are explained in [`super`].
@@ -75,7 +93,7 @@ impl UploadId {
 
 impl Record {
     pub(super) fn new(state: State, path: &FilePath) -> Self {
-        Self { state, paths: vec![path.as_str().to_owned()], beat: 0 }
+        Self { state, paths: vec![path.as_str().to_owned()], beat: 0, replacing: None }
     }
 
     pub(super) fn to_value(&self) -> (Blob, ContentType) {
@@ -123,6 +141,7 @@ pub fn imported_record(imported: &[u8], present: Option<&[u8]>) -> Option<Blob> 
         }
         let others = present.paths.into_iter().filter(|path| !record.paths.contains(path)).collect::<Vec<_>>();
         record.paths.extend(others);
+        record.replacing = present.replacing.or(record.replacing);
         record.beat = record.beat.max(present.beat.wrapping_add(1));
     }
     Some(record.to_value().0)

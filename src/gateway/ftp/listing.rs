@@ -65,12 +65,11 @@ pub(super) fn from_digits(text: &str) -> Option<u64> {
     u64::try_from(since.as_millis()).ok()
 }
 
-/// Removes options that clients send as if to `ls`: `-la docs`.
-pub(super) fn without_options(mut argument: &str) -> &str {
-    while argument.starts_with('-') {
-        argument = argument.split_once(' ').map_or("", |(_, rest)| rest);
-    }
-    argument
+/// Splits off an option that clients send as if to `ls`: `-la docs`. Returns its letters and the rest.
+pub(super) fn first_option(argument: &str) -> Option<(&str, &str)> {
+    let (word, rest) = argument.split_once(' ').unwrap_or((argument, ""));
+    let letters = word.strip_prefix('-').filter(|letters| !letters.contains(['/', '*', '?']))?;
+    Some((letters, rest))
 }
 
 /// Whether `name` matches `pattern`, with `*` for any characters and `?` for one.

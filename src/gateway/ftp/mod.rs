@@ -14,7 +14,7 @@
 //! # Not supported
 //!
 //! Active mode (PORT, EPRT), because a client could make the server connect to other machines. REST for uploads,
-//! except at the end of the file. Line ends are never translated.
+//! except at the end of a file that no upload was to replace. Line ends are never translated.
 
 mod command;
 mod data;

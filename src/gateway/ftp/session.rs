@@ -20,7 +20,10 @@ use super::data::{Data, Passive, secure};
 use super::listing::{self, FACTS, USUAL_FACTS, digits, from_digits};
 use crate::access::{Denied, Grant, Role};
 use crate::base::limits;
-use crate::files::{self, Asker, Conditions, Download, FilePath, FolderPath, Found, Placement, Stat, TreePath};
+use crate::files::{
+    self, Asker, Conditions, Download, FileError, FilePath, FolderPath, Found, Manifest, Placement, Replacing, Stat,
+    Tags, TreePath,
+};
 use crate::gateway::Refused;
 use crate::gateway::clock::{millis_now, now};
 use crate::gateway::files::{CoreStore, Uploading};
@@ -34,6 +37,10 @@ const WAITING_MAX: usize = 64;
 const ENTRIES_MAX: usize = 100_000;
 /// The size of reads.
 const READ_BYTES: usize = 64 << 10;
+/// How long after a broken upload its client is expected to resume it. lftp waits ten minutes at most between two tries.
+const RESUMES_WITHIN_MS: u64 = 15 * 60 * 1000;
+/// Options of `ls` that clients send by themselves. They are never taken for names.
+const USUAL_OPTIONS: [&str; 4] = ["a", "l", "al", "la"];
 
 /// Commands that work before the login.
 const OPEN: &str = "USER PASS AUTH PBSZ PROT QUIT NOOP SYST FEAT OPTS HELP ABOR ALLO";
@@ -45,6 +52,8 @@ const WITHOUT: &str = "STAT PASV EPSV CDUP XCUP PWD XPWD LIST NLST MLSD MLST STO
 /// Accepted modes. None has an effect.
 const SETTINGS: [&str; 6] = ["TYPE I", "TYPE A", "TYPE A N", "TYPE L 8", "MODE S", "STRU F"];
 const STOPS: &str = "this node stops; the others have the same files";
+const NOT_RESUMABLE: &str = "an upload that was to replace this file has not ended, so this is still the old file; \
+                             send the whole file";
 
 type Answer = Result<Reply, Reply>;
 
@@ -73,6 +82,10 @@ struct State {
     folder: String,
     facts: Vec<&'static str>,
     passive: Option<Passive>,
+    /// After EPSV ALL (RFC 2428, section 4).
+    is_epsv_only: bool,
+    /// The file whose size the client has asked for last. An APPE to it resumes an upload.
+    measured: Option<FilePath>,
     /// From REST and RNFR, for the next command.
     offset: u64,
     renamed: Option<FilePath>,
@@ -93,12 +106,15 @@ impl Session {
         loop {
             let line = match self.next_line().await {
                 Ok(line) => line,
-                Err(parting) => return self.send(&parting).await,
+                Err(parting) => {
+                    self.send(&parting).await?;
+                    return self.close().await;
+                }
             };
             let reply = self.answer(&line).await.unwrap_or_else(|refused| refused);
             self.send(&reply).await?;
             match reply.code {
-                221 => return Ok(()),
+                221 => return self.close().await,
                 234 => self = self.secured().await?,
                 _ => {}
             }
@@ -109,6 +125,11 @@ impl Session {
         let bytes = reply.to_bytes();
         timeout(self.shared.options.pause_max, self.socket.write_all(&bytes)).await??;
         timeout(self.shared.options.pause_max, self.socket.flush()).await?
+    }
+
+    /// Ends the connection. Without `close_notify`, TLS clients report that it was cut off.
+    async fn close(mut self) -> io::Result<()> {
+        timeout(self.shared.options.pause_max, self.socket.shutdown()).await?
     }
 
     /// The next command, or the final reply if there is none.
@@ -278,9 +299,13 @@ impl Session {
         let local = self.local.to_canonical();
         let own = if local.is_ipv4() { "1" } else { "2" };
         if verb == "PASV" {
+            if self.state.is_epsv_only {
+                return Err(Reply::new(503, "after EPSV ALL only EPSV opens a port"));
+            }
             // Only PASV checks this here. After EPSV, the command that uses the connection does.
             self.check_protection()?;
         } else if argument.eq_ignore_ascii_case("ALL") {
+            self.state.is_epsv_only = true;
             return Ok(Reply::new(200, "OK"));
         } else if !["", own].contains(&argument) {
             return Err(Reply::new(522, format!("this connection has another protocol, use ({own})")));
@@ -349,6 +374,12 @@ impl Session {
             return Ok(Reply::new(213, format!("In {}:\n{}End", quoted(&self.state.folder), lines.replace('\r', ""))));
         }
         let (path, mut found) = self.look(argument).await?;
+        if let ("SIZE" | "MLST", TreePath::File(file), Some(manifest)) = (verb, &path, &found.file) {
+            self.state.measured = Some(file.clone());
+            if verb == "SIZE" && self.has_failed_to_replace(manifest).await {
+                return Err(Reply::new(554, NOT_RESUMABLE));
+            }
+        }
         let (path, date) = (path.folder(), listing::date(&found));
         match (verb, &found.file) {
             ("SIZE", file) => Ok(Reply::new(213, file.as_ref().ok_or_else(is_folder)?.size.to_string())),
@@ -366,8 +397,44 @@ impl Session {
         }
     }
 
+    /// Whether this client's upload over `file` broke a short while ago. It would take the old file's size for the part
+    /// that has arrived, and send nothing more if its own file is no longer.
+    async fn has_failed_to_replace(&self, file: &Manifest) -> bool {
+        // Readers don't depend on the record, so they get the size even if it can't be read.
+        self.may_write()
+            && matches!(
+                files::replacing(&mut self.asker(), file).await,
+                Ok(Some(Replacing::Broken { client, at_ms }))
+                    if client == self.client() && millis_now().abs_diff(at_ms) < RESUMES_WITHIN_MS
+            )
+    }
+
+    fn client(&self) -> String {
+        self.peer.to_canonical().to_string()
+    }
+
     fn may_write(&self) -> bool {
         self.state.grant.as_ref().is_some_and(|grant| grant.may(Role::Write).is_ok())
+    }
+
+    /// The entry that has exactly this name. An error that may pass is no answer, so it is returned.
+    async fn named(&self, argument: &str) -> Result<Option<Found>, Reply> {
+        match self.look(argument).await {
+            Ok((_, found)) => Ok(Some(found)),
+            Err(refused) if refused.code >= 500 => Ok(None),
+            Err(failed) => Err(failed),
+        }
+    }
+
+    /// The argument of a listing without the options before it. A name that exists is no option.
+    async fn without_options<'a>(&self, mut argument: &'a str) -> Result<&'a str, Reply> {
+        while let Some((letters, rest)) = listing::first_option(argument) {
+            if !USUAL_OPTIONS.contains(&letters) && self.named(argument).await?.is_some() {
+                break;
+            }
+            argument = rest;
+        }
+        Ok(argument)
     }
 
     /// The lines of a listing: a folder, the entries that match a pattern, or one file.
@@ -378,9 +445,12 @@ impl Session {
             "MLSD" => listing::facts(found, &self.state.facts, may_write) + "\r\n",
             _ => listing::line(found, may_write, now_ms) + "\r\n",
         };
-        let argument = if verb == "MLSD" { argument } else { listing::without_options(argument) };
+        let argument = if verb == "MLSD" { argument } else { self.without_options(argument).await? };
         let (mut front, mut pattern) = argument.split_at(argument.rfind('/').map_or(0, |at| at + 1));
-        let folder = if pattern.contains(['*', '?']) && verb != "MLSD" {
+        let is_pattern = pattern.contains(['*', '?'])
+            && verb != "MLSD"
+            && self.named(argument).await?.is_none_or(|found| found.file.is_some());
+        let folder = if is_pattern {
             self.folder(front, Role::Read)?
         } else {
             match self.look(argument).await?.1 {
@@ -498,10 +568,50 @@ impl Session {
     }
 
     async fn store(&mut self, argument: &str, at: Placement) -> Answer {
-        let (path, asker) = (self.file(argument, Role::Write)?, self.asker());
+        let path = self.file(argument, Role::Write)?;
+        let resumes = match at {
+            Placement::Replace => false,
+            Placement::Append => self.state.measured.as_ref() == Some(&path),
+            Placement::AppendAt(_) => true,
+        };
+        let mut conditions = Conditions::default();
+        if resumes && let Some(file) = self.resumable(&path).await? {
+            // Appends of several clients may overlap. Bytes for an offset belong behind exactly this content.
+            conditions.if_match = (at != Placement::Append).then(|| Tags::These(vec![file.etag]));
+        }
         let value_bytes_max = self.shared.options.gateway.value_bytes_max;
-        let mut uploading = Uploading::begin(asker, path, at, Conditions::default(), value_bytes_max).await?;
-        let (mut data, _permit) = self.data(format!("FILE: {argument}")).await?;
+        let mut uploading = Uploading::begin(self.asker(), path.clone(), at, conditions, value_bytes_max).await?;
+        if at == Placement::Replace {
+            files::note_replacing(&mut self.asker(), &path, Replacing::Begun).await?;
+        }
+        let (data, _permit) = self.data(format!("FILE: {argument}")).await?;
+        let received = self.receive(data, &mut uploading).await;
+        if received.is_err() && at == Placement::Replace {
+            let broken = Replacing::Broken { client: self.client(), at_ms: millis_now() };
+            // If this fails, the first note still keeps the files apart.
+            let _ = files::note_replacing(&mut self.asker(), &path, broken).await;
+        }
+        let done = received?;
+        uploading.upload().finish(None, millis_now(), now()).await?;
+        uploading.0 = None;
+        Ok(done)
+    }
+
+    /// The file at `path`, if there is one. It is refused if it is not the beginning of what a client resumes.
+    async fn resumable(&self, path: &FilePath) -> Result<Option<Manifest>, Reply> {
+        let file = match files::stat(&mut self.asker(), &TreePath::File(path.clone())).await {
+            Ok(Stat::File(entry)) => entry.manifest,
+            Ok(Stat::Folder(_)) | Err(FileError::NotFound) => return Ok(None),
+            Err(error) => return Err(error.into()),
+        };
+        match files::replacing(&mut self.asker(), &file).await? {
+            Some(_) => Err(Reply::new(554, NOT_RESUMABLE)),
+            None => Ok(Some(file)),
+        }
+    }
+
+    /// Stores the chunks of a whole upload.
+    async fn receive(&mut self, mut data: Data, uploading: &mut Uploading) -> Answer {
         let mut buffer = vec![0; READ_BYTES];
         let received = async {
             loop {
@@ -528,8 +638,6 @@ impl Session {
             }
         }
         self.grant()?;
-        uploading.upload().finish(None, millis_now(), now()).await?;
-        uploading.0 = None;
         Ok(done)
     }
 

@@ -1,0 +1,43 @@
+//! Remembers that an upload was to replace a file, so that no client resumes that upload at the end of the old file.
+//!
+//! A broken upload changes nothing, but FTP clients expect its first part under the name:
+//!
+//! 1. A client begins to replace a file, and its session breaks.
+//! 2. It connects again, maybe to another node, and asks for the size. It gets that of the old file.
+//! 3. It sends the new file from there on, and the result would begin with the old bytes.
+//!
+//! The note is written before the first byte is taken, because the node may be what fails. It is in the record of the old
+//! file's first upload, so it survives appends and goes when the file is replaced, renamed or deleted. An empty file has
+//! no record and needs none. Earlier releases ignore the note.
+
+use super::record::{self, Record, Replacing, State};
+use super::store::{Asker, Store};
+use super::{FileError, FilePath, Manifest};
+
+/// Notes on the file at `path`, if there is one, that an upload is to replace it.
+///
+/// # Errors
+/// If the store refuses.
+pub async fn note_replacing<S: Store>(
+    asker: &mut Asker<S>,
+    path: &FilePath,
+    replacing: Replacing,
+) -> Result<(), FileError> {
+    let entry = asker.entry(path).await?;
+    let Some(first) = entry.as_ref().and_then(|entry| entry.manifest.segments.first()) else { return Ok(()) };
+    record::change(asker, first.upload, |record| {
+        let record = record.cloned().unwrap_or_else(|| Record::new(State::Settled, path));
+        let is_known = record.replacing.is_some() && replacing == Replacing::Begun;
+        Ok((!is_known).then(|| Record { replacing: Some(replacing.clone()), ..record.become_state(record.state) }))
+    })
+    .await
+}
+
+/// The note on this file, if an upload was to replace it.
+///
+/// # Errors
+/// If the store refuses.
+pub async fn replacing<S: Store>(asker: &mut Asker<S>, file: &Manifest) -> Result<Option<Replacing>, FileError> {
+    let Some(first) = file.segments.first() else { return Ok(None) };
+    Ok(record::read(asker, first.upload).await?.and_then(|(record, _)| record.replacing))
+}
