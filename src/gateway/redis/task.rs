@@ -340,14 +340,17 @@ impl Task {
                 Stage::Done(End::Failed(Failure::wrong("internal error; see the node's log")))
             }
         };
+        self.release_memory().unwrap_or(pause)
+    }
+
+    /// Releases what its stage doesn't hold. Returns a pause if other commands use the memory that it needs.
+    fn release_memory(&mut self) -> Option<Duration> {
         match (&self.stage, &mut self.charge) {
             (Stage::Done(End::Replies(replies)), Some(charge)) => charge.keep_for(replies),
             (Stage::Write(..), _) => {}
-            // Other commands use the memory that it needs.
-            (_, Some(charge)) if charge.check().is_err() => (self.charge, pause) = (None, PAUSE),
-            _ => self.charge = None,
+            _ => return self.charge.take().and_then(|charge| charge.check().is_err().then_some(PAUSE)),
         }
-        pause
+        None
     }
 
     /// Ends the task without another attempt. The outcome of an earlier one may stay unknown.

@@ -229,16 +229,7 @@ pub(super) async fn execute(
             return Ok(Ended::Changed);
         }
         let context = asker.world(&*shared.core).context;
-        let replies = match joint {
-            Joint::Script(script) => {
-                let _permit = asker.common.scripts.admit(ends).await?;
-                let replies;
-                (states, replies) = run_script(script, states, context, &mut asker.charge).await?;
-                replies
-            }
-            _ => joint.apply(&mut states, context, &mut asker.charge),
-        };
-        asker.charge.check()?;
+        let replies = apply(joint, &mut states, context, asker, ends).await?;
         // Reading one key is atomic. Several keys may have changed between their reads, so the batch checks them.
         if states.len() <= 1 && states.values().all(|(_, state)| !state.is_changed) {
             return Ok(Ended::Done(replies, None));
@@ -277,6 +268,27 @@ pub(super) async fn execute(
             Ok(_) => return Err(Failure::wrong("internal error")),
         }
     }
+}
+
+/// Applies `joint` to the keys that were read for it, within the budget.
+async fn apply(
+    joint: &Joint,
+    states: &mut States,
+    context: Context,
+    asker: &mut Asker,
+    ends: Instant,
+) -> Result<Vec<Reply>, Failure> {
+    let replies = match joint {
+        Joint::Script(script) => {
+            let _permit = asker.common.scripts.admit(ends).await?;
+            let replies;
+            (*states, replies) = run_script(script, std::mem::take(states), context, &mut asker.charge).await?;
+            replies
+        }
+        _ => joint.apply(states, context, &mut asker.charge),
+    };
+    asker.charge.check()?;
+    Ok(replies)
 }
 
 fn new_value_bytes(state: &State) -> usize {
