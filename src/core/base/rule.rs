@@ -126,7 +126,7 @@ rules! {
     /// A copy that is called back and declared down at once forgets its uncommitted writes.
     CalledBackCopiesStayInReserve,
     /// A late copy replaces its records by a scan before it has the new primary's uncommitted writes.
-    RefillsFollowTheStream,
+    ScansFollowTheStream,
     /// A new primary commits writes of earlier epochs before its own first effect.
     LeftoversCommitWithEpochStart,
     /// A late copy is emptied when it becomes a learner.
@@ -413,7 +413,7 @@ mod switch {
 
         /// `src/core/replica/tests/reserve.rs` notices these. Each needs a second failure within a round trip.
         pub const OF_RESERVE: [Self; 3] =
-            [Self::CalledBackCopiesStayInReserve, Self::RefillsFollowTheStream, Self::LeftoversCommitWithEpochStart];
+            [Self::CalledBackCopiesStayInReserve, Self::ScansFollowTheStream, Self::LeftoversCommitWithEpochStart];
 
         /// Rules of the feed. `tests/feed.rs` breaks them, too, because all its clusters have returning viewers. Only that
         /// test notices a breach of `NumbersRiseAfterLoss`, because an operator has to run `accept-loss` first.

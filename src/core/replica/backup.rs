@@ -25,6 +25,8 @@ pub struct Following {
     pub attached: bool,
     /// The scan, while it is under way.
     pub filling: Option<Box<Scanning>>,
+    /// Whether its last scan has ended, and it has followed the stream since.
+    pub is_filled: bool,
     /// Whether the primary waits for an ack of what this replica has received: see [`Replica::flush`].
     pub owes_ack: bool,
     /// When to remind the primary that effects wait for a commit point. This is needed only if messages got lost.
@@ -39,6 +41,7 @@ impl Default for Following {
             attach: (Epoch::ZERO, AttachId::default()),
             attached: false,
             filling: None,
+            is_filled: false,
             owes_ack: false,
             nudge_at: Instant::FAR,
         }
@@ -277,7 +280,8 @@ fn is_sane(epoch: Epoch, previous: Position, effects: &[(Epoch, Arc<Effect>)]) -
 #[derive(Clone, Debug, Default)]
 pub struct Scanning {
     reached: Option<Key>,
-    /// The highest version when the scan began. Once it has ended, everything up to this version is here.
+    /// The highest version when the scan began. Once it has ended, everything up to this version is in the table or
+    /// the tail.
     begun_at: Version,
 }
 
@@ -377,11 +381,6 @@ impl Replica {
         if !self.follows(from, epoch, out) || self.following.answers_under() != attach {
             return;
         }
-        // The primary's table may lack acknowledged effects that it doesn't know to be committed yet. A chunk would replace
-        // them here, so the stream has to bring them first. The primary sends the chunk again.
-        if forbids(Rule::RefillsFollowTheStream, self.table.is_refilled() && self.tail.last().epoch < epoch) {
-            return;
-        }
         let mut rotten = Vec::new();
         if let Some(scanning) = self.following.filling.as_mut().filter(|scanning| scanning.reached == after) {
             let keys: Vec<Key> = records.iter().map(|record| record.key.clone()).collect();
@@ -412,7 +411,7 @@ impl Replica {
                 // Keep the deletes until this copy is in sync. Before that it may have to report them to another copy.
                 self.applied_version = self.applied_version.max(scanning.begun_at);
                 self.following.filling = None;
-                self.kept.iter_mut().for_each(|kept| kept.supersede(|_| true));
+                self.following.is_filled = true;
             }
         }
         self.handle_rotten(rotten, out);
@@ -458,6 +457,6 @@ impl Replica {
         self.ring.reset(previous.seq, None);
         self.following.matched = previous.seq;
         self.following.nudge_at = Instant::FAR;
-        self.following.filling = Some(Box::default());
+        (self.following.filling, self.following.is_filled) = (Some(Box::default()), false);
     }
 }

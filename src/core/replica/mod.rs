@@ -680,7 +680,7 @@ impl Replica {
         self.version_max = Version::ZERO;
         self.tail.reset(Position::ZERO);
         self.ring.reset(Seq::ZERO, None);
-        self.following.filling = None;
+        (self.following.filling, self.following.is_filled) = (None, false);
         self.applied_version = Version::ZERO;
         (self.kept, self.reunion) = (None, None);
         self.unsure = None;

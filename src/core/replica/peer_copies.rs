@@ -7,7 +7,7 @@ use super::tail::Tail;
 use super::verify::Verifying;
 use super::{History, Output, ReplicaOptions};
 use crate::api::Key;
-use crate::base::rule::{Rule, requires};
+use crate::base::rule::{Rule, forbids, requires};
 use crate::base::{ChangeNumber, Epoch, Instant, NodeId, PartitionRecord, Position, Seq, SlotSet, Version, limits};
 use crate::store::{Effect, Table};
 
@@ -64,6 +64,8 @@ pub enum Stream {
 pub struct Filling {
     /// The last effect before those that are sent to it directly.
     pub previous: Position,
+    /// The scan waits until it has acked this effect.
+    pub scan_after: Option<Seq>,
     /// The last key that it has acked.
     pub acked: Option<Key>,
     /// When its chunk, or the question whether its filling is still valid, is sent again. This needs its own timer,
@@ -308,11 +310,23 @@ impl PeerCopy {
         self.resend_at = context.now + slowed(context, self.resends);
     }
 
+    /// Begins the scan if it has waited for the effects that are acked now.
+    pub fn maybe_begin_scan(&mut self, context: StreamContext<'_>, table: &Table, out: &mut Vec<Output>) {
+        if self.filling.as_ref().and_then(|filling| filling.scan_after).is_some_and(|seq| seq <= self.matched) {
+            self.send_chunk(context, table, out);
+        }
+    }
+
     /// Sends the next chunk of the scan.
     pub fn send_chunk(&mut self, context: StreamContext<'_>, table: &Table, out: &mut Vec<Output>) {
         let ScanPermit { may_send, shut_out, .. } = context.scan_permit;
         let may_send = may_send && !shut_out.contains(self.node.slot);
         let Some(filling) = &mut self.filling else { return };
+        filling.scan_after.take_if(|seq| *seq <= self.matched);
+        if filling.scan_after.is_some() {
+            filling.resend_at = Some(context.now + context.options.resend_after);
+            return;
+        }
         filling.waits = !may_send && !filling.is_under_way;
         if filling.waits {
             filling.resend_at = Some(context.now + WAITS_AT_MOST);
@@ -367,7 +381,10 @@ impl PeerCopy {
         let Some(filling) = self.filling.as_mut().filter(|filling| !filling.lapsed) else { return };
         filling.confirmed = filling.confirmed.max(heard);
         if self.stream == Stream::Greeting {
-            let previous = filling.previous.seq;
+            let (previous, last) = (filling.previous.seq, context.tail.last().seq);
+            // The table lacks the effects that aren't committed here, and an earlier primary may have acknowledged them. A
+            // scan would replace them in a copy of the reserve, so the stream brings them first.
+            filling.scan_after = forbids(Rule::ScansFollowTheStream, last > previous).then_some(last);
             self.begin_streaming(context, previous, out);
             self.send_chunk(context, table, out);
             return;

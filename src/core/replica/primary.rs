@@ -628,12 +628,17 @@ impl Replica {
             return;
         }
         member.on_matched(context, seq, out);
+        let is_learner = member.is_learner();
         if commit < member.told {
             // The message was lost or crosses this answer. Repeating it does no harm.
             member.told = commit;
             primary.notice_soon(context);
         }
         self.advance_commit(now, out);
+        if is_learner && let Some(Office { primary, context, table, .. }) = self.office(now) {
+            primary.member_mut(from, attach).into_iter().for_each(|it| it.maybe_begin_scan(context, table, out));
+            self.note_rotten_scans(out);
+        }
         self.release_retained();
         self.maybe_propose(now, out);
     }

@@ -17,8 +17,8 @@
 //! let a write land whose condition no longer holds. So only effects of the newest history count, and the result is a prefix
 //! of that history. It has every acknowledged write: some copy that is asked has acked an effect of the write's epoch.
 //!
-//! At level 2 the copies can't compare histories, and each goes by its own. That is exact for a former primary. Effects
-//! that a former backup can't place count for the keys of which no other copy knows a newer version.
+//! At level 2 the copies can't compare histories, and each goes by its own. That is exact for the effects that a copy has
+//! ordered itself. Those that it got from another primary count for the keys of which no other copy knows another version.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,9 +26,9 @@ use super::message::{Message, ScannedRecord};
 use super::tail::Entry;
 use super::{History, Output, Replica, ReplicaRole, first_after_loss};
 use crate::api::Key;
-use crate::base::rule::{Rule, forbids, requires};
+use crate::base::rule::{Rule, forbids};
 use crate::base::{Epoch, Instant, Level, NodeId, Position, Seq, Slot, Version};
-use crate::store::{Aged, Effect, RecordHash, Remembered, Table};
+use crate::store::{Aged, Effect, RecordHash, Remembered, Stored, Table};
 
 /// What a copy has besides its table.
 #[derive(Clone, Debug, Default)]
@@ -62,12 +62,23 @@ pub(super) struct Reunion {
     /// The newest history that is known.
     history: History,
     comparison: Comparison,
-    /// The copies that have more data, and the last key received from each.
-    sources: Vec<(NodeId, Option<Key>)>,
+    /// The copies that have more data.
+    sources: Vec<Source>,
     /// The copies that have sent everything.
     heard: Vec<NodeId>,
-    /// All keys that they have named.
-    named: BTreeSet<Key>,
+    /// All keys that they have named, with the highest version.
+    named: BTreeMap<Key, Version>,
+}
+
+/// Another copy, and what it has sent so far. That counts only once it is complete: with a part of it, a batch could be
+/// torn if the partition goes on without this copy.
+#[derive(Clone, Debug, Default)]
+struct Source {
+    node: NodeId,
+    /// The last key received.
+    after: Option<Key>,
+    records: Vec<ScannedRecord>,
+    deleted: Vec<(Key, Version)>,
 }
 
 /// How far the histories of the copies are compared.
@@ -101,15 +112,6 @@ impl Uncommitted {
     }
 }
 
-impl Kept {
-    /// Notes the keys whose state a filling has brought.
-    pub(super) fn supersede(&mut self, is_refilled: impl Fn(&Key) -> bool) {
-        for uncommitted in &mut self.in_sync {
-            uncommitted.is_refilled |= uncommitted.entry.effect.key().is_some_and(&is_refilled);
-        }
-    }
-}
-
 impl Replica {
     /// Keeps uncommitted effects separately, because this copy leaves the in-sync set or its filling starts over.
     pub(super) fn keep_uncommitted(&mut self) {
@@ -126,19 +128,29 @@ impl Replica {
         let history = self.newest_history();
         self.tail.truncate_after(self.applied.seq);
         self.following.detach(self.applied.seq);
+        let is_filled = std::mem::take(&mut self.following.is_filled);
         let kept = self.kept.get_or_insert_default();
         if was_in_sync {
             **kept = Kept { through: self.applied_version, history, in_sync: uncommitted, learnt: Vec::new() };
-        } else {
-            kept.history = history;
-            kept.learnt.append(&mut uncommitted);
+            return;
         }
+        if is_filled {
+            // Its table is complete again. It may even have entered the in-sync set and left it, by records that it missed.
+            let before_tail = uncommitted.first().map(|it| Version(it.entry.effect.version().0.saturating_sub(1)));
+            kept.through = before_tail.map_or(self.applied_version, |before| before.min(self.applied_version));
+            kept.in_sync.clear();
+            // Only other copies may still need these.
+            kept.learnt.iter_mut().for_each(|it| it.is_refilled = true);
+        }
+        kept.history = history;
+        kept.learnt.append(&mut uncommitted);
     }
 
     /// Notes how far a refill has come, before it ends early.
     pub(super) fn note_refilled(&mut self) {
-        if let Some(kept) = self.kept.as_mut().filter(|_| self.table.is_refilled()) {
-            kept.supersede(|key| !self.table.is_old(key));
+        let kept = self.kept.as_mut().filter(|_| self.table.is_refilled());
+        for uncommitted in kept.into_iter().flat_map(|kept| &mut kept.in_sync) {
+            uncommitted.is_refilled |= uncommitted.entry.effect.key().is_some_and(|key| !self.table.is_old(key));
         }
     }
 
@@ -158,11 +170,12 @@ impl Replica {
         self.role = ReplicaRole::Reserve;
         let mut reunion = self.reunion.take().unwrap_or_else(|| self.begin_reunion());
         let wanted = self.record.reserve.sources.iter().filter_map(|slot| nodes.get(slot.index()).copied().flatten());
-        let known = std::mem::take(&mut reunion.sources);
-        let reached =
-            |node: NodeId| known.iter().find(|(other, _)| *other == node).and_then(|(_, after)| after.clone());
-        reunion.sources =
-            wanted.filter(|node| !reunion.heard.contains(node)).map(|node| (node, reached(node))).collect();
+        let mut known = std::mem::take(&mut reunion.sources);
+        let source = |node| match known.iter().position(|source| source.node == node) {
+            Some(place) => known.swap_remove(place),
+            None => Source { node, ..Source::default() },
+        };
+        reunion.sources = wanted.filter(|node| !reunion.heard.contains(node)).map(source).collect();
         reunion.nodes = nodes.to_vec();
         reunion.maybe_end_comparison();
         self.reunion = Some(reunion);
@@ -182,7 +195,7 @@ impl Replica {
             comparison: if compares { Comparison::UnderWay(Vec::new()) } else { Comparison::Impossible },
             sources: Vec::new(),
             heard: Vec::new(),
-            named: BTreeSet::new(),
+            named: BTreeMap::new(),
         })
     }
 
@@ -194,7 +207,7 @@ impl Replica {
     /// Asks the copies that haven't sent everything.
     pub(super) fn ask_again(&mut self, now: Instant, out: &mut Vec<Output>) {
         let Some(reunion) = self.reunion.as_ref().filter(|_| self.is_named_primary()) else { return };
-        reunion.sources.iter().for_each(|(node, after)| self.ask(*node, after.clone(), out));
+        reunion.sources.iter().for_each(|source| self.ask(source.node, source.after.clone(), out));
         self.following.nudge_at = now + self.options.resend_after;
     }
 
@@ -246,7 +259,7 @@ impl Replica {
     ) {
         let Some(reunion) = self.reunion.as_mut().filter(|_| epoch == self.epoch) else { return };
         let Comparison::UnderWay(told) = &mut reunion.comparison else { return };
-        if told.contains(&from) || reunion.sources.iter().all(|(node, _)| *node != from) {
+        if told.contains(&from) || reunion.sources.iter().all(|source| source.node != from) {
             return;
         }
         told.push(from);
@@ -353,7 +366,21 @@ impl Replica {
         out: &mut Vec<Output>,
     ) {
         let Some(reunion) = self.reunion.as_mut().filter(|_| epoch == self.epoch) else { return };
-        let Some(place) = reunion.sources.iter().position(|source| *source == (from, after.clone())) else { return };
+        let is_asked = |source: &Source| source.node == from && source.after == after;
+        let Some(place) = reunion.sources.iter().position(is_asked) else { return };
+        let source = &mut reunion.sources[place];
+        source.records.extend(records);
+        source.deleted.extend(deleted);
+        if reached.is_some() {
+            source.after.clone_from(&reached);
+            return self.ask(from, reached, out);
+        }
+        let Source { records, deleted, .. } = reunion.sources.remove(place);
+        reunion.heard.push(from);
+        let mut name = |key, version: Version| {
+            let highest = reunion.named.entry(key).or_default();
+            *highest = version.max(*highest);
+        };
         let is_sane = |version: Version| version.0 < super::COUNTER_SANE_MAX;
         let mut rotten = Vec::new();
         for scanned in records.into_iter().filter(|scanned| is_sane(scanned.version)) {
@@ -363,27 +390,37 @@ impl Replica {
             }
             self.version_max = self.version_max.max(scanned.version);
             self.table.insert_hashed(&scanned.key, record, scanned.hash);
-            reunion.named.insert(scanned.key);
+            name(scanned.key, scanned.version);
         }
         for (key, version) in deleted.into_iter().filter(|(_, version)| is_sane(*version)) {
             self.version_max = self.version_max.max(version);
             self.table.apply(now, &Effect::Delete { key: key.clone(), version, expired: false, marked: None });
-            reunion.named.insert(key);
+            name(key, version);
         }
         let sane = recent.into_iter().rev().filter(|aged| is_sane(aged.done.version));
         sane.for_each(|aged| self.table.remember_aged(now, aged));
-        match reached {
-            Some(reached) => {
-                reunion.sources[place].1 = Some(reached.clone());
-                self.ask(from, Some(reached), out);
-            }
-            None => {
-                reunion.sources.remove(place);
-                reunion.heard.push(from);
-            }
-        }
         self.handle_rotten(rotten, out);
         self.maybe_take_office(now, out);
+    }
+
+    /// Splits own effects that aren't known to be dropped: first those on keys with a later write, unless the history is
+    /// known to contain them, then the others.
+    fn sort_out(&self, reunion: &Reunion, effects: Vec<Uncommitted>) -> (Vec<Uncommitted>, Vec<Uncommitted>) {
+        // Another copy may have named a key only because it heard of one more commit than this one.
+        let mut overwritten: BTreeSet<&Key> = reunion.named.keys().collect();
+        for effect in effects.iter().map(|it| &it.entry.effect) {
+            let Some(key) = effect.key().filter(|key| reunion.named.get(*key) == Some(&effect.version())) else {
+                continue;
+            };
+            if self.table.read(key).map(Stored::value) == effect.value().map(|value| &value[..]) {
+                overwritten.remove(key);
+            }
+        }
+        effects.into_iter().partition(|it| {
+            let is_placed = forbids(Rule::ReserveKeepsOneHistory, reunion.history.contains(it.position).is_some());
+            let is_overwritten = it.entry.effect.key().is_some_and(|key| overwritten.contains(key));
+            (is_overwritten && !(is_placed && reunion.comparison == Comparison::Done)) || (it.is_refilled && !is_placed)
+        })
     }
 
     /// Becomes primary once all other copies have sent everything.
@@ -391,19 +428,10 @@ impl Replica {
         let is_named = self.is_named_primary();
         let Some(reunion) = self.reunion.take_if(|reunion| is_named && reunion.sources.is_empty()) else { return };
         let Kept { in_sync, learnt, .. } = self.kept.take().map(|kept| *kept).unwrap_or_default();
-        let is_placed = |it: &Uncommitted| {
-            let is_compared = reunion.comparison == Comparison::Done;
-            is_compared && forbids(Rule::ReserveKeepsOneHistory, reunion.history.contains(it.position).is_some())
-        };
-        let is_superseded = |it: &Uncommitted| {
-            let is_named = it.entry.effect.key().is_some_and(|key| reunion.named.contains(key));
-            let is_refilled = it.is_refilled
-                && requires(Rule::ReserveKeepsOneHistory, reunion.history.contains(it.position).is_none());
-            !is_placed(it) && (is_named || is_refilled)
-        };
         let is_kept = |it: &Uncommitted| !it.is_dropped_by(&reunion.history);
-        let (superseded, own): (Vec<_>, Vec<_>) = in_sync.into_iter().filter(is_kept).partition(is_superseded);
-        for Uncommitted { entry, .. } in own.into_iter().chain(learnt.into_iter().filter(is_kept)) {
+        let (superseded, own) = self.sort_out(&reunion, in_sync.into_iter().filter(is_kept).collect());
+        let learnt = learnt.into_iter().filter(|it| !it.is_refilled && is_kept(it));
+        for Uncommitted { entry, .. } in own.into_iter().chain(learnt) {
             self.version_max = self.version_max.max(entry.effect.version());
             self.table.apply(entry.received, &entry.effect);
         }
@@ -425,7 +453,7 @@ impl Reunion {
     /// Chooses the history once all sources have sent theirs. Returns whether that happened now.
     fn maybe_end_comparison(&mut self) -> bool {
         let Comparison::UnderWay(told) = &self.comparison else { return false };
-        let is_done = self.sources.iter().all(|(node, _)| told.contains(node));
+        let is_done = self.sources.iter().all(|source| told.contains(&source.node));
         if is_done {
             self.comparison = Comparison::Done;
         }

@@ -82,14 +82,17 @@ impl Net {
         self.promote(LATE, &[LATE]);
     }
 
-    /// Lets the late copy take over, and returns the balances.
-    fn balances_after_call_back(&mut self) -> [i64; 3] {
+    /// Lets the late copy take over, and returns the values of these keys.
+    fn values_after_call_back<const N: usize>(&mut self, names: [&str; N]) -> [Option<String>; N] {
         self.decide_call_back();
         self.tell(usize::from(LEARNER));
         self.tell(usize::from(LATE));
         self.deliver_if(|to, _| to != SUCCESSOR);
-        let balance = |name| String::from_utf8(self.read(usize::from(LATE), name).expect("it is there"));
-        ["a", "b", "c"].map(|name| balance(name).expect("digits").parse().expect("a number"))
+        names.map(|name| self.read(usize::from(LATE), name).map(|it| String::from_utf8(it).expect("text")))
+    }
+
+    fn balances_after_call_back(&mut self) -> [i64; 3] {
+        self.values_after_call_back(["a", "b", "c"]).map(|it| it.expect("it is there").parse().expect("a number"))
     }
 }
 
@@ -200,7 +203,7 @@ fn a_scan_does_not_replace_an_acknowledged_write_that_the_new_primary_has_not_ap
         net.balances_after_call_back()
     };
     assert_eq!(run(), [90, 110, 100]);
-    assert_eq!(with_broken(Rule::RefillsFollowTheStream, run), [100, 100, 100]);
+    assert_eq!(with_broken(Rule::ScansFollowTheStream, run), [100, 100, 100]);
 }
 
 #[test]
@@ -217,4 +220,168 @@ fn writes_of_earlier_epochs_are_committed_with_the_first_effect_of_the_new_one()
     };
     assert!(!applied_early());
     assert!(with_broken(Rule::LeftoversCommitWithEpochStart, applied_early));
+}
+
+/// Two copies. The late backup is filled again, enters the in-sync set and leaves it, and sees neither record.
+fn lock_after_a_missed_return(level: Level) -> Option<String> {
+    let mut net = Net::with_accounts(level, &[SUCCESSOR, LATE]);
+    net.write(usize::from(SUCCESSOR), 1, put("lock", "held"));
+    net.deliver();
+    // The backup is declared down before it hears of the commit. THIRD counts meanwhile.
+    net.change(|record| {
+        (record.in_sync, record.learners, record.counting) = (set(&[SUCCESSOR]), set(&[THIRD]), set(&[THIRD]));
+        record.reserve = Reserve { complete: set(&[LATE]), partial: set(&[THIRD]), ..Reserve::default() };
+    });
+    net.tell(usize::from(THIRD));
+    net.tell(usize::from(SUCCESSOR));
+    net.acknowledge(delete("lock"));
+    // It is back, and is filled completely.
+    net.change(|record| record.learners = set(&[LATE, THIRD]));
+    net.tell(usize::from(LATE));
+    net.tell(usize::from(SUCCESSOR));
+    net.deliver_if(|to, message| to != THIRD || !matches!(message, Message::ScanChunk { .. }));
+    assert!(net.proposals.iter().any(|change| change.add.contains(Slot(LATE))));
+    // It stands still again, before the record that has it in sync.
+    net.change(|record| {
+        (record.in_sync, record.learners, record.counting) = (set(&[SUCCESSOR, LATE]), set(&[]), set(&[]));
+        record.reserve = Reserve::default();
+    });
+    net.tell(usize::from(THIRD));
+    net.tell(usize::from(SUCCESSOR));
+    net.change(|record| {
+        (record.in_sync, record.learners, record.counting) = (set(&[SUCCESSOR]), set(&[LEARNER]), set(&[LEARNER]));
+        record.reserve = Reserve { complete: set(&[LATE]), partial: set(&[LEARNER]), ..Reserve::default() };
+    });
+    net.tell(usize::from(LEARNER));
+    net.tell(usize::from(SUCCESSOR));
+    net.acknowledge(put("c", "5"));
+    let [lock] = net.values_after_call_back(["lock"]);
+    lock
+}
+
+#[test]
+fn a_deleted_key_stays_deleted_if_the_late_copy_missed_that_it_was_in_sync() {
+    assert_eq!(LEVELS.map(lock_after_a_missed_return), [None, None]);
+}
+
+/// Two copies. A new copy enters the in-sync set and leaves it, and sees neither record. The other late copy is a source.
+fn key_after_a_missed_entry(level: Level) -> Option<String> {
+    let mut net = Net::with_accounts(level, &[SUCCESSOR, LEARNER]);
+    // LEARNER stands still with "a". THIRD counts, and "a" is deleted.
+    net.change(|record| {
+        (record.in_sync, record.learners, record.counting) = (set(&[SUCCESSOR]), set(&[THIRD]), set(&[THIRD]));
+        record.reserve = Reserve { complete: set(&[LEARNER]), partial: set(&[THIRD]), ..Reserve::default() };
+    });
+    net.tell(usize::from(THIRD));
+    net.tell(usize::from(SUCCESSOR));
+    net.acknowledge(delete("a"));
+    // THIRD is replaced by LATE, which is filled completely.
+    net.change(|record| {
+        (record.learners, record.counting) = (set(&[LATE]), set(&[LATE]));
+        record.reserve.partial = set(&[THIRD, LATE]);
+    });
+    net.tell(usize::from(LATE));
+    net.tell(usize::from(SUCCESSOR));
+    net.deliver();
+    assert!(net.proposals.iter().any(|change| change.add.contains(Slot(LATE))));
+    net.change(|record| {
+        (record.in_sync, record.learners, record.counting) = (set(&[SUCCESSOR, LATE]), set(&[]), set(&[]));
+        record.reserve.partial = set(&[]);
+    });
+    net.tell(usize::from(SUCCESSOR));
+    // LATE stands still before that record. LEARNER is back, and counts.
+    net.change(|record| {
+        (record.in_sync, record.learners, record.counting) = (set(&[SUCCESSOR]), set(&[LEARNER]), set(&[LEARNER]));
+        record.reserve = Reserve { complete: set(&[LATE]), partial: set(&[LEARNER]), ..Reserve::default() };
+    });
+    net.tell(usize::from(LEARNER));
+    net.tell(usize::from(SUCCESSOR));
+    net.acknowledge(put("c", "5"));
+    let [a] = net.values_after_call_back(["a"]);
+    a
+}
+
+#[test]
+fn a_new_copy_that_missed_that_it_was_in_sync_takes_no_old_records() {
+    assert_eq!(LEVELS.map(key_after_a_missed_entry), [None, None]);
+}
+
+/// Three copies. Two writes of one key are acknowledged. One backup hears of the first commit, the other of none. Both
+/// are evicted, and the primary dies.
+fn second_of_two_writes(level: Level) -> Option<String> {
+    let mut net = Net::with_accounts(level, &[SUCCESSOR, LATE, LEARNER]);
+    net.write(usize::from(SUCCESSOR), 1, put("a", "1"));
+    net.write(usize::from(SUCCESSOR), 2, put("a", "2"));
+    let second = net.wire.split_off(2);
+    net.deliver();
+    net.pass(Duration::from_millis(5));
+    net.deliver_if(|to, _| to == LEARNER);
+    net.wire = second;
+    net.deliver();
+    assert!(matches!(net.replies()[..], [(1, Ok(_)), (2, Ok(_))]));
+    net.change(|record| {
+        record.in_sync = set(&[SUCCESSOR]);
+        record.reserve = Reserve { complete: set(&[LATE, LEARNER]), ..Reserve::default() };
+    });
+    let [a] = net.values_after_call_back(["a"]);
+    a
+}
+
+#[test]
+fn an_older_version_at_a_source_does_not_supersede_an_acknowledged_write() {
+    assert_eq!(LEVELS.map(second_of_two_writes), [Some("2".to_owned()), Some("2".to_owned())]);
+}
+
+/// Three copies. The late copy was the primary, but had taken the batch over from its predecessor.
+#[test]
+fn a_former_primary_with_leftovers_tears_no_batch() {
+    let mut net = Net::with_accounts(Level::THIRD, &[THIRD, LATE, SUCCESSOR]);
+    net.write(usize::from(THIRD), 1, transfer("a", "b", 10));
+    net.deliver_if(|to, _| to == LATE);
+    net.promote(LATE, &[LATE, SUCCESSOR]);
+    net.tell(usize::from(LATE));
+    net.fail_over(LEARNER);
+    net.acknowledge(transfer("a", "c", 1));
+    assert_eq!(net.balances_after_call_back(), [99, 100, 101]);
+}
+
+/// `min_copies` is 3. A source goes down between two parts of its data, and the record goes on without it.
+#[test]
+fn a_source_that_goes_down_halfway_tears_no_batch() {
+    let run = |level| {
+        let mut net = Net::unfounded(4, &[SUCCESSOR, LATE, THIRD], 3);
+        net.replicas.iter_mut().for_each(|replica| replica.set_level(level));
+        net.record.primary = Some(Slot(SUCCESSOR));
+        net.tell_all();
+        net.settle();
+        let learners = set(&[LEARNER, THIRD]);
+        net.change(|record| {
+            (record.in_sync, record.learners, record.counting) = (set(&[SUCCESSOR]), learners, learners);
+            record.reserve = Reserve { complete: set(&[LATE, THIRD]), partial: learners, ..Reserve::default() };
+        });
+        net.tell_all();
+        net.deliver_if(|_, message| !matches!(message, Message::ScanChunk { .. }));
+        let part = |name| {
+            let value = Blob::from(vec![b'x'; 300 << 10]);
+            let change = Change::Put { value, content_type: None, ttl_ms: None, mode: PutMode::Upsert };
+            BatchPart { key: key(name), change: Some(change), precondition: Precondition::NONE }
+        };
+        net.write(usize::from(SUCCESSOR), 1, Operation::Batch(vec![part("a"), part("b")]));
+        net.deliver_if(|to, _| to == LEARNER);
+        net.change(|record| {
+            let (partial, sources) = (learners, learners);
+            record.reserve = Reserve { partial, sources, ended: 1, is_called_back: true, ..Reserve::default() };
+        });
+        net.promote(LATE, &[LATE]);
+        [LEARNER, THIRD, LATE].iter().for_each(|slot| net.tell(usize::from(*slot)));
+        net.deliver_if(|_, message| {
+            !matches!(message, Message::AskNewer { after: Some(_), .. } | Message::AskNewerIn { after: Some(_), .. })
+        });
+        net.change(|record| {
+            (record.learners, record.counting, record.reserve.sources) = (set(&[THIRD]), set(&[THIRD]), set(&[THIRD]));
+        });
+        net.tell(usize::from(LATE));
+        ["a", "b"].map(|name| net.read(usize::from(LATE), name).is_some())
+    };
+    assert_eq!(LEVELS.map(run), [[false; 2]; 2]);
 }
