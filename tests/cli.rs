@@ -8,6 +8,10 @@ mod batch;
 mod change;
 #[path = "cli/import.rs"]
 mod import;
+#[path = "cli/import_expiry.rs"]
+mod import_expiry;
+#[path = "cli/import_formats.rs"]
+mod import_formats;
 #[path = "cli/mock_gateway.rs"]
 mod mock_gateway;
 #[path = "cli/released.rs"]

@@ -1,7 +1,13 @@
-//! Parses a line of the input of `jumpgate import`.
+//! Reads the input of `jumpgate import`: JSON or a table.
 
 #![no_main]
 
+use jumpgate::cli::fuzzing::import;
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|line: &[u8]| jumpgate::cli::fuzzing::import_line(line));
+fuzz_target!(|input: &[u8]| {
+    let (whole, bytewise) = (import(input, 1 << 16), import(input, 1));
+    // How much is read before damaged UTF-16 or gzip is noticed depends on the pieces.
+    let is_damaged = |found: &[String]| found.iter().any(|line| line.contains("cannot be read"));
+    assert!(whole == bytewise || is_damaged(&whole) && is_damaged(&bytewise));
+});

@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
 use indicatif::{BinaryBytes, ProgressBar};
@@ -13,7 +13,7 @@ use super::output::{note, printable};
 use super::signals::Signals;
 use super::sink::{Sink, is_stdout};
 use super::{Failure, Target};
-use crate::api::json::{ItemJson, RecordJson, from_base64};
+use crate::api::json::{ItemJson, from_base64};
 use crate::api::{ContentType, HeadersJson, RESERVED};
 use crate::files::Backup;
 
@@ -28,10 +28,11 @@ const TICK: Duration = Duration::from_millis(100);
 /// The arguments of `export`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Each line is one value: {\"key\":…,\"value\":…,\"content_type\":…,\"headers\":…,\"ttl_ms\":…}, with the value in base64. The
-last three are there only if the value has them. With --text, a value that is text has \"text\" instead of \"value\"; releases
-up to 0.1.0 can't import that. Lines are sorted by the bytes of their keys. So two exports of the same data are equal, except
-for ttl_ms, the remaining time to live.
+Each line is one value: {\"key\":…,\"value\":…}, with the value in base64, and with content_type and headers if it has them.
+With --text, a value that is text has \"text\" instead of \"value\"; release 0.1.0 can't import that. A value that expires has
+ttl_ms, the time that it has left, and expires_at_ms, its end in milliseconds since 1970 by this machine's clock; releases
+0.1.0 and 0.2.0 can't import that. Lines are sorted by the bytes of their keys. So two exports of the same data are equal,
+except for those two fields.
 
 A value that changes during the export is in it as it was before or after. If a file changes, its name is printed and the
 exit code is 1. An export with a prefix has no contents of files.
@@ -82,13 +83,15 @@ impl Export {
         for prefix in prefixes.into_iter().flatten() {
             let mut pages = client.pages(prefix, PAGE_ITEMS, true);
             while let Some(items) = pages.next().await? {
+                // Writing the page may take long, while its times to live count from now.
+                let listed_at_ms = unix_ms();
                 for item in items {
                     if self.prefix.is_empty() && !is_wanted(&mut files, &item) {
                         continue;
                     }
                     keys += 1;
                     bytes += item.size;
-                    sink.line(&record_line(item, self.text)?)?;
+                    sink.line(&record_line(&item, self.text, listed_at_ms)?)?;
                 }
                 is_degraded |= pages.is_degraded();
                 if is_degraded && sink.replaces_file() {
@@ -138,36 +141,53 @@ fn spinner(to_stdout: bool) -> ProgressBar {
     bar
 }
 
-/// A record whose value is text.
-#[derive(Serialize)]
-struct TextJson<'a> {
+/// This machine's clock, in milliseconds since 1970.
+pub(super) fn unix_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+}
+
+/// A line of an export. It has either `value` or `text`.
+#[derive(Clone, Copy, Serialize)]
+struct LineJson<'a> {
     key: &'a str,
-    text: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    text: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     content_type: Option<&'a str>,
     #[serde(skip_serializing_if = "HeadersJson::is_empty")]
     headers: &'a HeadersJson,
     #[serde(skip_serializing_if = "Option::is_none")]
     ttl_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires_at_ms: Option<u64>,
 }
 
 /// One line of the export, without its line break. `as_text` writes the value as text if it is text and `import` could
 /// read the line.
-fn record_line(item: ItemJson, as_text: bool) -> Result<String, Failure> {
-    let Some(value) = item.value else {
+fn record_line(item: &ItemJson, as_text: bool, listed_at_ms: u64) -> Result<String, Failure> {
+    let Some(value) = item.value.as_deref() else {
         return Err(Failure::Failed(format!("the gateway listed {} without its value", item.key)));
     };
     // An import refuses 0. The value still exists, so it has at least a moment left.
     let ttl_ms = item.expires_in_ms.map(|milliseconds| milliseconds.max(1));
-    let bytes = if as_text { from_base64(&value).ok() } else { None };
+    let record = LineJson {
+        key: &item.key,
+        value: Some(value),
+        text: None,
+        content_type: item.content_type.as_deref(),
+        headers: &item.headers,
+        ttl_ms,
+        expires_at_ms: ttl_ms.map(|ttl_ms| listed_at_ms.saturating_add(ttl_ms)),
+    };
+    let bytes = if as_text { from_base64(value).ok() } else { None };
     if let Some(text) = bytes.and_then(|bytes| String::from_utf8(bytes).ok()) {
-        let (content_type, headers) = (item.content_type.as_deref(), &item.headers);
-        let record = TextJson { key: &item.key, text: &text, content_type, headers, ttl_ms };
-        let line = serde_json::to_string(&record).expect("a record has a JSON form");
+        let line = serde_json::to_string(&LineJson { value: None, text: Some(&text), ..record });
+        let line = line.expect("a record has a JSON form");
         if line.len() < LINE_BYTES_MAX {
             return Ok(line);
         }
     }
-    let record = RecordJson { key: item.key, value, content_type: item.content_type, headers: item.headers, ttl_ms };
     Ok(serde_json::to_string(&record).expect("a record has a JSON form"))
 }

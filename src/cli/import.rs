@@ -1,6 +1,6 @@
-//! `jumpgate import`: stores the records of an export.
+//! `jumpgate import`: stores the records of an export, of other JSON, or of a table.
 //!
-//! A thread reads the lines and passes them on in chunks. The command parses them, collects records of different keys
+//! A thread reads and parses the lines, and passes them on in chunks. The command collects records of different keys
 //! in batches, and has a limited number of requests and bytes under way. A batch is sent when it is full, when it
 //! already has the next record's key, or when no more lines are waiting and a request may start. So a slow source never
 //! waits, and a fast one makes large batches. A record that is too large for a batch is sent alone, and so is the record of a
@@ -16,14 +16,19 @@
 //! A line whose key is under way waits for the answer, so that the later of two lines wins. The client retries writes
 //! with an unknown outcome, and each is done once.
 //!
+//! A record that says when it ends gets what is left of its life when it is sent, by this machine's clock. If nothing is left,
+//! it is counted and changes nothing.
+//!
 //! After the first error no new request starts. The import waits for those under way, and then knows exactly how many
 //! values are stored; writes with an unknown outcome count as failed. (An unreadable line counts as an error only after
 //! the lines before it are sent.) With `--continue-on-error`, only the end of the input or the loss of the cluster ends
 //! the import.
 
 mod encoding;
+mod json;
 mod lines;
 mod record;
+mod table;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -35,6 +40,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use super::export::unix_ms;
 use super::output::{Output, note, one_line};
 use super::{Failure, Target};
 use crate::api::batch::{BatchOpJson, BatchResultJson};
@@ -42,10 +48,11 @@ use crate::api::{Key, PutMode};
 use crate::base::limits;
 use crate::client::{BatchOptions, Client, ClientError};
 pub(super) use lines::LINE_BYTES_MAX;
-use lines::{Line, Source};
 #[cfg(fuzzing)]
-pub(super) use record::parse;
+pub(super) use lines::testing::found_in_pieces;
+use lines::{Content, Line, Source};
 use record::{Record, Written};
+use table::TableOptions;
 
 /// The size of a batch in JSON: what every gateway accepts, minus the frame around the records.
 const BATCH_BYTES_MAX: usize = limits::BATCH_BYTES_MIN - 1024;
@@ -53,21 +60,32 @@ const BATCH_BYTES_MAX: usize = limits::BATCH_BYTES_MIN - 1024;
 const IN_FLIGHT_BYTES_MAX: usize = 64 << 20;
 /// If a batch is refused as a whole, so many of its records are sent at once, one by one.
 const PUTS_AT_ONCE: usize = 16;
+/// Clocks of two machines may differ by this much without a word.
+const CLOCK_SLACK_MS: u64 = 60_000;
 /// How often the progress bar is updated.
 const TICK: Duration = Duration::from_millis(100);
 
 /// The arguments of `import`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Each line is {\"key\":…,\"value\":…} with the value in base64, or {\"key\":…,\"text\":…}. Both may have \"content_type\" and
-\"ttl_ms\", which counts from now. Existing values are replaced, and the later of two lines with the same key wins. If an import
-stops, you can run it again. Files may be compressed with gzip. The output of `jumpgate list --values --json` works, too.
+The input is JSON or a table, in UTF-8 or UTF-16, and may be compressed with gzip. Existing values are replaced, and the later
+of two records with the same key wins. If an import stops, you can run it again.
+
+JSON has records on one line each, indented, or in a list: {\"key\":…,\"value\":…} with the value in base64, or
+{\"key\":…,\"text\":…}. The output of `jumpgate list --values --json` works, too. A table is CSV or TSV with a key and a text
+in each row, with the header `key,value` or none.
+
+Records and rows may have content_type, ttl_ms, which counts from now, and expires_at_ms, in milliseconds since 1970. What has
+expired by this machine's clock is left out.
 
 Examples:
   jumpgate import store.ndjson
   jumpgate import store.ndjson.gz
   jumpgate import store.ndjson --create                 only missing keys: newer values stay
-  jumpgate import store.ndjson --continue-on-error      report bad lines and continue")]
+  jumpgate import store.ndjson --continue-on-error      report bad lines and continue
+  jumpgate import store.ndjson --relative-ttl           expired values live again
+  jumpgate import prices.csv                            commas, semicolons or tabs
+  jumpgate import shop.csv --header --columns key,-,value    the first and third of three columns")]
 pub struct Import {
     /// The file to read; stdin by default
     pub file: Option<PathBuf>,
@@ -80,6 +98,11 @@ pub struct Import {
     /// Report lines that fail and continue with the next
     #[arg(long)]
     pub continue_on_error: bool,
+    /// Count ttl_ms from now even if expires_at_ms says that the value ends earlier
+    #[arg(long)]
+    pub relative_ttl: bool,
+    #[command(flatten)]
+    table: TableOptions,
     /// The cluster.
     #[command(flatten)]
     pub target: Target,
@@ -95,6 +118,7 @@ impl Import {
             concurrency: usize::from(self.concurrency),
             mode: if self.create { PutMode::Create } else { PutMode::Upsert },
             continue_on_error: self.continue_on_error,
+            relative_ttl: self.relative_ttl,
             started: Instant::now(),
             bar: progress_bar(source.bytes_total),
             gathered: Gathered::default(),
@@ -103,12 +127,14 @@ impl Import {
             bytes_in_flight: 0,
             stored: 0,
             kept: 0,
+            expired: 0,
+            is_clock_behind: false,
             failed: 0,
             values: 0,
             doubtful: 0,
             stopped: false,
         };
-        importer.store_all(&mut source.read()).await;
+        importer.store_all(&mut source.read(self.table)).await;
         importer.finish()
     }
 }
@@ -214,6 +240,7 @@ struct Importer {
     concurrency: usize,
     mode: PutMode,
     continue_on_error: bool,
+    relative_ttl: bool,
     started: Instant,
     bar: ProgressBar,
     gathered: Gathered,
@@ -223,6 +250,10 @@ struct Importer {
     stored: u64,
     /// Keys that had a value, which was kept.
     kept: u64,
+    /// Records that had ended.
+    expired: u64,
+    /// A record was exported later than now.
+    is_clock_behind: bool,
     failed: u64,
     /// Records with a value in base64, and those among them that look like text.
     values: u64,
@@ -269,13 +300,10 @@ impl Importer {
     }
 
     async fn take(&mut self, line: Line) {
-        match line.content.and_then(|content| record::parse(&content)) {
-            Ok(records) => {
-                for record in records {
-                    self.take_record(line.number, record).await;
-                }
-            }
-            Err(reason) => {
+        match line.content {
+            Content::Record(record) => self.take_record(line.number, *record).await,
+            Content::Note(text) => self.tell(line.number, text),
+            Content::Bad(reason) => {
                 // All lines before the bad one are stored first.
                 self.send_gathered().await;
                 self.fail(line.number, &reason);
@@ -285,6 +313,9 @@ impl Importer {
 
     async fn take_record(&mut self, number: u64, mut record: Record) {
         record.options.mode = self.mode;
+        if self.relative_ttl && record.options.ttl.is_some() {
+            record.expires_at_ms = None;
+        }
         self.values += u64::from(record.written != Written::Text);
         self.doubtful += u64::from(record.written == Written::DoubtfulBase64);
         if record.batch_bytes() > BATCH_BYTES_MAX || record.is_of_upload() {
@@ -308,8 +339,9 @@ impl Importer {
 
     /// Sends these records in one request. It first waits until a request may start and none of their keys is under
     /// way. Does nothing if the import has stopped by then.
-    async fn send(&mut self, records: Vec<(u64, Record)>) {
-        let value_bytes = records.iter().map(|(_, record)| record.value.len()).sum();
+    async fn send(&mut self, mut records: Vec<(u64, Record)>) {
+        let size = |records: &[(u64, Record)]| records.iter().map(|(_, record)| record.value.len()).sum::<usize>();
+        let value_bytes = size(&records);
         while self.in_flight.len() >= self.concurrency
             || self.bytes_in_flight + value_bytes > IN_FLIGHT_BYTES_MAX
             || records.iter().any(|(_, record)| self.keys_in_flight.contains(&record.key))
@@ -321,6 +353,11 @@ impl Importer {
         if self.stopped {
             return;
         }
+        self.leave_out_expired(&mut records, unix_ms());
+        if records.is_empty() {
+            return;
+        }
+        let value_bytes = size(&records);
         self.keys_in_flight.extend(records.iter().map(|(_, record)| record.key.clone()));
         self.bytes_in_flight += value_bytes;
         let client = self.client.clone();
@@ -329,6 +366,15 @@ impl Importer {
             let results = store(&client, records.into_iter().map(|(_, record)| record).collect()).await;
             let records = names.into_iter().zip(results).map(|((number, key), result)| (number, key, result));
             Done { records: records.collect(), value_bytes }
+        });
+    }
+
+    fn leave_out_expired(&mut self, records: &mut Vec<(u64, Record)>, now_ms: u64) {
+        records.retain_mut(|(_, record)| {
+            self.is_clock_behind |= record.exported_at_ms().is_some_and(|at_ms| at_ms > now_ms + CLOCK_SLACK_MS);
+            let is_alive = record.count_down(now_ms);
+            self.expired += u64::from(!is_alive);
+            is_alive
         });
     }
 
@@ -380,7 +426,11 @@ impl Importer {
     fn fail(&mut self, number: u64, reason: &str) {
         self.failed += 1;
         self.stopped |= !self.continue_on_error;
-        let message = one_line(&format!("{}:{number}: {reason}", self.name));
+        self.tell(number, reason);
+    }
+
+    fn tell(&self, number: u64, text: &str) {
+        let message = one_line(&format!("{}:{number}: {text}", self.name));
         self.bar.suspend(|| note(&message));
     }
 
@@ -389,6 +439,12 @@ impl Importer {
         let mut text = format!("imported {} keys in {:.2?}", self.stored, self.started.elapsed());
         if self.mode == PutMode::Create {
             text += &format!("; {} had values, which stay", self.kept);
+        }
+        if self.expired > 0 {
+            text += &format!("; {} had expired and were left out", self.expired);
+        }
+        if self.is_clock_behind {
+            note("this machine's clock is behind that of the export, so values may live longer than they should");
         }
         if self.doubtful > 0 && self.doubtful == self.values {
             note(&format!(

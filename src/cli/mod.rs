@@ -173,7 +173,7 @@ pub enum ClientCommand {
     AcceptLoss(AcceptLoss),
     /// Show each node's release, and finish an upgrade
     Upgrade(Upgrade),
-    /// Store the values of an export
+    /// Store the values of an export, or of a CSV or TSV table
     Import(Import),
     /// Write all values as lines of JSON
     Export(Export),
@@ -228,9 +228,10 @@ impl ClientCommand {
 /// Entry points for the fuzz targets in `fuzz/`.
 #[cfg(fuzzing)]
 pub mod fuzzing {
-    /// Reads a line of an import.
-    pub fn import_line(line: &[u8]) {
-        let _ = super::import::parse(line);
+    /// Reads the input of an import in pieces of this size. Returns each record or error as text.
+    #[must_use]
+    pub fn import(input: &[u8], piece_bytes: usize) -> Vec<String> {
+        super::import::found_in_pieces(input, piece_bytes)
     }
 }
 

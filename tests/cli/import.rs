@@ -3,6 +3,12 @@
 use super::mock_gateway::{Canned, MockGateway};
 use super::{ODD_KEYS, Scratch, binary, program, run, succeed};
 
+/// The lines of an export without `expires_at_ms`. The mock's times to live stand still, so that field moves.
+fn without_end(export: &[u8]) -> Vec<String> {
+    let cut = |line: &str| line.split(",\"expires_at_ms\":").next().unwrap_or(line).to_owned();
+    String::from_utf8_lossy(export).lines().map(cut).collect()
+}
+
 #[test]
 fn an_export_and_an_import_carry_everything_over() {
     let (old, new) = (MockGateway::start(), MockGateway::start());
@@ -15,16 +21,17 @@ fn an_export_and_an_import_carry_everything_over() {
     let export = succeed(&old, &["export"], b"");
     assert!(export.stderr.contains("exported 15 keys"), "{}", export.stderr);
     succeed(&old, &["export", "--output", &file], b"");
-    assert_eq!(std::fs::read(&file).expect("the export"), export.stdout, "two exports are the same bytes");
+    let written = std::fs::read(&file).expect("the export");
+    assert_eq!(without_end(&written), without_end(&export.stdout), "two exports are the same bytes");
     assert_eq!(std::fs::read_dir(scratch.folder()).expect("the directory").count(), 1, "no partial file is left");
 
-    let import = succeed(&new, &["import", &file], b"");
+    let import = succeed(&new, &["import", &file, "--relative-ttl"], b"");
     assert!(import.text().starts_with("imported 15 keys in "), "{import:?}");
     assert_eq!(new.contents(), old.contents());
-    assert_eq!(succeed(&new, &["export"], b"").stdout, export.stdout);
+    assert_eq!(without_end(&succeed(&new, &["export"], b"").stdout), without_end(&export.stdout));
 
     let from_stdin = MockGateway::start();
-    succeed(&from_stdin, &["import", "--concurrency", "1"], &export.stdout);
+    succeed(&from_stdin, &["import", "--concurrency", "1", "--relative-ttl"], &export.stdout);
     assert_eq!(from_stdin.contents(), old.contents());
     let some = succeed(&old, &["export", "--prefix", "a/"], b"");
     assert_eq!(some.text().lines().count(), 3);

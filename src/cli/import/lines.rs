@@ -1,25 +1,32 @@
-//! The lines of the input, read ahead by a thread of its own.
+//! The records of the input with their lines, read ahead by a thread of its own.
 //!
-//! They arrive in chunks, with as many lines as are there without waiting. So a line that is typed or piped slowly is
-//! stored at once, and a file is read a thousand lines at a time.
+//! The first lines show whether the input is JSON or a table. Records arrive in chunks, with as many as are there without
+//! waiting. So a line that is typed or piped slowly is stored at once, and a file is read a thousand records at a time. Only
+//! a table without a header waits for its first hundred lines, which show its delimiter.
 
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, Read, Seek as _};
+use std::io::{self, BufRead, BufReader, Cursor, Read, Seek as _};
 use std::path::PathBuf;
 
 use tokio::sync::mpsc;
 
 use super::encoding::{self, GZIP, READ_AHEAD_BYTES, Reader};
+use super::json;
+use super::record::Record;
+use super::table::{self, TableOptions};
 use crate::base::limits;
 use crate::cli::Failure;
 
-/// The longest line: the largest value in base64, its key in escapes, and the other fields.
+/// The longest record: the largest value in base64, its key in escapes, and the other fields.
 pub(in crate::cli) const LINE_BYTES_MAX: usize = 24 << 20;
 const _: () = assert!(limits::VALUE_BYTES_MAX / 3 * 4 + limits::KEY_BYTES_MAX * 6 + 4096 < LINE_BYTES_MAX);
 /// Chunks that are read ahead; a full queue makes the reader wait.
 const CHUNKS_AHEAD: usize = 2;
 /// The size of a chunk, without its last line.
 const CHUNK_BYTES: u64 = 1 << 20;
+/// The most lines and bytes that are looked at to detect the format.
+const SAMPLE_LINES: usize = 100;
+const SAMPLE_BYTES: usize = 1 << 20;
 
 /// The input.
 pub(super) struct Source {
@@ -30,20 +37,21 @@ pub(super) struct Source {
     pub(super) bytes_total: Option<u64>,
 }
 
-/// One line of the source.
+/// What begins in one line of the source.
 pub(super) struct Line {
     /// Counted from 1.
     pub(super) number: u64,
-    /// Its bytes; an error if it is too long or can't be read.
-    pub(super) content: Result<Vec<u8>, String>,
-    /// Its length in the source.
+    pub(super) content: Content,
+    /// The bytes of the source that were read since the one before.
     pub(super) bytes: u64,
 }
 
-impl Line {
-    fn unreadable(number: u64, error: &io::Error) -> Self {
-        Self { number, content: Err(format!("cannot be read: {error}")), bytes: 0 }
-    }
+pub(super) enum Content {
+    Record(Box<Record>),
+    /// Why there is no record.
+    Bad(String),
+    /// What the user should know about the next record.
+    Note(&'static str),
 }
 
 impl Source {
@@ -69,9 +77,11 @@ impl Source {
 
     /// Starts to read. The thread is never joined: it may wait for a line from the terminal after the import has
     /// stopped.
-    pub(super) fn read(self) -> mpsc::Receiver<Vec<Line>> {
+    pub(super) fn read(self, options: TableOptions) -> mpsc::Receiver<Vec<Line>> {
         let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
-        std::thread::spawn(move || read_chunks(self.reader, &sender));
+        std::thread::spawn(move || {
+            read_chunks(self.reader, &options, move |chunk| sender.blocking_send(chunk).is_ok())
+        });
         chunks
     }
 }
@@ -84,63 +94,151 @@ fn is_packed(file: &mut File) -> io::Result<bool> {
     Ok(start == GZIP)
 }
 
-/// Reads the source to its end, or until the receiver is gone.
-fn read_chunks(source: Reader, chunks: &mpsc::Sender<Vec<Line>>) {
-    let mut source = match encoding::text_of(source) {
-        Ok(source) => source,
-        Err(error) => {
-            let _ = chunks.blocking_send(vec![Line::unreadable(1, &error)]);
-            return;
-        }
+/// Reads the source to its end, or until `deliver` returns false.
+pub(super) fn read_chunks(source: Reader, options: &TableOptions, deliver: impl FnMut(Vec<Line>) -> bool + 'static) {
+    let mut input = Input {
+        sample: Cursor::default(),
+        source: BufReader::with_capacity(0, Box::new(io::empty())),
+        deliver: Box::new(deliver),
+        chunk: Vec::new(),
+        chunk_bytes: 0,
+        bytes: 0,
+        is_wanted: true,
     };
-    let (mut chunk, mut bytes) = (Vec::new(), 0);
-    for number in 1.. {
-        // The next line may take a while, so pass on what is there.
-        let must_wait = !source.buffer().contains(&b'\n');
-        if !chunk.is_empty() && (must_wait || bytes >= CHUNK_BYTES || chunk.len() >= limits::BATCH_OPS_MAX) {
-            if chunks.blocking_send(std::mem::take(&mut chunk)).is_err() {
-                return;
-            }
-            bytes = 0;
+    let mut sample = Vec::new();
+    let is_table = encoding::text_of(source).and_then(|text| {
+        input.source = text;
+        is_table(&mut input.source, &mut sample, options)
+    });
+    input.sample = Cursor::new(sample.clone());
+    match is_table {
+        Ok(true) => table::read(&mut input, &sample, options),
+        Ok(false) => json::read(&mut input),
+        Err(error) => input.push_unreadable(1, &error),
+    }
+    input.flush();
+}
+
+/// Reads as many lines into `sample` as it takes to know the format.
+fn is_table(source: &mut Reader, sample: &mut Vec<u8>, options: &TableOptions) -> io::Result<bool> {
+    let mut lines = 0;
+    while lines < SAMPLE_LINES {
+        let start = sample.len();
+        if source.by_ref().take((SAMPLE_BYTES - start) as u64).read_until(b'\n', sample)? == 0 {
+            break;
         }
-        let Some((line, is_last)) = read_line(&mut source, number) else { return };
-        bytes += line.bytes;
-        chunk.push(line);
-        if is_last {
-            let _ = chunks.blocking_send(chunk);
-            return;
+        let line = &sample[start..];
+        if line.trim_ascii().is_empty() {
+            continue;
         }
+        // An export may begin with a damaged line, which must not make a table of it.
+        if !options.is_table() && (lines == 0 && json::begins(line) || line.starts_with(b"{\"key\"")) {
+            return Ok(false);
+        }
+        lines += 1;
+        if lines <= table::HEADER_ROWS_MAX && table::is_known(sample, options) {
+            break;
+        }
+    }
+    Ok(lines > 0 || options.is_table())
+}
+
+/// The text of the source, and the chunk of its records that is being filled. The chunk is delivered before a read waits.
+pub(super) struct Input {
+    /// What was read to detect the format. It is read again before `source`.
+    sample: Cursor<Vec<u8>>,
+    source: Reader,
+    deliver: Box<dyn FnMut(Vec<Line>) -> bool>,
+    chunk: Vec<Line>,
+    chunk_bytes: u64,
+    /// The bytes that were read since the last line of a chunk.
+    bytes: u64,
+    /// The import still takes chunks. If not, the text ends.
+    is_wanted: bool,
+}
+
+impl Input {
+    /// Adds the record that begins in line `number`, or what is wrong with it.
+    pub(super) fn push(&mut self, number: u64, record: Result<Record, String>) {
+        self.push_content(number, record.map_or_else(Content::Bad, |record| Content::Record(Box::new(record))));
+    }
+
+    pub(super) fn push_unreadable(&mut self, number: u64, error: &impl std::fmt::Display) {
+        self.push(number, Err(format!("cannot be read: {error}")));
+    }
+
+    pub(super) fn push_note(&mut self, number: u64, note: &'static str) {
+        self.push_content(number, Content::Note(note));
+    }
+
+    fn push_content(&mut self, number: u64, content: Content) {
+        self.chunk_bytes += self.bytes;
+        self.chunk.push(Line { number, content, bytes: std::mem::take(&mut self.bytes) });
+        if self.chunk_bytes >= CHUNK_BYTES || self.chunk.len() >= limits::BATCH_OPS_MAX {
+            self.flush();
+        }
+    }
+
+    fn flush(&mut self) {
+        if !self.chunk.is_empty() {
+            self.chunk_bytes = 0;
+            self.is_wanted &= (self.deliver)(std::mem::take(&mut self.chunk));
+        }
+    }
+
+    fn has_sample(&self) -> bool {
+        self.sample.position() < self.sample.get_ref().len() as u64
     }
 }
 
-/// The next line, and whether nothing can be read after it; none at the end.
-fn read_line(source: &mut Reader, number: u64) -> Option<(Line, bool)> {
-    let mut content = Vec::new();
-    Some(match source.by_ref().take(LINE_BYTES_MAX as u64).read_until(b'\n', &mut content) {
-        Ok(0) => return None,
-        Ok(bytes) if bytes == LINE_BYTES_MAX && content.last() != Some(&b'\n') => {
-            let skipped = skip_line(source);
-            let reason = format!("the line is longer than any record ({LINE_BYTES_MAX} bytes)");
-            let bytes = bytes as u64 + skipped.as_ref().copied().unwrap_or(0);
-            (Line { number, content: Err(reason), bytes }, skipped.is_err())
+impl BufRead for Input {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        if self.has_sample() {
+            return self.sample.fill_buf();
         }
-        Ok(bytes) => (Line { number, content: Ok(content), bytes: bytes as u64 }, false),
-        Err(error) => (Line::unreadable(number, &error), true),
-    })
+        if self.source.buffer().is_empty() {
+            self.flush();
+        }
+        if self.is_wanted { self.source.fill_buf() } else { Ok(&[]) }
+    }
+
+    fn consume(&mut self, count: usize) {
+        self.bytes += count as u64;
+        if self.has_sample() { self.sample.consume(count) } else { self.source.consume(count) }
+    }
 }
 
-/// Skips the rest of a line without storing it. Returns the number of bytes.
-fn skip_line(source: &mut Reader) -> io::Result<u64> {
-    let mut skipped = 0;
-    loop {
-        let buffer = source.fill_buf()?;
-        let end = buffer.iter().position(|&byte| byte == b'\n');
-        let count = end.map_or(buffer.len(), |end| end + 1);
-        source.consume(count);
-        skipped += count as u64;
-        if end.is_some() || count == 0 {
-            return Ok(skipped);
-        }
+impl Read for Input {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.fill_buf()?.read(buffer)?;
+        self.consume(count);
+        Ok(count)
+    }
+}
+
+#[cfg(any(test, fuzzing))]
+pub(in crate::cli) mod testing {
+    use super::*;
+
+    /// Each line's record, error or note as text, if the source is read in pieces of this size.
+    pub(in crate::cli) fn found_in_pieces(bytes: &[u8], piece_bytes: usize) -> Vec<String> {
+        let source: Reader = BufReader::with_capacity(piece_bytes, Box::new(Cursor::new(bytes.to_vec())));
+        let (sender, chunks) = std::sync::mpsc::channel();
+        read_chunks(source, &TableOptions::default(), move |chunk| sender.send(chunk).is_ok());
+        let tell = |Line { number, content, .. }| match content {
+            Content::Record(record) => format!("{number}: {}={}", record.key, String::from_utf8_lossy(&record.value)),
+            Content::Bad(reason) => format!("{number}! {reason}"),
+            Content::Note(note) => format!("{number}? {note}"),
+        };
+        chunks.into_iter().flatten().map(tell).collect()
+    }
+
+    /// The same for any size of pieces.
+    #[cfg(test)]
+    pub(in crate::cli) fn found(text: &str) -> Vec<String> {
+        let found = found_in_pieces(text.as_bytes(), READ_AHEAD_BYTES);
+        assert!(text.len() > SAMPLE_BYTES || found_in_pieces(text.as_bytes(), 1) == found, "{text}");
+        found
     }
 }
 
@@ -148,35 +246,31 @@ fn skip_line(source: &mut Reader) -> io::Result<u64> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn lines_are_numbered_and_one_that_is_too_long_is_skipped_whole() {
-        let mut source = b"first\n".to_vec();
-        source.extend(std::iter::repeat_n(b'x', LINE_BYTES_MAX + 10));
-        source.extend(b"\nlast");
-        let mut chunks = Source::of(Box::new(io::Cursor::new(source)), String::new(), None).read();
-        let mut seen = Vec::new();
-        while let Some(chunk) = chunks.blocking_recv() {
-            let line = |line: Line| (line.number, line.content.map_err(|_| "too long"), line.bytes);
-            seen.extend(chunk.into_iter().map(line));
-        }
-        let long = LINE_BYTES_MAX as u64 + 11;
-        assert_eq!(seen, [(1, Ok(b"first\n".to_vec()), 6), (2, Err("too long"), long), (3, Ok(b"last".to_vec()), 4)]);
+    fn chunks_of(source: impl Read + Send + 'static) -> mpsc::Receiver<Vec<Line>> {
+        Source::of(Box::new(source), String::new(), None).read(TableOptions::default())
     }
 
     #[test]
-    fn a_file_comes_in_chunks_and_what_is_typed_comes_at_once() {
-        let many = b"a line\n".repeat(2 * limits::BATCH_OPS_MAX + 1);
-        let mut chunks = Source::of(Box::new(io::Cursor::new(many)), String::new(), None).read();
-        let sizes: Vec<usize> = std::iter::from_fn(|| Some(chunks.blocking_recv()?.len())).collect();
-        assert_eq!(sizes, [limits::BATCH_OPS_MAX, limits::BATCH_OPS_MAX, 1]);
-        let (typist, mut typed) = std::io::pipe().expect("a pipe");
-        let mut chunks = Source::of(Box::new(typist), String::new(), None).read();
-        for text in ["one\n", "two\nthr", "ee\n"] {
-            io::Write::write_all(&mut typed, text.as_bytes()).expect("it is open");
-            let chunk = chunks.blocking_recv().expect("a chunk before the next line is typed");
-            assert_eq!(chunk.len(), 1, "{text}");
+    fn a_file_comes_in_chunks() {
+        for line in ["{\"key\":\"a\",\"text\":\"\"}\n", "a,1\n"] {
+            let mut chunks = chunks_of(Cursor::new(line.repeat(2 * limits::BATCH_OPS_MAX + 1)));
+            let sizes: Vec<usize> = std::iter::from_fn(|| Some(chunks.blocking_recv()?.len())).collect();
+            assert_eq!(sizes, [limits::BATCH_OPS_MAX, limits::BATCH_OPS_MAX, 1]);
         }
-        drop(typed);
-        assert!(chunks.blocking_recv().is_none());
+    }
+
+    #[test]
+    fn what_is_typed_comes_at_once() {
+        for texts in [["{}\n", "{}\n{", "}\n"], ["key,value\na,1\n", "b,2\nc", ",3\n"]] {
+            let (typist, mut typed) = std::io::pipe().expect("a pipe");
+            let mut chunks = chunks_of(typist);
+            for text in texts {
+                io::Write::write_all(&mut typed, text.as_bytes()).expect("it is open");
+                let chunk = chunks.blocking_recv().expect("a chunk before the next line is typed");
+                assert_eq!(chunk.len(), 1, "{text}");
+            }
+            drop(typed);
+            assert!(chunks.blocking_recv().is_none());
+        }
     }
 }

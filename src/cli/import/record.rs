@@ -1,12 +1,10 @@
-//! Parses one line of the input into records.
+//! A record to store, and its forms in JSON.
 //!
-//! | a line | is |
+//! | an object | is |
 //! |---|---|
 //! | `{"key":…,"value":…}` | a record, its value in base64 |
 //! | `{"key":…,"text":…}` | a record, its value as it is |
 //! | the same with `version`, `size`, `expires_in_ms` | a record as listings show it |
-//! | `[`, `]`, and a comma behind a record | what is around the records of a list |
-//! | `[{…},{…}]` | a whole list |
 
 use std::time::Duration;
 
@@ -24,13 +22,17 @@ use crate::files::imported_record;
 /// The most JSON that an operation needs beside its key, value and content type: names, quotes, a number, an
 /// idempotency key.
 const OP_BYTES: usize = 320;
+/// An example for error messages.
+pub(super) const FORM: &str = r#"a record is JSON, such as {"key":"shop/tea","text":"3.20"}"#;
 
 /// A record to store.
 #[derive(Clone, Debug)]
-pub(in crate::cli) struct Record {
+pub(super) struct Record {
     pub(super) key: Key,
     pub(super) value: Bytes,
     pub(super) options: PutOptions,
+    /// When the value ends, in milliseconds since 1970. `options` has what it had left when it was exported.
+    pub(super) expires_at_ms: Option<u64>,
     pub(super) written: Written,
 }
 
@@ -43,17 +45,20 @@ pub(super) enum Written {
     DoubtfulBase64,
 }
 
-#[derive(Deserialize)]
+/// The fields of an object, or the cells of a row.
+#[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct LineJson {
-    key: String,
+pub(super) struct Fields {
+    pub(super) key: String,
     value: Option<String>,
-    text: Option<String>,
-    content_type: Option<String>,
+    pub(super) text: Option<String>,
+    pub(super) content_type: Option<String>,
     #[serde(default)]
     headers: HeadersJson,
     #[serde(default, deserialize_with = "whole_number")]
-    ttl_ms: Option<u64>,
+    pub(super) ttl_ms: Option<u64>,
+    #[serde(default, deserialize_with = "whole_number")]
+    pub(super) expires_at_ms: Option<u64>,
     #[serde(default, deserialize_with = "whole_number")]
     expires_in_ms: Option<u64>,
     #[serde(default, rename = "version")]
@@ -62,51 +67,34 @@ struct LineJson {
     _size: IgnoredAny,
 }
 
-/// The records of a line; none if it is blank.
-pub(in crate::cli) fn parse(line: &[u8]) -> Result<Vec<Record>, String> {
-    let line = line.trim_ascii();
-    let line = line.strip_suffix(b",").unwrap_or(line).trim_ascii_end();
-    if matches!(line, b"" | b"[" | b"]") {
-        return Ok(Vec::new());
+/// The record in one object.
+pub(super) fn parse(object: &[u8]) -> Result<Record, String> {
+    let object = object.trim_ascii();
+    if !object.starts_with(b"{") {
+        return Err(format!("not a record: {FORM}"));
     }
-    if let ([b'[', ..], [.., b']']) = (line, line) {
-        let records: Vec<LineJson> = serde_json::from_slice(line).map_err(|error| not_a_record(line, &error))?;
-        return records.into_iter().map(Record::of).collect();
-    }
-    let line = line.strip_prefix(b"[").unwrap_or(line);
-    let line = if line.ends_with(b"}]") { &line[..line.len() - 1] } else { line };
-    let record = serde_json::from_slice(line).map_err(|error| not_a_record(line, &error))?;
-    Ok(vec![Record::of(record)?])
+    Record::of(serde_json::from_slice(object).map_err(|error| not_a_record(object, &error))?)
 }
 
-/// Describes a line that is not a record, and what to do about it.
-fn not_a_record(line: &[u8], error: &serde_json::Error) -> String {
-    if std::str::from_utf8(line).is_err() {
+/// Says why an object is not a record.
+fn not_a_record(object: &[u8], error: &serde_json::Error) -> String {
+    if std::str::from_utf8(object).is_err() {
         return "not a record: it is not UTF-8; save the file as UTF-8".to_owned();
     }
-    if line.starts_with(b"{") && error.is_eof() {
-        return "not a record: it goes on in the next line; `jq -c . FILE` writes each record on one line, and `jq -c '.[]' FILE` \
-                those of a list"
-            .to_owned();
+    if error.is_eof() {
+        return "not a record: it is cut off".to_owned();
     }
-    if !line.starts_with(b"{") && !line.starts_with(b"[") {
-        let form = r#"a record is a line of JSON, such as {"key":"shop/tea","text":"3.20"}"#;
-        return match line.iter().find(|byte| matches!(byte, b',' | b';' | b'\t')) {
-            Some(between) => format!(
-                r#"not a record: {form}; `jq -Rc 'ltrimstr("\ufeff") | rtrimstr("\r") | split("{}") | {{key: .[0], text: .[1]}}' FILE` makes such lines of a table"#,
-                char::from(*between).escape_default()
-            ),
-            None => format!("not a record: {form}"),
-        };
-    }
-    // The library always says line 1, so leave that out.
-    let (message, column) = (error.to_string(), error.column());
+    // The library counts from the beginning of the object, not of the file.
+    let message = error.to_string();
     let message = message.split(" at line ").next().unwrap_or_default();
-    format!("not a record: {message} (column {column})")
+    match error.line() {
+        1 => format!("not a record: {message} (column {})", error.column()),
+        line => format!("not a record: {message} (line {line} of the record)"),
+    }
 }
 
 impl Record {
-    fn of(line: LineJson) -> Result<Self, String> {
+    pub(super) fn of(line: Fields) -> Result<Self, String> {
         let key = Key::new(line.key).map_err(|error| error.to_string())?;
         let (value, written) = match (line.value, line.text) {
             (Some(value), None) => {
@@ -142,7 +130,21 @@ impl Record {
             return Err(format!("ttl_ms of {key} is 0; it is at least 1"));
         }
         let options = PutOptions { content_type, ttl: ttl_ms.map(Duration::from_millis), ..PutOptions::default() };
-        Ok(Self { key, value: value.into(), options, written })
+        Ok(Self { key, value: value.into(), options, expires_at_ms: line.expires_at_ms, written })
+    }
+
+    /// When it was exported, by the clock of that machine.
+    pub(super) fn exported_at_ms(&self) -> Option<u64> {
+        self.expires_at_ms?.checked_sub(u64::try_from(self.options.ttl?.as_millis()).ok()?)
+    }
+
+    /// Shortens the time to live to what is left at `now_ms`. Returns false if nothing is left. A clock that is behind
+    /// that of the export never makes it longer.
+    pub(super) fn count_down(&mut self, now_ms: u64) -> bool {
+        let Some(end_ms) = self.expires_at_ms else { return true };
+        let left = Duration::from_millis(end_ms.saturating_sub(now_ms));
+        self.options.ttl = Some(self.options.ttl.map_or(left, |ttl| ttl.min(left)));
+        !left.is_zero()
     }
 
     /// The most bytes that it takes in the body of a batch. JSON may write a byte of a key as six.
@@ -236,45 +238,25 @@ mod tests {
     }
 
     #[test]
-    fn other_formats_are_named_with_what_to_do() {
-        for (line, words) in [
-            ("nonsense", "such as {\"key\""),
-            ("key,value", "split(\",\")"),
-            ("key\tvalue", "split(\"\\t\")"),
-            ("{", "jq -c . FILE"),
-            ("{\"key\":\"a\",", "jq -c . FILE"),
-        ] {
-            assert!(reason(line).starts_with("not a record") && reason(line).contains(words), "{}", reason(line));
-        }
+    fn what_is_no_record_is_told_what_one_is() {
+        assert!(reason("nonsense").contains("such as {\"key\""));
+        assert!(reason("{\"key\":\"a\",").ends_with("it is cut off"));
+        assert!(reason("{\n\"key\":\"a\",\n\"text\":3\n}").ends_with("(line 3 of the record)"));
         assert!(parse(b"{\"key\":\"caf\xe9\",\"value\":\"\"}").is_err_and(|reason| reason.contains("not UTF-8")));
     }
 
     #[test]
-    fn a_record_keeps_everything_and_a_blank_line_is_none() {
-        for blank in [" \r\n", "[", " ] \n", "],", ""] {
-            assert_eq!(parse(blank.as_bytes()).map(|records| records.len()), Ok(0), "{blank:?}");
-        }
+    fn a_record_keeps_everything() {
         let record = "{\"key\":\"a/b\",\"value\":\"AP8=\",\"content_type\":\"x/y\",\"ttl_ms\":5}";
         let listed = "{\"key\":\"a/b\",\"version\":7,\"size\":2,\"content_type\":\"x/y\",\"expires_in_ms\":5,\"value\":\"AP8=\"}";
         let unpadded = record.replace("AP8=", "AP8").replace(":5}", ":5.0}");
-        for line in [
-            record,
-            listed,
-            &unpadded,
-            &format!("{record},"),
-            &format!("[{record}\r\n"),
-            &format!("{record}]"),
-            &format!("[{record}]"),
-        ] {
-            let records = parse(line.as_bytes()).expect(line);
-            let [record] = &records[..] else { panic!("{records:?}") };
+        for line in [record, listed, &unpadded] {
+            let record = parse(line.as_bytes()).expect(line);
             assert_eq!((record.key.as_str(), &record.value[..]), ("a/b", &[0, 255][..]), "{line}");
             assert_eq!(record.options.content_type, ContentType::new("x/y"), "{line}");
             assert_eq!(record.options.ttl, Some(Duration::from_millis(5)), "{line}");
         }
-        let two = parse(format!("[{record},{record}]").as_bytes()).expect("a list");
-        assert_eq!(two.len(), 2);
         let text = parse("{\"key\":\"a\",\"text\":\"caf\u{e9}\",\"content_type\":null}".as_bytes()).expect("text");
-        assert_eq!(&text[0].value[..], "café".as_bytes());
+        assert_eq!(&text.value[..], "café".as_bytes());
     }
 }

@@ -1,0 +1,171 @@
+//! Finds the records in JSON: one on each line, or indented, alone or in a list.
+//!
+//! A record is an object at the top or in a list. Only its braces and strings are followed here, so that a bad record costs
+//! no other one, and a list of any length needs the memory of one record. `record` parses what is found.
+
+use std::io::{self, BufRead as _};
+
+use super::lines::{Input, LINE_BYTES_MAX};
+use super::record::{self, Record};
+
+/// Whether text that begins like this is JSON. The first key of a table may begin with a `{tag}`.
+pub(super) fn begins(text: &[u8]) -> bool {
+    let Some((first, rest)) = text.trim_ascii_start().split_first() else { return false };
+    matches!(
+        (first, rest.trim_ascii_start().first()),
+        (b'{', None | Some(b'"' | b'}' | b'\'')) | (b'[', None | Some(b'{' | b'[' | b']' | b'"' | b'0'..=b'9'))
+    )
+}
+
+/// Reads all records.
+pub(super) fn read(input: &mut Input) {
+    let mut scanner = Scanner { line: 1, ..Scanner::default() };
+    if let Err(error) = scan(input, &mut scanner) {
+        return input.push_unreadable(scanner.line, &error);
+    }
+    if scanner.place != Place::Between {
+        let (line, record) = scanner.end_record();
+        input.push(line, record);
+    }
+}
+
+fn scan(input: &mut Input, scanner: &mut Scanner) -> io::Result<()> {
+    loop {
+        let buffer = input.fill_buf()?;
+        if buffer.is_empty() {
+            return Ok(());
+        }
+        let (taken, found) = scanner.handle_bytes(buffer);
+        input.consume(taken);
+        if let Some((line, record)) = found {
+            input.push(line, record);
+        }
+    }
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Place {
+    #[default]
+    Between,
+    Object,
+    Text,
+    /// After a backslash in a string.
+    Escape,
+    /// After the last brace. What follows on the line may still show that the record is bad.
+    Closed,
+    /// In something that is no record, up to the end of its line.
+    Bad,
+}
+
+/// A record or what is wrong with it, and the line where it begins.
+type Found = (u64, Result<Record, String>);
+
+#[derive(Default)]
+struct Scanner {
+    place: Place,
+    line: u64,
+    first_line: u64,
+    depth: u64,
+    /// The last byte outside of strings that is no space.
+    last: u8,
+    /// The record so far, cut after one byte too many.
+    record: Vec<u8>,
+}
+
+impl Scanner {
+    /// Takes bytes up to the end of a record. Returns how many.
+    fn handle_bytes(&mut self, bytes: &[u8]) -> (usize, Option<Found>) {
+        let mut start = 0;
+        for (at, &byte) in bytes.iter().enumerate() {
+            if self.place == Place::Between {
+                (start, self.first_line) = (at, self.line);
+            }
+            let Some(next) = self.next_place(byte) else {
+                self.keep(&bytes[start..at]);
+                return (at, Some(self.end_record()));
+            };
+            self.place = next;
+            self.line += u64::from(byte == b'\n');
+        }
+        if self.place != Place::Between {
+            self.keep(&bytes[start..]);
+        }
+        (bytes.len(), None)
+    }
+
+    /// The place after `byte`; `None` if the record has ended before it.
+    fn next_place(&mut self, byte: u8) -> Option<Place> {
+        let next = match (self.place, byte) {
+            // No string has a line break, so the record is bad and the next line may have a good one.
+            (Place::Text | Place::Escape | Place::Bad | Place::Closed, b'\n') => return None,
+            (Place::Text, b'\\') => return Some(Place::Escape),
+            (Place::Text, b'"') => Place::Object,
+            (Place::Text | Place::Escape, _) => return Some(Place::Text),
+            (place, b' ' | b'\t' | b'\r' | b'\n') => return Some(place),
+            (Place::Between, b'[' | b']' | b',') => Place::Between,
+            (Place::Closed, b'{' | b'[' | b']' | b',') => return None,
+            // In a record only a field's value is an object. This one is the next record after one that was cut off.
+            (Place::Object, b'{') if self.last != b':' => return None,
+            (Place::Between | Place::Object, b'{') => {
+                self.depth += 1;
+                Place::Object
+            }
+            (Place::Object, b'}') => {
+                self.depth -= 1;
+                if self.depth == 0 { Place::Closed } else { Place::Object }
+            }
+            (Place::Object, b'"') => Place::Text,
+            (Place::Object, _) => Place::Object,
+            (Place::Between | Place::Closed | Place::Bad, _) => Place::Bad,
+        };
+        self.last = byte;
+        Some(next)
+    }
+
+    fn keep(&mut self, bytes: &[u8]) {
+        let room = LINE_BYTES_MAX + 1 - self.record.len();
+        self.record.extend_from_slice(&bytes[..bytes.len().min(room)]);
+    }
+
+    fn end_record(&mut self) -> Found {
+        let record = if self.record.len() > LINE_BYTES_MAX {
+            Err(format!("it is longer than any record ({LINE_BYTES_MAX} bytes)"))
+        } else {
+            record::parse(&self.record)
+        };
+        self.record.clear();
+        (self.place, self.depth) = (Place::Between, 0);
+        (self.first_line, record)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::lines::testing::found;
+    use super::*;
+
+    #[test]
+    fn records_are_found_however_they_are_laid_out() {
+        let (a, b) = (r#"{"key":"a","text":"}\"{\\"}"#, r#"{"key":"b","headers":{"content-language":"de"},"text":""}"#);
+        for (text, lines) in [
+            (format!("{a}\n{b}"), [1, 2]),
+            (format!("\r\n{a},\r\n\r\n{b},\r\n"), [2, 4]),
+            (format!("[{a},{b}]"), [1, 1]),
+            (format!("[\n{a}\n,{b}]\n"), [2, 3]),
+            (format!("{a}\n{b}").replace("\":", "\":\n  "), [1, 4]),
+        ] {
+            assert_eq!(found(&text), [format!("{}: a=}}\"{{\\", lines[0]), format!("{}: b=", lines[1])], "{text}");
+        }
+    }
+
+    #[test]
+    fn a_bad_record_costs_no_other_one() {
+        let long = format!(r#"{{"key":"a","text":"{}"}}"#, "x".repeat(LINE_BYTES_MAX));
+        let bad = [r#"{"key":"a","#, r#"{"key":"a"#, r#"{"key":"a","text":"x"}y"}"#, "exported, all", "}", &long];
+        for line in bad {
+            let found = found(&format!("{line}\n{{\"key\":\"b\",\"text\":\"2\"}}\n"));
+            assert!(found.len() == 2 && found[0].starts_with("1! ") && found[1] == "2: b=2", "{found:?}");
+        }
+        assert_eq!(found("[\n{\n\"key\": \"a\",\n"), ["2! not a record: it is cut off"]);
+    }
+}
