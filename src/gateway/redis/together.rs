@@ -28,6 +28,8 @@ use crate::base::{Blob, Level, Version, hash_slot, limits};
 use crate::gateway::clock::now;
 use crate::gateway::shared::{GRACE, Shared, is_degraded, no_quorum, wait};
 
+/// What an effect takes in a frame at most, besides its key, value and content type.
+const EFFECT_OVERHEAD: usize = 64;
 /// Keys that are read at once, whose values are in memory together.
 const READS_AT_ONCE: usize = 32;
 /// The most bytes of values that commands can use together.
@@ -234,11 +236,7 @@ pub(super) async fn execute(
         if states.len() <= 1 && states.values().all(|(_, state)| !state.is_changed) {
             return Ok(Ended::Done(replies, None));
         }
-        // The primary can't check this for a change that brings only the difference.
-        let bytes = states.values().map(|(_, state)| new_value_bytes(state)).sum::<usize>();
-        if bytes > asker.value_bytes_max {
-            return Err(too_large(asker.value_bytes_max as u64));
-        }
+        check_size(&states, asker.value_bytes_max)?;
         let world = asker.world(&*shared.core);
         let level = world.level.min(level_max);
         let writing = Writing { level, reads, now: world.now, now_ms: world.context.now_ms };
@@ -291,8 +289,25 @@ async fn apply(
     Ok(replies)
 }
 
-fn new_value_bytes(state: &State) -> usize {
-    state.record.as_ref().filter(|_| state.has_new_value).map_or(0, |record| record.value.len())
+/// Refuses changes that are too large for one batch.
+fn check_size(states: &States, value_bytes_max: usize) -> Result<(), Failure> {
+    let (mut new_bytes, mut effects_bytes) = (0, 0);
+    for (key, (_, state)) in states.iter().filter(|(_, (_, state))| state.is_changed) {
+        effects_bytes += key.as_bytes().len() + EFFECT_OVERHEAD;
+        if let Some(Record { value, content_type, .. }) = &state.record {
+            effects_bytes += value.len() + content_type.as_ref().map_or(0, |kind| kind.stored_bytes().len());
+            new_bytes += if state.has_new_value { value.len() } else { 0 };
+        }
+    }
+    if new_bytes > value_bytes_max {
+        // The primary can't check this for a change that brings only the difference.
+        Err(too_large(value_bytes_max as u64))
+    } else if effects_bytes > limits::BATCH_EFFECTS_BYTES_MAX {
+        // A primary that runs 0.2.0 would order them, and its partition would commit nothing any more.
+        Err(too_large(limits::BATCH_EFFECTS_BYTES_MAX as u64))
+    } else {
+        Ok(())
+    }
 }
 
 fn too_large(bytes_max: u64) -> Failure {
@@ -402,6 +417,21 @@ mod tests {
         let found =
             |(name, value): &(&str, Option<&'static str>)| (key(name), (value.map(|_| Version(7)), state(value)));
         values.iter().map(found).collect()
+    }
+
+    #[test]
+    fn values_that_only_get_a_new_expiry_must_fit_into_a_frame() {
+        let value = Blob::from(vec![0; 64 << 10]);
+        let check = |changed| {
+            let found = |index| {
+                let record = Record { value: value.clone(), content_type: None, left: None };
+                let state = State { is_changed: index < changed, ..State::of(Some(record)) };
+                (key(&format!("{{a}}{index}")), (Some(Version(7)), state))
+            };
+            check_size(&(0..600).map(found).collect(), 100)
+        };
+        assert_eq!(check(500), Ok(()));
+        assert_eq!(check(512), Err(too_large(limits::BATCH_EFFECTS_BYTES_MAX as u64)));
     }
 
     #[test]
