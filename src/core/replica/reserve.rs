@@ -382,8 +382,11 @@ impl Replica {
             *highest = version.max(*highest);
         };
         let is_sane = |version: Version| version.0 < super::COUNTER_SANE_MAX;
+        // A node of release 0.2.0 also sends older effects, whose keys may have been deleted since.
+        let through = self.kept.as_ref().map_or(Version::ZERO, |kept| kept.through);
+        let is_newer = |version: Version| version > through && is_sane(version);
         let mut rotten = Vec::new();
-        for scanned in records.into_iter().filter(|scanned| is_sane(scanned.version)) {
+        for scanned in records.into_iter().filter(|scanned| is_newer(scanned.version)) {
             let record = scanned.to_record(now);
             if RecordHash::of(&scanned.key, &record) != scanned.hash {
                 rotten.push((scanned.key.clone(), scanned.version));
@@ -392,7 +395,7 @@ impl Replica {
             self.table.insert_hashed(&scanned.key, record, scanned.hash);
             name(scanned.key, scanned.version);
         }
-        for (key, version) in deleted.into_iter().filter(|(_, version)| is_sane(*version)) {
+        for (key, version) in deleted.into_iter().filter(|(_, version)| is_newer(*version)) {
             self.version_max = self.version_max.max(version);
             self.table.apply(now, &Effect::Delete { key: key.clone(), version, expired: false, marked: None });
             name(key, version);
