@@ -134,3 +134,18 @@ fn a_write_that_waited_for_a_paused_node_is_refused_for_good() {
         });
     }
 }
+
+#[test]
+fn a_long_upload_whose_client_goes_on_outlasts_a_pause() {
+    let mut cluster = Cluster::prepare(1, |_| {});
+    cluster.spawn(0);
+    cluster.wait_until_whole();
+    let (mut upload, mebibyte) = (Lines::connect(cluster.port(0)), "x".repeat(1 << 20));
+    upload.send(&format!("PUT /v1/files/f HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n", 41 << 20));
+    upload.send(&mebibyte);
+    cluster.process(0).signal("STOP");
+    std::thread::sleep(Duration::from_millis(1500));
+    cluster.process(0).signal("CONT");
+    (0..40).for_each(|_| upload.send(&mebibyte));
+    assert_eq!(upload.line_with("HTTP/1.1"), "HTTP/1.1 201 Created");
+}

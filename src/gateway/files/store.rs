@@ -1,18 +1,22 @@
 //! The core as a [`Store`] for files.
 
-use std::sync::Arc;
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::{Instant as Moment, sleep};
 
-use crate::api::{Error, Once, Operation, Outcome, Request, Response, Retry};
-use crate::files::{Asker, Store};
+use crate::api::{Error, Once, Operation, Outcome, Request, Response, Retry, UPLOADS};
+use crate::files::{Asker, CHUNK_BYTES, Store};
 use crate::gateway::GatewayOptions;
 use crate::gateway::shared::{Arrival, GRACE, wait};
 use crate::service::Core;
 
 /// Pause before a retry. A failover takes a few of them.
 const PAUSE: Duration = Duration::from_millis(25);
+/// How many chunks may wait in the buffers between a client and a paused node: 32 MiB. A client that sends more after the
+/// pause hasn't given up.
+const CHUNKS_BUFFERED_MAX: usize = (32 << 20) / CHUNK_BYTES;
 
 /// Submits requests to the core, and retries transient failures until the time-out. A file takes many requests and
 /// shouldn't fail because one node dies.
@@ -20,18 +24,32 @@ const PAUSE: Duration = Duration::from_millis(25);
 pub(in crate::gateway) struct CoreStore {
     core: Arc<dyn Core>,
     timeout: Duration,
-    /// That of the operation that an asker was made for.
-    arrival: Option<Arrival>,
+    /// For the operation that an asker was made for: when its last chunks arrived, after the request itself if they are few.
+    arrivals: Option<Arc<Mutex<VecDeque<Arrival>>>>,
 }
 
 impl CoreStore {
     pub(in crate::gateway) const fn new(core: Arc<dyn Core>, timeout: Duration) -> Self {
-        Self { core, timeout, arrival: None }
+        Self { core, timeout, arrivals: None }
     }
 
     /// An asker for one operation, whose request has just arrived.
     pub(in crate::gateway) fn asker(&self, options: &GatewayOptions) -> Asker<Self> {
-        Asker::new(Self { arrival: Some(Arrival::now()), ..self.clone() }, options.key_bytes_max, rand::random())
+        let arrivals = Some(Arc::new(Mutex::new([Arrival::now()].into())));
+        Asker::new(Self { arrivals, ..self.clone() }, options.key_bytes_max, rand::random())
+    }
+
+    /// Notes a chunk. For a write that clients can see, returns since when a pause would refuse it.
+    fn arrival_of(&self, operation: &Operation) -> Option<Arrival> {
+        let mut arrivals = self.arrivals.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
+        if matches!(operation, Operation::Put { key, .. } if key.is_reserved() && !key.as_str().starts_with(UPLOADS)) {
+            arrivals.push_back(Arrival::now());
+            if arrivals.len() > CHUNKS_BUFFERED_MAX {
+                arrivals.pop_front();
+            }
+        }
+        let is_seen = operation.is_write() && operation.key().is_some_and(|key| !key.is_reserved());
+        arrivals.front().copied().filter(|_| is_seen)
     }
 }
 
@@ -40,9 +58,7 @@ impl Store for CoreStore {
         let ends = Moment::now() + self.timeout;
         // If a later attempt never began, the first one's outcome is still unknown.
         let mut unknown = None;
-        // A refused upload still deletes its chunks.
-        let is_clean_up = matches!(&operation, Operation::Delete { key, .. } if key.is_reserved());
-        let arrival = self.arrival.filter(|_| operation.is_write() && !is_clean_up);
+        let arrival = self.arrival_of(&operation);
         loop {
             if let Some(Err(error)) = arrival.map(|arrival| arrival.check(&*self.core)) {
                 return Err(unknown.unwrap_or(error));
