@@ -154,35 +154,26 @@ fn a_minority_founds_nothing_until_an_operator_gives_the_rest_up() {
     assert!(with_broken(Rule::KeptDataNeedsMajority, two_of_four));
 }
 
-/// After a stop of all nodes, nothing comes over the streams to one of them, which also has no file. If it leads, it doesn't hear
-/// what the others have kept. Returns whether it led.
-fn begins_with_a_deaf_node(seed: u64) -> (World, bool) {
-    let (mut world, deaf) = (formed(3, seed), Slot(0));
+/// After a stop of all nodes, only one has its file, and nothing comes over its streams. Returns whether the others found a
+/// cluster without hearing what it has kept.
+fn founds_beside_a_mute_node(seed: u64) -> bool {
+    let (mut world, mute) = (formed(3, seed), Slot(0));
     world.stop_all(Duration::ZERO);
-    world.kept_file(deaf).bytes = None;
-    let cuts = [1, 2].map(|other| Cut { from: Slot(other), to: deaf, pulse: false, stream: true });
-    world.network.cuts.extend(cuts);
+    for other in [Slot(1), Slot(2)] {
+        world.kept_file(other).bytes = None;
+        world.network.cuts.push(Cut { from: mute, to: other, pulse: false, stream: true });
+    }
     (0..3).for_each(|slot| world.start(Slot(slot)));
-    world.run(Duration::from_secs(3));
-    let has_led = world.leader() == Some(deaf);
-    world.network.cuts.clear();
-    world.run_until(PATIENCE, is_whole);
-    finish(&mut world);
-    (world, has_led)
+    let is_founded = |world: &World| world.node(Slot(1)).is_some_and(|node| node.view().settings.is_some());
+    world.run_until(Duration::from_secs(4), is_founded) || world.is_broken()
 }
 
 #[test]
 fn a_leader_waits_for_what_living_founders_have_kept() {
-    let mut led = 0;
-    for seed in 0..12 {
-        let (world, has_led) = begins_with_a_deaf_node(seed);
-        assert_eq!(world.complaints(), &[] as &[String], "seed {seed}");
-        assert!(is_whole(&world), "seed {seed}");
-        led += usize::from(has_led);
+    for seed in 0..3 {
+        assert!(!founds_beside_a_mute_node(seed), "seed {seed}");
     }
-    assert!(led > 0, "it never led");
-    let is_noticed = |seed| with_broken(Rule::LiveFoundersAreHeard, || begins_with_a_deaf_node(seed)).0.is_broken();
-    assert!((0..12).any(is_noticed), "an empty cluster goes unnoticed");
+    assert!(with_broken(Rule::LiveFoundersAreHeard, || founds_beside_a_mute_node(0)));
 }
 
 /// One node is cut off, told to stop, and keeps its data. The others continue for a while and then stop, too. One of

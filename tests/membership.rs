@@ -3,6 +3,8 @@
 
 #[path = "membership/cuts.rs"]
 mod cuts;
+#[path = "membership/firewalls.rs"]
+mod firewalls;
 #[path = "membership/moves.rs"]
 mod moves;
 #[path = "support/simulated.rs"]

@@ -143,6 +143,8 @@ rules! {
     LeaderNeedsQuorum,
     /// A leader with a dead stream plane doesn't step down.
     LeaderNeedsStreams,
+    /// A leader that gets no answers on the stream plane goes on, because heartbeat acks commit its entries.
+    LeaderNeedsStreamAnswers,
     /// Half of the voters count as a quorum.
     QuorumIsMajority,
     /// Learners count when an entry is committed.
@@ -239,6 +241,12 @@ rules! {
     StopsNeedPermission,
     /// A vote is removed although the quorum then depends on stopping nodes.
     QuorumWithoutStoppingNodes,
+    /// A stopping node takes a vote along without which the others have no majority.
+    StoppingNodesYieldVotes,
+    /// Partitions count as complete although the lost nodes may have gone on without the survivors.
+    CompleteNeedsEveryQuorum,
+    /// Survivors go on by themselves although the lost voters may still run.
+    LostVotersHaveEnded,
     /// A silent node loses its vote although the majority doesn't get smaller.
     LostVotesShrinkQuorum,
     /// A value is evicted although a write of its key isn't committed.
@@ -395,6 +403,13 @@ mod switch {
         /// through more terms than the survivors. Then two nodes may serve one partition, which the simulator's seeds
         /// must avoid.
         pub const OF_RECOVERY: [Self; 1] = [Self::MessagesNameGeneration];
+
+        /// `tests/membership/firewalls.rs` notices this. No data is wrong, but none can be written.
+        pub const OF_FIREWALLS: [Self; 1] = [Self::LeaderNeedsStreamAnswers];
+
+        /// `tests/membership/lost_majority.rs` notices these. They need more failures than the simulator's seeds allow.
+        pub const OF_LOST_MAJORITY: [Self; 3] =
+            [Self::StoppingNodesYieldVotes, Self::CompleteNeedsEveryQuorum, Self::LostVotersHaveEnded];
 
         /// `src/core/control/state/tests.rs` notices this. It needs a process that ends while the proposal to count it
         /// is under way, and a successor that registers before the first one is declared down.

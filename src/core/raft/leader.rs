@@ -87,11 +87,30 @@ impl Raft {
         contact.map_or(leading.grace_from, |contact| contact.max(leading.grace_from)) + self.timing.election
     }
 
-    /// When a leader with a stalled stream plane steps down; never while no entry waits.
+    /// When a leader with a stalled stream plane steps down.
     fn stalls_at(&self, leading: &Leading) -> Instant {
-        let Some(pending_since) = leading.pending_since.filter(|_| holds(Rule::LeaderNeedsStreams)) else {
-            return Instant::FAR;
+        match holds(Rule::LeaderNeedsStreams) {
+            true => self.commits_stall_at(leading).min(self.answers_stall_at(leading)),
+            false => Instant::FAR,
+        }
+    }
+
+    /// When too many voters have owed an answer for too long. Commits don't show this:
+    ///
+    /// 1. A firewall drops what goes to the leader's stream port. Its own connections work, so its entries arrive.
+    /// 2. Heartbeat acks name these entries, and commit them.
+    /// 3. The leader gets no write and no answer, and would declare all other nodes down for their stalled streams.
+    fn answers_stall_at(&self, leading: &Leading) -> Instant {
+        let of = |node| {
+            let since = leading.progress.get(&node).and_then(Progress::unanswered_since);
+            since.map_or(Instant::FAR, |since| since + self.timing.election * 2)
         };
+        self.membership().quorum_value(of).filter(|_| holds(Rule::LeaderNeedsStreamAnswers)).unwrap_or(Instant::FAR)
+    }
+
+    /// When entries have waited for too long without any progress of a quorum; never while no entry waits.
+    fn commits_stall_at(&self, leading: &Leading) -> Instant {
+        let Some(pending_since) = leading.pending_since else { return Instant::FAR };
         let of = |node| match node == self.options.me {
             true => Some(self.now),
             false => leading.progress.get(&node).and_then(Progress::stream_heard_at),
@@ -430,6 +449,12 @@ impl Raft {
                 false
             }
         };
+        progress.note_answer(self.now);
+        let own_entry = leading.own_entry;
+        let has_answered = |node| node == self.options.me || self.answered_index(node) >= Some(own_entry);
+        if self.stalls > 0 && self.membership().is_quorum(has_answered) {
+            self.stalls = 0;
+        }
         self.after_answer(from, is_news);
     }
 

@@ -36,8 +36,8 @@
 //!
 //! - An ack names the follower's last entry. If that doesn't match what the leader has sent, and no message under way
 //!   explains it, the leader probes over the stream at once (`progress`).
-//! - A leader steps down if entries wait and its stream plane stands still for 2 E, even if heartbeats work. No other
-//!   node would campaign otherwise.
+//! - A leader steps down if no quorum answers its entries on the stream plane for 2 E, even if heartbeats work and their
+//!   acks commit the entries. No other node would campaign otherwise.
 //! - A leader steps down if no quorum acks its heartbeats for E, even if its stream works.
 //!
 //! # Members
@@ -129,7 +129,7 @@ pub struct Raft {
     promised_until: Instant,
     election_deadline: Instant,
     standing: Standing,
-    /// How often it stepped down because its stream plane stood still, since it last committed an entry as leader.
+    /// How often it stepped down because its stream plane stood still, since a quorum last answered it there.
     stalls: u32,
     log: Log,
     commit_index: LogIndex,
@@ -406,6 +406,16 @@ impl Raft {
         self.log.memberships().latest()
     }
 
+    /// Whether voters other than `nodes` are a majority in a membership that may be in force: the committed one, or a
+    /// later one in this log. If they are in none, and no log of `nodes` is longer, this log has every committed entry.
+    #[must_use]
+    pub fn may_commit_without(&self, nodes: &[NodeId]) -> bool {
+        let memberships = self.log.memberships();
+        let mut possible = memberships.after(self.commit_index).chain([memberships.at(self.commit_index)]);
+        // A joint membership may have been completed.
+        possible.any(|membership| membership.settled().is_quorum(|node| !nodes.contains(&node)))
+    }
+
     /// The last index of the log.
     #[must_use]
     pub fn last_index(&self) -> LogIndex {
@@ -515,7 +525,6 @@ impl Raft {
                 panic!("{next} is to be committed and isn't in a log through {}", self.log.last())
             };
             if let Standing::Leading(leading) = &mut self.standing {
-                self.stalls = 0;
                 leading.pending_bytes = leading.pending_bytes.saturating_sub(entry.payload.size_bytes());
             }
             self.outputs.push_back(Output::Committed(entry.clone()));

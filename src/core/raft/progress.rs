@@ -67,6 +67,10 @@ pub(super) struct Progress {
     matched: LogPosition,
     /// The last entry confirmed on the stream plane. Heartbeat acks move `matched`, too.
     answered: LogIndex,
+    /// The last entry that was sent.
+    sent: LogIndex,
+    /// Since when it owes an answer on the stream plane and has given none.
+    unanswered_since: Option<Instant>,
     next: LogIndex,
     mode: Mode,
     in_flight: VecDeque<InFlight>,
@@ -90,6 +94,8 @@ impl Progress {
         Self {
             matched: LogPosition::ZERO,
             answered: LogIndex::ZERO,
+            sent: LogIndex::ZERO,
+            unanswered_since: None,
             next,
             mode: Mode::Probe { sent_at: None, again: false },
             in_flight: VecDeque::new(),
@@ -114,6 +120,16 @@ impl Progress {
     /// The last entry that it has confirmed on the stream plane.
     pub(super) const fn answered(&self) -> LogIndex {
         self.answered
+    }
+
+    /// Since when it has given no answer on the stream plane, although entries that it was sent have none.
+    pub(super) const fn unanswered_since(&self) -> Option<Instant> {
+        self.unanswered_since
+    }
+
+    /// Notes any answer on the stream plane, after its content was handled.
+    pub(super) fn note_answer(&mut self, now: Instant) {
+        self.unanswered_since = (self.answered < self.sent).then_some(now);
     }
 
     /// When it was last heard, or made progress, on the stream plane.
@@ -279,11 +295,12 @@ impl Progress {
         }
     }
 
-    /// If the peer has sent no ack for half of `down`, asks for a sign of life on the stream plane by an append without
-    /// entries. Datagrams may get lost.
+    /// Asks for a sign of life on the stream plane by an append without entries: if the peer has sent no ack for half of
+    /// `down`, because datagrams get lost, or if only its acks have confirmed entries, because connections break.
     pub(super) fn maybe_ask_over_stream(&mut self, now: Instant, timing: &Timing) {
         let is_silent = self.acked_at.is_some_and(|at| now.since(at) > timing.down / 2);
-        if is_silent && self.mode == Mode::Pipeline && self.in_flight.is_empty() {
+        let is_overdue = self.unanswered_since.is_some_and(|since| self.is_overdue(timing, since));
+        if (is_silent || is_overdue) && self.mode == Mode::Pipeline && self.in_flight.is_empty() {
             self.commit_told = LogIndex::ZERO;
         }
     }
@@ -342,6 +359,10 @@ impl Progress {
             return StreamMessage::InstallSnapshot { term, snapshot: log.snapshot().clone() };
         };
         let entries = bytes_max.map(|bytes_max| log.batch(self.next, bytes_max)).unwrap_or_default();
+        if let Some(entry) = entries.last() {
+            self.sent = self.sent.max(entry.index);
+            self.unanswered_since.get_or_insert(now);
+        }
         self.commit_told = commit;
         StreamMessage::Append { term, previous: LogPosition::new(previous, previous_term), entries, commit }
     }

@@ -374,9 +374,11 @@ impl Nemesis {
             Fault::OneWayCut => world.network.cuts.push(Cut { from: slot, to: other, pulse: true, stream: true }),
             Fault::OneWayIsolation => {
                 let is_deaf = self.rng.below(2) == 0;
+                // A firewall rule on one port cuts one plane.
+                let (pulse, stream) = [(true, true), (true, false), (false, true)][self.rng.below(3) as usize];
                 for other in others {
                     let (from, to) = if is_deaf { (other, slot) } else { (slot, other) };
-                    world.network.cuts.push(Cut { from, to, pulse: true, stream: true });
+                    world.network.cuts.push(Cut { from, to, pulse, stream });
                 }
             }
             Fault::Isolation => world.network.isolate(slot, true, true),

@@ -9,7 +9,7 @@
 //! | `world`, `process` | [`World`]: nodes, clocks, events in the order of time |
 //! | `deliver` | messages that arrive, and invalid ones that must have no effect |
 //! | `requests` | requests of clients, tests and operators |
-//! | `network` | delays, losses, damage, cuts, broken connections |
+//! | `network`, `firewall` | delays, losses, damage, cuts, broken connections; rules that drop packets by port |
 //! | `clients`, `counters` | clients with their keys and counters |
 //! | `transactions` | their atomic batches: transfers that keep their sum, and writes that depend on a lock |
 //! | `history`, `linear` | checks of everything that clients were told about a key |
@@ -36,6 +36,7 @@ mod counters;
 mod deliver;
 mod evictions;
 mod faults;
+mod firewall;
 mod history;
 mod linear;
 mod loss;
@@ -53,6 +54,7 @@ mod world;
 
 pub use bit_rot::Decay;
 pub use clients::Clients;
+pub use firewall::{Chain, FirewallRule, Passage, Plane, PortMatch};
 pub use network::{Cut, Network};
 pub use planned_stop::KeptFile;
 pub use scenario::{Outcome, Scenario, is_whole, judge_data, judge_orders, misplaced};

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::firewall::{FirewallRule, Passage, Plane};
 use crate::base::{Instant, Priority, Rng, Slot};
 
 /// The largest extra delay of a late datagram.
@@ -10,6 +11,8 @@ const LATENESS_MAX: Duration = Duration::from_millis(2500);
 const BULK_JITTER: Duration = Duration::from_millis(5);
 /// The number of captured datagrams that may be sent again.
 const CAPTURED_MAX: usize = 64;
+/// Frames that a connection sends before it waits for an acknowledgement: the initial window of TCP and QUIC.
+const UNACKED_FRAMES_MAX: u32 = 10;
 
 /// What the network does to messages. Chances are per million.
 #[derive(Clone, Debug)]
@@ -32,6 +35,8 @@ pub struct Network {
     pub delay_jitter: Duration,
     /// Directions in which nothing passes.
     pub cuts: Vec<Cut>,
+    /// The rules of all nodes' firewalls.
+    pub firewall: Vec<FirewallRule>,
     /// The bytes that a node can send in a second on the stream plane; `None` for no limit. [`Network::calm`] doesn't
     /// change it.
     pub bytes_per_second: Option<u64>,
@@ -69,6 +74,8 @@ pub(super) struct Parcel {
 struct Connection {
     /// How often it broke. Messages from before a break don't arrive after it.
     life: u64,
+    /// Frames that were sent since a firewall began to drop the acknowledgements.
+    unacked: u32,
     /// The earliest arrival of the next frame, by priority, because frames of a priority arrive in order.
     busy_until: [Instant; Priority::ALL.len()],
 }
@@ -87,6 +94,7 @@ impl Network {
             delay_min: Duration::from_micros(50),
             delay_jitter: Duration::from_micros(100),
             cuts: Vec::new(),
+            firewall: Vec::new(),
             bytes_per_second: None,
             sends_until: vec![Instant::ZERO; slots],
             connections: vec![vec![Connection::default(); slots]; slots],
@@ -115,7 +123,8 @@ impl Network {
         if self.replays > 0 {
             self.replay(now, (to, &bytes), rng, &mut parcels);
         }
-        if self.is_cut(from, to, |cut| cut.pulse) || (self.loss > 0 && rng.chance(self.loss)) {
+        let is_dropped = Passage::through(&self.firewall, Plane::Pulse, from, to) == Passage::Dropped;
+        if is_dropped || self.is_cut(from, to, |cut| cut.pulse) || (self.loss > 0 && rng.chance(self.loss)) {
             return parcels;
         }
         let is_doubled = self.duplication > 0 && rng.chance(self.duplication);
@@ -160,7 +169,7 @@ impl Network {
         bytes: &mut [u8],
         rng: &mut Rng,
     ) -> Option<(Instant, u64, bool)> {
-        if self.is_cut(from, to, |cut| cut.stream) {
+        if !self.passes_firewall(from, to) || self.is_cut(from, to, |cut| cut.stream) {
             // A cut connection is broken, and what was under way is lost.
             self.break_connection(from, to);
             return None;
@@ -182,6 +191,14 @@ impl Network {
         let arrives_at = (sent_at + delay).max(*busy_until);
         *busy_until = arrives_at;
         Some((arrives_at, connection.life, is_damaged))
+    }
+
+    /// Whether the next frame gets through the firewalls.
+    fn passes_firewall(&mut self, from: Slot, to: Slot) -> bool {
+        let passage = Passage::through(&self.firewall, Plane::Stream, from, to);
+        let unacked = &mut self.connections[from.index()][to.index()].unacked;
+        *unacked = if passage == Passage::Unacknowledged { unacked.saturating_add(1) } else { 0 };
+        passage != Passage::Dropped && *unacked <= UNACKED_FRAMES_MAX
     }
 
     /// When `from` has sent this many bytes. Control messages are small and don't wait for parts of tables.
