@@ -32,6 +32,8 @@ use crate::telemetry::metrics::Rejections;
 const FEED_SHARD: ShardId = ShardId(0);
 /// How often the worker threads report progress, which wakes up a node at rest. Peers treat 135 ms without it as a stall.
 const PROGRESS_EVERY: Duration = Duration::from_millis(40);
+/// A node without a lease for this long isn't ready. Elections and transfers of leadership take less.
+const UNLEASED_FOR_MAX: Duration = Duration::from_secs(2);
 
 /// Receives the core's events for operators.
 pub type EventSink = Arc<dyn Fn(&ControlEvent, &Options) + Send + Sync>;
@@ -361,11 +363,16 @@ impl Engine {
         }
     }
 
-    fn is_ready(&self) -> bool {
+    fn is_ready(&self, now: Instant) -> bool {
         let view = self.view.load();
         let registered = view.registered(view.me.slot) == Some(view.me);
         let serves = view.up.difference(view.stopping).contains(view.me.slot);
-        view.settings.is_some() && view.leader.is_some() && registered && serves
+        view.settings.is_some() && view.leader.is_some() && registered && serves && self.had_lease_lately(now)
+    }
+
+    /// A node that gets heartbeats and no log entries never reads that it was declared down. It gets no lease, though.
+    fn had_lease_lately(&self, now: Instant) -> bool {
+        now.since(Instant(self.lease_until.load(Ordering::Acquire))) < UNLEASED_FOR_MAX
     }
 }
 
@@ -733,6 +740,24 @@ mod tests {
         }
         engine.answer_overdue();
         assert!(matches!(answer.wait().await, Err(Error::DeadlineBefore(_))));
+    }
+
+    #[test]
+    fn a_node_that_takes_itself_for_up_is_not_ready_without_leases() {
+        let engine = engine();
+        let me = engine.options.me;
+        engine.handle_view(Arc::new(View {
+            me,
+            registered: vec![Some(me)],
+            up: SlotSet::first(1),
+            leader: Some(NodeId::new(Slot(1), me.incarnation)),
+            settings: Some(Settings { partitions: 4, replicas: 1, min_copies: 1 }),
+            ..View::default()
+        }));
+        let lease_ends = engine.now() + Duration::from_secs(60);
+        engine.handle_lease(lease_ends);
+        assert!(engine.is_ready(lease_ends + UNLEASED_FOR_MAX / 2));
+        assert!(!engine.is_ready(lease_ends + UNLEASED_FOR_MAX));
     }
 
     /// The last client leaves, the feed is about to end, and the next client arrives in between.

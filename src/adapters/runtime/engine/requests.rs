@@ -140,7 +140,7 @@ impl Core for Engine {
     fn health(&self) -> Health {
         let now = self.now();
         let alive = now.since(Instant(self.pulse_at.load(Ordering::Acquire))) < PULSE_ALIVE_FOR;
-        let ready = alive && self.is_ready();
+        let ready = alive && self.is_ready(now);
         let leads = ready && self.view.load().is_leader() && self.has_quorum.load(Ordering::Acquire);
         // This call gives a shard the current lease. An idle shard may have an expired one.
         let mut shards = (0..self.options.shards).map(ShardId);
@@ -153,7 +153,7 @@ impl Core for Engine {
         let view = self.view.load();
         let is_member = view.settings.is_some() && view.registered(view.me.slot) == Some(view.me);
         // Without a leader, no node declares this one down.
-        let counts = view.leader.is_none() || view.up.contains(view.me.slot);
+        let counts = view.leader.is_none() || view.up.contains(view.me.slot) && self.had_lease_lately(self.now());
         alive && is_member && counts && !view.stopping.contains(view.me.slot)
     }
 
