@@ -5,6 +5,8 @@
 mod cuts;
 #[path = "membership/firewalls.rs"]
 mod firewalls;
+#[path = "membership/lost_majority.rs"]
+mod lost_majority;
 #[path = "membership/moves.rs"]
 mod moves;
 #[path = "support/simulated.rs"]
@@ -17,7 +19,7 @@ use jumpgate::api::{
 };
 use jumpgate::base::rule::{Rule, with_broken};
 use jumpgate::base::{Blob, Generation, Level, PartitionId, PartitionRecord, Slot, Term};
-use jumpgate::node::Node;
+use jumpgate::node::{Node, Submitted};
 use jumpgate::sim::{Cut, World, WorldOptions, is_whole};
 use simulated::{PATIENCE, formed, key};
 
@@ -330,7 +332,7 @@ fn survivors_of_a_lost_majority_go_on_when_an_operator_says_so() {
     assert_eq!(plan.recovered.as_ref(), Some(&recovered), "as it said it would");
     let partitions = u32::from(world.options.partitions);
     assert_eq!(recovered.clean + recovered.lossy.len() as u32 + recovered.lost.len() as u32, partitions);
-    assert!(recovered.clean > 0, "{recovered:?}");
+    assert!(recovered.clean == 0 && !recovered.lossy.is_empty(), "the three may have gone on: {recovered:?}");
 
     let serves = |world: &World| {
         let Some(node) = world.node(Slot(3)) else { return false };
@@ -644,4 +646,37 @@ fn a_new_leader_removes_no_vote_before_it_has_heard_the_other_voters() {
         assert_eq!(world.complaints(), &[] as &[String], "seed {seed}");
     }
     assert!(met > 0, "it was always the leaving one that led");
+}
+
+/// Each node gets a write every few milliseconds, while one node is removed, starts over and joins, and others are killed.
+#[test]
+fn writes_are_answered_by_their_deadline_while_nodes_leave_join_and_die() {
+    const TIMEOUT_MS: u32 = 500;
+    for seed in 0..4 {
+        let mut world = formed(4, seed);
+        let (node, victim) = (name(Slot(3)), Slot(seed as u8));
+        let mut open = Vec::new();
+        for step in 0..400 {
+            match (step, world.leader()) {
+                (0, Some(leader)) => world.admin(leader, AdminAction::RemoveNode { node: node.clone() }),
+                (200, Some(leader)) => world.admin(leader, AdminAction::AddNode { node: node.clone() }),
+                (2 | 203, _) => world.kill(victim),
+                (25 | 230, _) => world.start(victim),
+                _ => {}
+            }
+            for slot in world.running() {
+                if let Some((shard, Submitted::Later(id))) =
+                    world.submit(slot, Request::new(writing(step % KEYS), TIMEOUT_MS))
+                {
+                    open.push((slot, shard, id, world.now));
+                }
+            }
+            world.run(Duration::from_millis(20));
+            open.retain(|(slot, shard, id, _)| world.node(*slot).is_some() && !world.has_answer(*slot, *shard, *id));
+            let limit = Duration::from_millis(u64::from(TIMEOUT_MS) + 50);
+            let late: Vec<_> = open.iter().filter(|(.., since)| world.now.since(*since) > limit).collect();
+            assert!(late.is_empty(), "seed {seed}, step {step}: {late:?}");
+        }
+        assert_eq!(world.complaints(), &[] as &[String], "seed {seed}");
+    }
 }

@@ -176,7 +176,7 @@ fn a_copy_that_was_late_is_called_back() {
 }
 
 /// One of three nodes is away for so long that it could lose its vote, another one restarts, and the first one returns.
-/// Returns whether the cluster is complete again.
+/// Returns whether there is a leader before the new process runs, and the cluster is complete again.
 fn restart_beside_one_that_was_away(seed: u64) -> bool {
     let mut world = formed(3, seed);
     put(&mut world, Slot(0), "key", "value").expect("it is stored");
@@ -185,10 +185,11 @@ fn restart_beside_one_that_was_away(seed: u64) -> bool {
     world.network.isolate(away, true, true);
     world.run(Duration::from_secs(5));
     world.kill(restarted);
-    world.start(restarted);
     world.run(Duration::from_millis(500));
     world.network.calm();
-    let is_back = world.run_until(PATIENCE, is_whole);
+    let has_leader = world.run_until(PATIENCE, |world| world.leader().is_some());
+    world.start(restarted);
+    let is_back = has_leader && world.run_until(PATIENCE, is_whole);
     assert_eq!(world.complaints(), &[] as &[String]);
     is_back && value(&get(&mut world, Slot(0), "key")) == Some(b"value")
 }

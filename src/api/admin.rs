@@ -93,9 +93,9 @@ pub enum Prospect {
 /// The state of the partitions after a forced recovery.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recovered {
-    /// The number of partitions with a surviving in-sync copy: no acknowledged write is missing.
+    /// The number of partitions with a surviving copy that is known to be in sync: no acknowledged write is missing.
     pub clean: u32,
-    /// Partitions of which only an outdated copy survives: acknowledged writes may be missing.
+    /// Partitions whose surviving copy is outdated, or may be: acknowledged writes may be missing.
     pub lossy: Vec<u16>,
     /// Partitions without a surviving copy.
     pub lost: Vec<u16>,

@@ -9,7 +9,7 @@ pub struct ClusterStatus {
     pub name: String,
     /// The cluster's id in hexadecimal; empty before it is founded.
     pub cluster_id: String,
-    /// The number of forced recoveries.
+    /// The number of recoveries from a lost majority.
     pub generation: u32,
     /// The name of the answering node.
     pub node: String,
@@ -239,7 +239,7 @@ pub struct TrafficStatus {
 /// listed once.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionMap {
-    /// The number of forced recoveries.
+    /// The number of recoveries from a lost majority.
     pub generation: u32,
     /// The last change, the `table_index` of the status.
     pub index: u64,
@@ -303,7 +303,8 @@ pub struct PeerStatus {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// It knows no cluster yet.
+    /// It knows no cluster yet. After a restart, `voter`, `incarnation` and the partitions describe the process before
+    /// it, until a leader lets the new one in.
     #[default]
     Starting,
     /// It receives the log and has no vote.

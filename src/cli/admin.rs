@@ -161,8 +161,11 @@ For the loss of a majority of the nodes that doesn't come back. The survivors th
 the others, as a new generation of the cluster. The report shows the state of each partition:
 
   CLEAN   a survivor was in sync: no acknowledged write is missing
-  LOSSY   only a copy that wasn't in sync survives: acknowledged writes may be missing
+  LOSSY   the surviving copy is outdated, or may be: acknowledged writes may be missing
   LOST    nothing survives
+
+If the lost nodes were a majority, they may have gone on while the survivors were cut off. Then nothing counts as CLEAN, and
+the report says until when the survivors were in sync.
 
 A lost node that returns afterwards starts empty, and what only it had is gone. So if it can return, wait for it.
 

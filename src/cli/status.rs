@@ -1,5 +1,7 @@
 //! `jumpgate status` and `jumpgate health`.
 
+mod no_quorum;
+
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
@@ -126,6 +128,9 @@ fn as_table(status: &ClusterStatus, for_people: bool) -> String {
     }
     let rows: Vec<String> = table.lines().map(|line| line.trim_end().to_owned()).collect();
     let mut text = summary(status);
+    if let Some(advice) = no_quorum::advice(status) {
+        text += &format!("\n{advice}");
+    }
     if let Some(healing) = &status.healing {
         text += &format!("\n{}", filling(healing));
     }
@@ -144,7 +149,11 @@ fn as_table(status: &ClusterStatus, for_people: bool) -> String {
 
 fn row(node: &NodeStatus, status: &ClusterStatus) -> [String; 11] {
     let evicts = status.nodes.iter().any(|node| node.evicted_keys.is_some());
-    let mut role = if node.voter { node.role.to_string() } else { format!("({})", node.role) };
+    let has_restarted = no_quorum::has_restarted(node);
+    let mut role = if node.voter && !has_restarted { node.role.to_string() } else { format!("({})", node.role) };
+    if has_restarted {
+        role += ", restarted and empty";
+    }
     if node.outside {
         role += ", not in the cluster";
     }

@@ -213,6 +213,14 @@ impl Bootstrap {
         (now.since(heard.at) < HEARD_FOR).then(|| NodeId::new(slot, heard.incarnation))
     }
 
+    /// When the process in `slot` said that it belongs to a cluster, if that was lately.
+    #[must_use]
+    pub fn member_heard_at(&self, now: Instant, slot: Slot) -> Option<Instant> {
+        let heard = self.heard.get(slot.index())?.as_ref()?;
+        (matches!(heard.announcement, Announcement::Member { .. }) && now.since(heard.at) < HEARD_FOR)
+            .then_some(heard.at)
+    }
+
     /// When [`Bootstrap::handle_timeout`] is due next.
     #[must_use]
     pub fn poll_timeout(&self) -> Instant {

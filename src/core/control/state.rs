@@ -273,6 +273,33 @@ impl ControlState {
         holds_anything(&self.table, slot)
     }
 
+    /// Applies [`Command::Recover`] at `index`. A primary from the reserve that hasn't heard its sources yet is in sync
+    /// and may lack writes, so its partition isn't clean.
+    pub fn recover(&mut self, index: LogIndex, survivors: Vec<NodeId>) {
+        let before = self.table.clone();
+        self.apply(index, &Command::Recover { survivors });
+        self.doubt_where(|partition| before[partition.index()].reserve.is_called_back);
+    }
+
+    /// Counts no partition of the last recovery as clean: the lost nodes may have changed the in-sync sets.
+    pub fn doubt_recovery(&mut self) {
+        self.doubt_where(|_| true);
+    }
+
+    fn doubt_where(&mut self, is_in_doubt: impl Fn(PartitionId) -> bool) {
+        let all = (0..self.partitions()).map(PartitionId);
+        let Some(Recovery { clean, lossy, lost }) = &mut self.recovery else { return };
+        let is_clean =
+            |partition: &PartitionId| [&*lossy, &*lost].iter().all(|of| of.binary_search(partition).is_err());
+        let doubted: Vec<PartitionId> = all.filter(is_clean).filter(|partition| is_in_doubt(*partition)).collect();
+        *clean -= doubted.len() as u32;
+        for partition in doubted {
+            if self.table[partition.index()].is_lost() { lost.push(partition) } else { lossy.push(partition) }
+        }
+        lossy.sort_unstable();
+        lost.sort_unstable();
+    }
+
     fn on_recover(&mut self, epoch: Epoch, survivors: &[NodeId]) -> bool {
         for entry in &mut self.nodes {
             let survives = entry.node.is_some_and(|node| survivors.contains(&node));

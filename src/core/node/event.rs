@@ -184,6 +184,20 @@ pub enum ControlEvent {
         /// The number of survivors.
         survivors: usize,
     },
+    /// Half of the voters have restarted, and the others begin a new generation without any loss.
+    OutlastedRestarts {
+        /// The new generation.
+        generation: Generation,
+        /// The slots of those voters.
+        restarted: SlotSet,
+    },
+    /// The others need the vote of a stopping node, so silent nodes lose theirs together with it.
+    VotersShrink {
+        /// The stopping node.
+        node: NodeId,
+        /// The slots that keep their votes.
+        voters: SlotSet,
+    },
     /// A second process claims the slot of a live node.
     DuplicateSlot {
         /// The second process.
@@ -226,6 +240,8 @@ impl ControlEvent {
                     | Self::TooOld { .. }
                     | Self::OutOfDate { .. }
                     | Self::Recovered { .. }
+                    | Self::OutlastedRestarts { .. }
+                    | Self::VotersShrink { .. }
                     | Self::Damage { .. }
                     | Self::MoreDamage { .. }
             ),
@@ -290,9 +306,9 @@ impl ControlEvent {
             }
             Self::Kept(event) => event.describe(options),
             Self::Removed => "the leader says that this process was removed from the cluster".to_owned(),
-            Self::Recovered { generation, survivors } => format!(
-                "recovered by force: generation {generation} begins with {survivors} of {all} nodes; data that only the others held is lost"
-            ),
+            Self::Recovered { .. } | Self::OutlastedRestarts { .. } | Self::VotersShrink { .. } => {
+                self.describe_majority(options)
+            }
             Self::Damage { partition, damage } => describe_damage(options, *partition, damage),
             Self::MoreDamage { count } => {
                 format!("{}: {count} more records were found damaged, or repaired", name(&options.me))
@@ -302,6 +318,26 @@ impl ControlEvent {
                 newcomer.incarnation,
                 name(newcomer)
             ),
+        }
+    }
+
+    /// The text of an event about a majority that is lost, or would be.
+    fn describe_majority(&self, options: &Options) -> String {
+        let (name, all) = (|node: &NodeId| options.name(node.slot), options.slots);
+        match self {
+            Self::Recovered { generation, survivors } => format!(
+                "recovered by force: generation {generation} begins with {survivors} of {all} nodes; data that only the others held is lost"
+            ),
+            Self::OutlastedRestarts { generation, restarted } => format!(
+                "no majority is left after the restart of {}. The other nodes have every acknowledged write, and go on in generation {generation}",
+                restarted.iter().map(|slot| options.name(slot)).collect::<Vec<_>>().join(", ")
+            ),
+            Self::VotersShrink { node, voters } => format!(
+                "{} stops, and no majority would be left. Until other nodes return, the only voters are: {}",
+                name(node),
+                voters.iter().map(|slot| options.name(slot)).collect::<Vec<_>>().join(", ")
+            ),
+            _ => String::new(),
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::Phase;
 use crate::api::{
     ClusterStatus, HealingStatus, HeldBackStatus, NodeStatus, PartitionCounts, PeerStatus, Role, TimingStatus,
     UpgradeStatus, VerificationStatus,
@@ -168,7 +169,26 @@ impl ControlCore {
         // A second process beside a live one may be silent because no answer reaches it.
         let refused = self.refused(now).into_iter().find(|node| node.slot == slot && status.role == Role::Dead);
         status.too_old = refused.map(|node| self.speech_of(node).release.to_string());
+        self.describe_outsider(now, slot, &mut status);
         status
+    }
+
+    /// Shows a process that runs on the other side of the cluster's border: a new one that no leader has let in, or, at
+    /// such a process, a member. Vote, incarnation and partitions stay those of the slot's last member.
+    fn describe_outsider(&self, now: Instant, slot: Slot, status: &mut NodeStatus) {
+        let (role, heard_at) = match &self.phase {
+            Phase::Bootstrapping(bootstrap) => (Role::Follower, bootstrap.member_heard_at(now, slot)),
+            Phase::Member(member) if status.role == Role::Dead && status.too_old.is_none() => {
+                (Role::Starting, member.newcomer_heard_at(now, slot))
+            }
+            _ => return,
+        };
+        let Some(heard_at) = heard_at else { return };
+        (status.role, status.last_heard_ms) = (role, Some(now.since(heard_at).as_millis() as u64));
+        // These are reports of a process that has ended.
+        (status.term, status.last_index, status.commit_index) = (None, None, None);
+        (status.keys, status.memory_bytes, status.round_trip_us, status.workers_stalled_ms) = (None, None, None, None);
+        status.peers.clear();
     }
 
     /// The next level, if a node knows one, and the nodes that don't.

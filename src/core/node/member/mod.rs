@@ -2,6 +2,7 @@
 
 mod operators;
 mod recovery;
+mod restarts;
 mod stopping;
 pub(super) mod validation;
 
@@ -30,6 +31,7 @@ use crate::control::{
 use crate::raft::PulseMessage::{PreVote, Vote};
 use crate::raft::{self, Entry, LogPosition, Membership, Payload, Raft, RaftOptions, RaftRole, Snapshot};
 use recovery::Recovering;
+use restarts::Restarts;
 use stopping::{Handover, Keeping};
 use validation::validate;
 
@@ -44,12 +46,12 @@ const APPEND_BYTES_MAX: usize = 256 << 10;
 /// The pause before an undecided request for a vote is repeated.
 const VOTE_RESEND: Duration = Duration::from_millis(50);
 
-/// When a node was last heard on the pulse plane, and its last log entry if it has named it.
+/// When a node was last heard on the pulse plane, and its last log entry with the time when it named it.
 #[derive(Clone, Copy, Debug)]
 struct Heard {
     node: NodeId,
     at: Instant,
-    last: Option<LogPosition>,
+    last: Option<(LogPosition, Instant)>,
 }
 
 /// A process in a cluster.
@@ -81,6 +83,7 @@ pub(super) struct Member {
     /// The leader has told this node that it was removed.
     is_removed: bool,
     recovering: Recovering,
+    restarts: Restarts,
     keeping: Keeping,
     /// It was called into this generation from the one before, and still has its data.
     holds_from_before: bool,
@@ -155,6 +158,7 @@ impl Member {
             stops_told_at: None,
             is_removed: false,
             recovering: Recovering::default(),
+            restarts: Restarts::default(),
             keeping: Keeping::default(),
             holds_from_before: false,
             supervise_at: now,
@@ -279,7 +283,7 @@ impl Member {
         let Some(heard) = self.heard.get_mut(from.slot.index()) else { return };
         let before = heard.filter(|heard| heard.node == from).and_then(|heard| heard.last);
         let last = match message {
-            raft::PulseMessage::PreVote { last, .. } | raft::PulseMessage::Vote { last, .. } => Some(*last),
+            raft::PulseMessage::PreVote { last, .. } | raft::PulseMessage::Vote { last, .. } => Some((*last, now)),
             _ => before,
         };
         *heard = Some(Heard { node: from, at: now, last });
@@ -366,7 +370,9 @@ impl Member {
     ) -> bool {
         self.supervisor.releases.clone_from(releases);
         self.adapt_timeouts(now, options, out);
+        self.note_contact(now);
         self.maybe_recover(now, options, out);
+        self.maybe_go_on_without_restarted(now, options, out);
         // Decisions need the entries that the input has committed. Their proposals then leave in the same call: the next
         // call may come a heartbeat later, and a failover would wait for it.
         self.drain_raft(now, pulses, out);
@@ -745,6 +751,7 @@ impl Member {
             Announcement::Blank { .. } | Announcement::Accepted { .. } => {
                 out.push(ClusterId::NONE, from, PulseMessage::Announce(self.announcement()));
                 self.supervisor.handle_announced(now, from);
+                self.restarts.note_announced(now, from);
             }
         }
     }

@@ -8,6 +8,9 @@
 //! begin:   apply the whole log ──▶ Recover, 2³² entries later ──▶ a log that begins with it, one voter, the next generation
 //!          ──▶ the other survivors are called as learners, and keep their data
 //! ```
+//!
+//! Survivors can't tell whether the others died, or went on without them and died later. So the report calls a partition
+//! clean only if the lost voters were no majority. Otherwise it says since when the survivors know nothing.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,14 +18,14 @@ use std::time::Duration;
 use super::operators::{Awaited, Begun, PendingRequest, report};
 use super::{Heard, Member, raft_options};
 use crate::api::{Error, Recovered};
-use crate::base::rule::{Rule, forbids};
+use crate::base::rule::{Rule, forbids, requires};
 use crate::base::{Blob, Epoch, Instant, Level, LogIndex, NodeId, Options, PartitionId, Term};
 use crate::codec;
-use crate::control::{Command, LeaseGranter, LeaseHolder, Recovery};
+use crate::control::{ControlState, LeaseGranter, LeaseHolder, Recovery};
 use crate::node::message::ControlMessage;
 use crate::node::supervisor::Supervisor;
 use crate::node::{ControlEvent, ControlOutput};
-use crate::raft::{LogPosition, Membership, Raft, Snapshot};
+use crate::raft::{LogPosition, Membership, Payload, Raft, Snapshot};
 
 /// A voter heard within this time is a survivor. With slow timing, two campaigns' time counts if that is longer.
 const SURVIVOR_HEARD_FOR: Duration = Duration::from_secs(1);
@@ -34,9 +37,13 @@ const LISTENS_FOR: Duration = Duration::from_millis(300);
 /// The operator's node must confirm a recovery within this time. A later answer has waited in a socket.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(2);
 
-/// A recovery that was asked for and hasn't begun.
+/// A recovery that was asked for and hasn't begun, and the times that its report names.
 #[derive(Debug)]
 pub(super) struct Recovering {
+    /// When this node last heard a leader, or as the leader a majority.
+    leader_heard_at: Option<Instant>,
+    /// When it last had a lease. Its log was current then, which heartbeats alone don't show.
+    leased_at: Option<Instant>,
     /// The node that was asked whether its operator still waits, with the number and time of the question.
     confirming: Option<(NodeId, u64, Instant)>,
     /// When this node acts on its own operator's request.
@@ -45,19 +52,31 @@ pub(super) struct Recovering {
 
 impl Default for Recovering {
     fn default() -> Self {
-        Self { confirming: None, acts_at: Instant::FAR }
+        Self { leader_heard_at: None, leased_at: None, confirming: None, acts_at: Instant::FAR }
     }
 }
 
 impl Member {
+    /// Notes how recent this node's knowledge is. Call it for every input.
+    pub(super) fn note_contact(&mut self, now: Instant) {
+        // Only datagrams count: a connection may deliver minutes late. So may any socket after a pause.
+        let leader = self.raft.leader().and_then(|leader| *self.heard.get(leader.slot.index())?);
+        let is_news = |at: &Instant| *at >= now && !self.measurements.has_just_woken(now);
+        let heard_at = self.raft.quorum_contact().or(leader.map(|heard| heard.at).filter(is_news));
+        let leased_at = (now < self.lease_until()).then_some(now);
+        let recovering = &mut self.recovering;
+        recovering.leased_at = recovering.leased_at.max(leased_at);
+        recovering.leader_heard_at = recovering.leader_heard_at.max(heard_at).max(leased_at);
+    }
+
     /// The members that are alive, this node included, each with its last log entry.
-    fn survivors(&self, now: Instant) -> Vec<(NodeId, LogPosition)> {
+    pub(super) fn survivors(&self, now: Instant) -> Vec<(NodeId, LogPosition)> {
         // On slow links, campaigns are seconds apart. A forgotten survivor would lose data that no other node has.
         let heard_for = SURVIVOR_HEARD_FOR.max(self.raft.timing().campaigns_within() * 2);
         let heard = self.heard.iter().flatten().filter(|heard| now.since(heard.at) < heard_for);
         let others = heard.filter(|heard| heard.node != self.me && self.can_survive(heard.node));
         let own = LogPosition { index: self.raft.last_index(), term: self.raft.last_term() };
-        let others = others.filter_map(|&Heard { node, last, .. }| Some((node, last?)));
+        let others = others.filter_map(|&Heard { node, last, .. }| Some((node, last?.0)));
         others.chain([(self.me, own)]).collect()
     }
 
@@ -69,7 +88,7 @@ impl Member {
     }
 
     /// The voter with the longest log, by Raft's order. If two are equal, the lower slot wins.
-    fn longest(&self, survivors: &[(NodeId, LogPosition)]) -> Option<(NodeId, LogPosition)> {
+    pub(super) fn longest(&self, survivors: &[(NodeId, LogPosition)]) -> Option<(NodeId, LogPosition)> {
         let voters = self.raft.membership().all_voters();
         let can_begin = survivors.iter().copied().filter(|(node, _)| voters.contains(node));
         can_begin.max_by_key(|&(node, last)| (last, std::cmp::Reverse(node.slot)))
@@ -82,30 +101,79 @@ impl Member {
         let names = |nodes: &mut dyn Iterator<Item = NodeId>| {
             nodes.map(|node| options.name(node.slot).to_owned()).collect::<Vec<_>>().join(", ")
         };
-        let mut dead = self.raft.membership().all_voters().into_iter().filter(|node| !alive.contains(node));
+        let dead = names(&mut self.raft.membership().all_voters().into_iter().filter(|node| !alive.contains(node)));
         let (best, last) = self.longest(&survivors).unwrap_or((self.me, LogPosition::default()));
-        let steps = [
-            format!("survivors: {}; gone for good: {}", names(&mut alive.iter().copied()), names(&mut dead)),
+        let (me, best_name) = (options.name(self.me.slot), options.name(best.slot));
+        let mut steps = vec![
+            format!("survivors: {}; gone for good: {dead}", names(&mut alive.iter().copied())),
             format!(
-                "{} has the longest log, through entry {}: it begins generation {}",
-                options.name(best.slot),
+                "{best_name} has the longest log, through entry {}: it begins generation {}",
                 last.index,
                 self.generation.after_loss(best)
             ),
+            match self.recovering.leader_heard_at {
+                Some(at) => format!("{me} last heard a leader {}", ago(now, at, options)),
+                None => format!("{me} has never heard a leader"),
+            },
+        ];
+        let mut after = self.state_after_recovery(alive.clone());
+        if !self.have_every_entry(&alive) {
+            let in_sync = after.recovery().map_or(0, |recovery| recovery.clean);
+            steps.push(format!(
+                "{dead} were a majority, and may have acknowledged writes without the survivors: no survivor can know, so no \
+                 partition counts as CLEAN"
+            ));
+            steps.extend(self.recovering.leased_at.filter(|_| in_sync > 0).map(|at| {
+                format!(
+                    "{in_sync} of the LOSSY partitions had a survivor in sync, and have every write acknowledged until about {}; \
+                     if the others acknowledged none since, nothing is missing from them",
+                    ago(now, at, options)
+                )
+            }));
+            after.doubt_recovery();
+        } else if last > LogPosition::new(self.raft.last_index(), self.raft.last_term()) {
+            steps.push(format!(
+                "the log of {me} is shorter, so its plan counts no partition as CLEAN; {best_name} counts again"
+            ));
+            after.doubt_recovery();
+        } else {
+            steps.push(format!(
+                "no majority was possible without the survivors, so {dead} decided nothing that they don't know"
+            ));
+        }
+        steps.extend([
             "every partition continues with the survivors' data; data that only the other nodes held is lost"
                 .to_owned(),
             "if the other nodes return, they start over empty".to_owned(),
-        ];
+        ]);
         let mut report = report(steps);
         if dry_run {
-            let mut after = self.state.clone();
-            let index = LogIndex(after.applied().0 + 1);
-            after.apply(index, &Command::Recover { survivors: alive });
             report.recovered = after.recovery().map(recovered);
             return Ok((report, None));
         }
         self.listen_before_recovery(now);
         Ok((report, Some(Awaited::Recovery(self.generation))))
+    }
+
+    /// Whether the longest log of `survivors` has every committed entry, because every majority includes one of them.
+    pub(super) fn have_every_entry(&self, survivors: &[NodeId]) -> bool {
+        requires(Rule::CompleteNeedsEveryQuorum, !self.raft.may_commit_without(survivors))
+    }
+
+    /// The state with which this node would begin a generation.
+    pub(super) fn state_after_recovery(&self, survivors: Vec<NodeId>) -> ControlState {
+        let mut state = self.state.clone();
+        while let Some(entry) = self.raft.entry(state.applied().next()) {
+            match &entry.payload {
+                Payload::Command(bytes) => {
+                    state
+                        .apply(entry.index, &codec::decode(bytes).expect("a log entry was validated or proposed here"));
+                }
+                _ => state.skip_to(entry.index),
+            }
+        }
+        state.recover(state.applied().next(), survivors);
+        state
     }
 
     fn listen_before_recovery(&mut self, now: Instant) {
@@ -225,7 +293,7 @@ impl Member {
         out.extend(refused.into_iter().map(|request| request.answer(Err(Error::Conflict(why.clone())))));
     }
 
-    fn check_recoverable(&self, survivors: &[NodeId]) -> Result<(), Error> {
+    pub(super) fn check_recoverable(&self, survivors: &[NodeId]) -> Result<(), Error> {
         let membership = self.raft.membership();
         let refused = |why: &str| Err(Error::Conflict(why.to_owned()));
         if self.raft.leader().is_some() {
@@ -245,25 +313,35 @@ impl Member {
         self.state.recovery().map(recovered)
     }
 
-    /// Reports the recovery, also on nodes without an operator's request.
-    fn recovery_event(&self, survivors: usize) -> ControlOutput {
-        ControlOutput::Event(ControlEvent::Recovered { generation: self.generation, survivors })
+    /// Does what an operator has asked for, and reports it.
+    fn recover(&mut self, now: Instant, options: &Options, survivors: Vec<NodeId>, out: &mut Vec<ControlOutput>) {
+        self.begin_generation(now, options, &survivors, out);
+        let (generation, survivors) = (self.generation, survivors.len());
+        out.push(ControlOutput::Event(ControlEvent::Recovered { generation, survivors }));
     }
 
     /// Continues without the lost majority, in a new generation. This node is its only voter. The other survivors join
     /// as learners and keep their data. Entries that may not have been committed count, too: no node is left that could
     /// say otherwise.
-    fn recover(&mut self, now: Instant, options: &Options, survivors: Vec<NodeId>, out: &mut Vec<ControlOutput>) {
+    pub(super) fn begin_generation(
+        &mut self,
+        now: Instant,
+        options: &Options,
+        survivors: &[NodeId],
+        out: &mut Vec<ControlOutput>,
+    ) {
         let mut index = self.state.applied().next();
         while let Some(entry) = self.raft.entry(index).cloned() {
             self.on_committed(&entry, out);
             index = index.next();
         }
         let last = self.raft.last_index();
-        let count = survivors.len();
         // Epochs are log indices, so all epochs of the old generation are lower.
         let begins_at = LogIndex(last.0 + Epoch::RECOVERY_GAP);
-        self.state.apply(begins_at, &Command::Recover { survivors: survivors.clone() });
+        self.state.recover(begins_at, survivors.to_vec());
+        if !self.have_every_entry(survivors) {
+            self.state.doubt_recovery();
+        }
         let mut bytes = Vec::new();
         codec::encode_into(&self.state, &mut bytes).expect("the control state encodes");
         let snapshot = Snapshot {
@@ -276,11 +354,17 @@ impl Member {
         self.generation = self.generation.after_loss(self.me);
         self.raft = Raft::survivor(raft_options(options, self.me), snapshot, now, self.rng.fork());
         (self.leases, self.granter) = (LeaseHolder::default(), LeaseGranter::default());
-        self.supervisor = Supervisor::calling(now, &survivors, self.me);
+        self.supervisor = Supervisor::calling(now, survivors, self.me);
         (self.handover, self.leader_before, self.announced) = (None, None, Term::ZERO);
         self.changed = true;
-        out.push(self.recovery_event(count));
     }
+}
+
+/// A past moment for operators, with the time of day that they find in the logs.
+fn ago(now: Instant, at: Instant, options: &Options) -> String {
+    let seconds = (options.unix_micros_at_zero + at.0 / 1000) / 1_000_000;
+    let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
+    format!("{} s ago, at {hour:02}:{minute:02}:{second:02} UTC", now.since(at).as_millis().div_ceil(1000))
 }
 
 fn recovered(recovery: &Recovery) -> Recovered {

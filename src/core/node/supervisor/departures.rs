@@ -33,8 +33,9 @@ impl Supervisor {
         let mut silent: Vec<_> = silent.filter(|(silent_for, _)| *silent_for > options.demote_after).collect();
         silent.sort_unstable();
         if forbids(Rule::LostVotesShrinkQuorum, (membership.voters.len() - silent.len()).is_multiple_of(2)) {
-            // The node heard last is the likeliest to return.
-            silent.drain(..silent.len().min(1));
+            // The node heard last is the likeliest to return. One that was let go never does.
+            let may_return = silent.iter().position(|(_, node)| !(state.is_going(*node) && state.is_gone(*node)));
+            may_return.into_iter().for_each(|place| _ = silent.remove(place));
         }
         if silent.is_empty() {
             return;

@@ -12,6 +12,7 @@
 //! | a voter silent for `demote_after` | a joint change without it |
 //! | a node away for `replace_after` | `SetRoster` with its slot absent |
 //! | a node that was told to stop | `Stopping`; `NodeDown`, once it leads nothing and the others can do without it |
+//! | a stopping node whose vote the others need | a joint change to the nodes that answer and stay |
 //! | a leaving node that holds nothing | `SetRoster` without its slot; then a joint change without it |
 //! | proposals of primaries | `ChangeInSync`, many in one entry; it drops gifts to dead nodes and delays evictions that are in doubt |
 //!
@@ -21,6 +22,7 @@
 mod admission;
 mod departures;
 mod upgrade;
+mod votes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -295,9 +297,10 @@ impl Supervisor {
         self.admit_joiners(now, raft, state, options);
         self.report_second_processes(now, raft, options);
         self.tell_of_upgrades(now, state, options);
-        self.promote_learners(now, raft);
+        self.promote_learners(now, raft, state);
         self.drop_lost_learners(now, raft);
         self.demote_silent(now, raft, state, options);
+        self.shrink_voters(now, raft, state, options);
         self.replace_absent(now, raft, state, options);
         self.see_off(now, raft, state, options);
     }
@@ -467,13 +470,14 @@ impl Supervisor {
     }
 
     /// Gives a learner that has the log its slot's vote, by one joint change.
-    fn promote_learners(&mut self, now: Instant, raft: &mut Raft) {
+    fn promote_learners(&mut self, now: Instant, raft: &mut Raft, state: &ControlState) {
         let membership = raft.membership();
         if !membership.outgoing.is_empty() {
             return;
         }
         let ready = membership.learners.iter().copied().find(|&learner| {
-            raft.match_index(learner) >= Some(raft.commit_index())
+            votes::may_vote(state, learner)
+                && raft.match_index(learner) >= Some(raft.commit_index())
                 && raft.peer_acked_at(learner).is_some_and(|acked| now.since(acked) < raft.timing().down)
         });
         if let Some(learner) = ready {

@@ -2,7 +2,7 @@
 //!
 //! These must hold:
 //! - The generation rises on every survivor.
-//! - Partitions with an in-sync survivor are complete and reported as clean.
+//! - Partitions with an in-sync survivor are complete. The report calls none clean, because no survivor can know that.
 //! - A node of the earlier generation serves nothing, and starts over when it is heard again.
 
 use std::time::Duration;
@@ -32,7 +32,7 @@ pub(super) fn recover(world: &mut World, rng: &mut Rng) -> bool {
         widen(world);
     }
     // Slow links may have caused nodes to be declared down. A late change of an in-sync set would change the number of
-    // clean partitions.
+    // partitions that continue.
     if !world.run_until(RECOVERED_WITHIN, |world| world.is_at_rest() && is_whole(world)) {
         return false;
     }
@@ -88,7 +88,7 @@ pub(super) fn recover(world: &mut World, rng: &mut Rng) -> bool {
     true
 }
 
-/// An operator tells `asked` to continue without the dead. `expected` partitions must be clean. Returns whether it
+/// An operator tells `asked` to continue without the dead. `expected` partitions must continue. Returns whether it
 /// begins alone, which happens only if `are_mute`: the others take nothing from it from then on.
 fn go_on_by_force(world: &mut World, asked: Slot, survivors: &[Slot], expected: usize, are_mute: bool) -> bool {
     let before = generation(world, asked);
@@ -109,9 +109,9 @@ fn go_on_by_force(world: &mut World, asked: Slot, survivors: &[Slot], expected: 
     let report = world.await_report(ticket, RECOVERED_WITHIN);
     match report {
         Some(Ok(report)) => {
-            let clean = report.recovered.map(|recovered| recovered.clean as usize);
-            if clean != Some(expected) {
-                world.complain(format!("Recover: {clean:?} partitions are clean, and {expected} should be"));
+            let found = report.recovered.map(|recovered| (recovered.clean, recovered.lossy.len()));
+            if found != Some((0, expected)) {
+                world.complain(format!("Recover: {found:?} partitions are clean and lossy, not 0 and {expected}"));
             }
         }
         other if !world.is_broken() => world.complain(format!("Recover: {asked} answers {other:?}")),

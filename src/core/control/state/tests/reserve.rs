@@ -102,3 +102,15 @@ fn a_learner_that_answers_late_still_counts_if_there_is_no_other() {
     let record = state.table()[partition];
     assert_eq!((record.in_sync, record.counting), (SlotSet::EMPTY.with(SOLE), SlotSet::EMPTY.with(LATE)));
 }
+
+#[test]
+fn a_forced_recovery_does_not_call_a_copy_clean_that_still_needs_the_writes_of_others() {
+    let (mut state, partition) = with_a_late_copy(Level::SECOND);
+    state.apply(LogIndex(4), &Command::NodeUp { node: node(LATE.0, 1) });
+    state.apply(LogIndex(5), &Command::NodeUp { node: node(SOLE.0, 2) });
+    assert!(state.table()[partition].reserve.is_called_back);
+    state.recover(LogIndex(6), vec![node(LATE.0, 1)]);
+    let found = state.recovery().expect("it has recovered");
+    assert!([&found.lossy, &found.lost].iter().any(|of| of.contains(&PartitionId(partition as u16))), "{found:?}");
+    assert_eq!(found.clean as usize + found.lossy.len() + found.lost.len(), state.table().len());
+}
