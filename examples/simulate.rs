@@ -12,6 +12,7 @@
 //! | `--checkpoint FILE` | saves the sums there, and continues from them next time |
 //! | `--keep-going` | continues after a failed seed |
 //! | `--strict` | also requires that a single death during other faults loses nothing |
+//! | `--restarts` | another scenario: nodes that keep their data are stopped, killed and started at any instant |
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -20,7 +21,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use jumpgate::sim::{Outcome, Scenario};
+use jumpgate::sim::{Outcome, Restarts, Scenario, WorldOptions};
 use serde::{Deserialize, Serialize};
 
 /// As in the program itself. A seed allocates a lot, and this saves a twentieth of its time.
@@ -40,11 +41,16 @@ struct Arguments {
     checkpoint: Option<PathBuf>,
     keep_going: bool,
     strict: bool,
+    restarts: bool,
 }
 
 impl Arguments {
-    fn scenario(&self, nodes: usize) -> Scenario {
-        Scenario { is_strict: self.strict, ..Scenario::of(nodes) }
+    fn run(&self, seed: u64, nodes: usize, verbose: bool) -> Outcome {
+        if self.restarts {
+            return Restarts { world: WorldOptions { verbose, ..Restarts::of(nodes).world } }.run(seed);
+        }
+        let scenario = Scenario { is_strict: self.strict, ..Scenario::of(nodes) };
+        if verbose { scenario.verbose().run(seed) } else { scenario.run(seed) }
     }
 }
 
@@ -114,8 +120,7 @@ fn main() -> ExitCode {
         }
     };
     if arguments.count == 1 {
-        let scenario = arguments.scenario(nodes_of(&arguments.nodes, arguments.first));
-        return tell(&scenario, arguments.first);
+        return tell(&arguments.run(arguments.first, nodes_of(&arguments.nodes, arguments.first), true));
     }
     // A panic is a result like others; it is printed with its seed.
     std::panic::set_hook(Box::new(|_| {}));
@@ -145,9 +150,8 @@ fn main() -> ExitCode {
     if sums.failed_seeds.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Runs one seed and prints its story.
-fn tell(scenario: &Scenario, seed: u64) -> ExitCode {
-    let outcome = scenario.verbose().run(seed);
+/// Prints the story of one seed.
+fn tell(outcome: &Outcome) -> ExitCode {
     print!("{}", outcome.story);
     println!("trace {:016x}, {:?} of virtual time", outcome.trace, outcome.virtual_time);
     for words in &outcome.complaints {
@@ -168,14 +172,15 @@ fn run_batch(seeds: std::ops::Range<u64>, arguments: &Arguments, sums: &mut Sums
                         return;
                     }
                     let nodes = nodes_of(&arguments.nodes, seed);
-                    let outcome = arguments.scenario(nodes).run(seed);
+                    let outcome = arguments.run(seed, nodes, false);
                     if !outcome.complaints.is_empty() {
                         println!("seed {seed} with {nodes} nodes: {}", outcome.complaints.join("; "));
                         // Some assertions exist in one profile only.
                         let strict = if arguments.strict { " --strict" } else { "" };
+                        let restarts = if arguments.restarts { " --restarts" } else { "" };
                         let profile = if cfg!(debug_assertions) { "" } else { "--release " };
                         println!(
-                            "again: cargo run {profile}--features sim --example simulate -- {seed} 1 {nodes}{strict}"
+                            "again: cargo run {profile}--features sim --example simulate -- {seed} 1 {nodes}{strict}{restarts}"
                         );
                     }
                     shared.lock().expect("no thread panics with it").add(seed, nodes, &outcome);
@@ -217,6 +222,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
         checkpoint: None,
         keep_going: false,
         strict: false,
+        restarts: false,
     };
     let number = |word: &str| word.parse::<u64>().map_err(|error| format!("{word}: {error}"));
     let mut place = 0;
@@ -228,6 +234,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
             "--checkpoint" => arguments.checkpoint = Some(PathBuf::from(value()?)),
             "--keep-going" => arguments.keep_going = true,
             "--strict" => arguments.strict = true,
+            "--restarts" => arguments.restarts = true,
             _ if place == 0 => (arguments.first, place) = (number(&word)?, 1),
             _ if place == 1 => (arguments.count, place) = (number(&word)?, 2),
             _ if place == 2 => {

@@ -15,6 +15,7 @@ mod files;
 mod ftp;
 mod gateway_tls;
 mod hand_over;
+mod host;
 mod keep;
 mod keep_space;
 mod metrics;
@@ -30,7 +31,7 @@ mod waiting;
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use thiserror::Error;
@@ -50,7 +51,7 @@ use crate::net::listen::BindError;
 use crate::net::stream::FrameSink;
 use crate::net::udp::PulseSocket;
 use crate::net::{Addresses, Counters};
-use crate::node::ControlCore;
+use crate::node::{ControlCore, Ending};
 use crate::runtime::{Clock, ControlInput, Engine, EventSink, PulseThread, PulseTransport};
 use crate::service::Core;
 pub use crate::telemetry::LogFormat;
@@ -126,6 +127,8 @@ pub struct Server {
     shutdown: CancellationToken,
     tasks: TaskTracker,
     keeper: Option<Arc<Keeper>>,
+    /// How the process ends, once the control core has decided that.
+    ending: watch::Receiver<Option<Ending>>,
 }
 
 impl Server {
@@ -176,7 +179,7 @@ impl Server {
         let inbox = PulseThread::inbox();
         let tally = Arc::new(metrics::Tally::default());
         let keeper = Keeper::of(config, slot)?;
-        let events = keep::listening(keeper.as_ref(), tally.counting(events));
+        let events = tally.counting(events);
         let engine = Engine::new(options.clone(), clock, Arc::<PeerStreams>::clone(&links), inbox.0.clone(), events);
         for shard in 0..options.shards {
             tasks.spawn(Arc::clone(&engine).drive_shard(ShardId(shard), shutdown.clone()));
@@ -193,7 +196,11 @@ impl Server {
         let names = options.names.clone();
         let mut core = ControlCore::new(options, engine.now());
         core.handle_keyring(keyring);
-        keep::begin(keeper.as_ref(), &mut core, &engine, &shutdown, &tasks);
+        if let Some(keeper) = &keeper {
+            let folder = keeper.load(&engine);
+            core.handle_folder(engine.now(), folder);
+        }
+        let ending = host::start(config.nodes[slot.index()].id.clone(), keeper.clone(), &engine, &shutdown, &tasks);
         let link = move || Ok(UdpLink { socket: PulseSocket::new(socket, pulse_counters)?, addresses });
         let pulse = PulseThread::start(core, Arc::clone(&engine), inbox, link)
             .map_err(ServerError::system("starting the pulse thread"))?;
@@ -215,7 +222,7 @@ impl Server {
         let redis = sockets.redis.map(tokio::net::TcpListener::from_std).transpose();
         let redis = redis.map_err(ServerError::system("watching the listener for Redis clients"))?;
         gateway.spawn(Gateway::serve_with_redis(listener, redis, core, gateway_options, gateway_shutdown.clone()));
-        Ok(Self { engine, pulse, counters, leaving, gateway_shutdown, gateway, shutdown, tasks, keeper })
+        Ok(Self { engine, pulse, counters, leaving, gateway_shutdown, gateway, shutdown, tasks, keeper, ending })
     }
 
     /// The node as gateways see it.
@@ -228,23 +235,6 @@ impl Server {
     #[must_use]
     pub const fn counters(&self) -> &Arc<Counters> {
         &self.counters
-    }
-
-    /// Hands over what the node `name` leads and waits until it can stop: a few seconds, or as long as it takes to copy
-    /// data that only this node has. Clients are served meanwhile, and asked to connect to other nodes. If no other
-    /// node can take over, it writes its data to the file of `[cluster] keep`.
-    ///
-    /// # Errors
-    /// If that file can't be written.
-    pub async fn leave(&self, name: &str) -> Result<(), ServerError> {
-        self.leaving.store(true, Ordering::Relaxed);
-        let is_let_go = hand_over::hand_over(&*self.engine, name).await;
-        let last = self.engine.last_copies();
-        let kept = if is_let_go { Ok(true) } else { self.keep().await };
-        if !matches!(kept, Ok(true)) {
-            hand_over::tell_lost(&last, name);
-        }
-        kept.map(drop)
     }
 
     /// Waits until the node finds its state inconsistent and stops serving.

@@ -7,6 +7,9 @@ use jumpgate::base::rule::{Rule, with_broken};
 use jumpgate::base::{Rng, Slot};
 use jumpgate::sim::{Cut, World, WorldOptions, is_whole, judge_data, judge_orders, misplaced};
 
+#[path = "keep/sequences.rs"]
+mod sequences;
+
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// What else happens to one node.
@@ -148,7 +151,8 @@ fn a_minority_founds_nothing_until_an_operator_gives_the_rest_up() {
     assert!(matches!(&refused, Some(Err(error)) if error.to_string().contains("n3")), "{refused:?}");
     let report = world.request(leader, &give_up(&["n1", "n3"]), Duration::from_secs(5));
     let recovered = report.expect("it answers").expect("it does it").recovered.expect("there is something to tell");
-    assert!(recovered.clean > 0 && !recovered.lost.is_empty(), "{recovered:?}");
+    assert_eq!(recovered.clean, 0, "without a majority no partition is known to be complete");
+    assert!(!recovered.lossy.is_empty() && !recovered.lost.is_empty(), "{recovered:?}");
     let two_of_four = || without_a_majority(4, 4).run_until(Duration::from_secs(5), goes_on);
     assert!(!two_of_four(), "the other two may have decided and stored something else");
     assert!(with_broken(Rule::KeptDataNeedsMajority, two_of_four));

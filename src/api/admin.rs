@@ -42,18 +42,22 @@ pub enum AdminAction {
         /// The node.
         node: String,
     },
-    /// Founds a cluster without the configured nodes that never answered. Runs on a process that knows no cluster.
+    /// Founds a cluster without the configured nodes that never answered, or without their kept data. Runs on a process
+    /// that knows no cluster, or on the first leader.
     InitForce {
         /// The missing nodes; all others must be up.
         without: Vec<String>,
     },
     /// Continues without a lost majority, in a new generation. Runs on any survivor.
     UnsafeRecover,
-    /// Resets lost partitions, which have no copy left. Runs on the leader.
+    /// Resets lost partitions, which have no copy left, or founds a cluster with incomplete kept data. Runs on the
+    /// leader.
     AcceptLoss,
     /// Ends an upgrade: the new release's changes take effect, and the previous release can't return. Runs on the
     /// leader.
     FinishUpgrade,
+    /// Deletes the kept files that a node has set aside. Runs on that node.
+    DeleteSetAside,
 }
 
 /// The report on an operation, or its plan.

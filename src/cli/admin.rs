@@ -117,6 +117,8 @@ impl Transfer {
 You don't need this if all nodes of cluster.toml are up: the cluster then founds itself. If some will never come,
 `init --force` founds it without the nodes in --without. All others must be up. The node at --url does it.
 
+If the cluster waits for kept data, this gives up what only the named nodes have kept. The plan shows the cost.
+
 Danger: if a named node is only cut off, it may belong to a running cluster with its own values. Then there are two
 clusters.
 
@@ -191,6 +193,8 @@ impl UnsafeRecover {
 If every copy of a partition is gone, the cluster refuses reads and writes of its keys, so that no client takes them for
 keys that never existed. This command makes the partition usable again, without values. Then you can import an export. Use
 --create for that, or it replaces newer values of the other partitions.
+
+If the cluster waits because its kept data may lack writes, this founds it with that data. The plan shows the cost.
 
 Examples:
   jumpgate accept-loss --dry-run     how many partitions are lost

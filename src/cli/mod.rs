@@ -19,6 +19,7 @@
 //! | `list`, `watch` | `list`; `watch` |
 //! | `status`, `locate` | `status`, `health`; `locate` |
 //! | `admin`, `plan` | `node`, `transfer`, `init`, `unsafe-recover`, `accept-loss`; `plan` |
+//! | `kept` | `delete-set-aside` |
 //! | `upgrade` | `upgrade` |
 //! | `export`, `import` | all values as lines of JSON |
 //! | `secret` | `secret`: a new secret for a cluster |
@@ -44,6 +45,7 @@ mod drill;
 mod export;
 mod failure;
 mod import;
+mod kept;
 mod list;
 mod locate;
 mod moving;
@@ -76,6 +78,7 @@ pub use drill::Drill;
 pub use export::Export;
 pub use failure::Failure;
 pub use import::Import;
+pub use kept::DeleteSetAside;
 pub use list::List;
 pub use locate::Locate;
 pub use operation::Operating;
@@ -171,6 +174,8 @@ pub enum ClientCommand {
     UnsafeRecover(UnsafeRecover),
     /// Make lost partitions usable again, empty
     AcceptLoss(AcceptLoss),
+    /// Delete the kept files that a node has set aside
+    DeleteSetAside(DeleteSetAside),
     /// Show each node's release, and finish an upgrade
     Upgrade(Upgrade),
     /// Store the values of an export, or of a CSV or TSV table
@@ -215,6 +220,7 @@ impl ClientCommand {
             Self::Init(init) => init.run().await,
             Self::UnsafeRecover(recover) => recover.run().await,
             Self::AcceptLoss(accept) => accept.run().await,
+            Self::DeleteSetAside(delete) => delete.run().await,
             Self::Upgrade(upgrade) => upgrade.run().await,
             Self::Import(import) => import.run().await,
             Self::Export(export) => export.run().await,

@@ -15,7 +15,9 @@ use super::pairs::{self, milliseconds};
 use super::signals::Signals;
 use super::watch::may_pass;
 use super::{Failure, Target};
-use crate::api::{ClusterStatus, HealingStatus, NodeStatus, PartitionCounts, UpgradeStatus, VerificationStatus};
+use crate::api::{
+    ClusterStatus, HealingStatus, NodeStatus, PartitionCounts, StatusWithKept, UpgradeStatus, VerificationStatus,
+};
 
 /// How often `--watch` updates.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -83,8 +85,8 @@ impl Status {
         let for_people = io::stdout().is_terminal();
         let mut has_answered = false;
         loop {
-            let status = match client.status().await {
-                Ok(status) => status,
+            let answer = match client.status_with_kept().await {
+                Ok((status, kept)) => StatusWithKept { status, kept },
                 // The node that is watched may just restart.
                 Err(error) if has_answered && may_pass(&error) => {
                     note(&one_line(&format!("{error}; trying again")));
@@ -98,7 +100,12 @@ impl Status {
                 // Move to the top and clear the screen below, so the table stays in place.
                 output.bytes(b"\x1b[H\x1b[J")?;
             }
-            output.line(if self.json { as_json(&status, self.watch) } else { as_table(&status, for_people) })?;
+            if self.json {
+                output.line(as_json(&answer, self.watch))?;
+            } else {
+                output.line(as_table(&answer.status, for_people))?;
+                super::kept::lines(&answer).iter().try_for_each(|line| output.line(line))?;
+            }
             output.flush()?;
             if !self.watch {
                 return Ok(());
@@ -109,7 +116,7 @@ impl Status {
 }
 
 /// As JSON; on one line if several follow each other.
-fn as_json(status: &ClusterStatus, one_line: bool) -> String {
+fn as_json(status: &impl serde::Serialize, one_line: bool) -> String {
     let text = if one_line { serde_json::to_string(status) } else { serde_json::to_string_pretty(status) };
     text.expect("a status has a JSON form")
 }

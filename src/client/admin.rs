@@ -7,9 +7,18 @@ use hyper::{Method, StatusCode};
 use super::address::encode_segment;
 use super::exchange::{Call, Safety};
 use super::{Client, ClientError};
-use crate::api::{AdminAction, AdminReport, AdminRequest};
+use crate::api::{AdminAction, AdminReport, AdminRequest, ClusterStatus, KeptStatus, StatusWithKept};
 
 impl Client {
+    /// Like [`Client::status`], with what the same node knows about kept data.
+    ///
+    /// # Errors
+    /// If no gateway answered in time, or one refused.
+    pub async fn status_with_kept(&self) -> Result<(ClusterStatus, KeptStatus), ClientError> {
+        let (both, _): (StatusWithKept, _) = self.read_json("/v1/cluster".to_owned()).await?;
+        Ok((both.status, both.kept))
+    }
+
     /// Does an operation, or only returns its plan (`dry_run`). A plan may be asked of several gateways. The operation
     /// itself is sent again only if it certainly did not happen.
     ///
@@ -36,6 +45,7 @@ fn call_of(request: &AdminRequest) -> Call {
         AdminAction::UnsafeRecover => ("unsafe-recover".to_owned(), None),
         AdminAction::AcceptLoss => ("accept-loss".to_owned(), None),
         AdminAction::FinishUpgrade => ("finish-upgrade".to_owned(), None),
+        AdminAction::DeleteSetAside => ("delete-set-aside".to_owned(), None),
     };
     let query = if request.dry_run { "?dry_run=true" } else { "" };
     let json = body.as_ref().map(|_| (CONTENT_TYPE, HeaderValue::from_static("application/json")));

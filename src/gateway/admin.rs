@@ -6,8 +6,8 @@
 //! | `POST /v1/admin/nodes/{node}/add`, `…/remove`, `…/drain` | none | the leader |
 //! | `POST /v1/admin/accept-loss` | none | the leader |
 //! | `POST /v1/admin/finish-upgrade` | none | the leader |
-//! | `POST /v1/admin/init` | `{"without":["n3"]}` | the asked node |
-//! | `POST /v1/admin/unsafe-recover` | none | the asked node |
+//! | `POST /v1/admin/init` | `{"without":["n3"]}` | the leader if one is known, else the asked node |
+//! | `POST /v1/admin/unsafe-recover`, `…/delete-set-aside` | none | the asked node |
 //!
 //! An unknown parameter or field is an error, because a misspelled `dry_run` would otherwise run the operation. A
 //! body has to be declared as JSON, which HTML forms can't do. So a page of another origin can't use them to operate
@@ -70,7 +70,11 @@ where
     }
     let action = path.action(&bytes)?;
     refuse_unknown_nodes(shared, &action).await?;
-    if is_for_the_leader(&action) && !shared.core.leadership().is_leader {
+    let leadership = shared.core.leadership();
+    // Only the first leader knows all kept files. A cluster has a key hash once it is founded.
+    let is_founding = leadership.leader_url.is_some() && shared.core.key_hash().is_none();
+    let gives_files_up = is_founding && matches!(action, AdminAction::InitForce { .. });
+    if (is_for_the_leader(&action) || gives_files_up) && !leadership.is_leader {
         if must_redirect(shared) {
             call.send_to_leader(shared)?;
         }
@@ -105,6 +109,7 @@ enum Path {
     UnsafeRecover,
     AcceptLoss,
     FinishUpgrade,
+    DeleteSetAside,
     Node { raw: String, verb: Verb },
 }
 
@@ -124,6 +129,7 @@ impl Path {
             "unsafe-recover" => Self::UnsafeRecover,
             "accept-loss" => Self::AcceptLoss,
             "finish-upgrade" => Self::FinishUpgrade,
+            "delete-set-aside" => Self::DeleteSetAside,
             "nodes" => {
                 let raw = segments.next().filter(|raw| !raw.is_empty())?.to_owned();
                 let verb = match segments.next()? {
@@ -162,6 +168,10 @@ impl Path {
             Self::FinishUpgrade => {
                 parse::<NoBody>(body)?;
                 AdminAction::FinishUpgrade
+            }
+            Self::DeleteSetAside => {
+                parse::<NoBody>(body)?;
+                AdminAction::DeleteSetAside
             }
             Self::Node { raw, verb } => {
                 parse::<NoBody>(body)?;
@@ -223,7 +233,10 @@ async fn refuse_unknown_nodes(shared: &Shared, action: &AdminAction) -> Result<(
         AdminAction::Transfer { to } => to.iter().map(String::as_str).collect(),
         AdminAction::AddNode { node } | AdminAction::RemoveNode { node } | AdminAction::Drain { node } => vec![node],
         AdminAction::InitForce { without } => without.iter().map(String::as_str).collect(),
-        AdminAction::UnsafeRecover | AdminAction::AcceptLoss | AdminAction::FinishUpgrade => Vec::new(),
+        AdminAction::UnsafeRecover
+        | AdminAction::AcceptLoss
+        | AdminAction::FinishUpgrade
+        | AdminAction::DeleteSetAside => Vec::new(),
     };
     if named.is_empty() {
         return Ok(());
@@ -250,7 +263,7 @@ const fn is_for_the_leader(action: &AdminAction) -> bool {
         | AdminAction::Drain { .. }
         | AdminAction::AcceptLoss
         | AdminAction::FinishUpgrade => true,
-        AdminAction::InitForce { .. } | AdminAction::UnsafeRecover => false,
+        AdminAction::InitForce { .. } | AdminAction::UnsafeRecover | AdminAction::DeleteSetAside => false,
     }
 }
 

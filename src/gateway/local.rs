@@ -15,7 +15,7 @@ use super::dashboard;
 use super::problem::Problem;
 use super::shared::Shared;
 use crate::access::Role;
-use crate::api::{ClusterStatus, TrafficStatus};
+use crate::api::{ClusterStatus, StatusWithKept, TrafficStatus};
 use crate::telemetry::traffic::LATENCY_BOUNDS_US;
 
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -60,7 +60,7 @@ pub(super) async fn handle(shared: &Shared, call: &Call) -> Reply {
     match path {
         "/" => dashboard::page(&shared.origins),
         "/v1/cluster" => match tokio::time::timeout(STATUS_TIMEOUT, shared.core.status()).await {
-            Ok(status) => json(&with_traffic(shared, status)),
+            Ok(status) => json(&StatusWithKept { status: with_traffic(shared, status), kept: shared.core.kept() }),
             Err(_) => Err(Problem::not_ready("this node's state was not available in time")),
         },
         MAP => json(&shared.core.partition_map()),
@@ -76,7 +76,8 @@ pub(super) async fn handle(shared: &Shared, call: &Call) -> Reply {
 fn check(shared: &Shared, path: &str) -> Reply {
     match path {
         "/healthz" => verdict(shared.core.health().alive, "this node makes no progress"),
-        "/readyz" => verdict(shared.core.health().ready, "this node can't serve yet"),
+        "/readyz" => verdict(shared.core.health().ready, "this node can't serve yet")
+            .map_err(|problem| shared.core.kept().waiting.map_or(problem, Problem::not_ready_because)),
         FILLED => verdict(shared.core.is_filled(), "this node doesn't have all of its copies yet"),
         "/servez" => verdict(shared.core.serves_reads(), "this node can't answer reads yet"),
         _ => verdict(shared.core.health().leader, "this node doesn't lead, or has no quorum, or is still taking over"),

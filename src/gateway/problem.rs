@@ -276,6 +276,12 @@ impl Problem {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "not-ready", "Not ready", detail.into(), extra)
     }
 
+    /// Like [`Problem::not_ready`], with a reason that names nodes.
+    pub(super) fn not_ready_because(detail: String) -> Self {
+        let extra = Extra::RetryAfterSeconds(RETRY_AFTER_SECONDS);
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, "not-ready", "Not ready", detail.into(), extra)
+    }
+
     /// A bug. The details are in the log, not in the answer.
     pub(super) fn internal() -> Self {
         let detail = "the gateway failed; its log says why".into();

@@ -1,13 +1,9 @@
-//! The file that keeps a node's data while the whole cluster is stopped.
+//! A node's folder for kept data. The control core decides what happens there; `crate::keep` names the files.
 //!
-//! | file | what it is |
-//! |---|---|
-//! | `n1.kept.part` | incomplete; never read |
-//! | `n1.kept` | complete; the next start of the cluster restores it |
-//! | `n1.kept.used` | outdated, because the cluster has run since; deleted once every partition has enough copies |
+//! A file is written as `n1.kept.part`, which is never read. No rename replaces another file.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, BufReader, BufWriter, Write as _};
+use std::io::{self, BufReader, BufWriter, Read, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,52 +11,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use indicatif::{HumanBytes, HumanCount};
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 use tracing::{error, info, warn};
 
+use super::ServerError;
 use super::keep_space::{self, Space};
-use super::{Server, ServerError};
+use crate::api::{AdminReport, Error};
 use crate::base::{PartitionId, Slot};
 use crate::config::Config;
-use crate::keep::{KeptError, Offer, Reader, Word, Writer};
-use crate::node::{ControlCore, ControlEvent, KeptEvent};
-use crate::runtime::{Engine, EventSink};
+use crate::keep::{FileName, Folder, KeptError, Offer, Storage, Writer};
+use crate::node::message::SetAside;
+use crate::replica::KeptCopy;
+use crate::runtime::Engine;
+use crate::service::Core as _;
 
-/// How often to check whether the outdated file can be deleted.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// The buffer size for reading and writing the file.
 const BUFFER_BYTES: usize = 1 << 20;
-
-/// How long a node runs on before it writes its file: a few heartbeats, so the others learn that all nodes stop.
-const ENDS_AFTER: Duration = Duration::from_millis(200);
-/// The longest wait for a primary that still needs writes from other copies.
-const SETTLES_WITHIN: Duration = Duration::from_secs(30);
-/// The longest wait for the answers to clients' last requests.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
-
-impl Server {
-    /// Ends the node and writes its data to its file, if one is configured. Returns whether it wrote the file.
-    ///
-    /// # Errors
-    /// If it can't be written.
-    pub(super) async fn keep(&self) -> Result<bool, ServerError> {
-        let Some(keeper) = self.keeper.clone() else { return Ok(false) };
-        let begun = Instant::now();
-        while !self.engine.is_settled() && begun.elapsed() < SETTLES_WITHIN {
-            tokio::time::sleep(ENDS_AFTER).await;
-        }
-        // Keep acknowledging until the others know that all nodes stop, and clients have their last answers.
-        self.gateway_shutdown.cancel();
-        self.gateway.close();
-        let answered = tokio::time::timeout(ANSWERS_WITHIN, self.gateway.wait());
-        let _ = tokio::join!(answered, tokio::time::sleep(ENDS_AFTER));
-        let Some(offer) = self.engine.end().await else { return Ok(false) };
-        let engine = Arc::clone(&self.engine);
-        let written = tokio::task::spawn_blocking(move || keeper.write(&engine, &offer)).await.unwrap_or(false);
-        if written { Ok(true) } else { Err(ServerError::Unwritten) }
-    }
-}
 
 /// Warns if the node ends while its file is being written. Returns whether it warned.
 pub(super) fn tell_unwritten(keeper: Option<&Arc<Keeper>>) -> bool {
@@ -74,37 +39,15 @@ pub(super) fn tell_unwritten(keeper: Option<&Arc<Keeper>>) -> bool {
     writing.is_some()
 }
 
-/// Loads the node's file, if any, and starts the task that deletes it once it is outdated.
-pub(super) fn begin(
-    keeper: Option<&Arc<Keeper>>,
-    core: &mut ControlCore,
-    engine: &Arc<Engine>,
-    shutdown: &CancellationToken,
-    tasks: &TaskTracker,
-) {
-    let Some(keeper) = keeper else { return };
-    core.handle_kept(keeper.load(engine));
-    tasks.spawn(Arc::clone(keeper).clean_up(Arc::clone(engine), shutdown.clone()));
-}
-
-/// Wraps `events`, so that `keeper` retires its file before the event for that is passed on.
-pub(super) fn listening(keeper: Option<&Arc<Keeper>>, events: EventSink) -> EventSink {
-    let Some(keeper) = keeper.cloned() else { return events };
-    Arc::new(move |event, options| {
-        if matches!(event, ControlEvent::Kept(KeptEvent::OutOfUse)) {
-            keeper.put_out_of_use();
-        }
-        events(event, options);
-    })
-}
-
-/// Reads and writes one node's file.
+/// Reads, writes, renames and deletes one node's files.
 #[derive(Debug)]
 pub(super) struct Keeper {
     /// The node's name.
     node: String,
     cluster: String,
     file: PathBuf,
+    /// The most that its tables may take.
+    memory_bytes_max: u64,
     /// The file is being written.
     is_writing: AtomicBool,
 }
@@ -117,12 +60,18 @@ impl Keeper {
     pub(super) fn of(config: &Config, slot: Slot) -> Result<Option<Arc<Self>>, ServerError> {
         let Some(file) = config.kept_file(slot) else { return Ok(None) };
         let node = config.nodes[slot.index()].id.clone();
-        let keeper = Self { node, cluster: config.cluster.name.clone(), file, is_writing: AtomicBool::new(false) };
+        let needed = config.limits.memory_bytes;
+        let keeper = Self {
+            node,
+            cluster: config.cluster.name.clone(),
+            file,
+            memory_bytes_max: needed,
+            is_writing: AtomicBool::new(false),
+        };
         keeper.prepare().map_err(|error| {
             let folder = keeper.folder().display();
             ServerError::Refused(format!("[cluster] keep: {folder} can't be used: {error}"))
         })?;
-        let needed = config.limits.memory_bytes;
         if let Some(doubt) = Space::of(keeper.folder()).doubt(needed) {
             warn!(
                 "[cluster] keep: {} may not be able to keep all of its data when all nodes are stopped: {doubt}",
@@ -146,19 +95,36 @@ impl Keeper {
         self.with_end(".part")
     }
 
-    fn used(&self) -> PathBuf {
-        self.with_end(".used")
+    fn path(&self, name: FileName) -> PathBuf {
+        self.with_end(&name.suffix())
     }
 
-    /// Creates the folder if it is missing, and checks that it is writable.
+    fn names(&self) -> Vec<FileName> {
+        let stem = self.file.file_name().unwrap_or_default().to_string_lossy();
+        let entries = fs::read_dir(self.folder()).into_iter().flatten().flatten();
+        let listed =
+            entries.filter_map(|entry| FileName::from_suffix(entry.file_name().to_str()?.strip_prefix(&*stem)?));
+        // These must be found even if the folder can't be listed. If in doubt they are there, and can't be used.
+        let may_exist = |name: &FileName| match fs::symlink_metadata(self.path(*name)) {
+            Ok(_) => true,
+            Err(error) => error.kind() != io::ErrorKind::NotFound,
+        };
+        let mut names: Vec<FileName> = listed.filter(|name| name.is_aside()).collect();
+        names.extend([FileName::Kept, FileName::Used].into_iter().filter(may_exist));
+        names.sort_unstable();
+        names
+    }
+
+    /// Checks that a file can be created.
     fn prepare(&self) -> io::Result<()> {
-        DirBuilder::new().recursive(true).mode(0o700).create(self.folder())?;
         self.create_part()?;
         fs::remove_file(self.part())
     }
 
     /// Creates a file that only this user can read. It replaces the file that an earlier process may have left.
     fn create_part(&self) -> io::Result<File> {
+        // Cleaners of temporary files remove empty folders at any time.
+        DirBuilder::new().recursive(true).mode(0o700).create(self.folder())?;
         let part = self.part();
         fs::remove_file(&part).or_else(unless_missing)?;
         OpenOptions::new().write(true).create_new(true).mode(0o600).open(part)
@@ -166,83 +132,132 @@ impl Keeper {
 
     // ---- the start ---------------------------------------------------------------------------------------------
 
-    /// Loads the file into the shards of `engine`, and returns what the node can offer to the cluster.
-    pub(super) fn load(&self, engine: &Engine) -> Word {
+    /// Loads the newest file into the shards of `engine`.
+    pub(super) fn load(&self, engine: &Engine) -> Folder {
         let begun = Instant::now();
-        match self.read(engine) {
-            Ok(Some(offer)) => {
-                let load = offer.copies.iter().flatten().count();
-                info!("{} has kept copies of {load} partitions, read within {:.1?}", self.node, begun.elapsed());
-                Word::Offer(Box::new(offer))
-            }
-            Ok(None) if self.used().exists() => {
-                let (used, file) = (self.used(), self.file.display());
-                warn!(
-                    "{} is from before the last start: what was written since isn't in it. To use it anyway, \
-                     rename it to {file} on every node, and start all of them again",
-                    used.display()
-                );
-                Word::Unusable
-            }
-            Ok(None) => Word::Nothing,
-            Err(error) => {
-                engine.drop_given();
-                error!("[cluster] keep: {} can't be used: {error}", self.file.display());
-                Word::Unusable
-            }
+        let (folder, error) =
+            Folder::load(&mut Loading { keeper: self, engine }, &self.cluster, engine.now(), unix_ms());
+        let path = self.path(folder.read.unwrap_or(FileName::Kept));
+        if let Some(error) = error {
+            error!("[cluster] keep: {} can't be used: {error}", path.display());
+        } else if let Some(offer) = folder.report.offer() {
+            info!(
+                "{} has kept copies of {} partitions, written {} ago and read within {:.1?}",
+                self.node,
+                offer.copies.iter().flatten().count(),
+                humantime::format_duration(Duration::from_secs(folder.age.as_secs())),
+                begun.elapsed()
+            );
+        }
+        if folder.report.is_outdated() {
+            warn!("{} is from before the last start: what was written since isn't in it", path.display());
+        }
+        folder
+    }
+
+    // ---- renaming and deleting ---------------------------------------------------------------------------------
+
+    /// Marks the file as used.
+    pub(super) fn mark_used(&self) {
+        if let Err(error) = self.make_way(FileName::Used).and_then(|()| self.rename(FileName::Kept, FileName::Used)) {
+            error!("{} must not be used again, but can't be renamed: move it away ({error})", self.file.display());
         }
     }
 
-    fn read(&self, engine: &Engine) -> Result<Option<Offer>, KeptError> {
-        let file = match File::open(&self.file) {
-            Ok(file) => file,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(error.into()),
-        };
-        let metadata = file.metadata()?;
-        // Kubernetes lets the group of a volume write to its files.
-        let is_own_group = metadata.gid() == rustix::process::getegid().as_raw();
-        let others = if is_own_group { 0o002 } else { 0o022 };
-        if metadata.uid() != rustix::process::geteuid().as_raw() || metadata.mode() & others != 0 {
-            let why =
-                "another user may have written it: it has to belong to the user that runs this node, with mode 600";
-            return Err(KeptError::Io(io::Error::other(why)));
+    /// Sets a file aside for this reason.
+    pub(super) fn set_aside(&self, name: FileName, why: &str) {
+        if let Err(error) = self.try_set_aside(name, why) {
+            error!("{} can't be set aside: move it away ({error})", self.path(name).display());
         }
-        let mut reader = Reader::begin(BufReader::with_capacity(BUFFER_BYTES, file), &self.cluster)?;
-        let elapsed = Duration::from_millis(unix_ms().saturating_sub(reader.unix_ms()));
-        while let Some((partition, copy)) = reader.next_copy(engine.now(), elapsed)? {
-            engine.give_kept(partition, copy);
-        }
-        Ok(Some(reader.offer().clone()))
     }
 
-    fn put_out_of_use(&self) {
-        let renamed = fs::rename(&self.file, self.used()).or_else(|_| fs::remove_file(&self.file));
-        if let Err(error) = renamed.or_else(unless_missing) {
-            error!("{} must not be used again, but can't be renamed: delete it ({error})", self.file.display());
-        }
+    fn try_set_aside(&self, name: FileName, why: &str) -> io::Result<()> {
+        let aside = name.aside(&self.names());
+        self.rename(name, aside)?;
+        warn!(
+            "{} is set aside as {}: {why}. If you don't need its data: jumpgate delete-set-aside, at this node",
+            self.path(name).display(),
+            self.path(aside).display()
+        );
+        Ok(())
+    }
+
+    /// Sets aside a file of this name that the core doesn't know, for example one that an operator has put there.
+    fn make_way(&self, name: FileName) -> io::Result<()> {
+        if self.names().contains(&name) { self.try_set_aside(name, "another file needs its name") } else { Ok(()) }
+    }
+
+    fn rename(&self, from: FileName, to: FileName) -> io::Result<()> {
+        fs::rename(self.path(from), self.path(to))?;
         // The rename must survive a power cut, but the caller can't wait for the disk.
         let folder = self.folder().to_owned();
         std::thread::spawn(move || File::open(folder).and_then(|folder| folder.sync_all()));
+        Ok(())
     }
 
-    /// Deletes the outdated file once every partition has enough copies.
-    pub(super) async fn clean_up(self: Arc<Self>, engine: Arc<Engine>, shutdown: CancellationToken) {
-        while self.used().exists() || self.file.exists() {
-            if self.used().exists() && engine.has_enough_copies() {
-                match fs::remove_file(self.used()) {
-                    Ok(()) => info!("{} is deleted: enough nodes have its data", self.used().display()),
-                    Err(error) => warn!("{} can't be deleted: {error}", self.used().display()),
-                }
-                return;
-            }
-            if shutdown.run_until_cancelled(tokio::time::sleep(LOOK_EVERY)).await.is_none() {
-                return;
-            }
+    /// Deletes a file whose data is on enough nodes.
+    pub(super) fn delete(&self, name: FileName) {
+        let path = self.path(name);
+        match fs::remove_file(&path) {
+            Ok(()) => info!("{} is deleted: enough nodes have its data", path.display()),
+            Err(error) => warn!("{} can't be deleted: {error}", path.display()),
         }
     }
 
+    /// The files that are set aside.
+    fn aside(&self) -> Vec<(PathBuf, fs::Metadata)> {
+        let paths = self.names().into_iter().filter(|name| name.is_aside()).map(|name| self.path(name));
+        paths.filter_map(|path| fs::symlink_metadata(&path).ok().map(|metadata| (path, metadata))).collect()
+    }
+
+    /// The files that are set aside, at a node whose tables take `table_bytes`. Warns if they leave no room and
+    /// `may_warn` is set.
+    pub(super) fn measure_set_aside(&self, table_bytes: u64, may_warn: bool) -> SetAside {
+        let sizes: Vec<u64> = self.aside().iter().map(|(_, metadata)| metadata.len()).collect();
+        let (files, bytes) = (sizes.len() as u32, sizes.iter().sum());
+        let doubt =
+            (files > 0).then(|| Space::of(self.folder()).doubt_beside(bytes, table_bytes, self.memory_bytes_max));
+        let doubt = doubt.flatten();
+        if let Some(doubt) = doubt.as_ref().filter(|_| may_warn) {
+            warn!(
+                "[cluster] keep: files that {} has set aside take {}, and leave no room for the next stop: {doubt}. Move \
+                 them away, or delete them: jumpgate delete-set-aside, at this node",
+                self.node,
+                HumanBytes(bytes)
+            );
+        }
+        SetAside { files, bytes, leave_no_room: doubt.is_some() }
+    }
+
+    /// Deletes the files that are set aside, for an operator, or only names them.
+    pub(super) fn delete_set_aside(&self, dry_run: bool) -> Result<AdminReport, Error> {
+        let mut steps = Vec::new();
+        for (path, metadata) in self.aside() {
+            let age = metadata.modified().ok().and_then(|at| at.elapsed().ok()).unwrap_or_default();
+            let age = humantime::format_duration(Duration::from_secs(age.as_secs()));
+            let file = format!("{} ({}, written {age} ago)", path.display(), HumanBytes(metadata.len()));
+            if !dry_run {
+                fs::remove_file(&path).map_err(|error| Error::Conflict(format!("{file} can't be deleted: {error}")))?;
+                info!("{file} is deleted by order of an operator");
+            }
+            steps.push(format!("{} deletes {file}; data that only this file has is lost", self.node));
+        }
+        if steps.is_empty() {
+            steps.push(format!("{} has set no file aside: there is nothing to do", self.node));
+        }
+        Ok(AdminReport { steps, recovered: None })
+    }
+
     // ---- the end -----------------------------------------------------------------------------------------------
+
+    /// Whether a file of `bytes` can be written. Logs why not.
+    pub(super) fn has_room(&self, bytes: u64) -> bool {
+        let reserved = self.create_part().and_then(|file| keep_space::reserve(&file, self.folder(), bytes));
+        let _ = fs::remove_file(self.part());
+        let refusal = reserved.err();
+        refusal.iter().for_each(|error| error!("[cluster] keep: {} can't be written: {error}", self.file.display()));
+        refusal.is_none()
+    }
 
     /// Writes `offer` and the copies of the ended `engine`. Returns whether the file is complete.
     pub(super) fn write(&self, engine: &Engine, offer: &Offer) -> bool {
@@ -275,7 +290,7 @@ impl Keeper {
         // Reserve first: if the data doesn't fit, no copy has been freed yet.
         keep_space::reserve(&file, self.folder(), engine.kept_bytes())?;
         let out = BufWriter::with_capacity(BUFFER_BYTES, file);
-        let mut writer = Writer::begin(out, &self.cluster, offer, unix_ms())?;
+        let mut writer = Writer::begin_at(engine.level(), out, &self.cluster, offer, unix_ms())?;
         let mut keys = 0;
         for partition in (0..offer.copies.len()).map(|number| PartitionId(number as u16)) {
             // Each copy is freed once it is written, so a file on tmpfs can reuse its memory.
@@ -290,10 +305,44 @@ impl Keeper {
         file.set_len(bytes)?;
         // Slow on a disk, immediate on tmpfs.
         file.sync_all()?;
+        self.make_way(FileName::Kept)?;
         fs::rename(self.part(), &self.file)?;
-        let _ = fs::remove_file(self.used());
         File::open(self.folder())?.sync_all()?;
         Ok((keys, bytes))
+    }
+}
+
+/// A folder that is being loaded into the shards.
+struct Loading<'a> {
+    keeper: &'a Keeper,
+    engine: &'a Engine,
+}
+
+impl Storage for Loading<'_> {
+    fn names(&self) -> Vec<FileName> {
+        self.keeper.names()
+    }
+
+    fn open(&self, name: FileName) -> Result<Box<dyn Read>, KeptError> {
+        let file = File::open(self.keeper.path(name))?;
+        let metadata = file.metadata()?;
+        // Kubernetes lets the group of a volume write to its files.
+        let is_own_group = metadata.gid() == rustix::process::getegid().as_raw();
+        let others = if is_own_group { 0o002 } else { 0o022 };
+        if metadata.uid() != rustix::process::geteuid().as_raw() || metadata.mode() & others != 0 {
+            let why =
+                "another user may have written it: it has to belong to the user that runs this node, with mode 600";
+            return Err(KeptError::Io(io::Error::other(why)));
+        }
+        Ok(Box::new(BufReader::with_capacity(BUFFER_BYTES, file)))
+    }
+
+    fn give(&mut self, partition: PartitionId, copy: KeptCopy) {
+        self.engine.give_kept(partition, copy);
+    }
+
+    fn drop_given(&mut self) {
+        self.engine.drop_given();
     }
 }
 

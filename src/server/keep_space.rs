@@ -30,6 +30,15 @@ impl Space {
         Self { free: Some(free), memory: memory_number("memory.max").filter(|_| lies_in_memory) }
     }
 
+    /// Why the next file may not fit beside older ones that take `taken`: tables of `bytes` don't fit, or full tables of
+    /// `bytes_max` would fit only without those files.
+    pub(super) fn doubt_beside(self, taken: u64, bytes: u64, bytes_max: u64) -> Option<String> {
+        let with = Self { memory: self.memory.map(|memory| memory.saturating_sub(taken)), ..self };
+        let without = Self { free: self.free.map(|free| free.saturating_add(taken)), ..self };
+        let is_to_blame = with.doubt(bytes).is_some() || without.doubt(bytes_max).is_none();
+        with.doubt(bytes_max.max(bytes)).filter(|_| is_to_blame)
+    }
+
     /// Why `bytes` may not fit; `None` if they do.
     pub(super) fn doubt(self, bytes: u64) -> Option<String> {
         let full = HumanBytes(bytes);
@@ -81,6 +90,18 @@ fn memory_number(name: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn older_files_are_blamed_if_they_take_the_room() {
+        let gib = 1 << 30;
+        let is_blamed =
+            |free, memory, bytes| Space { free: Some(free), memory }.doubt_beside(gib, bytes, 2 * gib).is_some();
+        assert!(!is_blamed(2 * gib, None, gib));
+        assert!(is_blamed(gib, None, gib / 2), "full tables would fit without them");
+        assert!(!is_blamed(gib / 2, None, gib / 4), "the folder is too small for full tables anyway");
+        assert!(is_blamed(gib / 2, None, gib), "the present tables don't fit");
+        assert!(is_blamed(8 * gib, Some(5 * gib), gib), "they count against the memory of the process");
+    }
 
     #[test]
     fn what_may_not_fit_is_said_with_its_reason() {

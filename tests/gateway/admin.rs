@@ -38,6 +38,7 @@ async fn each_route_is_an_action() {
         ("unsafe-recover", "", AdminAction::UnsafeRecover),
         ("accept-loss", "", AdminAction::AcceptLoss),
         ("finish-upgrade", "", AdminAction::FinishUpgrade),
+        ("delete-set-aside", "", AdminAction::DeleteSetAside),
     ];
     for (path, body, action) in cases {
         let header = if body.is_empty() { String::new() } else { format!("\r\n{JSON}; charset=utf-8") };

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use super::processes::{Cluster, Scratch, contents, until};
+use super::processes::{Cluster, Scratch, contents, program, until};
 use super::traffic::during_traffic;
 
 /// What else happens to one node.
@@ -126,4 +126,67 @@ fn a_restart_of_one_node_keeps_nothing_and_one_that_can_t_write_says_so_at_once(
     cluster.spawn(1);
     cluster.wait_until_whole();
     cluster.expect(&[1], &stored);
+}
+
+/// Runs a command at the gateway of `node`, and returns its output.
+fn command(cluster: &Cluster, node: usize, arguments: &[&str]) -> String {
+    let ran = program(arguments).args(["--url", &cluster.config.nodes[node].advertise]).output().expect("it starts");
+    assert!(ran.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&ran.stderr));
+    String::from_utf8(ran.stdout).expect("text")
+}
+
+#[test]
+fn a_folder_that_is_removed_while_the_cluster_runs_is_made_again() {
+    let (mut cluster, scratch) = keeping(3);
+    let stored = contents("kept/", 100);
+    cluster.put_all(&[0, 1, 2], &stored);
+    (1..=3).for_each(|node| fs::remove_dir(scratch.file(&format!("n{node}"))).expect("it is empty"));
+    stop_all(&mut cluster);
+    (0..3).for_each(|node| cluster.spawn(node));
+    cluster.wait_until_whole();
+    cluster.expect(&[0, 1, 2], &stored);
+    assert!(cluster.process(0).log().contains("continues with data that is"), "the age of the file is logged");
+}
+
+#[test]
+fn every_node_says_for_whose_files_the_cluster_waits_and_only_an_operator_deletes_a_file() {
+    let (mut cluster, scratch) = keeping(3);
+    cluster.put_all(&[0, 1, 2], &contents("kept/", 100));
+    stop_all(&mut cluster);
+    // The first node's file is the only one, and belongs to a cluster of another name.
+    (1..3).for_each(|node| fs::remove_file(file(&scratch, node)).expect("it was written"));
+    let kept = fs::read(file(&scratch, 0)).expect("it was written");
+    cluster.set_views(|_, config| "another".clone_into(&mut config.cluster.name));
+    (0..3).for_each(|node| cluster.spawn(node));
+    let advice = "jumpgate init --force --without n1";
+    for node in 0..3 {
+        let answer = || cluster.http(node).ask("GET /readyz", b"").ok().filter(|answer| answer.status == 503);
+        until("/readyz says why", || answer().filter(|it| String::from_utf8_lossy(&it.body).contains(advice)));
+        assert!(command(&cluster, node, &["status"]).contains(advice));
+    }
+    let status = cluster.status(0);
+    let follower = status.nodes.iter().position(|node| Some(&node.name) != status.leader.as_ref()).expect("two follow");
+    let report = command(&cluster, follower, &["init", "--force", "--without", "n1", "--yes"]);
+    assert!(report.contains("the files of n1 are not used, and are set aside"), "{report}");
+    cluster.wait_until_whole();
+    let is_shown = |node| command(&cluster, node, &["status"]).contains("n1 has set 1 kept file(s) aside");
+    until("another node shows the file", || is_shown(2).then_some(()));
+    let aside = file(&scratch, 0).with_extension("kept.aside.1");
+    assert!(command(&cluster, 0, &["delete-set-aside", "--dry-run"]).contains("n1.kept.aside.1"));
+    assert_eq!(fs::read(&aside).expect("it is there"), kept);
+    command(&cluster, 0, &["delete-set-aside", "--yes"]);
+    assert!(!fs::exists(&aside).expect("the folder is there"));
+    until("no node shows the file", || (!is_shown(0) && !is_shown(2)).then_some(()));
+}
+
+#[test]
+fn the_last_node_of_a_stopped_majority_founds_the_next_cluster_with_it() {
+    let (mut cluster, _scratch) = keeping(3);
+    let stored = contents("kept/", 100);
+    cluster.put_all(&[0, 1, 2], &stored);
+    (0..2).for_each(|node| cluster.process(node).signal("TERM"));
+    assert!((0..2).all(|node| cluster.wait(node).success()));
+    (0..2).for_each(|node| cluster.spawn(node));
+    cluster.wait_until_whole();
+    cluster.expect(&[0, 1, 2], &stored);
 }

@@ -5,7 +5,7 @@ mod requests;
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, TryLockError};
 use std::task::Waker;
 use std::time::Duration;
 
@@ -18,12 +18,12 @@ use tokio_util::sync::CancellationToken;
 use super::clock::Clock;
 use super::pulse::{ControlCounts, ControlInput};
 use super::transport::StreamTransport;
-use crate::api::{Error, FeedPart, Request, Response};
+use crate::api::{AdminReport, Error, FeedPart, KeptStatus, Request, Response};
 use crate::base::{InSyncChange, Instant, NodeId, Options, PartitionId, RequestId, ShardId, Slot};
 use crate::codec::{CodecError, Envelope, Frame, frame};
 use crate::keep::Offer;
 use crate::node::message::{NodeMessage, PeerMessage};
-use crate::node::{ControlEvent, Destination, Load, ShardCore, ShardOutput, Submitted, View};
+use crate::node::{ControlEvent, Destination, HostAction, Load, ShardCore, ShardOutput, Submitted, View};
 use crate::replica::KeptCopy;
 use crate::service::{Answer, Completion, FeedItem, FeedSender};
 use crate::telemetry::metrics::Rejections;
@@ -37,6 +37,18 @@ const UNLEASED_FOR_MAX: Duration = Duration::from_secs(2);
 
 /// Receives the core's events for operators.
 pub type EventSink = Arc<dyn Fn(&ControlEvent, &Options) + Send + Sync>;
+
+/// The process around a node.
+pub trait Host: Send + Sync {
+    /// Carries out an order of the control core. The pulse waits meanwhile, so slow work goes to another thread.
+    fn carry_out(&self, action: HostAction);
+
+    /// Deletes the kept files that are set aside, or only names them. It may block.
+    ///
+    /// # Errors
+    /// If the node has no folder, or a file can't be deleted.
+    fn delete_set_aside(&self, dry_run: bool) -> Result<AdminReport, Error>;
+}
 
 /// One node's shards, shared by all threads.
 pub struct Engine {
@@ -63,6 +75,9 @@ pub struct Engine {
     /// Stream messages that reached no core.
     rejections: Rejections,
     events: EventSink,
+    host: OnceLock<Arc<dyn Host>>,
+    /// What the control core last knew about kept data.
+    kept: ArcSwap<KeptStatus>,
 }
 
 /// What remains to be done after the shard's lock is released.
@@ -106,6 +121,8 @@ impl Engine {
             in_sync_changes: AtomicU64::new(0),
             rejections: Rejections::default(),
             events,
+            host: OnceLock::new(),
+            kept: ArcSwap::default(),
             clock,
             options,
         })
@@ -611,6 +628,26 @@ fn hand_over(core: &mut ShardCore, now: Instant, from: NodeId, message: PeerMess
 // Copies that outlive the process: taken out of the shards at its end, given to them at its start.
 
 impl Engine {
+    /// Sets the process that takes the control core's orders. Only the first call counts.
+    pub fn set_host(&self, host: Arc<dyn Host>) {
+        let _ = self.host.set(host);
+    }
+
+    /// Gives the control core an input, unless its thread has ended.
+    pub async fn submit_control(&self, input: ControlInput) {
+        let _ = self.control.send(input).await;
+    }
+
+    pub(super) fn handle_action(&self, action: HostAction) {
+        if let Some(host) = self.host.get() {
+            host.carry_out(action);
+        }
+    }
+
+    pub(super) fn handle_kept_status(&self, status: KeptStatus) {
+        self.kept.store(Arc::new(status));
+    }
+
     /// Gives a kept copy to its shard, before there is a cluster.
     pub fn give_kept(&self, partition: PartitionId, copy: KeptCopy) {
         self.with_shard(self.shard_with(partition), |state, _| state.shard.give_kept(partition, copy));

@@ -34,6 +34,6 @@ mod pulse;
 mod transport;
 
 pub use clock::Clock;
-pub use engine::{Engine, EventSink};
+pub use engine::{Engine, EventSink, Host};
 pub use pulse::{ControlCounts, ControlInput, PulseThread};
 pub use transport::{PulseTransport, StreamTransport};

@@ -15,8 +15,8 @@ use super::transport::PulseTransport;
 use crate::api::{AdminReport, AdminRequest, ClusterStatus, Error};
 use crate::base::{InSyncChange, Instant, Term, limits};
 use crate::codec::{Envelope, Keyring};
-use crate::keep::Offer;
-use crate::node::message::{ControlMessage, PeerMessage};
+use crate::keep::{Folder, Offer};
+use crate::node::message::{ControlMessage, PeerMessage, SetAside};
 use crate::node::{ControlCore, ControlOutput};
 
 /// The size of the control core's inbox. An input takes microseconds, so a full inbox means that the thread hangs.
@@ -48,6 +48,12 @@ pub enum ControlInput {
     End(oneshot::Sender<Option<Offer>>),
     /// The node stops.
     Stop,
+    /// The process was told to stop.
+    Signal,
+    /// What the process has found in its folder, after the core has asked for that.
+    Folder(Box<Folder>),
+    /// The files that are set aside.
+    SetAside(SetAside),
 }
 
 /// The control core's counters.
@@ -155,6 +161,7 @@ impl<L: PulseTransport> Pulse<L> {
             if now >= load_at {
                 load_at = now + LOAD_EVERY;
                 self.core.handle_load(now, self.engine.load());
+                self.engine.handle_kept_status(self.core.kept_status(now));
                 self.carry();
             }
             let due = self.core.poll_timeout().min(load_at);
@@ -223,6 +230,9 @@ impl<L: PulseTransport> Pulse<L> {
                 self.carry();
                 let _ = reply.send(offer);
             }
+            ControlInput::Signal => self.core.handle_signal(now),
+            ControlInput::Folder(folder) => self.core.handle_folder(now, *folder),
+            ControlInput::SetAside(set_aside) => self.core.handle_set_aside(set_aside),
             ControlInput::Stop => {}
         }
     }
@@ -238,6 +248,9 @@ impl<L: PulseTransport> Pulse<L> {
 
     /// Passes on the core's outputs.
     fn carry(&mut self) {
+        while let Some(action) = self.core.poll_action() {
+            self.engine.handle_action(action);
+        }
         while let Some(output) = self.core.poll_output() {
             match output {
                 ControlOutput::Datagram { to, bytes } => self.link.send(to, &bytes),

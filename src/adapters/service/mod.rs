@@ -16,8 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::api::{
-    AdminReport, AdminRequest, ClusterStatus, Error, FeedCursor, FeedPart, Key, LastCopies, Location, PartitionMap,
-    Request, SlotMap, Value,
+    AdminReport, AdminRequest, ClusterStatus, Error, FeedCursor, FeedPart, KeptStatus, Key, LastCopies, Location,
+    PartitionMap, Request, SlotMap, Value,
 };
 use crate::base::{FollowerMode, KeyHash, Level};
 
@@ -55,6 +55,11 @@ pub trait Core: Send + Sync + 'static {
 
     /// The cluster as this node sees it.
     fn status(&self) -> BoxFuture<'_, ClusterStatus>;
+
+    /// What a founding waits for, and the kept files that are set aside. Cheap.
+    fn kept(&self) -> KeptStatus {
+        KeptStatus::default()
+    }
 
     /// The copies of each partition, as this node knows them.
     fn partition_map(&self) -> PartitionMap {

@@ -65,6 +65,32 @@ rules! {
     LongestKeptCopyCounts,
     /// Kept data counts again after it was used.
     KeptDataCountsOnce,
+    /// Kept files count as complete although another cluster has run since.
+    LaterClustersSupersede,
+    /// Partitions count as complete although newer decisions may be missing.
+    UncertainPlansAreLossy,
+    /// A kept file is deleted although the cluster didn't continue with it.
+    UnusedFilesAreSetAside,
+    /// A kept file is deleted before enough nodes have its data.
+    UsedFilesAwaitCopies,
+    /// A cluster is founded without a silent founder, which may have the only kept file.
+    SilentFoundersAreAwaited,
+    /// Kept data is given up without an operator.
+    OnlyOperatorsGiveUpData,
+    /// A node with a kept file founds a cluster with a release that can't continue with it.
+    FoundersCanResume,
+    /// A founder that is told to stop goes on with the founding, and ends without keeping its data.
+    StoppedFoundersKeepData,
+    /// A kept file doesn't name the complete copies of the reserve.
+    KeptReserveCounts,
+    /// A node stays in a cluster whose majority has ended and kept its data.
+    StragglersStartOver,
+    /// A stopping node waits for copies that no node makes, although it could keep its data.
+    StopsEndWithoutCopying,
+    /// A node that was removed is a member again after all nodes were stopped.
+    RemovedNodesStayOutside,
+    /// A start with kept data finishes an upgrade.
+    ResumingKeepsTheLevel,
     /// Conditional writes are refused without a lease.
     RefusalsNeedLease,
     /// A lease counts from the arrival of its grant, not from the request.

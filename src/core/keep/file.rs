@@ -3,11 +3,12 @@
 //! | bytes | content |
 //! |---|---|
 //! | 8 | `jgkept` and a line break, which shows if the file was transferred as text |
-//! | 4 | the version of the format, [`FORMAT`] |
+//! | 4 | the version of the format: [`FORMAT`], or from level 3 on [`FORMAT_WITH_LEVEL`] |
 //! | … | blocks: 4 bytes for the length, a CRC-32 of the block's number and payload in 4 bytes, the payload |
 //!
-//! A payload is a `Block` in bincode. The first one is the head. Each copy follows with its records, and the last block
-//! is an end mark, without which the file is incomplete. Integers outside of payloads are little-endian.
+//! A payload is a `Block` in bincode. The first one is the head, and in format 2 the next one has the level. Each copy
+//! follows with its records, and the last block is an end mark, without which the file is incomplete. Integers outside
+//! of payloads are little-endian.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::time::Duration;
@@ -17,13 +18,15 @@ use thiserror::Error;
 
 use super::Offer;
 use crate::base::limits::FRAME_BYTES_MAX;
-use crate::base::{Instant, PartitionId, Position, Version};
+use crate::base::{Instant, Level, PartitionId, Position, Version};
 use crate::codec;
 use crate::replica::{KeptCopy, ScannedRecord};
 use crate::store::Aged;
 
-/// The version of the format.
+/// The version of the format up to level 2. Release 0.2.0 reads it, so a cluster can go back to that release.
 pub const FORMAT: u32 = 1;
+/// The version of the format from level 3 on.
+pub const FORMAT_WITH_LEVEL: u32 = 2;
 const MAGIC: [u8; 8] = *b"jgkept\r\n";
 /// The size of the records in a block, except for the last one.
 const BLOCK_BYTES: usize = 1 << 20;
@@ -36,6 +39,7 @@ enum Block {
     Copy { partition: PartitionId, last: Position, version_max: Version, recent: Vec<Aged> },
     Records(Vec<ScannedRecord>),
     End,
+    Level(Level),
 }
 
 /// Why a file can't be used.
@@ -51,7 +55,7 @@ pub enum KeptError {
     #[error("it was not written by jumpgate")]
     Foreign,
     /// Another release wrote it.
-    #[error("it has format {0}, and this program reads {FORMAT}")]
+    #[error("it has format {0}, and this program reads {FORMAT} and {FORMAT_WITH_LEVEL}")]
     OtherFormat(u32),
     /// It belongs to a cluster with another name.
     #[error("it belongs to the cluster {0:?}")]
@@ -78,11 +82,23 @@ impl<W: Write> Writer<W> {
     ///
     /// # Errors
     /// If writing to `out` fails. The same holds for the other functions.
-    pub fn begin(mut out: W, name: &str, offer: &Offer, unix_ms: u64) -> io::Result<Self> {
+    pub fn begin(out: W, name: &str, offer: &Offer, unix_ms: u64) -> io::Result<Self> {
+        Self::begin_at(Level::SECOND, out, name, offer, unix_ms)
+    }
+
+    /// Like [`Writer::begin`], for a cluster of `level`.
+    ///
+    /// # Errors
+    /// As for [`Writer::begin`].
+    pub fn begin_at(level: Level, mut out: W, name: &str, offer: &Offer, unix_ms: u64) -> io::Result<Self> {
+        let format = if level > Level::SECOND { FORMAT_WITH_LEVEL } else { FORMAT };
         out.write_all(&MAGIC)?;
-        out.write_all(&FORMAT.to_le_bytes())?;
+        out.write_all(&format.to_le_bytes())?;
         let mut writer = Self { out, number: 0, buffer: Vec::new() };
         writer.write(&Block::Head { name: name.to_owned(), unix_ms, offer: Box::new(offer.clone()) })?;
+        if format == FORMAT_WITH_LEVEL {
+            writer.write(&Block::Level(level))?;
+        }
         Ok(writer)
     }
 
@@ -135,6 +151,7 @@ pub struct Reader<R> {
     buffer: Vec<u8>,
     offer: Offer,
     unix_ms: u64,
+    level: Level,
     /// The head of the next copy. It was read to find the end of the copy before it.
     next: Option<(PartitionId, KeptCopy, Vec<Aged>)>,
 }
@@ -151,11 +168,12 @@ impl<R: Read> Reader<R> {
             return Err(KeptError::Foreign);
         }
         source.read_exact(&mut format)?;
-        if u32::from_le_bytes(format) != FORMAT {
-            return Err(KeptError::OtherFormat(u32::from_le_bytes(format)));
+        let format = u32::from_le_bytes(format);
+        if format != FORMAT && format != FORMAT_WITH_LEVEL {
+            return Err(KeptError::OtherFormat(format));
         }
-        let mut reader =
-            Self { source, number: 0, buffer: Vec::new(), offer: Offer::default(), unix_ms: 0, next: None };
+        let (offer, level) = (Offer::default(), Level::SECOND);
+        let mut reader = Self { source, number: 0, buffer: Vec::new(), offer, unix_ms: 0, level, next: None };
         match reader.read()? {
             Block::Head { name: other, .. } if other != name => return Err(KeptError::OtherCluster(other)),
             Block::Head { unix_ms, offer, .. } if offer.is_sound() => {
@@ -163,8 +181,18 @@ impl<R: Read> Reader<R> {
             }
             _ => return Err(KeptError::Damaged("its first part is wrong")),
         }
+        if format == FORMAT_WITH_LEVEL {
+            let Block::Level(level) = reader.read()? else { return Err(KeptError::Damaged("its level is missing")) };
+            reader.level = level;
+        }
         reader.open_next()?;
         Ok(reader)
+    }
+
+    /// The level at which a cluster continues with this file. No cluster can continue at level 1.
+    #[must_use]
+    pub const fn level(&self) -> Level {
+        self.level
     }
 
     /// What the node knew about its cluster.

@@ -2,21 +2,30 @@
 //!
 //! ```text
 //! all nodes are told to stop ─▶ they ack nothing more ─▶ Offer and copies ─▶ a file
-//! all are started again      ─▶ a file ─▶ Offer ─▶ the leader has all offers ─▶ Plan ─▶ the cluster continues
+//! all are started again      ─▶ a file ─▶ Report ─▶ the leader has all reports ─▶ Plan ─▶ the cluster continues
 //! ```
+//!
+//! Three rules hold:
+//!
+//! 1. A file is deleted only when its data, or what became of it, is on `min_copies` nodes. Any other file is set aside.
+//! 2. No cluster is founded with less than the files hold, unless an operator was told the cost and has agreed.
+//! 3. What a report calls complete is complete.
 //!
 //! | file | has |
 //! |---|---|
-//! | `offer` | [`Offer`]: what a node knew about its cluster when it ended, and which copies it has; [`Word`] |
-//! | `plan` | [`Plan`]: which copies count, by the nodes' logs and not by clocks |
+//! | `offer` | [`Offer`]: what a node knew about its cluster when it ended, and which copies it has; [`Word`], [`Report`] |
+//! | `plan` | [`Plan`]: which copies count, by the nodes' logs; [`Choice`]: which cluster's files count |
 //! | `file` | [`Writer`] and [`Reader`]: the format |
+//! | `folder` | [`FileName`], [`Folder`]: a node's files, and which of them a start reads |
 //!
-//! `server` decides where files are and when they are deleted. `node` decides about a plan.
+//! `node` decides about a plan, and when a file is written, renamed or deleted. `server` and `sim` carry that out.
 
 mod file;
+mod folder;
 mod offer;
 mod plan;
 
-pub use file::{FORMAT, KeptError, Reader, Writer};
-pub use offer::{Holders, Offer, Word};
-pub use plan::Plan;
+pub use file::{FORMAT, FORMAT_WITH_LEVEL, KeptError, Reader, Writer};
+pub use folder::{FileName, Folder, Storage};
+pub use offer::{Holders, Offer, Report, Word};
+pub use plan::{Choice, Plan};

@@ -6,16 +6,17 @@
 //! 2. A partition continues with the copies that were in sync by that offer, because they have every acknowledged
 //!    write. Those with the longest history are equal. The others are filled again, and take over if these fail
 //!    meanwhile.
-//! 3. Without such a copy, the partition continues with an incomplete one and may lack writes. Without any copy it is
+//! 3. Without such a copy, the partition continues with the best other one and may lack writes. Without any copy it is
 //!    lost.
+//! 4. Without that majority, or if another cluster has run since, every partition may lack writes.
 //!
-//! Offers of other clusters and of earlier generations don't count.
+//! Offers of other clusters and of earlier generations don't count. A clock can only make a plan uncertain.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Holders, Offer, Word};
-use crate::base::rule::{Rule, holds, requires};
-use crate::base::{ClusterId, KeyHash, NodeId, PartitionId, Position, Slot, SlotSet};
+use super::{Holders, Offer, Report, Word};
+use crate::base::rule::{Rule, forbids, holds, requires};
+use crate::base::{ClusterId, KeyHash, Level, NodeId, PartitionId, Position, Slot, SlotSet};
 
 /// The plan for all partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,7 +29,7 @@ pub struct Plan {
     pub complete: Vec<SlotSet>,
     /// Partitions that may lack acknowledged writes.
     pub lossy: Vec<PartitionId>,
-    /// Partitions without a copy.
+    /// Partitions without a copy, except those that had none before the stop.
     pub lost: Vec<PartitionId>,
     /// Slots of the former cluster whose kept data is missing or can't be used.
     pub missing: SlotSet,
@@ -36,37 +37,101 @@ pub struct Plan {
     pub is_certain: bool,
 }
 
+/// The cluster whose files count, and its plan.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Choice {
+    /// The plan.
+    pub plan: Plan,
+    /// The level at which the cluster continues.
+    pub level: Level,
+    /// The Unix time of its newest file; 0 if it is unknown.
+    pub unix_ms: u64,
+    /// The configured slots that didn't belong to it.
+    pub outside: SlotSet,
+    /// Whether another cluster may have acknowledged writes after this one had stopped.
+    pub is_superseded: bool,
+    /// The slots with files of other clusters.
+    pub others: SlotSet,
+}
+
 /// The offers of all processes.
 type Offers<'a> = BTreeMap<NodeId, &'a Offer>;
 
-impl Plan {
-    /// The plan for these reports of processes without a cluster; `None` if none of them has kept anything.
+impl Choice {
+    /// The choice for these reports, without the files of the slots `given_up`; `None` if no other node has a file.
     #[must_use]
-    pub fn of(words: &BTreeMap<NodeId, Word>) -> Option<Self> {
+    pub fn of(reports: &BTreeMap<NodeId, Report>, given_up: SlotSet) -> Option<Self> {
         let mut clusters: BTreeMap<ClusterId, Offers<'_>> = BTreeMap::new();
         let mut unusable = SlotSet::EMPTY;
-        for (node, word) in words {
-            match word {
+        for (node, report) in reports.iter().filter(|(node, _)| !given_up.contains(node.slot)) {
+            match &report.word {
                 Word::Nothing => {}
                 Word::Unusable => _ = unusable.insert(node.slot),
                 Word::Offer(offer) => _ = clusters.entry(offer.cluster).or_default().insert(*node, offer),
             }
         }
-        let plans: Vec<Self> = clusters.values().map(|offers| Self::of_cluster(offers)).collect();
-        let certain = plans.iter().filter(|plan| plan.is_certain).count();
-        // If several clusters are complete, only an operator can choose.
-        let best = plans.into_iter().max_by_key(|plan| (plan.is_certain, std::cmp::Reverse(plan.missing.len())));
-        match best {
-            None if unusable.is_empty() => None,
-            None => Some(Self { missing: unusable, ..Self::default() }),
-            Some(plan) => Some(Self { is_certain: certain == 1, ..plan }),
+        let is_used = |cluster: &ClusterId| reports.values().any(|report| report.superseded.contains(cluster));
+        let mut choices: Vec<(Self, bool)> = Vec::new();
+        for (cluster, offers) in &clusters {
+            let mut choice = Self::of_cluster(*cluster, offers, reports);
+            let is_complete = choice.plan.is_certain && !is_used(cluster);
+            choice.is_superseded = forbids(Rule::LaterClustersSupersede, choice.is_superseded || is_used(cluster));
+            choice.plan.is_certain &= !choice.is_superseded;
+            choice.others = clusters.values().flat_map(Offers::keys).map(|node| node.slot).collect();
+            choice.others = choice.others.difference(offers.keys().map(|node| node.slot).collect());
+            choices.push((choice, is_complete));
         }
+        // If several clusters are complete, only an operator can choose.
+        let is_ambiguous = choices.iter().filter(|(_, is_complete)| *is_complete).count() > 1;
+        let rank = |Self { plan, unix_ms, .. }: &Self| {
+            (plan.is_certain, plan.lost.is_empty(), *unix_ms, std::cmp::Reverse(plan.missing.len()))
+        };
+        let Some(mut best) = choices.into_iter().map(|(choice, _)| choice).max_by_key(rank) else {
+            let plan = Plan { missing: unusable, ..Plan::default() };
+            return (!unusable.is_empty()).then(|| Self { plan, ..Self::default() });
+        };
+        best.plan.is_certain &= !is_ambiguous;
+        if forbids(Rule::UncertainPlansAreLossy, !best.plan.is_certain) {
+            let continued = (0..).zip(&best.plan.in_sync).filter(|(_, slots)| !slots.is_empty());
+            best.plan.lossy = continued.map(|(number, _)| PartitionId(number)).collect();
+        }
+        Some(best)
+    }
+
+    /// The choice of `cluster`, which has made `offers`. All `reports` say whether another cluster stopped later.
+    fn of_cluster(cluster: ClusterId, offers: &Offers<'_>, reports: &BTreeMap<NodeId, Report>) -> Self {
+        let own = || offers.keys().filter_map(|node| reports.get(node));
+        let unix_ms = own().map(|report| report.unix_ms).max().unwrap_or_default();
+        let is_later =
+            |report: &Report| report.unix_ms > unix_ms && report.offer().is_some_and(|offer| offer.cluster != cluster);
+        Self {
+            plan: Plan::of_cluster(offers),
+            level: own().map(|report| report.level).max().unwrap_or_default(),
+            unix_ms,
+            outside: offers.values().max_by_key(|offer| offer.age()).map_or(SlotSet::EMPTY, |offer| offer.outside()),
+            is_superseded: unix_ms > 0 && reports.values().any(is_later),
+            others: SlotSet::EMPTY,
+        }
+    }
+}
+
+impl Plan {
+    /// The plan for these words of processes without a cluster; `None` if none of them has kept anything.
+    #[must_use]
+    pub fn of(words: &BTreeMap<NodeId, Word>) -> Option<Self> {
+        let reports = words.iter().map(|(node, word)| (*node, Report::from(word.clone()))).collect();
+        Choice::of(&reports, SlotSet::EMPTY).map(|choice| choice.plan)
     }
 
     /// The number of complete partitions.
     #[must_use]
     pub fn clean(&self) -> u32 {
-        (self.in_sync.len() - self.lossy.len() - self.lost.len()) as u32
+        (self.in_sync.len() - self.lossy.len() - self.without_copy().count()) as u32
+    }
+
+    /// All partitions without a copy, also those that had none before the stop.
+    pub fn without_copy(&self) -> impl Iterator<Item = PartitionId> {
+        (0..).zip(&self.in_sync).filter(|(_, slots)| slots.is_empty()).map(|(number, _)| PartitionId(number))
     }
 
     /// Whether no acknowledged write can be missing.
@@ -103,13 +168,28 @@ impl Plan {
                 let (now, offer) = current.get(&slot).filter(|(_, offer)| registered.contains(&offer.life))?;
                 Some((offer.copies.get(index).copied().flatten()?, *now))
             };
-            plan.add(PartitionId(index as u16), *holders, copy);
+            // A process that had ended and was replaced before the stop may have left the only copy.
+            let any = || {
+                let held = |(now, offer): &(Slot, &Offer)| {
+                    let was_in_sync = offer.holders.get(index)?.in_sync.contains(offer.life.slot);
+                    Some((was_in_sync, offer.copies.get(index).copied().flatten()?, *now))
+                };
+                current.values().filter_map(held).max().map(|(_, _, slot)| slot)
+            };
+            plan.add(PartitionId(index as u16), *holders, copy, any);
         }
         plan
     }
 
     /// Adds one partition. `copy` returns the last effect in the copy of a former slot, and that node's present slot.
-    fn add(&mut self, partition: PartitionId, holders: Holders, copy: impl Fn(Slot) -> Option<(Position, Slot)>) {
+    /// `any` returns the slot with the best copy in any file.
+    fn add(
+        &mut self,
+        partition: PartitionId,
+        holders: Holders,
+        copy: impl Fn(Slot) -> Option<(Position, Slot)>,
+        any: impl Fn() -> Option<Slot>,
+    ) {
         let Holders { in_sync, learners, counting } = holders;
         let copies = |slots: SlotSet| slots.iter().filter_map(&copy).collect::<Vec<_>>();
         let whole = copies(in_sync);
@@ -117,14 +197,15 @@ impl Plan {
         let is_equal = |last: Position| requires(Rule::LongestKeptCopyCounts, Some(last) == longest);
         let mut go_on: SlotSet = whole.iter().filter(|(last, _)| is_equal(*last)).map(|(_, slot)| *slot).collect();
         let complete = whole.iter().map(|(_, slot)| *slot).collect::<SlotSet>().difference(go_on);
-        // Partitions that were lost before don't count as a new loss.
-        if go_on.is_empty() && !in_sync.union(learners).union(counting).is_empty() {
+        if go_on.is_empty() {
             let best = |slots: SlotSet| copies(slots).into_iter().max().map(|(_, slot)| slot);
-            match best(counting).or_else(|| best(learners)) {
+            match best(counting).or_else(|| best(learners)).or_else(any) {
                 Some(slot) => {
                     go_on.insert(slot);
                     self.lossy.push(partition);
                 }
+                // Partitions that were lost before don't count as a new loss.
+                None if in_sync.union(learners).union(counting).is_empty() => {}
                 None => self.lost.push(partition),
             }
         }
@@ -243,6 +324,39 @@ mod tests {
         };
         assert!(!plan(vec![alone(0), alone(1)]).is_certain);
         assert!(plan(vec![alone(0)]).is_certain);
+    }
+
+    #[test]
+    fn a_partition_that_was_lost_before_is_not_clean() {
+        let lost = |slot| {
+            let mut offer = offer(slot, 9, [None, Some(8)]);
+            offer.holders[0] = Holders::default();
+            offer
+        };
+        let found = plan(vec![lost(0), lost(1), lost(2)]);
+        assert!(found.costs_nothing(), "no operator can save it");
+        assert_eq!((found.clean(), found.without_copy().collect::<Vec<_>>()), (1, vec![PartitionId(0)]));
+        let replaced = Offer { life: now(0), ..offer(0, 3, [Some(4), None]) };
+        let found = plan(vec![replaced, lost(1), lost(2)]);
+        assert_eq!((found.in_sync[0], found.lossy), (set(&[0]), vec![PartitionId(0)]), "an earlier process has a copy");
+    }
+
+    #[test]
+    fn files_are_not_complete_if_another_cluster_has_run_since() {
+        let report = |offer, unix_ms| Report { unix_ms, ..Word::Offer(Box::new(offer)).into() };
+        let choice = |third: Report, given_up: &[u8]| {
+            let both = [0, 1].map(|slot| (now(slot), report(offer(slot, 9, [Some(4), Some(8)]), 1000)));
+            Choice::of(&both.into_iter().chain([(now(2), third)]).collect(), set(given_up)).expect("there are files")
+        };
+        let other = Offer { cluster: ClusterId(8), ..offer(2, 3, [None, Some(9)]) };
+        assert!(choice(report(other.clone(), 999), &[]).plan.costs_nothing(), "that file is older");
+        for third in [report(other, 1001), Report { superseded: vec![ClusterId(7)], ..Report::default() }] {
+            for given_up in [&[][..], &[2]] {
+                let found = choice(third.clone(), given_up);
+                assert!(found.is_superseded && !found.plan.costs_nothing(), "{found:?}");
+                assert_eq!((found.plan.clean(), found.plan.lossy.len()), (0, 2));
+            }
+        }
     }
 
     #[test]

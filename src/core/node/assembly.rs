@@ -7,14 +7,18 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::message::{NodeMessage, PeerMessage, PulseMessage};
-use super::{ControlCore, ControlEvent, ControlOutput, Load, ShardCore, ShardOutput, Submitted, View, event};
+use super::{
+    ControlCore, ControlEvent, ControlOutput, HostAction, Load, ShardCore, ShardOutput, Submitted, View, event,
+};
 use crate::api::{AdminReport, AdminRequest, Error, FeedCursor, FeedEvent, FeedPart, Key, Request, Response};
-use crate::base::{Instant, NodeId, Options, RequestId, ShardId, Slot};
+use crate::base::PartitionId;
 #[cfg(feature = "sim")]
-use crate::base::{PartitionId, Rng};
+use crate::base::Rng;
+use crate::base::{Instant, NodeId, Options, RequestId, ShardId, Slot};
 use crate::codec::datagram::Datagram;
 use crate::codec::{CodecError, Envelope, Keyring};
-use crate::keep::{KeptError, Word};
+use crate::keep::{Folder, KeptError, Word};
+use crate::replica::KeptCopy;
 #[cfg(feature = "sim")]
 use crate::replica::Replica;
 
@@ -244,11 +248,39 @@ impl Node {
         self.drain(now);
     }
 
+    /// The process was told to stop. A [`HostAction::Exit`] says when and how it ends.
+    pub fn handle_signal(&mut self, now: Instant) {
+        self.control.handle_signal(now);
+        self.drain(now);
+    }
+
+    /// The next order to the process, until there is none. Take them before [`Node::poll_output`].
+    pub fn poll_action(&mut self) -> Option<HostAction> {
+        self.control.poll_action()
+    }
+
+    /// Gives a kept copy to its shard, before there is a cluster.
+    pub fn give_kept(&mut self, now: Instant, partition: PartitionId, copy: KeptCopy) {
+        self.shard(now, ShardId::of(partition, self.options.shards)).give_kept(partition, copy);
+    }
+
+    /// Drops the copies from [`Node::give_kept`].
+    pub fn drop_given(&mut self) {
+        self.shards.iter_mut().for_each(ShardCore::drop_given);
+    }
+
+    /// Tells what this process has found in its folder, after [`Node::give_kept`] for its copies.
+    pub fn handle_folder(&mut self, now: Instant, folder: Folder) {
+        self.control.handle_folder(now, folder);
+        self.drain(now);
+    }
+
     /// Ends this process: it sends and acks nothing more. Returns the file of what it keeps, or `None` if none of it
     /// counts.
     pub fn handle_end(&mut self, now: Instant, unix_ms: u64) -> Option<Vec<u8>> {
-        let offer = self.control.handle_end(now)?;
+        let offer = self.control.handle_end(now);
         self.drain(now);
+        let offer = offer?;
         // Tell the shards that haven't heard of it.
         self.shard_ids().for_each(|shard| _ = self.shard(now, shard));
         Some(event::end(now, unix_ms, &self.control, offer, &mut self.shards))
@@ -261,7 +293,7 @@ impl Node {
     pub fn handle_kept(&mut self, now: Instant, unix_ms: u64, file: &[u8]) -> Result<(), KeptError> {
         let found = event::begin(now, unix_ms, &self.control, file, &mut self.shards);
         if found.is_err() {
-            self.shards.iter_mut().for_each(ShardCore::drop_given);
+            self.drop_given();
         }
         let (word, result) = match found {
             Ok(offer) => (Word::Offer(Box::new(offer)), Ok(())),

@@ -460,7 +460,7 @@ fn why(options: &Options, node: NodeId, cause: Cause) -> String {
 //
 // ```text
 // n1, told to stop       the leader                  n1, started again             the first leader
-//   │ Stopping ────────▶   │                           │ Kept(offer) ─────────────▶   │ has one offer from each founder
+//   │ Stopping ────────▶   │                           │ KeptReport ──────────────▶   │ has a report of each founder
 //   │ ◀── all nodes stop: it decides nothing more      │ ◀────── Resume, in the log: which copies continue
 //   │                                                  │ takes its copies back, and serves
 //   │ sends and acks nothing from now on               │
@@ -484,12 +484,27 @@ pub enum KeptEvent {
         /// What would be found of the partitions without it.
         found: Recovery,
     },
-    /// These nodes answer, and don't say whether they have kept data. The cluster isn't founded until they do.
+    /// These founders don't say whether they have kept data, or don't answer. The cluster isn't founded until they do.
     Unheard(SlotSet),
     /// These nodes run a release that can't continue with kept data, so the cluster isn't founded.
     TooOld(SlotSet),
     /// This node has taken its kept data back, or the cluster continues without it. The file must never count again.
     OutOfUse,
+    /// Another cluster has run beside or after the one whose files would count. An operator has to choose.
+    Superseded {
+        /// The nodes whose data is missing.
+        missing: SlotSet,
+        /// The nodes with files of other clusters.
+        others: SlotSet,
+        /// What would be found of the partitions.
+        found: Recovery,
+    },
+    /// This node has kept data, and these nodes don't answer. The cluster isn't founded until they do.
+    Absent(SlotSet),
+    /// This node has kept data, and these nodes still belong to a cluster that doesn't let it in.
+    StillRunning(SlotSet),
+    /// This node continues with a file that was written this long before its start.
+    Continued(Duration),
 }
 
 impl KeptEvent {
@@ -498,8 +513,19 @@ impl KeptEvent {
     pub fn is_warning(&self) -> bool {
         match self {
             Self::Resumed(found) => !(found.lossy.is_empty() && found.lost.is_empty()),
-            Self::Incomplete { .. } | Self::TooOld(_) | Self::Unheard(_) => true,
-            Self::Nothing | Self::OutOfUse => false,
+            Self::Incomplete { .. } | Self::Superseded { .. } => true,
+            Self::TooOld(_) | Self::Unheard(_) | Self::Absent(_) | Self::StillRunning(_) => true,
+            Self::Nothing | Self::OutOfUse | Self::Continued(_) => false,
+        }
+    }
+
+    /// The nodes that the founding waits for.
+    #[must_use]
+    pub const fn awaited(&self) -> SlotSet {
+        match self {
+            Self::Incomplete { missing, .. } | Self::Superseded { missing, .. } => *missing,
+            Self::TooOld(slots) | Self::Unheard(slots) | Self::Absent(slots) | Self::StillRunning(slots) => *slots,
+            Self::Nothing | Self::Resumed(_) | Self::OutOfUse | Self::Continued(_) => SlotSet::EMPTY,
         }
     }
 
@@ -512,6 +538,40 @@ impl KeptEvent {
             Self::Resumed(found) => {
                 format!("the cluster continues with the data that its nodes have kept: {}", Found(found))
             }
+            Self::Incomplete { missing, found, .. } if missing.is_empty() => format!(
+                "nodes have kept data, and some partitions had no complete copy when they stopped: {}. To go on with that: \
+                 jumpgate accept-loss",
+                Found(found)
+            ),
+            Self::Superseded { missing, others, found } => {
+                let why = match others.is_empty() {
+                    true => "the cluster has run since it was written, so newer writes may be missing".to_owned(),
+                    false => format!("that of {} is from another run of the cluster", names(others)),
+                };
+                let command = match missing.is_empty() {
+                    true => "jumpgate accept-loss".to_owned(),
+                    false => format!("jumpgate init --force --without {}", names(missing)),
+                };
+                format!(
+                    "nodes have kept data, and {why}. With the best of it: {}. To go on with that: {command}",
+                    Found(found)
+                )
+            }
+            Self::Absent(slots) => format!(
+                "this node has kept data, and waits for {names}. Start them, or go on without them: jumpgate init --force \
+                 --without {names}",
+                names = names(slots)
+            ),
+            Self::StillRunning(slots) => format!(
+                "this node has kept data, and {} still belongs to a cluster that doesn't let it in. If that cluster has lost \
+                 its majority, stop these nodes too, and start them again",
+                names(slots)
+            ),
+            Self::Continued(age) => format!(
+                "this node continues with data that is {} old. If the cluster has run without its kept files since, the \
+                 writes of that time are missing",
+                humantime::format_duration(Duration::from_secs(age.as_secs()))
+            ),
             Self::Incomplete { missing, is_certain, found } => {
                 let names = names(missing);
                 let why =
@@ -523,8 +583,8 @@ impl KeptEvent {
                 )
             }
             Self::Unheard(slots) => format!(
-                "the cluster isn't founded yet: its nodes may have kept data, and nothing comes from {names} but heartbeats. Let \
-                 its streams through, or give its data up: jumpgate init --force --without {names}",
+                "the cluster isn't founded yet: its nodes may have kept data, and it waits for {names}. Start them, let their \
+                 streams through, or give their data up: jumpgate init --force --without {names}",
                 names = names(slots)
             ),
             Self::TooOld(slots) => format!(
@@ -544,7 +604,7 @@ pub(super) fn is_settled(table: &PartitionTable) -> bool {
 
 /// What the plan would find of all partitions.
 pub(super) fn found(plan: &Plan) -> Recovery {
-    Recovery { clean: plan.clean(), lossy: plan.lossy.clone(), lost: plan.lost.clone() }
+    Recovery { clean: plan.clean(), lossy: plan.lossy.clone(), lost: plan.without_copy().collect() }
 }
 
 struct Found<'a>(&'a Recovery);
@@ -565,15 +625,16 @@ pub(super) fn end(
     shards: &mut [ShardCore],
 ) -> Vec<u8> {
     let offer = Offer { copies: copies(&offer, shards), ..offer };
-    let written = Writer::begin(Vec::new(), &control.options().cluster_name, &offer, unix_ms).and_then(|mut writer| {
-        for partition in (0..offer.copies.len()).map(|number| PartitionId(number as u16)) {
-            let shard = &mut shards[ShardId::of(partition, control.options().shards).index()];
-            if let Some(copy) = shard.take_kept(partition) {
-                writer.copy(now, partition, &copy)?;
+    let written = Writer::begin_at(control.view().level, Vec::new(), &control.options().cluster_name, &offer, unix_ms)
+        .and_then(|mut writer| {
+            for partition in (0..offer.copies.len()).map(|number| PartitionId(number as u16)) {
+                let shard = &mut shards[ShardId::of(partition, control.options().shards).index()];
+                if let Some(copy) = shard.take_kept(partition) {
+                    writer.copy(now, partition, &copy)?;
+                }
             }
-        }
-        writer.end()
-    });
+            writer.end()
+        });
     written.expect("memory takes what is written to it")
 }
 

@@ -6,7 +6,8 @@ use super::Report;
 use super::feed::{FeedBody, FeedMessage, Since, SincePart};
 use crate::api::{Error, FeedEvent, Item, Request, Response};
 use crate::base::{
-    Blob, Epoch, InSyncChange, Level, NodeId, PartitionId, Priority, RequestId, Seq, SlotSet, Speech, Version,
+    Blob, ClusterId, Epoch, InSyncChange, Level, NodeId, PartitionId, Priority, RequestId, Seq, SlotSet, Speech,
+    Version,
 };
 use crate::control::{Announcement, GossipEntry, LeaseGrant, LeaseRequest};
 use crate::store::Digest;
@@ -32,6 +33,28 @@ pub enum PulseMessage {
     Report(Report),
     /// The sender's program.
     Speaks(Speech),
+    /// The sender's kept files. It comes with [`Self::Speaks`].
+    Folder(FolderNote),
+}
+
+/// What a node tells all others about its kept files.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct FolderNote {
+    /// The cluster and the ended process whose file the sender has loaded.
+    pub loaded: Option<(ClusterId, NodeId)>,
+    /// Its files that are set aside.
+    pub set_aside: SetAside,
+}
+
+/// The files that a node has set aside.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct SetAside {
+    /// Their number.
+    pub files: u32,
+    /// Their size.
+    pub bytes: u64,
+    /// Whether they leave no room for the next stop.
+    pub leave_no_room: bool,
 }
 
 impl PulseMessage {
@@ -47,6 +70,7 @@ impl PulseMessage {
             | Self::Removed
             | Self::Report(_) => Level::FIRST,
             Self::Speaks(_) => Level::SECOND,
+            Self::Folder(_) => Level::THIRD,
         }
     }
 }
@@ -105,6 +129,7 @@ impl ControlMessage {
                 Level::FIRST
             }
             Self::AskRecovery { .. } | Self::ConfirmRecovery { .. } | Self::Kept(_) => Level::SECOND,
+            Self::KeptReport(_) | Self::FoundingWaits { .. } => Level::THIRD,
         }
     }
 }
@@ -174,6 +199,15 @@ pub enum ControlMessage {
     },
     /// A founder tells the first leader what it has kept while no node ran.
     Kept(keep::Word),
+    /// Like [`Self::Kept`], for a leader that knows level 3.
+    KeptReport(keep::Report),
+    /// The first leader tells a founder why the cluster isn't founded.
+    FoundingWaits {
+        /// The nodes that it waits for.
+        slots: SlotSet,
+        /// The reason, for operators.
+        why: String,
+    },
 }
 
 /// Messages between shards about one partition.

@@ -11,7 +11,7 @@
 //!
 //! | file | has |
 //! |---|---|
-//! | `control_core` | [`ControlCore`]: datagrams, the time before a cluster, the status |
+//! | `control_core` | [`ControlCore`]: datagrams, the time before a cluster, the status; kept files and the end of the process ([`HostAction`]) |
 //! | `member` | a process in a cluster: Raft, leases, operators' requests, stops |
 //! | `supervisor` | the leader's duties: deaths, returns, departures, upgrades |
 //! | `health` | whether a node is healthy, and why not; times that adapt |
@@ -37,7 +37,7 @@ mod supervisor;
 mod view;
 
 pub use assembly::{Destination, Node, NodeOutput};
-pub use control_core::{ControlCore, ControlOutput};
+pub use control_core::{ControlCore, ControlOutput, Ending, HostAction};
 pub use event::{ControlEvent, KeptEvent};
 pub use health::adaptive_timeouts::{Cause, Need};
 pub use health::measurements::Report;

@@ -378,6 +378,19 @@ impl View {
         found.map(|(number, _)| PartitionId(number))
     }
 
+    /// Whether a node that stays is getting one of this node's last copies at the moment.
+    #[must_use]
+    pub fn are_last_copies_copied(&self) -> bool {
+        let staying = self.up.difference(self.stopping).without(self.me.slot);
+        self.last_copies().any(|partition| {
+            let takers = staying.difference(self.shut_out(partition));
+            self.record(partition).is_some_and(|record| {
+                let is_read = record.reserve.sources.contains(self.me.slot);
+                record.primary.is_some() && (is_read || !record.learners.intersection(takers).is_empty())
+            })
+        })
+    }
+
     /// Whether other nodes can get this node's last copies.
     #[must_use]
     pub fn prospect(&self) -> Prospect {

@@ -213,7 +213,8 @@ const fn is_numbered(message: &PulseMessage) -> bool {
         | PulseMessage::LeaseRequest(_)
         | PulseMessage::LeaseGrant(_)
         | PulseMessage::Report(_)
-        | PulseMessage::Speaks(_) => true,
+        | PulseMessage::Speaks(_)
+        | PulseMessage::Folder(_) => true,
         PulseMessage::Raft(_) | PulseMessage::Gossip(_) | PulseMessage::Announce(_) | PulseMessage::Removed => false,
     }
 }

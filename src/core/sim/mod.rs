@@ -15,7 +15,8 @@
 //! | `history`, `linear` | checks of everything that clients were told about a key |
 //! | `checks` | checks after every input, which see all nodes at once |
 //! | `faults`, `probes` | faults, and definite results that some of them must have |
-//! | `planned_stop` | stopping all nodes with kept data |
+//! | `planned_stop` | each slot's folder; signals, and processes that end when their core says so |
+//! | `kept_checks`, `restarts` | the rules of kept data; [`Restarts`]: stops, kills and starts at any instant |
 //! | `evictions` | values that full nodes evict |
 //! | `bit_rot`, `loss` | damaged copies; partitions that lose their last copy |
 //! | `scenario` | [`Scenario`]: faults for a while, then a quiet time, then everything must be well |
@@ -38,6 +39,7 @@ mod evictions;
 mod faults;
 mod firewall;
 mod history;
+mod kept_checks;
 mod linear;
 mod loss;
 mod network;
@@ -46,6 +48,7 @@ mod probes;
 mod process;
 mod releases;
 mod requests;
+mod restarts;
 mod scenario;
 mod trace;
 mod transactions;
@@ -57,6 +60,7 @@ pub use clients::Clients;
 pub use firewall::{Chain, FirewallRule, Passage, Plane, PortMatch};
 pub use network::{Cut, Network};
 pub use planned_stop::KeptFile;
+pub use restarts::Restarts;
 pub use scenario::{Outcome, Scenario, is_whole, judge_data, judge_orders, misplaced};
 pub use viewers::Viewer;
 pub use world::{NAME, World, WorldOptions};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::planned_stop::KeptFile;
+use super::planned_stop::Host;
 use super::world::World;
 use crate::base::{Instant, NodeId, Slot};
 use crate::codec::Keyring;
@@ -31,9 +31,8 @@ pub(super) struct Process {
     pub(super) acts_seen: Vec<u64>,
     /// The view and lease by which each shard last answered reads.
     pub(super) reads_by: Vec<(Arc<View>, Instant)>,
-    /// What the next process finds as kept data.
-    pub(super) kept: KeptFile,
-    pub(super) keeps: bool,
+    /// The folder, which outlives the process.
+    pub(super) host: Host,
 }
 
 impl Process {
@@ -49,8 +48,7 @@ impl Process {
             handed: BTreeSet::new(),
             acts_seen: Vec::new(),
             reads_by: Vec::new(),
-            kept: KeptFile::default(),
-            keeps: false,
+            host: Host::default(),
         }
     }
 }

@@ -281,6 +281,7 @@ impl World {
             | AdminAction::InitForce { .. }
             | AdminAction::UnsafeRecover
             | AdminAction::AcceptLoss
+            | AdminAction::DeleteSetAside
             | AdminAction::FinishUpgrade => {}
         }
     }

@@ -94,27 +94,7 @@ impl Scenario {
         if let Some(upgrades) = &mut upgrades {
             options.releases = upgrades.first_releases(options.nodes);
         }
-        let mut world = World::new(options, seed);
-        let mut undecided = 0;
-        let played = catch_unwind(AssertUnwindSafe(|| undecided = self.play(&mut world, seed, upgrades)));
-        let mut complaints = world.complaints().to_vec();
-        if let Err(panic) = played {
-            let words = panic.downcast_ref::<String>().cloned();
-            let words = words.or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string));
-            complaints.push(format!("panic: {}", words.unwrap_or_default()));
-        }
-        Outcome {
-            trace: world.trace(),
-            virtual_time: world.now.since(Instant::ZERO),
-            done: world.clients.done,
-            failed: world.clients.failed,
-            acknowledged: world.clients.acknowledged,
-            undecided,
-            counts: world.counts.clone(),
-            kinds: world.clients.kinds.clone(),
-            complaints,
-            story: world.story(),
-        }
+        outcome_of(World::new(options, seed), |world| self.play(world, seed, upgrades))
     }
 
     fn play(&self, world: &mut World, seed: u64, upgrades: Option<Upgrades>) -> u64 {
@@ -265,6 +245,30 @@ impl Scenario {
         } else if world.node(survivors[0]).map(|node| node.view().cluster) == before {
             world.complain("a restart of all is the same cluster as before".to_owned());
         }
+    }
+}
+
+/// Plays a scenario, which returns the number of undecided histories. A panic counts as an error.
+pub(super) fn outcome_of(mut world: World, play: impl FnOnce(&mut World) -> u64) -> Outcome {
+    let mut undecided = 0;
+    let played = catch_unwind(AssertUnwindSafe(|| undecided = play(&mut world)));
+    let mut complaints = world.complaints().to_vec();
+    if let Err(panic) = played {
+        let words = panic.downcast_ref::<String>().cloned();
+        let words = words.or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string));
+        complaints.push(format!("panic: {}", words.unwrap_or_default()));
+    }
+    Outcome {
+        trace: world.trace(),
+        virtual_time: world.now.since(Instant::ZERO),
+        done: world.clients.done,
+        failed: world.clients.failed,
+        acknowledged: world.clients.acknowledged,
+        undecided,
+        counts: world.counts.clone(),
+        kinds: world.clients.kinds.clone(),
+        complaints,
+        story: world.story(),
     }
 }
 

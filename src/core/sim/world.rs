@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use super::checks::{Consensus, Data, Readers};
 use super::clients::{Clients, MIN_COPIES};
+use super::kept_checks::Ledger;
 use super::network::{Network, Parcel};
+use super::planned_stop::Chore;
 use super::process::{Clock, Process, all_living};
 use super::trace::Trace;
 use super::viewers::Viewer;
@@ -18,7 +20,7 @@ use crate::base::{
     Timing, WhenFull,
 };
 use crate::codec::{Keyring, NameHash, Payload, frame};
-use crate::node::{ControlEvent, Node, NodeOutput};
+use crate::node::{ControlEvent, KeptEvent, Node, NodeOutput};
 
 /// The name of all simulated clusters.
 pub const NAME: &str = "simulated";
@@ -103,6 +105,7 @@ pub struct World {
     pub(super) consensus: Consensus,
     pub(super) data: Data,
     pub(super) readers: Readers,
+    pub(super) ledger: Ledger,
     complaints: Vec<String>,
     /// The changes that each slot's viewers have seen, and whether nothing is missed from now on.
     pub(super) seen: Vec<Vec<FeedEvent>>,
@@ -124,6 +127,8 @@ pub struct World {
     pub(super) late_requests: BTreeMap<u64, Request>,
     /// The highest level that the next process of each slot knows.
     pub(super) releases: Vec<Level>,
+    /// The copies of each value by the configuration of the next processes; `None` for "auto".
+    pub replicas: Option<u8>,
     pub(super) trace: Trace,
 }
 
@@ -164,6 +169,16 @@ pub(super) enum Happening {
         life: u64,
         number: u64,
     },
+    /// The process is told to stop.
+    Signal {
+        slot: Slot,
+        life: u64,
+    },
+    Chore {
+        slot: Slot,
+        life: u64,
+        chore: Chore,
+    },
 }
 
 impl World {
@@ -183,6 +198,7 @@ impl World {
             consensus: Consensus::default(),
             data: Data::new(options.nodes, options.partitions),
             readers: Readers::new(options.nodes, options.partitions),
+            ledger: Ledger::default(),
             complaints: Vec::new(),
             seen: vec![Vec::new(); options.nodes],
             is_live: vec![false; options.nodes],
@@ -193,6 +209,7 @@ impl World {
             recorded: Vec::new(),
             late_requests: BTreeMap::new(),
             releases: options.releases.clone(),
+            replicas: None,
             decayed: BTreeSet::new(),
             counts: BTreeMap::new(),
             trace: Trace::new(options.verbose),
@@ -228,8 +245,8 @@ impl World {
         if is_staggered {
             node.stagger(Rng::new(lag_seed));
         }
-        self.give_kept(slot, local, &mut node);
         self.nodes[slot.index()].node = Some(node);
+        self.load_folder(slot);
         let secrets = self.options.secrets.clone();
         self.set_secrets(slot, &secrets);
         self.note(|| format!("start {slot}"));
@@ -264,7 +281,8 @@ impl World {
 
     /// Kills the process of `slot`.
     pub fn kill(&mut self, slot: Slot) {
-        self.clean_up_kept(slot);
+        self.note_last_copies(slot);
+        self.nodes[slot.index()].host.handle_exit();
         let Some(node) = self.nodes[slot.index()].node.take() else { return };
         self.note(|| format!("kill {slot}"));
         self.count("kill");
@@ -323,12 +341,12 @@ impl World {
             advertised: names.iter().map(|name| format!("http://{name}")).collect(),
             names,
             partitions: self.options.partitions,
-            replicas: Options::replicas_auto(nodes),
+            replicas: self.replicas.unwrap_or(Options::replicas_auto(nodes)),
             min_copies: MIN_COPIES,
-            replicas_auto: true,
+            replicas_auto: self.replicas.is_none(),
             replace_after: Duration::from_secs(1),
             demote_after: Duration::from_secs(3),
-            keeps: self.options.keeps,
+            keeps: self.keeps(slot),
             sync_interval: self.options.sync_interval,
             timing: Timing::default(),
             timing_adapts: self.options.timing_adapts,
@@ -440,7 +458,7 @@ impl World {
 
     fn happen(&mut self, happening: Happening) {
         let slot = match &happening {
-            Happening::Wake { slot, .. } => *slot,
+            Happening::Wake { slot, .. } | Happening::Signal { slot, .. } | Happening::Chore { slot, .. } => *slot,
             Happening::Datagram { to, .. } | Happening::Frame { to, .. } => *to,
             Happening::Client { client } => return self.client_step(*client),
             Happening::GivesUp { client, number } => return self.client_gives_up(*client, *number),
@@ -451,7 +469,7 @@ impl World {
             // It waits in the socket until the process continues. Messages to a suspended machine get lost.
             let at = process.paused_until;
             match happening {
-                Happening::Wake { .. } => self.push(at, happening),
+                Happening::Wake { .. } | Happening::Signal { .. } | Happening::Chore { .. } => self.push(at, happening),
                 _ if process.is_suspended => {}
                 Happening::Frame { from, to, connection, bytes, is_damaged, waits_for } => {
                     if waits_for.is_some() || self.network.arrives(from, to, connection) {
@@ -486,12 +504,19 @@ impl World {
                     self.deliver_frame((from, slot), local, bytes, is_damaged);
                 }
             }
+            Happening::Signal { life, .. } if life == process.lives => self.signal(slot),
+            Happening::Chore { life, chore, .. } if life == process.lives && process.node.is_some() => {
+                self.do_chore(slot, chore);
+            }
+            Happening::Signal { .. } | Happening::Chore { .. } => {}
             Happening::Client { .. } | Happening::GivesUp { .. } | Happening::Request { .. } => {}
         }
     }
 
     /// Delivers the outputs of a node, checks it, and schedules its next timeout.
     pub(super) fn settle(&mut self, slot: Slot) {
+        self.check_founding(slot);
+        self.carry_out_actions(slot);
         // One payload for each peer and priority.
         let mut payloads: Vec<((NodeId, Priority), Payload)> = Vec::new();
         let mut answers = Vec::new();
@@ -564,8 +589,8 @@ impl World {
 
     fn note_event(&mut self, slot: Slot, event: &ControlEvent) {
         self.note(|| format!("{slot}: {event:?}"));
-        if let ControlEvent::Kept(event) = event {
-            self.on_kept_event(slot, event);
+        if let ControlEvent::Kept(KeptEvent::Continued(_)) = event {
+            self.count("age of a file logged");
         }
         if let ControlEvent::Damage { partition, damage } = event
             && !self.decayed.contains(partition)

@@ -169,6 +169,10 @@ function verdict() {
   const { status, failedSince } = cluster;
   if (!status) return isTokenAsked ? ['warn', 'A token is needed'] : ['', 'Connecting …'];
   if (failedSince !== null && cluster.from === '') return ['bad', 'No node answers'];
+  if (status.kept?.waiting) {
+    const names = status.kept.waits_for;
+    return ['bad', `Waiting for ${names.length > 0 ? `the kept data of ${list(names)}` : 'an operator'}: see jumpgate status`];
+  }
   if (!status.cluster_id) return ['warn', 'Not founded yet: not all nodes are up'];
   if (!status.quorum || !status.leader) return ['bad', status.leader ? 'No quorum' : 'No leader'];
   const { lost, unavailable, reduced } = status.partitions;
@@ -181,6 +185,8 @@ function verdict() {
     return ['warn', healing ? `Healing: ${count(reduced)} partitions${left}` : `${count(reduced)} partitions short of copies`];
   }
   if (dead.length > 0) return ['warn', `${list(dead)} down, no copy missing`];
+  const aside = status.kept?.set_aside.map((files) => files.node) ?? [];
+  if (aside.length > 0) return ['warn', `Kept files are set aside on ${list(aside)}`];
   const isReady = status.upgrade && status.upgrade.behind.length === 0;
   return ['good', isReady ? 'Healthy; the upgrade can be finished: jumpgate upgrade --finish' : 'Healthy'];
 }

@@ -8,8 +8,8 @@ use tokio::sync::oneshot;
 
 use super::{Engine, FEED_SHARD};
 use crate::api::{
-    AdminReport, AdminRequest, ClusterStatus, Error, FeedCursor, FeedPart, Key, LastCopies, Location, PartitionMap,
-    Request, SlotMap, Value,
+    AdminAction, AdminReport, AdminRequest, ClusterStatus, Error, FeedCursor, FeedPart, KeptStatus, Key, LastCopies,
+    Location, PartitionMap, Request, SlotMap, Value,
 };
 use crate::base::{Instant, KeyHash, Level, PartitionId, ShardId};
 use crate::node::Destination;
@@ -84,6 +84,10 @@ impl Core for Engine {
         })
     }
 
+    fn kept(&self) -> KeptStatus {
+        KeptStatus::clone(&self.kept.load())
+    }
+
     fn partition_map(&self) -> PartitionMap {
         self.view.load().partition_map(&self.options.names)
     }
@@ -102,6 +106,10 @@ impl Core for Engine {
 
     fn admin(&self, request: AdminRequest) -> BoxFuture<'_, Result<AdminReport, Error>> {
         Box::pin(async move {
+            if let Some(host) = self.host.get().filter(|_| request.action == AdminAction::DeleteSetAside).cloned() {
+                let deleted = tokio::task::spawn_blocking(move || host.delete_set_aside(request.dry_run));
+                return deleted.await.unwrap_or_else(|_| Err(stopped()));
+            }
             let (sender, receiver) = oneshot::channel();
             self.control.send(ControlInput::Admin(request, sender)).await.map_err(|_| stopped())?;
             receiver.await.unwrap_or_else(|_| Err(stopped()))

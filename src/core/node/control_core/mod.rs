@@ -25,6 +25,9 @@
 //! - A process without a cluster, or a learner, is in no quorum.
 
 pub(super) mod datagrams;
+mod departure;
+mod host;
+mod keeper;
 pub(super) mod releases;
 mod status;
 
@@ -35,17 +38,22 @@ use super::health::measurements::Measurements;
 use super::load::LoadWatch;
 use super::member::{ADMIN_REQUESTS_MAX, Member, PendingRequest, slot_of};
 use super::message::{ControlMessage, PulseMessage};
-use super::{ControlEvent, KeptEvent, Load, Shortage, View};
+use super::{ControlEvent, Load, Shortage, View};
 use crate::api::{AdminAction, AdminReport, AdminRequest, Error};
 use crate::base::rule::{Rule, forbids, holds};
-use crate::base::{ClusterId, Generation, InSyncChange, Incarnation, Instant, NodeId, Options, Rng, Slot, SlotSet};
+use crate::base::{
+    ClusterId, Generation, InSyncChange, Incarnation, Instant, Level, NodeId, Options, Rng, Slot, SlotSet,
+};
 use crate::codec::datagram::{self, Datagram};
 use crate::codec::{CodecError, Envelope, Keyring, NameHash};
-use crate::control::{Bootstrap, BootstrapOutput, ControlState, FillingWord, GossipView, HeldWord};
-use crate::keep::{Offer, Word};
+use crate::control::{Announcement, Bootstrap, BootstrapOutput, ControlState, FillingWord, GossipView, HeldWord};
+use crate::keep::Word;
 use crate::placement::KeyPlaces;
 use crate::raft::Raft;
 use datagrams::{PulseOutbox, ReplayGuard};
+use departure::Departure;
+pub use host::{Ending, HostAction};
+use keeper::Keeper;
 use releases::Releases;
 
 /// The outputs of a control core.
@@ -93,8 +101,10 @@ pub struct ControlCore {
     pulses: PulseOutbox,
     replays: ReplayGuard,
     releases: Arc<Releases>,
-    /// What this process kept while no node ran. Dropped once the new cluster has taken it over.
-    kept: Arc<Word>,
+    keeper: Keeper,
+    /// The stop that a signal has begun.
+    departure: Option<Departure>,
+    actions: VecDeque<HostAction>,
     /// When this node next tells the others about its program.
     speaks_at: Instant,
     /// It has reported that its program is too old for the cluster.
@@ -114,7 +124,7 @@ pub struct ControlCore {
 enum Phase {
     Bootstrapping(Bootstrap),
     Member(Box<Member>),
-    /// It has written its data down, and does nothing more.
+    /// It is silent, until its process exits or its folder is loaded again.
     Ended,
 }
 
@@ -143,7 +153,9 @@ impl ControlCore {
             pulses: PulseOutbox::new(name),
             replays: ReplayGuard::new(options.slots),
             releases: Arc::default(),
-            kept: Arc::default(),
+            keeper: Keeper::default(),
+            departure: None,
+            actions: VecDeque::new(),
             speaks_at: now,
             is_too_old: false,
             outputs: VecDeque::from([ControlOutput::View(Arc::clone(&view))]),
@@ -236,7 +248,8 @@ impl ControlCore {
         match &mut self.phase {
             Phase::Member(member) => member.handle_admin(now, &self.options, ticket, request, &mut out),
             Phase::Bootstrapping(bootstrap) => {
-                out.extend(self.founding.handle(now, &self.options, bootstrap, ticket, request));
+                let has_file = self.keeper.report().word != Word::Nothing;
+                out.extend(self.founding.handle(now, (&self.options, has_file), bootstrap, ticket, request));
             }
             Phase::Ended => {
                 let result = Err(Error::NoQuorum("this node is shutting down".to_owned()));
@@ -291,7 +304,7 @@ impl ControlCore {
             Phase::Member(member) => member.poll_timeout(),
             Phase::Ended => Instant::FAR,
         };
-        own.min(self.speaks_at)
+        own.min(self.speaks_at).min(self.departure.as_ref().map_or(Instant::FAR, Departure::looks_at))
     }
 
     /// The next output, until there is none.
@@ -438,7 +451,7 @@ impl ControlCore {
         let mut called = Member::learner(&self.options, self.me, cluster, generation, now, rng);
         called.keep_requests(requests);
         called.keep_holding(holds);
-        called.keep_word(&self.kept);
+        called.keep_report(self.keeper.report());
         self.phase = Phase::Member(Box::new(called));
         Ok(())
     }
@@ -480,8 +493,13 @@ impl ControlCore {
     fn on_pulse(&mut self, now: Instant, envelope: &Envelope, message: PulseMessage) {
         let from = envelope.from;
         let is_outside = envelope.cluster == ClusterId::NONE;
-        if let PulseMessage::Speaks(speech) = message {
-            return self.on_speech(now, from, speech);
+        match message {
+            PulseMessage::Speaks(speech) => return self.on_speech(now, from, speech),
+            PulseMessage::Folder(note) => return self.keeper.handle_note(now, from, note),
+            PulseMessage::Announce(announcement) if is_outside && !self.note_announcement(now, from, announcement) => {
+                return self.speak_to(ClusterId::NONE, from);
+            }
+            _ => {}
         }
         match (&mut self.phase, message) {
             (Phase::Bootstrapping(bootstrap), PulseMessage::Announce(announcement)) if is_outside => {
@@ -507,6 +525,8 @@ impl ControlCore {
 
     /// Carries out all effects of the last input.
     fn advance(&mut self, now: Instant) {
+        self.advance_departure(now);
+        self.advance_keeper(now);
         self.drain_bootstrap(now);
         self.outputs.extend(self.founding.expire(now));
         if let Phase::Member(member) = &mut self.phase {
@@ -519,7 +539,9 @@ impl ControlCore {
                 self.tell_view(now);
             }
             self.outputs.extend(out);
-            if starts_anew {
+            if starts_anew && self.keeper.has_to_reload() {
+                self.end_and_reload();
+            } else if starts_anew {
                 self.start_anew(now);
             }
         }
@@ -557,7 +579,7 @@ impl ControlCore {
                     let rng = self.rng.fork();
                     let mut member = Member::founder(&self.options, self.me, cluster, founders, now, rng);
                     member.keep_requests(self.founding.take());
-                    member.keep_word(&self.kept);
+                    member.keep_report(self.keeper.report());
                     self.phase = Phase::Member(Box::new(member));
                 }
                 Some(BootstrapOutput::Reborn { me }) => self.take_identity(me),
@@ -605,11 +627,8 @@ impl ControlCore {
         let has_changed = has_changed || has_news && self.shortage() != self.view.shortage;
         if is_new_phase || has_changed {
             self.view = Arc::new(self.make_view(now));
-            if self.view.settings.is_some() && *self.kept != Word::Nothing {
-                // Mark the kept data as used before anything that follows is acknowledged.
-                self.kept = Arc::default();
-                self.outputs.push_back(ControlOutput::Event(ControlEvent::Kept(KeptEvent::OutOfUse)));
-            }
+            // Rename the files before anything that follows from this view is acknowledged.
+            self.judge_files();
             self.outputs.push_back(ControlOutput::View(Arc::clone(&self.view)));
         }
     }
@@ -629,7 +648,8 @@ impl ControlCore {
         let slots = self.options.slots;
         let Some(member) = self.member() else {
             let has_ended = matches!(self.phase, Phase::Ended);
-            return View { me: self.me, peers: vec![None; slots], has_ended, ..View::default() };
+            let level = if has_ended { self.keeper.ended_at_level() } else { Level::FIRST };
+            return View { me: self.me, peers: vec![None; slots], has_ended, level, ..View::default() };
         };
         let state = member.state();
         let leader = member.raft().leader();
@@ -665,28 +685,6 @@ impl ControlCore {
     }
 }
 
-// ---- kept data ------------------------------------------------------------------------------------------------------
-// Stopping with kept data, and starting with it.
-
-impl ControlCore {
-    /// Tells what this process kept while no node ran. Call it before the process finds a cluster.
-    pub fn handle_kept(&mut self, word: Word) {
-        self.kept = Arc::new(word);
-    }
-
-    /// Ends this process, and returns the data to write down, or `None` if none of it counts. From now on the node is
-    /// silent, so every later decision or acknowledgement is made without its copies.
-    pub fn handle_end(&mut self, now: Instant) -> Option<Offer> {
-        let Phase::Member(member) = &self.phase else { return None };
-        let offer = member.offer()?;
-        if holds(Rule::NoAcksWhileKeeping) {
-            self.phase = Phase::Ended;
-        }
-        self.advance(now);
-        Some(offer)
-    }
-}
-
 // ---- requests before there is a cluster -----------------------------------------------------------------------------
 // Requests of operators to a process that knows no cluster.
 
@@ -699,12 +697,12 @@ impl FoundingRequests {
     pub(super) fn handle(
         &mut self,
         now: Instant,
-        options: &Options,
+        (options, has_file): (&Options, bool),
         bootstrap: &mut Bootstrap,
         ticket: u64,
         request: &AdminRequest,
     ) -> Option<ControlOutput> {
-        let result = match found_by_force(now, options, bootstrap, request) {
+        let result = match found_by_force(now, (options, has_file), bootstrap, request) {
             Ok(report) if !request.dry_run && self.0.len() < ADMIN_REQUESTS_MAX => {
                 self.0.push(PendingRequest::founding(now, ticket, report));
                 return None;
@@ -732,10 +730,11 @@ impl FoundingRequests {
     }
 }
 
-/// Founds a cluster without the nodes that are gone for good.
+/// Founds a cluster without the nodes that are gone for good. That gives up no kept data: only the first leader knows
+/// all files, and so what that would cost.
 fn found_by_force(
     now: Instant,
-    options: &Options,
+    (options, has_file): (&Options, bool),
     bootstrap: &mut Bootstrap,
     request: &AdminRequest,
 ) -> Result<AdminReport, Error> {
@@ -749,7 +748,11 @@ fn found_by_force(
     }
     let silent = bootstrap.silent(now);
     let there = missing.difference(silent);
-    let unnamed = silent.difference(missing);
+    let left_out = match bootstrap.announcement() {
+        Announcement::Blank { without } | Announcement::Accepted { without, .. } => without.intersection(silent),
+        Announcement::Member { .. } => SlotSet::EMPTY,
+    };
+    let unnamed = silent.difference(missing).difference(left_out);
     if missing.is_empty() {
         return Err(Error::BadRequest("name the nodes that are gone for good".to_owned()));
     } else if !there.is_empty() {
@@ -758,13 +761,21 @@ fn found_by_force(
         return Err(Error::Conflict(format!("{} doesn't answer either: start it, or name it too", names(unnamed))));
     }
     if !request.dry_run {
-        bootstrap.force(now, missing);
+        bootstrap.force(now, missing.union(left_out));
     }
-    let founders = SlotSet::first(options.slots).difference(missing);
-    let steps = vec![
-        format!("{} found a new and empty cluster without {}", names(founders), names(missing)),
-        format!("if a cluster with data lives on {}, there are two clusters from then on", names(missing)),
-        "a missing node joins empty when it is started".to_owned(),
-    ];
+    let founders = names(SlotSet::first(options.slots).difference(missing).difference(left_out));
+    let missing = names(missing);
+    let mut steps = vec![match (has_file, options.keeps) {
+        (true, _) => format!("{founders} continue without {missing}, with the data that they have kept"),
+        (_, true) => {
+            format!("{founders} found a cluster without {missing}; it is empty unless one of them has kept data")
+        }
+        _ => format!("{founders} found a new and empty cluster without {missing}"),
+    }];
+    if options.keeps {
+        steps.push("if kept data is incomplete, they wait; run this again to see the cost and to accept it".to_owned());
+    }
+    steps.push(format!("if a cluster with data lives on {missing}, there are two clusters from then on"));
+    steps.push("a missing node joins empty when it is started".to_owned());
     Ok(AdminReport { steps, recovered: None })
 }

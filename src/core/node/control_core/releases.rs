@@ -104,6 +104,10 @@ impl ControlCore {
             let speech = self.speech();
             self.pulses.push(cluster, node, PulseMessage::Speaks(speech));
         }
+        let is_understood = self.options.speaks.min(self.releases.of(node).newest) >= Level::THIRD;
+        if let Some(note) = self.keeper.note().filter(|_| is_understood) {
+            self.pulses.push(cluster, node, PulseMessage::Folder(note));
+        }
     }
 }
 

@@ -274,7 +274,7 @@ impl Member {
             PulseMessage::Gossip(entries) => self.gossip.handle_entries(now, self.me, &entries),
             // A leader counts this node as a member, so the message is outdated.
             PulseMessage::Removed => self.is_removed |= self.raft.leader().is_none(),
-            PulseMessage::Announce(_) | PulseMessage::Speaks(_) => return false,
+            PulseMessage::Announce(_) | PulseMessage::Speaks(_) | PulseMessage::Folder(_) => return false,
         }
         true
     }
@@ -320,7 +320,9 @@ impl Member {
             }
             ControlMessage::ConfirmRecovery { number } => self.confirm_recovery(now, from, number, out),
             ControlMessage::NotRecovered { why } => self.handle_not_recovered(why, out),
-            ControlMessage::Kept(word) => self.supervisor.handle_kept(from, word),
+            ControlMessage::Kept(word) => self.supervisor.handle_kept(from, word.into()),
+            ControlMessage::KeptReport(report) => self.supervisor.handle_kept(from, report),
+            ControlMessage::FoundingWaits { slots, why } => self.handle_founding_waits(from, slots, why),
         }
         Ok(())
     }
@@ -399,7 +401,7 @@ impl Member {
 
     /// Makes the decisions that follow from the applied state.
     fn decide(&mut self, now: Instant, options: &Options, out: &mut Vec<ControlOutput>) {
-        self.tell_kept(now, out);
+        self.tell_kept(now, options, out);
         if self.is_leader() && now >= self.supervise_at {
             self.supervise_at = now + self.raft.timing().heartbeat / 2;
             self.supervisor.supervise(now, &mut self.raft, &self.state, &self.granter, &self.measurements, options);

@@ -92,10 +92,15 @@ impl Member {
             AdminAction::AddNode { node } => self.begin_roster(now, options, node, &Change::Add, request.dry_run),
             AdminAction::RemoveNode { node } => self.begin_roster(now, options, node, &Change::Remove, request.dry_run),
             AdminAction::Drain { node } => self.begin_roster(now, options, node, &Change::Drain, request.dry_run),
-            AdminAction::InitForce { without } => self.begin_founding(options, without, request.dry_run),
+            AdminAction::InitForce { without } => self.begin_founding(now, options, without, request.dry_run),
+            AdminAction::AcceptLoss if self.state.settings().is_none() => {
+                self.begin_founding(now, options, &[], request.dry_run)
+            }
             AdminAction::AcceptLoss => self.begin_accept_loss(now, options, request.dry_run),
             AdminAction::FinishUpgrade => self.begin_next_level(now, options, request.dry_run),
             AdminAction::UnsafeRecover => self.begin_recovery(now, options, request.dry_run),
+            // A process with a folder does this itself.
+            AdminAction::DeleteSetAside => Err(Error::Conflict("this node has no folder for kept data".to_owned())),
         };
         match begun {
             Ok((report, Some(awaits))) if self.requests.len() < ADMIN_REQUESTS_MAX => {
@@ -145,10 +150,7 @@ impl Member {
                     request.report.recovered = self.recovered();
                     Some(Ok(()))
                 }
-                Awaited::Founded if self.state.settings().is_some() => {
-                    request.report.steps.push(format!("the cluster {} is founded", self.cluster));
-                    Some(Ok(()))
-                }
+                Awaited::Founded => self.founding_outcome(options, &mut request.report),
                 Awaited::LetGo(since) => self.let_go(now, since),
                 _ => None,
             };

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use super::Member;
 use super::operators::{Awaited, Begun, report, slot_of};
-use crate::api::{Error, Recovered};
-use crate::base::rule::{Rule, forbids, requires};
-use crate::base::{Instant, Level, NodeId, Options, PartitionId, PartitionRecord, SlotSet};
+use crate::api::{AdminReport, Error, Recovered};
+use crate::base::rule::{Rule, forbids, holds, requires};
+use crate::base::{Instant, Level, LogIndex, NodeId, Options, PartitionId, PartitionRecord, SlotSet};
 use crate::codec;
-use crate::control::Command;
-use crate::keep::{Holders, Offer, Word};
+use crate::control::{Command, Recovery};
+use crate::keep::{Holders, Offer, Report};
 use crate::node::ControlOutput;
 use crate::node::event::found;
 use crate::node::message::ControlMessage;
@@ -31,7 +31,7 @@ impl Member {
         self.stops_told_at.is_some()
     }
 
-    pub(super) fn begin_stopping(&mut self, now: Instant) {
+    pub(in crate::core::node) fn begin_stopping(&mut self, now: Instant) {
         if !self.stops() {
             self.stops_told_at = Some(now);
             self.abdicate_at = now;
@@ -45,7 +45,9 @@ impl Member {
 
     fn has_to_tell(&self) -> bool {
         let entry = self.state.node(self.me.slot);
-        self.raft.leader().is_some() && entry.node == Some(self.me) && entry.up && !entry.stopping
+        let is_up = entry.node == Some(self.me) && entry.up && !entry.stopping;
+        // The first leader must not count on the kept copies of a founder that is about to end.
+        self.raft.leader().is_some() && (is_up || self.state.settings().is_none())
     }
 
     pub(super) fn advance_stopping(&mut self, now: Instant, out: &mut Vec<ControlOutput>) {
@@ -59,7 +61,7 @@ impl Member {
             }
             // During a transfer no partition could be given away. Without a successor, the leader stops together with
             // the others.
-            Some(_) if self.handover.is_none() && self.heir(now).is_none() => {
+            Some(_) if self.state.settings().is_none() || self.handover.is_none() && self.heir(now).is_none() => {
                 self.supervisor.handle_stopping(self.me);
                 self.supervise_at = now;
             }
@@ -68,7 +70,7 @@ impl Member {
     }
 
     /// Whether this process may end, after waiting since `since`; `None` while that is open.
-    pub(super) fn let_go(&self, now: Instant, since: Instant) -> Option<Result<(), Error>> {
+    pub(in crate::core::node) fn let_go(&self, now: Instant, since: Instant) -> Option<Result<(), Error>> {
         let voters = self.raft.membership();
         let conflict = |why: &str| Some(Err(Error::Conflict(why.to_owned())));
         if !voters.is_quorum(|node| node != self.me) {
@@ -201,67 +203,121 @@ impl Member {
 /// How often a founder repeats to the leader what it has kept.
 const TELL_KEPT_EVERY: Duration = Duration::from_millis(200);
 
-/// What this process kept before it knew the cluster, and when it next tells the leader.
+/// What this process kept before it knew the cluster, and what it knows about the founding.
 #[derive(Debug, Default)]
 pub(super) struct Keeping {
-    word: Arc<Word>,
+    report: Arc<Report>,
+    /// When it next tells the leader, or as the leader the other founders.
     tell_at: Instant,
+    /// The leader that has said that the founding waits, for which nodes, and why.
+    waits: Option<(NodeId, SlotSet, String)>,
 }
 
 /// The slots that hold the partition of `record`. A copy from the reserve is complete only after it has heard the
-/// others.
+/// others. It has everything up to the moment when it left the in-sync set, so it is better than any learner.
 fn holders(record: &PartitionRecord) -> Holders {
     let PartitionRecord { in_sync, learners, counting, reserve, .. } = *record;
+    let partial = learners.union(reserve.partial);
     if record.is_lost() {
-        Holders::default()
+        Holders { counting: reserve.complete, ..Holders::default() }
     } else if reserve.is_called_back || in_sync.is_empty() {
-        let learners = learners.union(reserve.partial);
-        Holders { in_sync: SlotSet::EMPTY, learners, counting: in_sync.union(reserve.complete) }
+        Holders { in_sync: SlotSet::EMPTY, learners: partial, counting: in_sync.union(reserve.complete) }
+    } else if requires(Rule::KeptReserveCounts, reserve.complete.is_empty()) {
+        Holders { in_sync, learners: partial, counting }
     } else {
-        Holders { in_sync, learners, counting }
+        Holders { in_sync, learners: partial, counting: reserve.complete }
     }
+}
+
+fn recovered(found: &Recovery) -> Recovered {
+    let numbers = |partitions: &[PartitionId]| partitions.iter().map(|it| it.0).collect();
+    Recovered { clean: found.clean, lossy: numbers(&found.lossy), lost: numbers(&found.lost) }
 }
 
 impl Member {
     /// Sets what this process kept before it knew the cluster.
-    pub(in crate::core::node) fn keep_word(&mut self, word: &Arc<Word>) {
-        self.keeping.word = Arc::clone(word);
+    pub(in crate::core::node) fn keep_report(&mut self, report: &Arc<Report>) {
+        self.keeping.report = Arc::clone(report);
     }
 
-    /// Tells the first leader what this founder has kept. The leader decides how the cluster begins.
-    pub(super) fn tell_kept(&mut self, now: Instant, out: &mut Vec<ControlOutput>) {
+    /// Tells the first leader what this founder has kept. The leader decides how the cluster begins, and tells the
+    /// others what it waits for.
+    pub(super) fn tell_kept(&mut self, now: Instant, options: &Options, out: &mut Vec<ControlOutput>) {
         if self.state.settings().is_some() || now < self.keeping.tell_at {
             return;
         }
-        let word = || Word::clone(&self.keeping.word);
-        match self.raft.leader() {
-            Some(leader) if leader == self.me => self.supervisor.handle_kept(self.me, word()),
-            // An older program doesn't know this message, and founds an empty cluster.
-            Some(leader) if self.supervisor.releases.of(leader).newest >= Level::SECOND => {
-                out.push(ControlOutput::Stream { to: leader, message: ControlMessage::Kept(word()) });
+        let Some(leader) = self.raft.leader() else { return };
+        let releases = Arc::clone(&self.supervisor.releases);
+        let common = |node: NodeId| releases.of(node).newest.min(options.speaks);
+        let report = &self.keeping.report;
+        if leader == self.me {
+            self.supervisor.handle_kept(self.me, Report::clone(report));
+            if let Some((slots, why)) = self.founding_waits(options) {
+                let others = self.raft.membership().all_members().into_iter().filter(|node| *node != self.me);
+                for to in others.filter(|node| common(*node) >= Level::THIRD) {
+                    let message = ControlMessage::FoundingWaits { slots, why: why.clone() };
+                    out.push(ControlOutput::Stream { to, message });
+                }
             }
-            _ => return,
+        } else if common(leader) >= Level::THIRD {
+            out.push(ControlOutput::Stream { to: leader, message: ControlMessage::KeptReport(Report::clone(report)) });
+        } else if releases.of(leader).newest >= Level::SECOND {
+            out.push(ControlOutput::Stream { to: leader, message: ControlMessage::Kept(report.to_word()) });
+        } else {
+            return;
         }
         self.keeping.tell_at = now + TELL_KEPT_EVERY;
     }
 
-    /// The control state with the whole log applied, to be kept in a file. The last entries may not be committed. No
-    /// node could say so later, and the next leader would commit them. `None` before the cluster is founded.
-    pub(in crate::core::node) fn offer(&self) -> Option<Offer> {
+    pub(super) fn handle_founding_waits(&mut self, from: NodeId, slots: SlotSet, why: String) {
+        self.keeping.waits = Some((from, slots, why));
+    }
+
+    /// The nodes that the founding waits for, and why, if the present leader has said so.
+    pub(in crate::core::node) fn founding_waits(&self, options: &Options) -> Option<(SlotSet, String)> {
+        let leader = self.raft.leader().filter(|_| self.state.settings().is_none())?;
+        if leader == self.me {
+            return self.supervisor.obstacle().map(|event| (event.awaited(), event.describe(options)));
+        }
+        let (_, slots, why) = self.keeping.waits.as_ref().filter(|(from, ..)| *from == leader)?;
+        Some((*slots, why.clone()))
+    }
+
+    /// The commands of the log entries after `index`, committed or not; `None` for an entry without one.
+    fn commands_after(&self, index: LogIndex) -> impl Iterator<Item = (LogIndex, Option<Command>)> {
+        (index.0 + 1..).map_while(|index| self.raft.entry(LogIndex(index))).map(|entry| match &entry.payload {
+            Payload::Command(bytes) => {
+                (entry.index, Some(codec::decode(bytes).expect("a log entry was validated or proposed here")))
+            }
+            _ => (entry.index, None),
+        })
+    }
+
+    /// Whether the log has a founding that isn't applied yet. Other nodes may have applied it.
+    pub(in crate::core::node) fn is_being_founded(&self) -> bool {
+        self.commands_after(self.state.applied())
+            .any(|(_, command)| matches!(command, Some(Command::Found { .. } | Command::Resume { .. })))
+    }
+
+    /// Whether an operator may have given up data in an entry after `index`.
+    pub(in crate::core::node) fn may_have_accepted_loss(&self, index: LogIndex) -> bool {
+        self.raft.snapshot_index() > index
+            || self.commands_after(index).any(|(_, command)| command == Some(Command::AcceptLoss))
+    }
+
+    /// The control state with the whole log applied, to be kept in a file, and its level. The last entries may not be
+    /// committed. No node could say so later, and the next leader would commit them. `None` before the cluster is
+    /// founded.
+    pub(in crate::core::node) fn offer(&self, options: &Options) -> Option<(Offer, Level)> {
         self.state.settings()?;
         let mut state = self.state.clone();
-        let mut index = state.applied().next();
-        while let Some(entry) = self.raft.entry(index) {
-            match &entry.payload {
-                Payload::Command(bytes) => {
-                    let command: Command = codec::decode(bytes).expect("a log entry was validated or proposed here");
-                    state.apply(index, &command);
-                }
-                _ => state.skip_to(index),
+        for (index, command) in self.commands_after(state.applied()) {
+            match command {
+                Some(command) => _ = state.apply(index, &command),
+                None => state.skip_to(index),
             }
-            index = index.next();
         }
-        Some(Offer {
+        let offer = Offer {
             life: self.me,
             cluster: self.cluster,
             generation: self.generation,
@@ -272,42 +328,78 @@ impl Member {
             registered: state.nodes().iter().map(|entry| entry.node).collect(),
             copies: vec![None; state.table().len()],
             holders: state.table().iter().map(holders).collect(),
-        })
+        };
+        let outside = SlotSet::first(options.slots).difference(state.roster().slots);
+        let outside = if holds(Rule::RemovedNodesStayOutside) { outside } else { SlotSet::EMPTY };
+        Some((offer.with_outside(outside), state.level()))
     }
 
-    /// An operator gives up the data that only the nodes `without` have kept.
-    pub(super) fn begin_founding(&mut self, options: &Options, without: &[String], dry_run: bool) -> Begun {
+    /// An operator agrees to go on with the files that are there, except those of the nodes `without`.
+    pub(super) fn begin_founding(
+        &mut self,
+        now: Instant,
+        options: &Options,
+        without: &[String],
+        dry_run: bool,
+    ) -> Begun {
         if self.state.settings().is_some() {
             let why = "this process belongs to a cluster already: there is nothing to found";
             return Err(Error::Conflict(why.to_owned()));
         }
         self.require_leadership(options)?;
         let given_up = without.iter().map(|name| slot_of(options, name)).collect::<Result<SlotSet, Error>>()?;
-        let founders: Vec<NodeId> = self.raft.membership().voters.iter().copied().collect();
-        let plan = self.supervisor.plan_without(&founders, given_up);
-        let unnamed = plan.as_ref().map_or(SlotSet::EMPTY, |plan| plan.missing.difference(given_up));
-        if !unnamed.is_empty() {
-            let names: Vec<&str> = unnamed.iter().map(|slot| options.name(slot)).collect();
-            let why =
-                format!("the kept data of {} is missing too: start it with its file, or name it", names.join(", "));
+        let names = |slots: SlotSet| slots.iter().map(|slot| options.name(slot)).collect::<Vec<_>>().join(", ");
+        let unheard = self.supervisor.unheard_founders(now, &self.raft, options).difference(given_up);
+        if !unheard.is_empty() {
+            let why = format!("it is unknown what {} has kept: wait for it, or name it in --without", names(unheard));
             return Err(Error::Conflict(why));
         }
-        let found = plan.filter(|plan| !plan.in_sync.is_empty()).map(|plan| found(&plan));
-        let step = match &found {
-            Some(_) => format!("the cluster goes on with what the nodes other than {} have kept", without.join(", ")),
-            None => "a new and empty cluster is founded".to_owned(),
-        };
-        let numbers = |partitions: &[PartitionId]| partitions.iter().map(|it| it.0).collect();
-        let recovered = found.map(|found| Recovered {
-            clean: found.clean,
-            lossy: numbers(&found.lossy),
-            lost: numbers(&found.lost),
-        });
-        let report = crate::api::AdminReport { recovered, ..report([step]) };
+        let choice = self.supervisor.choice_without(&self.raft, given_up);
+        let unnamed = choice.as_ref().map_or(SlotSet::EMPTY, |choice| choice.plan.missing.difference(given_up));
+        if !unnamed.is_empty() {
+            let why = format!(
+                "the kept data of {} is missing too: start it with its file, or name it in `jumpgate init --force --without`",
+                names(unnamed)
+            );
+            return Err(Error::Conflict(why));
+        }
+        let mut steps = Vec::new();
+        let mut unused = given_up.intersection(self.supervisor.founders_with_files(&self.raft));
+        if let Some(choice) = &choice {
+            let except = if without.is_empty() { String::new() } else { format!(" other than {}", without.join(", ")) };
+            steps.push(format!("the cluster goes on with what the nodes{except} have kept"));
+            if choice.unix_ms > 0 {
+                let unix_ms = options.unix_micros_at_zero / 1000 + now.0 / 1_000_000;
+                let age = Duration::from_secs(unix_ms.saturating_sub(choice.unix_ms) / 1000);
+                steps.push(format!("that data is {} old", humantime::format_duration(age)));
+            }
+            if choice.is_superseded {
+                steps.push("the cluster has run since: what was written then is lost".to_owned());
+            }
+            unused = unused.union(choice.others);
+        } else {
+            steps.push("a new and empty cluster is founded".to_owned());
+        }
+        if !unused.is_empty() {
+            steps.push(format!("the files of {} are not used, and are set aside", names(unused)));
+        }
+        let found = choice.map(|choice| found(&choice.plan));
+        let report = AdminReport { recovered: found.as_ref().map(recovered), ..report(steps) };
         if dry_run {
             return Ok((report, None));
         }
-        self.supervisor.give_up(given_up);
+        self.supervisor.give_up(given_up, found);
         Ok((report, Some(Awaited::Founded)))
+    }
+
+    /// The answer to an operator that waits for the founding; `None` while that is open. It completes `report`.
+    pub(super) fn founding_outcome(&self, options: &Options, report: &mut AdminReport) -> Option<Result<(), Error>> {
+        if self.state.settings().is_none() {
+            return self.founding_waits(options).map(|(_, why)| Err(Error::Conflict(why)));
+        }
+        report.recovered = self.state.recovery().map(recovered);
+        let with = if report.recovered.is_some() { " with kept data" } else { ", new and empty" };
+        report.steps.push(format!("the cluster {} is founded{with}", self.cluster));
+        Some(Ok(()))
     }
 }

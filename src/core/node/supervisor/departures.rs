@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Supervisor, propose};
-use crate::base::rule::{Rule, forbids, requires};
+use crate::base::rule::{Rule, forbids, holds, requires};
 use crate::base::{Instant, Level, LogIndex, NodeId, Options, Slot, SlotSet};
-use crate::control::{Command, ControlState, Roster, Settings};
-use crate::keep::{Plan, Word};
+use crate::control::{Command, ControlState, Recovery, Roster, Settings};
+use crate::keep::{Choice, Plan, Report, Word};
 use crate::node::event::{found, is_settled};
 use crate::node::{ControlEvent, KeptEvent};
 use crate::raft::Raft;
@@ -25,7 +25,8 @@ impl Supervisor {
     pub(super) fn demote_silent(&mut self, now: Instant, raft: &mut Raft, state: &ControlState, options: &Options) {
         let Some(leadership) = &self.leadership else { return };
         let membership = raft.membership();
-        if membership.is_joint() {
+        // A silent founder may have kept data, so it stays a founder.
+        if membership.is_joint() || forbids(Rule::OnlyOperatorsGiveUpData, state.settings().is_none()) {
             return;
         }
         let others = membership.voters.iter().copied().filter(|&node| node != options.me);
@@ -192,7 +193,7 @@ impl Supervisor {
 
     /// Proposes `Stopping` for the nodes that have said so.
     pub(super) fn propose_stops(&mut self, now: Instant, raft: &mut Raft, state: &ControlState) {
-        let Some(leadership) = &mut self.leadership else { return };
+        let Some(leadership) = self.leadership.as_mut().filter(|_| state.settings().is_some()) else { return };
         leadership.stopping.retain(|_, index| state.applied() < *index);
         let told: Vec<NodeId> = state.stopping().iter().filter_map(|slot| state.node(slot).node).collect();
         leadership.told_at.retain(|node, _| told.contains(node));
@@ -248,8 +249,8 @@ fn can_spare(raft: &Raft, state: &ControlState, node: NodeId, is_heard: impl Fn(
 /// With kept data, a stopping node is let go only after this time. If all nodes are told to stop within it, all their
 /// copies are complete.
 const ENDS_TOGETHER_WITHIN: Duration = Duration::from_secs(2);
-/// How long the first leader waits for a silent founder that hasn't said what it has kept. It may have died. If nodes
-/// keep data, the leader waits as long as it takes for one that answers heartbeats: the cluster would begin without its data.
+/// How long the first leader waits for founders before it tells operators. It goes on waiting: any of them may have the
+/// only file.
 const KEPT_AWAITED_FOR: Duration = Duration::from_secs(1);
 
 /// How often the leader makes a plan again while data is missing.
@@ -258,95 +259,164 @@ const PLANS_EVERY: Duration = Duration::from_millis(100);
 /// What the first leader knows about kept data.
 #[derive(Debug, Default)]
 pub(super) struct Keeping {
-    words: BTreeMap<NodeId, Word>,
-    /// The slots whose kept data an operator has given up.
-    given_up: SlotSet,
-    /// The last event about it.
-    told: Option<KeptEvent>,
+    /// The last report from each slot.
+    reports: BTreeMap<Slot, (NodeId, Report)>,
+    /// The slots whose kept data an operator has given up, and what the operator was told would be left.
+    consent: Option<(SlotSet, Option<Recovery>)>,
+    /// Why the cluster isn't founded.
+    obstacle: Option<KeptEvent>,
     /// When the next plan is made.
     plans_at: Instant,
 }
 
 impl Supervisor {
     /// A founder says what it has kept.
-    pub(in crate::core::node) fn handle_kept(&mut self, from: NodeId, word: Word) {
-        let is_sound = !matches!(&word, Word::Offer(offer) if !offer.is_sound());
-        if self.leadership.is_some() && is_sound {
-            self.keeping.words.insert(from, word);
+    pub(in crate::core::node) fn handle_kept(&mut self, from: NodeId, report: Report) {
+        if self.leadership.is_some() && report.offer().is_none_or(|offer| offer.is_sound()) {
+            self.keeping.reports.insert(from.slot, (from, report));
         }
     }
 
-    /// The plan for the data of `founders`, except those in `given_up`.
-    pub(in crate::core::node) fn plan_without(&self, founders: &[NodeId], given_up: SlotSet) -> Option<Plan> {
-        let words = self.keeping.words.iter();
-        let counts = |node: &NodeId| founders.contains(node) && !given_up.contains(node.slot);
-        Plan::of(&words.filter(|(node, _)| counts(node)).map(|(node, word)| (*node, word.clone())).collect())
+    fn reports<'a>(&'a self, raft: &'a Raft) -> impl Iterator<Item = &'a (NodeId, Report)> {
+        self.keeping.reports.values().filter(|(node, _)| raft.membership().voters.contains(node))
     }
 
-    /// An operator gives up the data that only these slots have kept.
-    pub(in crate::core::node) fn give_up(&mut self, slots: SlotSet) {
-        self.keeping.given_up = slots;
+    /// The founders that have reported a file.
+    pub(in crate::core::node) fn founders_with_files(&self, raft: &Raft) -> SlotSet {
+        self.reports(raft).filter(|(_, report)| report.word != Word::Nothing).map(|(node, _)| node.slot).collect()
     }
 
-    /// The first command of a cluster at `level`; `None` while founders may have kept data that is missing.
+    /// The founders that haven't said what they have kept. If there are files, also those that are silent or stop: the
+    /// cluster would count on their copies.
+    pub(in crate::core::node) fn unheard_founders(&self, now: Instant, raft: &Raft, options: &Options) -> SlotSet {
+        let has_files = !self.founders_with_files(raft).is_empty();
+        let is_unheard = |node: &&NodeId| {
+            let node = **node;
+            let answers = node == options.me
+                || raft.peer_acked_at(node).is_some_and(|acked| now.since(acked) < raft.timing().down);
+            // Release 0.1.0 says nothing. Only a node that answers can be told from one whose messages were lost.
+            let is_first_release = answers && node != options.me && self.releases.of(node).newest < Level::SECOND;
+            let has_said = is_first_release || self.reports(raft).any(|(from, _)| *from == node);
+            let is_due =
+                !has_said || has_files && (!answers || forbids(Rule::StoppedFoundersKeepData, self.is_stopping(node)));
+            let is_new = self.leadership.as_ref().is_some_and(|it| now.since(it.began_at) < KEPT_AWAITED_FOR);
+            is_due
+                && (is_new || holds(if answers { Rule::LiveFoundersAreHeard } else { Rule::SilentFoundersAreAwaited }))
+        };
+        raft.membership().voters.iter().filter(is_unheard).map(|node| node.slot).collect()
+    }
+
+    /// The choice among the founders' files, except those in `given_up`.
+    pub(in crate::core::node) fn choice_without(&self, raft: &Raft, given_up: SlotSet) -> Option<Choice> {
+        Choice::of(&self.reports(raft).cloned().collect(), given_up)
+    }
+
+    /// An operator gives up the data that only these slots have kept, and was told that `found` is left. The consent
+    /// holds for no other outcome.
+    pub(in crate::core::node) fn give_up(&mut self, slots: SlotSet, found: Option<Recovery>) {
+        self.keeping.consent = Some((slots, found));
+        (self.keeping.obstacle, self.keeping.plans_at) = (None, Instant::ZERO);
+    }
+
+    /// Why this leader doesn't found the cluster.
+    pub(in crate::core::node) const fn obstacle(&self) -> Option<&KeptEvent> {
+        self.keeping.obstacle.as_ref()
+    }
+
+    /// The level and the first command of a cluster whose `founders` all know `common`; `None` while it has to wait.
     pub(super) fn first_command(
         &mut self,
         now: Instant,
-        (settings, slots): (Settings, SlotSet),
-        founders: Vec<NodeId>,
-        (level, answers): (Level, &dyn Fn(NodeId) -> bool),
-    ) -> Option<Command> {
-        let began_at = self.leadership.as_ref()?.began_at;
-        let has_said =
-            |node: &NodeId| self.keeping.words.contains_key(node) || self.releases.of(*node).newest < Level::SECOND;
-        let is_new = now.since(began_at) < KEPT_AWAITED_FOR;
-        let given_up = self.keeping.given_up;
-        let is_awaited = |node: &&NodeId| {
-            let is_there = is_new || forbids(Rule::LiveFoundersAreHeard, answers(**node));
-            is_there && !has_said(node) && !given_up.contains(node.slot)
-        };
-        let awaited: SlotSet = founders.iter().filter(is_awaited).map(|node| node.slot).collect();
-        if !awaited.is_empty() {
+        raft: &mut Raft,
+        state: &ControlState,
+        (founders, common): (Vec<NodeId>, Level),
+        options: &Options,
+    ) -> Option<(Level, Command)> {
+        let leadership = self.leadership.as_ref()?;
+        let is_new = now.since(leadership.began_at) < KEPT_AWAITED_FOR;
+        let is_first_level = state.level() == Level::FIRST && leadership.raised_to.is_none();
+        // From here on release 0.1.0 isn't let in. As the next leader it would found an empty cluster.
+        if is_first_level && !self.founders_with_files(raft).is_empty() && self.all_speak(raft, options, Level::SECOND)
+        {
+            self.raise_level(now, raft, Level::SECOND);
+        }
+        let given_up = self.keeping.consent.as_ref().map_or(SlotSet::EMPTY, |(slots, _)| *slots);
+        let unheard = self.unheard_founders(now, raft, options).difference(given_up);
+        if !unheard.is_empty() {
             if !is_new {
-                self.tell_obstacle(KeptEvent::Unheard(awaited));
+                self.tell_obstacle(KeptEvent::Unheard(unheard));
             }
             return None;
         }
         if now < self.keeping.plans_at {
             return None;
         }
-        let Some(plan) = self.plan_without(&founders, given_up) else {
-            return Some(Command::Found { settings, slots, founders });
-        };
-        // The other nodes are gone for good: an operator has said so.
-        let there: SlotSet = founders.iter().map(|node| node.slot).collect();
-        let is_given_up = plan.missing.is_subset(given_up.union(slots.difference(there)));
-        let obstacle = if !plan.costs_nothing() && !is_given_up {
-            let found = found(&plan);
-            Some(KeptEvent::Incomplete { missing: plan.missing, is_certain: plan.is_certain, found })
-        } else if plan.in_sync.is_empty() {
-            return Some(Command::Found { settings, slots, founders });
-        } else if level < Level::SECOND {
-            let is_old = |node: &&NodeId| self.releases.of(**node).newest < Level::SECOND;
-            Some(KeptEvent::TooOld(founders.iter().filter(is_old).map(|node| node.slot).collect()))
-        } else {
-            None
-        };
-        if let Some(event) = obstacle {
+        let choice = self.choice_without(raft, given_up);
+        if let Some(obstacle) = self.obstacle_to(choice.as_ref(), &founders, common, options) {
+            // If the operator was told something else, all files count again.
             self.keeping.plans_at = now + PLANS_EVERY;
-            self.tell_obstacle(event);
+            if self.keeping.consent.take().is_none() {
+                self.tell_obstacle(obstacle);
+            }
             return None;
         }
+        self.keeping.obstacle = None;
+        let configured = SlotSet::first(options.slots);
+        let slots = Some(configured.difference(choice.as_ref().map_or(SlotSet::EMPTY, |choice| choice.outside)));
+        let slots = slots.filter(|slots| !slots.is_empty()).unwrap_or(configured);
+        let is_auto = options.replicas_auto && slots != configured;
+        let replicas = if is_auto { Options::replicas_auto(slots.len()) } else { options.replicas };
+        let settings = Settings {
+            partitions: options.partitions,
+            replicas: replicas.min(slots.len() as u8),
+            min_copies: options.min_copies.min(replicas),
+        };
+        let Some(Choice { plan, level, .. }) = choice else {
+            return Some((common, Command::Found { settings, slots, founders }));
+        };
         let settings = Settings { partitions: plan.in_sync.len() as u16, ..settings };
         let found = found(&plan);
         let Plan { in_sync, complete, key_hash, .. } = plan;
-        Some(Command::Resume { settings, slots, founders, in_sync, complete, found, key_hash })
+        let level = if holds(Rule::ResumingKeepsTheLevel) { level } else { common };
+        let is_raised = self.leadership.as_ref().is_some_and(|leadership| leadership.raised_to >= Some(level));
+        let resume = Command::Resume { settings, slots, founders, in_sync, complete, found, key_hash };
+        Some((if is_raised { state.level() } else { level }, resume))
+    }
+
+    /// Why the cluster can't be founded by `choice`, or empty if there is none.
+    fn obstacle_to(
+        &self,
+        choice: Option<&Choice>,
+        founders: &[NodeId],
+        common: Level,
+        options: &Options,
+    ) -> Option<KeptEvent> {
+        let outcome = choice.map(|choice| found(&choice.plan));
+        let is_agreed = self.keeping.consent.as_ref().map(|(_, told)| *told == outcome);
+        let Some((choice, found)) = choice.zip(outcome) else {
+            return (is_agreed == Some(false)).then_some(KeptEvent::Unheard(SlotSet::EMPTY));
+        };
+        let Choice { plan, others, .. } = choice;
+        let mut needs_operator = !plan.costs_nothing();
+        if !holds(Rule::OnlyOperatorsGiveUpData) {
+            needs_operator &= founders.iter().any(|node| plan.missing.contains(node.slot));
+        }
+        if plan.in_sync.is_empty() || !is_agreed.unwrap_or(!needs_operator) {
+            return Some(if choice.is_superseded || !others.is_empty() {
+                KeptEvent::Superseded { missing: plan.missing, others: *others, found }
+            } else {
+                KeptEvent::Incomplete { missing: plan.missing, is_certain: plan.is_certain, found }
+            });
+        }
+        let is_old = |node: &&NodeId| **node != options.me && self.releases.of(**node).newest < choice.level;
+        (common < choice.level)
+            .then(|| KeptEvent::TooOld(founders.iter().filter(is_old).map(|node| node.slot).collect()))
     }
 
     /// Tells operators once why the cluster isn't founded.
     fn tell_obstacle(&mut self, event: KeptEvent) {
-        if self.keeping.told.as_ref() != Some(&event) {
-            self.keeping.told = Some(event.clone());
+        if self.keeping.obstacle.as_ref() != Some(&event) {
+            self.keeping.obstacle = Some(event.clone());
             self.events.push(ControlEvent::Kept(event));
         }
     }

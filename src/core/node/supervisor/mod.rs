@@ -40,7 +40,7 @@ use crate::base::{
     Blob, Epoch, InSyncChange, Instant, Level, LogIndex, NodeId, Options, PartitionId, Slot, SlotSet, Term,
 };
 use crate::codec;
-use crate::control::{Command, ControlState, LeaseGranter, Settings};
+use crate::control::{Command, ControlState, LeaseGranter};
 use crate::raft::Raft;
 use admission::{Falls, ReplacedProcesses, SecondProcesses};
 use departures::Keeping;
@@ -305,8 +305,7 @@ impl Supervisor {
         self.see_off(now, raft, state, options);
     }
 
-    /// Proposes the first command of a cluster. It names all founders, even silent ones, which are declared down
-    /// afterwards.
+    /// Proposes the first command of a cluster. It names all founders.
     fn maybe_found(&mut self, now: Instant, raft: &mut Raft, state: &ControlState, options: &Options) {
         let Some(leadership) = &self.leadership else { return };
         if state.settings().is_some() || leadership.founding.is_some_and(|index| state.applied() < index) {
@@ -314,16 +313,7 @@ impl Supervisor {
         }
         let founders: Vec<NodeId> = raft.membership().voters.iter().copied().collect();
         let Some(level) = self.founding_level(now, &founders, options) else { return };
-        let settings = Settings {
-            partitions: options.partitions,
-            replicas: options.replicas.min(options.slots as u8),
-            min_copies: options.min_copies.min(options.replicas),
-        };
-        let slots = SlotSet::first(options.slots);
-        let answers = |node: NodeId| {
-            options.keeps && raft.peer_acked_at(node).is_some_and(|acked| now.since(acked) < raft.timing().down)
-        };
-        let Some(first) = self.first_command(now, (settings, slots), founders, (level, &answers)) else { return };
+        let Some((level, first)) = self.first_command(now, raft, state, (founders, level), options) else { return };
         // Raise the level first. If this leader dies in between, the next one founds at the same level.
         if level > state.level() && self.raise_level(now, raft, level).is_none() {
             return;

@@ -34,6 +34,8 @@ pub(in crate::core::sim) struct Data {
     given_back: u64,
     /// The same for copies of the reserve that became primary.
     called_back: u64,
+    /// Nothing is expected of any partition, also in later clusters.
+    is_void: bool,
 }
 
 /// The state of a replica, and the record that it knew.
@@ -64,6 +66,7 @@ impl Data {
             applied: crate::base::LogIndex::ZERO,
             given_back: 0,
             called_back: 0,
+            is_void: false,
         }
     }
 
@@ -82,6 +85,11 @@ impl Data {
         self.partitions[partition.index()].is_void = true;
     }
 
+    /// Nothing is expected of any partition any more.
+    pub(in crate::core::sim) const fn forgive_all(&mut self) {
+        self.is_void = true;
+    }
+
     /// Checks a node after an input, and its replicas that were used since the last check. `decided` is the newest
     /// committed state, if it may be new.
     pub(in crate::core::sim) fn look<'a>(
@@ -92,7 +100,7 @@ impl Data {
         acted_on: impl Iterator<Item = &'a Replica>,
     ) -> Result<(), String> {
         let view = node.view();
-        if view.settings.is_none() {
+        if view.settings.is_none() || self.is_void {
             return Ok(());
         }
         if view.cluster == self.cluster && view.generation < self.generation {

@@ -1,0 +1,43 @@
+//! `jumpgate delete-set-aside`, and what `jumpgate status` says about kept data.
+
+use clap::Args;
+use indicatif::BinaryBytes;
+
+use super::output::printable;
+use super::{Failure, Operating};
+use crate::api::{AdminAction, SetAsideStatus, StatusWithKept};
+
+/// The arguments of `delete-set-aside`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+A node sets a file of [cluster] keep aside if the cluster may lack some of its data. No node deletes such a file by itself.
+`jumpgate status` names the nodes that have some. The node at --url deletes its own.
+
+Examples:
+  jumpgate delete-set-aside --dry-run --url http://127.0.0.1:7501     list its files
+  jumpgate delete-set-aside --url http://127.0.0.1:7501")]
+pub struct DeleteSetAside {
+    /// The common options.
+    #[command(flatten)]
+    pub operating: Operating,
+}
+
+impl DeleteSetAside {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        self.operating.carry_out(AdminAction::DeleteSetAside, true).await.map(|_| ())
+    }
+}
+
+/// The lines below the tables of `status`.
+pub(super) fn lines(StatusWithKept { status, kept }: &StatusWithKept) -> Vec<String> {
+    let set_aside = |SetAsideStatus { node, files, bytes, leave_no_room }: &SetAsideStatus| {
+        let url = status.nodes.iter().find(|other| other.name == *node).map_or("", |node| &node.url);
+        let room = if *leave_no_room { ", which leave no room for the next stop" } else { "" };
+        format!(
+            "{node} has set {files} kept file(s) aside ({}){room}: jumpgate delete-set-aside --dry-run --url {url}",
+            BinaryBytes(*bytes)
+        )
+    };
+    let lines = kept.waiting.iter().map(|why| format!("waiting: {why}")).chain(kept.set_aside.iter().map(set_aside));
+    lines.map(|line| printable(&line).to_string()).collect()
+}

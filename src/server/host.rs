@@ -1,0 +1,167 @@
+//! Carries out the control core's orders about kept files and the end of the process.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tracing::{error, info};
+
+use super::keep::Keeper;
+use super::{Server, ServerError, hand_over};
+use crate::api::{AdminReport, Error};
+use crate::node::{Ending, HostAction};
+use crate::runtime::{ControlInput, Engine, Host};
+use crate::service::Core as _;
+
+/// Orders that may wait. The core gives one every few seconds at most, so no write of a file takes long enough to fill
+/// the queue. Further ones are logged and dropped.
+const ORDERS_MAX: usize = 1024;
+/// How often the folder is checked for files that are set aside. An operator may move or delete them.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How often a node warns while such files leave no room.
+const WARN_EVERY: Duration = Duration::from_secs(60);
+/// The longest wait for the answers to clients' last requests.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
+
+/// Renames files at once, and queues the orders that take time.
+struct Orders {
+    keeper: Option<Arc<Keeper>>,
+    queue: mpsc::Sender<HostAction>,
+}
+
+impl Host for Orders {
+    fn carry_out(&self, action: HostAction) {
+        match (action, &self.keeper) {
+            (HostAction::MarkUsed, Some(keeper)) => keeper.mark_used(),
+            (HostAction::SetAside { file, why }, Some(keeper)) => keeper.set_aside(file, why),
+            (action, _) => {
+                if let Err(refused) = self.queue.try_send(action) {
+                    error!("{:?} is not carried out: too much is waiting, or the node ends", refused.into_inner());
+                }
+            }
+        }
+    }
+
+    fn delete_set_aside(&self, dry_run: bool) -> Result<AdminReport, Error> {
+        let none = || Error::Conflict("this node has no folder for kept data: [cluster] keep isn't set".to_owned());
+        self.keeper.as_ref().ok_or_else(none)?.delete_set_aside(dry_run)
+    }
+}
+
+/// Makes this process the host of the node `name`. The result says when and how it ends.
+pub(super) fn start(
+    name: String,
+    keeper: Option<Arc<Keeper>>,
+    engine: &Arc<Engine>,
+    shutdown: &CancellationToken,
+    tasks: &TaskTracker,
+) -> watch::Receiver<Option<Ending>> {
+    let ((queue, mut orders), (ends, ending)) = (mpsc::channel(ORDERS_MAX), watch::channel(None));
+    engine.set_host(Arc::new(Orders { keeper: keeper.clone(), queue }));
+    if let Some(keeper) = keeper.clone() {
+        tasks.spawn(shutdown.clone().run_until_cancelled_owned(drive_set_aside(keeper, Arc::clone(engine))));
+    }
+    let engine = Arc::clone(engine);
+    tasks.spawn(shutdown.clone().run_until_cancelled_owned(async move {
+        let mut first_report = None;
+        while let Some(order) = orders.recv().await {
+            match (order, keeper.clone()) {
+                (HostAction::Exit(ending), _) => _ = ends.send(Some(ending)),
+                (HostAction::ReportStay { is_copying }, _) => {
+                    hand_over::tell_stay(&engine.last_copies(), &name, is_copying, &mut first_report);
+                }
+                (HostAction::Delete(file), Some(keeper)) => _ = blocking(move || keeper.delete(file)).await,
+                (HostAction::Reload, Some(keeper)) => reload(keeper, &engine).await,
+                (HostAction::KeepAndReload, Some(keeper)) => keep_and_reload(keeper, &engine, &name).await,
+                _ => {}
+            }
+        }
+    }));
+    ending
+}
+
+/// Tells the core which files are set aside, and warns while they leave no room.
+async fn drive_set_aside(keeper: Arc<Keeper>, engine: Arc<Engine>) {
+    let mut warned_at: Option<Instant> = None;
+    loop {
+        let (keeper, bytes) = (Arc::clone(&keeper), engine.load().memory_bytes);
+        let may_warn = warned_at.is_none_or(|at| at.elapsed() >= WARN_EVERY);
+        let set_aside = blocking(move || keeper.measure_set_aside(bytes, may_warn)).await;
+        if may_warn && set_aside.leave_no_room {
+            warned_at = Some(Instant::now());
+        }
+        engine.submit_control(ControlInput::SetAside(set_aside)).await;
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+async fn keep_and_reload(keeper: Arc<Keeper>, engine: &Arc<Engine>, name: &str) {
+    // Without a file the data would be lost, so the node stays as it is.
+    if keeper.has_room(engine.load().memory_bytes) {
+        info!("most nodes have ended and kept their data: {name} keeps its own, and founds the next cluster with them");
+        let _ = end_and_write(Arc::clone(&keeper), engine).await;
+        reload(keeper, engine).await;
+    }
+}
+
+async fn reload(keeper: Arc<Keeper>, engine: &Arc<Engine>) {
+    let shards = Arc::clone(engine);
+    let folder = blocking(move || keeper.load(&shards)).await;
+    engine.submit_control(ControlInput::Folder(Box::new(folder))).await;
+}
+
+/// Ends the node and writes its file. Returns whether it had anything to write.
+async fn end_and_write(keeper: Arc<Keeper>, engine: &Arc<Engine>) -> Result<bool, ServerError> {
+    let Some(offer) = engine.end().await else { return Ok(false) };
+    let engine = Arc::clone(engine);
+    blocking(move || keeper.write(&engine, &offer)).await.then_some(true).ok_or(ServerError::Unwritten)
+}
+
+/// Runs `work` on a thread that may block. After a panic there, the result is the default.
+async fn blocking<T: Default + Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    tokio::task::spawn_blocking(work).await.unwrap_or_default()
+}
+
+impl Server {
+    /// Hands over what the node `name` leads and waits until it can stop: a few seconds, or as long as it takes to copy
+    /// data that only this node has. Clients are served meanwhile, and asked to connect to other nodes. If no other
+    /// node can take over, it writes its data to the file of `[cluster] keep`.
+    ///
+    /// # Errors
+    /// If that file can't be written, or the node's state is inconsistent.
+    pub async fn leave(&self, name: &str) -> Result<(), ServerError> {
+        self.leaving.store(true, std::sync::atomic::Ordering::Relaxed);
+        self.engine.submit_control(ControlInput::Signal).await;
+        let mut ending = self.ending.clone();
+        let ending = tokio::select! {
+            Ok(ending) = ending.wait_for(Option::is_some) => ending.clone(),
+            () = self.broken() => None,
+        };
+        let why = match ending.ok_or(ServerError::Broken)? {
+            Ending::Unfounded => return Ok(()),
+            Ending::LetGo => {
+                info!("before the stop: it led nothing any more, and the others had what it held");
+                return Ok(());
+            }
+            Ending::Keep(why) | Ending::Abandon(why) => why,
+        };
+        info!("this node's partitions were not handed over: {why}");
+        let last = self.engine.last_copies();
+        let kept = self.keep().await;
+        if !matches!(kept, Ok(true)) {
+            hand_over::tell_lost(&last, name);
+        }
+        kept.map(drop)
+    }
+
+    /// Answers clients' last requests, then writes the file, if there is a folder. Returns whether it wrote one.
+    async fn keep(&self) -> Result<bool, ServerError> {
+        let Some(keeper) = self.keeper.clone() else { return Ok(false) };
+        self.gateway_shutdown.cancel();
+        self.gateway.close();
+        let _ = tokio::time::timeout(ANSWERS_WITHIN, self.gateway.wait()).await;
+        end_and_write(keeper, &self.engine).await
+    }
+}
