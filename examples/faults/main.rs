@@ -19,6 +19,7 @@
 //! | `heal` | a node dies, and its copies are made again |
 //! | `members` | nodes join and leave, and some die meanwhile |
 //! | `orderly` | nodes are told to stop, one after the other |
+//! | `kept` | nodes that keep their data are stopped, killed and started at random moments |
 //! | `viewers` | a gateway with a thousand viewers of the feed dies |
 //! | `chaos` | random faults, with a host for each node |
 //! | `pauses` | nodes are paused, and another one is killed meanwhile |
@@ -64,6 +65,7 @@ mod history;
 #[allow(dead_code, reason = "the tests use the rest")]
 mod http;
 mod isolate;
+mod kept;
 mod life;
 #[path = "../../tests/support/load.rs"]
 mod load;
@@ -212,6 +214,13 @@ enum Scenario {
         /// Partitions that are written to all the time; each is judged alone.
         #[arg(long, default_value_t = 48)]
         partitions: u16,
+    },
+    /// Stop, kill and start nodes that keep their data, at random moments.
+    Kept {
+        #[arg(long, default_value_t = 3)]
+        nodes: u16,
+        #[arg(long, default_value_t = 200)]
+        rounds: usize,
     },
     /// Add and remove nodes under load, from 3 to 6 and back; several rounds without kills, and one with them.
     Members {
@@ -430,6 +439,7 @@ impl Scenario {
             Self::Rolling { rounds, every } => life::rolling(rounds, time(every), seed),
             Self::Restart { rounds } => life::restart(rounds, seed),
             Self::RestartOrderly { nodes, rounds, partitions } => orderly::run(nodes, rounds, partitions, seed),
+            Self::Kept { nodes, rounds } => kept::run(nodes, rounds, seed),
             Self::Members { mebibytes, pause, rounds } => {
                 members::run(mebibytes, Duration::from_millis(pause), rounds, seed)
             }
@@ -466,6 +476,7 @@ impl Scenario {
             Self::Rolling { .. } => "rolling kills",
             Self::Restart { .. } => "restart",
             Self::RestartOrderly { .. } => "orderly restart",
+            Self::Kept { .. } => "kept data",
             Self::Members { .. } => "members",
             Self::Viewers { .. } => "viewers",
             Self::Footprint { .. } => "footprint",
