@@ -96,6 +96,8 @@ pub struct Bootstrap {
     /// Slots that needn't answer.
     without: SlotSet,
     has_founded: bool,
+    /// See [`Bootstrap::hold`].
+    is_held: bool,
     announce_at: Instant,
     /// A process with a new incarnation accepts nothing before this time, so that all peers hear of it first. Otherwise
     /// one new incarnation would cause the next, as fast as datagrams travel.
@@ -128,6 +130,7 @@ impl Bootstrap {
             accepted: None,
             without: SlotSet::EMPTY,
             has_founded: false,
+            is_held: false,
             announce_at: now,
             rests_until: now,
             outputs: Vec::new(),
@@ -174,6 +177,11 @@ impl Bootstrap {
         self.announce(now);
         self.maybe_accept(now);
         self.maybe_begin(now);
+    }
+
+    /// While `is_held`, this process accepts no cluster, so none is founded with it.
+    pub const fn hold(&mut self, is_held: bool) {
+        self.is_held = is_held;
     }
 
     fn is_heard(&self, now: Instant, slot: Slot) -> bool {
@@ -252,6 +260,7 @@ impl Bootstrap {
     /// BLANK → ACCEPTED, once every slot is heard and none belongs to a cluster.
     fn maybe_accept(&mut self, now: Instant) {
         if self.accepted.is_some()
+            || self.is_held
             || now < self.rests_until
             || !self.every_peer(now, |heard| !matches!(heard.announcement, Announcement::Member { .. }))
         {

@@ -216,6 +216,7 @@ impl ControlCore {
             return;
         }
         self.keeper.looks_at = now + LOOK_EVERY;
+        self.hold_founding(now);
         self.look_for_founders(now);
         self.maybe_delete();
         self.maybe_start_over(now);
@@ -225,15 +226,23 @@ impl ControlCore {
 // ---- before the founding --------------------------------------------------------------------------------------------
 
 impl ControlCore {
-    /// Notes an announcement, and returns whether it counts. A process with a file founds no cluster with a release
-    /// that can't continue with it. As the leader, that release would found an empty one.
-    pub(super) fn note_announcement(&mut self, now: Instant, node: NodeId, announcement: Announcement) -> bool {
+    /// Notes an announcement, before the bootstrap gets it.
+    pub(super) fn note_announcement(&mut self, now: Instant, node: NodeId, announcement: Announcement) {
         let is_member = matches!(announcement, Announcement::Member { .. });
         let known =
             self.keeper.announced.get(&node.slot).filter(|known| (known.node, known.is_member) == (node, is_member));
         let since = known.map_or(now, |known| known.since);
         self.keeper.announced.insert(node.slot, Announced { node, is_member, since, at: now });
-        is_member || self.member().is_some() || requires(Rule::FoundersCanResume, self.can_resume(node))
+        self.hold_founding(now);
+    }
+
+    /// A process with a file founds no cluster with a release that can't continue with it. As the leader, that release
+    /// would found an empty one.
+    fn hold_founding(&mut self, now: Instant) {
+        let is_too_old = self.keeper.announced(now).any(|announced| !self.can_resume(announced.node));
+        if let Phase::Bootstrapping(bootstrap) = &mut self.phase {
+            bootstrap.hold(forbids(Rule::FoundersCanResume, is_too_old));
+        }
     }
 
     fn can_resume(&self, node: NodeId) -> bool {
@@ -250,8 +259,7 @@ impl ControlCore {
         };
         let running = lasting(&|announced| announced.is_member);
         let too_old = lasting(&|announced| !self.can_resume(announced.node));
-        let heard: SlotSet = self.keeper.announced(now).map(|announced| announced.node.slot).collect();
-        let absent = bootstrap.silent(now).difference(heard).difference(self.outside());
+        let absent = bootstrap.silent(now).difference(self.outside());
         let has_members = self.keeper.announced(now).any(|announced| announced.is_member);
         let absent = if has_members { SlotSet::EMPTY } else { absent };
         [KeptEvent::StillRunning(running), KeptEvent::TooOld(too_old), KeptEvent::Absent(absent)]

@@ -496,9 +496,7 @@ impl ControlCore {
         match message {
             PulseMessage::Speaks(speech) => return self.on_speech(now, from, speech),
             PulseMessage::Folder(note) => return self.keeper.handle_note(now, from, note),
-            PulseMessage::Announce(announcement) if is_outside && !self.note_announcement(now, from, announcement) => {
-                return self.speak_to(ClusterId::NONE, from);
-            }
+            PulseMessage::Announce(announcement) if is_outside => self.note_announcement(now, from, announcement),
             _ => {}
         }
         match (&mut self.phase, message) {
