@@ -244,11 +244,11 @@ fn the_reserve_of_a_late_node_counts() {
 
 #[test]
 fn a_node_that_is_back_before_the_others_have_ended_founds_the_next_cluster_with_them() {
-    check(Rule::StragglersStartOver, 0..4, |seed| {
+    for seed in 0..8 {
         let mut world = running(3, seed);
         let leader = world.leader().expect("one leads");
         let (first, last) = (Slot((leader.0 + 1) % 3), Slot((leader.0 + 2) % 3));
-        for (slot, pause) in [(first, 1100), (leader, 800 + 100 * seed), (last, 8000)] {
+        for (slot, pause) in [(first, 1100), (leader, 800 + 50 * seed), (last, 8000)] {
             world.signal(slot);
             for _ in 0..pause / 10 {
                 world.run(ms(10));
@@ -258,6 +258,20 @@ fn a_node_that_is_back_before_the_others_have_ended_founds_the_next_cluster_with
             }
         }
         start_all(&mut world);
+        expect_everything(&mut world);
+    }
+}
+
+#[test]
+fn a_node_whose_majority_has_kept_its_data_starts_over() {
+    check(Rule::StragglersStartOver, 0..1, |seed| {
+        let mut world = running(3, seed);
+        for slot in [Slot(1), Slot(2)] {
+            world.end(slot);
+            world.kill(slot);
+        }
+        start_all(&mut world);
+        until(&mut world, "it starts over", |world| world.counts.contains_key("started over"));
         expect_everything(&mut world);
     });
 }
