@@ -28,11 +28,10 @@ fn reset(ftp: &mut Ftp, data: TcpStream) {
 fn the_old_file_is_not_resumed_even_if_no_node_saw_the_upload_break() {
     let (cluster, _first, _data) = replacing();
     let mut ftp = cluster.ftp(1);
-    assert_eq!(ftp.ask("SIZE f"), (213, "213 3\r\n".to_owned()), "readers see the old file");
     assert_eq!(ftp.ask("REST 3").0, 350);
     assert_eq!(ftp.give("STOR f", b" content"), 554, "as lftp resumes");
     for command in ["SIZE f", "MLST /f"] {
-        let mut ftp = cluster.ftp(2);
+        let mut ftp = cluster.ftp(0);
         assert!(ftp.ask(command).0 < 300);
         assert_eq!(ftp.give("APPE f", b" content"), 554, "as curl resumes");
     }
@@ -59,6 +58,17 @@ fn the_client_of_a_broken_upload_is_not_told_the_size_of_the_old_file() {
     assert_eq!(ftp.take("RETR f"), (226, b"old".to_vec()));
     assert_eq!(ftp.give("STOR f", b"new content"), 226);
     assert_eq!(ftp.ask("SIZE f").1, "213 11\r\n");
+}
+
+/// A node can't tell an upload at another node from one whose node was killed.
+#[test]
+fn only_the_node_that_runs_an_upload_tells_its_client_the_size_of_the_old_file() {
+    let (cluster, mut first, data) = replacing();
+    assert_eq!(cluster.ftp(0).ask("SIZE f"), (213, "213 3\r\n".to_owned()));
+    assert_eq!(cluster.ftp(1).ask("SIZE f").0, 554);
+    drop(data);
+    assert_eq!(first.reply().expect("a reply").0, 226);
+    assert_eq!(cluster.ftp(1).ask("SIZE f").1, "213 5\r\n");
 }
 
 #[test]

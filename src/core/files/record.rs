@@ -43,8 +43,13 @@ pub(super) struct Record {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Replacing {
-    /// It is under way, or its node has failed.
-    Begun,
+    /// It is under way, or its node has failed or couldn't note that it broke.
+    Begun {
+        /// The address of its client.
+        client: String,
+        /// When, in milliseconds since 1970, by that node's clock.
+        at_ms: u64,
+    },
     /// Its node saw it break.
     Broken {
         /// The address of its client.

@@ -14,6 +14,9 @@ use super::record::{self, Record, Replacing, State};
 use super::store::{Asker, Store};
 use super::{FileError, FilePath, Manifest};
 
+/// Uploads that begin within this time share one note, so that many writers of one file don't compete for its record.
+const TOGETHER_WITHIN_MS: u64 = 1000;
+
 /// Notes on the file at `path`, if there is one, that an upload is to replace it.
 ///
 /// # Errors
@@ -27,7 +30,11 @@ pub async fn note_replacing<S: Store>(
     let Some(first) = entry.as_ref().and_then(|entry| entry.manifest.segments.first()) else { return Ok(()) };
     record::change(asker, first.upload, |record| {
         let record = record.cloned().unwrap_or_else(|| Record::new(State::Settled, path));
-        let is_known = record.replacing.is_some() && replacing == Replacing::Begun;
+        let is_known = matches!(
+            (&record.replacing, &replacing),
+            (Some(Replacing::Begun { at_ms: before_ms, .. }), Replacing::Begun { at_ms, .. })
+                if at_ms.abs_diff(*before_ms) < TOGETHER_WITHIN_MS
+        );
         Ok((!is_known).then(|| Record { replacing: Some(replacing.clone()), ..record.become_state(record.state) }))
     })
     .await

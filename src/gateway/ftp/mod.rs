@@ -19,6 +19,7 @@
 mod command;
 mod data;
 mod listing;
+mod replacements;
 mod session;
 
 use std::net::SocketAddr;
@@ -37,6 +38,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use self::command::Reply;
+use self::replacements::Replacements;
 use self::session::Session;
 use super::GatewayOptions;
 use super::files::CoreStore;
@@ -88,6 +90,7 @@ struct Shared {
     store: CoreStore,
     options: FtpOptions,
     transfers: Arc<Semaphore>,
+    replacements: Replacements,
     /// Finish current transfers.
     shutdown: CancellationToken,
 }
@@ -146,7 +149,8 @@ impl Ftp {
     async fn accept(listener: TcpListener, core: Arc<dyn Core>, options: FtpOptions, shutdown: CancellationToken) {
         let sessions = Arc::new(Semaphore::new(SESSIONS_MAX.min(options.gateway.connections_max)));
         let (transfers, drain_timeout) = (Arc::new(Semaphore::new(TRANSFERS_MAX)), options.gateway.drain_timeout);
-        let shared = Arc::new(Shared { store: CoreStore::new(core, TIMEOUT), options, transfers, shutdown });
+        let (store, replacements) = (CoreStore::new(core, TIMEOUT), Replacements::default());
+        let shared = Arc::new(Shared { store, options, transfers, replacements, shutdown });
         let (tracker, abort) = (TaskTracker::new(), CancellationToken::new());
         loop {
             let accepted = tokio::select! {

@@ -39,6 +39,8 @@ const ENTRIES_MAX: usize = 100_000;
 const READ_BYTES: usize = 64 << 10;
 /// How long after a broken upload its client is expected to resume it. lftp waits ten minutes at most between two tries.
 const RESUMES_WITHIN_MS: u64 = 15 * 60 * 1000;
+/// How long an upload whose end no node has noted may have run.
+const UPLOADS_WITHIN_MS: u64 = 45 * 60 * 1000;
 /// Options of `ls` that clients send by themselves. They are never taken for names.
 const USUAL_OPTIONS: [&str; 4] = ["a", "l", "al", "la"];
 
@@ -376,7 +378,7 @@ impl Session {
         let (path, mut found) = self.look(argument).await?;
         if let ("SIZE" | "MLST", TreePath::File(file), Some(manifest)) = (verb, &path, &found.file) {
             self.state.measured = Some(file.clone());
-            if verb == "SIZE" && self.has_failed_to_replace(manifest).await {
+            if verb == "SIZE" && self.has_failed_to_replace(file, manifest).await {
                 return Err(Reply::new(554, NOT_RESUMABLE));
             }
         }
@@ -397,16 +399,25 @@ impl Session {
         }
     }
 
-    /// Whether this client's upload over `file` broke a short while ago. It would take the old file's size for the part
-    /// that has arrived, and send nothing more if its own file is no longer.
-    async fn has_failed_to_replace(&self, file: &Manifest) -> bool {
-        // Readers don't depend on the record, so they get the size even if it can't be read.
-        self.may_write()
-            && matches!(
-                files::replacing(&mut self.asker(), file).await,
-                Ok(Some(Replacing::Broken { client, at_ms }))
-                    if client == self.client() && millis_now().abs_diff(at_ms) < RESUMES_WITHIN_MS
-            )
+    /// Whether this client's upload over `file` may have broken a short while ago. It would take the old file's size for the
+    /// part that has arrived, and send nothing more if its own file is no longer.
+    async fn has_failed_to_replace(&self, path: &FilePath, file: &Manifest) -> bool {
+        if !self.may_write() {
+            return false;
+        }
+        // An upload may end while the note is read.
+        let was_under_way = self.shared.replacements.contains(path);
+        let (client, at_ms, within_ms) = match files::replacing(&mut self.asker(), file).await {
+            Ok(Some(Replacing::Broken { client, at_ms })) => (client, at_ms, RESUMES_WITHIN_MS),
+            Ok(Some(Replacing::Begun { client, at_ms }))
+                if !was_under_way && !self.shared.replacements.contains(path) =>
+            {
+                (client, at_ms, UPLOADS_WITHIN_MS + RESUMES_WITHIN_MS)
+            }
+            // Readers don't depend on the record, so they get the size even if it can't be read.
+            _ => return false,
+        };
+        client == self.client() && millis_now().abs_diff(at_ms) < within_ms
     }
 
     fn client(&self) -> String {
@@ -581,8 +592,10 @@ impl Session {
         }
         let value_bytes_max = self.shared.options.gateway.value_bytes_max;
         let mut uploading = Uploading::begin(self.asker(), path.clone(), at, conditions, value_bytes_max).await?;
+        let _under_way = (at == Placement::Replace).then(|| self.shared.replacements.begin(&path));
         if at == Placement::Replace {
-            files::note_replacing(&mut self.asker(), &path, Replacing::Begun).await?;
+            let begun = Replacing::Begun { client: self.client(), at_ms: millis_now() };
+            files::note_replacing(&mut self.asker(), &path, begun).await?;
         }
         let (data, _permit) = self.data(format!("FILE: {argument}")).await?;
         let received = self.receive(data, &mut uploading).await;
