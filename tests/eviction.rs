@@ -178,6 +178,22 @@ fn before_the_upgrade() -> WorldOptions {
     WorldOptions { shards: 8, releases: vec![Level::SECOND; 3], ..WorldOptions::default() }
 }
 
+/// The writes follow each other faster than nodes hear of each other's memory.
+#[test]
+fn a_large_value_that_is_rewritten_takes_its_room_only_once() {
+    let mut world = cache();
+    let others = put_all(&mut world, "other ", 240, PERCENT_BYTES / 2);
+    put(&mut world, "large", 15 * PERCENT_BYTES);
+    world.run(Duration::from_secs(1));
+    assert!(taken(&world).into_iter().max() >= Some(90), "{:?}", taken(&world));
+    for _ in 0..30 {
+        put(&mut world, "large", 15 * PERCENT_BYTES);
+    }
+    world.run(Duration::from_secs(1));
+    let gone = gone(&mut world, &others);
+    assert!(gone < 40, "{gone} of {} values are gone", others.len());
+}
+
 /// Fills two nodes with one tag, which one of them only backs up. Returns how many later values are gone.
 fn gone_beside_an_unused_tag() -> usize {
     let mut world = cache();

@@ -528,6 +528,12 @@ impl Replica {
         self.table.read(key).filter(|_| self.can_evict() && self.may_evict(key.as_bytes()))
     }
 
+    /// The size of the committed value of `key`, which a write frees if it replaces the value.
+    #[must_use]
+    pub fn value_bytes(&self, key: &Key) -> usize {
+        self.table.read(key).map_or(0, |stored| stored.value().len())
+    }
+
     /// Whether a value that isn't part of a file has an uncommitted effect. Its memory can be freed after the commit.
     #[must_use]
     pub fn has_pending_values(&self) -> bool {

@@ -1,7 +1,7 @@
 //! Memory for writes. A full node refuses them, or evicts the least recently used values.
 //!
-//! While any node with a copy is short of memory, a write has a price: about twice its bytes are evicted. So memory shrinks
-//! while clients write, and only then. A write waits for that only if it doesn't fit.
+//! While any node with a copy is short of memory, a write has a price: about twice the bytes that it adds are evicted. So
+//! memory shrinks while clients write, and only then. A write waits for that only if it doesn't fit.
 //!
 //! The shard keeps a balance: evictions add to it, writes take from it. `eviction` finds the shard that evicts, and
 //! `candidates` the value. All shards of a node share its memory, because one key or tag may have most of the data.
@@ -9,10 +9,10 @@
 use super::eviction::{Progress, STEPS_BY_WRITE_MAX};
 use super::{ShardCore, Work};
 use crate::api::{Change, Consistency, Key, Operation, UPLOADS};
-use crate::base::{Instant, PartitionId, SlotSet, WhenFull};
+use crate::base::{Blob, Instant, PartitionId, SlotSet, WhenFull};
 use crate::store::{LastUse, RECORD_OVERHEAD_BYTES};
 
-/// A write evicts its own bytes, and as many again up to this percentage of the memory. So one large value doesn't empty
+/// A write evicts the bytes that it adds, and as many again up to this percentage of the memory. So one large value doesn't empty
 /// the cache.
 const SURCHARGE_PERCENT_MAX: u64 = 5;
 /// The shards of a node that is fuller than this, in percent, evict by themselves. At 90 the node says that it is short
@@ -77,7 +77,9 @@ impl ShardCore {
         }
         // Otherwise a write that waits might lose the value that it is to change.
         keys_of(operation).for_each(|key| self.note_use(now, index, key));
-        let bytes = bytes + (keys_of(operation).count() * RECORD_OVERHEAD_BYTES) as u64;
+        // Otherwise a large value that is rewritten often would empty the cache before the nodes hear that there is room.
+        let bytes =
+            bytes - self.replaced_bytes(index, operation) + (keys_of(operation).count() * RECORD_OVERHEAD_BYTES) as u64;
         let price = (bytes + bytes.min(self.memory_bytes_max(SURCHARGE_PERCENT_MAX))) as i64;
         if too_full.is_empty() {
             self.evictor.balance -= price;
@@ -97,6 +99,23 @@ impl ShardCore {
                 self.evictor.too_full = too_full;
                 Admission::Soon
             }
+        }
+    }
+
+    /// How many bytes of the new values in `operation` take the place of old ones.
+    fn replaced_bytes(&self, index: usize, operation: &Operation) -> u64 {
+        let of_value = |key, value: &Blob| self.replicas[index].value_bytes(key).min(value.len()) as u64;
+        let of_change = |key, change: &Change| match change {
+            Change::Put { value, .. } | Change::Rewrite { value, .. } => of_value(key, value),
+            _ => 0,
+        };
+        match operation {
+            Operation::Put { key, value, .. } => of_value(key, value),
+            Operation::Change { key, change, .. } => of_change(key, change),
+            Operation::Batch(parts) => {
+                parts.iter().filter_map(|part| Some(of_change(&part.key, part.change.as_ref()?))).sum()
+            }
+            _ => 0,
         }
     }
 
