@@ -27,6 +27,9 @@ pub(super) fn read(input: &mut Input) {
         let (line, record) = scanner.end_record();
         input.push(line, record);
     }
+    if scanner.is_in_list {
+        input.push(scanner.line, Err("the list has no closing `]`: it is cut off".to_owned()));
+    }
 }
 
 fn scan(input: &mut Input, scanner: &mut Scanner) -> io::Result<()> {
@@ -66,6 +69,8 @@ struct Scanner {
     line: u64,
     first_line: u64,
     depth: u64,
+    /// After a `[` that isn't closed. A bad record may hide the `]`, so it ends the list.
+    is_in_list: bool,
     /// The last byte outside of strings that is no space.
     last: u8,
     /// The record so far, cut after one byte too many.
@@ -102,7 +107,11 @@ impl Scanner {
             (Place::Text, b'"') => Place::Object,
             (Place::Text | Place::Escape, _) => return Some(Place::Text),
             (place, b' ' | b'\t' | b'\r' | b'\n') => return Some(place),
-            (Place::Between, b'[' | b']' | b',') => Place::Between,
+            (Place::Between, b'[' | b']') => {
+                self.is_in_list = byte == b'[';
+                Place::Between
+            }
+            (Place::Between, b',') => Place::Between,
             (Place::Closed, b'{' | b'[' | b']' | b',') => return None,
             // In a record only a field's value is an object. This one is the next record after one that was cut off.
             (Place::Object, b'{') if self.last != b':' => return None,
@@ -134,6 +143,7 @@ impl Scanner {
             record::parse(&self.record)
         };
         self.record.clear();
+        self.is_in_list &= record.is_ok();
         (self.place, self.depth) = (Place::Between, 0);
         (self.first_line, record)
     }
@@ -155,6 +165,14 @@ mod tests {
             (format!("{a}\n{b}").replace("\":", "\":\n  "), [1, 4]),
         ] {
             assert_eq!(found(&text), [format!("{}: a=}}\"{{\\", lines[0]), format!("{}: b=", lines[1])], "{text}");
+        }
+    }
+
+    #[test]
+    fn a_list_that_ends_between_two_records_is_cut_off() {
+        for end in ["", ",", ",  "] {
+            let found = found(&format!(r#"[{{"key":"a","text":"1"}}{end}"#));
+            assert_eq!(found, ["1: a=1", "1! the list has no closing `]`: it is cut off"]);
         }
     }
 

@@ -235,6 +235,11 @@ fn find_header(sample: &[u8], delimiter: Option<u8>) -> Option<(u8, usize)> {
 /// The delimiter that splits the first row, and the most other rows into as many cells.
 fn detect_delimiter(sample: &[u8]) -> Result<u8, String> {
     let fitting_rows = |delimiter| {
+        // In `a,"x;y"` the semicolon is within a quoted cell, however many lines of that cell have one.
+        let opens_quote = |pair: &[u8]| pair[0] != delimiter && DELIMITERS.contains(&pair[0]) && pair[1] == b'"';
+        if rows(sample, delimiter).next().is_some_and(|row| row[0].as_bytes().windows(2).any(opens_quote)) {
+            return 0;
+        }
         let widths: Vec<usize> = rows(sample, delimiter).map(|row| row.len()).collect();
         widths.iter().filter(|width| **width > 1 && **width == widths[0]).count()
     };
@@ -367,6 +372,9 @@ mod tests {
             ("a1,x;y\nb,z\n", &["1: a1=x;y", "2: b=z"]),
             ("Smith, J.\t{\"a\":1}\n", &["1: Smith, J.={\"a\":1}"]),
             ("Prices,,\n,,\nValue,KEY,\n1,a,\n,,\n,b,\n", &["4: a=1", "6: b="]),
+            ("a1,\"x;\ny;\nz;\"\n", &["1: a1=x;\ny;\nz;"]),
+            ("a1,\"x\ty\"\n", &["1: a1=x\ty"]),
+            ("a1;\"x,y\"\n", &["1: a1=x,y"]),
             ("sep=|\r\na|1\r\n", &["2: a=1"]),
             ("key, value\na, 1\n", &["2: a=1"]),
             ("key,text\na, 1 \n", &["2: a= 1 "]),
