@@ -133,6 +133,13 @@ async fn a_writer_finds_its_peer_again(wire: Wire) {
     sender.push(2, 3);
     assert_eq!(sender.outbox.discard(|envelope| envelope.to.incarnation == Incarnation(2)), 1);
 
+    // quinn's own task closes the socket, a moment after the listener has ended.
+    let port_is_free = async {
+        while wire == Wire::Quic && std::net::UdpSocket::bind(address).is_err() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    in_time(port_is_free).await;
     let mut receiver = Receiver::start(wire, &address.to_string(), ListenerOptions::default());
     assert_eq!(sender.event().await, LinkEvent::Connected(Slot(1)));
     assert_eq!(receiver.numbers().await, (envelope(2), vec![3]));
