@@ -488,7 +488,7 @@ const BROKEN: [(Rule, Bound); 9] = [
     (Rule::ServeAfterEpochStart, THREE_COPIES),
     (Rule::HistoriesMatchByEpoch, THREE_COPIES),
     (Rule::EffectsMatchTheHistory, THREE_COPIES),
-    (Rule::ProposedCopiesAck, COMING_BACK),
+    (Rule::ProposedCopiesAck, Bound { writes: 2, ..COMING_BACK }),
     (Rule::EvictedCopiesAckUntilCommitted, COMING_BACK),
 ];
 

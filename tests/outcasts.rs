@@ -113,15 +113,12 @@ fn a_founder_without_any_log_founds_the_next_cluster_after_the_others_have_resta
         let mut world = World::new(WorldOptions::default(), seed);
         let apart = Slot(2);
         world.network.isolate(apart, false, true);
-        let is_founded = |world: &World| {
-            let knows = |slot: u8| world.node(Slot(slot)).is_some_and(|node| node.view().settings.is_some());
-            knows(0) && knows(1)
-        };
-        assert!(world.run_until(PATIENCE, is_founded), "seed {seed}: two of three didn't found a cluster");
-        assert!(
-            world.node(apart).is_some_and(|node| node.view().settings.is_none()),
-            "seed {seed}: it knows the cluster"
-        );
+        let has_leader = |world: &World| world.leader().is_some_and(|leader| leader != apart);
+        assert!(world.run_until(PATIENCE, has_leader), "seed {seed}: two of three didn't elect a leader");
+        world.run(Duration::from_millis(1500));
+        let is_founded = |slot| world.node(slot).is_some_and(|node| node.view().settings.is_some());
+        assert!(!(0..3).map(Slot).any(is_founded), "seed {seed}: it hasn't said what it has kept");
+        assert!(world.node(apart).is_some_and(|node| node.control().raft().is_some()), "seed {seed}: it is no founder");
         world.kill(Slot(0));
         world.kill(Slot(1));
         world.network.cuts.clear();

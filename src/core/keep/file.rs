@@ -361,7 +361,9 @@ mod tests {
         assert_eq!(refused(b"some other file of more than eight bytes"), "it was not written by jumpgate");
         let mut newer = bytes.clone();
         newer[8] = 2;
-        assert_eq!(refused(&newer), "it has format 2, and this program reads 1");
+        assert_eq!(refused(&newer), "it is damaged: its level is missing");
+        newer[8] = 3;
+        assert_eq!(refused(&newer), "it has format 3, and this program reads 1 and 2");
         assert_eq!(
             read(&bytes, "other").expect_err("another name").to_string(),
             r#"it belongs to the cluster "store""#
