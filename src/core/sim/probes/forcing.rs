@@ -5,6 +5,7 @@
 //! - Partitions with an in-sync survivor are complete. The report calls none clean, because no survivor can know that.
 //! - A node of the earlier generation serves nothing, and starts over when it is heard again.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::{keep_writing, widen};
@@ -61,7 +62,7 @@ pub(super) fn recover(world: &mut World, rng: &mut Rng) -> bool {
     }
     let asked = survivors[rng.below(survivors.len() as u64) as usize];
     let cuts = world.network.cuts.clone();
-    let begins_alone = go_on_by_force(world, asked, &survivors, expected, are_mute);
+    let begins_alone = go_on_by_force(world, asked, &survivors, &expected, are_mute);
     if begins_alone {
         keep_writing_alone(world, rng, asked, lost[nodes / 2]);
         world.network.cuts = cuts;
@@ -90,7 +91,13 @@ pub(super) fn recover(world: &mut World, rng: &mut Rng) -> bool {
 
 /// An operator tells `asked` to continue without the dead. `expected` partitions must continue. Returns whether it
 /// begins alone, which happens only if `are_mute`: the others take nothing from it from then on.
-fn go_on_by_force(world: &mut World, asked: Slot, survivors: &[Slot], expected: usize, are_mute: bool) -> bool {
+fn go_on_by_force(
+    world: &mut World,
+    asked: Slot,
+    survivors: &[Slot],
+    expected: &RangeInclusive<usize>,
+    are_mute: bool,
+) -> bool {
     let before = generation(world, asked);
     let request = AdminRequest { action: AdminAction::UnsafeRecover, dry_run: false };
     let Some(ticket) = world.begin_request(asked, &request) else { return false };
@@ -110,8 +117,8 @@ fn go_on_by_force(world: &mut World, asked: Slot, survivors: &[Slot], expected: 
     match report {
         Some(Ok(report)) => {
             let found = report.recovered.map(|recovered| (recovered.clean, recovered.lossy.len()));
-            if found != Some((0, expected)) {
-                world.complain(format!("Recover: {found:?} partitions are clean and lossy, not 0 and {expected}"));
+            if !found.is_some_and(|(clean, lossy)| clean == 0 && expected.contains(&lossy)) {
+                world.complain(format!("Recover: {found:?} partitions are clean and lossy, not 0 and {expected:?}"));
             }
         }
         other if !world.is_broken() => world.complain(format!("Recover: {asked} answers {other:?}")),
@@ -139,14 +146,15 @@ fn keep_writing_alone(world: &mut World, rng: &mut Rng, asked: Slot, newcomer: S
     world.network.delay_jitter = jitter;
 }
 
-/// Expects nothing of partitions without a copy on a survivor. Returns the number of the others; `None` if it can't be
-/// known.
-fn give_up(world: &mut World, leader: Slot, survivors: &[Slot]) -> Option<usize> {
+/// Expects nothing of partitions without an in-sync survivor. Returns how many partitions continue: the others, and those
+/// of which a survivor has a part, because an earlier fault took their copies. `None` if it can't be known.
+fn give_up(world: &mut World, leader: Slot, survivors: &[Slot]) -> Option<RangeInclusive<usize>> {
     let table = world.node(leader)?.view().table.clone();
     let is_clean = |slots: crate::base::SlotSet| survivors.iter().any(|slot| slots.contains(*slot));
     let (clean, gone): (Vec<_>, Vec<_>) = table.iter().enumerate().partition(|(_, record)| is_clean(record.in_sync));
+    let partial = gone.iter().filter(|(_, record)| is_clean(record.learners.union(record.reserve.slots()))).count();
     gone.into_iter().for_each(|(number, _)| world.forgive(PartitionId(number as u16)));
-    Some(clean.len())
+    Some(clean.len()..=clean.len() + partial)
 }
 
 /// `stray` belongs to the earlier generation. It serves nothing, and starts over when it hears of the new one.
