@@ -2,13 +2,8 @@
 //!
 //! `cargo bench --bench codec`
 
-#[path = "support/pieces.rs"]
-#[allow(dead_code, reason = "each bench uses some of the pieces")]
-mod pieces;
-
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-
-use pieces::Frames;
+use jumpgate_workloads::pieces::Frames;
 
 fn frames(criterion: &mut Criterion) {
     for (name, count, bytes) in

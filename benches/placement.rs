@@ -5,8 +5,8 @@
 use std::hint::black_box;
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-use jumpgate::base::{KeyHash, Options, PartitionId, SlotSet};
-use jumpgate::placement::{KeyPlaces, PlacementMap, Plan, jump, owners};
+use jumpgate_core::placement::{KeyPlaces, PlacementMap, Plan, jump, owners};
+use jumpgate_types::base::{KeyHash, Options, PartitionId, SlotSet};
 
 const PARTITIONS: u16 = 4096;
 const NODES: [usize; 3] = [3, 5, 16];

@@ -11,25 +11,21 @@
 //! The nodes and their clients share this process and its processors, so use these figures only to compare versions.
 //! `benches/http_load.sh` measures the servers alone.
 
-#[path = "support/trio.rs"]
-mod trio;
-
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant as WallInstant};
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-use jumpgate::api::{Consistency, Key, Operation, Request};
-use jumpgate::base::Slot;
 use jumpgate::config::{Config, Ports};
 use jumpgate::server::{Server, Sockets};
-use jumpgate::service::Core;
+use jumpgate_gateway::service::Core;
+use jumpgate_types::api::{Consistency, Key, Operation, Request};
+use jumpgate_types::base::Slot;
+use jumpgate_workloads::trio::{COPIES, Carrier, Trio, VALUE, put};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
-
-use trio::{COPIES, Carrier, Trio, VALUE, put};
 
 const KEYS: usize = 10_000;
 const CLIENTS: usize = 32;

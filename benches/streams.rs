@@ -16,11 +16,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-use jumpgate::base::{ClusterId, Generation, Incarnation, NodeId, Priority, Slot};
-use jumpgate::codec::{Envelope, Frame, Keyring, NameHash, frame};
 use jumpgate::net::quic::{self, Identity, Pems};
 use jumpgate::net::stream::{FrameSink, Link, LinkOptions, ListenerOptions, Outbox};
 use jumpgate::net::{Counters, listen, tcp};
+use jumpgate_types::base::{ClusterId, Generation, Incarnation, NodeId, Priority, Slot};
+use jumpgate_types::codec::{Envelope, Frame, Keyring, NameHash, frame};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use tokio::runtime::Runtime;
 use tokio::sync::{Notify, watch};

@@ -2,13 +2,8 @@
 //!
 //! `cargo bench --bench table`
 
-#[path = "support/pieces.rs"]
-#[allow(dead_code, reason = "each bench uses some of the pieces")]
-mod pieces;
-
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-
-use pieces::Shelf;
+use jumpgate_workloads::pieces::Shelf;
 
 fn records(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("table");

@@ -46,7 +46,7 @@
 //!
 //! 1. A hash assigns each key to a partition. Each partition has a primary, which orders its writes, and backups.
 //! 2. A small Raft log decides which nodes are up, and the primary and the in-sync set of each partition
-//!    ([`base::PartitionRecord`]). It needs a majority of the nodes and holds no user data.
+//!    ([`jumpgate_types::base::PartitionRecord`]). It needs a majority of the nodes and holds no user data.
 //! 3. A write is committed when *every* copy in the in-sync set has it. So any of them can take over.
 //!
 //! ```text
@@ -57,8 +57,8 @@
 //! The placement of a key can be computed:
 //!
 //! ```
-//! use jumpgate::base::{KeyHash, Options, SlotSet};
-//! use jumpgate::placement::{KeyPlaces, owners};
+//! use jumpgate_core::placement::{KeyPlaces, owners};
+//! use jumpgate_types::base::{KeyHash, Options, SlotSet};
 //!
 //! // All keys with the same {tag} are in one partition.
 //! let places = KeyPlaces::new(KeyHash::Crc16, 4096);
@@ -69,34 +69,40 @@
 //! assert_eq!(owners.len(), 3);
 //! ```
 //!
-//! # Modules
+//! # Crates and modules
 //!
-//! | folder | contents |
+//! | crate | contents |
 //! |---|---|
-//! | [`core`] | the pure core: consensus, placement, the table, replication, a node's decisions, the simulator |
-//! | [`adapters`] | sockets, threads, the clock, memory, logs and metrics; the interface between gateways and a node |
-//! | [`gateway`] | HTTP, WebSocket, Redis and FTP |
-//! | [`server`] | builds a node from a configuration |
-//! | [`api`], [`client`] | requests, answers and errors; the Rust client |
-//! | [`config`], [`cli`] | `cluster.toml`; the command line |
+//! | [`jumpgate_types`] | ids, wire formats; requests, answers and errors ([`api`]) |
+//! | [`jumpgate_core`] | consensus, placement, the table, replication, a node's decisions; no I/O |
+//! | `jumpgate_sim` | the simulator |
+//! | [`jumpgate_gateway`] | HTTP, WebSocket, Redis and FTP |
+//! | [`jumpgate_client`] | the Rust client ([`client`]) |
 //!
-//! Each module may use only modules of lower layers; `tests/tidy.rs` has the table and checks it. The modules of
-//! `core` and `adapters` are also available at the crate's root, as `jumpgate::base` for example. To change the code,
-//! see `CONTRIBUTING.md`.
+//! This crate is the program:
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`cli`], [`config`] | the command line; `cluster.toml` |
+//! | [`server`] | builds a node from a configuration |
+//! | [`runtime`] | runs the core on threads, with the clock |
+//! | [`net`] | sockets between nodes: UDP, TCP and QUIC |
+//! | [`logging`] | the log |
+//!
+//! To change the code, see `CONTRIBUTING.md`.
 
-pub mod adapters;
-pub mod api;
+#[cfg(feature = "mimalloc")]
+pub mod allocator;
 pub mod cli;
-pub mod client;
 pub mod config;
-pub mod core;
-pub mod gateway;
+pub mod logging;
+pub mod net;
+mod released;
+pub mod runtime;
 pub mod server;
 
-pub use self::adapters::{net, runtime, service, telemetry};
-#[cfg(feature = "sim")]
-pub use self::core::sim;
-pub use self::core::{access, base, codec, control, files, keep, node, placement, raft, replica, store};
+pub use jumpgate_client::client;
+pub use jumpgate_types::api;
 
-#[doc(hidden)] // its name in release 0.1.0
-pub use self::adapters::service as port;
+#[doc(hidden)]
+pub use self::released::*;

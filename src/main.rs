@@ -3,20 +3,18 @@
 use std::process::ExitCode;
 
 use clap::Parser as _;
-#[cfg(feature = "mimalloc")]
-use jumpgate::adapters::allocator::Allocator;
 use jumpgate::cli::{Arguments, Command, Failure};
 
 /// Values of all sizes come and go for months: what is free must not end up in pieces that nothing fits into.
 #[cfg(feature = "mimalloc")]
 #[global_allocator]
-static ALLOCATOR: Allocator = Allocator;
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     #[cfg(feature = "mimalloc")]
     #[allow(unsafe_code, reason = "no other thread runs yet")]
     unsafe {
-        Allocator::delay_purges();
+        jumpgate::allocator::delay_purges();
     }
     match run(Arguments::parse()) {
         Ok(()) => ExitCode::SUCCESS,

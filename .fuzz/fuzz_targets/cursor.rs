@@ -2,8 +2,8 @@
 
 #![no_main]
 
-use jumpgate::api::FeedCursor;
-use jumpgate::base::{Incarnation, NodeId, Slot, Version};
+use jumpgate_types::api::FeedCursor;
+use jumpgate_types::base::{Incarnation, NodeId, Slot, Version};
 use libfuzzer_sys::fuzz_target;
 
 /// The text of a cursor with this body and a correct checksum.

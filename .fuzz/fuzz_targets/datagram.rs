@@ -2,8 +2,8 @@
 
 #![no_main]
 
-use jumpgate::codec::{Keyring, NameHash, datagram};
-use jumpgate::node::message::PulseMessage;
+use jumpgate_types::codec::{Keyring, NameHash, datagram};
+use jumpgate_core::node::message::PulseMessage;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {

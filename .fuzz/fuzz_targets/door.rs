@@ -5,10 +5,10 @@
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use jumpgate::api::{Request, Response};
-use jumpgate::codec;
-use jumpgate::control::{Command, ControlState};
-use jumpgate::node::message::{PeerMessage, PulseMessage};
+use jumpgate_types::api::{Request, Response};
+use jumpgate_types::codec;
+use jumpgate_core::control::{Command, ControlState};
+use jumpgate_core::node::message::{PeerMessage, PulseMessage};
 use libfuzzer_sys::fuzz_target;
 
 struct Counting;

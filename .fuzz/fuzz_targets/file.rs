@@ -3,7 +3,7 @@
 
 #![no_main]
 
-use jumpgate::files::{self, TreePath};
+use jumpgate_gateway::files::{self, TreePath};
 use libfuzzer_sys::fuzz_target;
 
 /// The number of a file's pieces that are checked. A file can have four thousand million.

@@ -3,8 +3,8 @@
 #![no_main]
 
 use bytes::BytesMut;
-use jumpgate::codec::{self, CodecError, FrameDecoder, NameHash, frame};
-use jumpgate::node::message::PeerMessage;
+use jumpgate_types::codec::{self, CodecError, FrameDecoder, NameHash, frame};
+use jumpgate_core::node::message::PeerMessage;
 use libfuzzer_sys::fuzz_target;
 
 /// Reads `stream` in pieces of `piece` bytes. Returns the lengths of the frames.

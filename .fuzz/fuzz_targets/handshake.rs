@@ -2,9 +2,9 @@
 
 #![no_main]
 
-use jumpgate::base::Slot;
-use jumpgate::codec::handshake::{self, Dialer, Listener};
-use jumpgate::codec::{Keyring, NameHash};
+use jumpgate_types::base::Slot;
+use jumpgate_types::codec::handshake::{self, Dialer, Listener};
+use jumpgate_types::codec::{Keyring, NameHash};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {

@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
-use jumpgate::base::{ClusterId, FollowerMode, Generation, Incarnation, Instant, NodeId, Options, Slot, Timing, WhenFull};
-use jumpgate::codec::{self, Envelope, Keyring, NameHash, datagram};
-use jumpgate::node::message::{PeerMessage, PulseMessage};
-use jumpgate::node::{ControlCore, ControlOutput};
+use jumpgate_types::base::{ClusterId, FollowerMode, Generation, Incarnation, Instant, NodeId, Options, Slot, Timing, WhenFull};
+use jumpgate_types::codec::{self, Envelope, Keyring, NameHash, datagram};
+use jumpgate_core::node::message::{PeerMessage, PulseMessage};
+use jumpgate_core::node::{ControlCore, ControlOutput};
 use libfuzzer_sys::fuzz_target;
 
 const NAME: &str = "store";
@@ -24,7 +24,7 @@ fn take<'a>(rest: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
 fn options() -> Options {
     Options {
         cluster_name: NAME.to_owned(),
-        speaks: jumpgate::base::Level::NEWEST,
+        speaks: jumpgate_types::base::Level::NEWEST,
         me: NodeId::new(Slot(0), Incarnation(1)),
         slots: 3,
         names: ["n1", "n2", "n3"].map(str::to_owned).to_vec(),

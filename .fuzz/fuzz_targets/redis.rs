@@ -3,7 +3,7 @@
 
 #![no_main]
 
-use jumpgate::gateway::fuzzing::commands;
+use jumpgate_gateway::fuzzing::commands;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {

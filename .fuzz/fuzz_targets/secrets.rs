@@ -2,7 +2,7 @@
 
 #![no_main]
 
-use jumpgate::codec::{Keyring, SECRETS_MAX};
+use jumpgate_types::codec::{Keyring, SECRETS_MAX};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|text: &[u8]| {

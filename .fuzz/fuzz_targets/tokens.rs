@@ -2,7 +2,7 @@
 
 #![no_main]
 
-use jumpgate::access::Access;
+use jumpgate_gateway::access::Access;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|text: &[u8]| {

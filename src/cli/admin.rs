@@ -1,10 +1,10 @@
 //! `jumpgate node`, `transfer`, `init`, `unsafe-recover` and `accept-loss`.
 
 use clap::{Args, Subcommand};
+use jumpgate_types::api::AdminAction;
 
 use super::moving::{self, Change};
 use super::{Failure, Operating};
-use crate::api::AdminAction;
 
 /// The arguments of `node`.
 #[derive(Debug, Args)]

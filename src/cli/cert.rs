@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
+use jumpgate_types::base::{Slot, pem};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
@@ -19,7 +20,6 @@ use rustls::server::ParsedCertificate;
 use super::draft::Draft;
 use super::output::{Output, note};
 use super::{Failure, serve};
-use crate::base::{Slot, pem};
 use crate::config::{Config, Transport};
 use crate::server;
 

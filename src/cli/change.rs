@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use jumpgate_client::client::{ChangeOptions, Changed};
+use jumpgate_types::api::{Change, Decimal, Key, Match, Precondition};
+use jumpgate_types::base::Blob;
 
 use super::output::{Output, printable};
 use super::target::duration;
 use super::values::{copies, milliseconds, value_to_put, version_match};
 use super::{Failure, Target};
-use crate::api::{Change, Decimal, Key, Match, Precondition};
-use crate::base::Blob;
-use crate::client::{ChangeOptions, Changed};
 
 /// The arguments of `touch`.
 #[derive(Debug, Args)]

@@ -2,14 +2,14 @@
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use jumpgate_client::client::{ChangeOptions, Client};
+use jumpgate_types::api::{Change, Key, Match, Precondition};
+use jumpgate_types::base::limits;
 
 use super::operation::ask;
 use super::output::{Output, note, printable};
 use super::values::{version_match, write_old};
 use super::{Failure, Target};
-use crate::api::{Change, Key, Match, Precondition};
-use crate::base::limits;
-use crate::client::{ChangeOptions, Client};
 
 /// The arguments of `delete`.
 #[derive(Debug, Args)]

@@ -92,8 +92,9 @@ fn configuration(nodes: u16, port: u16, ftp: bool) -> Config {
 
 #[cfg(test)]
 mod tests {
+    use jumpgate_types::base::Slot;
+
     use super::*;
-    use crate::base::Slot;
 
     #[test]
     fn the_printed_configuration_is_one_that_serve_reads() {

@@ -6,6 +6,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
 use indicatif::{BinaryBytes, ProgressBar};
+use jumpgate_gateway::files::Backup;
+use jumpgate_types::api::json::{ItemJson, from_base64};
+use jumpgate_types::api::{ContentType, HeadersJson, RESERVED};
 use serde::Serialize;
 
 use super::import::LINE_BYTES_MAX;
@@ -13,9 +16,6 @@ use super::output::{note, printable};
 use super::signals::Signals;
 use super::sink::{Sink, is_stdout};
 use super::{Failure, Target};
-use crate::api::json::{ItemJson, from_base64};
-use crate::api::{ContentType, HeadersJson, RESERVED};
-use crate::files::Backup;
 
 /// Keys in one request, with their values. Each page searches all partitions, and a longer one holds a shard for longer.
 const PAGE_ITEMS: u32 = 1000;

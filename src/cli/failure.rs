@@ -3,8 +3,9 @@
 use std::io;
 use std::process::ExitCode;
 
+use jumpgate_client::client::ClientError;
+
 use super::output::{note, one_line};
-use crate::client::ClientError;
 
 /// Why a command failed.
 #[derive(Clone, Debug, PartialEq, Eq)]

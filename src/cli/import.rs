@@ -37,22 +37,22 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
 use indicatif::{ProgressBar, ProgressStyle};
-use tokio::sync::mpsc;
-use tokio::task::JoinSet;
-
-use super::export::unix_ms;
-use super::output::{Output, note, one_line};
-use super::{Failure, Target};
-use crate::api::batch::{BatchOpJson, BatchResultJson};
-use crate::api::{Key, PutMode};
-use crate::base::limits;
-use crate::client::{BatchOptions, Client, ClientError};
+use jumpgate_client::client::{BatchOptions, Client, ClientError};
+use jumpgate_types::api::batch::{BatchOpJson, BatchResultJson};
+use jumpgate_types::api::{Key, PutMode};
+use jumpgate_types::base::limits;
 pub(super) use lines::LINE_BYTES_MAX;
 #[cfg(fuzzing)]
 pub(super) use lines::testing::found_in_pieces;
 use lines::{Content, Line, Source};
 use record::{Record, Written};
 use table::TableOptions;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+use super::export::unix_ms;
+use super::output::{Output, note, one_line};
+use super::{Failure, Target};
 
 /// The size of a batch in JSON: what every gateway accepts, minus the frame around the records.
 const BATCH_BYTES_MAX: usize = limits::BATCH_BYTES_MIN - 1024;

@@ -2,10 +2,10 @@
 
 use clap::Args;
 use indicatif::BinaryBytes;
+use jumpgate_types::api::{AdminAction, SetAsideStatus, StatusWithKept};
 
 use super::output::printable;
 use super::{Failure, Operating};
-use crate::api::{AdminAction, SetAsideStatus, StatusWithKept};
 
 /// The arguments of `delete-set-aside`.
 #[derive(Debug, Args)]

@@ -4,11 +4,11 @@ use std::io::{self, IsTerminal as _};
 
 use clap::Args;
 use indicatif::BinaryBytes;
+use jumpgate_types::api::json::{ItemJson, from_base64};
 
 use super::export::SURVIVORS;
 use super::output::{Output, note, printable, value_for_people};
 use super::{Failure, Target};
-use crate::api::json::{ItemJson, from_base64};
 
 /// Keys in one request.
 const PAGE_ITEMS: u32 = 1000;

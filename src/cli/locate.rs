@@ -1,10 +1,10 @@
 //! `jumpgate locate`: shows where a key is stored.
 
 use clap::Args;
+use jumpgate_types::api::{Key, Location};
 
 use super::output::{Output, printable};
 use super::{Failure, Target};
-use crate::api::{Key, Location};
 
 /// The arguments of `locate`.
 #[derive(Debug, Args)]

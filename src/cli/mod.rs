@@ -64,19 +64,18 @@ mod upgrade;
 mod values;
 mod watch;
 
-use clap::{Parser, Subcommand};
-use futures_util::future::LocalBoxFuture;
-
 pub use admin::{AcceptLoss, Init, Node, NodeCommand, Transfer, UnsafeRecover};
 pub use bench::Bench;
 pub use cert::Cert;
 pub use change::{Add, Append, Touch};
+use clap::{Parser, Subcommand};
 pub use completions::Completions;
 pub use delete::Delete;
 pub use dev::Dev;
 pub use drill::Drill;
 pub use export::Export;
 pub use failure::Failure;
+use futures_util::future::LocalBoxFuture;
 pub use import::Import;
 pub use kept::DeleteSetAside;
 pub use list::List;

@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
+use jumpgate_client::client::Client;
+use jumpgate_types::api::{ClusterStatus, NodeStatus};
 
 use super::Failure;
 use super::output::{note, printable};
-use crate::api::{ClusterStatus, NodeStatus};
-use crate::client::Client;
 
 /// How often the status is polled.
 const ASK_EVERY: Duration = Duration::from_millis(250);
@@ -77,8 +77,9 @@ pub(super) async fn wait(client: &Client, name: &str, change: Change) -> Result<
 
 #[cfg(test)]
 mod tests {
+    use jumpgate_types::api::PartitionCounts;
+
     use super::*;
-    use crate::api::PartitionCounts;
 
     #[test]
     fn a_change_is_complete_when_nothing_is_left_to_be_moved() {

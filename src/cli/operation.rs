@@ -10,11 +10,11 @@ use std::io::{self, BufRead as _, IsTerminal as _, Read as _, Write as _};
 use std::time::Duration;
 
 use clap::Args;
+use jumpgate_client::client::{Client, ClientError};
+use jumpgate_types::api::{AdminAction, AdminReport, AdminRequest, Recovered};
 
 use super::output::{Output, note, printable};
 use super::{Failure, Target};
-use crate::api::{AdminAction, AdminReport, AdminRequest, Recovered};
-use crate::client::{Client, ClientError};
 
 /// No answer to the question is longer.
 const ANSWER_BYTES_MAX: u64 = 1024;

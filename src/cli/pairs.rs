@@ -4,9 +4,9 @@
 //! only.
 
 use comfy_table::{Table, presets};
+use jumpgate_types::api::{ClusterStatus, NodeStatus, PeerStatus, TimingStatus};
 
 use super::output::printable;
-use crate::api::{ClusterStatus, NodeStatus, PeerStatus, TimingStatus};
 
 /// The table: each row is a node, each column the node that it hears. None if no node has reported yet.
 pub(super) fn table(status: &ClusterStatus, for_people: bool) -> Option<String> {

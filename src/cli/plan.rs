@@ -2,13 +2,13 @@
 
 use clap::Args;
 use indicatif::BinaryBytes;
+use jumpgate_core::placement::{self, PlacementMap};
+use jumpgate_types::api::{ClusterStatus, NodeStatus, Role};
+use jumpgate_types::base::{Options, Slot, SlotSet, limits};
 use serde::Serialize;
 
 use super::output::{Output, printable};
 use super::{Failure, Target};
-use crate::api::{ClusterStatus, NodeStatus, Role};
-use crate::base::{Options, Slot, SlotSet, limits};
-use crate::placement::{self, PlacementMap};
 
 /// The arguments of `plan`.
 #[derive(Debug, Args)]
@@ -256,8 +256,9 @@ impl Planned {
 
 #[cfg(test)]
 mod tests {
+    use jumpgate_types::api::PartitionCounts;
+
     use super::*;
-    use crate::api::PartitionCounts;
 
     /// Three nodes with two copies of 4096 partitions of 1 KiB each, and a fourth that is only configured.
     fn status() -> ClusterStatus {

@@ -8,6 +8,9 @@ use std::time::Duration;
 use clap::Args;
 use comfy_table::{CellAlignment, Table, presets};
 use indicatif::BinaryBytes;
+use jumpgate_types::api::{
+    ClusterStatus, HealingStatus, NodeStatus, PartitionCounts, StatusWithKept, UpgradeStatus, VerificationStatus,
+};
 
 use super::operation::ranges;
 use super::output::{Output, note, one_line, printable};
@@ -15,9 +18,6 @@ use super::pairs::{self, milliseconds};
 use super::signals::Signals;
 use super::watch::may_pass;
 use super::{Failure, Target};
-use crate::api::{
-    ClusterStatus, HealingStatus, NodeStatus, PartitionCounts, StatusWithKept, UpgradeStatus, VerificationStatus,
-};
 
 /// How often `--watch` updates.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -307,8 +307,9 @@ impl Health {
 
 #[cfg(test)]
 mod tests {
+    use jumpgate_types::api::{PeerStatus, Role, TimingStatus};
+
     use super::*;
-    use crate::api::{PeerStatus, Role, TimingStatus};
 
     fn cluster() -> ClusterStatus {
         let leader = NodeStatus {

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
+use jumpgate_client::client::{Client, Credentials};
+use jumpgate_types::base::{parse_duration, text};
 
 use super::Failure;
-use crate::base::{parse_duration, text};
-use crate::client::{Client, Credentials};
 
 /// The gateways of the first three nodes of `jumpgate dev`.
 const DEFAULT_URLS: [&str; 3] = ["http://127.0.0.1:7401", "http://127.0.0.1:7402", "http://127.0.0.1:7403"];

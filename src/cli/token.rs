@@ -8,11 +8,11 @@ use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use jumpgate_gateway::access::{self, Access, Role};
+use jumpgate_types::base::text;
 
 use super::Failure;
 use super::output::{Output, note};
-use crate::access::{self, Access, Role};
-use crate::base::text;
 
 /// The arguments of `token`.
 #[derive(Debug, Args)]

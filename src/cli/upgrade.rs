@@ -1,9 +1,9 @@
 //! `jumpgate upgrade`: shows and finishes an upgrade.
 
 use clap::Args;
+use jumpgate_types::api::AdminAction;
 
 use super::{Failure, Operating};
-use crate::api::AdminAction;
 
 /// The arguments of `upgrade`.
 #[derive(Debug, Args)]

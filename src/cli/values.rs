@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use jumpgate_client::client::{ChangeOptions, Changed, ClientError, PutOptions};
+use jumpgate_types::api::json::{ItemJson, to_base64};
+use jumpgate_types::api::{Change, Consistency, ContentType, Key, Match, Precondition, PutMode, Value};
+use jumpgate_types::base::{Blob, Version, limits};
 
 use super::output::{Output, note, printable};
 use super::sink::Sink;
 use super::target::duration;
 use super::{Failure, Target};
-use crate::api::json::{ItemJson, to_base64};
-use crate::api::{Change, Consistency, ContentType, Key, Match, Precondition, PutMode, Value};
-use crate::base::{Blob, Version, limits};
-use crate::client::{ChangeOptions, Changed, ClientError, PutOptions};
 
 /// The arguments of `get`.
 #[derive(Debug, Args)]

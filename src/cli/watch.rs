@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use clap::Args;
+use jumpgate_client::client::{Client, ClientError, Feed};
+use jumpgate_types::api::json::{EventJson, from_base64};
 
 use super::output::{Output, note, one_line, printable, value_for_people};
 use super::signals::Signals;
 use super::{Failure, Target};
-use crate::api::json::{EventJson, from_base64};
-use crate::client::{Client, ClientError, Feed};
 
 /// How long to wait before a feed that ended is opened again. So a gateway that closes every feed at once isn't
 /// flooded.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use jumpgate_types::base::{FollowerMode, WhenFull, limits};
 use toml::de::DeTable;
 
 use super::read::{Raw, Settings, Source, Table, is_ours};
@@ -10,7 +11,6 @@ use super::{
     Address, ClusterConfig, Config, ConfigError, GatewayConfig, LimitsConfig, NodeConfig, Replicas, SecurityConfig,
     StreamConfig, TimingConfig, Transport, Warning, values,
 };
-use crate::base::{FollowerMode, WhenFull, limits};
 
 /// The words for [`FollowerMode`].
 pub(super) const FOLLOWERS: [(&str, FollowerMode); 3] =

@@ -38,9 +38,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub use error::{ConfigError, Place, Warning};
+use jumpgate_types::base::{FollowerMode, Options, Slot, Timing, WhenFull, limits};
 pub use values::Address;
-
-use crate::base::{FollowerMode, Options, Slot, Timing, WhenFull, limits};
 
 /// A valid configuration of a whole cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]

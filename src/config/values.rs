@@ -6,8 +6,9 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use jumpgate_types::base::{limits, parse_duration};
+
 use super::read::Raw;
-use crate::base::{limits, parse_duration};
 
 /// A host and a port. The host is a name, an IPv4 address, or an IPv6 address without brackets.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

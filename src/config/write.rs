@@ -4,10 +4,11 @@ use std::fmt::{self, Display, Write};
 use std::path::Path;
 use std::time::Duration;
 
+use jumpgate_types::base::WhenFull;
+
 use super::check::{FOLLOWERS, SWITCH, TRANSPORTS, WHEN_FULL, show_duration};
 use super::values::show_size;
 use super::{ClusterConfig, Config, GatewayConfig, NodeConfig, Replicas, SecurityConfig, StreamConfig};
-use crate::base::WhenFull;
 
 /// The column of comments.
 const COMMENT_COLUMN: usize = 28;

@@ -4,13 +4,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use jumpgate_types::base::{Slot, text};
 use tokio::sync::watch;
 use tracing::info;
 
 use super::ServerError;
 use super::files::{self, FILE_BYTES_MAX, FileError, Privacy};
 use super::renewal::Renewable;
-use crate::base::{Slot, text};
 use crate::config::{CertificateFiles, Config};
 use crate::net::quic::{Identity, IdentityError, IdentityFile, Pems};
 

@@ -3,15 +3,15 @@
 use std::net::TcpListener;
 use std::sync::Arc;
 
+use jumpgate_gateway::GatewayOptions;
+use jumpgate_gateway::service::Core;
+use jumpgate_types::base::Slot;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::ServerError;
-use crate::base::Slot;
 use crate::config::Config;
-use crate::gateway::GatewayOptions;
 use crate::net::listen::{self, BindError};
-use crate::service::Core;
 
 /// The error in builds without FTP.
 #[cfg(not(feature = "ftp"))]
@@ -35,7 +35,7 @@ pub(super) fn start(
     shutdown: CancellationToken,
     tasks: &TaskTracker,
 ) -> Result<(), ServerError> {
-    use crate::gateway::{Ftp, FtpOptions};
+    use jumpgate_gateway::{Ftp, FtpOptions};
     let listener =
         tokio::net::TcpListener::from_std(listener).map_err(ServerError::system("watching the FTP listener"))?;
     let options = FtpOptions {

@@ -4,6 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use jumpgate_gateway::{Tls, TlsFile, TlsIdentity, TlsPems};
+use jumpgate_types::base::{Slot, text};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::info;
@@ -11,9 +13,7 @@ use tracing::info;
 use super::ServerError;
 use super::files::{self, FILE_BYTES_MAX, FileError, Privacy};
 use super::renewal::{self, Renewable};
-use crate::base::{Slot, text};
 use crate::config::{Config, GatewayFiles};
-use crate::gateway::{Tls, TlsFile, TlsIdentity, TlsPems};
 use crate::net::Counters;
 
 /// Loads the certificate and starts its reloading. `None` without TLS.

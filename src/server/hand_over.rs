@@ -4,10 +4,9 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use indicatif::{HumanBytes, HumanCount};
+use jumpgate_gateway::service::Core;
+use jumpgate_types::api::{LastCopies, Prospect};
 use tracing::{info, warn};
-
-use crate::api::{LastCopies, Prospect};
-use crate::service::Core;
 
 /// Logs that the node `name` keeps running because of these `last` copies. `first` has the time and their size when
 /// other nodes began to get copies.

@@ -3,6 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use jumpgate_core::node::{Ending, HostAction};
+use jumpgate_gateway::service::Core as _;
+use jumpgate_types::api::{AdminReport, Error};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -10,10 +13,7 @@ use tracing::{error, info};
 
 use super::keep::Keeper;
 use super::{Server, ServerError, hand_over};
-use crate::api::{AdminReport, Error};
-use crate::node::{Ending, HostAction};
 use crate::runtime::{ControlInput, Engine, Host};
-use crate::service::Core as _;
 
 /// Orders that may wait. The core gives one every few seconds at most, so no write of a file takes long enough to fill
 /// the queue. Further ones are logged and dropped.

@@ -1,4 +1,4 @@
-//! A node's folder for kept data. The control core decides what happens there; `crate::keep` names the files.
+//! A node's folder for kept data. The control core decides what happens there; `jumpgate_core::keep` names the files.
 //!
 //! A file is written as `n1.kept.part`, which is never read. No rename replaces another file.
 
@@ -11,18 +11,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use indicatif::{HumanBytes, HumanCount};
+use jumpgate_core::keep::{FileName, Folder, KeptError, Offer, Storage, Writer};
+use jumpgate_core::node::message::SetAside;
+use jumpgate_core::replica::KeptCopy;
+use jumpgate_gateway::service::Core as _;
+use jumpgate_types::api::{AdminReport, Error};
+use jumpgate_types::base::{PartitionId, Slot};
 use tracing::{error, info, warn};
 
 use super::ServerError;
 use super::keep_space::{self, Space};
-use crate::api::{AdminReport, Error};
-use crate::base::{PartitionId, Slot};
 use crate::config::Config;
-use crate::keep::{FileName, Folder, KeptError, Offer, Storage, Writer};
-use crate::node::message::SetAside;
-use crate::replica::KeptCopy;
 use crate::runtime::Engine;
-use crate::service::Core as _;
 
 /// The buffer size for reading and writing the file.
 const BUFFER_BYTES: usize = 1 << 20;

@@ -11,18 +11,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::streams::PeerStreams;
-use crate::api::{ClusterStatus, NodeStatus, Role};
-use crate::base::Options;
-use crate::gateway::Guard;
-use crate::net::Counters;
-use crate::node::ControlEvent;
-use crate::runtime::{ControlCounts, Engine, EventSink};
-use crate::service::Core as _;
-use crate::telemetry::lines_dropped;
-use crate::telemetry::metrics::{Family, Labels, MetricsSource, exposition};
-use crate::telemetry::traffic::{LATENCY_BOUNDS_US, Route, Traffic};
+use jumpgate_core::node::ControlEvent;
+use jumpgate_gateway::Guard;
+use jumpgate_gateway::service::Core as _;
+use jumpgate_gateway::telemetry::metrics::{Family, Labels, MetricsSource, exposition};
+use jumpgate_gateway::telemetry::traffic::{LATENCY_BOUNDS_US, Route, Traffic};
+use jumpgate_types::api::{ClusterStatus, NodeStatus, Role};
+use jumpgate_types::base::Options;
 use reasons::{PULSE_REASONS, STREAM_REASONS};
+
+use super::streams::PeerStreams;
+use crate::logging::lines_dropped;
+use crate::net::Counters;
+use crate::runtime::{ControlCounts, Engine, EventSink};
 
 /// How long the control core may take to answer.
 const CONTROL_TIMEOUT: Duration = Duration::from_millis(500);

@@ -1,8 +1,8 @@
 //! Logs at the start which clients have access to a gateway, and whether their traffic is encrypted.
 
+use jumpgate_types::base::Slot;
 use tracing::{info, warn};
 
-use crate::base::Slot;
 use crate::config::{Address, Config};
 
 /// Logs the access to the node in `slot`; as a warning if clients on other machines need no token.

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
+use jumpgate_core::node::ControlEvent;
+use jumpgate_types::base::{Options, Slot, Term};
 use tracing::{info, warn};
 
 use super::{LogFormat, guarantee};
-use crate::base::{Options, Slot, Term};
 use crate::config::Config;
-use crate::node::ControlEvent;
-use crate::telemetry::Lines;
+use crate::logging::Lines;
 
 /// The addresses and what to try.
 pub(super) fn introduction(config: &Config) -> String {

@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use jumpgate_types::base::text;
+use jumpgate_types::codec::{Keyring, KeyringError};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::ServerError;
 use super::files::{self, Complaint, FILE_BYTES_MAX, FileError, Privacy, Twice};
-use crate::base::text;
-use crate::codec::{Keyring, KeyringError};
 use crate::net::Counters;
 use crate::runtime::ControlInput;
 

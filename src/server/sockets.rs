@@ -3,9 +3,10 @@
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 
+use jumpgate_types::base::Slot;
+
 use super::streams::StreamSocket;
 use super::{ServerError, ftp};
-use crate::base::Slot;
 use crate::config::{Config, Ports, Transport};
 use crate::net::listen::{self, BindError};
 

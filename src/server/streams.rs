@@ -4,19 +4,19 @@ use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::sync::Arc;
 
+use jumpgate_core::node::message::PeerMessage;
+use jumpgate_types::base::Slot;
+use jumpgate_types::codec::{Envelope, NameHash};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::warn;
 
-use crate::base::Slot;
-use crate::codec::{Envelope, NameHash};
 use crate::config::{Config, NodeConfig, Transport};
 use crate::net::Counters;
 use crate::net::listen::{self, BindError};
 use crate::net::quic::{self, Identities};
 use crate::net::stream::{FrameSink, Link, LinkOptions, ListenerOptions, Outbox};
 use crate::net::tcp::{self, Secrets};
-use crate::node::message::PeerMessage;
 use crate::runtime::StreamTransport;
 
 /// Bytes that may wait for one peer. Replication keeps as much in its tails; a longer queue wouldn't help a slower

@@ -8,14 +8,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use jumpgate_gateway::Guard;
+use jumpgate_gateway::access::{self, Access, TokensError};
+use jumpgate_types::base::text;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::ServerError;
 use super::files::{self, Complaint, FileError, Privacy, Twice};
-use crate::access::{self, Access, TokensError};
-use crate::base::text;
-use crate::gateway::Guard;
 
 /// How often the file is read. A change takes effect after two equal reads, so a half-written file never does.
 const READ_EVERY: Duration = Duration::from_millis(250);
@@ -97,8 +97,9 @@ impl Watcher {
 
 #[cfg(test)]
 mod tests {
+    use jumpgate_gateway::access::{Role, line, token_of};
+
     use super::*;
-    use crate::access::{Role, line, token_of};
 
     #[test]
     fn thousands_of_tokens_are_no_file_that_is_too_large() {

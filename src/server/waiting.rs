@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
+use jumpgate_gateway::service::Core as _;
+use jumpgate_types::api::ClusterStatus;
 use tracing::warn;
 
 use super::Server;
-use crate::api::ClusterStatus;
 use crate::config::{Config, NodeConfig, Replicas};
 use crate::net::listen;
-use crate::service::Core as _;
 
 /// How long a node looks for its cluster before it logs that, and the shortest time between two such lines.
 const COMPLAIN_AFTER: Duration = Duration::from_secs(5);
@@ -66,8 +66,9 @@ fn ignored(config: &Config, status: &ClusterStatus) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use jumpgate_types::api::PartitionCounts;
+
     use super::*;
-    use crate::api::PartitionCounts;
     use crate::config::Ports;
 
     #[test]

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
-use super::processes::{Cluster, Scratch, program, until};
+use jumpgate_testing::processes::{Cluster, Scratch, program, until};
 
 /// The settings for a client's commands.
 struct Access {

@@ -2,9 +2,8 @@
 
 use std::process::Output;
 
+use jumpgate_testing::processes::{PortBlock, Process, Scratch, program, until};
 use serde_json::Value;
-
-use super::processes::{PortBlock, Process, Scratch, program, until};
 
 /// A cluster of `jumpgate dev`, with its gateways.
 fn cluster(ports: &PortBlock, scratch: &Scratch) -> (Process, String) {

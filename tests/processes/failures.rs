@@ -1,8 +1,7 @@
 //! The data after processes were killed and have returned.
 
-use jumpgate::api::{ClusterStatus, Role};
-
-use super::processes::{Cluster, Contents, contents, program, read, until};
+use jumpgate_testing::processes::{Cluster, Contents, contents, program, read, until};
+use jumpgate_types::api::{ClusterStatus, Role};
 
 /// The number of keys: several in every partition that matters, and few enough to read them often.
 const KEYS: usize = 300;

@@ -5,11 +5,11 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::history::{History, Tally};
-use super::load::{Grouping, Load, LoadOptions, read};
-use super::processes::{Cluster, until};
-use super::relay::Relays;
-use super::weather::{self, Cut, Weather};
+use jumpgate_testing::history::{History, Tally};
+use jumpgate_testing::load::{Grouping, Load, LoadOptions, read};
+use jumpgate_testing::processes::{Cluster, until};
+use jumpgate_testing::relay::Relays;
+use jumpgate_testing::weather::{self, Cut, Weather};
 
 /// The writes of a run, enough for many writes to every class of keys.
 const WRITES: u64 = 1000;
@@ -144,7 +144,7 @@ fn a_leader_whose_datagrams_are_cut_off_takes_nothing_along() {
 #[test]
 fn whatever_was_cut_once_it_heals_everything_is_writable_and_nothing_is_lost() {
     let stage = Stage::set(false);
-    let mut rng = jumpgate::base::Rng::new(6);
+    let mut rng = jumpgate_types::base::Rng::new(6);
     for _ in 0..6 {
         let round = weather::round(&mut rng, 3);
         stage.relays.cut(&round.cuts);

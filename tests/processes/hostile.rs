@@ -3,13 +3,12 @@
 use std::io::Write as _;
 use std::net::{Shutdown, TcpStream, UdpSocket};
 
-use jumpgate::base::{ClusterId, Generation, Incarnation, NodeId, Rng, Slot, SlotSet};
-use jumpgate::codec::{Envelope, Keyring, NameHash, Payload, datagram, frame};
 use jumpgate::config::Ports;
-use jumpgate::control::Announcement;
-use jumpgate::node::message::PulseMessage;
-
-use super::processes::{Cluster, PortBlock, Process, Scratch, contents, program, put, read, until};
+use jumpgate_core::control::Announcement;
+use jumpgate_core::node::message::PulseMessage;
+use jumpgate_testing::processes::{Cluster, PortBlock, Process, Scratch, contents, program, put, read, until};
+use jumpgate_types::base::{ClusterId, Generation, Incarnation, NodeId, Rng, Slot, SlotSet};
+use jumpgate_types::codec::{Envelope, Keyring, NameHash, Payload, datagram, frame};
 
 /// An announcement of a process without a cluster to a whole slot.
 fn announcement(name: &str, from: Slot, to: Slot) -> Vec<u8> {

@@ -3,7 +3,8 @@
 use std::fs;
 use std::path::PathBuf;
 
-use super::processes::{Cluster, Scratch, contents, program, until};
+use jumpgate_testing::processes::{Cluster, Scratch, contents, program, until};
+
 use super::traffic::during_traffic;
 
 /// What else happens to one node.

@@ -1,6 +1,6 @@
 //! Operations from the command line: what a command reports as done must be done.
 
-use super::processes::{Cluster, contents, program, until};
+use jumpgate_testing::processes::{Cluster, contents, program, until};
 
 /// Runs an operation on a node. Returns the command's report, or `None` if it was refused.
 fn operate(cluster: &Cluster, node: usize, arguments: &[&str]) -> Option<String> {

@@ -5,8 +5,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use jumpgate::config::Address;
-
-use super::processes::{Cluster, put, read, until};
+use jumpgate_testing::processes::{Cluster, put, read, until};
 
 /// A connection of any protocol with lines.
 struct Lines(BufReader<TcpStream>);

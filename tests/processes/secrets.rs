@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use jumpgate::base::{ClusterId, Generation, Incarnation, LogIndex, NodeId, Slot, Term};
-use jumpgate::codec::handshake::{ANSWER_BYTES, Dialer};
-use jumpgate::codec::{Envelope, Keyring, NameHash, datagram};
 use jumpgate::config::TimingConfig;
-use jumpgate::node::message::PulseMessage;
-use jumpgate::raft::{self, LogPosition};
+use jumpgate_core::node::message::PulseMessage;
+use jumpgate_core::raft::{self, LogPosition};
+use jumpgate_testing::processes::{Cluster, Scratch, until};
+use jumpgate_types::base::{ClusterId, Generation, Incarnation, LogIndex, NodeId, Slot, Term};
+use jumpgate_types::codec::handshake::{ANSWER_BYTES, Dialer};
+use jumpgate_types::codec::{Envelope, Keyring, NameHash, datagram};
 
-use super::processes::{Cluster, Scratch, until};
 use super::start::write_secret;
 
 const OLD: &str = "the old secret, long enough\n";

@@ -5,12 +5,12 @@ use std::io::Write as _;
 use std::process::Stdio;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use jumpgate::api::json::{EventJson, PageJson, RecordJson, from_base64, to_base64};
-use jumpgate::base::FollowerMode;
+use jumpgate_testing::feed::Viewer;
+use jumpgate_testing::http::Http;
+use jumpgate_testing::processes::{Cluster, Contents, Process, Start, contents, program, put, read, until};
+use jumpgate_types::api::json::{EventJson, PageJson, RecordJson, from_base64, to_base64};
+use jumpgate_types::base::FollowerMode;
 
-use super::feed::Viewer;
-use super::http::Http;
-use super::processes::{Cluster, Contents, Process, Start, contents, program, put, read, until};
 use super::secrets::metric;
 
 #[test]

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::net::TcpListener;
 use std::process::Command;
 
-use super::http::Http;
-use super::processes::{Cluster, PortBlock, Process, Scratch, program, put, read, until};
+use jumpgate_testing::http::Http;
+use jumpgate_testing::processes::{Cluster, PortBlock, Process, Scratch, program, put, read, until};
 
 /// The lines about leaders in `output`, as term and name.
 pub fn leader_lines(output: &str) -> Vec<(u64, String)> {

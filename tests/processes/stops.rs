@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::processes::{Cluster, Contents, contents, until};
+use jumpgate_testing::processes::{Cluster, Contents, contents, until};
 
 /// Longer than a stop may take if no copy has to be saved.
 const PATIENCE: Duration = Duration::from_secs(7);

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use super::feed::Viewer;
-use super::http::Http;
-use super::processes::{Cluster, read, until};
+use jumpgate_testing::feed::Viewer;
+use jumpgate_testing::http::Http;
+use jumpgate_testing::processes::{Cluster, read, until};
 
 /// Writers at the same time. Each goes from node to node.
 const WRITERS: usize = 4;

@@ -5,13 +5,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use jumpgate::api::Key;
-use jumpgate::api::batch::BatchOpJson;
-use jumpgate::api::json::EventJson;
-use jumpgate::client::{BatchOptions, Client};
-
-use super::feed::Viewer;
-use super::processes::{Cluster, until};
+use jumpgate_client::client::{BatchOptions, Client};
+use jumpgate_testing::feed::Viewer;
+use jumpgate_testing::processes::{Cluster, until};
+use jumpgate_types::api::Key;
+use jumpgate_types::api::batch::BatchOpJson;
+use jumpgate_types::api::json::EventJson;
 
 /// Together with the buffers of two sockets, these are more changes than a gateway keeps for its slowest viewer.
 const CHANGES: usize = 22_000;

@@ -110,8 +110,9 @@ impl Histogram {
 
 #[cfg(test)]
 mod tests {
+    use jumpgate_types::base::Rng;
+
     use super::*;
-    use crate::base::Rng;
 
     #[test]
     fn a_bucket_holds_its_own_times_and_no_others() {

@@ -11,16 +11,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use jumpgate_client::client::{BatchOptions, Client, ClientError, PutOptions};
+use jumpgate_types::api::batch::{BatchOpJson, BatchOpKind};
+use jumpgate_types::api::{Consistency, Key};
+use jumpgate_types::base::{Rng, limits};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::histogram::Histogram;
-use crate::api::batch::{BatchOpJson, BatchOpKind};
-use crate::api::{Consistency, Key};
-use crate::base::{Rng, limits};
-use crate::client::{BatchOptions, Client, ClientError, PutOptions};
 
 /// Requests at once while keys are stored before the run.
 const PREPARE_AT_ONCE: usize = 4;

@@ -4,7 +4,7 @@
 //! a closed or an open loop (`load` explains both). A closed loop shows how many requests a cluster can answer. An open
 //! loop shows how long answers take under a load that doesn't wait for them, like that of real users.
 //!
-//! It uses the client that programs use ([`crate::client`]). So writes have idempotency keys, and retries count within
+//! It uses the client that programs use ([`jumpgate_client::client`]). So writes have idempotency keys, and retries count within
 //! the time of their request. HTTP/1.1 requests are not pipelined; `--batch` sends many operations at once.
 //!
 //! | file | what it holds |
@@ -24,6 +24,10 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
+use jumpgate_client::client::Client;
+use jumpgate_types::base::limits;
+use load::{Pace, Run, Seen, Work};
+use report::{Asked, Report, Viewers, time};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -31,11 +35,6 @@ use super::output::{Output, note, one_line};
 use super::signals::Signals;
 use super::target::duration;
 use super::{Failure, Target};
-use crate::base::limits;
-use crate::client::Client;
-
-use load::{Pace, Run, Seen, Work};
-use report::{Asked, Report, Viewers, time};
 
 /// How often the progress line is updated.
 const TICK: Duration = Duration::from_millis(250);

@@ -20,17 +20,16 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use comfy_table::{Table, presets};
+use jumpgate_client::client::Client;
+use jumpgate_types::api::{ClusterStatus, NodeStatus, Role};
+use nodes::{Fault, Nodes};
+use probe::Probe;
 use serde::Serialize;
 
 use super::output::{Output, note};
 use super::signals::Signals;
 use super::target::duration;
 use super::{Failure, Target};
-use crate::api::{ClusterStatus, NodeStatus, Role};
-use crate::client::Client;
-
-use nodes::{Fault, Nodes};
-use probe::Probe;
 
 /// How often the status is polled during a wait.
 const ASK_EVERY: Duration = Duration::from_millis(100);

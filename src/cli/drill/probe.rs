@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
+use jumpgate_client::client::{Client, PutOptions};
+use jumpgate_types::api::{Consistency, Key};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::api::{Consistency, Key};
 use crate::cli::Failure;
-use crate::client::{Client, PutOptions};
 
 /// How long the probes wait between two requests.
 const PACE: Duration = Duration::from_millis(10);

@@ -3,8 +3,7 @@
 use std::io::{self, BufRead as _, BufReader, Cursor, Read};
 
 use flate2::read::MultiGzDecoder;
-
-use crate::base::text::MARK;
+use jumpgate_types::base::text::MARK;
 
 /// Bytes that are read at once.
 pub(super) const READ_AHEAD_BYTES: usize = 1 << 20;

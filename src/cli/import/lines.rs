@@ -8,13 +8,13 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Cursor, Read, Seek as _};
 use std::path::PathBuf;
 
+use jumpgate_types::base::limits;
 use tokio::sync::mpsc;
 
 use super::encoding::{self, GZIP, READ_AHEAD_BYTES, Reader};
 use super::json;
 use super::record::Record;
 use super::table::{self, TableOptions};
-use crate::base::limits;
 use crate::cli::Failure;
 
 /// The longest record: the largest value in base64, its key in escapes, and the other fields.

@@ -9,15 +9,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use jumpgate_client::client::{Client, ClientError, PutOptions};
+use jumpgate_gateway::files::imported_record;
+use jumpgate_types::api::batch::BatchOpJson;
+use jumpgate_types::api::json::{from_base64, is_doubtful, whole_number};
+use jumpgate_types::api::{Consistency, ContentType, HeadersJson, Key, Match, Precondition, PutMode, UPLOADS};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::{NotStored, Stored, is_kept};
-use crate::api::batch::BatchOpJson;
-use crate::api::json::{from_base64, is_doubtful, whole_number};
-use crate::api::{Consistency, ContentType, HeadersJson, Key, Match, Precondition, PutMode, UPLOADS};
-use crate::client::{Client, ClientError, PutOptions};
-use crate::files::imported_record;
 
 /// The most JSON that an operation needs beside its key, value and content type: names, quotes, a number, an
 /// idempotency key.

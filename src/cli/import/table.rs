@@ -413,7 +413,7 @@ mod tests {
         let table = b"key,value,Content-Type,ttl_ms,expires_at_ms\n";
         let layout = Layout::of(table, &TableOptions::default()).expect("a header");
         let record = layout.record(&ByteRecord::from(vec!["a", "1", "x/y", "5", "9"])).expect("a record");
-        assert_eq!(record.options.content_type, crate::api::ContentType::new("x/y"));
+        assert_eq!(record.options.content_type, jumpgate_types::api::ContentType::new("x/y"));
         assert_eq!((record.options.ttl.map(|ttl| ttl.as_millis()), record.expires_at_ms), (Some(5), Some(9)));
         let record = layout.record(&ByteRecord::from(vec!["a", "1", "", ""])).expect("a record");
         assert_eq!((record.options.content_type, record.options.ttl), (None, None));

@@ -1,6 +1,7 @@
 //! Why a cluster has no quorum, and the cheapest cure.
 
-use crate::api::{ClusterStatus, NodeStatus, Role};
+use jumpgate_types::api::{ClusterStatus, NodeStatus, Role};
+
 use crate::cli::output::printable;
 
 /// Whether a new process waits in the place of a voter.
@@ -60,9 +61,10 @@ fn names(nodes: &[&NodeStatus]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use jumpgate_types::api::PartitionCounts;
+    use jumpgate_types::api::Role::{Candidate, Dead, Follower, Starting};
+
     use super::*;
-    use crate::api::PartitionCounts;
-    use crate::api::Role::{Candidate, Dead, Follower, Starting};
 
     fn seen_by_n1(roles: &[Role]) -> ClusterStatus {
         let node = |(nth, role): (usize, &Role)| NodeStatus {

@@ -4,7 +4,7 @@
 
 use std::fs;
 
-use crate::telemetry::metrics::Family;
+use jumpgate_gateway::telemetry::metrics::Family;
 
 /// Ticks per second in /proc, the same on all supported systems.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn this_process_has_all_of_them() {
-        let text = crate::telemetry::metrics::exposition(&families());
+        let text = jumpgate_gateway::telemetry::metrics::exposition(&families());
         assert_eq!(text.lines().filter(|line| !line.starts_with('#')).count(), 6, "{text}");
     }
 }

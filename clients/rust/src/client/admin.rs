@@ -1,0 +1,59 @@
+//! The requests of operators.
+
+use bytes::Bytes;
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::{Method, StatusCode};
+use jumpgate_types::api::{AdminAction, AdminReport, AdminRequest, ClusterStatus, KeptStatus, StatusWithKept};
+
+use super::address::encode_segment;
+use super::exchange::{Call, Safety};
+use super::{Client, ClientError};
+
+impl Client {
+    /// Like [`Client::status`], with what the same node knows about kept data.
+    ///
+    /// # Errors
+    /// If no gateway answered in time, or one refused.
+    pub async fn status_with_kept(&self) -> Result<(ClusterStatus, KeptStatus), ClientError> {
+        let (both, _): (StatusWithKept, _) = self.read_json("/v1/cluster".to_owned()).await?;
+        Ok((both.status, both.kept))
+    }
+
+    /// Does an operation, or only returns its plan (`dry_run`). A plan may be asked of several gateways. The operation
+    /// itself is sent again only if it certainly did not happen.
+    ///
+    /// # Errors
+    /// If it was refused, if no gateway answered in time, or if it may have happened.
+    pub async fn admin(&self, request: &AdminRequest) -> Result<AdminReport, ClientError> {
+        let reply = self.call(&call_of(request), self.timeout).await?;
+        if reply.status != StatusCode::OK {
+            return Err(reply.refusal());
+        }
+        serde_json::from_slice(&reply.body)
+            .map_err(|error| reply.unexpected(&format!("the JSON is not as agreed: {error}")))
+    }
+}
+
+fn call_of(request: &AdminRequest) -> Call {
+    let node = |name: &str, verb| format!("nodes/{}/{verb}", encode_segment(name));
+    let (path, body) = match &request.action {
+        AdminAction::Transfer { to } => ("transfer".to_owned(), to.as_ref().map(|to| serde_json::json!({ "to": to }))),
+        AdminAction::AddNode { node: name } => (node(name, "add"), None),
+        AdminAction::RemoveNode { node: name } => (node(name, "remove"), None),
+        AdminAction::Drain { node: name } => (node(name, "drain"), None),
+        AdminAction::InitForce { without } => ("init".to_owned(), Some(serde_json::json!({ "without": without }))),
+        AdminAction::UnsafeRecover => ("unsafe-recover".to_owned(), None),
+        AdminAction::AcceptLoss => ("accept-loss".to_owned(), None),
+        AdminAction::FinishUpgrade => ("finish-upgrade".to_owned(), None),
+        AdminAction::DeleteSetAside => ("delete-set-aside".to_owned(), None),
+    };
+    let query = if request.dry_run { "?dry_run=true" } else { "" };
+    let json = body.as_ref().map(|_| (CONTENT_TYPE, HeaderValue::from_static("application/json")));
+    Call {
+        method: Method::POST,
+        target: format!("/v1/admin/{path}{query}"),
+        headers: json.into_iter().collect(),
+        body: body.map_or_else(Bytes::new, |body| Bytes::from(body.to_string())),
+        safety: if request.dry_run { Safety::Read } else { Safety::Write },
+    }
+}

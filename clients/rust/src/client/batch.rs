@@ -1,0 +1,142 @@
+//! Sends many operations in one request, and retries those that may be retried.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::{Method, StatusCode};
+use jumpgate_types::api::Outcome;
+use jumpgate_types::api::batch::{BatchJson, BatchOpJson, BatchResultJson, BatchResultsJson};
+use tokio::time::Instant;
+
+use super::exchange::PROBLEM_LOST;
+use super::rounds::REPEATS_WITHIN;
+use super::{Call, Client, ClientError, Safety, random_key};
+
+/// The first and the longest pause before a retry. A failover takes a few of them.
+const PAUSE_FIRST: Duration = Duration::from_millis(20);
+const PAUSE_LONGEST: Duration = Duration::from_secs(1);
+
+/// The options of a batch.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BatchOptions {
+    /// How long the call may take, including retries; by default the client's own timeout.
+    pub timeout: Option<Duration>,
+}
+
+impl Client {
+    /// Does up to [`BATCH_OPS_MAX`](jumpgate_types::base::limits::BATCH_OPS_MAX) operations in one request. Operations on the
+    /// same key run in order, others in parallel. Returns one result for each, in their order. A failed operation is no
+    /// error of the call.
+    ///
+    /// Operations that were refused only for a moment, or may have happened, are retried until the time is up. Each
+    /// write has an idempotency key, a random one by default. An operation is not retried if the batch has another one
+    /// on the same key.
+    ///
+    /// # Errors
+    /// If the whole batch was refused, did not happen in time, or may have happened.
+    pub async fn batch(
+        &self,
+        ops: &[BatchOpJson],
+        options: &BatchOptions,
+    ) -> Result<Vec<BatchResultJson>, ClientError> {
+        let ops: Vec<BatchOpJson> = ops.iter().cloned().map(with_idempotency_key).collect();
+        let ends = Instant::now() + options.timeout.unwrap_or(self.timeout);
+        let mut on_key: HashMap<&str, usize> = HashMap::with_capacity(ops.len());
+        ops.iter().for_each(|op| *on_key.entry(&op.key).or_default() += 1);
+        // For each operation: the start of the first attempt that may have happened, or else of the last one.
+        let mut begun = vec![Instant::now(); ops.len()];
+        let mut results = self.ask_batch(&ops, ends).await?;
+        let mut pause = PAUSE_FIRST;
+        loop {
+            let again: Vec<usize> = (0..ops.len())
+                .filter(|&index| on_key[ops[index].key.as_str()] == 1)
+                .filter(|&index| may_be_repeated(&results[index]))
+                .filter(|&index| Instant::now() + pause < repeats_end(&results[index], begun[index], ends))
+                .collect();
+            if again.is_empty() {
+                return Ok(results);
+            }
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(PAUSE_LONGEST);
+            let repeated: Vec<BatchOpJson> = again.iter().map(|&index| ops[index].clone()).collect();
+            let until =
+                again.iter().map(|&index| repeats_end(&results[index], begun[index], ends)).fold(ends, Instant::min);
+            for &index in again.iter().filter(|&&index| !is_unknown(&results[index])) {
+                begun[index] = Instant::now();
+            }
+            match self.ask_batch(&repeated, until).await {
+                Ok(newer) => {
+                    again.into_iter().zip(newer).for_each(|(index, newer)| replace(&mut results[index], newer))
+                }
+                // Earlier results stay, unless this attempt may have happened.
+                Err(error) => {
+                    let doubtful = again.into_iter().filter(|_| error.outcome() == Outcome::Unknown);
+                    doubtful.for_each(|index| mark_unknown(&mut results[index], &ops[index]));
+                    return Ok(results);
+                }
+            }
+        }
+    }
+
+    async fn ask_batch(&self, ops: &[BatchOpJson], ends: Instant) -> Result<Vec<BatchResultJson>, ClientError> {
+        let body = serde_json::to_vec(&BatchJson { ops: ops.to_vec() }).expect("strings and numbers are JSON");
+        let is_write = ops.iter().any(|op| op.op.is_write());
+        let safety = if is_write { Safety::OnceWrite } else { Safety::Read };
+        let headers = vec![(CONTENT_TYPE, HeaderValue::from_static("application/json"))];
+        let (method, target) = (Method::POST, "/v1/batch".to_owned());
+        let call = Call { method, target, headers, body: Bytes::from(body), safety };
+        let reply = self.call(&call, ends.saturating_duration_since(Instant::now())).await?;
+        if reply.status != StatusCode::OK {
+            return Err(reply.refusal());
+        }
+        let mut answer: BatchResultsJson = serde_json::from_slice(&reply.body)
+            .map_err(|error| reply.unexpected(&format!("the JSON is not as agreed: {error}")))?;
+        if answer.results.len() != ops.len() {
+            return Err(reply.unexpected(&format!("{} results for {} operations", answer.results.len(), ops.len())));
+        }
+        if reply.follows_unknown {
+            answer.results.iter_mut().zip(ops).for_each(|(result, op)| mark_unknown(result, op));
+        }
+        Ok(answer.results)
+    }
+}
+
+fn with_idempotency_key(op: BatchOpJson) -> BatchOpJson {
+    let is_needed = op.op.is_write() && op.idempotency_key.is_none();
+    BatchOpJson { idempotency_key: if is_needed { Some(random_key()) } else { op.idempotency_key }, ..op }
+}
+
+/// Whether a retry may succeed. An unknown outcome doesn't matter, because each write has an idempotency key.
+fn may_be_repeated(result: &BatchResultJson) -> bool {
+    let is_lost = result.kind.as_deref() == Some(PROBLEM_LOST);
+    match result.status {
+        429 | 503 => !is_lost,
+        504 => true,
+        _ => false,
+    }
+}
+
+fn is_unknown(result: &BatchResultJson) -> bool {
+    result.outcome.as_deref() == Some("unknown")
+}
+
+/// The end of all retries, if the first attempt that may have happened started at `begun`.
+fn repeats_end(result: &BatchResultJson, begun: Instant, ends: Instant) -> Instant {
+    if is_unknown(result) { ends.min(begun + REPEATS_WITHIN) } else { ends }
+}
+
+/// Takes the result of a later attempt. If an earlier attempt may have happened, a refusal doesn't prove that it did not.
+fn replace(result: &mut BatchResultJson, newer: BatchResultJson) {
+    if newer.is_done() || !is_unknown(result) {
+        *result = newer;
+    }
+}
+
+/// Another attempt at `op` may have happened, so this refusal doesn't prove that it did not.
+fn mark_unknown(result: &mut BatchResultJson, op: &BatchOpJson) {
+    if op.op.is_write() && !result.is_done() {
+        result.outcome = Some("unknown".to_owned());
+    }
+}

@@ -1,0 +1,301 @@
+//! Sends one request to one gateway, and judges the answer.
+
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::future::BoxFuture;
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::body::Incoming;
+use hyper::header::{AUTHORIZATION, AsHeaderName, CONTENT_TYPE, ETAG, HeaderMap, HeaderName, HeaderValue, LOCATION};
+use hyper::{Method, Request, Response, StatusCode, Uri};
+use jumpgate_types::api::{self, json::ProblemJson};
+use jumpgate_types::base::{Version, limits};
+use tokio::time::{Instant, timeout_at};
+
+use super::address::redirected;
+use super::error::root_cause;
+use super::{ClientError, Failure, GatewayUrl, Inner};
+
+/// Redirects that one attempt follows. The leader may change once or twice meanwhile; more are a loop.
+const REDIRECTS_MAX: usize = 3;
+
+/// The largest accepted answer: a page of values in base64 whose keys are all written in escapes.
+const BODY_BYTES_MAX: usize = 64 << 20;
+
+const _: () = assert!((limits::PAGE_BYTES_MAX + limits::VALUE_BYTES_MAX) / 3 * 4 < BODY_BYTES_MAX);
+const _: () = assert!(limits::PAGE_BYTES_MAX * 6 < BODY_BYTES_MAX);
+
+/// The problem type of a lost partition. It is a 503, but waiting doesn't help.
+pub(super) const PROBLEM_LOST: &str = "urn:jumpgate:problem:partition-lost";
+
+/// The problem type of a missing key. An unknown path has the same status and another type.
+const PROBLEM_NOT_FOUND: &str = "urn:jumpgate:problem:not-found";
+
+/// A gateway's deadline is at least this much earlier than its client's. It checks deadlines every 20 ms, and its
+/// answer has to travel.
+const MARGIN_MIN: Duration = Duration::from_millis(50);
+
+/// Whether a call may be repeated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Safety {
+    /// It changes nothing.
+    Read,
+    /// It may be repeated only if it certainly did not happen.
+    Write,
+    /// It has an idempotency key, so it may always be repeated. Its error still says whether it may have happened.
+    OnceWrite,
+}
+
+/// A request to any gateway.
+#[derive(Debug)]
+pub(super) struct Call {
+    pub(super) method: Method,
+    /// The path and the query, encoded.
+    pub(super) target: String,
+    pub(super) headers: Vec<(HeaderName, HeaderValue)>,
+    pub(super) body: Bytes,
+    pub(super) safety: Safety,
+}
+
+impl Call {
+    pub(super) const fn read(target: String) -> Self {
+        Self { method: Method::GET, target, headers: Vec::new(), body: Bytes::new(), safety: Safety::Read }
+    }
+
+    /// The target, with the time that the gateway may wait for a leader. That is a little less than the client waits,
+    /// so that the gateway's answer, which says what happened, arrives in time.
+    fn target_within(&self, limit: Duration) -> String {
+        if !["/v1/kv", "/v1/batch", "/v1/admin"].iter().any(|waits| self.target.starts_with(waits)) {
+            return self.target.clone();
+        }
+        let margin = (limit / 10).clamp(MARGIN_MIN, Duration::from_millis(500));
+        let wait = limit - margin.min(limit / 2);
+        let separator = if self.target.contains('?') { '&' } else { '?' };
+        format!("{}{separator}timeout={}ms", self.target, wait.as_millis().max(1))
+    }
+
+    /// The failure of a request that was sent and not answered conclusively.
+    fn unanswered(&self, url: String, reason: String) -> Failure {
+        match self.safety {
+            Safety::Read => Failure::Definite(ClientError::NoAnswer { url, reason }),
+            Safety::Write => Failure::Final(ClientError::OutcomeUnknown { url, reason }),
+            Safety::OnceWrite => Failure::Unknown(ClientError::OutcomeUnknown { url, reason }),
+        }
+    }
+}
+
+/// The answer to a call.
+#[derive(Debug)]
+pub(super) struct Reply {
+    pub(super) status: StatusCode,
+    pub(super) headers: HeaderMap,
+    pub(super) body: Bytes,
+    /// The URI that answered, after redirects.
+    pub(super) uri: Uri,
+    /// An earlier attempt may have happened.
+    pub(super) follows_unknown: bool,
+}
+
+impl Reply {
+    /// A header as text.
+    pub(super) fn header(&self, name: impl AsHeaderName) -> Option<&str> {
+        self.headers.get(name).and_then(|value| value.to_str().ok())
+    }
+
+    /// The version in the ETag.
+    pub(super) fn version(&self) -> Option<Version> {
+        self.header(ETAG).and_then(version_of)
+    }
+
+    /// The version of the value in the body. After a write it may be the old value.
+    pub(super) fn value_version(&self) -> Option<Version> {
+        self.header("jumpgate-old-etag").and_then(version_of).or_else(|| self.version())
+    }
+
+    /// The problem document of a failure, if there is one.
+    pub(super) fn problem(&self) -> Option<ProblemJson> {
+        self.header(CONTENT_TYPE)?.starts_with("application/problem+json").then_some(())?;
+        serde_json::from_slice(&self.body).ok()
+    }
+
+    /// Whether the key has no value.
+    pub(super) fn is_missing(&self) -> bool {
+        let has_kind = || self.problem().is_some_and(|problem| problem.kind == PROBLEM_NOT_FOUND);
+        self.status == StatusCode::NOT_FOUND && has_kind()
+    }
+
+    /// The error for a status of refusal.
+    pub(super) fn refusal(&self) -> ClientError {
+        match self.problem() {
+            Some(problem) => ClientError::Refused { url: self.url(), problem: Box::new(problem) },
+            None => self.unexpected(&format!("HTTP status {} without a problem document", self.status)),
+        }
+    }
+
+    /// The error for an invalid answer.
+    pub(super) fn unexpected(&self, reason: &str) -> ClientError {
+        ClientError::Unexpected { url: self.url(), reason: reason.to_owned() }
+    }
+
+    fn url(&self) -> String {
+        root_of(&self.uri)
+    }
+
+    /// Returns the reply if it settles `call`, otherwise the failure of this attempt.
+    fn judge(self, call: &Call) -> Result<Self, Failure> {
+        let status = self.status;
+        let temporary = matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS);
+        if !temporary && !status.is_server_error() {
+            return Ok(self);
+        }
+        let problem = self.problem();
+        if problem.as_ref().is_some_and(|problem| problem.kind == PROBLEM_LOST) {
+            return Ok(self);
+        }
+        let outcome = problem.as_ref().and_then(|problem| problem.outcome.as_deref());
+        let gateway_gave_up = matches!(status, StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT);
+        match (call.safety, outcome) {
+            (Safety::Read, _) if temporary || gateway_gave_up => Err(Failure::Definite(self.refusal())),
+            (Safety::Read, _) => Ok(self),
+            (_, Some("definite")) if temporary => Err(Failure::Definite(self.refusal())),
+            (_, Some("definite")) => Ok(self),
+            // A proxy that limits the rate of requests has not passed this one on.
+            (_, None) if status == StatusCode::TOO_MANY_REQUESTS => Err(Failure::Definite(self.refusal())),
+            _ => {
+                let reason = problem.map_or_else(|| format!("HTTP status {status}"), reason_of);
+                Err(call.unanswered(self.url(), reason))
+            }
+        }
+    }
+}
+
+fn version_of(tag: &str) -> Option<Version> {
+    tag.strip_prefix("W/").unwrap_or(tag).trim_matches('"').parse().ok().map(Version)
+}
+
+impl Inner {
+    /// Sends `call` to `gateway`, follows redirects and judges the answer. `until` has two deadlines: for the start of
+    /// the answer, and for its end.
+    ///
+    /// It is boxed, so that the HTTP code is compiled here once, and not again for every program with a client.
+    pub(super) fn exchange<'a>(
+        &'a self,
+        gateway: &'a GatewayUrl,
+        call: &'a Call,
+        until: (Instant, Instant),
+    ) -> BoxFuture<'a, Result<Reply, Failure>> {
+        Box::pin(self.exchange_with(gateway, call, until))
+    }
+
+    async fn exchange_with(
+        &self,
+        gateway: &GatewayUrl,
+        call: &Call,
+        (until, complete_at): (Instant, Instant),
+    ) -> Result<Reply, Failure> {
+        let limit = until.saturating_duration_since(Instant::now());
+        let mut uri = gateway.uri(&call.target_within(limit)).map_err(Failure::Final)?;
+        for followed in 0..=REDIRECTS_MAX {
+            let response = self.send(call, &uri, until).await.map_err(|failure| match failure {
+                // A gateway answered and named this leader, which may have died just now.
+                Failure::Definite(ClientError::Unreachable { urls, reason }) if followed > 0 => {
+                    let reason = format!("{reason}; {gateway} says that it leads");
+                    Failure::Definite(ClientError::NoAnswer { url: urls, reason })
+                }
+                failure => failure,
+            })?;
+            let redirects =
+                matches!(response.status(), StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT);
+            if !redirects {
+                return receive(call, uri, response, complete_at).await?.judge(call);
+            }
+            let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok()).unwrap_or_default();
+            uri = redirected(&uri, location)
+                .map_err(|reason| Failure::Final(ClientError::Unexpected { url: root_of(&uri), reason }))?;
+        }
+        let reason = format!("more than {REDIRECTS_MAX} redirects: the leader is changing");
+        Err(Failure::Definite(ClientError::NoAnswer { url: root_of(&uri), reason }))
+    }
+
+    async fn send(&self, call: &Call, uri: &Uri, until: Instant) -> Result<Response<Incoming>, Failure> {
+        let mut request = Request::new(Full::new(call.body.clone()));
+        *request.method_mut() = call.method.clone();
+        *request.uri_mut() = uri.clone();
+        for (name, value) in &call.headers {
+            request.headers_mut().insert(name, value.clone());
+        }
+        if let Some(authorization) = &self.authorization {
+            request.headers_mut().insert(AUTHORIZATION, authorization.clone());
+        }
+        let started = Instant::now();
+        match timeout_at(until, self.http.request(request)).await {
+            Ok(Ok(response)) => Ok(response),
+            Ok(Err(error)) if error.is_connect() => {
+                Err(Failure::Definite(ClientError::Unreachable { urls: root_of(uri), reason: root_cause(&error) }))
+            }
+            Ok(Err(error)) => Err(call.unanswered(root_of(uri), root_cause(&error))),
+            Err(_) => Err(call.unanswered(root_of(uri), silence(started))),
+        }
+    }
+}
+
+/// Reads the body of a response. It must be complete at `complete_at`, and each part must come within half of the time until
+/// then: if the gateway freezes, another one still has time.
+async fn receive(call: &Call, uri: Uri, response: Response<Incoming>, complete_at: Instant) -> Result<Reply, Failure> {
+    let started = Instant::now();
+    let pause_max = complete_at.saturating_duration_since(started) / 2;
+    let (head, body) = response.into_parts();
+    let (mut body, mut parts) = (Limited::new(body, BODY_BYTES_MAX), BytesMut::new());
+    loop {
+        match timeout_at(complete_at.min(Instant::now() + pause_max), body.frame()).await {
+            Ok(Some(Ok(frame))) => parts.extend_from_slice(frame.data_ref().map_or(&[], |data| data)),
+            Ok(None) => {
+                let (status, headers, body) = (head.status, head.headers, parts.freeze());
+                return Ok(Reply { status, headers, body, uri, follows_unknown: false });
+            }
+            Ok(Some(Err(error))) => return Err(call.unanswered(root_of(&uri), root_cause(error.as_ref()))),
+            Err(_) => {
+                let reason = format!("its answer wasn't complete after {:.1} s", started.elapsed().as_secs_f64());
+                return Err(call.unanswered(root_of(&uri), reason));
+            }
+        }
+    }
+}
+
+/// Why an outcome is unknown, without the words that the client's own error begins with.
+fn reason_of(problem: ProblemJson) -> String {
+    let said_anyway = api::Error::OutcomeUnknown(String::new()).to_string();
+    problem.detail.strip_prefix(&said_anyway).map_or_else(|| problem.detail.clone(), str::to_owned)
+}
+
+fn silence(since: Instant) -> String {
+    format!("silent for {:.1} s", since.elapsed().as_secs_f64())
+}
+
+/// `http://host:port` of a URI, for messages.
+pub(super) fn root_of(uri: &Uri) -> String {
+    match (uri.scheme_str(), uri.authority()) {
+        (Some(scheme), Some(authority)) => format!("{scheme}://{authority}"),
+        _ => uri.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn that_an_outcome_is_unknown_is_said_once() {
+        let detail = api::Error::OutcomeUnknown("n2 went down while it worked on it".to_owned()).to_string();
+        let problem = ProblemJson {
+            kind: String::new(),
+            title: String::new(),
+            status: 504,
+            detail,
+            outcome: Some("unknown".into()),
+        };
+        let error = ClientError::OutcomeUnknown { url: "http://n1".to_owned(), reason: reason_of(problem) };
+        let words = "it is not known whether the write happened: n2 went down while it worked on it (http://n1)";
+        assert_eq!(error.to_string(), words);
+    }
+}

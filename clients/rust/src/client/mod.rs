@@ -1,0 +1,534 @@
+//! The Rust client that the command line uses.
+//!
+//! A [`Client`] gets the URLs of some gateways. It asks the one that answered last, then the others. Any gateway serves
+//! any request: a node that is not the leader relays it, or redirects to the leader (307), which the client follows.
+//!
+//! The client retries until the call's deadline ([`Client::with_timeout`]):
+//!
+//! | result of the attempt | read | write |
+//! |---|---|---|
+//! | the connection was refused, so nothing was sent | again | again |
+//! | 503 or 429 with the outcome `definite` | again | again |
+//! | the connection broke, no answer in time, 502, 504, or another outcome | again | again |
+//! | anything else | fails | fails |
+//!
+//! An answer that was read without a quorum counts only if no other gateway has a better one.
+//!
+//! Each write has an idempotency key, a random one by default, so the cluster does it once however often it is sent. It
+//! is sent for 25 s at most, even if the deadline is later, because a busy partition may forget the key after 30 s. A
+//! failed write says whether it happened ([`ClientError::outcome`]). After an attempt that may have happened, no later
+//! refusal proves that it did not.
+//!
+//! | file | what it holds |
+//! |---|---|
+//! | `address` | URLs of gateways, and paths of keys |
+//! | `rounds` | the next gateway, pauses, deadlines |
+//! | `exchange` | one request and its answer over HTTP |
+//! | `batch` | [`Client::batch`]: many operations in one request |
+//! | `change` | [`Client::change`]: a change in one step; [`Client::delete_prefix`] |
+//! | `feed` | [`Feed`]: changes as they happen, over WebSocket |
+//! | `admin` | [`Client::admin`]: operations |
+//! | `tls` | connections, with TLS or without |
+//! | `error` | [`ClientError`] |
+//!
+//! A client may have a token, and the certificate of the gateways' authority ([`Credentials`]). It follows no redirect
+//! from `https://` to `http://`, because its token would go out unencrypted.
+
+mod address;
+mod admin;
+mod batch;
+mod change;
+mod error;
+mod exchange;
+mod feed;
+mod rounds;
+mod tls;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use address::{GatewayUrl, encode_query, key_path};
+pub use batch::BatchOptions;
+use bytes::Bytes;
+pub use change::{ChangeOptions, Changed};
+pub use error::ClientError;
+use exchange::{Call, Reply, Safety};
+pub use feed::Feed;
+use http_body_util::Full;
+use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH};
+use hyper::{Method, StatusCode};
+use hyper_util::client::legacy;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use jumpgate_types::api::json::{ItemJson, PageJson};
+use jumpgate_types::api::{
+    ClusterStatus, Consistency, ContentType, Key, Location, Match, Precondition, PutMode, Value,
+};
+use jumpgate_types::base::{Blob, Version};
+use rounds::{Failure, Rounds};
+use serde::de::DeserializeOwned;
+use tls::{Connector, Trust};
+
+/// The default time for a call, including retries: longer than a gateway waits for a leader (5 s).
+pub const TIMEOUT: Duration = Duration::from_secs(10);
+/// After this time without a connection, the next gateway is tried.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long an unused connection is kept. Servers keep theirs for longer, so a write rarely meets a connection that is
+/// just being closed.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A client of one cluster. Clones share its connections.
+#[derive(Clone, Debug)]
+pub struct Client {
+    inner: Arc<Inner>,
+    timeout: Duration,
+}
+
+#[derive(Debug)]
+struct Inner {
+    http: legacy::Client<Connector, Full<Bytes>>,
+    trust: Trust,
+    /// The token of each request.
+    authorization: Option<HeaderValue>,
+    /// Never empty.
+    gateways: Vec<GatewayUrl>,
+    /// The index of the gateway that answered last.
+    preferred: AtomicUsize,
+}
+
+impl Inner {
+    fn prefer(&self, index: usize) {
+        self.preferred.store(index, Ordering::Relaxed);
+    }
+}
+
+/// The client's token, and the authorities that it trusts. `Debug` doesn't print the token.
+#[derive(Clone, Default)]
+pub struct Credentials {
+    /// The token for each request, if the gateways require one.
+    pub token: Option<String>,
+    /// The certificates of the gateways' authorities, in PEM; required for `https://`.
+    pub authority: Option<Vec<u8>>,
+}
+
+impl std::fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Credentials(token: {}, authority: {})", self.token.is_some(), self.authority.is_some())
+    }
+}
+
+/// Options for storing a value.
+#[derive(Clone, Debug, Default)]
+pub struct PutOptions {
+    /// The content type for readers, and the headers that are stored with it.
+    pub content_type: Option<ContentType>,
+    /// The time to live; without it the value stays.
+    pub ttl: Option<Duration>,
+    /// Whether the key may exist already.
+    pub mode: PutMode,
+    /// Conditions on the value that is replaced.
+    pub precondition: Precondition,
+    /// How long the call may take; by default the client's own timeout.
+    pub timeout: Option<Duration>,
+    /// The key under which the cluster does this write only once: 1 to 255 visible ASCII characters. A random one by
+    /// default, which covers the attempts of this call. With your own key, you can repeat the call itself.
+    pub idempotency_key: Option<String>,
+}
+
+/// The result of storing a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Written {
+    /// The version of the stored value.
+    pub version: Version,
+    /// Whether there was no value before.
+    pub created: bool,
+    /// The number of nodes that have it; 0 if the gateway didn't say.
+    pub copies: u8,
+}
+
+impl Client {
+    /// A client for the gateways at `urls` (`http://host:port`), which are tried in that order.
+    ///
+    /// # Errors
+    /// If there is no URL, or one is invalid.
+    pub fn new(urls: Vec<String>) -> Result<Self, ClientError> {
+        Self::with_credentials(urls, &Credentials::default())
+    }
+
+    /// The same, with a token, or for gateways with TLS (`https://host:port`).
+    ///
+    /// # Errors
+    /// As for [`Client::new`]. Also if a gateway uses TLS and no valid authority is given, or if the token can't be
+    /// sent.
+    pub fn with_credentials(urls: Vec<String>, credentials: &Credentials) -> Result<Self, ClientError> {
+        let trust = Trust::of(credentials.authority.as_deref())?;
+        let gateways = urls.iter().map(|url| GatewayUrl::parse(url)).collect::<Result<Vec<_>, _>>()?;
+        if gateways.is_empty() {
+            return Err(ClientError::BadUrl { url: String::new(), reason: "no gateway is given".to_owned() });
+        }
+        if let Some(gateway) = gateways.iter().find(|gateway| gateway.is_secure() && !trust.is_some()) {
+            let reason =
+                "https:// needs the certificate of the authority that made the gateway's (--cacert)".to_owned();
+            return Err(ClientError::BadUrl { url: gateway.to_string(), reason });
+        }
+        let authorization = credentials.token.as_deref().map(authorization).transpose()?;
+        let mut connector = HttpConnector::new();
+        connector.set_nodelay(true);
+        connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
+        let http = legacy::Client::builder(TokioExecutor::new())
+            .pool_timer(TokioTimer::new())
+            .pool_idle_timeout(IDLE_TIMEOUT)
+            .build(Connector::new(connector, trust.clone(), CONNECT_TIMEOUT));
+        let inner = Inner { http, trust, authorization, gateways, preferred: AtomicUsize::new(0) };
+        Ok(Self { inner: Arc::new(inner), timeout: TIMEOUT })
+    }
+
+    /// The same client with another time limit for each call, including retries. The default is [`TIMEOUT`].
+    #[must_use]
+    pub fn with_timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
+        self
+    }
+
+    /// The value of `key`, if there is one.
+    ///
+    /// # Errors
+    /// If no gateway answered in time, or one refused.
+    pub async fn get(&self, key: &Key, consistency: Consistency) -> Result<Option<Value>, ClientError> {
+        let mut target = key_path(key);
+        if consistency == Consistency::Stale {
+            target.push_str("?consistency=stale");
+        }
+        let reply = self.call(&Call::read(target), self.timeout).await?;
+        match reply.status {
+            StatusCode::OK => value_of(reply).map(Some),
+            _ if reply.is_missing() => Ok(None),
+            _ => Err(reply.refusal()),
+        }
+    }
+
+    /// Stores `value` under `key`.
+    ///
+    /// # Errors
+    /// If it was refused, did not happen in time, or may have happened.
+    pub async fn put(&self, key: &Key, value: Bytes, options: &PutOptions) -> Result<Written, ClientError> {
+        let mut target = key_path(key);
+        if let Some(ttl) = options.ttl {
+            // A shorter time to live counts as one millisecond, because zero is refused.
+            target.push_str(&format!("?ttl={}ms", ttl.as_millis().max(1)));
+        }
+        let method = if options.mode == PutMode::Create { Method::POST } else { Method::PUT };
+        let mut headers = precondition_headers(&options.precondition);
+        headers.extend(options.content_type.iter().flat_map(content_headers));
+        headers.push(idempotency_header(options.idempotency_key.as_deref())?);
+        let call = Call { method, target, headers, body: value, safety: Safety::OnceWrite };
+        let reply = self.call(&call, options.timeout.unwrap_or(self.timeout)).await?;
+        match reply.status {
+            StatusCode::CREATED | StatusCode::NO_CONTENT | StatusCode::OK => {
+                let version = reply.version().ok_or_else(|| reply.unexpected("a stored value without an ETag"))?;
+                Ok(Written { version, created: reply.status == StatusCode::CREATED, copies: copies_of(&reply) })
+            }
+            _ => Err(reply.refusal()),
+        }
+    }
+
+    /// Deletes the value of `key`, if `precondition` holds.
+    ///
+    /// # Errors
+    /// [`ClientError::NotFound`] if there is none; otherwise as for [`Client::put`].
+    pub async fn delete(&self, key: &Key, precondition: &Precondition) -> Result<(), ClientError> {
+        let mut headers = precondition_headers(precondition);
+        headers.push(idempotency_header(None)?);
+        let safety = Safety::OnceWrite;
+        let call = Call { method: Method::DELETE, target: key_path(key), headers, body: Bytes::new(), safety };
+        let reply = self.call(&call, self.timeout).await?;
+        match reply.status {
+            StatusCode::NO_CONTENT | StatusCode::OK => Ok(()),
+            _ if reply.is_missing() => Err(ClientError::NotFound { key: key.as_str().to_owned() }),
+            _ => Err(reply.refusal()),
+        }
+    }
+
+    /// One page of the keys that begin with `prefix`, with at most `limit` keys. It starts at `cursor`, which the page
+    /// before returned. `values` adds their values. A page may have fewer keys and not be the last: only the last one
+    /// has no cursor. [`Client::pages`] returns them all.
+    ///
+    /// # Errors
+    /// If no gateway answered in time, or one refused.
+    pub async fn list(
+        &self,
+        prefix: &str,
+        cursor: Option<&str>,
+        limit: u32,
+        values: bool,
+    ) -> Result<PageJson, ClientError> {
+        self.read_json(list_target(prefix, cursor, limit, values)).await.map(|(page, _)| page)
+    }
+
+    /// All keys that begin with `prefix`, in pages of at most `limit` keys.
+    #[must_use]
+    pub fn pages(&self, prefix: &str, limit: u32, values: bool) -> Pages {
+        Pages {
+            client: self.clone(),
+            prefix: prefix.to_owned(),
+            limit,
+            values,
+            cursor: None,
+            ended: false,
+            degraded: false,
+        }
+    }
+
+    /// The cluster, as the answering node knows it.
+    ///
+    /// # Errors
+    /// If no gateway answered in time, or one refused.
+    pub async fn status(&self) -> Result<ClusterStatus, ClientError> {
+        self.read_json("/v1/cluster".to_owned()).await.map(|(status, _)| status)
+    }
+
+    /// The nodes that store `key`, whether or not it has a value.
+    ///
+    /// # Errors
+    /// If no gateway answered in time.
+    pub async fn locate(&self, key: &Key) -> Result<Location, ClientError> {
+        self.read_json(address::locate_path(key)).await.map(|(location, _)| location)
+    }
+
+    /// Checks whether the node of the first gateway is ready to serve. Asks it once, and no other gateway.
+    ///
+    /// # Errors
+    /// If it can't be reached, doesn't answer, or isn't ready; the error says why.
+    pub async fn ready(&self) -> Result<(), ClientError> {
+        let gateway = &self.inner.gateways[0];
+        let deadline = tokio::time::Instant::now() + self.timeout;
+        match self.inner.exchange(gateway, &Call::read("/readyz".to_owned()), (deadline, deadline)).await {
+            Ok(reply) if reply.status == StatusCode::OK => Ok(()),
+            Ok(reply) => Err(reply.refusal()),
+            Err(Failure::Definite(error) | Failure::Unknown(error) | Failure::Final(error)) => Err(error),
+        }
+    }
+
+    /// The root URL of the gateway that answered last; before any answer, that of the first one.
+    #[must_use]
+    pub fn last_url(&self) -> String {
+        self.inner.gateways[self.inner.preferred.load(Ordering::Relaxed)].to_string()
+    }
+
+    /// A client for only the gateway that answered last, for requests about that node.
+    #[must_use]
+    pub fn of_last(&self) -> Self {
+        let last = self.inner.gateways[self.inner.preferred.load(Ordering::Relaxed)].clone();
+        let inner = Inner {
+            http: self.inner.http.clone(),
+            trust: self.inner.trust.clone(),
+            authorization: self.inner.authorization.clone(),
+            gateways: vec![last],
+            preferred: AtomicUsize::new(0),
+        };
+        Self { inner: Arc::new(inner), timeout: self.timeout }
+    }
+
+    /// The changes of keys that begin with `prefix`. They start now, or after the cursor `since` of an earlier event.
+    /// `values` adds the new values.
+    ///
+    /// # Errors
+    /// If no gateway opened its feed in time, or `since` is not a cursor.
+    pub async fn watch(&self, prefix: &str, values: bool, since: Option<&str>) -> Result<Feed, ClientError> {
+        let mut target = format!("/v1/feed?prefix={}", encode_query(prefix));
+        if values {
+            target.push_str("&values=true");
+        }
+        if let Some(since) = since {
+            target.push_str(&format!("&since={}", encode_query(since)));
+        }
+        let mut rounds = Rounds::new(&self.inner, self.timeout);
+        loop {
+            let gateway = rounds.next().await?;
+            match self.inner.open_feed(gateway, &target, rounds.attempt_ends(Safety::Read, 0)).await {
+                Ok((feed, uri)) => {
+                    self.inner.remember(gateway, &uri);
+                    return Ok(feed);
+                }
+                Err(failure) => rounds.failed(failure)?,
+            }
+        }
+    }
+
+    /// Sends a call to one gateway after the other until one answers it.
+    async fn call(&self, call: &Call, timeout: Duration) -> Result<Reply, ClientError> {
+        let mut rounds = Rounds::new(&self.inner, timeout);
+        let mut degraded = None;
+        loop {
+            let next = if degraded.is_some() && rounds.is_round_over() { None } else { Some(rounds.next().await) };
+            let gateway = match (next, degraded.take()) {
+                (None | Some(Err(_)), Some(reply)) => return Ok(reply),
+                (Some(next), kept) => {
+                    degraded = kept;
+                    next?
+                }
+                (None, None) => continue,
+            };
+            let until = (rounds.attempt_ends(call.safety, call.body.len()), rounds.answer_ends());
+            match self.inner.exchange(gateway, call, until).await {
+                // This node may just be cut off. Try the others, and keep this answer as a fallback.
+                Ok(reply) if reply.header("jumpgate-degraded") == Some("true") && !rounds.is_round_over() => {
+                    degraded = Some(reply);
+                }
+                Ok(reply) => {
+                    self.inner.remember(gateway, &reply.uri);
+                    let is_refused = !reply.status.is_success();
+                    let follows_unknown = rounds.has_unknown();
+                    return rounds.judged(is_refused).map(|()| Reply { follows_unknown, ..reply });
+                }
+                Err(failure) => rounds.failed(failure)?,
+            }
+        }
+    }
+
+    /// The JSON at `target`, and whether it came from surviving copies without a quorum.
+    async fn read_json<T: DeserializeOwned>(&self, target: String) -> Result<(T, bool), ClientError> {
+        let reply = self.call(&Call::read(target), self.timeout).await?;
+        if reply.status != StatusCode::OK {
+            return Err(reply.refusal());
+        }
+        let json = serde_json::from_slice(&reply.body);
+        let json = json.map_err(|error| reply.unexpected(&format!("the JSON is not as agreed: {error}")))?;
+        Ok((json, reply.header("jumpgate-degraded") == Some("true")))
+    }
+}
+
+fn list_target(prefix: &str, cursor: Option<&str>, limit: u32, values: bool) -> String {
+    let mut target = format!("/v1/kv?prefix={}&limit={limit}", encode_query(prefix));
+    target.extend(cursor.map(|cursor| format!("&cursor={}", encode_query(cursor))));
+    target.push_str(if values { "&values=true" } else { "" });
+    target
+}
+
+impl Inner {
+    /// Remembers the gateway that answered, so that it is asked first next time: `gateway`, or the one it redirected
+    /// to.
+    fn remember(&self, gateway: &GatewayUrl, answered_at: &hyper::Uri) {
+        let position = |wanted: &dyn Fn(&GatewayUrl) -> bool| self.gateways.iter().position(wanted);
+        let index = position(&|known| known.serves(answered_at)).or_else(|| position(&|known| known == gateway));
+        self.prefer(index.unwrap_or(0));
+    }
+}
+
+/// The pages of a listing, one after the other.
+#[derive(Debug)]
+pub struct Pages {
+    client: Client,
+    prefix: String,
+    limit: u32,
+    values: bool,
+    cursor: Option<String>,
+    ended: bool,
+    degraded: bool,
+}
+
+impl Pages {
+    /// Whether a page came from surviving copies without a quorum. Newer values may be missing then.
+    #[must_use]
+    pub const fn is_degraded(&self) -> bool {
+        self.degraded
+    }
+
+    /// The keys of the next page; `None` after the last.
+    ///
+    /// # Errors
+    /// As for [`Client::list`]. Also if the gateway returns the same cursor twice, which would never end.
+    pub async fn next(&mut self) -> Result<Option<Vec<ItemJson>>, ClientError> {
+        if self.ended {
+            return Ok(None);
+        }
+        let target = list_target(&self.prefix, self.cursor.as_deref(), self.limit, self.values);
+        let (page, is_degraded): (PageJson, bool) = self.client.read_json(target).await?;
+        self.degraded |= is_degraded;
+        if page.cursor.is_some() && page.cursor == self.cursor {
+            return Err(ClientError::Unexpected {
+                url: self.client.last_url(),
+                reason: "the listing repeats a page".to_owned(),
+            });
+        }
+        self.ended = page.cursor.is_none();
+        self.cursor = page.cursor;
+        Ok(Some(page.items))
+    }
+}
+
+/// The header with a token. It is marked as sensitive, so it is never printed.
+fn authorization(token: &str) -> Result<HeaderValue, ClientError> {
+    let is_token = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
+    let value = HeaderValue::try_from(format!("Bearer {token}")).ok().filter(|_| is_token);
+    let mut value = value.ok_or(ClientError::BadToken)?;
+    value.set_sensitive(true);
+    Ok(value)
+}
+
+/// A new random idempotency key.
+fn random_key() -> String {
+    format!("{:032x}", rand::random::<u128>())
+}
+
+fn idempotency_header(key: Option<&str>) -> Result<(HeaderName, HeaderValue), ClientError> {
+    let key = key.map_or_else(random_key, str::to_owned);
+    let value = HeaderValue::from_str(&key).map_err(|_| ClientError::BadIdempotencyKey)?;
+    Ok((HeaderName::from_static("idempotency-key"), value))
+}
+
+/// The number of nodes that hold a write; 0 if the gateway didn't say.
+fn copies_of(reply: &Reply) -> u8 {
+    reply.header("jumpgate-copies").and_then(|copies| copies.parse().ok()).unwrap_or(0)
+}
+
+/// The value in the body and headers of an answer.
+fn value_of(reply: Reply) -> Result<Value, ClientError> {
+    let version = reply.value_version().ok_or_else(|| reply.unexpected("a value without an ETag"))?;
+    Ok(Value {
+        version,
+        content_type: content_type_of(&reply),
+        expires_in_ms: reply.header("jumpgate-expires-in").and_then(|milliseconds| milliseconds.parse().ok()),
+        stale: reply.header("jumpgate-stale") == Some("true"),
+        degraded: reply.header("jumpgate-degraded") == Some("true"),
+        bytes: Blob(reply.body),
+    })
+}
+
+/// The content type of a value, with the headers that were kept beside it.
+fn content_type_of(reply: &Reply) -> Option<ContentType> {
+    let kind = reply.header(CONTENT_TYPE).and_then(ContentType::new);
+    let text = |name| std::str::from_utf8(reply.headers.get(name)?.as_bytes()).ok().map(str::to_owned);
+    ContentType::with_headers(kind.as_ref(), text).unwrap_or(kind)
+}
+
+fn precondition_headers(precondition: &Precondition) -> Vec<(HeaderName, HeaderValue)> {
+    let conditions = [(IF_MATCH, &precondition.if_match), (IF_NONE_MATCH, &precondition.if_none_match)];
+    conditions.into_iter().filter_map(|(name, condition)| Some((name, match_value(condition.as_ref()?)))).collect()
+}
+
+/// `*`, or the versions as a list of ETags.
+fn match_value(condition: &Match) -> HeaderValue {
+    match condition {
+        Match::Any => HeaderValue::from_static("*"),
+        Match::Versions(versions) => {
+            let tags: Vec<String> = versions.iter().map(|version| format!("\"{version}\"")).collect();
+            header_value(&tags.join(", "))
+        }
+    }
+}
+
+/// The headers that are kept with a value.
+fn content_headers(content_type: &ContentType) -> impl Iterator<Item = (HeaderName, HeaderValue)> {
+    let media_type = content_type.media_type().map(|text| (CONTENT_TYPE, header_value(text)));
+    let others = content_type.headers().map(|(name, value)| {
+        let value = HeaderValue::from_bytes(value.as_bytes()).expect("kept headers have no control characters");
+        (HeaderName::from_static(name), value)
+    });
+    media_type.into_iter().chain(others)
+}
+
+fn header_value(text: &str) -> HeaderValue {
+    HeaderValue::from_str(text).expect("ETags and content types are visible ASCII")
+}

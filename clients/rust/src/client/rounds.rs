@@ -1,0 +1,261 @@
+//! Chooses the next gateway, and decides when to give up.
+//!
+//! A call goes through the gateways in rounds, beginning with the one that answered last. Within a round there are no
+//! pauses. Between rounds the pause doubles each time and varies, so that the clients of a cluster that comes back
+//! don't all return at the same moment. The call ends at its deadline. If no gateway accepts a connection, it ends
+//! after [`CONNECT_PATIENCE`].
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use jumpgate_types::base::Rng;
+use tokio::time::Instant;
+
+use super::{ClientError, GatewayUrl, Inner, Safety};
+
+/// The first pause between rounds. A failover takes a few of them.
+const PAUSE_FIRST: Duration = Duration::from_millis(20);
+/// The longest pause between rounds.
+const PAUSE_LONGEST: Duration = Duration::from_secs(1);
+/// How long a call goes on while every gateway refuses connections. That is enough for a process that restarts, and
+/// short enough for a person with a wrong URL.
+const CONNECT_PATIENCE: Duration = Duration::from_secs(1);
+
+/// The shortest time for an attempt. A gateway that can't serve it says so at its deadline, and the answer has to
+/// arrive. Otherwise the outcome of a refused write would be unknown.
+const ATTEMPT_MIN: Duration = Duration::from_millis(150);
+
+/// The slowest upload for which an attempt has enough time, in bytes a second.
+const BYTES_PER_SECOND: u64 = 1 << 20;
+
+/// How long a write may be repeated after its first attempt. A busy partition remembers idempotency keys for 30 s;
+/// after that it could do the write a second time.
+pub(super) const REPEATS_WITHIN: Duration = Duration::from_secs(25);
+
+/// Why an attempt did not answer the call.
+#[derive(Debug)]
+pub(super) enum Failure {
+    /// Another attempt may follow, and this one certainly did not happen.
+    Definite(ClientError),
+    /// Another attempt may follow, because repeating it is harmless. This one may have happened.
+    Unknown(ClientError),
+    /// Another attempt would not help, or is not allowed.
+    Final(ClientError),
+}
+
+/// The attempts of one call.
+pub(super) struct Rounds<'a> {
+    inner: &'a Inner,
+    deadline: Instant,
+    /// When the present attempt started.
+    attempt_begun: Instant,
+    patience_ends: Instant,
+    /// The index of the first gateway in this round.
+    begin: usize,
+    /// The number of gateways that were tried in this round.
+    tried: usize,
+    pause: Duration,
+    rng: Rng,
+    /// Whether any attempt got a connection.
+    reached_any: bool,
+    /// The most informative failure among those that certainly did not happen.
+    definite: Option<ClientError>,
+    /// The first failure that may have happened. It counts more than all later ones.
+    unknown: Option<ClientError>,
+    /// The end of retries for a write that may have happened.
+    repeats_end: Option<Instant>,
+}
+
+/// How informative a failure is: a gateway's answer, then silence, then a refused connection.
+const fn telling(error: &ClientError) -> u8 {
+    match error {
+        ClientError::Unreachable { .. } => 0,
+        ClientError::NoAnswer { .. } => 1,
+        _ => 2,
+    }
+}
+
+impl<'a> Rounds<'a> {
+    /// A call with this time limit.
+    pub(super) fn new(inner: &'a Inner, timeout: Duration) -> Self {
+        let now = Instant::now();
+        Self {
+            inner,
+            deadline: now + timeout,
+            attempt_begun: now,
+            patience_ends: now + timeout.min(CONNECT_PATIENCE),
+            begin: inner.preferred.load(Ordering::Relaxed),
+            tried: 0,
+            pause: PAUSE_FIRST,
+            rng: Rng::new(rand::random()),
+            reached_any: false,
+            definite: None,
+            unknown: None,
+            repeats_end: None,
+        }
+    }
+
+    /// Whether every gateway was tried in this round.
+    pub(super) fn is_round_over(&self) -> bool {
+        self.tried == self.inner.gateways.len()
+    }
+
+    /// When to give up the attempt that starts now. If it can be repeated elsewhere, it gets half of the remaining
+    /// time, so that a gateway that hangs doesn't use up all of it. A write that must not be repeated gets all of it,
+    /// because its outcome would only become unknown earlier. So does a large upload that needs more than half.
+    pub(super) fn attempt_ends(&mut self, safety: Safety, upload_bytes: usize) -> Instant {
+        let now = Instant::now();
+        self.attempt_begun = now;
+        if safety == Safety::Write || self.inner.gateways.len() == 1 {
+            return self.ends();
+        }
+        // A write must leave time in which it may still be repeated.
+        let most = if safety == Safety::OnceWrite { REPEATS_WITHIN } else { Duration::MAX };
+        let half = self.ends().saturating_duration_since(now).min(most) / 2;
+        let needed = ATTEMPT_MIN + Duration::from_millis(upload_bytes as u64 * 1000 / BYTES_PER_SECOND);
+        if half < needed { self.ends() } else { now + half }
+    }
+
+    /// When an answer that has begun must be complete.
+    pub(super) const fn answer_ends(&self) -> Instant {
+        self.deadline
+    }
+
+    /// When the last attempt must end.
+    fn ends(&self) -> Instant {
+        self.repeats_end.map_or(self.deadline, |repeats_end| repeats_end.min(self.deadline))
+    }
+
+    /// The gateway for the next attempt. Pauses if a round is over.
+    pub(super) async fn next(&mut self) -> Result<&'a GatewayUrl, ClientError> {
+        let count = self.inner.gateways.len();
+        if self.tried == count {
+            let ends = if self.reached_any { self.ends() } else { self.patience_ends };
+            let pause = self.pause / 2 + self.rng.duration(self.pause);
+            let needed = if self.reached_any { ATTEMPT_MIN } else { Duration::ZERO };
+            if Instant::now() + pause + needed >= ends {
+                return Err(self.give_up());
+            }
+            tokio::time::sleep(pause).await;
+            self.pause = (self.pause * 2).min(PAUSE_LONGEST);
+            self.begin = self.inner.preferred.load(Ordering::Relaxed);
+            self.tried = 0;
+        } else if self.tried > 0 && Instant::now() + ATTEMPT_MIN >= self.ends() {
+            return Err(self.give_up());
+        }
+        let index = (self.begin + self.tried) % count;
+        self.tried += 1;
+        Ok(&self.inner.gateways[index])
+    }
+
+    /// An attempt failed. An error means that the whole call has failed.
+    pub(super) fn failed(&mut self, failure: Failure) -> Result<(), ClientError> {
+        match failure {
+            Failure::Definite(error) => {
+                self.reached_any |= !error.is_unreachable();
+                if self.definite.as_ref().is_none_or(|known| telling(&error) >= telling(known)) {
+                    self.definite = Some(error);
+                }
+                Ok(())
+            }
+            Failure::Unknown(error) => {
+                self.reached_any = true;
+                self.unknown.get_or_insert(error);
+                self.repeats_end.get_or_insert(self.attempt_begun + REPEATS_WITHIN);
+                Ok(())
+            }
+            // If an earlier attempt may have happened, report that: this error would claim that it did not.
+            Failure::Final(error) => Err(self.unknown.take().unwrap_or(error)),
+        }
+    }
+
+    /// Records a final answer. Fails if it is a refusal and an earlier attempt may still happen. (If that attempt had
+    /// happened already, the answer would say so.)
+    pub(super) fn judged(&mut self, is_refused: bool) -> Result<(), ClientError> {
+        if is_refused && let Some(error) = self.unknown.take() { Err(error) } else { Ok(()) }
+    }
+
+    /// Whether an attempt may have happened.
+    pub(super) const fn has_unknown(&self) -> bool {
+        self.unknown.is_some()
+    }
+
+    fn give_up(&mut self) -> ClientError {
+        let error = self.unknown.take().or_else(|| self.definite.take());
+        match error {
+            Some(ClientError::Unreachable { reason, .. }) => {
+                let urls: Vec<String> = self.inner.gateways.iter().map(ToString::to_string).collect();
+                ClientError::Unreachable { urls: urls.join(", "), reason }
+            }
+            Some(error) => error,
+            None => ClientError::Unreachable {
+                urls: self.inner.gateways[0].to_string(),
+                reason: "the deadline passed first".to_owned(),
+            },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jumpgate_types::api::json::ProblemJson;
+
+    use super::*;
+    use crate::client::Client;
+
+    #[tokio::test]
+    async fn a_write_is_not_made_again_when_its_key_may_be_forgotten() {
+        let urls = ["http://127.0.0.1:7401", "http://127.0.0.1:7402"].map(str::to_owned).to_vec();
+        let client = Client::new(urls).expect("URLs");
+        let begun = Instant::now();
+        let mut rounds = Rounds::new(&client.inner, Duration::from_secs(600));
+        rounds.next().await.expect("the first");
+        assert!(rounds.attempt_ends(Safety::Read, 0) > begun + Duration::from_secs(290));
+        let first_ends = rounds.attempt_ends(Safety::OnceWrite, 0);
+        assert_eq!(
+            rounds.attempt_ends(Safety::OnceWrite, 16 << 20),
+            rounds.ends(),
+            "a large value needs more than half"
+        );
+        assert!(first_ends < begun + REPEATS_WITHIN, "there is time for another");
+        let unknown = || Failure::Unknown(ClientError::OutcomeUnknown { url: String::new(), reason: String::new() });
+        rounds.failed(unknown()).expect("another may be made");
+        rounds.next().await.expect("the second");
+        assert!(rounds.attempt_ends(Safety::OnceWrite, 0) < rounds.attempt_begun + REPEATS_WITHIN);
+        rounds.repeats_end = Some(begun);
+        assert!(matches!(rounds.next().await, Err(ClientError::OutcomeUnknown { .. })));
+    }
+
+    /// An answer would come too late, so the outcome of a refused write would be unknown.
+    #[tokio::test]
+    async fn no_attempt_begins_that_has_no_time_for_an_answer() {
+        let urls = ["http://127.0.0.1:7401", "http://127.0.0.1:7402"].map(str::to_owned).to_vec();
+        let client = Client::new(urls).expect("URLs");
+        let mut rounds = Rounds::new(&client.inner, ATTEMPT_MIN);
+        rounds.next().await.expect("the first is made in any case");
+        assert_eq!(rounds.attempt_ends(Safety::OnceWrite, 0), rounds.deadline, "it gets all that there is");
+        let refused = ClientError::NoAnswer { url: String::new(), reason: String::new() };
+        rounds.failed(Failure::Definite(refused)).expect("another could be made");
+        assert!(matches!(rounds.next().await, Err(ClientError::NoAnswer { .. })));
+    }
+
+    #[tokio::test]
+    async fn what_a_gateway_said_outweighs_silence_and_refused_connections() {
+        let client = Client::new(vec!["http://127.0.0.1:7401".to_owned()]).expect("a URL");
+        let mut rounds = Rounds::new(&client.inner, Duration::from_secs(1));
+        let text = String::new;
+        let problem = ProblemJson { kind: text(), title: text(), status: 503, detail: text(), outcome: None };
+        let failures = [
+            ClientError::Unreachable { urls: text(), reason: text() },
+            ClientError::NoAnswer { url: text(), reason: text() },
+            ClientError::Refused { url: text(), problem: Box::new(problem) },
+            ClientError::NoAnswer { url: text(), reason: text() },
+            ClientError::Unreachable { urls: text(), reason: text() },
+        ];
+        for failure in failures {
+            assert_eq!(rounds.failed(Failure::Definite(failure)), Ok(()));
+        }
+        let last_word = rounds.give_up();
+        assert!(matches!(last_word, ClientError::Refused { .. }), "{last_word}");
+    }
+}

@@ -1,0 +1,510 @@
+//! Founding a cluster, or finding an existing one.
+//!
+//! Nothing is on disk, so a single process can't know whether a cluster with data exists. Only *all* processes together
+//! can rule that out. So founding is unanimous, in two steps:
+//!
+//! ```text
+//! BLANK ──heard BLANK or ACCEPTED from every slot──▶ ACCEPTED(id) ──heard ACCEPTED(id) from every slot──▶ member(id)
+//!   ▲                                                    │                 (or "member of id" from any node)
+//!   └────────── gives up, with a new incarnation ◀───────┘ timeout, or another process has restarted
+//!
+//! BLANK ──hears "member of id": waits for that cluster's leader to address it──▶ learner(id)
+//! ```
+//!
+//! The cluster's id is derived from all incarnations, so processes that see the same incarnations propose the same
+//! cluster. A process that has accepted has promised nothing yet. It may give up and take a new incarnation at any
+//! time. A majority is never enough: the others could be the survivors of a cluster with data.
+//!
+//! If a configured node is gone for good, an operator says so ([`Bootstrap::force`]). Every process that learns this
+//! leaves the named slots out, unless it hears one of them. Only the operator can know that they are no survivors.
+//!
+//! A process announces itself to every peer each [`ANNOUNCE_EVERY`], and at once when its phase changes. Only
+//! announcements are accepted from outside the cluster.
+
+use std::time::Duration;
+
+use bincode::{Decode, Encode};
+use jumpgate_types::base::rule::{Rule, holds};
+use jumpgate_types::base::{ClusterId, Generation, Incarnation, Instant, NodeId, Rng, Slot, SlotSet};
+
+/// How often a process without a cluster announces itself. Founding takes a few of these intervals, and each costs one
+/// small datagram a peer.
+pub const ANNOUNCE_EVERY: Duration = Duration::from_millis(50);
+/// Older announcements are ignored: the sender may have died.
+const HEARD_FOR: Duration = Duration::from_secs(1);
+/// How long an accepted process waits for the others. A random part of the same length is added, so that they don't all
+/// give up together again and again.
+const ACCEPT_FOR: Duration = Duration::from_secs(2);
+
+/// What a process says about itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Announcement {
+    /// It knows no cluster.
+    Blank {
+        /// The slots that an operator has declared missing.
+        without: SlotSet,
+    },
+    /// It has accepted this cluster and waits for the others.
+    Accepted {
+        /// The id that follows from the incarnations it has heard.
+        cluster: ClusterId,
+        /// The slots that an operator has declared missing.
+        without: SlotSet,
+    },
+    /// It belongs to a cluster. A member answers announcements with this, and sends it when it has heard no leader for
+    /// long.
+    Member {
+        /// The cluster's id.
+        cluster: ClusterId,
+        /// Its generation.
+        generation: Generation,
+    },
+}
+
+/// The result of an input.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BootstrapOutput {
+    /// Send this announcement.
+    Announce {
+        /// The receiver.
+        to: Slot,
+        /// The announcement.
+        announcement: Announcement,
+    },
+    /// The cluster is founded.
+    Founded {
+        /// Its id.
+        cluster: ClusterId,
+        /// Its founders, sorted by slot.
+        founders: Vec<NodeId>,
+    },
+    /// This process has a new incarnation and is BLANK again.
+    Reborn {
+        /// Its new identity.
+        me: NodeId,
+    },
+}
+
+/// A process that knows no cluster.
+#[derive(Clone, Debug)]
+pub struct Bootstrap {
+    me: NodeId,
+    cluster_name: String,
+    heard: Vec<Option<Heard>>,
+    accepted: Option<Accepted>,
+    /// Slots that needn't answer.
+    without: SlotSet,
+    has_founded: bool,
+    /// See [`Bootstrap::hold`].
+    is_held: bool,
+    announce_at: Instant,
+    /// A process with a new incarnation accepts nothing before this time, so that all peers hear of it first. Otherwise
+    /// one new incarnation would cause the next, as fast as datagrams travel.
+    rests_until: Instant,
+    outputs: Vec<BootstrapOutput>,
+    rng: Rng,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Heard {
+    incarnation: Incarnation,
+    announcement: Announcement,
+    at: Instant,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Accepted {
+    cluster: ClusterId,
+    gives_up_at: Instant,
+}
+
+impl Bootstrap {
+    /// A BLANK process in a configuration of `slots` slots.
+    #[must_use]
+    pub fn new(me: NodeId, slots: usize, cluster_name: &str, now: Instant, rng: Rng) -> Self {
+        Self {
+            me,
+            cluster_name: cluster_name.to_owned(),
+            heard: vec![None; slots],
+            accepted: None,
+            without: SlotSet::EMPTY,
+            has_founded: false,
+            is_held: false,
+            announce_at: now,
+            rests_until: now,
+            outputs: Vec::new(),
+            rng,
+        }
+    }
+
+    /// Handles a peer's announcement.
+    pub fn handle_announcement(&mut self, now: Instant, from: NodeId, announcement: Announcement) {
+        if self.has_founded || from.slot == self.me.slot || from.slot.index() >= self.heard.len() {
+            return;
+        }
+        let before =
+            self.heard[from.slot.index()].replace(Heard { incarnation: from.incarnation, announcement, at: now });
+        let is_other_life = before.is_some_and(|before| before.incarnation != from.incarnation);
+        if let Some(accepted) = self.accepted {
+            // The peer has restarted or belongs to another cluster, so the accepted cluster can't be founded.
+            let is_elsewhere =
+                matches!(announcement, Announcement::Member { cluster, .. } if cluster != accepted.cluster);
+            if is_other_life || is_elsewhere {
+                self.give_up(now);
+                return;
+            }
+        }
+        self.heed_operator(now, from.slot, announcement);
+        self.maybe_accept(now);
+        self.maybe_begin(now);
+    }
+
+    /// The slots that were not heard lately, except this process's own.
+    #[must_use]
+    pub fn silent(&self, now: Instant) -> SlotSet {
+        let all_slots = SlotSet::first(self.heard.len());
+        all_slots.iter().filter(|&slot| slot != self.me.slot && !self.is_heard(now, slot)).collect()
+    }
+
+    /// Founds without the slots in `without`. An operator knows that they are gone for good.
+    pub fn force(&mut self, now: Instant, without: SlotSet) {
+        self.without = without.without(self.me.slot);
+        if self.accepted.is_some() {
+            // The accepted id stands for all founders, including those now left out.
+            self.give_up(now);
+        }
+        self.announce(now);
+        self.maybe_accept(now);
+        self.maybe_begin(now);
+    }
+
+    /// While `is_held`, this process accepts no cluster, so none is founded with it.
+    pub const fn hold(&mut self, is_held: bool) {
+        self.is_held = is_held;
+    }
+
+    fn is_heard(&self, now: Instant, slot: Slot) -> bool {
+        self.heard[slot.index()].is_some_and(|heard| now.since(heard.at) < HEARD_FOR)
+    }
+
+    /// Adopts the missing slots that an operator told another process, unless this one has heard one of them.
+    fn heed_operator(&mut self, now: Instant, from: Slot, announcement: Announcement) {
+        if self.accepted.is_some() {
+            return;
+        }
+        self.without.remove(from);
+        if let Announcement::Blank { without } | Announcement::Accepted { without, .. } = announcement
+            && !without.contains(self.me.slot)
+            && without.iter().all(|slot| slot.index() < self.heard.len() && !self.is_heard(now, slot))
+        {
+            self.without = self.without.union(without);
+        }
+    }
+
+    /// Handles the passing of time.
+    pub fn handle_timeout(&mut self, now: Instant) {
+        if self.accepted.is_some_and(|accepted| now >= accepted.gives_up_at) {
+            self.give_up(now);
+        }
+        self.maybe_accept(now);
+        self.maybe_begin(now);
+        if now >= self.announce_at {
+            self.announce(now);
+        }
+    }
+
+    /// The process heard in `slot` lately.
+    #[must_use]
+    pub fn heard(&self, now: Instant, slot: Slot) -> Option<NodeId> {
+        let heard = self.heard.get(slot.index())?.as_ref()?;
+        (now.since(heard.at) < HEARD_FOR).then(|| NodeId::new(slot, heard.incarnation))
+    }
+
+    /// When the process in `slot` said that it belongs to a cluster, if that was lately.
+    #[must_use]
+    pub fn member_heard_at(&self, now: Instant, slot: Slot) -> Option<Instant> {
+        let heard = self.heard.get(slot.index())?.as_ref()?;
+        (matches!(heard.announcement, Announcement::Member { .. }) && now.since(heard.at) < HEARD_FOR)
+            .then_some(heard.at)
+    }
+
+    /// When [`Bootstrap::handle_timeout`] is due next.
+    #[must_use]
+    pub fn poll_timeout(&self) -> Instant {
+        self.accepted.map_or(self.announce_at, |accepted| self.announce_at.min(accepted.gives_up_at))
+    }
+
+    /// The next output, until there is none.
+    pub fn poll_output(&mut self) -> Option<BootstrapOutput> {
+        (!self.outputs.is_empty()).then(|| self.outputs.remove(0))
+    }
+
+    /// What this process says about itself.
+    #[must_use]
+    pub fn announcement(&self) -> Announcement {
+        let without = self.without;
+        self.accepted.map_or(Announcement::Blank { without }, |Accepted { cluster, .. }| Announcement::Accepted {
+            cluster,
+            without,
+        })
+    }
+
+    fn announce(&mut self, now: Instant) {
+        let announcement = self.announcement();
+        let peers = (0..self.heard.len()).map(|slot| Slot(slot as u8)).filter(|&slot| slot != self.me.slot);
+        self.outputs.extend(peers.map(|to| BootstrapOutput::Announce { to, announcement }));
+        self.announce_at = now + ANNOUNCE_EVERY;
+    }
+
+    /// BLANK → ACCEPTED, once every slot is heard and none belongs to a cluster.
+    fn maybe_accept(&mut self, now: Instant) {
+        if self.accepted.is_some()
+            || self.is_held
+            || now < self.rests_until
+            || !self.every_peer(now, |heard| !matches!(heard.announcement, Announcement::Member { .. }))
+        {
+            return;
+        }
+        let cluster = cluster_id(&self.cluster_name, &self.founders());
+        let gives_up_at = now + ACCEPT_FOR + self.rng.duration(ACCEPT_FOR);
+        self.accepted = Some(Accepted { cluster, gives_up_at });
+        self.announce(now);
+    }
+
+    /// ACCEPTED → member, once all have accepted the same cluster or one has begun it.
+    fn maybe_begin(&mut self, now: Instant) {
+        let Some(Accepted { cluster, .. }) = self.accepted.filter(|_| !self.has_founded) else { return };
+        let has_begun = |heard: &Heard| matches!(heard.announcement, Announcement::Member { cluster: theirs, .. } if theirs == cluster);
+        let has_accepted = |heard: &Heard| {
+            matches!(heard.announcement, Announcement::Accepted { cluster: theirs, .. } if theirs == cluster)
+                || has_begun(heard)
+        };
+        let any_began = self.heard.iter().flatten().any(has_begun);
+        if any_began || self.every_peer(now, has_accepted) {
+            // Announce once more, so that the others needn't wait for the next interval.
+            self.announce(now);
+            self.has_founded = true;
+            self.outputs.push(BootstrapOutput::Founded { cluster, founders: self.founders() });
+        }
+    }
+
+    /// Takes a new incarnation, which isn't bound by what the old one accepted.
+    fn give_up(&mut self, now: Instant) {
+        self.me.incarnation = Incarnation(self.rng.bits_128());
+        self.accepted = None;
+        self.rests_until = now + ANNOUNCE_EVERY + self.rng.duration(ANNOUNCE_EVERY);
+        self.outputs.push(BootstrapOutput::Reborn { me: self.me });
+        self.announce(now);
+    }
+
+    fn every_peer(&self, now: Instant, condition: impl Fn(&Heard) -> bool) -> bool {
+        if !holds(Rule::FoundingNeedsAll) {
+            let fresh = self.heard.iter().flatten().filter(|heard| now.since(heard.at) < HEARD_FOR && condition(heard));
+            return (fresh.count() + 1) * 2 > self.heard.len();
+        }
+        self.heard.iter().enumerate().all(|(slot, heard)| {
+            slot == self.me.slot.index()
+                || self.without.contains(Slot(slot as u8))
+                || heard.as_ref().is_some_and(|heard| now.since(heard.at) < HEARD_FOR && condition(heard))
+        })
+    }
+
+    fn founders(&self) -> Vec<NodeId> {
+        let there = SlotSet::first(self.heard.len()).difference(self.without);
+        let founders = there.iter().map(|slot| {
+            let incarnation = self.heard[slot.index()].map_or(Incarnation::default(), |heard| heard.incarnation);
+            if slot == self.me.slot { self.me } else { NodeId::new(slot, incarnation) }
+        });
+        founders.collect()
+    }
+}
+
+/// The id of the cluster `name` with these founders; never [`ClusterId::NONE`].
+fn cluster_id(name: &str, founders: &[NodeId]) -> ClusterId {
+    let mut hasher = blake3::Hasher::new_derive_key("jumpgate cluster id, from the founders' incarnations");
+    hasher.update(&(name.len() as u64).to_le_bytes());
+    hasher.update(name.as_bytes());
+    for founder in founders {
+        hasher.update(&[founder.slot.0]);
+        hasher.update(&founder.incarnation.0.to_le_bytes());
+    }
+    let mut bytes = [0; 16];
+    hasher.finalize_xof().fill(&mut bytes);
+    ClusterId(u128::from_le_bytes(bytes).max(1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_incarnation_accepts_nothing_before_all_peers_have_heard_of_it() {
+        let me = NodeId::new(Slot(0), Incarnation(1));
+        let mut process = Bootstrap::new(me, 2, "test", Instant::ZERO, Rng::new(1));
+        let blank = Announcement::Blank { without: SlotSet::EMPTY };
+        let peer = |life| NodeId::new(Slot(1), Incarnation(life));
+        let has_accepted = |process: &Bootstrap| matches!(process.announcement(), Announcement::Accepted { .. });
+        process.handle_announcement(Instant(1), peer(7), blank);
+        assert!(has_accepted(&process));
+        process.handle_announcement(Instant(2), peer(8), blank);
+        assert!(!has_accepted(&process), "its peer has died, so it starts anew");
+        process.handle_announcement(Instant(3), peer(8), blank);
+        assert!(!has_accepted(&process), "otherwise one new incarnation causes the next");
+        let later = Instant(3) + ANNOUNCE_EVERY * 2;
+        process.handle_announcement(later, peer(8), blank);
+        assert!(has_accepted(&process));
+    }
+
+    /// Several processes, and a network that delivers at once what `delivers` lets through.
+    struct World {
+        nodes: Vec<Bootstrap>,
+        founded: Vec<Option<(ClusterId, Vec<NodeId>)>>,
+        now: Instant,
+    }
+
+    impl World {
+        fn new(count: usize) -> Self {
+            let blank = |slot: usize| {
+                let me = NodeId::new(Slot(slot as u8), Incarnation(100 + slot as u128));
+                Bootstrap::new(me, count, "test", Instant::ZERO, Rng::new(slot as u64))
+            };
+            Self { nodes: (0..count).map(blank).collect(), founded: vec![None; count], now: Instant::ZERO }
+        }
+
+        fn run(&mut self, time: Duration, mut delivers: impl FnMut(usize, usize) -> bool) {
+            let end = self.now + time;
+            while self.now < end {
+                for from in 0..self.nodes.len() {
+                    if self.founded[from].is_none() {
+                        self.nodes[from].handle_timeout(self.now);
+                    }
+                    while let Some(output) = self.nodes[from].poll_output() {
+                        match output {
+                            BootstrapOutput::Announce { to, announcement } if delivers(from, to.index()) => {
+                                let me = self.nodes[from].me;
+                                let reply = self.founded[to.index()].clone();
+                                if let Some((cluster, _)) = reply {
+                                    let member = Announcement::Member { cluster, generation: Generation(0) };
+                                    let peer = self.nodes[to.index()].me;
+                                    if delivers(to.index(), from) {
+                                        self.nodes[from].handle_announcement(self.now, peer, member);
+                                    }
+                                } else {
+                                    self.nodes[to.index()].handle_announcement(self.now, me, announcement);
+                                }
+                            }
+                            BootstrapOutput::Founded { cluster, founders } => {
+                                self.founded[from] = Some((cluster, founders))
+                            }
+                            BootstrapOutput::Announce { .. } | BootstrapOutput::Reborn { .. } => {}
+                        }
+                    }
+                }
+                self.now = self.now + Duration::from_millis(10);
+            }
+        }
+    }
+
+    #[test]
+    fn all_blank_processes_found_one_cluster() {
+        let mut world = World::new(5);
+        world.run(Duration::from_millis(300), |_, _| true);
+        assert!(world.founded[0].is_some());
+        assert!(world.founded.iter().all(|founded| *founded == world.founded[0]));
+    }
+
+    #[test]
+    fn one_silent_slot_keeps_all_from_founding() {
+        let mut world = World::new(5);
+        world.run(Duration::from_secs(20), |from, _| from != 3);
+        assert!(world.founded.iter().enumerate().all(|(slot, founded)| founded.is_none() || slot == 3));
+        assert!(world.founded[3].is_none(), "no process accepted the cluster that it sees");
+    }
+
+    #[test]
+    fn a_process_that_began_alone_draws_the_others_in() {
+        let mut world = World::new(3);
+        // Slot 0 hears everything. What it sends after it has accepted gets lost.
+        world.run(Duration::from_millis(100), |from, to| to == 0 || from != 0);
+        world.run(Duration::from_secs(1), |_, _| true);
+        assert!(world.founded[0].is_some());
+        assert!(world.founded.iter().all(|founded| *founded == world.founded[0]));
+    }
+
+    #[test]
+    fn losses_only_delay_and_never_split() {
+        for seed in 0..200 {
+            let mut world = World::new(4);
+            let mut rng = Rng::new(seed);
+            world.run(Duration::from_secs(3), |_, _| rng.chance(500_000));
+            world.run(Duration::from_secs(30), |_, _| true);
+            assert!(world.founded[0].is_some(), "seed {seed}");
+            assert!(
+                world.founded.iter().all(|founded| *founded == world.founded[0]),
+                "seed {seed}: {:?}",
+                world.founded
+            );
+        }
+    }
+
+    #[test]
+    fn a_restart_in_the_middle_starts_the_founding_anew() {
+        let mut bootstrap = Bootstrap::new(NodeId::new(Slot(0), Incarnation(1)), 2, "test", Instant::ZERO, Rng::new(1));
+        bootstrap.handle_announcement(
+            Instant(1),
+            NodeId::new(Slot(1), Incarnation(2)),
+            Announcement::Blank { without: SlotSet::EMPTY },
+        );
+        assert!(bootstrap.accepted.is_some());
+        bootstrap.handle_announcement(
+            Instant(2),
+            NodeId::new(Slot(1), Incarnation(3)),
+            Announcement::Blank { without: SlotSet::EMPTY },
+        );
+        let reborn = std::iter::from_fn(|| bootstrap.poll_output())
+            .any(|output| matches!(output, BootstrapOutput::Reborn { me } if me.incarnation != Incarnation(1)));
+        assert!(reborn && bootstrap.accepted.is_none(), "the process that it agreed with is gone");
+    }
+
+    /// A node accepts with the others and dies before they hear of it. The operator leaves it out while the others
+    /// still have their acceptance.
+    #[test]
+    fn a_process_that_accepted_a_founding_by_all_starts_over_when_a_slot_is_left_out() {
+        let mut world = World::new(3);
+        // n1 announces itself once to each process, and never again.
+        let mut said = 0;
+        world.run(Duration::from_millis(1500), |from, _| {
+            said += usize::from(from == 0);
+            from != 0 || said <= 2
+        });
+        assert!(world.nodes[1..].iter().all(|node| node.accepted.is_some()) && world.founded[1..] == [None, None]);
+        for node in &mut world.nodes[1..] {
+            node.force(world.now, SlotSet::EMPTY.with(Slot(0)));
+        }
+        world.run(Duration::from_secs(10), |from, to| from != 0 && to != 0);
+        let (cluster, founders) = world.founded[1].clone().expect("it is founded");
+        assert_eq!(world.founded[2], world.founded[1]);
+        assert_eq!((cluster, founders.len()), (cluster_id("test", &founders), 2));
+    }
+
+    #[test]
+    fn an_operator_founds_without_a_node_that_is_gone_and_never_without_one_that_answers() {
+        let mut world = World::new(3);
+        world.run(Duration::from_secs(1), |from, to| from != 2 && to != 2);
+        assert!(world.founded.iter().all(Option::is_none));
+        assert_eq!(world.nodes[0].silent(world.now), SlotSet::EMPTY.with(Slot(2)));
+        world.nodes[0].force(world.now, SlotSet::EMPTY.with(Slot(2)));
+        world.run(Duration::from_millis(300), |from, to| from != 2 && to != 2);
+        let founders: Vec<u8> =
+            world.founded[0].iter().flat_map(|(_, founders)| founders).map(|node| node.slot.0).collect();
+        assert_eq!(founders, [0, 1]);
+        assert!(world.founded[0] == world.founded[1] && world.founded[2].is_none());
+
+        // The operator is wrong about n3: it answers n2, which keeps waiting for all.
+        let mut world = World::new(3);
+        world.run(Duration::from_millis(60), |from, to| from + to != 2);
+        world.nodes[0].force(world.now, SlotSet::EMPTY.with(Slot(2)));
+        world.run(Duration::from_secs(1), |from, to| from + to != 2);
+        assert!(world.founded.iter().all(Option::is_none), "{:?}", world.founded);
+    }
+}

@@ -1,0 +1,181 @@
+//! The commands in the Raft log.
+
+use bincode::{Decode, Encode};
+use jumpgate_types::base::{InSyncChange, KeyHash, Level, NodeId, PartitionId, Slot, SlotSet, limits};
+
+/// One decision. Nodes judge a command when they *apply* it, not when it is appended: the state may have changed in
+/// between.
+///
+/// The position of a variant decides its encoding. So new commands go to the end, each with its level
+/// ([`Command::level`]).
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Command {
+    /// The first command of a cluster: its settings and founders. Later ones have no effect.
+    Found {
+        /// The settings.
+        settings: Settings,
+        /// The slots of the cluster. A slot without a founder is empty until a process joins.
+        slots: SlotSet,
+        /// The processes that found it.
+        founders: Vec<NodeId>,
+    },
+    /// The node is registered in its slot, and learns the partitions that it should hold.
+    NodeUp {
+        /// The node.
+        node: NodeId,
+    },
+    /// The node is silent and loses its data roles, not its vote. It leaves an in-sync set only if a witness remains
+    /// there: the other members may be just as silent, and this node may be the one that returns.
+    ///
+    /// A repeated `NodeDown` removes the node from the sets that have a witness by now.
+    NodeDown {
+        /// The node.
+        node: NodeId,
+        /// The nodes that were heard shortly before the leader proposed this.
+        witnesses: SlotSet,
+    },
+    /// Changes the roster. Applies only if the roster is still `before`: a restart may have changed it.
+    SetRoster {
+        /// The roster that the change was made for.
+        before: Roster,
+        /// The new roster.
+        after: Roster,
+    },
+    /// The first command of a new generation. All other nodes are gone for good, and every partition begins a new epoch
+    /// with what the survivors hold.
+    Recover {
+        /// The nodes that go on.
+        survivors: Vec<NodeId>,
+    },
+    /// An operator gives up lost data: partitions without a complete copy start over empty.
+    AcceptLoss,
+    /// Primaries change their in-sync sets. Each change applies only if the partition's record is still the one that it
+    /// was made for.
+    ChangeInSync(Vec<InSyncChange>),
+    /// The node was told to stop. It hands its partitions over to in-sync nodes and gets no new ones.
+    Stopping {
+        /// The node.
+        node: NodeId,
+    },
+    /// All nodes know this level. Its rules and messages count from here on.
+    RaiseLevel {
+        /// The new level.
+        to: Level,
+    },
+    /// Like [`Self::Found`], with data that the founders kept while no node ran.
+    Resume {
+        /// The settings.
+        settings: Settings,
+        /// The slots of the cluster.
+        slots: SlotSet,
+        /// The processes that found it.
+        founders: Vec<NodeId>,
+        /// The slots whose copies continue, by partition.
+        in_sync: Vec<SlotSet>,
+        /// The slots whose copies are complete, too, but not equal to those, by partition.
+        complete: Vec<SlotSet>,
+        /// What was found of each partition.
+        found: Recovery,
+        /// How keys were hashed, and are from then on.
+        key_hash: KeyHash,
+    },
+}
+
+/// The slots of the cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Roster {
+    /// All slots that belong to it. Their processes are let in.
+    pub slots: SlotSet,
+    /// Slots whose copies move to other nodes until they restart or are added again. They keep their votes.
+    pub draining: SlotSet,
+    /// Slots that leave the cluster once they hold nothing.
+    pub leaving: SlotSet,
+    /// Slots whose process has been away for long. Other nodes hold their copies until it returns.
+    pub absent: SlotSet,
+    /// The number of copies of each value, the primary's included.
+    pub replicas: u8,
+}
+
+impl Roster {
+    /// The slots that should hold data.
+    #[must_use]
+    pub const fn staying(&self) -> SlotSet {
+        self.slots.difference(self.draining).difference(self.leaving).difference(self.absent)
+    }
+
+    /// Whether `slot` should hold data.
+    #[must_use]
+    pub const fn stays(&self, slot: Slot) -> bool {
+        self.staying().contains(slot)
+    }
+}
+
+/// What a forced recovery found, or a founding with kept data.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Recovery {
+    /// Partitions with a survivor that was in sync, or with a complete kept copy.
+    pub clean: u32,
+    /// Partitions with only an incomplete copy. It continues, and acknowledged writes may be missing.
+    pub lossy: Vec<PartitionId>,
+    /// Partitions without any copy.
+    pub lost: Vec<PartitionId>,
+}
+
+impl Command {
+    /// The first level that has this command.
+    #[must_use]
+    pub const fn level(&self) -> Level {
+        match self {
+            Self::Found { .. }
+            | Self::NodeUp { .. }
+            | Self::NodeDown { .. }
+            | Self::SetRoster { .. }
+            | Self::Recover { .. }
+            | Self::AcceptLoss
+            | Self::ChangeInSync(_)
+            | Self::Stopping { .. } => Level::FIRST,
+            Self::RaiseLevel { .. } | Self::Resume { .. } => Level::SECOND,
+        }
+    }
+
+    /// Whether the numbers in a command from a peer are within bounds. Whether the command applies is decided later.
+    #[must_use]
+    pub fn is_sound(&self) -> bool {
+        let is_sound = |node: &NodeId| node.slot.index() < limits::NODES_MAX;
+        // Sorted by slot, without duplicates.
+        let are_sound = |nodes: &[NodeId]| nodes.is_sorted_by(|a, b| a.slot < b.slot) && nodes.iter().all(is_sound);
+        match self {
+            Self::Found { settings, founders, .. } => settings.is_sound() && are_sound(founders),
+            Self::NodeUp { node } | Self::NodeDown { node, .. } | Self::Stopping { node } => is_sound(node),
+            Self::Recover { survivors } => are_sound(survivors),
+            Self::RaiseLevel { to } => *to > Level::FIRST,
+            Self::Resume { settings, founders, in_sync, complete, .. } => {
+                let is_whole = |sets: &[SlotSet]| sets.len() == usize::from(settings.partitions);
+                settings.is_sound() && are_sound(founders) && is_whole(in_sync) && is_whole(complete)
+            }
+            // Any set of slots is valid.
+            Self::SetRoster { .. } | Self::AcceptLoss => true,
+            // Each change is checked when it is applied.
+            Self::ChangeInSync(_) => true,
+        }
+    }
+}
+
+/// The settings that a cluster is founded with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Settings {
+    /// The number of partitions.
+    pub partitions: u16,
+    /// The number of copies of each value, the primary's included.
+    pub replicas: u8,
+    /// Writes are refused with fewer copies.
+    pub min_copies: u8,
+}
+
+impl Settings {
+    /// Whether a cluster can be founded with them.
+    #[must_use]
+    pub fn is_sound(&self) -> bool {
+        (1..=limits::PARTITIONS_MAX).contains(&usize::from(self.partitions))
+    }
+}

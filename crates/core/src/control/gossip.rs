@@ -1,0 +1,346 @@
+//! Gossip: what nodes tell each other about all nodes, so that a node without a leader can still show the cluster's
+//! status.
+//!
+//! Every [`GOSSIP_EVERY`] a node sends its view to one random peer over the pulse plane. No decision depends on gossip,
+//! except that a node's [`Fullness`] says which copies and writes it takes.
+
+use std::time::Duration;
+
+use bincode::{Decode, Encode};
+use jumpgate_types::base::{Incarnation, Instant, LogIndex, NodeId, Slot, Term};
+use jumpgate_types::codec;
+
+/// How often a node sends its view to one peer.
+pub const GOSSIP_EVERY: Duration = Duration::from_millis(200);
+/// The bytes of all entries in one datagram: the largest payload without the fields beside them.
+pub const GOSSIP_BYTES_MAX: usize = 1010;
+/// Entries in one datagram. Without [`PeerWord`]s each takes at most 80 bytes.
+const ENTRIES_MAX: usize = 12;
+
+/// A node's role, as the node reports it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub enum NodeKind {
+    /// It knows no cluster.
+    #[default]
+    Starting,
+    /// It receives the log and doesn't vote.
+    Learner,
+    /// It follows a leader.
+    Follower,
+    /// It campaigns.
+    Candidate,
+    /// It leads.
+    Leader,
+}
+
+/// How full a node's memory is, as the node reports it. Each level includes the ones before.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub enum Fullness {
+    /// There is room for everything.
+    #[default]
+    Ample,
+    /// Little is left; the node logs a warning.
+    Crowded,
+    /// It takes only copies that `min_copies` needs. The rest is for writes.
+    Tight,
+    /// It refuses writes that need room.
+    Full,
+    /// It takes no copies at all.
+    Overfull,
+}
+
+/// How full a node's memory is, and how often that has changed (the count wraps). The count orders the reports: a late
+/// datagram looks young by its time, and an old report would replace a newer one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct FullnessWord {
+    /// How full it is.
+    pub level: Fullness,
+    /// The number of changes so far.
+    pub changes: u8,
+}
+
+impl FullnessWord {
+    /// Whether this report is newer than `other`, from the same incarnation.
+    const fn is_after(self, other: Self) -> bool {
+        matches!(self.changes.wrapping_sub(other.changes), 1..128)
+    }
+}
+
+/// How well one node hears another on the pulse plane.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct PeerWord {
+    /// The other node's slot.
+    pub slot: Slot,
+    /// Milliseconds since it was last heard, at most a minute.
+    pub heard_ms: u16,
+    /// The smoothed round trip in microseconds.
+    pub round_trip_us: Option<u32>,
+    /// The percentage of its recent datagrams that got lost.
+    pub lost_percent: Option<u8>,
+}
+
+/// How far a node has filled its learners, in KiB.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct FillingWord {
+    /// What they have.
+    pub done_kib: u32,
+    /// What they lack.
+    pub left_kib: u32,
+    /// What the node sends them each second.
+    pub kib_per_second: u32,
+}
+
+/// A node that answers and that the leader keeps out of the in-sync sets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct HeldWord {
+    /// Its slot.
+    pub slot: Slot,
+    /// How often it failed lately.
+    pub falls: u8,
+    /// For how many more milliseconds it stays out because of that, at least.
+    pub for_ms: u32,
+    /// How late it wakes up, in percent of the intended pause, if only that keeps it out.
+    pub late_percent: Option<u8>,
+}
+
+/// What is known about one node.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct GossipEntry {
+    /// Its slot.
+    pub slot: Slot,
+    /// Its incarnation.
+    pub incarnation: Incarnation,
+    /// Its role, when it reported this entry. The following fields are from the same moment.
+    pub kind: NodeKind,
+    /// Its term.
+    pub term: Term,
+    /// The last index of its log.
+    pub last_index: LogIndex,
+    /// Its commit index.
+    pub commit_index: LogIndex,
+    /// The number of keys in all its copies.
+    pub keys: u64,
+    /// The size of its tables in KiB.
+    pub memory_kib: u32,
+    /// How full its memory is.
+    pub fullness: FullnessWord,
+    /// How far it has filled its learners; `None` if it fills none.
+    pub filling: Option<FillingWord>,
+    /// For how many milliseconds its slowest worker made no progress.
+    pub stalled_ms: u32,
+    /// The age of its last check of all records, in seconds, rounded up; `u16::MAX` if there was none.
+    pub verified_s: u16,
+    /// How many of its records were found damaged, and how many of these were repaired.
+    pub damage: Option<(u32, u32)>,
+    /// The nodes that it keeps out of the in-sync sets. Only a leader does.
+    pub held: Vec<HeldWord>,
+    /// How well it hears the other nodes; empty if there was no room.
+    pub peers: Vec<PeerWord>,
+    /// The age of this report when the datagram was sent.
+    pub age: Duration,
+}
+
+/// What one node knows about all nodes.
+#[derive(Clone, Debug, Default)]
+pub struct GossipView {
+    entries: Vec<Option<(GossipEntry, Instant)>>,
+}
+
+impl GossipView {
+    /// An empty view of `slots` slots.
+    #[must_use]
+    pub fn new(slots: usize) -> Self {
+        Self { entries: vec![None; slots] }
+    }
+
+    /// Takes over newer reports from a peer. Reports about `me` are ignored.
+    pub fn handle_entries(&mut self, now: Instant, me: NodeId, entries: &[GossipEntry]) {
+        for entry in entries.iter().filter(|entry| entry.slot != me.slot) {
+            let said_at = now - entry.age;
+            let Some(known) = self.entries.get_mut(entry.slot.index()) else { continue };
+            if known.as_ref().is_none_or(|(_, known_at)| said_at > *known_at) {
+                let mut entry = entry.clone();
+                if let Some((before, known_at)) = known {
+                    keep_peers(&mut entry, said_at, before, *known_at);
+                    if entry.incarnation == before.incarnation && before.fullness.is_after(entry.fullness) {
+                        entry.fullness = before.fullness;
+                    }
+                }
+                *known = Some((entry, said_at));
+            }
+        }
+    }
+
+    /// What is known about the node in `slot`, and since when.
+    #[must_use]
+    pub fn entry(&self, slot: Slot) -> Option<(&GossipEntry, Instant)> {
+        self.entries.get(slot.index())?.as_ref().map(|(entry, at)| (entry, *at))
+    }
+
+    /// The latest known incarnation in each slot.
+    pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.entries.iter().flatten().map(|(entry, _)| NodeId::new(entry.slot, entry.incarnation))
+    }
+
+    /// The entries for one datagram: this node's own, then the newest others that fit. The remaining room goes to their
+    /// [`PeerWord`]s in the same order.
+    #[must_use]
+    pub fn entries_to_tell(&self, now: Instant, myself: GossipEntry) -> Vec<GossipEntry> {
+        let mut known: Vec<&(GossipEntry, Instant)> = self.entries.iter().flatten().collect();
+        known.sort_by_key(|(entry, at)| (std::cmp::Reverse(*at), entry.slot));
+        let my_slot = myself.slot;
+        let others = known
+            .into_iter()
+            .filter(|(entry, _)| entry.slot != my_slot)
+            .map(|(entry, at)| GossipEntry { age: now.since(*at), ..entry.clone() });
+        let mut bytes_left = GOSSIP_BYTES_MAX;
+        let mut told: Vec<(GossipEntry, Vec<PeerWord>)> = Vec::new();
+        for mut entry in std::iter::once(myself).chain(others).take(ENTRIES_MAX) {
+            let peers = std::mem::take(&mut entry.peers);
+            let Some(left) = bytes_left.checked_sub(size_bytes(&entry)) else { break };
+            bytes_left = left;
+            told.push((entry, peers));
+        }
+        let with_peers = |(entry, peers): (GossipEntry, Vec<PeerWord>)| {
+            let fits = |word: &PeerWord| {
+                let left = bytes_left.checked_sub(size_bytes(word));
+                bytes_left = left.unwrap_or(0);
+                left.is_some()
+            };
+            GossipEntry { peers: peers.into_iter().take_while(fits).collect(), ..entry }
+        };
+        told.into_iter().map(with_peers).collect()
+    }
+}
+
+/// Keeps the older [`PeerWord`]s if the new report had no room for them.
+fn keep_peers(entry: &mut GossipEntry, at: Instant, known: &GossipEntry, known_at: Instant) {
+    if entry.peers.is_empty() && entry.incarnation == known.incarnation {
+        let older = u16::try_from(at.since(known_at).as_millis()).unwrap_or(u16::MAX);
+        entry.peers.clone_from(&known.peers);
+        entry.peers.iter_mut().for_each(|word| word.heard_ms = word.heard_ms.saturating_add(older));
+    }
+}
+
+/// The encoded size.
+fn size_bytes(part: &impl Encode) -> usize {
+    codec::encoded_bytes(part).unwrap_or(usize::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(slot: u8, term: u64, age_ms: u64) -> GossipEntry {
+        GossipEntry {
+            slot: Slot(slot),
+            incarnation: Incarnation(1),
+            kind: NodeKind::Follower,
+            term: Term(term),
+            last_index: LogIndex(1),
+            commit_index: LogIndex(1),
+            keys: 0,
+            memory_kib: 0,
+            fullness: FullnessWord::default(),
+            filling: None,
+            stalled_ms: 0,
+            verified_s: 20,
+            damage: None,
+            held: Vec::new(),
+            peers: Vec::new(),
+            age: Duration::from_millis(age_ms),
+        }
+    }
+
+    #[test]
+    fn the_newer_report_wins_and_a_node_ignores_reports_about_itself() {
+        let now = Instant(10_000_000_000);
+        let me = NodeId::new(Slot(0), Incarnation(1));
+        let mut view = GossipView::new(3);
+        view.handle_entries(now, me, &[entry(1, 5, 10), entry(0, 99, 0), entry(9, 1, 0)]);
+        view.handle_entries(now, me, &[entry(1, 4, 500)]);
+        assert_eq!(view.entry(Slot(1)).map(|(entry, _)| entry.term), Some(Term(5)));
+        assert!(view.entry(Slot(0)).is_none() && view.entry(Slot(9)).is_none());
+        let told = view.entries_to_tell(now + Duration::from_millis(5), entry(0, 5, 0));
+        assert_eq!(
+            told.iter().map(|entry| (entry.slot.0, entry.age.as_millis())).collect::<Vec<_>>(),
+            [(0, 0), (1, 15)]
+        );
+    }
+
+    #[test]
+    fn fullness_is_ordered_by_its_changes_and_not_by_arrival() {
+        let me = NodeId::new(Slot(0), Incarnation(1));
+        let said = |level, changes| GossipEntry { fullness: FullnessWord { level, changes }, ..entry(1, 1, 0) };
+        let mut view = GossipView::new(2);
+        let mut told = Vec::new();
+        let words = [(Fullness::Full, 255), (Fullness::Ample, 0), (Fullness::Full, 255), (Fullness::Tight, 1)];
+        for (nth, (level, changes)) in words.into_iter().enumerate() {
+            view.handle_entries(Instant(10_000_000_000 + nth as u64), me, &[said(level, changes)]);
+            told.extend(view.entry(Slot(1)).map(|(entry, _)| entry.fullness.level));
+        }
+        assert_eq!(told, [Fullness::Full, Fullness::Ample, Fullness::Ample, Fullness::Tight]);
+        let another = GossipEntry { incarnation: Incarnation(2), ..said(Fullness::Ample, 0) };
+        view.handle_entries(Instant(11_000_000_000), me, &[another]);
+        assert_eq!(view.entry(Slot(1)).map(|(entry, _)| entry.fullness), Some(FullnessWord::default()), "another life");
+    }
+
+    /// An entry of the largest size.
+    fn large(slot: u8, pairs: u8) -> GossipEntry {
+        let word = |slot| PeerWord {
+            slot: Slot(slot),
+            heard_ms: u16::MAX,
+            round_trip_us: Some(250_000),
+            lost_percent: Some(100),
+        };
+        GossipEntry {
+            incarnation: Incarnation(u128::MAX),
+            last_index: LogIndex(1 << 40),
+            commit_index: LogIndex(1 << 40),
+            keys: 1 << 40,
+            memory_kib: 1 << 30,
+            fullness: FullnessWord { level: Fullness::Full, changes: 200 },
+            peers: (0..pairs).map(word).collect(),
+            ..entry(slot, 1 << 20, 0)
+        }
+    }
+
+    #[test]
+    fn seven_nodes_with_all_their_pairs_fit_and_of_more_the_youngest_are_told() {
+        let now = Instant(10_000_000_000);
+        let me = NodeId::new(Slot(0), Incarnation(1));
+        // While all nodes fill others, less room is left for pairs. Earlier reports of them are kept.
+        let filling = FillingWord { done_kib: 1 << 30, left_kib: 1 << 30, kib_per_second: 1 << 20 };
+        for (nodes, filling, told, with_pairs) in [(7, None, 7, 7), (7, Some(filling), 7, 5), (64, None, 12, 1)] {
+            let mut view = GossipView::new(nodes);
+            let pairs = nodes as u8 - 1;
+            for slot in 1..nodes as u8 {
+                let age = Duration::from_millis(u64::from(slot));
+                view.handle_entries(now, me, &[GossipEntry { age, filling, ..large(slot, pairs) }]);
+            }
+            let entries = view.entries_to_tell(now, GossipEntry { filling, ..large(0, pairs) });
+            assert!(size_bytes(&entries) <= GOSSIP_BYTES_MAX + 1, "{}", size_bytes(&entries));
+            assert!(entries.iter().zip(0..).all(|(entry, slot)| entry.slot == Slot(slot)), "the youngest first");
+            let full = entries.iter().filter(|entry| entry.peers.len() >= 6).count();
+            assert_eq!((entries.len(), full), (told, with_pairs), "of {nodes} nodes");
+        }
+    }
+
+    #[test]
+    fn a_report_without_pairs_keeps_the_known_ones_and_they_age() {
+        let me = NodeId::new(Slot(0), Incarnation(1));
+        let word = PeerWord { slot: Slot(2), heard_ms: 10, round_trip_us: None, lost_percent: None };
+        let mut view = GossipView::new(3);
+        let (early, late) = (Instant(10_000_000_000), Instant(10_500_000_000));
+        view.handle_entries(early, me, &[GossipEntry { peers: vec![word], ..entry(1, 1, 0) }]);
+        view.handle_entries(late, me, &[entry(1, 1, 0)]);
+        let peers = |view: &GossipView| view.entry(Slot(1)).map(|(entry, _)| entry.peers.clone());
+        assert_eq!(peers(&view), Some(vec![PeerWord { heard_ms: 510, ..word }]));
+        view.handle_entries(
+            late + Duration::from_secs(1),
+            me,
+            &[GossipEntry { incarnation: Incarnation(2), ..entry(1, 1, 0) }],
+        );
+        assert_eq!(peers(&view), Some(Vec::new()), "a new incarnation knows nothing yet");
+    }
+}

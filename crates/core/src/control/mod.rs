@@ -1,0 +1,30 @@
+//! What the Raft log decides, and the steps before a decision.
+//!
+//! The log holds [`Command`]s. All nodes apply them in order and get the same [`ControlState`]: the node in each slot,
+//! which nodes are up, and one [`jumpgate_types::base::PartitionRecord`] for each partition. Each node derives the new primaries
+//! by itself. So one entry is enough for a dead node, however many partitions it led.
+//!
+//! | file | has | used by |
+//! |---|---|---|
+//! | `command` | [`Command`], [`Settings`], [`Roster`] | the leader proposes, all apply |
+//! | `state` | [`ControlState`]: effects of commands, partition table, choice of primaries | all |
+//! | `bootstrap` | [`Bootstrap`]: founding a cluster | processes without a cluster |
+//! | `lease` | [`LeaseGranter`], [`LeaseHolder`]: read leases | the leader; all |
+//! | `gossip` | [`GossipView`]: what nodes tell each other about all nodes | all |
+//!
+//! Consensus is in `raft`. `node::control_core` connects the parts.
+
+mod bootstrap;
+mod command;
+mod gossip;
+mod lease;
+mod state;
+
+pub use bootstrap::{Announcement, Bootstrap, BootstrapOutput};
+pub use command::{Command, Recovery, Roster, Settings};
+pub use gossip::{
+    FillingWord, Fullness, FullnessWord, GOSSIP_BYTES_MAX, GOSSIP_EVERY, GossipEntry, GossipView, HeldWord, NodeKind,
+    PeerWord,
+};
+pub use lease::{LeaseGrant, LeaseGranter, LeaseHolder, LeaseRequest};
+pub use state::{ControlState, NodeEntry};

@@ -1,0 +1,126 @@
+//! How a cluster begins, empty or with kept data, and how it goes on to the next level.
+
+use jumpgate_types::base::rule::{Rule, holds};
+use jumpgate_types::base::{
+    ChangeNumber, Epoch, KeyHash, Level, LogIndex, NodeId, PartitionId, PartitionRecord, SlotSet,
+};
+
+use super::{ControlState, NodeEntry};
+use crate::control::{Recovery, Roster, Settings};
+
+impl ControlState {
+    /// Founds the cluster. `key_hash` never changes afterwards: another hash would look for keys in the wrong
+    /// partitions.
+    pub(super) fn on_found(
+        &mut self,
+        epoch: Epoch,
+        (settings, key_hash): (Settings, KeyHash),
+        slots: SlotSet,
+        founders: &[NodeId],
+    ) -> bool {
+        if self.settings.is_some() {
+            return false;
+        }
+        (self.settings, self.key_hash) = (Some(settings), key_hash);
+        self.roster = Roster { slots, replicas: settings.replicas, ..Roster::default() };
+        self.place();
+        self.nodes = vec![NodeEntry::default(); slots.iter().map(|slot| slot.index() + 1).max().unwrap_or(0)];
+        for &node in founders.iter().filter(|node| slots.contains(node.slot)) {
+            let entry = &mut self.nodes[node.slot.index()];
+            *entry = NodeEntry { node: Some(node), up: true, up_since: LogIndex(epoch.0), stopping: false };
+        }
+        let up = self.up();
+        self.table = (0..settings.partitions)
+            .map(|partition| {
+                let partition = PartitionId(partition);
+                // All copies of a new cluster are empty, so they are equal, and stand-ins for missing founders are in
+                // sync, too.
+                let mut record = PartitionRecord { epoch, change: ChangeNumber::ZERO.next(), ..Default::default() };
+                record.in_sync = self.targets().owners(partition).set().intersection(up);
+                record.in_sync = record.in_sync.union(self.stand_ins(partition, record.in_sync, up));
+                record.primary = self.promote(partition, record.in_sync);
+                record
+            })
+            .collect();
+        true
+    }
+
+    /// Levels never fall: an earlier level can't read what a later one has written.
+    pub(super) fn on_raise_level(&mut self, to: Level) -> bool {
+        let is_higher = to > self.level;
+        if !holds(Rule::KeysStayInPlace) {
+            self.key_hash = if is_higher { KeyHash::Crc16 } else { self.key_hash };
+        }
+        self.level = self.level.max(to);
+        is_higher
+    }
+}
+
+// ---- resuming -------------------------------------------------------------------------------------------------------
+// Founding a cluster with data that its nodes have kept.
+
+impl ControlState {
+    /// Takes over the in-sync sets of the kept copies. Nodes without a copy, or with a shorter one, are filled. A shorter
+    /// copy is in the reserve if it is complete.
+    pub(super) fn on_resumed(
+        &mut self,
+        epoch: Epoch,
+        (in_sync, complete): (&[SlotSet], &[SlotSet]),
+        found: &Recovery,
+    ) -> bool {
+        let up = self.up();
+        for index in 0..self.table.len() {
+            // Set the members directly: a node without a copy didn't leave the in-sync set, so it isn't in the reserve.
+            let of = |sets: &[SlotSet]| sets.get(index).copied().unwrap_or_default().intersection(up);
+            let in_sync = of(in_sync);
+            let record = &mut self.table[index];
+            record.reserve.complete = of(complete).difference(in_sync);
+            (record.in_sync, record.primary) = (in_sync, record.primary.filter(|primary| in_sync.contains(*primary)));
+        }
+        self.for_each_record(epoch, SlotSet::EMPTY, |_, _| {});
+        self.recovery = Some(found.clone());
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jumpgate_types::base::{Incarnation, KeyHash, Level, LogIndex, NodeId, PartitionId, Slot};
+
+    use super::*;
+    use crate::control::{Command, Settings};
+
+    #[test]
+    fn a_node_with_a_kept_copy_leads_and_the_others_are_filled() {
+        let founders: Vec<NodeId> = (0..3).map(|slot| NodeId::new(Slot(slot), Incarnation(9))).collect();
+        let set = |slots: &[u8]| slots.iter().copied().map(Slot).collect::<SlotSet>();
+        let in_sync = vec![set(&[0]), set(&[0, 1, 2]), set(&[])];
+        let complete = vec![set(&[1]), set(&[]), set(&[])];
+        let found = Recovery { clean: 2, lossy: Vec::new(), lost: vec![PartitionId(2)] };
+        let settings = Settings { partitions: 3, replicas: 2, min_copies: 2 };
+        let resume = Command::Resume {
+            settings,
+            slots: SlotSet::first(3),
+            founders,
+            in_sync,
+            complete,
+            found: found.clone(),
+            key_hash: KeyHash::Xxh3,
+        };
+        assert!(resume.is_sound());
+        let mut state = ControlState::default();
+        assert!(state.apply(LogIndex(2), &Command::RaiseLevel { to: Level::SECOND }));
+        assert!(state.apply(LogIndex(3), &resume));
+        let [kept_by_one, kept_by_all, lost] = [0, 1, 2].map(|index| state.table()[index]);
+        assert_eq!(
+            (kept_by_one.primary, kept_by_one.in_sync, kept_by_one.copies()),
+            (Some(Slot(0)), set(&[0]), 2),
+            "one more is filled"
+        );
+        assert_eq!(kept_by_all.in_sync, state.targets().owners(PartitionId(1)).set());
+        assert!(lost.is_lost() && lost.primary.is_none());
+        assert_eq!(state.recovery(), Some(&found));
+        assert_eq!(kept_by_one.reserve.complete, set(&[1]), "it takes over if the first one fails");
+        assert!(!state.apply(LogIndex(4), &resume), "a cluster is founded once");
+    }
+}

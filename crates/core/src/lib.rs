@@ -1,0 +1,22 @@
+//! All decisions of a jumpgate node, without sockets, clocks, threads or randomness of its own.
+//!
+//! The caller passes time and input in. So the same code runs under tokio and in the simulator, where a seed repeats a
+//! run exactly. To read the code, begin with [`replica`] and [`control`].
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`raft`] | elections and the control log |
+//! | [`placement`] | the partition of a key, and the nodes of a partition |
+//! | [`store`] | the records of one partition |
+//! | [`control`] | the state that the control log builds; leases; finding a cluster |
+//! | [`replica`] | one copy of one partition, as primary or backup |
+//! | [`keep`] | the files that nodes write when all of them stop |
+//! | [`node`] | all of these together: a node's control core and its shards |
+
+pub mod control;
+pub mod keep;
+pub mod node;
+pub mod placement;
+pub mod raft;
+pub mod replica;
+pub mod store;

@@ -1,0 +1,510 @@
+//! A whole node in one thread: the control core and the shards, connected to each other.
+//!
+//! Simulator, tests and benchmarks run nodes like this. The runtime connects the same parts with threads and locks. In
+//! both cases [`Destination`] says which part gets a message.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use jumpgate_types::api::{AdminReport, AdminRequest, Error, FeedCursor, FeedEvent, FeedPart, Key, Request, Response};
+use jumpgate_types::base::PartitionId;
+#[cfg(any(test, feature = "sim"))]
+use jumpgate_types::base::Rng;
+use jumpgate_types::base::{Instant, NodeId, Options, RequestId, ShardId, Slot};
+use jumpgate_types::codec::datagram::Datagram;
+use jumpgate_types::codec::{CodecError, Envelope, Keyring};
+
+use super::message::{NodeMessage, PeerMessage, PulseMessage};
+use super::{
+    ControlCore, ControlEvent, ControlOutput, HostAction, Load, ShardCore, ShardOutput, Submitted, View, event,
+};
+use crate::keep::{Folder, KeptError, Word};
+use crate::replica::KeptCopy;
+#[cfg(any(test, feature = "sim"))]
+use crate::replica::Replica;
+
+/// Rounds in which the parts exchange outputs after one input. A dozen are enough.
+const ROUNDS_MAX: u32 = 1000;
+
+/// The part of a node that gets a message of the stream plane.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Destination {
+    /// The control core.
+    Control,
+    /// One shard.
+    Shard(ShardId),
+    /// All shards.
+    EveryShard,
+}
+
+impl Destination {
+    /// The part that gets `message`, in a node of `shards` shards.
+    #[must_use]
+    pub const fn of(message: &PeerMessage, shards: u16) -> Self {
+        match message {
+            PeerMessage::Control(_) => Self::Control,
+            PeerMessage::Shard(partition, _) => Self::Shard(ShardId::of(*partition, shards)),
+            PeerMessage::EveryShard(_) => Self::EveryShard,
+            PeerMessage::Answer(id, _) => Self::Shard(ShardCore::of_request(*id, shards)),
+        }
+    }
+
+    /// The shard, of `shards`, that takes a client's request. Before a cluster is known, the first one takes all, and
+    /// passes them on later.
+    #[must_use]
+    pub fn of_request(request: &Request, view: &View, shards: u16) -> ShardId {
+        request.operation.key().map_or(ShardId(0), |key| Self::of_key(key, view, shards))
+    }
+
+    /// The shard that has `key`.
+    #[must_use]
+    pub fn of_key(key: &Key, view: &View, shards: u16) -> ShardId {
+        view.partition_of(key.as_bytes()).map_or(ShardId(0), |partition| ShardId::of(partition, shards))
+    }
+}
+
+/// The outputs of a node.
+#[derive(Clone, Debug)]
+pub enum NodeOutput {
+    /// Send this to the slot's pulse address.
+    Datagram {
+        /// The receiver's slot.
+        to: Slot,
+        /// The whole datagram.
+        bytes: Vec<u8>,
+    },
+    /// Send this over the stream plane.
+    Message {
+        /// The receiver.
+        to: NodeId,
+        /// The message.
+        message: PeerMessage,
+    },
+    /// The answer to a request that wasn't answered in the call.
+    Reply {
+        /// The shard that got the request.
+        shard: ShardId,
+        /// The request's number in that shard.
+        request: RequestId,
+        /// The answer.
+        result: Result<Response, Error>,
+    },
+    /// A committed change, for this node's viewers.
+    FeedEvent {
+        /// The change.
+        event: FeedEvent,
+        /// The cursor of a viewer that has seen this change and everything before.
+        cursor: Arc<str>,
+    },
+    /// All nodes send their changes here from now on.
+    FeedLive,
+    /// Changes are missing. Disconnect the viewers of this node.
+    FeedCut,
+    /// A part of the changes that a returning viewer has missed.
+    FeedPart {
+        /// The request's number.
+        request: RequestId,
+        /// The part.
+        result: Result<FeedPart, Error>,
+    },
+    /// An event for operators.
+    Event(ControlEvent),
+    /// The answer to an operator's request.
+    Admin {
+        /// The number that came with the request.
+        ticket: u64,
+        /// What was done or would be done, or the reason for a refusal.
+        result: Result<AdminReport, Error>,
+    },
+}
+
+/// One node.
+#[derive(Debug)]
+pub struct Node {
+    control: ControlCore,
+    shards: Vec<ShardCore>,
+    options: Arc<Options>,
+    outputs: VecDeque<NodeOutput>,
+    /// When the newest lease ends.
+    lease_until: Instant,
+    /// Draws the delay after which each shard learns of a new view or lease; `None` for no delay.
+    #[cfg(any(test, feature = "sim"))]
+    lag: Option<Rng>,
+    /// How many of a million messages to other nodes meet a full queue.
+    #[cfg(any(test, feature = "sim"))]
+    crowding: u32,
+    /// When each shard learns of a new view or lease, unless it acts earlier; [`Instant::FAR`] if it knows.
+    hears_at: Vec<Instant>,
+}
+
+/// The longest delay before a shard learns of a new view.
+#[cfg(any(test, feature = "sim"))]
+const LAG_MAX: std::time::Duration = std::time::Duration::from_micros(500);
+
+impl Node {
+    /// A process that has just started.
+    #[must_use]
+    pub fn new(options: Options, now: Instant) -> Self {
+        let shared = Arc::new(options.clone());
+        let shards = (0..options.shards).map(|shard| ShardCore::new(ShardId(shard), Arc::clone(&shared))).collect();
+        let control = ControlCore::new(options, now);
+        let hears_at = vec![Instant::FAR; usize::from(shared.shards)];
+        let mut node = Self {
+            control,
+            shards,
+            options: shared,
+            outputs: VecDeque::new(),
+            lease_until: Instant::ZERO,
+            #[cfg(any(test, feature = "sim"))]
+            lag: None,
+            #[cfg(any(test, feature = "sim"))]
+            crowding: 0,
+            hears_at,
+        };
+        node.drain(now);
+        node
+    }
+
+    /// Delays new views for each shard by itself, as if each had a thread of its own.
+    #[cfg(any(test, feature = "sim"))]
+    pub fn stagger(&mut self, rng: Rng) {
+        self.lag = Some(rng);
+    }
+
+    /// From now on, this many of a million messages to other nodes meet a full queue.
+    #[cfg(any(test, feature = "sim"))]
+    pub const fn crowd(&mut self, per_million: u32) {
+        self.crowding = per_million;
+    }
+
+    /// Whether the queue is full for the next message to another node.
+    #[cfg(any(test, feature = "sim"))]
+    fn is_crowded(&mut self) -> bool {
+        self.crowding > 0 && self.lag.as_mut().is_some_and(|rng| rng.chance(self.crowding))
+    }
+
+    #[cfg(not(any(test, feature = "sim")))]
+    #[expect(clippy::unused_self, reason = "only the simulator crowds a node of this kind")]
+    const fn is_crowded(&self) -> bool {
+        false
+    }
+
+    /// Sets the valid secrets.
+    pub fn handle_keyring(&mut self, keyring: Arc<Keyring>) {
+        self.control.handle_keyring(keyring);
+    }
+
+    /// Handles a datagram from the socket.
+    pub fn handle_datagram(&mut self, now: Instant, bytes: &[u8]) {
+        self.handle_decoded(now, self.control.decode(bytes));
+    }
+
+    /// Like [`Node::handle_datagram`], with the result of [`ControlCore::decode`], for callers that look at the
+    /// content.
+    pub fn handle_decoded(&mut self, now: Instant, decoded: Result<Datagram<Vec<PulseMessage>>, CodecError>) {
+        self.control.handle_decoded(now, decoded);
+        self.drain(now);
+    }
+
+    /// Handles one message. `envelope` comes from its frame.
+    pub fn handle_message(&mut self, now: Instant, envelope: &Envelope, message: PeerMessage) {
+        match message {
+            PeerMessage::Control(message) => self.control.handle_message(now, envelope, *message),
+            message if self.control.view().accept(envelope).is_ok() => self.tell_shards_of(now, envelope.from, message),
+            _ => return,
+        }
+        self.drain(now);
+    }
+
+    /// Handles a client's request. A later answer has the returned shard and number.
+    pub fn handle_request(&mut self, now: Instant, request: Request) -> (ShardId, Submitted) {
+        let shard = Destination::of_request(&request, self.control.view(), self.options.shards);
+        let submitted = self.shard(now, shard).handle_request(now, request);
+        self.drain(now);
+        (shard, submitted)
+    }
+
+    /// Notes that the slowest worker of this node made progress at `at`. Without such calls, the workers count as
+    /// healthy.
+    pub fn handle_progress(&mut self, now: Instant, at: Instant) {
+        self.control.handle_progress(now, at);
+        self.drain(now);
+    }
+
+    /// Notes the load of this node. The caller passes [`Node::load`] a few times a second.
+    pub fn handle_load(&mut self, now: Instant, load: Load) {
+        self.control.handle_load(now, load);
+        self.drain(now);
+    }
+
+    /// Handles an operator's request. The answer is a [`NodeOutput::Admin`].
+    pub fn handle_admin(&mut self, now: Instant, ticket: u64, request: &AdminRequest) {
+        self.control.handle_admin(now, ticket, request);
+        self.drain(now);
+    }
+
+    /// Begins to stop this process. A [`NodeOutput::Admin`] says when it may end, or why it can't.
+    pub fn handle_stop(&mut self, now: Instant, ticket: u64) {
+        self.control.handle_stop(now, ticket);
+        self.drain(now);
+    }
+
+    /// The process was told to stop. A [`HostAction::Exit`] says when and how it ends.
+    pub fn handle_signal(&mut self, now: Instant) {
+        self.control.handle_signal(now);
+        self.drain(now);
+    }
+
+    /// The next order to the process, until there is none. Take them before [`Node::poll_output`].
+    pub fn poll_action(&mut self) -> Option<HostAction> {
+        self.control.poll_action()
+    }
+
+    /// Gives a kept copy to its shard, before there is a cluster.
+    pub fn give_kept(&mut self, now: Instant, partition: PartitionId, copy: KeptCopy) {
+        self.shard(now, ShardId::of(partition, self.options.shards)).give_kept(partition, copy);
+    }
+
+    /// Drops the copies from [`Node::give_kept`].
+    pub fn drop_given(&mut self) {
+        self.shards.iter_mut().for_each(ShardCore::drop_given);
+    }
+
+    /// Tells what this process has found in its folder, after [`Node::give_kept`] for its copies.
+    pub fn handle_folder(&mut self, now: Instant, folder: Folder) {
+        self.control.handle_folder(now, folder);
+        self.drain(now);
+    }
+
+    /// Ends this process: it sends and acks nothing more. Returns the file of what it keeps, or `None` if none of it
+    /// counts.
+    pub fn handle_end(&mut self, now: Instant, unix_ms: u64) -> Option<Vec<u8>> {
+        let offer = self.control.handle_end(now);
+        self.drain(now);
+        let offer = offer?;
+        // Tell the shards that haven't heard of it.
+        self.shard_ids().for_each(|shard| _ = self.shard(now, shard));
+        Some(event::end(now, unix_ms, &self.control, offer, &mut self.shards))
+    }
+
+    /// Gives a process that has just started the `file` that it has kept.
+    ///
+    /// # Errors
+    /// If the file can't be used.
+    pub fn handle_kept(&mut self, now: Instant, unix_ms: u64, file: &[u8]) -> Result<(), KeptError> {
+        let found = event::begin(now, unix_ms, &self.control, file, &mut self.shards);
+        if found.is_err() {
+            self.drop_given();
+        }
+        let (word, result) = match found {
+            Ok(offer) => (Word::Offer(Box::new(offer)), Ok(())),
+            Err(error) => (Word::Unusable, Err(error)),
+        };
+        self.control.handle_kept(word);
+        result
+    }
+
+    /// Tells whether this node has viewers of the feed.
+    pub fn handle_feed_wanted(&mut self, now: Instant, wanted: bool) {
+        self.shard(now, ShardId(0)).handle_feed_wanted(now, wanted);
+        self.drain(now);
+    }
+
+    /// The cursor of a viewer of this node that has seen everything so far.
+    #[must_use]
+    pub fn feed_cursor(&self) -> Arc<str> {
+        self.shards[0].feed_cursor()
+    }
+
+    /// Collects what a viewer with `cursor` has missed. The answer is a [`NodeOutput::FeedPart`] with the returned
+    /// number.
+    pub fn handle_feed_since(
+        &mut self,
+        now: Instant,
+        cursor: &FeedCursor,
+        remaining: Vec<u64>,
+        wait: std::time::Duration,
+    ) -> RequestId {
+        let id = self.shard(now, ShardId(0)).handle_feed_since(now, cursor, remaining, wait);
+        self.drain(now);
+        id
+    }
+
+    /// Handles the passing of time.
+    pub fn handle_timeout(&mut self, now: Instant) {
+        if self.control.poll_timeout() <= now {
+            self.control.handle_timeout(now);
+        }
+        for shard in self.shard_ids() {
+            if self.hears_at[shard.index()] <= now {
+                self.shard(now, shard);
+            }
+            if self.shards[shard.index()].poll_timeout() <= now {
+                self.shard(now, shard).handle_timeout(now);
+            }
+        }
+        self.drain(now);
+    }
+
+    /// When [`Node::handle_timeout`] is due next.
+    #[must_use]
+    pub fn poll_timeout(&self) -> Instant {
+        let shards = self.shards.iter().map(ShardCore::poll_timeout).chain(self.hears_at.iter().copied());
+        shards.fold(self.control.poll_timeout(), Instant::min)
+    }
+
+    /// The next output, until there is none.
+    pub fn poll_output(&mut self) -> Option<NodeOutput> {
+        self.outputs.pop_front()
+    }
+
+    /// Whether no change of an in-sync set is planned here or waits for a decision, as far as this node knows.
+    #[must_use]
+    pub fn is_at_rest(&self) -> bool {
+        self.control.is_at_rest() && self.shards.iter().all(ShardCore::is_at_rest)
+    }
+
+    /// Damages the copy of `partition`, for tests. The shard's memory accounting follows the change.
+    #[cfg(any(test, feature = "sim"))]
+    pub fn harm(&mut self, now: Instant, partition: PartitionId, act: impl FnOnce(&mut Replica)) {
+        let shard = ShardId::of(partition, self.options.shards);
+        self.shard(now, shard).harm(now, partition, act);
+        self.drain(now);
+    }
+
+    /// The load of all shards.
+    #[must_use]
+    pub fn load(&self) -> Load {
+        self.shards.iter().map(ShardCore::load).reduce(Load::and).unwrap_or_default()
+    }
+
+    /// The control core.
+    #[must_use]
+    pub const fn control(&self) -> &ControlCore {
+        &self.control
+    }
+
+    /// The shards.
+    #[must_use]
+    pub fn shards(&self) -> &[ShardCore] {
+        &self.shards
+    }
+
+    /// The latest view.
+    #[must_use]
+    pub const fn view(&self) -> &Arc<View> {
+        self.control.view()
+    }
+
+    fn shard_ids(&self) -> impl Iterator<Item = ShardId> + use<> {
+        (0..self.options.shards).map(ShardId)
+    }
+
+    /// The shard, with the newest view and lease. The runtime does the same before a shard acts.
+    fn shard(&mut self, now: Instant, shard: ShardId) -> &mut ShardCore {
+        let all_bytes: u64 = self.shards.iter().map(ShardCore::memory_bytes).sum();
+        let core = &mut self.shards[shard.index()];
+        core.handle_neighbours(all_bytes - core.memory_bytes());
+        self.hears_at[shard.index()] = Instant::FAR;
+        core.catch_up_with(now, self.control.view(), self.lease_until);
+        core
+    }
+
+    /// Schedules the shards to learn of a new view or lease.
+    fn tell_shards(&mut self, now: Instant) {
+        for shard in self.shard_ids() {
+            let known = self.hears_at[shard.index()];
+            self.hears_at[shard.index()] = known.min(now);
+            #[cfg(any(test, feature = "sim"))]
+            if let Some(rng) = &mut self.lag {
+                self.hears_at[shard.index()] = known.min(now + rng.duration(LAG_MAX));
+                continue;
+            }
+            self.shard(now, shard);
+        }
+    }
+
+    /// Carries outputs between the parts until there are none. A leader that can decide alone answers its own shards in
+    /// the same call, so this takes several rounds. Panics if it never ends.
+    fn drain(&mut self, now: Instant) {
+        for round in 0.. {
+            assert!(round < ROUNDS_MAX, "{}: its parts answer each other without end", self.control.me());
+            let mut carried = false;
+            while let Some(output) = self.control.poll_output() {
+                carried = true;
+                self.on_control_output(now, output);
+            }
+            for index in 0..self.shards.len() {
+                while let Some(output) = self.shards[index].poll_output() {
+                    carried = true;
+                    self.on_shard_output(now, ShardId(index as u16), output);
+                }
+            }
+            if !carried {
+                return;
+            }
+        }
+    }
+
+    fn on_control_output(&mut self, now: Instant, output: ControlOutput) {
+        match output {
+            ControlOutput::Datagram { to, bytes } => self.outputs.push_back(NodeOutput::Datagram { to, bytes }),
+            // The sender repeats it.
+            ControlOutput::Stream { .. } if self.is_crowded() => {}
+            ControlOutput::Stream { to, message } => {
+                self.outputs.push_back(NodeOutput::Message { to, message: PeerMessage::Control(Box::new(message)) });
+            }
+            ControlOutput::View(_) => self.tell_shards(now),
+            ControlOutput::Lease(until) => {
+                self.lease_until = until;
+                self.tell_shards(now);
+            }
+            // This kind of node has no connections.
+            ControlOutput::Reachable(_) => {}
+            ControlOutput::Event(event) => self.outputs.push_back(NodeOutput::Event(event)),
+            ControlOutput::Admin { ticket, result } => self.outputs.push_back(NodeOutput::Admin { ticket, result }),
+        }
+    }
+
+    fn on_shard_output(&mut self, now: Instant, shard: ShardId, output: ShardOutput) {
+        match output {
+            ShardOutput::Peer { to, message, until } if self.is_crowded() => {
+                self.shard(now, shard).handle_unsent(to, message, until);
+            }
+            ShardOutput::Peer { to, message, .. } => self.outputs.push_back(NodeOutput::Message { to, message }),
+            ShardOutput::EveryShard(message) => self.tell_every_shard(now, self.control.me(), &message),
+            ShardOutput::OtherShard(message) => self.tell_shards_of(now, self.control.me(), message),
+            ShardOutput::Reply { request, result } => {
+                self.outputs.push_back(NodeOutput::Reply { shard, request, result });
+            }
+            ShardOutput::Event { event, cursor } => self.outputs.push_back(NodeOutput::FeedEvent { event, cursor }),
+            ShardOutput::FeedLive => self.outputs.push_back(NodeOutput::FeedLive),
+            ShardOutput::FeedCut => self.outputs.push_back(NodeOutput::FeedCut),
+            ShardOutput::FeedPart { request, result } => {
+                self.outputs.push_back(NodeOutput::FeedPart { request, result });
+            }
+            ShardOutput::Notice(event) => self.outputs.push_back(NodeOutput::Event(event)),
+            ShardOutput::Propose(change) => self.control.handle_proposals(now, vec![change]),
+        }
+    }
+
+    /// Hands a message to the shards that it is for.
+    fn tell_shards_of(&mut self, now: Instant, from: NodeId, message: PeerMessage) {
+        match (Destination::of(&message, self.options.shards), message) {
+            (Destination::Shard(shard), PeerMessage::Shard(partition, message)) => {
+                self.shard(now, shard).handle_message(now, from, partition, message);
+            }
+            (Destination::Shard(shard), PeerMessage::Answer(id, answer)) => {
+                self.shard(now, shard).handle_answer(now, from, id, answer);
+            }
+            (_, PeerMessage::EveryShard(message)) => self.tell_every_shard(now, from, &message),
+            (destination, message) => unreachable!("{message:?} is for {destination:?}"),
+        }
+    }
+
+    fn tell_every_shard(&mut self, now: Instant, from: NodeId, message: &NodeMessage) {
+        for shard in self.shard_ids() {
+            self.shard(now, shard).handle_node_message(now, from, message.clone());
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! When and how a process ends after a signal.
+//!
+//! ```text
+//! signal ─▶ hands over ─┬─ no cluster is founded ─▶ falls silent ─────────────────────────▶ Unfounded
+//!              ▲        ├─ is let go ─▶ lingers ──────────────────────────────────────────▶ LetGo
+//!              └────────┼─ has last copies, and waiting may save them
+//!                       └─ neither for a while, or every node stops ─┬─ settles ─▶ lingers ─▶ Keep
+//!                                                                    └─ has no folder ─────▶ Abandon
+//! ```
+
+use std::time::Duration;
+
+use jumpgate_types::api::Prospect;
+use jumpgate_types::base::rule::{Rule, holds};
+use jumpgate_types::base::{Instant, NodeId};
+
+use super::{ControlCore, Ending, HostAction, Phase};
+
+/// How long a node waits while waiting saves no data. Handing over takes two seconds. The rest is for a cluster that
+/// needs this node's vote, because another one has just restarted.
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a node waits for the leader's answer before it judges by its own view.
+const ANSWER_AWAITED_FOR: Duration = Duration::from_secs(1);
+/// How long a node stays after it was let go, so that it still acknowledges messages until the others know.
+const LINGERS_FOR: Duration = Duration::from_millis(100);
+/// How long a node runs on before it writes its file: a few heartbeats, so the others learn that all nodes stop.
+const ENDS_AFTER: Duration = Duration::from_millis(200);
+/// How long a founder waits for a founding that the leader proposed before it heard of the stop.
+const FOUNDING_AWAITED_FOR: Duration = Duration::from_millis(300);
+/// The longest wait for a primary that still needs writes from other copies.
+const SETTLES_WITHIN: Duration = Duration::from_secs(30);
+/// The longest wait until the file of the last stop can be deleted. Otherwise the folder needs room for both.
+const DELETION_AWAITED_FOR: Duration = Duration::from_secs(1);
+/// How often the next step is considered.
+const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// How often operators are told that the node keeps running.
+const REPORT_EVERY: Duration = Duration::from_secs(10);
+
+/// A stop that a signal has begun.
+#[derive(Clone, Debug)]
+pub(super) struct Departure {
+    step: Step,
+    /// When the step began.
+    since: Instant,
+    looks_at: Instant,
+    /// When waiting could last save data.
+    useful_at: Instant,
+    reports_at: Instant,
+}
+
+#[derive(Clone, Debug)]
+enum Step {
+    HandingOver,
+    /// It will keep its data for this reason, once every partition has a complete copy.
+    Settling(String),
+    Lingering(Duration, Ending),
+    Done,
+}
+
+impl Departure {
+    pub(super) const fn looks_at(&self) -> Instant {
+        self.looks_at
+    }
+}
+
+impl ControlCore {
+    /// The process was told to stop. A [`HostAction::Exit`] says when and how it ends.
+    pub fn handle_signal(&mut self, now: Instant) {
+        let begun = Departure { step: Step::HandingOver, since: now, looks_at: now, useful_at: now, reports_at: now };
+        self.departure.get_or_insert(begun);
+        self.advance(now);
+    }
+
+    pub(super) fn advance_departure(&mut self, now: Instant) {
+        let Some(mut departure) = self.departure.take_if(|departure| now >= departure.looks_at) else { return };
+        let waited = now.since(departure.since);
+        let next = match departure.step.clone() {
+            Step::HandingOver => self.hand_over(now, &mut departure),
+            Step::Settling(why) => {
+                let settles = !self.view.is_settled() && waited < SETTLES_WITHIN;
+                let waits = settles || self.keeper.awaits_deletion() && waited < DELETION_AWAITED_FOR;
+                (!waits).then_some(Step::Lingering(ENDS_AFTER, Ending::Keep(why)))
+            }
+            Step::Lingering(time, ending) => (waited >= time).then(|| self.exit(ending)),
+            Step::Done => None,
+        };
+        if let Some(step) = next {
+            (departure.step, departure.since) = (step, now);
+        }
+        departure.looks_at = if matches!(departure.step, Step::Done) { Instant::FAR } else { now + LOOK_EVERY };
+        self.departure = Some(departure);
+    }
+
+    fn exit(&mut self, ending: Ending) -> Step {
+        if ending == Ending::Unfounded {
+            // A founding that it applied from now on would count on copies that it never writes.
+            self.fall_silent();
+        }
+        self.actions.push_back(HostAction::Exit(ending));
+        Step::Done
+    }
+
+    /// The step after the hand-over; `None` while it goes on.
+    fn hand_over(&mut self, now: Instant, departure: &mut Departure) -> Option<Step> {
+        let Phase::Member(member) = &mut self.phase else { return Some(self.exit(Ending::Unfounded)) };
+        member.begin_stopping(now);
+        let (waited, keeps) = (now.since(departure.since), self.options.keeps);
+        if member.state().settings().is_none() && keeps && holds(Rule::StoppedFoundersKeepData) {
+            departure.useful_at = now;
+            let patience = if member.is_being_founded() { HAND_OVER_TIMEOUT } else { FOUNDING_AWAITED_FOR };
+            return (waited >= patience).then(|| self.exit(Ending::Unfounded));
+        }
+        let refusal = match member.let_go(now, departure.since) {
+            Some(Ok(())) => return Some(Step::Lingering(LINGERS_FOR, Ending::LetGo)),
+            Some(Err(error)) => Some(error),
+            None if waited < ANSWER_AWAITED_FOR => return None,
+            None => None,
+        };
+        let view = &self.view;
+        let (has_last, prospect) = (view.last_copies().next().is_some(), view.prospect());
+        if has_last && prospect == Prospect::Copied {
+            let is_copying = view.are_last_copies_copied();
+            let staying = view.up.difference(view.stopping).without(self.me.slot);
+            let stays = |node: NodeId| staying.contains(node.slot) && view.registered(node.slot) == Some(node);
+            // A file helps only at the next founding. A cluster that goes on would lose the partitions.
+            let file_helps = keeps && !member.raft().membership().is_quorum(stays);
+            if is_copying || !(file_helps && holds(Rule::StopsEndWithoutCopying)) {
+                departure.useful_at = now;
+                if now >= departure.reports_at {
+                    departure.reports_at = now + REPORT_EVERY;
+                    self.actions.push_back(HostAction::ReportStay { is_copying });
+                }
+                return None;
+            }
+        }
+        // Another node may return or become the leader.
+        let may_change = prospect != Prospect::AllStop && (has_last || refusal.is_none());
+        if may_change && now.since(departure.useful_at) < HAND_OVER_TIMEOUT {
+            return None;
+        }
+        let why = refusal.map_or_else(|| format!("that took more than {waited:.1?}"), |error| error.to_string());
+        Some(if keeps { Step::Settling(why) } else { self.exit(Ending::Abandon(why)) })
+    }
+}

@@ -1,0 +1,457 @@
+//! What becomes of a node's kept files, and how they affect a founding.
+//!
+//! ```text
+//! loaded ─┬─ the cluster continues with it and lacks nothing ─▶ used ─┬─ enough nodes have its data ─▶ deleted
+//!         ├─ the node joins the very cluster that it left ────────────┤
+//!         │                                                           └─ a partition is lost first ─┐
+//!         └─ anything else ─────────────────────────────────────────────────────────────────────────┴─▶ set aside
+//! ```
+//!
+//! Invariants:
+//! - No file is replaced, and no file is deleted for any other reason.
+//! - Before a node acknowledges anything in another cluster, its file is no longer [`FileName::Kept`].
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jumpgate_types::api::{KeptStatus, SetAsideStatus};
+use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
+use jumpgate_types::base::{Generation, Instant, Level, LogIndex, NodeId, PartitionId, PartitionRecord, Slot, SlotSet};
+
+use super::{ControlCore, ControlOutput, HostAction, Phase};
+use crate::control::Announcement;
+use crate::keep::{FileName, Folder, Offer, Report, Word};
+use crate::node::member::Member;
+use crate::node::message::{FolderNote, SetAside};
+use crate::node::{ControlEvent, KeptEvent, View};
+
+/// How often files and peers are checked.
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// Older announcements are ignored. A process without a cluster sends twenty in this time.
+const ANNOUNCED_FOR: Duration = Duration::from_secs(1);
+/// Older notes are ignored. Members repeat theirs every two seconds.
+const NOTED_FOR: Duration = Duration::from_secs(5);
+/// How long a process listens for nodes that were outside of its cluster. If they run, they take part in the founding.
+const OUTSIDERS_AWAITED_FOR: Duration = Duration::from_millis(300);
+/// How long a process with a file waits for others before it logs that.
+const WAIT_LOGGED_AFTER: Duration = Duration::from_secs(3);
+/// How often a node tries to start over if its file has no room.
+const STARTS_OVER_EVERY: Duration = Duration::from_secs(10);
+
+/// A node's files, and what it knows about those of the others.
+#[derive(Debug, Default)]
+pub(super) struct Keeper {
+    report: Arc<Report>,
+    /// The file that the report is about, under its present name.
+    file: Option<FileName>,
+    /// Whether an older file is there as [`FileName::Used`].
+    has_older: bool,
+    age: Duration,
+    fate: Fate,
+    /// When the process began to look for a cluster with this file.
+    since: Option<Instant>,
+    looks_at: Instant,
+    starts_over_at: Instant,
+    ended_at_level: Level,
+    /// The last logged reason for waiting.
+    logged: Option<KeptEvent>,
+    set_aside: SetAside,
+    announced: BTreeMap<Slot, Announced>,
+    notes: BTreeMap<Slot, (FolderNote, Instant)>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+enum Fate {
+    /// No founded cluster is known.
+    #[default]
+    Offered,
+    /// The node joins the cluster that it left, and isn't registered yet.
+    Rejoining,
+    /// The cluster has had the file's data since the entry `since`. No loss was accepted through `checked`.
+    Continued { generation: Generation, since: LogIndex, checked: LogIndex },
+    /// The file is deleted or set aside, or there was none.
+    Decided,
+}
+
+/// The last announcement from a slot.
+#[derive(Clone, Copy, Debug)]
+struct Announced {
+    node: NodeId,
+    is_member: bool,
+    since: Instant,
+    at: Instant,
+}
+
+impl Keeper {
+    pub(super) const fn report(&self) -> &Arc<Report> {
+        &self.report
+    }
+
+    /// The level of the cluster when this process ended.
+    pub(super) const fn ended_at_level(&self) -> Level {
+        self.ended_at_level
+    }
+
+    /// Whether a file is there whose copies the shards have given up for a cluster.
+    pub(super) const fn has_to_reload(&self) -> bool {
+        matches!(self.fate, Fate::Rejoining | Fate::Continued { .. })
+    }
+
+    /// Whether a file is deleted once enough nodes have its data.
+    pub(super) const fn awaits_deletion(&self) -> bool {
+        matches!(self.fate, Fate::Continued { .. })
+    }
+
+    /// What other nodes should know; `None` if there is nothing.
+    pub(super) fn note(&self) -> Option<FolderNote> {
+        let offer = self.report.offer().filter(|_| matches!(self.fate, Fate::Offered) && !self.report.is_outdated());
+        let note = FolderNote { loaded: offer.map(|offer| (offer.cluster, offer.life)), set_aside: self.set_aside };
+        (note != FolderNote::default()).then_some(note)
+    }
+
+    pub(super) fn handle_note(&mut self, now: Instant, from: NodeId, note: FolderNote) {
+        self.notes.insert(from.slot, (note, now));
+    }
+
+    fn note_of(&self, now: Instant, slot: Slot) -> Option<FolderNote> {
+        self.notes.get(&slot).filter(|(_, at)| now.since(*at) < NOTED_FOR).map(|(note, _)| *note)
+    }
+
+    fn announced(&self, now: Instant) -> impl Iterator<Item = &Announced> {
+        self.announced.values().filter(move |announced| now.since(announced.at) < ANNOUNCED_FOR)
+    }
+}
+
+// ---- inputs and outputs ---------------------------------------------------------------------------------------------
+
+impl ControlCore {
+    /// Tells what this process has found in its folder. Call it before the process finds a cluster, or when a
+    /// [`HostAction`] says so.
+    pub fn handle_folder(&mut self, now: Instant, folder: Folder) {
+        self.take_folder(folder);
+        if matches!(self.phase, Phase::Ended) && self.departure.is_none() {
+            self.start_anew(now);
+            self.speaks_at = now;
+            self.advance(now);
+        }
+    }
+
+    /// Like [`ControlCore::handle_folder`] at the start, for a folder with at most one file of format 1.
+    pub fn handle_kept(&mut self, word: Word) {
+        let read = (word != Word::Nothing).then_some(FileName::Kept);
+        self.take_folder(Folder { report: word.into(), read, ..Folder::default() });
+    }
+
+    fn take_folder(&mut self, Folder { report, read, has_used, age }: Folder) {
+        let has_older = has_used && read != Some(FileName::Used);
+        let set_aside = self.keeper.set_aside;
+        self.keeper = Keeper { report: Arc::new(report), file: read, has_older, age, set_aside, ..Keeper::default() };
+    }
+
+    /// Tells which files of this node are set aside.
+    pub const fn handle_set_aside(&mut self, set_aside: SetAside) {
+        self.keeper.set_aside = set_aside;
+    }
+
+    /// Ends this process, and returns the data to write down, or `None` if none of it counts. From now on the node is
+    /// silent, so every later decision or acknowledgement is made without its copies. Its view has the file's level.
+    pub fn handle_end(&mut self, now: Instant) -> Option<Offer> {
+        let offer = self.member().and_then(|member| member.offer(&self.options));
+        if offer.is_some() && self.keeper.file == Some(FileName::Kept) {
+            self.set_aside("the node writes a newer file");
+        }
+        if holds(Rule::NoAcksWhileKeeping) {
+            self.fall_silent();
+        }
+        self.keeper.ended_at_level = offer.as_ref().map_or(Level::FIRST, |(_, level)| *level);
+        self.advance(now);
+        offer.map(|(offer, _)| offer)
+    }
+
+    /// The next order to the process, until there is none. Take them before [`ControlCore::poll_output`].
+    pub fn poll_action(&mut self) -> Option<HostAction> {
+        self.actions.pop_front()
+    }
+
+    /// What the founding waits for, and the files that nodes have set aside.
+    #[must_use]
+    pub fn kept_status(&self, now: Instant) -> KeptStatus {
+        let name = |slot: Slot| self.options.name(slot).to_owned();
+        let waits = match &self.phase {
+            Phase::Member(member) => member.founding_waits(&self.options),
+            Phase::Bootstrapping(_) => self.obstacle(now).map(|event| (event.awaited(), event.describe(&self.options))),
+            Phase::Ended => None,
+        };
+        let set_aside = |slot: Slot| {
+            let told = || self.keeper.note_of(now, slot).map(|note| note.set_aside);
+            let SetAside { files, bytes, leave_no_room } =
+                if slot == self.me.slot { self.keeper.set_aside } else { told()? };
+            (files > 0).then(|| SetAsideStatus { node: name(slot), files, bytes, leave_no_room })
+        };
+        KeptStatus {
+            waits_for: waits.iter().flat_map(|(slots, _)| slots.iter().map(name)).collect(),
+            waiting: waits.map(|(_, why)| why),
+            set_aside: SlotSet::first(self.options.slots).iter().filter_map(set_aside).collect(),
+        }
+    }
+
+    /// Leaves the cluster without a word.
+    pub(super) fn fall_silent(&mut self) {
+        if let Phase::Member(member) = &mut self.phase {
+            self.outputs.extend(member.give_up_requests());
+        }
+        self.phase = Phase::Ended;
+    }
+
+    /// Leaves the cluster, and looks for another one once the file is loaded again.
+    pub(super) fn end_and_reload(&mut self) {
+        self.fall_silent();
+        if self.departure.is_none() {
+            self.actions.push_back(HostAction::Reload);
+        }
+    }
+
+    pub(super) fn advance_keeper(&mut self, now: Instant) {
+        if !self.options.keeps || now < self.keeper.looks_at {
+            return;
+        }
+        self.keeper.looks_at = now + LOOK_EVERY;
+        self.hold_founding(now);
+        self.look_for_founders(now);
+        self.maybe_delete();
+        self.maybe_start_over(now);
+    }
+}
+
+// ---- before the founding --------------------------------------------------------------------------------------------
+
+impl ControlCore {
+    /// Notes an announcement, before the bootstrap gets it.
+    pub(super) fn note_announcement(&mut self, now: Instant, node: NodeId, announcement: Announcement) {
+        let is_member = matches!(announcement, Announcement::Member { .. });
+        let known =
+            self.keeper.announced.get(&node.slot).filter(|known| (known.node, known.is_member) == (node, is_member));
+        let since = known.map_or(now, |known| known.since);
+        self.keeper.announced.insert(node.slot, Announced { node, is_member, since, at: now });
+        self.hold_founding(now);
+    }
+
+    /// A process with a file founds no cluster with a release that can't continue with it. As the leader, that release
+    /// would found an empty one.
+    fn hold_founding(&mut self, now: Instant) {
+        let is_too_old = self.keeper.announced(now).any(|announced| !self.can_resume(announced.node));
+        if let Phase::Bootstrapping(bootstrap) = &mut self.phase {
+            bootstrap.hold(forbids(Rule::FoundersCanResume, is_too_old));
+        }
+    }
+
+    fn can_resume(&self, node: NodeId) -> bool {
+        self.keeper.report.word == Word::Nothing || self.releases.of(node).newest >= self.keeper.report.level
+    }
+
+    /// Why this process, which has a file and no cluster, finds none.
+    fn obstacle(&self, now: Instant) -> Option<KeptEvent> {
+        let Phase::Bootstrapping(bootstrap) = &self.phase else { return None };
+        self.keeper.file?;
+        let lasting = |is_it: &dyn Fn(&Announced) -> bool| -> SlotSet {
+            let lasting = self.keeper.announced(now).filter(|announced| now.since(announced.since) > ANNOUNCED_FOR);
+            lasting.filter(|announced| is_it(announced)).map(|announced| announced.node.slot).collect()
+        };
+        let running = lasting(&|announced| announced.is_member);
+        let too_old = lasting(&|announced| !self.can_resume(announced.node));
+        let absent = bootstrap.silent(now).difference(self.outside());
+        let has_members = self.keeper.announced(now).any(|announced| announced.is_member);
+        let absent = if has_members { SlotSet::EMPTY } else { absent };
+        [KeptEvent::StillRunning(running), KeptEvent::TooOld(too_old), KeptEvent::Absent(absent)]
+            .into_iter()
+            .find(|event| !event.awaited().is_empty())
+    }
+
+    /// The configured slots that didn't belong to the cluster of this process's file.
+    fn outside(&self) -> SlotSet {
+        let outside = self.keeper.report.offer().map_or(SlotSet::EMPTY, Offer::outside);
+        outside.intersection(SlotSet::first(self.options.slots))
+    }
+
+    /// Stops waiting for nodes that were outside of the cluster. That is safe even if the file is old and they belong to
+    /// a running cluster by now: then the files that are here are no majority, and only an operator can found with them.
+    fn look_for_founders(&mut self, now: Instant) {
+        let outside = self.outside();
+        let Phase::Bootstrapping(bootstrap) = &mut self.phase else { return self.keeper.since = None };
+        let waited = now.since(*self.keeper.since.get_or_insert(now));
+        let unheard = outside.intersection(bootstrap.silent(now));
+        if let Announcement::Blank { without } = bootstrap.announcement()
+            && waited >= OUTSIDERS_AWAITED_FOR
+            && !unheard.is_subset(without)
+        {
+            bootstrap.force(now, without.union(unheard));
+        }
+        if waited >= WAIT_LOGGED_AFTER
+            && let Some(event) = self.obstacle(now).filter(|event| self.keeper.logged.as_ref() != Some(event))
+        {
+            self.keeper.logged = Some(event.clone());
+            self.outputs.push_back(ControlOutput::Event(ControlEvent::Kept(event)));
+        }
+    }
+}
+
+// ---- in a cluster ---------------------------------------------------------------------------------------------------
+
+impl ControlCore {
+    /// Decides what becomes of the files, by a new view.
+    pub(super) fn judge_files(&mut self) {
+        let view = Arc::clone(&self.view);
+        let Some(member) = self.member().filter(|_| view.settings.is_some()) else { return };
+        let report = Arc::clone(&self.keeper.report);
+        let continued = Fate::Continued { generation: view.generation, since: view.applied, checked: view.applied };
+        match self.keeper.fate {
+            Fate::Offered => {
+                let is_whole = member.state().recovery().is_some_and(|it| it.lossy.is_empty() && it.lost.is_empty());
+                let is_taken = report.offer().is_some_and(|offer| is_whole && is_taken(&view, offer));
+                self.judge_loaded(&view, requires(Rule::UnusedFilesAreSetAside, is_taken), continued);
+            }
+            Fate::Rejoining if view.registered(view.me.slot) == Some(view.me) => {
+                if report.offer().is_some_and(|offer| has_outlived(&view, offer)) {
+                    self.keeper.fate = continued;
+                } else {
+                    self.set_aside("the cluster went on without this node, and may lack some of its data");
+                }
+            }
+            Fate::Continued { generation, since, checked } => {
+                let is_lost = |partition| view.record(partition).is_none_or(PartitionRecord::is_lost);
+                let has_lost = generation != view.generation
+                    || member.may_have_accepted_loss(checked)
+                    || report.offer().is_some_and(|offer| held(offer).any(is_lost));
+                if forbids(Rule::UnusedFilesAreSetAside, has_lost) {
+                    self.set_aside("the cluster has lost data that may be in it");
+                } else {
+                    self.keeper.fate = Fate::Continued { generation, since, checked: view.applied };
+                }
+            }
+            Fate::Rejoining | Fate::Decided => {}
+        }
+    }
+
+    /// Decides by the first view of a founded cluster.
+    fn judge_loaded(&mut self, view: &View, is_taken: bool, continued: Fate) {
+        if std::mem::take(&mut self.keeper.has_older) {
+            self.actions.push_back(HostAction::SetAside { file: FileName::Used, why: "the node has a newer file" });
+        }
+        let Some(file) = self.keeper.file else { return self.keeper.fate = Fate::Decided };
+        let offer = self.keeper.report.offer();
+        if file == FileName::Kept && offer.is_some_and(|offer| offer.cluster == view.cluster) {
+            // At the next founding, the newer files of this cluster outrank it. So it needn't be renamed.
+            self.keeper.fate = Fate::Rejoining;
+            return self.judge_files();
+        }
+        let is_usable = offer.is_some();
+        if file == FileName::Kept && (is_usable || is_taken) {
+            self.actions.push_back(HostAction::MarkUsed);
+            self.keeper.file = Some(FileName::Used);
+        }
+        self.outputs.push_back(ControlOutput::Event(ControlEvent::Kept(KeptEvent::OutOfUse)));
+        if is_taken {
+            self.keeper.fate = continued;
+            self.outputs.push_back(ControlOutput::Event(ControlEvent::Kept(KeptEvent::Continued(self.keeper.age))));
+        } else {
+            self.set_aside(if is_usable { "the cluster may lack some or all of its data" } else { "it can't be used" });
+        }
+    }
+
+    fn set_aside(&mut self, why: &'static str) {
+        self.actions.extend(self.keeper.file.map(|file| HostAction::SetAside { file, why }));
+        self.forget_file();
+    }
+
+    fn forget_file(&mut self) {
+        let mut superseded = self.keeper.report.superseded.clone();
+        if self.keeper.file.take() == Some(FileName::Used) {
+            superseded.extend(self.keeper.report.offer().map(|offer| offer.cluster));
+        }
+        (self.keeper.report, self.keeper.fate) = (Arc::new(Report { superseded, ..Report::default() }), Fate::Decided);
+    }
+
+    /// Deletes the file once enough nodes have its data.
+    fn maybe_delete(&mut self) {
+        let (Fate::Continued { since, .. }, Some(member)) = (self.keeper.fate, self.member()) else { return };
+        let view = &self.view;
+        let informed = informed(member, view, since);
+        let min_copies = view.settings.map_or(1, |settings| settings.min_copies.min(settings.replicas).max(1));
+        let is_safe = |record: &PartitionRecord| {
+            record.in_sync.intersection(informed).len() >= usize::from(min_copies) && !record.reserve.is_called_back
+        };
+        let may_go = |offer: &Offer| {
+            // A used file shows that the files of its cluster are outdated. That matters while nodes that haven't
+            // renamed theirs are a majority.
+            let is_evidence = offer.members.is_quorum(|voter| !informed.contains(voter.slot));
+            !is_evidence && held(offer).all(|partition| view.record(partition).is_some_and(is_safe))
+        };
+        if requires(Rule::UsedFilesAwaitCopies, self.keeper.report.offer().is_none_or(may_go)) {
+            self.actions.extend(self.keeper.file.map(HostAction::Delete));
+            self.forget_file();
+        }
+    }
+
+    /// Leaves a cluster that can never have a leader again, because so many voters have ended, if their files and the
+    /// remaining nodes are a majority. Until then the new processes can neither join it nor found another one.
+    fn maybe_start_over(&mut self, now: Instant) {
+        let (keeper, me) = (&self.keeper, self.me);
+        let is_due = self.view.is_degraded(now) && self.departure.is_none() && now >= keeper.starts_over_at;
+        let Some(member) = self.member().filter(|_| is_due && holds(Rule::StragglersStartOver)) else { return };
+        let has_ended = |voter: NodeId| {
+            let is_successor = |it: &Announced| it.node.slot == voter.slot && it.node != voter && !it.is_member;
+            voter.slot == me.slot && voter != me || keeper.announced(now).any(is_successor)
+        };
+        let has_file = |voter: NodeId| {
+            keeper.note_of(now, voter.slot).is_some_and(|note| note.loaded == Some((member.cluster(), voter)))
+                || keeper.report.offer().is_some_and(|offer| offer.life == voter)
+        };
+        let voters = member.raft().membership();
+        if voters.is_quorum(|voter| !has_ended(voter))
+            || !voters.is_quorum(|voter| !has_ended(voter) || has_file(voter))
+        {
+            return;
+        }
+        if matches!(keeper.fate, Fate::Rejoining) {
+            // The copies that count are still those in its file.
+            self.end_and_reload();
+        } else {
+            self.keeper.starts_over_at = now + STARTS_OVER_EVERY;
+            self.actions.push_back(HostAction::KeepAndReload);
+        }
+    }
+}
+
+/// The partitions with a copy in the file.
+fn held(offer: &Offer) -> impl Iterator<Item = PartitionId> {
+    (0..).zip(&offer.copies).filter(|(_, last)| last.is_some()).map(|(number, _)| PartitionId(number))
+}
+
+/// Whether the cluster was founded with the files of the offer's cluster. The plan names only nodes with such a file.
+fn is_taken(view: &View, offer: &Offer) -> bool {
+    let is_named = |record: &PartitionRecord| record.in_sync.union(record.reserve.complete).contains(view.me.slot);
+    let is_founder = view.registered(view.me.slot) == Some(view.me) && view.generation == Generation::ZERO;
+    is_founder && (view.table.iter().any(is_named) || held(offer).next().is_none())
+}
+
+/// Whether each partition in the file is still in sync on another process that had it in sync back then.
+fn has_outlived(view: &View, offer: &Offer) -> bool {
+    let is_same = |slot: &Slot| offer.registered.get(slot.index()).is_some_and(|then| *then == view.registered(*slot));
+    let lives_on = |partition: PartitionId| {
+        let now = view.record(partition).map_or(SlotSet::EMPTY, |record| record.in_sync);
+        offer.holders[partition.index()].in_sync.intersection(now).iter().any(|slot| is_same(&slot))
+    };
+    offer.generation == view.generation && held(offer).all(lives_on)
+}
+
+/// The nodes that are up and have applied the entry at `index`, by their own word.
+fn informed(member: &Member, view: &View, index: LogIndex) -> SlotSet {
+    let has_applied = |slot: &Slot| {
+        let told = member.gossip().entry(*slot).filter(|(entry, _)| entry.commit_index >= index);
+        let node =
+            if *slot == view.me.slot { Some(view.me) } else { told.map(|(it, _)| NodeId::new(*slot, it.incarnation)) };
+        node.is_some() && node == view.registered(*slot)
+    };
+    view.up.iter().filter(has_applied).collect()
+}

@@ -1,0 +1,780 @@
+//! The control core: one node's part in consensus, membership, failure detection and leases.
+//!
+//! ```text
+//! datagram ──▶ envelope checked ──▶ Bootstrap (no cluster yet)        ──▶ announcements
+//!                              └──▶ Member: Raft, leases, gossip       ──▶ heartbeats, votes, grants, gossip
+//! committed entry ──▶ ControlState ──▶ View ──▶ shards
+//! leader, every half heartbeat ──▶ Supervisor: NodeDown, NodeUp, learners, joint changes, in-sync changes
+//! ```
+//!
+//! With secrets ([`ControlCore::handle_keyring`]), it refuses unsigned datagrams and repeated ones. A process without a
+//! cluster doesn't know the incarnations of the others. So its first datagram is addressed to a slot only, and could be
+//! a recording from before the receiver started. Such a *hello* changes nothing at the receiver. Only the answer
+//! counts, and what follows it:
+//!
+//! ```text
+//! n1, just started                                n2
+//!   │ hello, to the slot of n2 ────────────────▶   │ (changes nothing)
+//!   │ ◀──── announcement, to this incarnation of n1
+//!   │ announcement, to this incarnation of n2 ──▶  │ (proves that n1 knows a secret now)
+//! ```
+//!
+//! Invariants:
+//! - Except for announcements, a core acts only on messages from its own cluster and generation, to its own
+//!   incarnation.
+//! - A process without a cluster, or a learner, is in no quorum.
+
+pub(super) mod datagrams;
+mod departure;
+mod host;
+mod keeper;
+pub(super) mod releases;
+mod status;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use datagrams::{PulseOutbox, ReplayGuard};
+use departure::Departure;
+pub use host::{Ending, HostAction};
+use jumpgate_types::api::{AdminAction, AdminReport, AdminRequest, Error};
+use jumpgate_types::base::rule::{Rule, forbids, holds};
+use jumpgate_types::base::{
+    ClusterId, Generation, InSyncChange, Incarnation, Instant, Level, NodeId, Options, Rng, Slot, SlotSet,
+};
+use jumpgate_types::codec::datagram::{self, Datagram};
+use jumpgate_types::codec::{CodecError, Envelope, Keyring, NameHash};
+use keeper::Keeper;
+use releases::Releases;
+
+use super::health::measurements::Measurements;
+use super::load::LoadWatch;
+use super::member::{ADMIN_REQUESTS_MAX, Member, PendingRequest, slot_of};
+use super::message::{ControlMessage, PulseMessage};
+use super::{ControlEvent, Load, Shortage, View};
+use crate::control::{Announcement, Bootstrap, BootstrapOutput, ControlState, FillingWord, GossipView, HeldWord};
+use crate::keep::Word;
+use crate::placement::KeyPlaces;
+use crate::raft::Raft;
+
+/// The outputs of a control core.
+#[derive(Clone, Debug)]
+pub enum ControlOutput {
+    /// Send this to the slot's pulse address.
+    Datagram {
+        /// The receiver's slot.
+        to: Slot,
+        /// The whole datagram.
+        bytes: Vec<u8>,
+    },
+    /// Send this over the stream plane.
+    Stream {
+        /// The receiver.
+        to: NodeId,
+        /// The message.
+        message: ControlMessage,
+    },
+    /// The cluster changed.
+    View(Arc<View>),
+    /// This node may answer reads until then.
+    Lease(Instant),
+    /// A member was heard on the pulse plane after a silence. The caller should try to connect again.
+    Reachable(Slot),
+    /// An event for operators.
+    Event(ControlEvent),
+    /// The answer to an operator's request.
+    Admin {
+        /// The number that came with the request.
+        ticket: u64,
+        /// What was done or would be done, or the reason for a refusal.
+        result: Result<AdminReport, Error>,
+    },
+}
+
+/// The control core of one node.
+#[derive(Debug)]
+pub struct ControlCore {
+    options: Options,
+    name: NameHash,
+    me: NodeId,
+    phase: Phase,
+    founding: FoundingRequests,
+    pulses: PulseOutbox,
+    replays: ReplayGuard,
+    releases: Arc<Releases>,
+    keeper: Keeper,
+    /// The stop that a signal has begun.
+    departure: Option<Departure>,
+    actions: VecDeque<HostAction>,
+    /// When this node next tells the others about its program.
+    speaks_at: Instant,
+    /// It has reported that its program is too old for the cluster.
+    is_too_old: bool,
+    outputs: VecDeque<ControlOutput>,
+    view: Arc<View>,
+    lease_told: Instant,
+    load: LoadWatch,
+    /// Whether a node has reported its memory since the last view.
+    has_news_of_memory: bool,
+    rejected: BTreeMap<&'static str, u64>,
+    rejected_messages: BTreeMap<&'static str, u64>,
+    rng: Rng,
+}
+
+#[derive(Debug)]
+enum Phase {
+    Bootstrapping(Bootstrap),
+    Member(Box<Member>),
+    /// It is silent, until its process exits or its folder is loaded again.
+    Ended,
+}
+
+/// A datagram that passed the checks.
+enum Admitted {
+    /// Messages to act on.
+    Pulses(Envelope, Vec<PulseMessage>),
+    /// The sender asks for an answer that names its incarnation.
+    Hello(NodeId),
+}
+
+impl ControlCore {
+    /// A process that has just started and knows no cluster.
+    #[must_use]
+    pub fn new(options: Options, now: Instant) -> Self {
+        let mut rng = Rng::new(options.seed);
+        let me = options.me;
+        let name = NameHash::of(&options.cluster_name);
+        let bootstrap = Bootstrap::new(me, options.slots, &options.cluster_name, now, rng.fork());
+        let view = Arc::new(View { me, peers: vec![None; options.slots], ..View::default() });
+        Self {
+            name,
+            me,
+            phase: Phase::Bootstrapping(bootstrap),
+            founding: FoundingRequests::default(),
+            pulses: PulseOutbox::new(name),
+            replays: ReplayGuard::new(options.slots),
+            releases: Arc::default(),
+            keeper: Keeper::default(),
+            departure: None,
+            actions: VecDeque::new(),
+            speaks_at: now,
+            is_too_old: false,
+            outputs: VecDeque::from([ControlOutput::View(Arc::clone(&view))]),
+            view,
+            lease_told: Instant::ZERO,
+            load: LoadWatch::default(),
+            has_news_of_memory: false,
+            rejected: BTreeMap::new(),
+            rejected_messages: BTreeMap::new(),
+            rng,
+            options,
+        }
+    }
+
+    // ---- inputs ------------------------------------------------------------------------------------------------
+
+    /// Handles a datagram from the socket.
+    pub fn handle_datagram(&mut self, now: Instant, bytes: &[u8]) {
+        self.handle_decoded(now, self.decode(bytes));
+    }
+
+    /// Checks and decodes a datagram.
+    ///
+    /// # Errors
+    /// As for [`datagram::decode`].
+    pub fn decode(&self, bytes: &[u8]) -> Result<Datagram<Vec<PulseMessage>>, CodecError> {
+        let datagram: Datagram<Vec<PulseMessage>> = datagram::decode(bytes, self.name, &self.pulses.keyring)?;
+        if datagram.payload.iter().any(|message| message.level() > self.options.speaks) {
+            return Err(CodecError::Malformed("it names a variant that does not exist"));
+        }
+        Ok(datagram)
+    }
+
+    /// Handles the result of [`ControlCore::decode`].
+    pub fn handle_decoded(&mut self, now: Instant, decoded: Result<Datagram<Vec<PulseMessage>>, CodecError>) {
+        let admitted = decoded.map_err(|error| error.reason()).and_then(|datagram| self.admit(datagram));
+        match admitted {
+            Ok(Admitted::Pulses(envelope, messages)) => {
+                for message in messages {
+                    match self.judge(now, &envelope) {
+                        Ok(()) => self.on_pulse(now, &envelope, message),
+                        Err(reason) => self.reject(reason),
+                    }
+                }
+            }
+            Ok(Admitted::Hello(from)) => self.on_hello(from),
+            // A rejected datagram has no other effect, so a flood of them costs little.
+            Err(reason) => return self.reject(reason),
+        }
+        self.advance(now);
+    }
+
+    /// Sets the valid secrets. The first one signs, and each of them verifies. Without secrets, nothing is signed and
+    /// signed datagrams are refused.
+    pub fn handle_keyring(&mut self, keyring: Arc<Keyring>) {
+        self.pulses.keyring = keyring;
+    }
+
+    /// Handles a control message of the stream plane. `envelope` comes from its frame.
+    pub fn handle_message(&mut self, now: Instant, envelope: &Envelope, message: ControlMessage) {
+        let taken = match (self.judge(now, envelope), &mut self.phase) {
+            (Ok(()), Phase::Member(member)) if envelope.cluster == member.cluster() => {
+                let mut out = Vec::new();
+                let taken = member.handle_message(now, &self.options, envelope.from, message, &mut out);
+                self.outputs.extend(out);
+                taken
+            }
+            (Ok(()), _) => Err("outside"),
+            (Err(reason), _) => Err(reason),
+        };
+        if let Err(reason) = taken {
+            *self.rejected_messages.entry(reason).or_default() += 1;
+        }
+        self.advance(now);
+    }
+
+    /// Takes proposals of this node's own primaries.
+    pub fn handle_proposals(&mut self, now: Instant, changes: Vec<InSyncChange>) {
+        if let Phase::Member(member) = &mut self.phase {
+            let mut out = Vec::new();
+            member.handle_proposals(now, changes, &mut out);
+            self.outputs.extend(out);
+        }
+        self.advance(now);
+    }
+
+    /// Handles an operator's request. The answer is a [`ControlOutput::Admin`] with the same `ticket`, now or later.
+    pub fn handle_admin(&mut self, now: Instant, ticket: u64, request: &AdminRequest) {
+        let mut out = Vec::new();
+        match &mut self.phase {
+            Phase::Member(member) => member.handle_admin(now, &self.options, ticket, request, &mut out),
+            Phase::Bootstrapping(bootstrap) => {
+                let has_file = self.keeper.report().word != Word::Nothing;
+                out.extend(self.founding.handle(now, (&self.options, has_file), bootstrap, ticket, request));
+            }
+            Phase::Ended => {
+                let result = Err(Error::NoQuorum("this node is shutting down".to_owned()));
+                out.push(ControlOutput::Admin { ticket, result });
+            }
+        }
+        self.outputs.extend(out);
+        self.advance(now);
+    }
+
+    /// Begins to stop this process. A [`ControlOutput::Admin`] says when it may end, or why it can't.
+    pub fn handle_stop(&mut self, now: Instant, ticket: u64) {
+        match &mut self.phase {
+            Phase::Member(member) => member.handle_stop(now, ticket),
+            Phase::Bootstrapping(_) | Phase::Ended => {
+                self.outputs.push_back(ControlOutput::Admin { ticket, result: Ok(AdminReport::default()) });
+            }
+        }
+        self.advance(now);
+    }
+
+    /// Notes the load of this node's tables, for the status of all nodes.
+    pub fn handle_load(&mut self, now: Instant, load: Load) {
+        self.has_news_of_memory = true;
+        let event = self.load.handle(now, load, (self.options.memory_bytes_max, self.options.when_full));
+        self.outputs.extend(event.map(ControlOutput::Event));
+    }
+
+    /// Notes that the slowest worker of this node made progress at `at`. The pulse has its own thread, so it goes on
+    /// when workers hang. A runtime that never calls this counts as healthy.
+    pub fn handle_progress(&mut self, now: Instant, at: Instant) {
+        if let Phase::Member(member) = &mut self.phase {
+            member.handle_progress(now, at);
+        }
+    }
+
+    /// Handles the passing of time. It may be called at any time.
+    pub fn handle_timeout(&mut self, now: Instant) {
+        match &mut self.phase {
+            Phase::Bootstrapping(bootstrap) => bootstrap.handle_timeout(now),
+            Phase::Member(member) => member.handle_timeout(now),
+            Phase::Ended => {}
+        }
+        self.advance(now);
+    }
+
+    /// When [`ControlCore::handle_timeout`] is due next.
+    #[must_use]
+    pub fn poll_timeout(&self) -> Instant {
+        let own = match &self.phase {
+            Phase::Bootstrapping(bootstrap) => bootstrap.poll_timeout().min(self.founding.deadline()),
+            Phase::Member(member) => member.poll_timeout(),
+            Phase::Ended => Instant::FAR,
+        };
+        own.min(self.speaks_at).min(self.departure.as_ref().map_or(Instant::FAR, Departure::looks_at))
+    }
+
+    /// The next output, until there is none.
+    pub fn poll_output(&mut self) -> Option<ControlOutput> {
+        self.outputs.pop_front()
+    }
+
+    // ---- read access -------------------------------------------------------------------------------------------
+
+    /// The Raft machine; `None` without a cluster.
+    #[must_use]
+    pub fn raft(&self) -> Option<&Raft> {
+        self.member().map(Member::raft)
+    }
+
+    /// The state that the log has produced; `None` without a cluster.
+    #[must_use]
+    pub fn state(&self) -> Option<&ControlState> {
+        self.member().map(Member::state)
+    }
+
+    /// What nodes have told each other about all nodes.
+    #[must_use]
+    pub fn gossip(&self) -> Option<&GossipView> {
+        self.member().map(Member::gossip)
+    }
+
+    /// The nodes that the leader keeps out of the in-sync sets, and when it said so ([`Instant::FAR`]: just now).
+    pub(super) fn held(&self) -> Option<(&[HeldWord], Instant)> {
+        self.member().and_then(Member::held)
+    }
+
+    /// Processes that want to join and are too old for the cluster.
+    pub(super) fn refused(&self, now: Instant) -> Vec<NodeId> {
+        self.member().map_or_else(Vec::new, |member| member.refused(now))
+    }
+
+    /// What this node measures about itself and the others.
+    pub(super) fn measurements(&self) -> Option<&Measurements> {
+        self.member().map(Member::measurements)
+    }
+
+    /// The identity of this process.
+    #[must_use]
+    pub const fn me(&self) -> NodeId {
+        self.me
+    }
+
+    /// The latest view.
+    #[must_use]
+    pub const fn view(&self) -> &Arc<View> {
+        &self.view
+    }
+
+    /// Whether no proposal waits for a decision, as far as this node knows.
+    #[must_use]
+    pub fn is_at_rest(&self) -> bool {
+        self.member().is_some_and(Member::is_at_rest)
+    }
+
+    /// The options.
+    #[must_use]
+    pub const fn options(&self) -> &Options {
+        &self.options
+    }
+
+    /// The load of this node's tables.
+    #[must_use]
+    pub const fn load(&self) -> Load {
+        self.load.load()
+    }
+
+    /// The progress of the learners that this node fills.
+    pub(super) fn filling(&self) -> Option<FillingWord> {
+        self.load.filling()
+    }
+
+    /// The number of refused datagrams, or messages in them, by reason.
+    #[must_use]
+    pub const fn rejected(&self) -> &BTreeMap<&'static str, u64> {
+        &self.rejected
+    }
+
+    /// The number of refused control messages of the stream plane, by reason.
+    #[must_use]
+    pub const fn rejected_messages(&self) -> &BTreeMap<&'static str, u64> {
+        &self.rejected_messages
+    }
+
+    /// Panics if the core contradicts itself.
+    pub fn check_invariants(&self) {
+        if let Some(member) = self.member() {
+            member.check_invariants();
+        }
+    }
+
+    fn member(&self) -> Option<&Member> {
+        match &self.phase {
+            Phase::Member(member) => Some(member),
+            Phase::Bootstrapping(_) | Phase::Ended => None,
+        }
+    }
+
+    // ---- decisions ---------------------------------------------------------------------------------------------
+
+    /// Refuses replays if secrets are in use, and separates hellos from other datagrams.
+    fn admit(&mut self, datagram: Datagram<Vec<PulseMessage>>) -> Result<Admitted, &'static str> {
+        let Datagram { envelope, sequence, payload } = datagram;
+        if !self.pulses.keyring.is_empty() {
+            self.concerns_me(&envelope)?;
+            let is_hello = envelope.to.incarnation == Incarnation::default();
+            // A hello may come from an ended incarnation, which must not replace the live one.
+            let is_judged = !is_hello || self.replays.knows(envelope.from);
+            if forbids(Rule::DatagramsCountOnce, is_judged && !self.replays.accept(envelope.from, sequence)) {
+                return Err("replayed");
+            }
+            if is_hello {
+                return Ok(Admitted::Hello(envelope.from));
+            }
+        }
+        Ok(Admitted::Pulses(envelope, payload))
+    }
+
+    /// Checks an envelope. A process without a cluster that is addressed by its incarnation was let in by a leader. It
+    /// becomes a learner of that cluster.
+    fn judge(&mut self, now: Instant, envelope: &Envelope) -> Result<(), &'static str> {
+        self.concerns_me(envelope)?;
+        let Envelope { cluster, generation, from, .. } = *envelope;
+        if cluster == ClusterId::NONE {
+            return Ok(());
+        }
+        let (requests, holds) = match &mut self.phase {
+            Phase::Member(member) if forbids(Rule::MessagesNameGeneration, member.generation() > generation) => {
+                // The sender has missed a forced recovery.
+                member.handle_non_member(now, from, None, &self.load, &mut self.pulses);
+                return Err("other_generation");
+            }
+            Phase::Member(member) if member.generation() >= generation => return Ok(()),
+            // The survivors of a lost majority call this node into their new generation. It keeps its data.
+            Phase::Member(member) => (member.take_requests(), member.may_hold_the_last_copy()),
+            Phase::Bootstrapping(_) | Phase::Ended => (self.founding.take(), false),
+        };
+        let rng = self.rng.fork();
+        let mut called = Member::learner(&self.options, self.me, cluster, generation, now, rng);
+        called.keep_requests(requests);
+        called.keep_holding(holds);
+        called.keep_report(self.keeper.report());
+        self.phase = Phase::Member(Box::new(called));
+        Ok(())
+    }
+
+    fn concerns_me(&self, envelope: &Envelope) -> Result<(), &'static str> {
+        let Envelope { cluster, from, to, .. } = *envelope;
+        if matches!(self.phase, Phase::Ended) {
+            return Err("ended");
+        }
+        if to.slot != self.me.slot {
+            return Err("other_slot");
+        }
+        if from.slot == self.me.slot || from.slot.index() >= self.options.slots {
+            return Err("impossible_sender");
+        }
+        if cluster == ClusterId::NONE {
+            let to_slot = to.incarnation == Incarnation::default();
+            return if to_slot || to == self.me { Ok(()) } else { Err("other_incarnation") };
+        }
+        if forbids(Rule::MessagesNameIncarnation, to != self.me) {
+            return Err("other_incarnation");
+        }
+        match &self.phase {
+            Phase::Member(member) if member.cluster() != cluster => Err("other_cluster"),
+            Phase::Member(_) | Phase::Bootstrapping(_) | Phase::Ended => Ok(()),
+        }
+    }
+
+    /// Answers a hello, and remembers nothing about it.
+    fn on_hello(&mut self, from: NodeId) {
+        let announcement = match &self.phase {
+            Phase::Bootstrapping(bootstrap) => bootstrap.announcement(),
+            Phase::Member(member) => member.announcement(),
+            Phase::Ended => return,
+        };
+        self.pulses.push(ClusterId::NONE, from, PulseMessage::Announce(announcement));
+    }
+
+    fn on_pulse(&mut self, now: Instant, envelope: &Envelope, message: PulseMessage) {
+        let from = envelope.from;
+        let is_outside = envelope.cluster == ClusterId::NONE;
+        match message {
+            PulseMessage::Speaks(speech) => return self.on_speech(now, from, speech),
+            PulseMessage::Folder(note) => return self.keeper.handle_note(now, from, note),
+            PulseMessage::Announce(announcement) if is_outside => self.note_announcement(now, from, announcement),
+            _ => {}
+        }
+        match (&mut self.phase, message) {
+            (Phase::Bootstrapping(bootstrap), PulseMessage::Announce(announcement)) if is_outside => {
+                bootstrap.handle_announcement(now, from, announcement);
+            }
+            (Phase::Member(member), PulseMessage::Announce(announcement)) if is_outside => {
+                let to_slot = envelope.to.incarnation == Incarnation::default();
+                member.handle_announcement(now, (from, to_slot), announcement, &self.load, &mut self.pulses);
+                self.speak_to(ClusterId::NONE, from);
+            }
+            (Phase::Member(member), message) if !is_outside => {
+                self.has_news_of_memory |= matches!(message, PulseMessage::Gossip(_));
+                if member.is_from_non_member(from, &message) {
+                    member.handle_non_member(now, from, Some(&message), &self.load, &mut self.pulses);
+                }
+                if !member.handle_pulse(now, from, message) {
+                    self.reject("announcement_from_inside");
+                }
+            }
+            _ => self.reject("outside"),
+        }
+    }
+
+    /// Carries out all effects of the last input.
+    fn advance(&mut self, now: Instant) {
+        self.advance_departure(now);
+        self.advance_keeper(now);
+        self.drain_bootstrap(now);
+        self.outputs.extend(self.founding.expire(now));
+        if let Phase::Member(member) = &mut self.phase {
+            let mut out = Vec::new();
+            let releases = &self.releases;
+            let starts_anew = member.advance(now, &self.options, releases, &self.load, &mut self.pulses, &mut out);
+            // Show the view first. A leader answers reads by its view, so its own shards must know a decision before
+            // any other node does.
+            if holds(Rule::OwnShardsKnowFirst) {
+                self.tell_view(now);
+            }
+            self.outputs.extend(out);
+            if starts_anew && self.keeper.has_to_reload() {
+                self.end_and_reload();
+            } else if starts_anew {
+                self.start_anew(now);
+            }
+        }
+        self.maybe_speak(now);
+        let generation = self.member().map_or(Generation::ZERO, Member::generation);
+        let outputs = &mut self.outputs;
+        self.pulses.flush(self.me, generation, |to, bytes| outputs.push_back(ControlOutput::Datagram { to, bytes }));
+        self.tell_view(now);
+        let until = self.member().map_or(Instant::ZERO, Member::lease_until);
+        if std::mem::replace(&mut self.lease_told, until) != until {
+            self.outputs.push_back(ControlOutput::Lease(until));
+        }
+        // Raft and the state check their own invariants whenever they change.
+        debug_assert!(
+            self.member().is_none_or(Member::has_applied_in_order),
+            "something is applied before it is committed"
+        );
+    }
+
+    fn drain_bootstrap(&mut self, now: Instant) {
+        while let Phase::Bootstrapping(bootstrap) = &mut self.phase {
+            match bootstrap.poll_output() {
+                Some(BootstrapOutput::Announce { to, announcement }) => {
+                    let any_process = NodeId::new(to, Incarnation::default());
+                    self.pulses.push(ClusterId::NONE, any_process, PulseMessage::Announce(announcement));
+                    // With secrets, that was only a hello. Peers that have answered one are addressed by their
+                    // incarnation.
+                    if let Some(peer) = bootstrap.heard(now, to).filter(|_| !self.pulses.keyring.is_empty()) {
+                        self.pulses.push(ClusterId::NONE, peer, PulseMessage::Announce(announcement));
+                    }
+                }
+                Some(BootstrapOutput::Founded { cluster, founders }) => {
+                    self.outputs
+                        .push_back(ControlOutput::Event(ControlEvent::Founded { cluster, nodes: founders.len() }));
+                    let rng = self.rng.fork();
+                    let mut member = Member::founder(&self.options, self.me, cluster, founders, now, rng);
+                    member.keep_requests(self.founding.take());
+                    member.keep_report(self.keeper.report());
+                    self.phase = Phase::Member(Box::new(member));
+                }
+                Some(BootstrapOutput::Reborn { me }) => self.take_identity(me),
+                None => break,
+            }
+        }
+    }
+
+    /// Takes a new incarnation and leaves the cluster.
+    fn start_anew(&mut self, now: Instant) {
+        let incarnation = Incarnation(self.rng.bits_128());
+        if let Phase::Member(member) = &mut self.phase {
+            self.outputs.extend(member.give_up_requests());
+        }
+        self.take_identity(NodeId::new(self.me.slot, incarnation));
+        let rng = self.rng.fork();
+        self.phase =
+            Phase::Bootstrapping(Bootstrap::new(self.me, self.options.slots, &self.options.cluster_name, now, rng));
+    }
+
+    fn take_identity(&mut self, me: NodeId) {
+        self.outputs.push_back(ControlOutput::Event(ControlEvent::Reborn { before: self.me, now: me }));
+        self.me = me;
+        self.options.me = me;
+    }
+
+    fn reject(&mut self, reason: &'static str) {
+        *self.rejected.entry(reason).or_default() += 1;
+    }
+}
+
+// ---- views ----------------------------------------------------------------------------------------------------------
+// What this node's shards are told about the cluster.
+
+impl ControlCore {
+    /// Publishes a new view if anything has changed.
+    fn tell_view(&mut self, now: Instant) {
+        let is_new_phase =
+            self.view.me != self.me || self.view.cluster != self.member().map_or(ClusterId::NONE, Member::cluster);
+        let has_changed = match &mut self.phase {
+            Phase::Member(member) => std::mem::take(&mut member.changed),
+            Phase::Bootstrapping(_) | Phase::Ended => false,
+        };
+        let has_news = std::mem::take(&mut self.has_news_of_memory);
+        let has_changed = has_changed || has_news && self.shortage() != self.view.shortage;
+        if is_new_phase || has_changed {
+            self.view = Arc::new(self.make_view(now));
+            // Rename the files before anything that follows from this view is acknowledged.
+            self.judge_files();
+            self.outputs.push_back(ControlOutput::View(Arc::clone(&self.view)));
+        }
+    }
+
+    fn shortage(&self) -> Shortage {
+        self.member().map_or_else(Shortage::default, |member| member.shortage(self.load.fullness().level))
+    }
+
+    /// The partition of each key. It stays the same for a cluster's whole life, so it is derived once.
+    fn key_places(&self, state: &ControlState) -> Option<KeyPlaces> {
+        let (hash, partitions) = (state.key_hash(), state.settings()?.partitions);
+        let known = self.view.keys.as_ref().filter(|known| known.is_of(hash, partitions));
+        Some(known.cloned().unwrap_or_else(|| KeyPlaces::new(hash, partitions)))
+    }
+
+    fn make_view(&self, now: Instant) -> View {
+        let slots = self.options.slots;
+        let Some(member) = self.member() else {
+            let has_ended = matches!(self.phase, Phase::Ended);
+            let level = if has_ended { self.keeper.ended_at_level() } else { Level::FIRST };
+            return View { me: self.me, peers: vec![None; slots], has_ended, level, ..View::default() };
+        };
+        let state = member.state();
+        let leader = member.raft().leader();
+        let patience = View::patience(&member.raft().timing());
+        let degraded_from = leader.is_none().then(|| self.view.degraded_from.unwrap_or(now + patience));
+        let view = View {
+            cluster: member.cluster(),
+            generation: member.generation(),
+            me: self.me,
+            peers: member.peers(slots),
+            registered: (0..slots).map(|slot| state.node(Slot(slot as u8)).node).collect(),
+            up: state.up(),
+            stopping: state.stopping(),
+            let_go: state.let_go(),
+            shortage: self.shortage(),
+            leader,
+            degraded_from,
+            term: member.raft().term(),
+            level: state.level(),
+            settings: state.settings(),
+            keys: self.key_places(state),
+            roster: state.roster(),
+            targets: state.targets().clone(),
+            applied: state.applied(),
+            table: state.table().clone(),
+            goes_on: state.recovery().is_some(),
+            has_ended: false,
+            filled: self.view.filled && self.view.me == self.me,
+            clocks: Arc::clone(member.measurements().clocks()),
+        };
+        let filled = view.filled || view.holds_its_share();
+        View { filled, ..view }
+    }
+}
+
+// ---- requests before there is a cluster -----------------------------------------------------------------------------
+// Requests of operators to a process that knows no cluster.
+
+/// Requests to found a cluster by force. The member that this process becomes answers them.
+#[derive(Debug, Default)]
+pub(super) struct FoundingRequests(Vec<PendingRequest>);
+
+impl FoundingRequests {
+    /// Handles an operator's request. Returns the answer if it is known at once.
+    pub(super) fn handle(
+        &mut self,
+        now: Instant,
+        (options, has_file): (&Options, bool),
+        bootstrap: &mut Bootstrap,
+        ticket: u64,
+        request: &AdminRequest,
+    ) -> Option<ControlOutput> {
+        let result = match found_by_force(now, (options, has_file), bootstrap, request) {
+            Ok(report) if !request.dry_run && self.0.len() < ADMIN_REQUESTS_MAX => {
+                self.0.push(PendingRequest::founding(now, ticket, report));
+                return None;
+            }
+            Ok(_) if !request.dry_run => {
+                Err(Error::Busy(format!("{ADMIN_REQUESTS_MAX} requests of operators are waiting")))
+            }
+            result => result,
+        };
+        Some(ControlOutput::Admin { ticket, result })
+    }
+
+    /// Answers requests that have waited too long.
+    fn expire(&mut self, now: Instant) -> impl Iterator<Item = ControlOutput> {
+        self.0.extract_if(.., move |request| now >= request.until()).map(PendingRequest::answer_late)
+    }
+
+    pub(super) fn deadline(&self) -> Instant {
+        self.0.iter().map(PendingRequest::until).min().unwrap_or(Instant::FAR)
+    }
+
+    /// Hands the requests over to the member that this process becomes.
+    pub(super) fn take(&mut self) -> Vec<PendingRequest> {
+        std::mem::take(&mut self.0)
+    }
+}
+
+/// Founds a cluster without the nodes that are gone for good. That gives up no kept data: only the first leader knows
+/// all files, and so what that would cost.
+fn found_by_force(
+    now: Instant,
+    (options, has_file): (&Options, bool),
+    bootstrap: &mut Bootstrap,
+    request: &AdminRequest,
+) -> Result<AdminReport, Error> {
+    let AdminAction::InitForce { without } = &request.action else {
+        return Err(Error::NoQuorum("this process knows no cluster yet".to_owned()));
+    };
+    let names = |slots: SlotSet| slots.iter().map(|slot| options.name(slot).to_owned()).collect::<Vec<_>>().join(", ");
+    let mut missing = SlotSet::EMPTY;
+    for name in without {
+        missing.insert(slot_of(options, name)?);
+    }
+    let silent = bootstrap.silent(now);
+    let there = missing.difference(silent);
+    let left_out = match bootstrap.announcement() {
+        Announcement::Blank { without } | Announcement::Accepted { without, .. } => without.intersection(silent),
+        Announcement::Member { .. } => SlotSet::EMPTY,
+    };
+    let unnamed = silent.difference(missing).difference(left_out);
+    if missing.is_empty() {
+        return Err(Error::BadRequest("name the nodes that are gone for good".to_owned()));
+    } else if !there.is_empty() {
+        return Err(Error::Conflict(format!("{} can't be missing: this node has just heard it", names(there))));
+    } else if !unnamed.is_empty() {
+        return Err(Error::Conflict(format!("{} doesn't answer either: start it, or name it too", names(unnamed))));
+    }
+    if !request.dry_run {
+        bootstrap.force(now, missing.union(left_out));
+    }
+    let founders = names(SlotSet::first(options.slots).difference(missing).difference(left_out));
+    let missing = names(missing);
+    let mut steps = vec![match (has_file, options.keeps) {
+        (true, _) => format!("{founders} continue without {missing}, with the data that they have kept"),
+        (_, true) => {
+            format!("{founders} found a cluster without {missing}; it is empty unless one of them has kept data")
+        }
+        _ => format!("{founders} found a new and empty cluster without {missing}"),
+    }];
+    if options.keeps {
+        steps.push("if kept data is incomplete, they wait; run this again to see the cost and to accept it".to_owned());
+    }
+    steps.push(format!("if a cluster with data lives on {missing}, there are two clusters from then on"));
+    steps.push("a missing node joins empty when it is started".to_owned());
+    Ok(AdminReport { steps, recovered: None })
+}

@@ -1,0 +1,336 @@
+//! The cluster as one node sees it, for `/v1/cluster` and `jumpgate status`.
+
+use std::time::Duration;
+
+use jumpgate_types::api::{
+    ClusterStatus, HealingStatus, HeldBackStatus, NodeStatus, PartitionCounts, PeerStatus, Role, TimingStatus,
+    UpgradeStatus, VerificationStatus,
+};
+use jumpgate_types::base::{ClusterId, Instant, NodeId, Slot, Term, WhenFull};
+
+use super::Phase;
+use crate::control::{NodeKind, PeerWord};
+use crate::node::ControlCore;
+use crate::node::member::node_kind;
+use crate::node::supervisor::Upgrade;
+use crate::raft::{Raft, RaftRole};
+
+/// A node that no node has heard for this long is shown as dead.
+const DEAD_AFTER: Duration = Duration::from_secs(1);
+/// Older reports of the leader say nothing about the present.
+const TOLD_WITHIN: Duration = Duration::from_secs(3);
+/// Workers report progress every few heartbeats, so shorter pauses are normal.
+const STALLED_AFTER: Duration = Duration::from_millis(100);
+
+/// The number of partitions that one node holds, by role.
+#[derive(Clone, Copy, Default)]
+struct Held {
+    primaries: u32,
+    in_sync: u32,
+    learning: u32,
+}
+
+impl ControlCore {
+    /// The term in which this node campaigns or leads, if it does.
+    #[must_use]
+    pub fn candidacy(&self) -> Option<Term> {
+        let raft = self.raft()?;
+        matches!(raft.role(), RaftRole::Candidate | RaftRole::Leader).then(|| raft.term())
+    }
+
+    /// The status of the cluster, as this node knows it.
+    #[must_use]
+    pub fn status(&self, now: Instant) -> ClusterStatus {
+        let options = self.options();
+        let view = self.view();
+        let settings = view.settings;
+        let leader = view.leader.map(|leader| leader.slot);
+        let held = self.holdings();
+        let nodes: Vec<NodeStatus> =
+            held.into_iter().enumerate().map(|(slot, held)| self.node_status(now, Slot(slot as u8), held)).collect();
+        ClusterStatus {
+            name: options.cluster_name.clone(),
+            cluster_id: if view.cluster == ClusterId::NONE { String::new() } else { view.cluster.to_string() },
+            generation: view.generation.number(),
+            node: options.name(options.me.slot).to_owned(),
+            leader: leader.map(|slot| options.name(slot).to_owned()),
+            leader_url: leader.and_then(|slot| options.advertised.get(slot.index()).cloned()),
+            term: view.term.0,
+            quorum: self.has_quorum(now),
+            table_index: view.applied.0,
+            partitions: self.partition_counts(),
+            lost: (0..)
+                .zip(view.table.iter())
+                .filter(|(_, record)| record.is_lost())
+                .map(|(number, _)| number)
+                .collect(),
+            healing: self.healing(now),
+            replicas: settings.map_or(options.replicas, |settings| settings.replicas),
+            replicas_auto: options.replicas_auto,
+            min_copies: settings.map_or(options.min_copies, |settings| settings.min_copies),
+            verification: of_all(&nodes),
+            level: view.level.0,
+            upgrade: self.upgrade_status(),
+            nodes,
+            timing: Some(self.timing_status(now)),
+        }
+    }
+
+    /// Whether this node is in contact with a majority: a leader by its acks, a follower by its leader.
+    #[must_use]
+    pub fn has_quorum(&self, now: Instant) -> bool {
+        let Some(raft) = self.raft() else { return false };
+        let contact = if raft.is_leader() { raft.quorum_contact() } else { raft.leader_heard_at() };
+        contact.is_some_and(|contact| now.since(contact) <= raft.timing().campaigns_within())
+    }
+
+    fn partition_counts(&self) -> PartitionCounts {
+        let view = self.view();
+        let replicas = view.settings.map_or(0, |settings| usize::from(settings.replicas));
+        let misplaced = self.state().map_or(0, |state| state.misplaced() as u32);
+        let mut counts = PartitionCounts { total: view.table.len() as u32, misplaced, ..PartitionCounts::default() };
+        for record in view.table.iter() {
+            if record.is_lost() {
+                counts.lost += 1;
+            } else if record.primary.is_none() {
+                counts.unavailable += 1;
+            } else if record.in_sync.len() >= replicas {
+                counts.full += 1;
+            } else {
+                counts.reduced += 1;
+            }
+        }
+        counts
+    }
+
+    /// The progress of all learners, as their primaries have reported it lately.
+    fn healing(&self, now: Instant) -> Option<HealingStatus> {
+        let view = self.view();
+        let partitions = view.table.iter().filter(|record| !record.learners.is_empty()).count() as u32;
+        let others = (0..self.options().slots).map(|slot| Slot(slot as u8)).filter(|slot| *slot != self.me().slot);
+        let told = others.filter_map(|slot| self.gossip()?.entry(slot));
+        let told = told.filter(|(_, at)| now.since(*at) <= DEAD_AFTER).filter_map(|(entry, _)| entry.filling);
+        let bytes = |kib: u32| u64::from(kib) << 10;
+        let mut healing = HealingStatus { partitions, ..HealingStatus::default() };
+        for word in told.chain(self.filling()) {
+            healing.done_bytes += bytes(word.done_kib);
+            healing.left_bytes += bytes(word.left_kib);
+            healing.bytes_per_second += bytes(word.kib_per_second);
+        }
+        let rate = healing.bytes_per_second;
+        healing.seconds_left = (rate > 0).then(|| healing.left_bytes.div_ceil(rate));
+        (partitions > 0).then_some(healing)
+    }
+
+    /// The partitions on each node, by slot. They are counted in one pass: the table is long, and the pulse waits
+    /// meanwhile.
+    fn holdings(&self) -> Vec<Held> {
+        let mut held = vec![Held::default(); self.options().slots];
+        let mut count = |slot: Slot, what: fn(&mut Held) -> &mut u32| {
+            if let Some(held) = held.get_mut(slot.index()) {
+                *what(held) += 1;
+            }
+        };
+        for record in self.view().table.iter() {
+            record.primary.into_iter().for_each(|slot| count(slot, |held| &mut held.primaries));
+            record.in_sync.iter().for_each(|slot| count(slot, |held| &mut held.in_sync));
+            record.learners.iter().for_each(|slot| count(slot, |held| &mut held.learning));
+        }
+        held
+    }
+
+    fn node_status(&self, now: Instant, slot: Slot, held: Held) -> NodeStatus {
+        let options = self.options();
+        let mut status = NodeStatus {
+            name: options.name(slot).to_owned(),
+            url: options.advertised.get(slot.index()).cloned().unwrap_or_default(),
+            primaries: held.primaries,
+            in_sync: held.in_sync,
+            learning: held.learning,
+            draining: self.state().is_some_and(|state| {
+                let roster = state.roster();
+                roster.draining.contains(slot) || roster.leaving.contains(slot)
+            }),
+            ..NodeStatus::default()
+        };
+        status.held_back = self.held_back(now, slot);
+        let view = self.view();
+        status.outside = view.settings.is_some() && !view.roster.slots.contains(slot);
+        status.short_of_memory = self.view().shortage.tight.contains(slot);
+        if let Some(node) = self.node_in(slot) {
+            status.incarnation = format!("{:032x}", node.incarnation.0);
+            status.release = Some(self.speech_of(node).release.to_string());
+            status.voter = self.raft().is_some_and(|raft| raft.membership().voters.contains(&node));
+        }
+        if slot == options.me.slot {
+            self.describe_myself(now, &mut status);
+        } else {
+            self.describe_other(now, slot, &mut status);
+        }
+        // A second process beside a live one may be silent because no answer reaches it.
+        let refused = self.refused(now).into_iter().find(|node| node.slot == slot && status.role == Role::Dead);
+        status.too_old = refused.map(|node| self.speech_of(node).release.to_string());
+        self.describe_outsider(now, slot, &mut status);
+        status
+    }
+
+    /// Shows a process that runs on the other side of the cluster's border: a new one that no leader has let in, or, at
+    /// such a process, a member. Vote, incarnation and partitions stay those of the slot's last member.
+    fn describe_outsider(&self, now: Instant, slot: Slot, status: &mut NodeStatus) {
+        let (role, heard_at) = match &self.phase {
+            Phase::Bootstrapping(bootstrap) => (Role::Follower, bootstrap.member_heard_at(now, slot)),
+            Phase::Member(member) if status.role == Role::Dead && status.too_old.is_none() => {
+                (Role::Starting, member.newcomer_heard_at(now, slot))
+            }
+            _ => return,
+        };
+        let Some(heard_at) = heard_at else { return };
+        (status.role, status.last_heard_ms) = (role, Some(now.since(heard_at).as_millis() as u64));
+        // These are reports of a process that has ended.
+        (status.term, status.last_index, status.commit_index) = (None, None, None);
+        (status.keys, status.memory_bytes, status.round_trip_us, status.workers_stalled_ms) = (None, None, None, None);
+        status.peers.clear();
+    }
+
+    /// The next level, if a node knows one, and the nodes that don't.
+    fn upgrade_status(&self) -> Option<UpgradeStatus> {
+        let state = self.state().filter(|state| state.settings().is_some())?;
+        let upgrade = Upgrade::of(state, |node| self.speech_of(node).newest);
+        let behind = upgrade.behind.iter().map(|slot| self.options().name(*slot).to_owned()).collect();
+        (upgrade.to > state.level()).then_some(UpgradeStatus { to: upgrade.to.0, behind })
+    }
+
+    /// Why the leader keeps the node in `slot` out although it answers, if it has said so lately.
+    fn held_back(&self, now: Instant, slot: Slot) -> Option<HeldBackStatus> {
+        let (held, said_at) = self.held()?;
+        let age = now.since(said_at);
+        let word = held.iter().find(|word| word.slot == slot).filter(|_| age <= TOLD_WITHIN)?;
+        let left_ms = u64::from(word.for_ms).saturating_sub(age.as_millis() as u64);
+        let is_over = left_ms == 0 && word.late_percent.is_none();
+        let (falls, late_percent) = (u32::from(word.falls), word.late_percent.map(u32::from));
+        (!is_over && !self.view().up.contains(slot)).then_some(HeldBackStatus { falls, left_ms, late_percent })
+    }
+
+    /// The node in `slot`, as far as this node knows.
+    fn node_in(&self, slot: Slot) -> Option<NodeId> {
+        if slot == self.me().slot { Some(self.me()) } else { self.view().peer(slot).or(self.view().registered(slot)) }
+    }
+
+    fn describe_myself(&self, now: Instant, status: &mut NodeStatus) {
+        status.keys = Some(self.load().keys);
+        status.memory_bytes = Some(self.load().memory_bytes);
+        status.memory_limit_bytes = Some(self.options().memory_bytes_max);
+        status.evicted_keys = (self.options().when_full == WhenFull::Evict).then_some(self.load().evicted_keys);
+        status.verification = Some(VerificationStatus {
+            verified_ms: self.load().verified_at.map(|at| now.since(at).as_millis() as u64),
+            differences: self.load().differences,
+            repairs: self.load().repairs,
+        });
+        if let Some(measurements) = self.measurements() {
+            status.peers = self.peers(&measurements.words(now), Duration::ZERO);
+            status.workers_stalled_ms = worth_telling(measurements.stalled(now));
+        }
+        let Some(raft) = self.raft() else { return };
+        status.role = role(node_kind(raft.role()));
+        status.term = Some(raft.term().0);
+        status.last_index = Some(raft.last_index().0);
+        status.commit_index = Some(raft.commit_index().0);
+    }
+
+    /// Fills in the newer of this node's own observations and the others' reports.
+    fn describe_other(&self, now: Instant, slot: Slot, status: &mut NodeStatus) {
+        let direct = self.measurements().and_then(|measurements| measurements.heard_at(slot));
+        let told = self.gossip().and_then(|gossip| gossip.entry(slot));
+        if let Some((entry, said_at)) = told {
+            status.role = role(entry.kind);
+            status.term = Some(entry.term.0);
+            status.last_index = Some(entry.last_index.0);
+            status.commit_index = Some(entry.commit_index.0);
+            status.keys = Some(entry.keys);
+            status.memory_bytes = Some(u64::from(entry.memory_kib) << 10);
+            let age_ms = now.since(said_at).as_millis() as u64;
+            status.verification = Some(VerificationStatus {
+                verified_ms: (entry.verified_s < u16::MAX).then(|| u64::from(entry.verified_s) * 1000 + age_ms),
+                differences: entry.damage.map_or(0, |(differences, _)| u64::from(differences)),
+                repairs: entry.damage.map_or(0, |(_, repairs)| u64::from(repairs)),
+            });
+            status.peers = self.peers(&entry.peers, now.since(said_at));
+            status.workers_stalled_ms = worth_telling(Duration::from_millis(u64::from(entry.stalled_ms)));
+        }
+        let heard_at = direct.into_iter().chain(told.map(|(_, at)| at)).max();
+        status.last_heard_ms = heard_at.map(|at| now.since(at).as_millis() as u64);
+        status.round_trip_us = self
+            .measurements()
+            .and_then(|measurements| measurements.round_trip(slot))
+            .map(|trip| trip.as_micros() as u64);
+        let is_leader = self.view().leader.is_some_and(|leader| leader.slot == slot);
+        let member = if status.voter { Role::Follower } else { Role::Learner };
+        match heard_at {
+            // It may run without belonging to the cluster.
+            _ if status.outside => status.role = Role::Starting,
+            Some(at) if now.since(at) > DEAD_AFTER => status.role = Role::Dead,
+            Some(_) if is_leader => status.role = Role::Leader,
+            // Its report may be outdated. There is only one leader, and this node knows it.
+            Some(_) if status.role == Role::Leader => status.role = Role::Follower,
+            Some(_) if told.is_none() => status.role = member,
+            Some(_) => {}
+            // This process has just started, and other nodes hear that node.
+            None if self.view().up.contains(slot) => status.role = if is_leader { Role::Leader } else { member },
+            None => status.role = if self.view().registered(slot).is_some() { Role::Dead } else { Role::Starting },
+        }
+    }
+
+    /// How well the node hears the others by its report `words`, `age` later.
+    fn peers(&self, words: &[PeerWord], age: Duration) -> Vec<PeerStatus> {
+        let known = words.iter().filter(|word| word.slot.index() < self.options().slots);
+        let peer = |word: &PeerWord| PeerStatus {
+            name: self.options().name(word.slot).to_owned(),
+            last_heard_ms: Some(u64::from(word.heard_ms) + age.as_millis() as u64),
+            round_trip_us: word.round_trip_us.map(u64::from),
+            loss: word.lost_percent.map(|percent| f64::from(percent.min(100)) / 100.0),
+        };
+        known.map(peer).collect()
+    }
+
+    fn timing_status(&self, now: Instant) -> TimingStatus {
+        let timing = self.raft().map_or(self.options().timing, Raft::timing);
+        let ms = |time: Duration| time.as_secs_f64() * 1000.0;
+        TimingStatus {
+            adaptive: self.options().timing_adapts,
+            heartbeat_ms: ms(timing.heartbeat),
+            election_ms: ms(timing.election),
+            lease_ms: ms(timing.lease),
+            down_ms: ms(timing.down),
+            lateness_us: self.measurements().map(|measurements| measurements.lateness(now).as_micros() as u64),
+        }
+    }
+}
+
+/// The checks of all nodes with copies: the oldest time, and the sums.
+fn of_all(nodes: &[NodeStatus]) -> VerificationStatus {
+    let known = nodes.iter().filter_map(|node| node.verification);
+    let holders = nodes.iter().filter(|node| node.in_sync > 0);
+    let looks = holders.map(|node| node.verification.and_then(|verification| verification.verified_ms));
+    let oldest = looks.reduce(|one, other| one.zip(other).map(|(one, other)| one.max(other)));
+    known.fold(VerificationStatus { verified_ms: oldest.flatten(), ..VerificationStatus::default() }, |sum, node| {
+        VerificationStatus {
+            differences: sum.differences + node.differences,
+            repairs: sum.repairs + node.repairs,
+            ..sum
+        }
+    })
+}
+
+fn worth_telling(stalled: Duration) -> Option<u64> {
+    (stalled >= STALLED_AFTER).then_some(stalled.as_millis() as u64)
+}
+
+const fn role(kind: NodeKind) -> Role {
+    match kind {
+        NodeKind::Starting => Role::Starting,
+        NodeKind::Learner => Role::Learner,
+        NodeKind::Follower => Role::Follower,
+        NodeKind::Candidate => Role::Candidate,
+        NodeKind::Leader => Role::Leader,
+    }
+}

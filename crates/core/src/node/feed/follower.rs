@@ -1,0 +1,327 @@
+//! The receiving side of the feed: what this node's viewers have seen, and what is missing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use jumpgate_types::api::{FeedCursor, FeedEvent};
+use jumpgate_types::base::rule::{Rule, forbids, requires};
+use jumpgate_types::base::{Instant, NodeId, PartitionId, RequestId, Seq, Version};
+
+use super::{ASK_AGAIN_AFTER, COUNTER_SANE_MAX, FeedBody, FeedMessage, PartitionEvents, RENEW_EVERY};
+use crate::node::View;
+
+/// How long a cursor keeps the entry of a node that is gone. Its partitions begin new epochs long before that.
+const REMEMBER_FOR: Duration = Duration::from_secs(60);
+/// Messages of one stream that may arrive out of order.
+const AHEAD_MAX: usize = 1024;
+
+/// What a follower wants its shard to do.
+#[derive(Clone, Debug, PartialEq)]
+pub enum FollowerOutput {
+    /// Show this to all viewers.
+    Show(FeedEvent),
+    /// Ask `from` for the changes of a partition after `after`, or for all that it keeps.
+    Fetch { from: NodeId, partition: PartitionId, after: Option<Seq> },
+    /// Ask a shard to begin its stream again, because messages are missing.
+    Restart { node: NodeId, shard: u16 },
+    /// A change is gone for good. Disconnect the viewers; they resume by themselves.
+    Cut,
+    /// From now on no change is missed.
+    Live,
+}
+
+/// The feed of one node's viewers.
+///
+/// Invariants: `places` only rise. `cursor` covers nothing that the viewers have yet to see of a partition in `behind`.
+#[derive(Debug)]
+pub struct Follower {
+    id: Option<RequestId>,
+    pub ask_at: Instant,
+    is_live: bool,
+    streams: BTreeMap<(NodeId, u16), Stream>,
+    /// Shards that send a stream whose beginning this node missed.
+    headless: BTreeSet<(NodeId, u16)>,
+    shards: BTreeMap<NodeId, u16>,
+    /// The number of the last change shown, by partition.
+    places: Vec<Option<Seq>>,
+    /// Partitions with missing changes, and the highest number known to be committed.
+    behind: BTreeMap<PartitionId, Seq>,
+    cursor: FeedCursor,
+    text: Arc<str>,
+    /// The highest version shown.
+    floor: Version,
+    gone: BTreeMap<NodeId, Instant>,
+}
+
+/// The stream of one shard.
+#[derive(Debug)]
+struct Stream {
+    session: u64,
+    /// The number of the next message. All before it have arrived.
+    next: u64,
+    /// Messages that arrived early. Threads of one node may overtake each other.
+    ahead: BTreeSet<u64>,
+    /// The value of `next` at the last request for events, if messages had arrived early.
+    stuck_at: Option<u64>,
+    /// The latest version that the shard has closed.
+    closed: Version,
+}
+
+impl Stream {
+    /// Notes that message `number` has arrived. Returns whether it was the next one.
+    fn take(&mut self, number: u64) -> bool {
+        if number == self.next {
+            self.next += 1;
+            while self.ahead.remove(&self.next) {
+                self.next += 1;
+            }
+            return true;
+        }
+        if number > self.next && self.ahead.len() < AHEAD_MAX {
+            self.ahead.insert(number);
+        }
+        false
+    }
+}
+
+impl Default for Follower {
+    fn default() -> Self {
+        Self {
+            id: None,
+            ask_at: Instant::FAR,
+            is_live: false,
+            streams: BTreeMap::new(),
+            headless: BTreeSet::new(),
+            shards: BTreeMap::new(),
+            places: Vec::new(),
+            behind: BTreeMap::new(),
+            cursor: FeedCursor::default(),
+            text: Arc::from(""),
+            floor: Version::ZERO,
+            gone: BTreeMap::new(),
+        }
+    }
+}
+
+impl Follower {
+    /// The first viewer has come. `id` numbers the subscription.
+    pub fn begin(&mut self, now: Instant, id: RequestId, view: &View) {
+        let partitions = view.settings.map_or(0, |settings| usize::from(settings.partitions));
+        let cursor = FeedCursor::new(view.cluster, view.generation);
+        let places = vec![None; partitions];
+        *self = Self { id: Some(id), ask_at: now, text: cursor.to_text().into(), cursor, places, ..Self::default() };
+    }
+
+    /// The last viewer has gone.
+    pub fn end(&mut self) {
+        *self = Self::default();
+    }
+
+    /// The number of the subscription; `None` without viewers.
+    pub const fn id(&self) -> Option<RequestId> {
+        self.id
+    }
+
+    /// The cursor of a viewer that has seen everything shown so far.
+    pub const fn cursor(&self) -> &Arc<str> {
+        &self.text
+    }
+
+    /// The highest version shown.
+    pub const fn floor(&self) -> Version {
+        self.floor
+    }
+
+    /// Asks again for missing changes. Called after the subscription was renewed at all nodes.
+    pub fn on_asked(&mut self, now: Instant, view: &View, out: &mut Vec<FollowerOutput>) {
+        let are_whole = self.headless.is_empty() && self.streams.values().all(|it| it.ahead.is_empty());
+        let is_whole = self.is_live && self.behind.is_empty() && are_whole;
+        self.ask_at = now + if is_whole { RENEW_EVERY } else { ASK_AGAIN_AFTER };
+        for partition in self.behind.keys().copied() {
+            if let Some(from) = view.primary(partition) {
+                out.push(FollowerOutput::Fetch { from, partition, after: self.places[partition.index()] });
+            }
+        }
+        for ((node, shard), stream) in &mut self.streams {
+            let missing = Some(stream.next).filter(|_| !stream.ahead.is_empty());
+            if missing.is_some() && missing == stream.stuck_at {
+                out.push(FollowerOutput::Restart { node: *node, shard: *shard });
+            }
+            stream.stuck_at = missing;
+        }
+        out.extend(self.headless.iter().map(|(node, shard)| FollowerOutput::Restart { node: *node, shard: *shard }));
+        let over: Vec<NodeId> =
+            self.gone.iter().filter(|(_, since)| now.since(**since) > REMEMBER_FOR).map(|(node, _)| *node).collect();
+        for node in over {
+            self.gone.remove(&node);
+            self.cursor.forget(node);
+        }
+    }
+
+    /// Handles a new view of the cluster.
+    pub fn handle_view(&mut self, now: Instant, view: &View, out: &mut Vec<FollowerOutput>) {
+        if self.id.is_none() {
+            return;
+        }
+        if self.places.is_empty() {
+            self.places = vec![None; view.table.len()];
+        }
+        let is_up = |node: NodeId| view.registered(node.slot) == Some(node) && view.up.contains(node.slot);
+        let gone: BTreeSet<NodeId> = self.streams.keys().map(|(node, _)| *node).filter(|node| !is_up(*node)).collect();
+        self.streams.retain(|(node, _), _| !gone.contains(node));
+        self.headless.retain(|(node, _)| is_up(*node));
+        self.shards.retain(|node, _| !gone.contains(node));
+        self.gone.extend(gone.into_iter().map(|node| (node, now)));
+        self.maybe_live(view, out);
+    }
+
+    /// Handles a message of a shard's stream. `from` is its verified sender.
+    pub fn handle_message(&mut self, from: NodeId, message: FeedMessage, view: &View, out: &mut Vec<FollowerOutput>) {
+        let FeedMessage { shard, session, number, body } = message;
+        if view.registered(from.slot) != Some(from) || !view.up.contains(from.slot) {
+            return;
+        }
+        if let FeedBody::Heads { shards, heads, closed } = body {
+            let is_sane = number == 0 && shard < shards && closed.0 < COUNTER_SANE_MAX;
+            if is_sane && self.streams.get(&(from, shard)).is_none_or(|stream| stream.session < session) {
+                let stream = Stream { session, next: 1, ahead: BTreeSet::new(), stuck_at: None, closed };
+                self.shards.insert(from, shards);
+                self.gone.remove(&from);
+                self.streams.insert((from, shard), stream);
+                self.headless.remove(&(from, shard));
+                heads.into_iter().for_each(|(partition, head)| self.on_head(from, partition, head, out));
+                self.advance_cursor();
+                self.maybe_live(view, out);
+            }
+            return;
+        }
+        let known = self.streams.get_mut(&(from, shard));
+        if forbids(Rule::FeedStreamsHaveHeads, known.as_ref().is_none_or(|stream| stream.session < session)) {
+            // This shard believes that this node has the beginning of the stream. It must begin again.
+            if self.headless.insert((from, shard)) {
+                out.push(FollowerOutput::Restart { node: from, shard });
+            }
+            return;
+        }
+        let Some(stream) = known.filter(|stream| stream.session == session) else { return };
+        let is_next = stream.take(number);
+        match body {
+            // This counts only if all earlier messages have arrived, because they have the changes that it closes.
+            FeedBody::Closed(closed) if requires(Rule::FeedGapsAreNoticed, is_next) && closed.0 < COUNTER_SANE_MAX => {
+                stream.closed = stream.closed.max(closed);
+            }
+            FeedBody::Events(events) => self.on_events(from, events, out),
+            FeedBody::Closed(_) | FeedBody::Heads { .. } => {}
+        }
+        self.advance_cursor();
+        self.maybe_live(view, out);
+    }
+
+    /// `from` leads `partition` and has committed everything up to `head`.
+    fn on_head(&mut self, from: NodeId, partition: PartitionId, head: Seq, out: &mut Vec<FollowerOutput>) {
+        let Some(place) = self.places.get_mut(partition.index()).filter(|_| head.0 < COUNTER_SANE_MAX) else { return };
+        match *place {
+            // Before the feed is live, it promises nothing.
+            None if !self.is_live => *place = Some(head),
+            Some(have) if requires(Rule::FeedGapsAreNoticed, have >= head) => {}
+            after => self.fall_behind(from, partition, head, after, out),
+        }
+    }
+
+    fn on_events(&mut self, from: NodeId, events: PartitionEvents, out: &mut Vec<FollowerOutput>) {
+        let PartitionEvents { partition, after, last, is_answer, events } = events;
+        let Some(place) = self.places.get(partition.index()).copied() else { return };
+        let fits = |(seq, event): &(Seq, FeedEvent)| after < *seq && *seq <= last && event.partition == partition;
+        if after > last || last.0 >= COUNTER_SANE_MAX || !events.iter().all(fits) {
+            return;
+        }
+        let is_hole = match place {
+            Some(have) => after > have,
+            // Earlier changes, from before there was a primary, are unknown. An answer has all that is kept.
+            None => self.is_live && !is_answer,
+        };
+        if forbids(Rule::FeedGapsAreNoticed, is_hole) {
+            if is_answer {
+                // The missing changes aren't kept any more.
+                out.push(FollowerOutput::Cut);
+            } else {
+                self.fall_behind(from, partition, last, place, out);
+            }
+            return;
+        }
+        let shown = place.unwrap_or(if self.is_live { Seq::ZERO } else { last });
+        for (_, event) in events.into_iter().filter(|(seq, _)| *seq > shown) {
+            if event.version.0 < COUNTER_SANE_MAX {
+                self.floor = self.floor.max(event.version);
+            }
+            out.push(FollowerOutput::Show(event));
+        }
+        self.places[partition.index()] = Some(shown.max(last));
+        match self.behind.get(&partition) {
+            Some(target) if *target <= last => drop(self.behind.remove(&partition)),
+            Some(_) if is_answer && after < last => {
+                out.push(FollowerOutput::Fetch { from, partition, after: Some(shown.max(last)) });
+            }
+            _ => {}
+        }
+    }
+
+    fn fall_behind(
+        &mut self,
+        from: NodeId,
+        partition: PartitionId,
+        target: Seq,
+        after: Option<Seq>,
+        out: &mut Vec<FollowerOutput>,
+    ) {
+        let known = self.behind.entry(partition).or_insert_with(|| {
+            out.push(FollowerOutput::Fetch { from, partition, after });
+            target
+        });
+        *known = target.max(*known);
+    }
+
+    /// Moves the cursor to what all streams have closed, unless changes are missing.
+    fn advance_cursor(&mut self) {
+        if !self.behind.is_empty() {
+            return;
+        }
+        let mut is_news = false;
+        for (node, shards) in &self.shards {
+            let streams = (0..*shards).map(|shard| self.streams.get(&(*node, shard)));
+            let closed = streams.map(|stream| stream.map(|stream| stream.closed)).min().flatten();
+            // `None` is the lowest value, so a node counts only after all its shards have sent something.
+            is_news |= closed.is_some_and(|closed| self.cursor.advance(*node, closed));
+        }
+        if is_news {
+            self.text = self.cursor.to_text().into();
+        }
+    }
+
+    /// Reports once that the feed is live: all shards of all nodes that are up send their changes, and the position of
+    /// each partition with a primary is known.
+    fn maybe_live(&mut self, view: &View, out: &mut Vec<FollowerOutput>) {
+        if self.is_live || self.id.is_none() || view.up.is_empty() || !self.behind.is_empty() {
+            return;
+        }
+        let sends = |node: NodeId| {
+            self.shards
+                .get(&node)
+                .is_some_and(|shards| (0..*shards).all(|shard| self.streams.contains_key(&(node, shard))))
+        };
+        let all_send = view.up.iter().all(|slot| view.registered(slot).is_some_and(sends));
+        let is_placed = |(index, place): (usize, &Option<Seq>)| {
+            let primary = view.table.get(index).and_then(|record| record.primary);
+            place.is_some() || !primary.is_some_and(|slot| view.up.contains(slot))
+        };
+        if all_send && !self.places.is_empty() && self.places.iter().enumerate().all(is_placed) {
+            self.is_live = true;
+            out.push(FollowerOutput::Live);
+        }
+    }
+}
+
+#[cfg(test)]
+#[path = "follower_tests.rs"]
+mod tests;

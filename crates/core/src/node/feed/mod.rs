@@ -1,0 +1,165 @@
+//! The change feed between nodes.
+//!
+//! ```text
+//!   every shard of every node: Source                     one shard of a node with viewers: Follower
+//!                ◀── FeedWanted {id, floor, restart}, four times a second ──
+//!     ── 0: Heads {last change of each partition that I lead, closed} ───▶  fetches what is missing
+//!     ── n: Events {partition, after, last, …} ──────────────────────────▶  after > last shown: a gap, so it fetches that
+//!     ── n: Closed {version} ────────────────────────────────────────────▶  nothing is missing: the cursor advances
+//!                ◀── FeedFetch {partition, after} ──────────────────────────
+//! ```
+//!
+//! The messages of a source to one follower are a numbered stream. If a number stays missing, because a connection
+//! broke or a queue was full, the follower asks for a new stream. Its first message shows what was missed. The changes
+//! of a partition are numbered across primaries, so a gap shows whichever node sends the next one. Every primary begins
+//! its epoch with a numbered entry. So a gap also shows changes that its predecessor committed and told no node.
+//!
+//! A source stops sending three seconds after the last request. So nothing has to be cleaned up after a crash.
+//!
+//! Invariants: a follower shows each partition's changes once and in order. Its cursor covers only what it has shown.
+//!
+//! | file | has |
+//! |---|---|
+//! | `source` | the sending side, in each shard |
+//! | `follower` | the receiving side, for a node's viewers |
+
+mod follower;
+mod source;
+
+use std::time::Duration;
+
+use bincode::{Decode, Encode};
+pub(super) use follower::{Follower, FollowerOutput};
+use jumpgate_types::api::{FeedCursor, FeedEvent, FeedPart};
+use jumpgate_types::base::{Instant, PartitionId, RequestId, Seq, Version};
+pub(super) use source::{Source, events_after, part_since};
+
+use super::message::PartitionSet;
+
+/// How often a follower renews its subscription, and sources close versions.
+const RENEW_EVERY: Duration = Duration::from_millis(250);
+/// The same while changes are missing.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
+/// How long a source continues after the last request.
+const WANTED_FOR: Duration = Duration::from_secs(3);
+/// Bytes of keys and values in one message, except for its last event or partition.
+const MESSAGE_BYTES_MAX: usize = 1 << 20;
+/// Higher versions and numbers from peers are invalid.
+const COUNTER_SANE_MAX: u64 = 1 << 62;
+/// Followers' floors from here on are ignored: new versions exceed the floor, and must stay exact as JSON numbers.
+const FLOOR_SANE_MAX: u64 = 1 << 53;
+
+// ---- messages -------------------------------------------------------------------------------------------------------
+// Messages between sources and followers.
+
+/// One message of the stream from a shard to a node with viewers.
+#[derive(Clone, Debug, PartialEq, Encode, Decode)]
+pub struct FeedMessage {
+    /// The shard of the sender.
+    pub shard: u16,
+    /// The stream. Each begins with message 0, the heads.
+    pub session: u64,
+    /// The message's number in the stream.
+    pub number: u64,
+    /// The content.
+    pub body: FeedBody,
+}
+
+/// The content of a message.
+#[derive(Clone, Debug, PartialEq, Encode, Decode)]
+pub enum FeedBody {
+    /// Begins a stream.
+    Heads {
+        /// The number of the sender's shards.
+        shards: u16,
+        /// The last committed effect of each partition that this shard leads.
+        heads: Vec<(PartitionId, Seq)>,
+        /// See [`FeedBody::Closed`].
+        closed: Version,
+    },
+    /// Changes of one partition.
+    Events(PartitionEvents),
+    /// Earlier messages of the stream have all changes of this shard up to this version. Future changes get higher
+    /// versions.
+    Closed(Version),
+}
+
+/// The committed effects of one partition after `after` and up to `last`.
+#[derive(Clone, Debug, PartialEq, Encode, Decode)]
+pub struct PartitionEvents {
+    /// The partition.
+    pub partition: PartitionId,
+    /// The number before the first change.
+    pub after: Seq,
+    /// The number of the last change.
+    pub last: Seq,
+    /// Whether it was requested. Otherwise it has just been committed.
+    pub is_answer: bool,
+    /// The changes that viewers see, with their numbers.
+    pub events: Vec<(Seq, FeedEvent)>,
+}
+
+/// Asks for the changes after a cursor.
+#[derive(Clone, Debug, PartialEq, Encode, Decode)]
+pub struct Since {
+    /// The request's number at the sender.
+    pub id: RequestId,
+    /// What the viewer has seen.
+    pub cursor: FeedCursor,
+    /// The partitions that are still missing.
+    pub wanted: PartitionSet,
+}
+
+/// The answer of one shard.
+#[derive(Clone, Debug, Default, PartialEq, Encode, Decode)]
+pub struct SincePart {
+    /// The requested partitions that it covers.
+    pub covered: PartitionSet,
+    /// Their changes after the cursor.
+    pub events: Vec<FeedEvent>,
+    /// Some changes aren't kept any more.
+    pub gap: bool,
+}
+
+// ---- resuming -------------------------------------------------------------------------------------------------------
+// What a returning viewer has missed, collected from all shards of all nodes.
+//
+// Each shard covers the partitions whose reads it may answer. The rest is asked for again, as for a listing. Unlike
+// there, order doesn't matter, so a part is delivered as soon as it is large enough.
+
+/// The next part for the viewer.
+#[derive(Debug)]
+pub struct Resume {
+    pub since: Since,
+    pub deadline: Instant,
+    pub ask_again_at: Instant,
+    events: Vec<FeedEvent>,
+    bytes: usize,
+    gap: bool,
+}
+
+impl Resume {
+    pub const fn new(since: Since, deadline: Instant, ask_again_at: Instant) -> Self {
+        Self { since, deadline, ask_again_at, events: Vec::new(), bytes: 0, gap: false }
+    }
+
+    /// Takes the answer of one shard. Returns whether the part is ready.
+    pub fn handle_part(&mut self, part: SincePart) -> bool {
+        let mut outside = part.covered.clone();
+        outside.remove_all(&self.since.wanted);
+        // A late answer to an earlier request may cover partitions twice, so it is dropped. Its other partitions are
+        // asked for again.
+        if outside.is_empty() {
+            self.since.wanted.remove_all(&part.covered);
+            self.gap |= part.gap;
+            let size = |event: &FeedEvent| event.key.as_bytes().len() + event.value.as_ref().map_or(0, |it| it.len());
+            self.bytes += part.events.iter().map(size).sum::<usize>();
+            self.events.extend(part.events);
+        }
+        self.gap || self.bytes >= MESSAGE_BYTES_MAX || self.since.wanted.is_empty()
+    }
+
+    pub fn finish(self) -> FeedPart {
+        FeedPart { events: self.events, gap: self.gap, remaining: self.since.wanted.into_words() }
+    }
+}

@@ -1,0 +1,277 @@
+//! How much data a node holds, and how fast it fills its learners.
+//!
+//! The memory in use decides what the node accepts (`docs/protocol.md`, "When memory runs short"). Each node judges by
+//! its own limit. The others learn the result by gossip, and their [`super::View`]s contain it.
+
+use std::cmp::Ordering;
+use std::time::Duration;
+
+use jumpgate_types::base::{Instant, Slot, SlotSet, WhenFull};
+
+use super::ControlEvent;
+use crate::control::{FillingWord, Fullness, FullnessWord};
+
+/// The levels of [`Fullness`], by the used share of `memory` in percent. The last tenth is for writes when copies of
+/// dead nodes are made. After one of three full nodes has died, two copies of everything take 150 %. Larger clusters
+/// need less.
+const LEVELS: [(Fullness, u64); 4] =
+    [(Fullness::Overfull, 160), (Fullness::Full, 100), (Fullness::Tight, 90), (Fullness::Crowded, 80)];
+/// A node is less full again only when it is this far below the limit. Otherwise every few writes would change the log
+/// and all views.
+const BACK_PERCENT: u64 = 5;
+/// The interval for measuring how fast learners are filled. The rate is smoothed.
+const MEASURED_EVERY: Duration = Duration::from_secs(1);
+
+/// How much a node, or one of its shards, holds, and what its checks have found.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Load {
+    /// The number of keys in all copies.
+    pub keys: u64,
+    /// The size of keys, values and overhead.
+    pub memory_bytes: u64,
+    /// The progress of its learners.
+    pub filling: FillingLoad,
+    /// Since then, all records were hashed and all backups compared with their primaries; `None` if that hasn't
+    /// happened yet.
+    pub verified_at: Option<Instant>,
+    /// Records that were found damaged, or different from the primary's, since the process started.
+    pub differences: u64,
+    /// How many of these were repaired.
+    pub repairs: u64,
+    /// Records that were hashed.
+    pub scrubbed_records: u64,
+    /// Their accounted size.
+    pub scrubbed_bytes: u64,
+    /// Values that its primaries evicted to make room.
+    pub evicted_keys: u64,
+    /// Their memory.
+    pub evicted_bytes: u64,
+}
+
+/// The progress of the learners that a node fills.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FillingLoad {
+    /// Learners that are being filled, one for each partition and node.
+    pub learners: u32,
+    /// The bytes of tables that they have.
+    pub done_bytes: u64,
+    /// The bytes of tables that they lack.
+    pub left_bytes: u64,
+    /// How many of them get nothing now, because their nodes are short of memory.
+    pub shut_out: u32,
+    /// All bytes of tables that this process has sent.
+    pub sent_bytes: u64,
+}
+
+impl Load {
+    /// How many seconds ago everything was verified, rounded up; `u16::MAX` if never.
+    #[must_use]
+    pub fn verified_s(&self, now: Instant) -> u16 {
+        self.verified_at.map_or(u16::MAX, |at| u16::try_from(now.since(at).as_secs() + 1).unwrap_or(u16::MAX))
+    }
+
+    /// The numbers of differences and repairs, if there were any.
+    #[must_use]
+    pub fn damage(&self) -> Option<(u32, u32)> {
+        let bounded = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
+        (self.differences > 0).then(|| (bounded(self.differences), bounded(self.repairs)))
+    }
+
+    /// The sum of both.
+    #[must_use]
+    pub fn and(self, other: Self) -> Self {
+        Self {
+            keys: self.keys + other.keys,
+            memory_bytes: self.memory_bytes + other.memory_bytes,
+            filling: FillingLoad {
+                learners: self.filling.learners + other.filling.learners,
+                done_bytes: self.filling.done_bytes + other.filling.done_bytes,
+                left_bytes: self.filling.left_bytes + other.filling.left_bytes,
+                shut_out: self.filling.shut_out + other.filling.shut_out,
+                sent_bytes: self.filling.sent_bytes + other.filling.sent_bytes,
+            },
+            verified_at: self.verified_at.zip(other.verified_at).map(|(one, other)| one.min(other)),
+            differences: self.differences + other.differences,
+            repairs: self.repairs + other.repairs,
+            scrubbed_records: self.scrubbed_records + other.scrubbed_records,
+            scrubbed_bytes: self.scrubbed_bytes + other.scrubbed_bytes,
+            evicted_keys: self.evicted_keys + other.evicted_keys,
+            evicted_bytes: self.evicted_bytes + other.evicted_bytes,
+        }
+    }
+}
+
+/// The nodes that are short of memory. Each set contains the ones after it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Shortage {
+    /// They take only copies that `min_copies` needs.
+    pub tight: SlotSet,
+    /// They refuse writes that need room.
+    pub full: SlotSet,
+    /// They take no copies at all.
+    pub overfull: SlotSet,
+}
+
+impl Shortage {
+    pub(super) fn note(&mut self, slot: Slot, fullness: Fullness) {
+        let sets = [(Fullness::Tight, &mut self.tight), (Fullness::Full, &mut self.full)];
+        for (from, slots) in sets.into_iter().chain([(Fullness::Overfull, &mut self.overfull)]) {
+            if fullness >= from {
+                slots.insert(slot);
+            }
+        }
+    }
+}
+
+/// A node's load over time.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct LoadWatch {
+    load: Load,
+    fullness: FullnessWord,
+    /// When the rate was last measured, and the bytes sent by then.
+    measured: Option<(Instant, u64)>,
+    bytes_per_second: u64,
+}
+
+impl LoadWatch {
+    /// Takes the node's new load. Returns an event if its fullness has changed.
+    pub(super) fn handle(
+        &mut self,
+        now: Instant,
+        load: Load,
+        (bytes_max, when_full): (u64, WhenFull),
+    ) -> Option<ControlEvent> {
+        self.load = load;
+        self.measure(now, load.filling.sent_bytes);
+        let (evicts, bytes) = (when_full == WhenFull::Evict, load.memory_bytes);
+        let percent = u128::from(bytes) * 100 / u128::from(bytes_max.max(1));
+        let before = self.fullness.level;
+        let is_reached = |(level, from): &&(Fullness, u64)| {
+            percent >= u128::from(if *level <= before { from - BACK_PERCENT } else { *from })
+        };
+        let fullness = LEVELS.iter().find(is_reached).map_or(Fullness::Ample, |(level, _)| *level);
+        if fullness != before {
+            self.fullness = FullnessWord { level: fullness, changes: self.fullness.changes.wrapping_add(1) };
+        }
+        // An evicting node keeps moving between `Crowded` and `Tight`, so don't report that.
+        let said = |level: Fullness| if evicts && level == Fullness::Tight { Fullness::Crowded } else { level };
+        let fullness = said(fullness);
+        match fullness.cmp(&said(before)) {
+            Ordering::Greater => Some(ControlEvent::MemoryCrowded { fullness, bytes, bytes_max, when_full }),
+            Ordering::Less => Some(ControlEvent::MemoryRelieved { fullness, bytes, bytes_max, when_full }),
+            Ordering::Equal => None,
+        }
+    }
+
+    /// How full the node's memory is.
+    pub(super) const fn fullness(&self) -> FullnessWord {
+        self.fullness
+    }
+
+    fn measure(&mut self, now: Instant, sent_bytes: u64) {
+        let Some((at, before)) = self.measured else {
+            self.measured = Some((now, sent_bytes));
+            return;
+        };
+        let time = now.since(at);
+        if time < MEASURED_EVERY {
+            return;
+        }
+        let sample = u128::from(sent_bytes.saturating_sub(before)) * 1000 / time.as_millis();
+        let sample = u64::try_from(sample).unwrap_or(u64::MAX);
+        // After a pause, the first sample counts alone.
+        let is_first = self.bytes_per_second == 0;
+        self.bytes_per_second = if is_first { sample } else { self.bytes_per_second / 2 + sample / 2 };
+        self.measured = Some((now, sent_bytes));
+    }
+
+    pub(super) const fn load(&self) -> Load {
+        self.load
+    }
+
+    /// The gossip about its learners; `None` if it fills none.
+    pub(super) fn filling(&self) -> Option<FillingWord> {
+        let FillingLoad { learners, done_bytes, left_bytes, .. } = self.load.filling;
+        (learners > 0).then(|| FillingWord {
+            done_kib: kib(done_bytes),
+            left_kib: kib(left_bytes),
+            kib_per_second: kib(self.bytes_per_second),
+        })
+    }
+}
+
+/// The unit for sizes in gossip: `u32` has room for 4 TiB.
+pub(super) fn kib(bytes: u64) -> u32 {
+    u32::try_from(bytes.div_ceil(1024)).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMIT: (u64, WhenFull) = (1, WhenFull::Refuse);
+
+    fn holding(memory_bytes: u64) -> Load {
+        Load { memory_bytes, ..Load::default() }
+    }
+
+    #[test]
+    fn each_change_of_fullness_is_reported_once() {
+        let mut watch = LoadWatch::default();
+        let when_full = WhenFull::Refuse;
+        let mut handle = |bytes| watch.handle(Instant::ZERO, holding(bytes), (1000, when_full));
+        assert_eq!(handle(799), None);
+        let crowded =
+            |fullness, bytes| Some(ControlEvent::MemoryCrowded { fullness, bytes, bytes_max: 1000, when_full });
+        let relieved =
+            |fullness, bytes| Some(ControlEvent::MemoryRelieved { fullness, bytes, bytes_max: 1000, when_full });
+        assert_eq!(handle(800), crowded(Fullness::Crowded, 800));
+        assert_eq!((handle(899), handle(760), handle(800)), (None, None, None));
+        assert_eq!(handle(749), relieved(Fullness::Ample, 749));
+        assert_eq!((handle(750), handle(799)), (None, None));
+        assert_eq!(handle(1000), crowded(Fullness::Full, 1000), "again, and what is worse");
+        assert_eq!((handle(950), handle(1599)), (None, None));
+        assert_eq!(handle(1600), crowded(Fullness::Overfull, 1600));
+        assert_eq!(handle(1549), relieved(Fullness::Full, 1549));
+        assert_eq!(handle(949), relieved(Fullness::Tight, 949));
+        assert_eq!(handle(0), relieved(Fullness::Ample, 0));
+    }
+
+    #[test]
+    fn a_node_that_evicts_reports_each_shortage_once() {
+        let mut watch = LoadWatch::default();
+        let mut told = Vec::new();
+        for bytes in [800, 900, 840, 900, 840, 1000, 900, 840, 700] {
+            let event = watch.handle(Instant::ZERO, holding(bytes), (1000, WhenFull::Evict));
+            told.extend(event.map(|event| (bytes, event.is_warning())));
+        }
+        assert_eq!(told, [(800, false), (1000, true), (900, false), (700, false)]);
+    }
+
+    #[test]
+    fn a_full_node_takes_no_copies() {
+        let mut shortage = Shortage::default();
+        let levels = [Fullness::Crowded, Fullness::Tight, Fullness::Full, Fullness::Overfull];
+        levels.into_iter().zip(0..).for_each(|(fullness, slot)| shortage.note(Slot(slot), fullness));
+        let last = |count: usize| SlotSet::first(4).difference(SlotSet::first(4 - count));
+        assert_eq!(shortage, Shortage { tight: last(3), full: last(2), overfull: last(1) });
+    }
+
+    #[test]
+    fn a_rate_counts_the_bytes_sent_in_a_second() {
+        let mut watch = LoadWatch::default();
+        let second = |nth: u64| Instant(nth * 1_000_000_000);
+        let sent = |sent_bytes| Load {
+            filling: FillingLoad { learners: 2, done_bytes: 2048, left_bytes: 1, shut_out: 0, sent_bytes },
+            ..Load::default()
+        };
+        watch.handle(second(1), sent(10_240), LIMIT);
+        watch.handle(second(2), sent(30_720), LIMIT);
+        let word = FillingWord { done_kib: 2, left_kib: 1, kib_per_second: 20 };
+        assert_eq!(watch.filling(), Some(word));
+        watch.handle(second(3), sent(30_720), LIMIT);
+        assert_eq!(watch.filling(), Some(FillingWord { kib_per_second: 10, ..word }));
+        watch.handle(second(4), holding(0), LIMIT);
+        assert_eq!(watch.filling(), None);
+    }
+}

@@ -1,0 +1,821 @@
+//! A process in a cluster: its Raft, the state that the log has produced, and its leases.
+
+mod operators;
+mod recovery;
+mod restarts;
+mod stopping;
+pub(super) mod validation;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jumpgate_types::base::{
+    Blob, ClusterId, Epoch, Generation, InSyncChange, Incarnation, Instant, LogIndex, NodeId, Options, Rng, Slot,
+    SlotSet, Term,
+};
+use jumpgate_types::codec;
+pub(super) use operators::{ADMIN_REQUESTS_MAX, PendingRequest, slot_of};
+use recovery::Recovering;
+use restarts::Restarts;
+use stopping::{Handover, Keeping};
+use validation::validate;
+
+use super::control_core::datagrams::PulseOutbox;
+use super::control_core::releases::Releases;
+use super::health::adaptive_timeouts::Cause;
+use super::health::measurements::Measurements;
+use super::load::{LoadWatch, kib};
+use super::message::{ControlMessage, PulseMessage};
+use super::supervisor::Supervisor;
+use super::{ControlEvent, ControlOutput, KeptEvent, Shortage};
+use crate::control::{
+    Announcement, Command, ControlState, Fullness, FullnessWord, GOSSIP_EVERY, GossipEntry, GossipView, HeldWord,
+    LeaseGrant, LeaseGranter, LeaseHolder, NodeKind,
+};
+use crate::raft::PulseMessage::{PreVote, Vote};
+use crate::raft::{self, Entry, LogPosition, Membership, Payload, Raft, RaftOptions, RaftRole, Snapshot};
+
+/// The log is compacted when it has more entries. Each compaction writes the whole state, about 100 KiB, so a smaller
+/// limit would cost more than it saves.
+const LOG_ENTRIES_MAX: usize = 1024;
+/// How long a founder or a learner that has promised nothing waits for a leader before it starts over with a new
+/// incarnation. A random part of the same length is added.
+const LEADER_AWAITED_FOR: Duration = Duration::from_secs(3);
+/// The size of the entries in one append.
+const APPEND_BYTES_MAX: usize = 256 << 10;
+/// The pause before an undecided request for a vote is repeated.
+const VOTE_RESEND: Duration = Duration::from_millis(50);
+
+/// When a node was last heard on the pulse plane, and its last log entry with the time when it named it.
+#[derive(Clone, Copy, Debug)]
+struct Heard {
+    node: NodeId,
+    at: Instant,
+    last: Option<(LogPosition, Instant)>,
+}
+
+/// A process in a cluster.
+#[derive(Debug)]
+pub(super) struct Member {
+    me: NodeId,
+    cluster: ClusterId,
+    generation: Generation,
+    raft: Raft,
+    state: ControlState,
+    leases: LeaseHolder,
+    granter: LeaseGranter,
+    supervisor: Supervisor,
+    gossip: GossipView,
+    measurements: Measurements,
+    /// The last leader other than this node. If it falls silent, its successor counts the silence from `heard`.
+    leader_before: Option<NodeId>,
+    heard: Vec<Option<Heard>>,
+    /// Nodes that were heard again after a silence.
+    heard_again: SlotSet,
+    /// A leadership transfer under way. `abdicate_at` is the next time that a leaving leader looks for a successor.
+    handover: Option<Handover>,
+    abdicate_at: Instant,
+    requests: Vec<PendingRequest>,
+    /// The nodes that this leader keeps out of the in-sync sets, for the status.
+    held: Vec<HeldWord>,
+    /// When it next tells the leader that it stops; `None` if it wasn't told to stop.
+    stops_told_at: Option<Instant>,
+    /// The leader has told this node that it was removed.
+    is_removed: bool,
+    recovering: Recovering,
+    restarts: Restarts,
+    keeping: Keeping,
+    /// It was called into this generation from the one before, and still has its data.
+    holds_from_before: bool,
+    supervise_at: Instant,
+    gossip_at: Instant,
+    /// How full its memory is, as the others were last told.
+    fullness_told: FullnessWord,
+    /// When it next announces itself to all configured addresses, if it hears no leader.
+    call_at: Instant,
+    reborn_at: Instant,
+    /// Whether anything that a [`super::View`] shows has changed since the last view.
+    pub(super) changed: bool,
+    announced: Term,
+    rng: Rng,
+}
+
+impl Member {
+    /// A founder. All founders start with the same membership.
+    pub(super) fn founder(
+        options: &Options,
+        me: NodeId,
+        cluster: ClusterId,
+        founders: Vec<NodeId>,
+        now: Instant,
+        mut rng: Rng,
+    ) -> Self {
+        let membership = Membership { voters: founders.into_iter().collect(), ..Membership::default() };
+        let raft = Raft::founder(raft_options(options, me), membership, now, rng.fork());
+        Self::new(options, me, cluster, Generation::ZERO, raft, now, rng)
+    }
+
+    /// A process that the leader of `cluster` has let in.
+    pub(super) fn learner(
+        options: &Options,
+        me: NodeId,
+        cluster: ClusterId,
+        generation: Generation,
+        now: Instant,
+        mut rng: Rng,
+    ) -> Self {
+        let raft = Raft::learner(raft_options(options, me), now, rng.fork());
+        Self::new(options, me, cluster, generation, raft, now, rng)
+    }
+
+    fn new(
+        options: &Options,
+        me: NodeId,
+        cluster: ClusterId,
+        generation: Generation,
+        raft: Raft,
+        now: Instant,
+        mut rng: Rng,
+    ) -> Self {
+        Self {
+            me,
+            cluster,
+            generation,
+            raft,
+            state: ControlState::default(),
+            leases: LeaseHolder::default(),
+            granter: LeaseGranter::default(),
+            supervisor: Supervisor::default(),
+            gossip: GossipView::new(options.slots),
+            measurements: Measurements::new(me, options.slots, now),
+            leader_before: None,
+            heard: vec![None; options.slots],
+            heard_again: SlotSet::EMPTY,
+            handover: None,
+            abdicate_at: now,
+            requests: Vec::new(),
+            held: Vec::new(),
+            stops_told_at: None,
+            is_removed: false,
+            recovering: Recovering::default(),
+            restarts: Restarts::default(),
+            keeping: Keeping::default(),
+            holds_from_before: false,
+            supervise_at: now,
+            call_at: now + CALLS_AFTER,
+            gossip_at: now + rng.duration(GOSSIP_EVERY),
+            fullness_told: FullnessWord::default(),
+            reborn_at: now + LEADER_AWAITED_FOR + rng.duration(LEADER_AWAITED_FOR),
+            changed: true,
+            announced: Term::ZERO,
+            rng,
+        }
+    }
+
+    pub(super) const fn cluster(&self) -> ClusterId {
+        self.cluster
+    }
+
+    /// Whether this incarnation is registered, or was registered in the generation that it was called from.
+    pub(super) fn may_hold_the_last_copy(&self) -> bool {
+        self.holds_from_before || self.state.node(self.me.slot).node == Some(self.me)
+    }
+
+    /// Sets whether this node brings data from an earlier generation.
+    pub(super) const fn keep_holding(&mut self, holds: bool) {
+        self.holds_from_before = holds;
+    }
+
+    pub(super) const fn generation(&self) -> Generation {
+        self.generation
+    }
+
+    fn is_leader(&self) -> bool {
+        self.raft.is_leader()
+    }
+
+    pub(super) const fn raft(&self) -> &Raft {
+        &self.raft
+    }
+
+    pub(super) const fn state(&self) -> &ControlState {
+        &self.state
+    }
+
+    pub(super) const fn gossip(&self) -> &GossipView {
+        &self.gossip
+    }
+
+    /// The nodes that are short of memory, by the last report of each registered node. `own` is this node's fullness.
+    pub(super) fn shortage(&self, own: Fullness) -> Shortage {
+        let mut shortage = Shortage::default();
+        for node in self.state.nodes().iter().filter_map(|entry| entry.node) {
+            let told = self.gossip.entry(node.slot).filter(|(entry, _)| entry.incarnation == node.incarnation);
+            let told = told.map_or(Fullness::Ample, |(entry, _)| entry.fullness.level);
+            shortage.note(node.slot, if node == self.me { own } else { told });
+        }
+        shortage
+    }
+
+    /// The nodes that the leader keeps out of the in-sync sets, and when it said so.
+    pub(super) fn held(&self) -> Option<(&[HeldWord], Instant)> {
+        let leader = self.raft.leader()?;
+        if leader == self.me {
+            return Some((&self.held, Instant::FAR));
+        }
+        self.gossip.entry(leader.slot).map(|(entry, at)| (&entry.held[..], at))
+    }
+
+    pub(super) const fn measurements(&self) -> &Measurements {
+        &self.measurements
+    }
+
+    pub(super) fn handle_progress(&mut self, now: Instant, at: Instant) {
+        self.measurements.handle_progress(now, at);
+    }
+
+    /// Until when this node may answer reads.
+    pub(super) fn lease_until(&self) -> Instant {
+        self.leases.until(self.state.applied())
+    }
+
+    /// The peer in each slot: members, the leader, and for a slot with two incarnations the newer one.
+    pub(super) fn peers(&self, slots: usize) -> Vec<Option<NodeId>> {
+        let mut peers = vec![None; slots];
+        let membership = self.raft.membership();
+        let leader = self.raft.leader();
+        let nodes = membership.outgoing.iter().chain(&membership.voters).chain(&membership.learners).chain(&leader);
+        for node in nodes {
+            if let Some(peer) = peers.get_mut(node.slot.index()) {
+                *peer = Some(*node);
+            }
+        }
+        peers
+    }
+
+    // ---- inputs ------------------------------------------------------------------------------------------------
+
+    /// Handles a message from inside the cluster. Returns false if such a message can't come from there.
+    pub(super) fn handle_pulse(&mut self, now: Instant, from: NodeId, message: PulseMessage) -> bool {
+        if self.measurements.handle_heard(now, from) {
+            self.heard_again = self.heard_again.with(from.slot);
+        }
+        match message {
+            PulseMessage::Raft(message) => {
+                self.note_heard(now, from, &message);
+                self.raft.handle_pulse(now, from, message);
+            }
+            PulseMessage::LeaseRequest(request) => self.granter.handle_request(now, from, request),
+            PulseMessage::LeaseGrant(grant) if self.raft.leader() == Some(from) => {
+                self.leases.handle_grant(now, self.state.applied(), grant);
+            }
+            PulseMessage::LeaseGrant(_) => {}
+            PulseMessage::Report(report) => self.measurements.handle_report(now, from, report),
+            PulseMessage::Gossip(entries) => self.gossip.handle_entries(now, self.me, &entries),
+            // A leader counts this node as a member, so the message is outdated.
+            PulseMessage::Removed => self.is_removed |= self.raft.leader().is_none(),
+            PulseMessage::Announce(_) | PulseMessage::Speaks(_) | PulseMessage::Folder(_) => return false,
+        }
+        true
+    }
+
+    fn note_heard(&mut self, now: Instant, from: NodeId, message: &raft::PulseMessage) {
+        let Some(heard) = self.heard.get_mut(from.slot.index()) else { return };
+        let before = heard.filter(|heard| heard.node == from).and_then(|heard| heard.last);
+        let last = match message {
+            raft::PulseMessage::PreVote { last, .. } | raft::PulseMessage::Vote { last, .. } => Some((*last, now)),
+            _ => before,
+        };
+        *heard = Some(Heard { node: from, at: now, last });
+    }
+
+    /// The answer to processes without a cluster.
+    pub(super) const fn announcement(&self) -> Announcement {
+        Announcement::Member { cluster: self.cluster, generation: self.generation }
+    }
+
+    /// Handles a message of the stream plane from inside the cluster.
+    ///
+    /// # Errors
+    /// The reason for a refusal. Nothing has changed then.
+    pub(super) fn handle_message(
+        &mut self,
+        now: Instant,
+        options: &Options,
+        from: NodeId,
+        message: ControlMessage,
+        out: &mut Vec<ControlOutput>,
+    ) -> Result<(), &'static str> {
+        match message {
+            ControlMessage::Raft(message) => {
+                validate(&message, options.speaks)?;
+                self.raft.handle_stream(now, from, message);
+            }
+            ControlMessage::Proposals(changes) => self.note_proposals(now, changes),
+            ControlMessage::Stopping => self.supervisor.handle_stopping(from),
+            ControlMessage::Recover { survivors } => self.handle_recover(now, options, from, &survivors, true, out),
+            ControlMessage::AskRecovery { survivors, confirms } => {
+                let is_confirmed = self.has_confirmed(now, from, confirms);
+                self.handle_recover(now, options, from, &survivors, is_confirmed, out);
+            }
+            ControlMessage::ConfirmRecovery { number } => self.confirm_recovery(now, from, number, out),
+            ControlMessage::NotRecovered { why } => self.handle_not_recovered(why, out),
+            ControlMessage::Kept(word) => self.supervisor.handle_kept(from, word.into()),
+            ControlMessage::KeptReport(report) => self.supervisor.handle_kept(from, report),
+            ControlMessage::FoundingWaits { slots, why } => self.handle_founding_waits(from, slots, why),
+        }
+        Ok(())
+    }
+
+    /// Takes proposals of this node's own primaries, and sends them to the leader.
+    pub(super) fn handle_proposals(&mut self, now: Instant, changes: Vec<InSyncChange>, out: &mut Vec<ControlOutput>) {
+        match self.raft.leader() {
+            Some(leader) if leader == self.me => self.note_proposals(now, changes),
+            Some(leader) => {
+                out.push(ControlOutput::Stream { to: leader, message: ControlMessage::Proposals(changes) });
+            }
+            // Without a leader they are dropped. The primary proposes again.
+            None => {}
+        }
+    }
+
+    fn note_proposals(&mut self, now: Instant, changes: Vec<InSyncChange>) {
+        self.supervisor.handle_proposals(changes);
+        if self.supervisor.is_awaited() {
+            self.supervise_at = now;
+        }
+    }
+
+    pub(super) fn handle_timeout(&mut self, now: Instant) {
+        self.raft.handle_timeout(now);
+    }
+
+    pub(super) fn poll_timeout(&self) -> Instant {
+        let own = self.gossip_at.min(self.reborn_at).min(self.handover_deadline()).min(self.requests_deadline());
+        let own = own.min(self.measurements.poll_timeout()).min(self.stopping_deadline()).min(self.recovering.acts_at);
+        let supervise_at = if self.is_leader() { self.supervise_at } else { Instant::FAR };
+        self.raft.poll_timeout().min(own).min(supervise_at)
+    }
+
+    // ---- effects -----------------------------------------------------------------------------------------------
+
+    /// Carries out all effects of the last input. Returns whether this process should start over with a new
+    /// incarnation: it was removed, or it has promised nothing and waits for a leader in vain.
+    pub(super) fn advance(
+        &mut self,
+        now: Instant,
+        options: &Options,
+        releases: &Arc<Releases>,
+        load: &LoadWatch,
+        pulses: &mut PulseOutbox,
+        out: &mut Vec<ControlOutput>,
+    ) -> bool {
+        self.supervisor.releases.clone_from(releases);
+        self.adapt_timeouts(now, options, out);
+        self.note_contact(now);
+        self.maybe_recover(now, options, out);
+        self.maybe_go_on_without_restarted(now, options, out);
+        // Decisions need the entries that the input has committed. Their proposals then leave in the same call: the next
+        // call may come a heartbeat later, and a failover would wait for it.
+        self.drain_raft(now, pulses, out);
+        self.decide(now, options, out);
+        self.drain_raft(now, pulses, out);
+        if self.raft.is_ready_leader()
+            && !self.withholds_leases()
+            && !self.measurements.falters(now, self.me, &self.raft.timing())
+            && let Some(contact) = self.raft.quorum_contact()
+        {
+            self.leases.handle_own_contact(contact, &self.raft.lease_timing());
+        }
+        out.extend(std::mem::take(&mut self.heard_again).iter().map(ControlOutput::Reachable));
+        self.maybe_announce_leader(out);
+        self.answer_requests(now, options, out);
+        self.maybe_compact();
+        self.maybe_gossip(now, load, pulses);
+        self.maybe_call(now, options.slots, pulses);
+        if self.is_removed {
+            out.push(ControlOutput::Event(ControlEvent::Removed));
+        }
+        self.is_removed || self.waits_in_vain(now)
+    }
+
+    /// Makes the decisions that follow from the applied state.
+    fn decide(&mut self, now: Instant, options: &Options, out: &mut Vec<ControlOutput>) {
+        self.tell_kept(now, options, out);
+        if self.is_leader() && now >= self.supervise_at {
+            self.supervise_at = now + self.raft.timing().heartbeat / 2;
+            self.supervisor.supervise(now, &mut self.raft, &self.state, &self.granter, &self.measurements, options);
+            self.held = self.supervisor.held_back(now, &self.state, &self.measurements, options);
+            out.extend(self.supervisor.take_events().into_iter().map(ControlOutput::Event));
+        }
+        self.advance_stopping(now, out);
+        self.maybe_abdicate(now);
+        self.advance_handover(now);
+    }
+
+    /// Sends Raft's messages and applies its committed entries.
+    fn drain_raft(&mut self, now: Instant, pulses: &mut PulseOutbox, out: &mut Vec<ControlOutput>) {
+        while let Some(output) = self.raft.poll_output() {
+            match output {
+                raft::Output::Pulse { to, message } => self.send_pulse(now, to, message, pulses),
+                raft::Output::Stream { to, message } => {
+                    out.push(ControlOutput::Stream { to, message: ControlMessage::Raft(message) });
+                }
+                raft::Output::Committed(entry) => self.on_committed(&entry, out),
+                raft::Output::Restore(snapshot) => self.on_restore(&snapshot),
+                raft::Output::RoleChanged { role, .. } => {
+                    self.changed = true;
+                    self.supervisor.handle_role(now, &self.raft, self.predecessor());
+                    self.leader_before = self.raft.leader().filter(|leader| *leader != self.me).or(self.leader_before);
+                    if role == RaftRole::Leader {
+                        self.granter.clear();
+                        self.supervise_at = now;
+                    }
+                }
+            }
+        }
+    }
+
+    /// The last leader other than this node, and when it was last heard.
+    fn predecessor(&self) -> Option<(NodeId, Instant)> {
+        let leader = self.leader_before?;
+        let heard = self.heard.get(leader.slot.index())?.filter(|heard| heard.node == leader)?;
+        Some((leader, heard.at))
+    }
+
+    /// Sends a pulse message, with a lease grant beside a heartbeat and a lease request beside an ack.
+    fn send_pulse(&mut self, now: Instant, to: NodeId, message: raft::PulseMessage, pulses: &mut PulseOutbox) {
+        let beside = match &message {
+            raft::PulseMessage::Heartbeat { .. } => self.grant(now, to).map(PulseMessage::LeaseGrant),
+            raft::PulseMessage::HeartbeatAck { .. } => Some(PulseMessage::LeaseRequest(LeaseHolder::request(now))),
+            _ => None,
+        };
+        pulses.push(self.cluster, to, PulseMessage::Raft(message));
+        let report = PulseMessage::Report(self.measurements.report(now, to));
+        for beside in beside.into_iter().chain([report]) {
+            pulses.push(self.cluster, to, beside);
+        }
+    }
+
+    fn on_committed(&mut self, entry: &Entry, out: &mut Vec<ControlOutput>) {
+        self.changed = true;
+        let Payload::Command(bytes) = &entry.payload else {
+            self.state.skip_to(entry.index);
+            return;
+        };
+        let command: Command = codec::decode(bytes).expect("a log entry was validated or proposed here");
+        let was_up = self.state.up();
+        self.state.apply(entry.index, &command);
+        match command {
+            Command::NodeDown { node, .. } if was_up.contains(node.slot) => {
+                out.push(ControlOutput::Event(ControlEvent::NodeDown { node }));
+            }
+            Command::NodeUp { node } => out.push(ControlOutput::Event(ControlEvent::NodeUp { node })),
+            Command::ChangeInSync(changes) => {
+                self.note_given_back(entry.index, &changes);
+                // Proposals that clients wait for are handled at once.
+                if self.supervisor.is_awaited() {
+                    self.supervise_at = Instant::ZERO;
+                }
+            }
+            Command::Found { .. } => out.push(ControlOutput::Event(ControlEvent::Kept(KeptEvent::Nothing))),
+            Command::NodeDown { .. }
+            | Command::SetRoster { .. }
+            | Command::Recover { .. }
+            | Command::AcceptLoss
+            | Command::Stopping { .. } => {}
+            Command::Resume { found, .. } => {
+                out.push(ControlOutput::Event(ControlEvent::Kept(KeptEvent::Resumed(found))))
+            }
+            Command::RaiseLevel { to } => out.push(ControlOutput::Event(ControlEvent::LevelRaised { to })),
+        }
+    }
+
+    fn on_restore(&mut self, snapshot: &Snapshot) {
+        self.changed = true;
+        let state: ControlState = codec::decode(&snapshot.state).expect("a snapshot was validated");
+        assert_eq!(state.applied(), snapshot.index, "a validated snapshot holds the state at its index");
+        self.state = state;
+    }
+
+    /// Reports the leader once a term, when it has committed an entry.
+    fn maybe_announce_leader(&mut self, out: &mut Vec<ControlOutput>) {
+        let Some(leader) = self.raft.leader() else { return };
+        let committed = self.raft.commit_index();
+        let is_own_term = self.raft.entry(committed).is_some_and(|entry| entry.term == self.raft.term());
+        if self.announced < self.raft.term() && is_own_term && self.state.settings().is_some() {
+            self.announced = self.raft.term();
+            let up = self.state.up().with(leader.slot).len();
+            out.push(ControlOutput::Event(ControlEvent::Leader { leader, term: self.raft.term(), up }));
+        }
+    }
+
+    fn maybe_compact(&mut self) {
+        if self.raft.log_length() > LOG_ENTRIES_MAX {
+            let mut bytes = Vec::new();
+            codec::encode_into(&self.state, &mut bytes).expect("the control state encodes");
+            self.raft.compact(self.state.applied(), Blob::from(bytes));
+        }
+    }
+
+    fn maybe_gossip(&mut self, now: Instant, load: &LoadWatch, pulses: &mut PulseOutbox) {
+        // The others must know this at once: what they send depends on it.
+        let is_news = load.fullness() != self.fullness_told;
+        if now < self.gossip_at && !is_news {
+            return;
+        }
+        self.gossip_at = now + GOSSIP_EVERY;
+        self.fullness_told = load.fullness();
+        // Nodes without a vote are still registered and get gossip.
+        let mut peers = self.raft.membership().all_members();
+        peers.extend(self.state.nodes().iter().filter_map(|entry| entry.node));
+        // A node that was away for long may know only dead members. It tries every node that it has heard of.
+        if self.raft.leader().is_none() {
+            peers.extend(self.gossip.nodes());
+        }
+        peers.remove(&self.me);
+        if peers.is_empty() {
+            return;
+        }
+        let nth = self.rng.below(peers.len() as u64) as usize;
+        let entries = self.gossip.entries_to_tell(now, self.entry(now, load));
+        for (_, &to) in peers.iter().enumerate().filter(|(place, _)| is_news || *place == nth) {
+            pulses.push(self.cluster, to, PulseMessage::Gossip(entries.clone()));
+            pulses.push(self.cluster, to, PulseMessage::Report(self.measurements.report(now, to)));
+        }
+    }
+
+    /// What this node reports about itself.
+    fn entry(&self, now: Instant, load: &LoadWatch) -> GossipEntry {
+        GossipEntry {
+            slot: self.me.slot,
+            incarnation: self.me.incarnation,
+            kind: node_kind(self.raft.role()),
+            term: self.raft.term(),
+            last_index: self.raft.last_index(),
+            commit_index: self.raft.commit_index(),
+            keys: load.load().keys,
+            memory_kib: kib(load.load().memory_bytes),
+            fullness: load.fullness(),
+            filling: load.filling(),
+            stalled_ms: u32::try_from(self.measurements.stalled(now).as_millis()).unwrap_or(u32::MAX),
+            verified_s: load.load().verified_s(now),
+            damage: load.load().damage(),
+            held: self.held.clone(),
+            peers: self.measurements.words(now),
+            age: Duration::ZERO,
+        }
+    }
+
+    /// Whether this process should start over. Founding needs every process to be without a cluster, so one that waits
+    /// for ever would block it. Learners and founders that never voted have promised nothing. Before the founding, a
+    /// founder's promises are void once at least half of the founders have restarted.
+    fn waits_in_vain(&mut self, now: Instant) -> bool {
+        let has_promised = self.raft.role() != RaftRole::Learner && self.raft.term() > Term::ZERO;
+        if has_promised && !self.is_left_with_nothing() || self.may_hold_the_last_copy() {
+            self.reborn_at = Instant::FAR;
+        } else if self.raft.leader().is_some() || self.reborn_at == Instant::FAR {
+            self.reborn_at = now + LEADER_AWAITED_FOR + self.rng.duration(LEADER_AWAITED_FOR);
+        }
+        now >= self.reborn_at
+    }
+
+    /// Whether no proposal waits for a decision, as far as this node knows.
+    pub(super) fn is_at_rest(&self) -> bool {
+        self.supervisor.is_at_rest() && self.raft.last_index() == self.state.applied()
+    }
+
+    pub(super) fn check_invariants(&self) {
+        self.state.check_invariants();
+        self.raft.check_invariants();
+        assert!(self.has_applied_in_order(), "applied {} before it was committed", self.state.applied());
+    }
+
+    /// Whether all applied entries are committed.
+    pub(super) fn has_applied_in_order(&self) -> bool {
+        self.state.applied() <= self.raft.commit_index()
+    }
+}
+
+/// The role of a node in gossip.
+pub(super) const fn node_kind(role: RaftRole) -> NodeKind {
+    match role {
+        RaftRole::Learner => NodeKind::Learner,
+        RaftRole::Follower => NodeKind::Follower,
+        RaftRole::PreCandidate | RaftRole::Candidate => NodeKind::Candidate,
+        RaftRole::Leader => NodeKind::Leader,
+    }
+}
+
+fn raft_options(options: &Options, me: NodeId) -> RaftOptions {
+    RaftOptions { me, timing: options.timing, append_bytes_max: APPEND_BYTES_MAX, vote_resend: VOTE_RESEND }
+}
+
+// ---- lease grants ---------------------------------------------------------------------------------------------------
+// Granting leases, and noting those of nodes that have given partitions back.
+
+impl Member {
+    /// The lease for `to`, if it is registered, up and not about to be replaced, and this leader may grant one.
+    fn grant(&mut self, now: Instant, to: NodeId) -> Option<LeaseGrant> {
+        let entry = self.state.node(to.slot);
+        let is_up = entry.node == Some(to) && entry.up && !self.supervisor.is_being_replaced(to, &self.state);
+        // A starving node that can't be replaced serves slowly, which is better than not at all.
+        let is_to_go = self.measurements.lags(now, to, &self.raft.timing())
+            || self.measurements.starves(to) && self.state.spares(to.slot, self.state.up());
+        let is_withheld = self.withholds_leases() || is_to_go;
+        if !self.raft.is_ready_leader() || !is_up || is_withheld {
+            return None;
+        }
+        self.granter.grant(to, self.raft.quorum_contact()?, &self.raft.lease_timing(), entry.up_since)
+    }
+
+    /// Notes how long the leases of former primaries may last. The entry at `index` has just given their partitions
+    /// away. Leases granted from now on count only after their holder has applied it.
+    fn note_given_back(&mut self, index: LogIndex, changes: &[InSyncChange]) {
+        for change in changes.iter().filter(|change| change.give_to.is_some()) {
+            let record = self.state.table().get(change.partition.index());
+            if record.is_some_and(|record| record.epoch.0 == index.0) {
+                let from = change.proposer;
+                let own = if from == self.me { self.leases.ends_at() } else { Instant::ZERO };
+                let reads_until = self.granter.ends_at(from.slot).max(own);
+                self.supervisor.handle_given_back(from.slot, Epoch(index.0), reads_until);
+            }
+        }
+    }
+}
+
+// ---- adaptive timeouts ----------------------------------------------------------------------------------------------
+// Adapting the times: a node waits longer by itself, and the leader has longer times committed or steps down.
+
+impl Member {
+    /// Measures, adapts this node's own waiting times, and on the leader those of all nodes.
+    fn adapt_timeouts(&mut self, now: Instant, options: &Options, out: &mut Vec<ControlOutput>) {
+        if !self.measurements.handle_input(now) {
+            return;
+        }
+        let patience = self.measurements.weigh(now, &options.timing, &self.raft.membership().voters);
+        if options.timing_adapts {
+            self.raft.be_patient(patience);
+        }
+        self.maybe_change_timing(now, options, out);
+        self.maybe_resign(now, out);
+    }
+
+    /// Proposes other times. Only one change is under way at a time.
+    fn maybe_change_timing(&mut self, now: Instant, options: &Options, out: &mut Vec<ControlOutput>) {
+        let (agreed, is_committed) = self.raft.agreed_timing();
+        if !self.raft.is_ready_leader() {
+            return self.measurements.restart_wait();
+        }
+        if !is_committed {
+            return;
+        }
+        let (timing, because_of) = match options.timing_adapts {
+            true => match self.measurements.common_need(now, &options.timing, &agreed) {
+                Some(need) => (need.timing, (need.cause != Cause::None).then_some((need.of, need.cause))),
+                None => return,
+            },
+            // A leader with other settings has left these times.
+            false => (options.timing, None),
+        };
+        if timing != agreed && self.raft.propose_timing(now, timing).is_ok() {
+            let (before, now) = (agreed.election, timing.election);
+            out.push(ControlOutput::Event(ControlEvent::TimingChanges { because_of, before, now }));
+        }
+    }
+
+    /// Steps down if this leader's workers hang, or if it gets too little CPU time, and a healthy node can take over.
+    /// Such a leader answers clients late or not at all.
+    fn maybe_resign(&mut self, now: Instant, out: &mut Vec<ControlOutput>) {
+        let timing = self.raft.timing();
+        let starves = self.measurements.starves(self.me);
+        if !self.is_leader() || !starves && !self.measurements.hangs(now, self.me, &timing) {
+            return;
+        }
+        let could_lead = |node: &NodeId| {
+            let acked_at = self.raft.peer_acked_at(*node);
+            acked_at.is_some_and(|at| now.since(at) <= timing.down) && !self.measurements.falters(now, *node, &timing)
+        };
+        if self.raft.membership().voters.iter().any(could_lead) {
+            self.raft.resign(now);
+            out.push(ControlOutput::Event(match self.measurements.late_percent(now, self.me).filter(|_| starves) {
+                Some(late_percent) => ControlEvent::LeaderStarves { late_percent },
+                None => ControlEvent::LeaderHangs { stalled_for: self.measurements.stalled(now) },
+            }));
+        }
+    }
+}
+
+// ---- non-members ----------------------------------------------------------------------------------------------------
+// Senders that act like members and aren't any more, and processes that announce themselves.
+//
+// ```text
+// n1, removed while it was cut off; all nodes that it knew are gone   n2, added later
+//   │ no leader for 3 s: announcement to every slot ────────────────▶   │
+//   │ ◀──────────── announcement to this incarnation: the same cluster  │
+//   │ gossip ───────────────────────────────────────────────────────▶   │ leads, and knows that n1 was removed
+//   │ ◀─────────────────────────────────────────────────────── Removed  │
+// ```
+
+/// How long a member hears no leader before it announces itself to all configured addresses. Elections take a fraction
+/// of this.
+const CALLS_AFTER: Duration = Duration::from_secs(3);
+/// How often it repeats this.
+const CALL_EVERY: Duration = Duration::from_secs(1);
+
+impl Member {
+    /// Handles an announcement.
+    ///
+    /// - A process without a cluster gets this node's announcement, and the leader lets it in.
+    /// - A member that announces itself to a whole slot (`to_slot`) hears no leader. It gets this node's announcement.
+    /// - A member that answers this node gets gossip, if this node needs a leader or the generations differ. So the
+    ///   leader will hear of this node.
+    pub(super) fn handle_announcement(
+        &mut self,
+        now: Instant,
+        (from, to_slot): (NodeId, bool),
+        announcement: Announcement,
+        load: &LoadWatch,
+        out: &mut PulseOutbox,
+    ) {
+        match announcement {
+            Announcement::Member { cluster, generation } if !to_slot => {
+                // If the generations differ, the node with the lower one gives way.
+                let is_searching = self.raft.leader().is_none() || generation != self.generation;
+                if cluster == self.cluster && is_searching {
+                    let entries = self.gossip.entries_to_tell(now, self.entry(now, load));
+                    out.push(self.cluster, from, PulseMessage::Gossip(entries));
+                }
+            }
+            Announcement::Member { .. } => {
+                out.push(ClusterId::NONE, from, PulseMessage::Announce(self.announcement()));
+            }
+            Announcement::Blank { .. } | Announcement::Accepted { .. } => {
+                out.push(ClusterId::NONE, from, PulseMessage::Announce(self.announcement()));
+                self.supervisor.handle_announced(now, from);
+                self.restarts.note_announced(now, from);
+            }
+        }
+    }
+
+    /// Whether this founder holds nothing and can never have a leader: it never heard that the cluster was founded, and
+    /// at least half of the founders have restarted.
+    fn is_left_with_nothing(&self) -> bool {
+        let founders = &self.raft.membership().voters;
+        let left = founders.iter().filter(|founder| !self.supervisor.has_successor(**founder)).count();
+        self.state.settings().is_none() && 2 * left <= founders.len()
+    }
+
+    /// Announces this node to all configured addresses if it hears no leader for long, because all nodes that it knew
+    /// may be gone. After a forced recovery it does so while any node is missing. Such a node may be alive and have
+    /// recovered by force, too.
+    fn maybe_call(&mut self, now: Instant, slots: usize, out: &mut PulseOutbox) {
+        let may_be_two = self.state.recovery().is_some() && self.state.up().len() < slots;
+        if self.raft.leader().is_some() && !may_be_two {
+            self.call_at = now + CALLS_AFTER;
+        } else if now >= self.call_at {
+            self.call_at = now + CALL_EVERY;
+            for slot in (0..slots).map(|slot| Slot(slot as u8)).filter(|slot| *slot != self.me.slot) {
+                let any_process = NodeId::new(slot, Incarnation::default());
+                out.push(ClusterId::NONE, any_process, PulseMessage::Announce(self.announcement()));
+            }
+        }
+    }
+
+    /// Whether `message` comes from a node that isn't a member but acts like one: it campaigns or gossips.
+    pub(super) fn is_from_non_member(&self, from: NodeId, message: &PulseMessage) -> bool {
+        (campaigns(message) || matches!(message, PulseMessage::Gossip(_))) && !self.raft.membership().contains(from)
+    }
+
+    /// Answers a node that isn't a member. `message` is `None` if the sender's generation is over.
+    ///
+    /// - The leader lets it in as a learner if it is still registered, and otherwise tells it that it was removed.
+    /// - Other nodes answer a candidate with gossip, which names the leader.
+    pub(super) fn handle_non_member(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        message: Option<&PulseMessage>,
+        load: &LoadWatch,
+        out: &mut PulseOutbox,
+    ) {
+        if self.raft.membership().contains(from) {
+            return;
+        }
+        let is_led = self.raft.leader().is_some_and(|leader| leader != self.me);
+        if self.raft.is_ready_leader() && self.raft.quorum_contact().is_some() {
+            if self.state.node(from.slot).node == Some(from) {
+                self.supervisor.handle_joiner(now, from);
+            } else {
+                out.push(self.cluster, from, PulseMessage::Removed);
+            }
+        } else if is_led && message.is_some_and(campaigns) {
+            let entries = self.gossip.entries_to_tell(now, self.entry(now, load));
+            out.push(self.cluster, from, PulseMessage::Gossip(entries));
+        }
+    }
+}
+
+fn campaigns(message: &PulseMessage) -> bool {
+    matches!(message, PulseMessage::Raft(PreVote { .. } | Vote { .. }))
+}

@@ -1,0 +1,374 @@
+//! Recovery without a majority, by order of an operator.
+//!
+//! ```text
+//! request ──▶ find survivors by their campaigns; refuse if a majority is alive ──▶ the longest log: this node, or ask that one
+//!                                  ◀── it refuses if it hears a node that the plan takes for dead
+//!                                  ◀── it asks: does the operator still wait? (from level 2 on)
+//!                                  ──▶ yes, and still no majority is alive
+//! begin:   apply the whole log ──▶ Recover, 2³² entries later ──▶ a log that begins with it, one voter, the next generation
+//!          ──▶ the other survivors are called as learners, and keep their data
+//! ```
+//!
+//! Survivors can't tell whether the others died, or went on without them and died later. So the report calls a partition
+//! clean only if the lost voters were no majority. Otherwise it says since when the survivors know nothing.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use jumpgate_types::api::{Error, Recovered};
+use jumpgate_types::base::rule::{Rule, forbids, requires};
+use jumpgate_types::base::{Blob, Epoch, Instant, Level, LogIndex, NodeId, Options, PartitionId, Term};
+use jumpgate_types::codec;
+
+use super::operators::{Awaited, Begun, PendingRequest, report};
+use super::{Heard, Member, raft_options};
+use crate::control::{ControlState, LeaseGranter, LeaseHolder, Recovery};
+use crate::node::message::ControlMessage;
+use crate::node::supervisor::Supervisor;
+use crate::node::{ControlEvent, ControlOutput};
+use crate::raft::{LogPosition, Membership, Payload, Raft, Snapshot};
+
+/// A voter heard within this time is a survivor. With slow timing, two campaigns' time counts if that is longer.
+const SURVIVOR_HEARD_FOR: Duration = Duration::from_secs(1);
+
+/// How long a node listens before it acts on an operator's request. The network may just have healed, and then the other
+/// nodes are heard within a few heartbeats.
+const LISTENS_FOR: Duration = Duration::from_millis(300);
+
+/// The operator's node must confirm a recovery within this time. A later answer has waited in a socket.
+const CONFIRMED_WITHIN: Duration = Duration::from_secs(2);
+
+/// A recovery that was asked for and hasn't begun, and the times that its report names.
+#[derive(Debug)]
+pub(super) struct Recovering {
+    /// When this node last heard a leader, or as the leader a majority.
+    leader_heard_at: Option<Instant>,
+    /// When it last had a lease. Its log was current then, which heartbeats alone don't show.
+    leased_at: Option<Instant>,
+    /// The node that was asked whether its operator still waits, with the number and time of the question.
+    confirming: Option<(NodeId, u64, Instant)>,
+    /// When this node acts on its own operator's request.
+    pub(super) acts_at: Instant,
+}
+
+impl Default for Recovering {
+    fn default() -> Self {
+        Self { leader_heard_at: None, leased_at: None, confirming: None, acts_at: Instant::FAR }
+    }
+}
+
+impl Member {
+    /// Notes how recent this node's knowledge is. Call it for every input.
+    pub(super) fn note_contact(&mut self, now: Instant) {
+        // Only datagrams count: a connection may deliver minutes late. So may any socket after a pause.
+        let leader = self.raft.leader().and_then(|leader| *self.heard.get(leader.slot.index())?);
+        let is_news = |at: &Instant| *at >= now && !self.measurements.has_just_woken(now);
+        let heard_at = self.raft.quorum_contact().or(leader.map(|heard| heard.at).filter(is_news));
+        let leased_at = (now < self.lease_until()).then_some(now);
+        let recovering = &mut self.recovering;
+        recovering.leased_at = recovering.leased_at.max(leased_at);
+        recovering.leader_heard_at = recovering.leader_heard_at.max(heard_at).max(leased_at);
+    }
+
+    /// The members that are alive, this node included, each with its last log entry.
+    pub(super) fn survivors(&self, now: Instant) -> Vec<(NodeId, LogPosition)> {
+        // On slow links, campaigns are seconds apart. A forgotten survivor would lose data that no other node has.
+        let heard_for = SURVIVOR_HEARD_FOR.max(self.raft.timing().campaigns_within() * 2);
+        let heard = self.heard.iter().flatten().filter(|heard| now.since(heard.at) < heard_for);
+        let others = heard.filter(|heard| heard.node != self.me && self.can_survive(heard.node));
+        let own = LogPosition { index: self.raft.last_index(), term: self.raft.last_term() };
+        let others = others.filter_map(|&Heard { node, last, .. }| Some((node, last?.0)));
+        others.chain([(self.me, own)]).collect()
+    }
+
+    /// Whether `node`, if alive, continues after a recovery: it is a voter, or it lost its vote while cut off and may
+    /// have data. The second case needs level 2, because older nodes refuse such a plan.
+    fn can_survive(&self, node: NodeId) -> bool {
+        let is_registered = || self.state.level() >= Level::SECOND && self.state.node(node.slot).node == Some(node);
+        self.raft.membership().all_voters().contains(&node) || is_registered()
+    }
+
+    /// The voter with the longest log, by Raft's order. If two are equal, the lower slot wins.
+    pub(super) fn longest(&self, survivors: &[(NodeId, LogPosition)]) -> Option<(NodeId, LogPosition)> {
+        let voters = self.raft.membership().all_voters();
+        let can_begin = survivors.iter().copied().filter(|(node, _)| voters.contains(node));
+        can_begin.max_by_key(|&(node, last)| (last, std::cmp::Reverse(node.slot)))
+    }
+
+    pub(super) fn begin_recovery(&mut self, now: Instant, options: &Options, dry_run: bool) -> Begun {
+        let survivors = self.survivors(now);
+        let alive: Vec<NodeId> = survivors.iter().map(|(node, _)| *node).collect();
+        self.check_recoverable(&alive)?;
+        let names = |nodes: &mut dyn Iterator<Item = NodeId>| {
+            nodes.map(|node| options.name(node.slot).to_owned()).collect::<Vec<_>>().join(", ")
+        };
+        let dead = names(&mut self.raft.membership().all_voters().into_iter().filter(|node| !alive.contains(node)));
+        let (best, last) = self.longest(&survivors).unwrap_or((self.me, LogPosition::default()));
+        let (me, best_name) = (options.name(self.me.slot), options.name(best.slot));
+        let mut steps = vec![
+            format!("survivors: {}; gone for good: {dead}", names(&mut alive.iter().copied())),
+            format!(
+                "{best_name} has the longest log, through entry {}: it begins generation {}",
+                last.index,
+                self.generation.after_loss(best)
+            ),
+            match self.recovering.leader_heard_at {
+                Some(at) => format!("{me} last heard a leader {}", ago(now, at, options)),
+                None => format!("{me} has never heard a leader"),
+            },
+        ];
+        let mut after = self.state_after_recovery(alive.clone());
+        if !self.have_every_entry(&alive) {
+            let in_sync = after.recovery().map_or(0, |recovery| recovery.clean);
+            steps.push(format!(
+                "{dead} were a majority, and may have acknowledged writes without the survivors: no survivor can know, so no \
+                 partition counts as CLEAN"
+            ));
+            steps.extend(self.recovering.leased_at.filter(|_| in_sync > 0).map(|at| {
+                format!(
+                    "{in_sync} of the LOSSY partitions had a survivor in sync, and have every write acknowledged until about {}; \
+                     if the others acknowledged none since, nothing is missing from them",
+                    ago(now, at, options)
+                )
+            }));
+            after.doubt_recovery();
+        } else if last > LogPosition::new(self.raft.last_index(), self.raft.last_term()) {
+            steps.push(format!(
+                "the log of {me} is shorter, so its plan counts no partition as CLEAN; {best_name} counts again"
+            ));
+            after.doubt_recovery();
+        } else {
+            steps.push(format!(
+                "no majority was possible without the survivors, so {dead} decided nothing that they don't know"
+            ));
+        }
+        steps.extend([
+            "every partition continues with the survivors' data; data that only the other nodes held is lost"
+                .to_owned(),
+            "if the other nodes return, they start over empty".to_owned(),
+        ]);
+        let mut report = report(steps);
+        if dry_run {
+            report.recovered = after.recovery().map(recovered);
+            return Ok((report, None));
+        }
+        self.listen_before_recovery(now);
+        Ok((report, Some(Awaited::Recovery(self.generation))))
+    }
+
+    /// Whether the longest log of `survivors` has every committed entry, because every majority includes one of them.
+    pub(super) fn have_every_entry(&self, survivors: &[NodeId]) -> bool {
+        requires(Rule::CompleteNeedsEveryQuorum, !self.raft.may_commit_without(survivors))
+    }
+
+    /// The state with which this node would begin a generation.
+    pub(super) fn state_after_recovery(&self, survivors: Vec<NodeId>) -> ControlState {
+        let mut state = self.state.clone();
+        while let Some(entry) = self.raft.entry(state.applied().next()) {
+            match &entry.payload {
+                Payload::Command(bytes) => {
+                    state
+                        .apply(entry.index, &codec::decode(bytes).expect("a log entry was validated or proposed here"));
+                }
+                _ => state.skip_to(entry.index),
+            }
+        }
+        state.recover(state.applied().next(), survivors);
+        state
+    }
+
+    fn listen_before_recovery(&mut self, now: Instant) {
+        self.recovering.acts_at = now + LISTENS_FOR.max(self.raft.timing().campaigns_within());
+    }
+
+    /// Begins the recovery that an operator waits for, unless a majority was heard meanwhile.
+    pub(super) fn maybe_recover(&mut self, now: Instant, options: &Options, out: &mut Vec<ControlOutput>) {
+        if now < self.recovering.acts_at {
+            return;
+        }
+        self.recovering.acts_at = Instant::FAR;
+        if !self.requests.iter().any(PendingRequest::awaits_recovery) {
+            return;
+        }
+        if forbids(Rule::WokenNodesWait, self.measurements.has_just_woken(now)) {
+            return self.listen_before_recovery(now);
+        }
+        let survivors = self.survivors(now);
+        let alive: Vec<NodeId> = survivors.iter().map(|(node, _)| *node).collect();
+        if let Err(error) = self.check_recoverable(&alive) {
+            return self.handle_not_recovered(error.to_string(), out);
+        }
+        match self.longest(&survivors) {
+            Some((best, _)) if best != self.me => {
+                let message = if self.state.level() >= Level::SECOND {
+                    ControlMessage::AskRecovery { survivors: alive, confirms: None }
+                } else {
+                    ControlMessage::Recover { survivors: alive }
+                };
+                out.push(ControlOutput::Stream { to: best, message });
+            }
+            _ => self.recover(now, options, alive, out),
+        }
+    }
+
+    /// Another survivor asks this node to recover the cluster, because its log is the longest. All survivors in the
+    /// request take part, even if this node doesn't hear them. Otherwise they would start over and lose their data.
+    pub(super) fn handle_recover(
+        &mut self,
+        now: Instant,
+        options: &Options,
+        from: NodeId,
+        survivors: &[NodeId],
+        is_confirmed: bool,
+        out: &mut Vec<ControlOutput>,
+    ) {
+        match self.check_told(now, options, survivors) {
+            Ok(()) if !is_confirmed => {
+                let number = self.rng.bits();
+                self.recovering.confirming = Some((from, number, now));
+                out.push(ControlOutput::Stream { to: from, message: ControlMessage::ConfirmRecovery { number } });
+            }
+            Ok(()) => {
+                let survivors: BTreeSet<NodeId> = survivors.iter().copied().collect();
+                self.recover(now, options, survivors.into_iter().collect(), out);
+            }
+            Err(why) => {
+                let why = format!("{} refuses: {why}", options.name(self.me.slot));
+                out.push(ControlOutput::Stream { to: from, message: ControlMessage::NotRecovered { why } });
+            }
+        }
+    }
+
+    /// Whether `from` repeats the number that this node has just asked it to confirm.
+    pub(super) fn has_confirmed(&mut self, now: Instant, from: NodeId, confirms: Option<u64>) -> bool {
+        let asked = self.recovering.confirming.take().filter(|(_, _, at)| now.since(*at) < CONFIRMED_WITHIN);
+        asked.is_some_and(|(node, number, _)| (node, Some(number)) == (from, confirms))
+    }
+
+    /// The survivor with the longest log asks for a confirmation. This node gives it if its operator still waits and
+    /// still no majority is alive.
+    pub(super) fn confirm_recovery(&mut self, now: Instant, from: NodeId, number: u64, out: &mut Vec<ControlOutput>) {
+        let survivors: Vec<NodeId> = self.survivors(now).into_iter().map(|(node, _)| node).collect();
+        if !self.requests.iter().any(PendingRequest::awaits_recovery) {
+            return;
+        }
+        match self.check_recoverable(&survivors) {
+            Ok(()) => {
+                let message = ControlMessage::AskRecovery { survivors, confirms: Some(number) };
+                out.push(ControlOutput::Stream { to: from, message });
+            }
+            Err(error) => self.handle_not_recovered(error.to_string(), out),
+        }
+    }
+
+    /// Checks that this node agrees to continue with exactly these `survivors`.
+    fn check_told(&self, now: Instant, options: &Options, survivors: &[NodeId]) -> Result<(), Error> {
+        if forbids(Rule::WokenNodesWait, self.measurements.has_just_woken(now)) {
+            let why = "it was just paused and doesn't know yet which nodes are alive: try again in a second";
+            return Err(Error::Conflict(why.to_owned()));
+        }
+        if !survivors.contains(&self.me) || !survivors.iter().all(|survivor| self.can_survive(*survivor)) {
+            return Err(Error::Conflict("its list of members differs from the plan's".to_owned()));
+        }
+        self.check_recoverable(survivors)?;
+        let heard = self.survivors(now);
+        if let Some((node, _)) = heard.iter().find(|(node, _)| !survivors.contains(node)) {
+            let name = options.name(node.slot);
+            return Err(Error::Conflict(format!(
+                "it hears {name}, which is dead according to the plan: ask it for the plan"
+            )));
+        }
+        match self.longest(&heard) {
+            Some((best, _)) if best != self.me => {
+                Err(Error::Conflict(format!("{} has a longer log: ask it", options.name(best.slot))))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The survivor with the longest log has refused.
+    pub(super) fn handle_not_recovered(&mut self, why: String, out: &mut Vec<ControlOutput>) {
+        let (refused, others) =
+            std::mem::take(&mut self.requests).into_iter().partition(PendingRequest::awaits_recovery);
+        self.requests = others;
+        out.extend(refused.into_iter().map(|request| request.answer(Err(Error::Conflict(why.clone())))));
+    }
+
+    pub(super) fn check_recoverable(&self, survivors: &[NodeId]) -> Result<(), Error> {
+        let membership = self.raft.membership();
+        let refused = |why: &str| Err(Error::Conflict(why.to_owned()));
+        if self.raft.leader().is_some() {
+            return refused("a leader is known: a majority is alive and nothing needs to be forced");
+        }
+        if membership.is_quorum(|node| survivors.contains(&node)) {
+            return refused("a majority is alive: it elects a leader by itself");
+        }
+        if !membership.is_voter(self.me) || self.state.settings().is_none() {
+            return refused("this process has no vote, or no cluster state: ask another survivor");
+        }
+        Ok(())
+    }
+
+    /// The partitions, as the last recovery found them.
+    pub(super) fn recovered(&self) -> Option<Recovered> {
+        self.state.recovery().map(recovered)
+    }
+
+    /// Does what an operator has asked for, and reports it.
+    fn recover(&mut self, now: Instant, options: &Options, survivors: Vec<NodeId>, out: &mut Vec<ControlOutput>) {
+        self.begin_generation(now, options, &survivors, out);
+        let (generation, survivors) = (self.generation, survivors.len());
+        out.push(ControlOutput::Event(ControlEvent::Recovered { generation, survivors }));
+    }
+
+    /// Continues without the lost majority, in a new generation. This node is its only voter. The other survivors join
+    /// as learners and keep their data. Entries that may not have been committed count, too: no node is left that could
+    /// say otherwise.
+    pub(super) fn begin_generation(
+        &mut self,
+        now: Instant,
+        options: &Options,
+        survivors: &[NodeId],
+        out: &mut Vec<ControlOutput>,
+    ) {
+        let mut index = self.state.applied().next();
+        while let Some(entry) = self.raft.entry(index).cloned() {
+            self.on_committed(&entry, out);
+            index = index.next();
+        }
+        let last = self.raft.last_index();
+        // Epochs are log indices, so all epochs of the old generation are lower.
+        let begins_at = LogIndex(last.0 + Epoch::RECOVERY_GAP);
+        self.state.recover(begins_at, survivors.to_vec());
+        if !self.have_every_entry(survivors) {
+            self.state.doubt_recovery();
+        }
+        let mut bytes = Vec::new();
+        codec::encode_into(&self.state, &mut bytes).expect("the control state encodes");
+        let snapshot = Snapshot {
+            index: begins_at,
+            term: self.raft.term().next(),
+            membership: Membership::default(),
+            timing: self.raft.timing(),
+            state: Blob::from(bytes),
+        };
+        self.generation = self.generation.after_loss(self.me);
+        self.raft = Raft::survivor(raft_options(options, self.me), snapshot, now, self.rng.fork());
+        (self.leases, self.granter) = (LeaseHolder::default(), LeaseGranter::default());
+        self.supervisor = Supervisor::calling(now, survivors, self.me);
+        (self.handover, self.leader_before, self.announced) = (None, None, Term::ZERO);
+        self.changed = true;
+    }
+}
+
+/// A past moment for operators, with the time of day that they find in the logs.
+fn ago(now: Instant, at: Instant, options: &Options) -> String {
+    let seconds = (options.unix_micros_at_zero + at.0 / 1000) / 1_000_000;
+    let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
+    format!("{} s ago, at {hour:02}:{minute:02}:{second:02} UTC", now.since(at).as_millis().div_ceil(1000))
+}
+
+fn recovered(recovery: &Recovery) -> Recovered {
+    let numbers = |partitions: &[PartitionId]| partitions.iter().map(|partition| partition.0).collect();
+    Recovered { clean: recovery.clean, lossy: numbers(&recovery.lossy), lost: numbers(&recovery.lost) }
+}

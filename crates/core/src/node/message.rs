@@ -1,0 +1,446 @@
+//! All messages between nodes: the payloads of datagrams and frames.
+
+use bincode::{Decode, Encode};
+use jumpgate_types::api;
+use jumpgate_types::api::{Error, FeedEvent, Item, Request, Response};
+use jumpgate_types::base::{
+    Blob, ClusterId, Epoch, InSyncChange, Level, NodeId, PartitionId, Priority, RequestId, Seq, SlotSet, Speech,
+    Version,
+};
+
+use super::Report;
+use super::feed::{FeedBody, FeedMessage, Since, SincePart};
+use crate::control::{Announcement, GossipEntry, LeaseGrant, LeaseRequest};
+use crate::store::Digest;
+use crate::{keep, raft, replica};
+
+/// A message of the pulse plane. A datagram has several of them, all of one level. A program that doesn't know one of
+/// them refuses the whole datagram.
+#[derive(Clone, Debug, PartialEq, Encode, Decode)]
+pub enum PulseMessage {
+    /// From a process without a cluster, or an answer to one.
+    Announce(Announcement),
+    /// Heartbeats, votes and their answers.
+    Raft(raft::PulseMessage),
+    /// Comes with each heartbeat ack.
+    LeaseRequest(LeaseRequest),
+    /// Comes with each heartbeat.
+    LeaseGrant(LeaseGrant),
+    /// What the sender knows about all nodes.
+    Gossip(Vec<GossipEntry>),
+    /// The leader tells a candidate that it was removed. It may start over with a new incarnation.
+    Removed,
+    /// Comes with every other message between members, for their measurements.
+    Report(Report),
+    /// The sender's program.
+    Speaks(Speech),
+    /// The sender's kept files. It comes with [`Self::Speaks`].
+    Folder(FolderNote),
+}
+
+/// What a node tells all others about its kept files.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct FolderNote {
+    /// The cluster and the ended process whose file the sender has loaded.
+    pub loaded: Option<(ClusterId, NodeId)>,
+    /// Its files that are set aside.
+    pub set_aside: SetAside,
+}
+
+/// The files that a node has set aside.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct SetAside {
+    /// Their number.
+    pub files: u32,
+    /// Their size.
+    pub bytes: u64,
+    /// Whether they leave no room for the next stop.
+    pub leave_no_room: bool,
+}
+
+impl PulseMessage {
+    /// The first level that has this message.
+    #[must_use]
+    pub const fn level(&self) -> Level {
+        match self {
+            Self::Announce(_)
+            | Self::Raft(_)
+            | Self::LeaseRequest(_)
+            | Self::LeaseGrant(_)
+            | Self::Gossip(_)
+            | Self::Removed
+            | Self::Report(_) => Level::FIRST,
+            Self::Speaks(_) => Level::SECOND,
+            Self::Folder(_) => Level::THIRD,
+        }
+    }
+}
+
+/// A message of the stream plane. A frame has many of them. `message_bytes` has its encoding.
+#[derive(Clone, Debug, PartialEq, Decode)]
+pub enum PeerMessage {
+    /// For the control core. Boxed, like other large and less frequent messages, so that the others are cheap to move.
+    Control(Box<ControlMessage>),
+    /// For the shard that owns the partition.
+    Shard(PartitionId, ShardMessage),
+    /// For every shard of the node. Each answers for its own partitions.
+    EveryShard(NodeMessage),
+    /// For the shard that has used this request id.
+    Answer(RequestId, AnswerMessage),
+}
+
+impl PeerMessage {
+    /// The message's priority. Only messages of one priority keep their order. Control messages overtake others, and parts
+    /// of tables and listings come last.
+    #[must_use]
+    pub const fn priority(&self) -> Priority {
+        match self {
+            Self::Control(_) => Priority::Control,
+            Self::Shard(
+                _,
+                ShardMessage::Replica(replica::Message::ScanChunk { .. } | replica::Message::Newer { .. }),
+            )
+            | Self::Answer(_, AnswerMessage::Scanned(_)) => Priority::Bulk,
+            Self::Shard(..) | Self::EveryShard(_) | Self::Answer(..) => Priority::Live,
+        }
+    }
+}
+
+impl PeerMessage {
+    /// The first level that has this message. A node that doesn't know it closes the connection.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        match self {
+            Self::Control(message) => message.level(),
+            Self::Shard(_, ShardMessage::Replica(message)) => message.level(),
+            Self::Shard(_, ShardMessage::Forward(forward)) => forward.request.operation.level(),
+            Self::Shard(_, ShardMessage::Asked { forward, .. }) => forward.request.operation.level().max(Level::SECOND),
+            Self::Shard(_, ShardMessage::Evict(_)) => Level::THIRD,
+            Self::EveryShard(message) => message.level(),
+            Self::Answer(_, message) => message.level(),
+        }
+    }
+}
+
+impl ControlMessage {
+    const fn level(&self) -> Level {
+        match self {
+            // The commands in the log have their own levels: see `control::Command`.
+            Self::Raft(_) | Self::Proposals(_) | Self::Recover { .. } | Self::NotRecovered { .. } | Self::Stopping => {
+                Level::FIRST
+            }
+            Self::AskRecovery { .. } | Self::ConfirmRecovery { .. } | Self::Kept(_) => Level::SECOND,
+            Self::KeptReport(_) | Self::FoundingWaits { .. } => Level::THIRD,
+        }
+    }
+}
+
+impl NodeMessage {
+    const fn level(&self) -> Level {
+        match self {
+            Self::Scan(_)
+            | Self::FeedWanted { .. }
+            | Self::FeedFetch { .. }
+            | Self::FeedSince(_)
+            | Self::Digests(_) => Level::FIRST,
+            Self::AskOldest { .. } => Level::THIRD,
+        }
+    }
+}
+
+impl AnswerMessage {
+    fn level(&self) -> Level {
+        let newest = |events: &mut dyn Iterator<Item = &FeedEvent>| events.map(|event| event.kind.level()).max();
+        match self {
+            Self::Feed(FeedMessage { body: FeedBody::Events(told), .. }) => {
+                newest(&mut told.events.iter().map(|(_, event)| event)).unwrap_or(Level::FIRST)
+            }
+            Self::Since(part) => newest(&mut part.events.iter()).unwrap_or(Level::FIRST),
+            Self::Forwarded(
+                Ok(Response::Changed { .. } | Response::Batch { .. }) | Err(Error::BatchRefused { .. }),
+            ) => Level::SECOND,
+            Self::Forwarded(_) | Self::Scanned(_) | Self::Feed(_) => Level::FIRST,
+            Self::EvictionOffer(_) => Level::THIRD,
+        }
+    }
+}
+
+/// Messages between control cores.
+#[derive(Clone, Debug, PartialEq, Encode, Decode)]
+pub enum ControlMessage {
+    /// Log entries, snapshots and their answers.
+    Raft(raft::StreamMessage),
+    /// Proposals of primaries, for the leader.
+    Proposals(Vec<InSyncChange>),
+    /// An operator has asked the sender to continue without the lost majority. The receiver has the longest log that
+    /// the sender knows.
+    Recover {
+        /// All nodes that continue, sender and receiver included, as the operator was told.
+        survivors: Vec<NodeId>,
+    },
+    /// Refuses a recovery.
+    NotRecovered {
+        /// The reason, for the operator.
+        why: String,
+    },
+    /// The sender was told to stop. The leader commits this.
+    Stopping,
+    /// Like [`Self::Recover`], but the receiver first asks for a confirmation. The message may have waited while nodes
+    /// that seemed lost came back.
+    AskRecovery {
+        /// All nodes that continue, sender and receiver included, as the sender sees it now.
+        survivors: Vec<NodeId>,
+        /// The number in the receiver's [`Self::ConfirmRecovery`]; `None` at first.
+        confirms: Option<u64>,
+    },
+    /// The receiver's [`Self::AskRecovery`] can be done. Does its operator still want it?
+    ConfirmRecovery {
+        /// A random number. An answer with this number was made after the question.
+        number: u64,
+    },
+    /// A founder tells the first leader what it has kept while no node ran.
+    Kept(keep::Word),
+    /// Like [`Self::Kept`], for a leader that knows level 3.
+    KeptReport(keep::Report),
+    /// The first leader tells a founder why the cluster isn't founded.
+    FoundingWaits {
+        /// The nodes that it waits for.
+        slots: SlotSet,
+        /// The reason, for operators.
+        why: String,
+    },
+}
+
+/// Messages between shards about one partition.
+#[derive(Clone, Debug, PartialEq, Encode, Decode)]
+pub enum ShardMessage {
+    /// Replication.
+    Replica(replica::Message),
+    /// A client's operation, forwarded to another node.
+    Forward(Box<Forward>),
+    /// The same, with the time at which it was forwarded.
+    Asked {
+        /// The receiver's clock at that time in nanoseconds, or a little less.
+        at: u64,
+        /// The operation.
+        forward: Box<Forward>,
+    },
+    /// The receiving shard has offered the least recently used values, and is to evict some, of any of its partitions.
+    Evict(EvictionOrder),
+}
+
+/// A client's operation on its way to the partition's primary.
+#[derive(Clone, Debug, PartialEq, Encode, Decode)]
+pub struct Forward {
+    /// The sender's number for it.
+    pub id: RequestId,
+    /// The number of hops, this one included.
+    pub hops: u8,
+    /// The epoch that the sender knows. A receiver with an older record waits for the newer one instead of sending the
+    /// request back.
+    pub epoch: Epoch,
+    /// The operation, with the time left until its deadline.
+    pub request: Request,
+}
+
+/// Messages for every shard of a node.
+#[derive(Clone, Debug, PartialEq, Encode, Decode)]
+pub enum NodeMessage {
+    /// Asks for a part of a listing: the keys in the wanted partitions that the receiver leads.
+    Scan(Scan),
+    /// The sender has viewers and wants every change from now on. It repeats this, and the receiver forgets it after
+    /// three seconds.
+    FeedWanted {
+        /// The subscription's number, which every shard repeats in its answers.
+        id: RequestId,
+        /// The highest version that the sender has seen. The receiver's next versions are higher.
+        floor: Version,
+        /// The shards whose streams must begin again because messages are missing.
+        restart: Vec<u16>,
+    },
+    /// The sender has viewers and lacks changes of a partition that the receiver leads.
+    FeedFetch {
+        /// The partition.
+        partition: PartitionId,
+        /// The last change that the sender has, if any.
+        after: Option<Seq>,
+    },
+    /// Asks for the changes after a returning viewer's cursor, in the wanted partitions that the receiver leads.
+    FeedSince(Since),
+    /// The digests of partitions that the sender leads, for comparison by in-sync backups.
+    Digests(Vec<PartitionDigest>),
+    /// Asks how long the least recently used value is unused, of those that the receiver leads.
+    AskOldest {
+        /// The sender's number for the question.
+        id: RequestId,
+        /// Only values with a copy on one of these nodes count.
+        short: SlotSet,
+    },
+}
+
+/// The digest that a backup's copy of one partition should have.
+#[derive(Clone, Debug, PartialEq, Encode, Decode)]
+pub struct PartitionDigest {
+    /// The partition.
+    pub partition: PartitionId,
+    /// The primary's epoch.
+    pub epoch: Epoch,
+    /// The last applied write. The digest counts only for a copy with exactly the same one.
+    pub seq: Seq,
+    /// The digest.
+    pub digest: Digest,
+}
+
+/// Asks for a part of a listing.
+#[derive(Clone, Debug, PartialEq, Encode, Decode)]
+pub struct Scan {
+    /// The sender's number for it.
+    pub id: RequestId,
+    /// Only keys with this prefix.
+    pub prefix: Blob,
+    /// Only keys after this one.
+    pub after: Option<api::Key>,
+    /// The largest number of keys.
+    pub limit: u32,
+    /// Whether to send the values.
+    pub values: bool,
+    /// The partitions that are still missing.
+    pub wanted: PartitionSet,
+    /// Without a quorum: asks for partitions with an in-sync copy at the receiver, whichever node led them, uncommitted
+    /// writes included.
+    pub degraded: bool,
+}
+
+/// Answers to the shard that has asked.
+#[derive(Clone, Debug, PartialEq, Encode, Decode)]
+pub enum AnswerMessage {
+    /// The answer to a forwarded operation.
+    Forwarded(Result<Response, Error>),
+    /// The answer to a scan.
+    Scanned(Scanned),
+    /// The next message of a shard's feed stream.
+    Feed(FeedMessage),
+    /// The answer to [`NodeMessage::FeedSince`].
+    Since(SincePart),
+    /// The answer to [`NodeMessage::AskOldest`] and [`ShardMessage::Evict`].
+    EvictionOffer(EvictionOffer),
+}
+
+/// Tells a shard to evict its least recently used values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct EvictionOrder {
+    /// The sender's number for it.
+    pub id: RequestId,
+    /// Only values with a copy on one of these nodes.
+    pub short: SlotSet,
+    /// How much memory to free.
+    pub bytes: u64,
+    /// Only values that are unused for this long. Other shards have such values, too.
+    pub idle_min_micros: u64,
+}
+
+/// What a shard can evict next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct EvictionOffer {
+    /// The shard's number in its node.
+    pub shard: u16,
+    /// How many shards that node has.
+    pub shards: u16,
+    /// For how long its least recently used value is unused; `None` if it can evict nothing now.
+    pub idle_micros: Option<u64>,
+    /// Whether it has values that it can evict later, or has evicted some a moment ago.
+    pub is_busy: bool,
+    /// The memory of the values that it has evicted for the order.
+    pub evicted_bytes: u32,
+}
+
+/// One shard's part of a page.
+#[derive(Clone, Debug, PartialEq, Encode, Decode)]
+pub struct Scanned {
+    /// The wanted partitions that it covers.
+    pub covered: PartitionSet,
+    /// Their first keys, in order.
+    pub items: Vec<Item>,
+    /// Whether there are more keys after the last one.
+    pub more: bool,
+}
+
+/// A set of partitions, as a bit map.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct PartitionSet {
+    words: Vec<u64>,
+}
+
+impl PartitionSet {
+    /// The partitions from 0 up to `count`, without `count`.
+    #[must_use]
+    pub fn first(count: u16) -> Self {
+        let mut set = Self::default();
+        (0..count).for_each(|partition| set.insert(PartitionId(partition)));
+        set
+    }
+
+    /// The set with this bit map.
+    #[must_use]
+    pub const fn from_words(words: Vec<u64>) -> Self {
+        Self { words }
+    }
+
+    /// The bit map; empty for the empty set.
+    #[must_use]
+    pub fn into_words(self) -> Vec<u64> {
+        if self.is_empty() { Vec::new() } else { self.words }
+    }
+
+    /// Whether the set contains `partition`.
+    #[must_use]
+    pub fn contains(&self, partition: PartitionId) -> bool {
+        self.words.get(partition.index() / 64).is_some_and(|word| word >> (partition.index() % 64) & 1 == 1)
+    }
+
+    /// Adds `partition`.
+    pub fn insert(&mut self, partition: PartitionId) {
+        let word = partition.index() / 64;
+        if self.words.len() <= word {
+            self.words.resize(word + 1, 0);
+        }
+        self.words[word] |= 1 << (partition.index() % 64);
+    }
+
+    /// Removes all partitions of `other`. Returns whether that changed anything.
+    pub fn remove_all(&mut self, other: &Self) -> bool {
+        let mut changed = false;
+        for (word, taken) in self.words.iter_mut().zip(&other.words) {
+            changed |= *word & taken != 0;
+            *word &= !taken;
+        }
+        changed
+    }
+
+    /// The number of partitions.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.words.iter().map(|word| word.count_ones() as usize).sum()
+    }
+
+    /// The partitions in order.
+    pub fn iter(&self) -> impl Iterator<Item = PartitionId> + '_ {
+        let words = self.words.iter().enumerate().filter(|(_, bits)| **bits != 0);
+        words.flat_map(|(word, &bits)| {
+            (0..64).filter(move |bit| bits >> bit & 1 == 1).map(move |bit| PartitionId((word * 64 + bit) as u16))
+        })
+    }
+
+    /// The first partition.
+    #[must_use]
+    pub fn lowest(&self) -> Option<PartitionId> {
+        let (word, bits) = self.words.iter().enumerate().find(|(_, bits)| **bits != 0)?;
+        Some(PartitionId((word * 64) as u16 + bits.trailing_zeros() as u16))
+    }
+
+    /// Whether the set is empty.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.words.iter().all(|word| *word == 0)
+    }
+}

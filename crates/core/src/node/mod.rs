@@ -1,0 +1,48 @@
+//! The state machines of one node, and how they fit together.
+//!
+//! ```text
+//!  datagrams ─────────▶ ControlCore ── View, Lease ──▶ ShardCore 0 … S−1 ◀──── requests of clients
+//!  control messages ──▶  (1 a node)  ◀── proposals ──  (partition mod S)  ◀──── messages about partitions
+//! ```
+//!
+//! The [`ControlCore`] does consensus, membership, failure detection and leases. A [`ShardCore`] answers requests:
+//! routing, replication, listings, the feed. Both are pure: they take inputs with the time and return outputs. They
+//! share only messages, so a runtime may run each in its own thread. [`Node`] runs all of them in one.
+//!
+//! | file | has |
+//! |---|---|
+//! | `control_core` | [`ControlCore`]: datagrams, the time before a cluster, the status; kept files and the end of the process ([`HostAction`]) |
+//! | `member` | a process in a cluster: Raft, leases, operators' requests, stops |
+//! | `supervisor` | the leader's duties: deaths, returns, departures, upgrades |
+//! | `health` | whether a node is healthy, and why not; times that adapt |
+//! | `shard` | [`ShardCore`]: requests, replicas, listings |
+//! | `feed` | the change feed between nodes |
+//! | `assembly` | [`Node`], [`Destination`]: the wiring |
+//! | `message`, `message_bytes` | what nodes tell each other; the encoding of frequent messages |
+//! | `view`, `load`, `event` | what the control core tells the shards ([`View`]), the shards tell it ([`Load`]), and both tell operators |
+//!
+//! Sockets, threads and clocks are in `adapters`, JSON and HTTP in `gateway`.
+
+mod assembly;
+mod control_core;
+mod event;
+mod feed;
+mod health;
+mod load;
+mod member;
+pub mod message;
+mod message_bytes;
+mod shard;
+mod supervisor;
+mod view;
+
+pub use assembly::{Destination, Node, NodeOutput};
+pub use control_core::{ControlCore, ControlOutput, Ending, HostAction};
+pub use event::{ControlEvent, KeptEvent};
+pub use health::adaptive_timeouts::{Cause, Need};
+pub use health::measurements::Report;
+pub use load::{FillingLoad, Load, Shortage};
+#[cfg(any(test, feature = "sim"))]
+pub use member::validation::ABOVE_LEVEL;
+pub use shard::{ShardCore, ShardOutput, Submitted};
+pub use view::{Clocks, View};

@@ -1,0 +1,653 @@
+//! Pages of a listing, collected from many shards.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
+use std::time::Duration;
+
+use jumpgate_types::api::{Error, Item, Key, Operation, Page, Request, Response};
+use jumpgate_types::base::rule::{Rule, requires};
+use jumpgate_types::base::{Instant, PartitionId, RequestId, SlotSet, Version, limits};
+
+use super::requests::SURVIVORS_AWAITED_FOR;
+use super::{Origin, SWEEP_EVERY, ShardCore, ShardOutput};
+use crate::node::message::{NodeMessage, PartitionSet, PeerMessage, Scan, Scanned};
+use crate::placement::KeyPlaces;
+use crate::replica::Replica;
+use crate::store::Stored;
+
+/// How long a listing waits for missing partitions before it asks again.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
+
+impl ShardCore {
+    pub(super) fn begin_gather(&mut self, now: Instant, id: RequestId, request: Request, deadline: Instant) {
+        let Operation::List { prefix, after, limit, values } = request.operation else { return };
+        // The number of partitions comes from the cluster, not from the configuration.
+        let wanted = PartitionSet::default();
+        let scan = Scan { id, prefix, after, limit, values, wanted, degraded: false };
+        self.gathers.insert(id, Gather::new(scan, deadline));
+        self.sweep_at = self.sweep_at.min(now + SWEEP_EVERY).max(now);
+        self.begin_rounds(now);
+    }
+
+    /// Begins waiting rounds in order, while there is room. This limits the bytes that all pages bring here.
+    fn begin_rounds(&mut self, now: Instant) {
+        let begun = self.gathers.values().filter(|gather| gather.is_begun);
+        let mut bytes: usize = begun.map(Gather::bytes).sum();
+        let waiting = self.gathers.iter().filter(|(_, gather)| !gather.is_begun);
+        let waiting: Vec<RequestId> = waiting.map(|(id, _)| *id).collect();
+        for id in waiting {
+            let Some(gather) = self.gathers.get_mut(&id) else { continue };
+            let more = bytes.saturating_add(gather.bytes());
+            if bytes > 0 && more > limits::PAGES_BYTES_MAX {
+                return;
+            }
+            bytes = more;
+            gather.is_begun = true;
+            self.ask_for_parts(now, id);
+        }
+    }
+
+    /// Asks for the missing partitions.
+    fn ask_for_parts(&mut self, now: Instant, id: RequestId) {
+        let is_degraded = self.view.is_degraded(now);
+        let Some(gather) = self.gathers.get_mut(&id) else { return };
+        gather.ask_again_at = now + ASK_AGAIN_AFTER;
+        if self.view.settings.is_none() {
+            return;
+        }
+        if gather.scan.wanted.is_empty() {
+            gather.scan.wanted = PartitionSet::first(self.view.settings.map_or(0, |settings| settings.partitions));
+        }
+        let lost = self.view.table.iter().position(|record| record.is_lost());
+        if let Some(lost) = lost {
+            return self.fail_gather(id, Error::PartitionLost(PartitionId(lost as u16)));
+        }
+        gather.begin_round(now, is_degraded, SURVIVORS_AWAITED_FOR);
+        // Without a quorum, a node that was declared dead may be alive and have a copy.
+        let asked = if is_degraded { SlotSet::first(self.options.slots) } else { self.view.up };
+        let alone = gather.alone();
+        if alone.is_empty() {
+            let message = NodeMessage::Scan(gather.scan.clone());
+            return self.tell(asked, message);
+        }
+        for (partition, scan) in alone {
+            if is_degraded {
+                self.tell(asked, NodeMessage::Scan(scan));
+            } else if let Some(primary) = self.view.primary(partition) {
+                self.tell_node(primary, NodeMessage::Scan(scan));
+            }
+        }
+    }
+
+    /// All partitions are covered. Sends the page, or asks for its values.
+    pub(super) fn finish_round(&mut self, now: Instant, id: RequestId) {
+        let Some(keys) = self.view.keys.clone() else { return };
+        let Some(gather) = self.gathers.remove(&id) else { return };
+        let (client, next) = (gather.client(), self.new_id());
+        match gather.finish(&keys, next) {
+            Finished::Page(page) => self.reply(Origin::Client(client), Ok(Response::Page(page))),
+            Finished::Again(gather) => drop(self.gathers.insert(next, gather)),
+        }
+        self.begin_rounds(now);
+    }
+
+    fn fail_gather(&mut self, id: RequestId, error: Error) {
+        if let Some(gather) = self.gathers.remove(&id) {
+            self.reply(Origin::Client(gather.client()), Err(error));
+        }
+    }
+
+    /// Ends overdue listings, and asks again for the missing parts of others.
+    pub(super) fn sweep_gathers(&mut self, now: Instant) {
+        let gathers: Vec<RequestId> = self.gathers.keys().copied().collect();
+        for id in gathers {
+            let Some(gather) = self.gathers.get(&id) else { continue };
+            if now >= gather.deadline {
+                let error = match gather.is_begun {
+                    true => Error::DeadlineBefore("not every partition answered in time".to_owned()),
+                    false => Error::Busy("too many listings are under way".to_owned()),
+                };
+                self.fail_gather(id, error);
+            } else if now >= gather.gives_up_at {
+                let error = self.no_survivor(gather.scan.wanted.lowest().unwrap_or_default());
+                self.fail_gather(id, error);
+            } else if gather.is_begun && now >= gather.ask_again_at {
+                self.ask_for_parts(now, id);
+            }
+        }
+        self.begin_rounds(now);
+    }
+
+    /// This shard's part of a listing.
+    pub(super) fn scan(&self, now: Instant, scan: &Scan) -> Scanned {
+        let wanted = scan.wanted.iter().filter(|&partition| self.owns(partition));
+        let mine = wanted.map(|partition| &self.replicas[self.index(partition)]).filter(|replica| {
+            let partition = replica.partition();
+            // This copy may have left the in-sync set without knowing it yet.
+            let may_answer = match scan.degraded {
+                true => replica.holds_all() && self.holds_in_sync(partition),
+                false => now < self.serves_until(partition),
+            };
+            // Values of damaged records aren't returned.
+            let is_sound = !scan.values || replica.rotten() == 0;
+            may_answer && is_sound
+        });
+        let mine: Vec<&Replica> = mine.collect();
+        let parts = (usize::from(self.options.shards) * self.view.up.len()).min(scan.wanted.count());
+        let bytes_max = part_bytes_max(parts);
+        match scan.degraded {
+            true => first_keys_degraded(now, scan, bytes_max, &mine),
+            false => first_keys(now, scan, bytes_max, &mine),
+        }
+    }
+
+    /// Sends `message` to every shard of this node and of the nodes in `slots`.
+    pub(super) fn tell(&mut self, slots: SlotSet, message: NodeMessage) {
+        let me = self.view.me;
+        let others = slots.iter().filter_map(|slot| self.view.registered(slot)).filter(|&node| node != me);
+        for to in others {
+            let message = PeerMessage::EveryShard(message.clone());
+            self.outputs.push_back(ShardOutput::to_peer(to, message));
+        }
+        self.outputs.push_back(ShardOutput::EveryShard(message));
+    }
+}
+
+// ---- a page ---------------------------------------------------------------------------------------------------------
+// A page of a listing, collected from all shards of all nodes.
+//
+// Each shard covers the partitions that it leads. Partitions that no shard covers, for example while their primary
+// changes, are asked for again. The page is complete when all are covered, so it never lacks keys silently.
+//
+// A page with values takes two rounds. The first one finds the keys and the sizes of their values, which shows what
+// fits on the page. The second one fetches those values. In a single round every shard would have to send at least one
+// value, however large, and the page would have room for only a few of them.
+
+/// The second round asks up to this many partitions one by one. With more of them the values are small, and it asks all
+/// shards.
+const ASKED_ALONE_MAX: usize = 256;
+/// The second round asks each shard for this many extra keys, in case new ones were written. If more were, the page
+/// ends earlier.
+const SPARE_KEYS: usize = 16;
+/// The expected size of a key.
+const KEY_BYTES_EXPECTED: usize = 32;
+
+/// A page that is being collected.
+#[derive(Debug)]
+pub struct Gather {
+    client: RequestId,
+    /// What this round asks for.
+    pub scan: Scan,
+    pub deadline: Instant,
+    pub ask_again_at: Instant,
+    /// Without a quorum: when to give up on partitions that no surviving copy covers.
+    pub gives_up_at: Instant,
+    /// Whether some part was asked for without a quorum.
+    pub degraded: bool,
+    /// Whether this round has begun. Before that it waits for other pages.
+    pub is_begun: bool,
+    limit: u32,
+    values: bool,
+    chosen: Option<Chosen>,
+    items: Vec<Item>,
+    /// The partitions of each shard that has answered.
+    parts: Vec<PartitionSet>,
+    /// The end of the first part that had more keys. Keys after it may be missing.
+    cut: Option<Key>,
+}
+
+/// The keys whose values are fetched in the second round.
+#[derive(Debug)]
+struct Chosen {
+    /// The keys of each partition, in order, as found in the first round.
+    keys: BTreeMap<PartitionId, Vec<(Key, Version)>>,
+    last: Key,
+    has_more: bool,
+    /// Their size with values.
+    bytes: usize,
+}
+
+impl Chosen {
+    /// The number of keys in these partitions.
+    fn count_in(&self, partitions: &PartitionSet) -> usize {
+        self.keys.iter().filter(|(partition, _)| partitions.contains(**partition)).map(|(_, keys)| keys.len()).sum()
+    }
+
+    /// Whether `part` has one partition, with exactly the keys of the first round. Then nothing is missing up to the
+    /// end of the page, even if the partition has more keys after it.
+    fn is_confirmed_by(&self, part: &Scanned) -> bool {
+        let partition = part.covered.lowest().filter(|_| part.covered.count() == 1);
+        let Some(keys) = partition.and_then(|partition| self.keys.get(&partition)) else { return false };
+        keys.len() == part.items.len()
+            && keys.iter().zip(&part.items).all(|((key, version), item)| *key == item.key && *version == item.version)
+    }
+}
+
+/// The result of a round.
+#[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "it is returned once a round, and taken apart at once")]
+pub enum Finished {
+    Page(Page),
+    /// A second round is needed. It has its own number.
+    Again(Gather),
+}
+
+impl Gather {
+    /// The page that a client has asked for with `scan`.
+    pub fn new(mut scan: Scan, deadline: Instant) -> Self {
+        let values = std::mem::take(&mut scan.values);
+        Self {
+            client: scan.id,
+            limit: scan.limit,
+            values,
+            scan,
+            deadline,
+            ask_again_at: Instant::FAR,
+            gives_up_at: Instant::FAR,
+            degraded: false,
+            is_begun: false,
+            chosen: None,
+            items: Vec::new(),
+            parts: Vec::new(),
+            cut: None,
+        }
+    }
+
+    /// Starts over, because the answers came from another cluster.
+    pub fn forget(&mut self) {
+        self.scan.wanted = PartitionSet::default();
+        self.parts.clear();
+        (self.scan.limit, self.scan.values) = (self.limit, false);
+        (self.items, self.cut, self.chosen, self.degraded) = (Vec::new(), None, None, false);
+    }
+
+    /// The number of the client's request.
+    pub const fn client(&self) -> RequestId {
+        self.client
+    }
+
+    /// About how many bytes this round will bring.
+    pub fn bytes(&self) -> usize {
+        let keys = (self.limit as usize).saturating_mul(Item::BYTES + KEY_BYTES_EXPECTED).min(limits::PAGE_BYTES_MAX);
+        self.chosen.as_ref().map_or(keys, |chosen| chosen.bytes)
+    }
+
+    /// Begins the round. If it is `degraded`, that is without a quorum, it takes at most `most`.
+    pub fn begin_round(&mut self, now: Instant, degraded: bool, most: Duration) {
+        self.scan.degraded = degraded;
+        self.degraded |= degraded;
+        self.gives_up_at = if degraded { self.gives_up_at.min(now + most) } else { Instant::FAR };
+    }
+
+    /// The requests of this round to single partitions. Empty if all shards get the same request.
+    pub fn alone(&self) -> Vec<(PartitionId, Scan)> {
+        let Some(chosen) = self.chosen.as_ref().filter(|chosen| chosen.keys.len() <= ASKED_ALONE_MAX) else {
+            return Vec::new();
+        };
+        let missing = chosen.keys.iter().filter(|(partition, _)| self.scan.wanted.contains(**partition));
+        let question = |(&partition, keys): (&PartitionId, &Vec<_>)| {
+            let mut wanted = PartitionSet::default();
+            wanted.insert(partition);
+            (partition, Scan { limit: keys.len() as u32, wanted, ..self.scan.clone() })
+        };
+        missing.map(question).collect()
+    }
+
+    /// Takes the answer of one shard. Returns whether the round is complete.
+    pub fn handle_part(&mut self, part: Scanned) -> bool {
+        let mut outside = part.covered.clone();
+        outside.remove_all(&self.scan.wanted);
+        // A late answer to an earlier request may cover a partition twice, and its keys would be on the page twice. So
+        // it is dropped. Its other partitions are asked for again.
+        if !outside.is_empty() {
+            return self.is_whole();
+        }
+        self.scan.wanted.remove_all(&part.covered);
+        if part.more && !self.chosen.as_ref().is_some_and(|chosen| chosen.is_confirmed_by(&part)) {
+            let last = part.items.last().map(|item| item.key.clone());
+            self.cut = match (self.cut.take(), last) {
+                (Some(cut), Some(last)) => Some(cut.min(last)),
+                (cut, last) => cut.or(last),
+            };
+        }
+        self.items.extend(part.items);
+        self.parts.push(part.covered);
+        self.is_whole()
+    }
+
+    pub fn is_whole(&self) -> bool {
+        requires(Rule::PagesCoverAllPartitions, self.scan.wanted.is_empty())
+    }
+
+    /// The page, or its second round with the number `next`.
+    pub fn finish(mut self, keys: &KeyPlaces, next: RequestId) -> Finished {
+        let page = self.page();
+        let Some(last) = page.items.last().filter(|_| self.values && self.chosen.is_none()) else {
+            return Finished::Page(page);
+        };
+        let (last, has_more) = (last.key.clone(), page.next_after.is_some());
+        let mut chosen = Chosen { keys: BTreeMap::new(), last, has_more, bytes: 0 };
+        for item in &page.items {
+            let partition = keys.partition_of(item.key.as_bytes());
+            chosen.keys.entry(partition).or_default().push((item.key.clone(), item.version));
+            self.scan.wanted.insert(partition);
+            chosen.bytes += self.bytes_of(item);
+        }
+        // Each shard sends as many values as it is asked for, but the page needs only its share. Without a quorum, other
+        // shards may answer than before.
+        let share = self.parts.drain(..).map(|part| chosen.count_in(&part)).max().filter(|_| !self.degraded);
+        let limit = share.map_or(usize::MAX, |share| share + SPARE_KEYS).min(page.items.len());
+        (self.scan.id, self.scan.limit, self.scan.values) = (next, limit as u32, true);
+        (self.chosen, self.is_begun, self.gives_up_at) = (Some(chosen), false, Instant::FAR);
+        Finished::Again(self)
+    }
+
+    /// The size of an item on the page, including a value that is still to be fetched.
+    fn bytes_of(&self, item: &Item) -> usize {
+        let is_to_come = self.values && item.value.is_none();
+        let value_bytes = if is_to_come { usize::try_from(item.value_bytes).unwrap_or(usize::MAX) } else { 0 };
+        item.bytes().saturating_add(value_bytes)
+    }
+
+    /// Takes the page, up to the point where it is complete.
+    fn page(&mut self) -> Page {
+        assert!(self.is_whole(), "a page lacks partitions: {:?}", self.scan.wanted);
+        let mut items = std::mem::take(&mut self.items);
+        items.sort_unstable_by(|left, right| left.key.cmp(&right.key));
+        let chosen = self.chosen.as_ref();
+        let mut next_after = chosen.filter(|chosen| chosen.has_more).map(|chosen| chosen.last.clone());
+        let last = chosen.map(|chosen| &chosen.last);
+        let end = match self.cut.take().filter(|cut| last.is_none_or(|last| cut < last)) {
+            Some(cut) => {
+                next_after = Some(cut);
+                next_after.as_ref()
+            }
+            None => last,
+        };
+        if let Some(end) = end {
+            items.truncate(items.partition_point(|item| item.key <= *end));
+        }
+        let mut bytes = 0_usize;
+        let fits = items.iter().take(self.limit as usize).take_while(|item| {
+            bytes = bytes.saturating_add(self.bytes_of(item));
+            bytes <= limits::PAGE_BYTES_MAX
+        });
+        let fits = fits.count().max(1);
+        if items.len() > fits {
+            items.truncate(fits);
+            next_after = items.last().map(|item| item.key.clone());
+        }
+        Page { items, next_after, degraded: self.degraded }
+    }
+}
+
+// ---- merging partitions ---------------------------------------------------------------------------------------------
+// The first keys of several partitions, in order.
+
+/// The bytes of keys and values that one shard may add to a page with `parts` parts. This is twice its share: the page
+/// ends at the first part with more keys, and the others are about half used then.
+pub const fn part_bytes_max(parts: usize) -> usize {
+    limits::PAGE_BYTES_MAX * 2 / if parts > 2 { parts } else { 2 }
+}
+
+/// How many replicas are searched at the same time for their first key. A processor can wait for about this many memory
+/// reads at once.
+const SEARCHED_AT_ONCE: usize = 16;
+
+/// The first committed keys of `replicas`.
+pub fn first_keys<'a>(now: Instant, scan: &'a Scan, bytes_max: usize, replicas: &[&'a Replica]) -> Scanned {
+    merge(now, (scan, bytes_max), committed(now, scan, replicas))
+}
+
+/// The first keys of `replicas`, uncommitted writes included.
+pub fn first_keys_degraded<'a>(now: Instant, scan: &'a Scan, bytes_max: usize, replicas: &[&'a Replica]) -> Scanned {
+    let uncommitted: Vec<BTreeMap<Key, Option<Stored>>> =
+        replicas.iter().map(|replica| replica.uncommitted_records(now)).collect();
+    let rows = committed(now, scan, replicas).zip(&uncommitted);
+    merge(
+        now,
+        (scan, bytes_max),
+        rows.map(|((partition, committed), above)| (partition, overlaid(committed, above, scan))),
+    )
+}
+
+/// The committed records of each replica that match the scan.
+fn committed<'a>(
+    now: Instant,
+    scan: &'a Scan,
+    replicas: &[&'a Replica],
+) -> impl Iterator<Item = (PartitionId, impl Iterator<Item = &'a Stored> + 'a)> {
+    replicas.chunks(SEARCHED_AT_ONCE).flat_map(move |some| {
+        let scans = Replica::scans(some, now, &scan.prefix, scan.after.as_ref());
+        some.iter().map(|replica| replica.partition()).zip(scans)
+    })
+}
+
+/// Committed records with uncommitted changes on top; deleted keys are left out.
+fn overlaid<'a>(
+    committed: impl Iterator<Item = &'a Stored> + 'a,
+    overlay: &'a BTreeMap<Key, Option<Stored>>,
+    scan: &'a Scan,
+) -> impl Iterator<Item = &'a Stored> + 'a {
+    let is_asked_for = |key: &Key| key.as_bytes().starts_with(&scan.prefix) && Some(key) > scan.after.as_ref();
+    let mut below = committed.filter(|stored| !overlay.contains_key(stored.key_bytes())).peekable();
+    let above = overlay.iter().filter(move |(key, _)| is_asked_for(key));
+    let mut above = above.filter_map(|(_, stored)| stored.as_ref()).peekable();
+    std::iter::from_fn(move || match (below.peek(), above.peek()) {
+        (Some(lower), Some(upper)) if lower > upper => above.next(),
+        (None, Some(_)) => above.next(),
+        _ => below.next(),
+    })
+}
+
+/// Merges `partitions` into one part with at most `scan.limit` keys and `bytes_max` bytes, but at least one key.
+///
+/// Each table is in key order, so a heap of the partitions' next keys gives the next key of all. The cost depends on
+/// the number of partitions and keys on the page, not on the size of the store.
+fn merge<'a, K>(
+    now: Instant,
+    (scan, bytes_max): (&Scan, usize),
+    partitions: impl Iterator<Item = (PartitionId, K)>,
+) -> Scanned
+where
+    K: Iterator<Item = &'a Stored>,
+{
+    let mut covered = PartitionSet::default();
+    let mut rows = Vec::new();
+    let mut heads = Vec::new();
+    for (partition, mut keys) in partitions {
+        covered.insert(partition);
+        if let Some(stored) = keys.next() {
+            heads.push(Reverse((stored.key_bytes(), rows.len())));
+            rows.push((stored, keys));
+        }
+    }
+    let mut heads = BinaryHeap::from(heads);
+    let mut items = Vec::new();
+    let mut bytes = 0;
+    while let Some(Reverse((_, row))) = heads.pop() {
+        let (stored, keys) = &mut rows[row];
+        let value_bytes = if scan.values { stored.value().len() } else { 0 };
+        let content_type = stored.content_type();
+        let header_bytes = content_type.as_ref().map_or(0, |kind| kind.as_stored().len() - kind.as_str().len());
+        bytes += Item::BYTES + stored.key_bytes().len() + header_bytes + value_bytes;
+        if items.len() >= scan.limit as usize || (bytes > bytes_max && !items.is_empty()) {
+            return Scanned { covered, items, more: true };
+        }
+        let item = Item {
+            key: stored.key(),
+            version: stored.version(),
+            value_bytes: stored.value().len() as u64,
+            content_type,
+            expires_in_ms: stored.expires_at().map(|at| at.since(now).as_millis() as u64),
+            value: scan.values.then(|| stored.to_blob()),
+        };
+        items.push(item);
+        if let Some(next) = keys.next() {
+            *stored = next;
+            heads.push(Reverse((next.key_bytes(), row)));
+        }
+    }
+    Scanned { covered, items, more: false }
+}
+
+#[cfg(test)]
+mod tests {
+    use jumpgate_types::base::Blob;
+
+    use super::*;
+    use crate::node::message::PartitionSet;
+
+    const PARTITIONS: u16 = 3;
+    const PLACES: KeyPlaces = KeyPlaces::Xxh3(PARTITIONS);
+    const SECOND: RequestId = RequestId(2);
+
+    fn item(key: &str) -> Item {
+        Item {
+            key: key.parse().expect("a key"),
+            version: Version(1),
+            value_bytes: 0,
+            content_type: None,
+            expires_in_ms: None,
+            value: None,
+        }
+    }
+
+    fn part(partitions: &[u16], keys: &[&str], more: bool) -> Scanned {
+        let mut covered = PartitionSet::default();
+        partitions.iter().for_each(|&partition| covered.insert(PartitionId(partition)));
+        Scanned { covered, items: keys.iter().map(|key| item(key)).collect(), more }
+    }
+
+    fn gather_with(limit: u32, values: bool) -> Gather {
+        let wanted = PartitionSet::first(PARTITIONS);
+        let scan =
+            Scan { id: RequestId(1), prefix: Blob::default(), after: None, limit, values, wanted, degraded: false };
+        Gather::new(scan, Instant::FAR)
+    }
+
+    fn gather(limit: u32) -> Gather {
+        gather_with(limit, false)
+    }
+
+    fn finish(gather: Gather) -> Page {
+        match gather.finish(&PLACES, SECOND) {
+            Finished::Page(page) => page,
+            Finished::Again(gather) => panic!("{gather:?} asks again"),
+        }
+    }
+
+    fn keys(page: &Page) -> Vec<&str> {
+        page.items.iter().map(|item| item.key.as_str()).collect()
+    }
+
+    #[test]
+    fn a_page_ends_where_the_first_part_that_had_more_ended() {
+        let mut gather = gather(10);
+        assert!(!gather.handle_part(part(&[0], &["a", "c"], true)));
+        assert!(!gather.handle_part(part(&[2], &["b", "z"], false)));
+        assert!(gather.handle_part(part(&[1], &["d"], false)));
+        let page = finish(gather);
+        assert_eq!(keys(&page), ["a", "b", "c"], "keys before d may be missing");
+        assert_eq!(page.next_after.map(|key| key.to_string()).as_deref(), Some("c"));
+    }
+
+    #[test]
+    fn the_limit_cuts_and_the_last_page_says_so() {
+        let mut first = gather(2);
+        first.handle_part(part(&[0, 1, 2], &["a", "b", "c"], false));
+        assert_eq!(finish(first).next_after.map(|key| key.to_string()).as_deref(), Some("b"));
+        let mut last = gather(3);
+        last.handle_part(part(&[0, 1, 2], &["a", "b", "c"], false));
+        assert_eq!(finish(last).next_after, None);
+    }
+
+    #[test]
+    fn shards_are_asked_for_their_share_of_values_and_the_page_is_full() {
+        let all: Vec<String> = (0..900).map(|nth| format!("{nth:03}")).collect();
+        let answer = |gather: &mut Gather| {
+            for partition in 0..PARTITIONS {
+                let mine = all.iter().filter(|key| PLACES.partition_of(key.as_bytes()).0 == partition);
+                let mine: Vec<&str> = mine.take(gather.scan.limit as usize).map(String::as_str).collect();
+                gather.handle_part(part(&[partition], &mine, true));
+            }
+        };
+        let mut first = gather_with(200, true);
+        answer(&mut first);
+        let Finished::Again(mut second) = first.finish(&PLACES, SECOND) else { panic!("a page lacks its values") };
+        assert!(second.scan.limit < 120, "each of three shards sends {} values for 200", second.scan.limit);
+        answer(&mut second);
+        assert_eq!(keys(&finish(second)), all[..200]);
+    }
+
+    /// The second round for these keys, and the size that it expects.
+    fn second_round(value_bytes: u64, keys: &[&str]) -> (Gather, usize) {
+        let mut gather = gather_with(1000, true);
+        assert!(!gather.scan.values, "values were asked for before their sizes were known");
+        let mut part = part(&[0, 1, 2], keys, false);
+        part.items.iter_mut().for_each(|item| item.value_bytes = value_bytes);
+        assert!(gather.handle_part(part));
+        let Finished::Again(gather) = gather.finish(&PLACES, SECOND) else { panic!("a page lacks its values") };
+        assert_eq!((gather.client(), gather.scan.id, gather.scan.values), (RequestId(1), SECOND, true));
+        let bytes = gather.bytes();
+        (gather, bytes)
+    }
+
+    /// A cluster of large machines has hundreds of shards, and in a single round each would send at least one value.
+    #[test]
+    fn only_values_that_fit_on_the_page_are_fetched_and_one_at_least() {
+        let all = ["a", "b", "c", "d", "e", "f", "g", "h", "i"];
+        for (value_bytes, expected) in [(500 << 10, 4), (8 << 20, 1), (1, 9)] {
+            let (mut gather, bytes) = second_round(value_bytes, &all);
+            assert!(bytes <= limits::PAGE_BYTES_MAX.max(value_bytes as usize + Item::BYTES + 1), "{bytes}");
+            let questions = gather.alone();
+            let asked: u32 = questions.iter().map(|(_, scan)| scan.limit).sum();
+            assert_eq!(asked, expected, "values of {value_bytes} bytes");
+            for (partition, scan) in questions {
+                assert_eq!((scan.wanted.lowest(), scan.wanted.count()), (Some(partition), 1));
+                let mine = all.iter().filter(|key| PLACES.partition_of(key.as_bytes()) == partition);
+                let mine: Vec<&str> = mine.take(scan.limit as usize).copied().collect();
+                gather.handle_part(part(&[partition.0], &mine, true));
+            }
+            let page = finish(gather);
+            assert_eq!(keys(&page), all[..expected as usize]);
+            assert_eq!(page.next_after.is_some(), expected < 9, "values of {value_bytes} bytes");
+        }
+    }
+
+    #[test]
+    fn a_page_ends_where_a_partition_changed_between_the_rounds() {
+        let all = ["a", "b", "c", "d", "e", "f", "g", "h", "i"];
+        let (mut gather, _) = second_round(1, &all);
+        let partition_of = |key: &str| PLACES.partition_of(key.as_bytes());
+        let wanted: Vec<PartitionId> = gather.scan.wanted.iter().collect();
+        let changed = *wanted.iter().find(|partition| **partition != partition_of("i")).expect("keys are spread");
+        for partition in wanted {
+            let keys: Vec<&str> = all.iter().filter(|key| partition_of(key) == partition).copied().collect();
+            let mut part = part(&[partition.0], &keys, true);
+            part.items.iter_mut().for_each(|item| item.version = Version(if partition == changed { 9 } else { 1 }));
+            gather.handle_part(part);
+        }
+        let last = all.iter().rfind(|key| partition_of(key) == changed).copied();
+        assert_eq!(finish(gather).next_after.as_ref().map(Key::as_str), last, "later keys may be new");
+    }
+
+    #[test]
+    fn only_keys_deleted_between_the_rounds_are_missing() {
+        let (mut gather, _) = second_round(1 << 20, &["a", "b", "c"]);
+        assert!(!gather.is_whole());
+        let wanted: Vec<u16> = gather.scan.wanted.iter().map(|partition| partition.0).collect();
+        gather.handle_part(part(&wanted, &[], false));
+        let page = finish(gather);
+        assert_eq!((keys(&page), page.next_after.as_ref().map(Key::as_str)), (vec![], Some("a")));
+    }
+
+    #[test]
+    fn each_partition_is_covered_once() {
+        let mut gather = gather(10);
+        assert!(!gather.handle_part(part(&[0, 1], &["a"], false)));
+        assert!(!gather.handle_part(part(&[1, 2], &["a"], false)), "it overlaps: ignored whole");
+        assert!(gather.handle_part(part(&[2], &[], false)));
+        assert_eq!(keys(&finish(gather)), ["a"]);
+    }
+}

@@ -1,0 +1,444 @@
+//! How fast a shard fills learners.
+//!
+//! | learner of a partition | is filled | why |
+//! |---|---|---|
+//! | that has lost a copy | as fast as the learner can take it, with a limit of bytes under way; if there are clients, in turns with short pauses | the next failure could take the last copy |
+//! | with enough copies, after nodes came or went | in turns with longer pauses, and with a limit of bytes a second | nothing is in danger, so clients shouldn't notice |
+//!
+//! Scans use the same connections as live replication and client requests. Those wait for the data that was sent before
+//! them, so the bytes under way are limited. A *turn* is one chunk of a large partition, or several small partitions
+//! together. One by one, thousands of small partitions would take longer to contact than to fill.
+//!
+//! The pause after a turn leaves the processors of both nodes to other work. It lasts a multiple of the turn's time. So
+//! it is short on idle machines, and longer when chunks wait for other work. It is also longer while clients use this
+//! shard.
+//!
+//! Waiting learners are in one of two queues. A learner of the second kind is contacted only when its turn comes,
+//! because it gets all new effects from then on. A scan that has begun continues before another one begins.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use jumpgate_types::base::{Instant, PartitionRecord};
+
+use crate::replica::{CHUNK_COSTS, Message, Replica, ScanPermit, ScanWaits};
+
+/// The cost of contacting a learner, in bytes. Each contact also causes entries in the control log.
+const GREETING_COSTS: u64 = 16 << 10;
+/// The budget of a turn, in bytes. A chunk of a large partition fills it.
+const TURN_COSTS: u64 = 256 << 10;
+/// The pause after a turn, as a multiple of the turn's time, and its upper limit.
+const RESTS: Rests = Rests { times: 2, at_most: Duration::from_millis(50) };
+/// The same if clients have used this shard lately. Dozens of shards may share the processors with them, and only one
+/// or two turns should happen at the same time. The upper limit is for slow processors. Longer pauses would double the
+/// time of a move there, and writes would gain nothing.
+const RESTS_BESIDE_CLIENTS: Rests = Rests { times: 32, at_most: Duration::from_millis(300) };
+/// The same for lost copies. Without pauses, they would be made five times as fast, but one write in a hundred would
+/// take fifteen times as long. The upper limit is for thousands of small partitions. With longer pauses, a restarted
+/// node would lack its copies for more than two seconds.
+const RESTS_IN_A_HURRY: Rests = Rests { times: 7, at_most: Duration::from_millis(10) };
+/// How long a client's request counts as recent.
+const ASKED_LATELY: Duration = Duration::from_secs(1);
+/// A turn without acks for this long doesn't stop the others any more.
+const GIVEN_UP_AFTER: Duration = Duration::from_secs(1);
+/// How long unused allowance is kept. Also the longest time in which the allowance makes up for urgent scans.
+const SAVES_UP_FOR: Duration = Duration::from_millis(5);
+const OWES_AT_MOST: Duration = Duration::from_secs(1);
+
+/// The scans of one shard that are under way or waiting.
+///
+/// Invariants: `under_way` is the sum over the shard's replicas. Every waiting scan is in its queue.
+#[derive(Debug)]
+pub(super) struct Scans {
+    under_way_max: u64,
+    under_way: u64,
+    allowance: Allowance,
+    turn: Option<Turn>,
+    /// When the next urgent turn may begin.
+    hurried_at: Instant,
+    /// When a client last used this shard.
+    asked_at: Option<Instant>,
+    /// The state of each partition.
+    partitions: Vec<Partition>,
+    hurried: VecDeque<u16>,
+    unhurried: VecDeque<u16>,
+}
+
+/// Learners that are filled together before the next pause.
+#[derive(Debug)]
+struct Turn {
+    begun: Instant,
+    is_hurried: bool,
+    /// The partitions with bytes under way.
+    members: Vec<u16>,
+    /// The total cost of its learners, in bytes.
+    costs: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Rests {
+    times: u32,
+    at_most: Duration,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Partition {
+    /// Whether it has lost a copy that isn't replaced yet.
+    is_short: bool,
+    is_queued: bool,
+    /// Its cost in a turn, in bytes.
+    costs: u64,
+}
+
+impl Scans {
+    /// At most `under_way_max` bytes may be under way. Scans that aren't urgent are limited to `per_second` bytes.
+    pub(super) fn new(under_way_max: u64, per_second: u64) -> Self {
+        Self {
+            under_way_max,
+            under_way: 0,
+            turn: None,
+            hurried_at: Instant::ZERO,
+            asked_at: None,
+            allowance: Allowance { per_second, spent_until: Instant::ZERO },
+            partitions: Vec::new(),
+            hurried: VecDeque::new(),
+            unhurried: VecDeque::new(),
+        }
+    }
+
+    /// Forgets everything, because there are no replicas any more.
+    pub(super) fn forget(&mut self) {
+        *self = Self::new(self.under_way_max, self.allowance.per_second);
+    }
+
+    /// The record of the partition at `index` has changed. It should have `wanted` copies.
+    pub(super) fn note_copies(
+        &mut self,
+        index: usize,
+        before: Option<&PartitionRecord>,
+        record: &PartitionRecord,
+        wanted: usize,
+    ) {
+        let copies = record.in_sync.len();
+        let has_lost_one = before.is_some_and(|before| before.in_sync.len() > copies);
+        let partition = self.partition(index);
+        let was_short = partition.is_short;
+        partition.is_short = copies < wanted && (was_short || has_lost_one);
+        if partition.is_queued && partition.is_short && !was_short {
+            self.hurried.push_back(index as u16);
+        }
+    }
+
+    /// What the replica at `index` may send now, with `own` bytes under way. If clients need the processors, it must be
+    /// its turn.
+    pub(super) fn permit(&mut self, now: Instant, index: usize, own: u64) -> ScanPermit {
+        let is_hurried = self.partition(index).is_short;
+        let fits = self.under_way.saturating_sub(own) < self.under_way_max;
+        let is_its_turn = own == 0 && self.turn.as_ref().is_some_and(|turn| turn.members.contains(&(index as u16)));
+        let needs_no_turn = is_hurried && !self.is_beside_clients(now);
+        ScanPermit { may_send: fits && (needs_no_turn || is_its_turn), is_hurried, ..ScanPermit::default() }
+    }
+
+    fn is_beside_clients(&self, now: Instant) -> bool {
+        self.asked_at.is_some_and(|asked_at| now.since(asked_at) < ASKED_LATELY)
+    }
+
+    /// Notes a client's request in this shard.
+    pub(super) fn note_request(&mut self, now: Instant) {
+        self.asked_at = Some(now);
+    }
+
+    /// Counts a message to another replica, with `filling_bytes` of a table.
+    pub(super) fn charge(&mut self, message: &Message, filling_bytes: u64) {
+        match message {
+            Message::ScanChunk { .. } => self.allowance.take(filling_bytes + CHUNK_COSTS),
+            Message::AttachLearner { .. } | Message::AttachWithHistory { .. } => self.allowance.take(GREETING_COSTS),
+            _ => {}
+        }
+    }
+
+    /// Notes that the bytes under way of the replica at `index` have changed from `before` to `after`, and whether it
+    /// waits.
+    pub(super) fn note(&mut self, now: Instant, index: usize, (before, after): (u64, u64), waits: Option<ScanWaits>) {
+        self.under_way = self.under_way - before + after;
+        if after == 0 {
+            self.leave_turn(now, index);
+        }
+        let partition = self.partition(index);
+        let Some(waits) = waits.filter(|_| !partition.is_queued) else { return };
+        partition.is_queued = true;
+        let greeting_costs = if waits.has_begun { 0 } else { GREETING_COSTS };
+        partition.costs = (waits.bytes + CHUNK_COSTS).min(TURN_COSTS) + greeting_costs;
+        let queue = if partition.is_short { &mut self.hurried } else { &mut self.unhurried };
+        match waits.has_begun {
+            true => queue.push_front(index as u16),
+            false => queue.push_back(index as u16),
+        }
+    }
+
+    /// The partition at `index` has nothing under way any more. After the last one of a turn, the pause begins.
+    fn leave_turn(&mut self, now: Instant, index: usize) {
+        let Some(turn) = &mut self.turn else { return };
+        let count = turn.members.len();
+        turn.members.retain(|&member| usize::from(member) != index);
+        if turn.members.is_empty() && count > 0 {
+            let (took, is_hurried) = (now.since(turn.begun), turn.is_hurried);
+            self.turn = None;
+            let rests = match (is_hurried, self.is_beside_clients(now)) {
+                (true, _) => RESTS_IN_A_HURRY,
+                (false, true) => RESTS_BESIDE_CLIENTS,
+                (false, false) => RESTS,
+            };
+            let at = now + (took * rests.times).min(rests.at_most);
+            if is_hurried { self.hurried_at = at } else { self.allowance.rest_until(at) }
+        }
+    }
+
+    /// Takes the next partition that may continue from its queue.
+    pub(super) fn next(&mut self, now: Instant) -> Option<usize> {
+        while self.under_way < self.under_way_max {
+            let is_hurried = !self.hurried.is_empty();
+            let first = *if is_hurried { self.hurried.front() } else { self.unhurried.front() }?;
+            let Partition { is_queued, costs, .. } = *self.partition(usize::from(first));
+            let needs_turn = !is_hurried || self.is_beside_clients(now);
+            if is_queued && needs_turn && !self.may_take_turn(now, is_hurried, costs) {
+                return None;
+            }
+            _ = if is_hurried { self.hurried.pop_front() } else { self.unhurried.pop_front() };
+            // A partition that has become urgent is in both queues.
+            if !is_queued {
+                continue;
+            }
+            self.partition(usize::from(first)).is_queued = false;
+            if needs_turn {
+                let turn = self.turn.get_or_insert(Turn { begun: now, is_hurried, members: Vec::new(), costs: 0 });
+                turn.members.push(first);
+                turn.costs += costs;
+            }
+            return Some(usize::from(first));
+        }
+        None
+    }
+
+    /// Whether a learner with these `costs` may be filled now, in the present turn or a new one.
+    fn may_take_turn(&mut self, now: Instant, is_hurried: bool, costs: u64) -> bool {
+        if let Some(turn) = self.turn_before(is_hurried)
+            && now.since(turn.begun) < GIVEN_UP_AFTER
+        {
+            return turn.costs + costs <= TURN_COSTS;
+        }
+        self.turn = None;
+        if is_hurried { self.hurried_at <= now } else { self.allowance.is_left(now) }
+    }
+
+    /// The turn that must end first. Urgent scans don't wait for others.
+    fn turn_before(&self, is_hurried: bool) -> Option<&Turn> {
+        self.turn.as_ref().filter(|turn| turn.is_hurried || !is_hurried)
+    }
+
+    /// When the next waiting scan may continue if nothing else happens.
+    pub(super) fn go_on_at(&self) -> Instant {
+        let is_hurried = !self.hurried.is_empty();
+        if self.under_way >= self.under_way_max || !is_hurried && self.unhurried.is_empty() {
+            return Instant::FAR;
+        }
+        let given_up_at = self.turn_before(is_hurried).map_or(Instant::ZERO, |turn| turn.begun + GIVEN_UP_AFTER);
+        given_up_at.max(if is_hurried { self.hurried_at } else { self.allowance.spent_until })
+    }
+
+    fn partition(&mut self, index: usize) -> &mut Partition {
+        if index >= self.partitions.len() {
+            self.partitions.resize(index + 1, Partition::default());
+        }
+        &mut self.partitions[index]
+    }
+
+    /// Panics if this state contradicts the replicas.
+    pub(super) fn check_invariants(&self, replicas: &[Replica]) {
+        let sum: u64 = replicas.iter().map(Replica::scans_under_way).sum();
+        assert_eq!(self.under_way, sum, "bytes are under way to learners that are not accounted for");
+        for (index, replica) in replicas.iter().enumerate().filter(|(_, replica)| replica.waits_to_scan().is_some()) {
+            let known = self.partitions.get(index).copied().unwrap_or_default();
+            assert!(known.is_queued, "{} waits to be filled and isn't queued", replica.partition());
+        }
+    }
+}
+
+/// A limit of bytes a second that allows advances (the "virtual scheduling" form of a leaky bucket, ITU-T I.371, the
+/// generic cell rate algorithm).
+#[derive(Debug)]
+struct Allowance {
+    per_second: u64,
+    /// The time at which everything taken so far is paid off.
+    spent_until: Instant,
+}
+
+impl Allowance {
+    fn is_left(&mut self, now: Instant) -> bool {
+        self.spent_until = self.spent_until.clamp(now - SAVES_UP_FOR, now + OWES_AT_MOST);
+        self.spent_until <= now
+    }
+
+    fn rest_until(&mut self, at: Instant) {
+        self.spent_until = self.spent_until.max(at);
+    }
+
+    fn take(&mut self, bytes: u64) {
+        let nanos = u128::from(bytes) * 1_000_000_000 / u128::from(self.per_second.max(1));
+        self.spent_until = self.spent_until + Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jumpgate_types::base::{Slot, SlotSet};
+
+    use super::*;
+
+    const CHUNK: u64 = 64 << 10;
+    const GOES_ON: ScanWaits = ScanWaits { has_begun: true, bytes: TURN_COSTS };
+
+    fn at(micros: u64) -> Instant {
+        Instant::ZERO + Duration::from_secs(1) + Duration::from_micros(micros)
+    }
+
+    fn scans(per_second: u64) -> Scans {
+        Scans::new(4 * CHUNK, per_second)
+    }
+
+    fn with_copies(count: u8) -> PartitionRecord {
+        PartitionRecord {
+            in_sync: SlotSet::first(usize::from(count)),
+            primary: Some(Slot(0)),
+            ..PartitionRecord::default()
+        }
+    }
+
+    /// Sends one chunk of each waiting partition that may continue. Returns these partitions.
+    fn send(scans: &mut Scans, now: Instant) -> Vec<usize> {
+        let mut sent = Vec::new();
+        while let Some(index) = scans.next(now) {
+            assert!(scans.permit(now, index, 0).may_send, "it is its turn");
+            scans.note(now, index, (0, CHUNK), None);
+            sent.push(index);
+        }
+        sent
+    }
+
+    fn wait(scans: &mut Scans, indices: impl IntoIterator<Item = usize>) {
+        let waits = ScanWaits { has_begun: false, bytes: TURN_COSTS };
+        indices.into_iter().for_each(|index| scans.note(at(0), index, (0, 0), Some(waits)));
+    }
+
+    #[test]
+    fn without_hurry_one_chunk_is_under_way_at_a_time_and_a_rest_comes_after_it() {
+        let mut scans = scans(u64::MAX);
+        wait(&mut scans, 0..3);
+        assert_eq!(send(&mut scans, at(0)), [0]);
+        assert!(!scans.permit(at(0), 1, 0).may_send);
+        assert!(send(&mut scans, at(900)).is_empty(), "it is under way");
+        // Its next chunk waits like all others, but before scans that haven't begun.
+        assert!(!scans.permit(at(900), 0, CHUNK).may_send);
+        scans.note(at(1000), 0, (CHUNK, 0), Some(GOES_ON));
+        assert_eq!((send(&mut scans, at(2999)), scans.go_on_at()), (vec![], at(3000)));
+        assert_eq!(send(&mut scans, at(3000)), [0]);
+        scans.note(at(3100), 0, (CHUNK, 0), None);
+        assert_eq!((send(&mut scans, at(3299)), send(&mut scans, at(3300))), (vec![], vec![1]));
+    }
+
+    #[test]
+    fn small_partitions_share_a_turn_and_a_large_one_has_its_own() {
+        let mut scans = scans(u64::MAX);
+        let small = ScanWaits { has_begun: false, bytes: TURN_COSTS / 3 - GREETING_COSTS - CHUNK_COSTS };
+        (0..5).for_each(|index| scans.note(at(0), index, (0, 0), Some(small)));
+        assert_eq!(send(&mut scans, at(0)), [0, 1, 2]);
+        scans.note(at(100), 1, (CHUNK, 0), None);
+        assert!(send(&mut scans, at(100)).is_empty(), "completed scans still count in the turn");
+        scans.note(at(200), 0, (CHUNK, 0), None);
+        // The last one is larger than expected. Its rest comes first in the next turn, alone.
+        scans.note(at(1000), 2, (CHUNK, 0), Some(GOES_ON));
+        assert_eq!((send(&mut scans, at(2999)), send(&mut scans, at(3000))), (vec![], vec![2]));
+        scans.note(at(3000), 2, (CHUNK, 0), None);
+        assert_eq!(send(&mut scans, at(3000)), [3, 4]);
+    }
+
+    #[test]
+    fn the_rest_is_longer_where_clients_have_asked_lately() {
+        let mut scans = scans(u64::MAX);
+        wait(&mut scans, 0..3);
+        scans.note_request(at(0));
+        assert_eq!(send(&mut scans, at(0)), [0]);
+        scans.note(at(1000), 0, (CHUNK, 0), None);
+        assert_eq!((send(&mut scans, at(32_999)), send(&mut scans, at(33_000))), (vec![], vec![1]));
+        let later = 1_000_000;
+        scans.note(at(later), 1, (CHUNK, 0), None);
+        let rested = later + 50_000;
+        assert_eq!((send(&mut scans, at(rested - 1)), send(&mut scans, at(rested))), (vec![], vec![2]));
+    }
+
+    #[test]
+    fn without_hurry_no_more_than_so_much_is_sent_in_a_second() {
+        let mut scans = scans(10 * CHUNK);
+        wait(&mut scans, 0..100);
+        let mut sent = 0;
+        for millis in 0..1000 {
+            for index in send(&mut scans, at(1000 * millis)) {
+                scans.allowance.take(CHUNK);
+                scans.note(at(1000 * millis), index, (CHUNK, 0), None);
+                sent += 1;
+            }
+        }
+        assert!((9..=11).contains(&sent), "{sent}");
+    }
+
+    #[test]
+    fn a_lost_copy_is_made_again_as_fast_as_there_is_room() {
+        let mut scans = scans(1);
+        wait(&mut scans, 0..10);
+        (1..10).for_each(|index| scans.note_copies(index, Some(&with_copies(2)), &with_copies(1), 2));
+        assert_eq!(send(&mut scans, at(0)), [1, 2, 3, 4], "the bound on bytes under way");
+        assert!(
+            !scans.permit(at(0), 1, 0).may_send && scans.permit(at(0), 1, CHUNK).may_send,
+            "its own chunk is just being acked"
+        );
+        scans.note(at(1), 1, (CHUNK, 0), None);
+        assert_eq!(send(&mut scans, at(1)), [5]);
+        // It is complete again. Further copies aren't urgent.
+        scans.note_copies(6, Some(&with_copies(1)), &with_copies(2), 2);
+        scans.note_copies(6, Some(&with_copies(2)), &with_copies(2), 3);
+        assert!(!scans.permit(at(1), 6, 0).is_hurried && scans.permit(at(1), 7, 0).is_hurried);
+    }
+
+    #[test]
+    fn beside_clients_a_lost_copy_is_made_again_in_turns_before_all_others() {
+        let mut scans = scans(u64::MAX);
+        wait(&mut scans, 0..1);
+        assert_eq!(send(&mut scans, at(0)), [0]);
+        scans.note_request(at(0));
+        (1..3).for_each(|index| scans.note_copies(index, Some(&with_copies(2)), &with_copies(1), 2));
+        (1..4).for_each(|index| scans.note(at(0), index, (0, 0), Some(GOES_ON)));
+        assert_eq!(send(&mut scans, at(0)), [2], "it doesn't wait for turns that aren't urgent");
+        scans.note(at(1000), 0, (CHUNK, 0), None);
+        scans.note(at(1000), 2, (CHUNK, 0), None);
+        assert_eq!((send(&mut scans, at(7999)), scans.go_on_at()), (vec![], at(8000)));
+        assert_eq!(send(&mut scans, at(8000)), [1]);
+    }
+
+    #[test]
+    fn a_learner_that_never_answers_does_not_keep_the_others_waiting() {
+        let mut scans = scans(u64::MAX);
+        wait(&mut scans, 0..2);
+        assert_eq!(send(&mut scans, at(0)), [0]);
+        assert_eq!(scans.go_on_at(), at(0) + GIVEN_UP_AFTER);
+        assert_eq!(send(&mut scans, at(0) + GIVEN_UP_AFTER), [1]);
+    }
+
+    #[test]
+    fn after_a_burst_of_hurried_chunks_the_others_wait_for_a_bounded_time() {
+        let mut scans = scans(1);
+        scans.allowance.take(u64::MAX);
+        wait(&mut scans, 0..1);
+        assert!(send(&mut scans, at(0)).is_empty());
+        assert_eq!(scans.go_on_at(), at(0) + OWES_AT_MOST);
+    }
+}

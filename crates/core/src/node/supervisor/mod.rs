@@ -1,0 +1,560 @@
+//! The leader's duties: it notices deaths and returns, lets processes in, and proposes changes of in-sync sets.
+//!
+//! | it sees | it proposes |
+//! |---|---|
+//! | a cluster without settings | `RaiseLevel`, if all founders know a newer level; `Found` |
+//! | a node silent for `down`, or with workers that hung for three times as long; its lease has ended | `NodeDown`: one entry, however many partitions it led |
+//! | a node with a good pulse and a stalled stream | `NodeDown` |
+//! | a node that gets little CPU time while most get enough | `NodeDown`, if other nodes have all its data |
+//! | a voter that acks and isn't registered as up | `NodeUp`, once it has the log; later after each repeated failure |
+//! | a process that announces itself for a slot whose node is silent | a Raft learner |
+//! | a learner that has the log | a joint change that gives it the slot's vote |
+//! | a voter silent for `demote_after` | a joint change without it |
+//! | a node away for `replace_after` | `SetRoster` with its slot absent |
+//! | a node that was told to stop | `Stopping`; `NodeDown`, once it leads nothing and the others can do without it |
+//! | a stopping node whose vote the others need | a joint change to the nodes that answer and stay |
+//! | a leaving node that holds nothing | `SetRoster` without its slot; then a joint change without it |
+//! | proposals of primaries | `ChangeInSync`, many in one entry; it drops gifts to dead nodes and delays evictions that are in doubt |
+//!
+//! Any of these may be proposed twice without harm, because commands are judged when they are applied. The supervisor
+//! remembers proposals under way to keep the log short, and to withhold leases from nodes that an entry will replace.
+
+mod admission;
+mod departures;
+mod upgrade;
+mod votes;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use admission::{Falls, ReplacedProcesses, SecondProcesses};
+use departures::Keeping;
+use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
+use jumpgate_types::base::{
+    Blob, Epoch, InSyncChange, Instant, Level, LogIndex, NodeId, Options, PartitionId, Slot, SlotSet, Term,
+};
+use jumpgate_types::codec;
+pub(super) use upgrade::Upgrade;
+
+use super::ControlEvent;
+use super::control_core::releases::Releases;
+use super::health::measurements::Measurements;
+use super::health::streams::Streams;
+use super::health::{Evidence, Tolerated, acked_lately};
+use crate::control::{Command, ControlState, LeaseGranter};
+use crate::raft::Raft;
+
+/// Changes of in-sync sets in one entry. A returning node causes one for most partitions.
+const CHANGES_PER_ENTRY: usize = 512;
+/// How long changes that no client waits for are collected. A joining node causes thousands, and every node applies
+/// each entry.
+const GATHERED_FOR: Duration = Duration::from_millis(40);
+/// Proposals that are kept. Further ones are dropped, and their primaries propose again.
+const PROPOSALS_MAX: usize = 1 << 14;
+/// How long an eviction waits for proof that its primary's stream works both ways. Then the primary must propose it
+/// again.
+const EVICTION_KEPT_FOR: Duration = Duration::from_secs(2);
+/// A process that wants to join is forgotten this long after its last announcement.
+const JOINER_HEARD_FOR: Duration = Duration::from_millis(500);
+/// A process that was replaced in its slot is let in again once it has been heard for this long.
+const REPLACED_HEARD_FOR: Duration = Duration::from_secs(3);
+/// How long the first node of a new generation tries to let the other survivors in.
+const SURVIVORS_CALLED_FOR: Duration = Duration::from_secs(10);
+
+/// The leader's duties. Every member has a supervisor, but it acts only on the leader.
+#[derive(Debug, Default)]
+pub(super) struct Supervisor {
+    joiners: BTreeMap<Slot, Joiner>,
+    second_processes: SecondProcesses,
+    replaced: ReplacedProcesses,
+    proposals: VecDeque<InSyncChange>,
+    /// Proposed evictions by partition, and when each was first examined.
+    evictions: BTreeMap<PartitionId, (InSyncChange, Option<Instant>)>,
+    /// A node that gave a partition back may hold an older lease until this time. The epoch is the one that the change
+    /// began.
+    former_read_until: BTreeMap<(Slot, Epoch), Instant>,
+    /// Nodes that said that they were told to stop.
+    stopping: BTreeSet<NodeId>,
+    keeping: Keeping,
+    /// The programs of all nodes.
+    pub(super) releases: Arc<Releases>,
+    leadership: Option<Leadership>,
+    events: Vec<ControlEvent>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Joiner {
+    node: NodeId,
+    /// When it was first and last heard.
+    since: Instant,
+    heard_at: Instant,
+    reported: bool,
+    /// The node in its slot is alive, so this is a second process for the same slot.
+    is_second: bool,
+}
+
+/// What a leader remembers during its term.
+#[derive(Debug)]
+struct Leadership {
+    term: Term,
+    began_at: Instant,
+    /// The leader before, and when it was last heard. Its silence counts from then.
+    predecessor: Option<(NodeId, Instant)>,
+    /// The log index of the proposed founding. `changing` has that of in-sync changes, `roster` that of a new roster.
+    founding: Option<LogIndex>,
+    /// The level that this leader has proposed.
+    raised_to: Option<Level>,
+    /// The level for which it has reported that all nodes are ready.
+    ready_for: Option<Level>,
+    changing: Option<LogIndex>,
+    /// When in-sync changes were last proposed.
+    changed_at: Instant,
+    roster: Option<LogIndex>,
+    streams: Streams,
+    falls: Falls,
+    /// Slots that were never used, and since when a process is awaited there.
+    awaited: BTreeMap<Slot, Instant>,
+    /// Stopping nodes, and the entry that says so.
+    stopping: BTreeMap<NodeId, LogIndex>,
+    /// When the leader learned that they stop.
+    told_at: BTreeMap<NodeId, Instant>,
+    node_states: BTreeMap<NodeId, (LogIndex, bool)>,
+    /// Learners, and since when they are members.
+    learners: BTreeMap<NodeId, Instant>,
+}
+
+impl Supervisor {
+    /// The supervisor of the survivor that begins a new generation. It lets the other survivors in as if they had
+    /// announced themselves, long enough to reach them.
+    pub(super) fn calling(now: Instant, survivors: &[NodeId], me: NodeId) -> Self {
+        let mut supervisor = Self::default();
+        for &node in survivors.iter().filter(|node| **node != me) {
+            let heard_at = now + SURVIVORS_CALLED_FOR;
+            supervisor
+                .joiners
+                .insert(node.slot, Joiner { node, since: now, heard_at, reported: false, is_second: false });
+        }
+        supervisor
+    }
+
+    /// Notes that a process outside of the membership has announced itself.
+    pub(super) fn handle_announced(&mut self, now: Instant, node: NodeId) {
+        if self.replaced.contains(node) {
+            self.second_processes.announced(now, node);
+        } else {
+            self.handle_joiner(now, node);
+        }
+    }
+
+    /// Notes that a process wants to be let in: one that has announced itself, or a registered one without a vote.
+    pub(super) fn handle_joiner(&mut self, now: Instant, node: NodeId) {
+        self.second_processes.announced(now, node);
+        let known = self.joiners.get(&node.slot).filter(|joiner| joiner.node == node);
+        let first = Joiner { node, since: now, heard_at: now, reported: false, is_second: false };
+        let joiner = known.map_or(first, |joiner| Joiner { heard_at: now, ..*joiner });
+        self.joiners.insert(node.slot, joiner);
+    }
+
+    /// Whether a newer process has announced itself for the slot of `node`.
+    pub(super) fn has_successor(&self, node: NodeId) -> bool {
+        self.joiners.get(&node.slot).is_some_and(|joiner| joiner.node != node)
+    }
+
+    /// Takes proposals of primaries, from this node or others. Only a leader keeps them. Primaries propose again.
+    pub(super) fn handle_proposals(&mut self, changes: Vec<InSyncChange>) {
+        if self.leadership.is_none() {
+            return;
+        }
+        let (evictions, others): (Vec<_>, Vec<_>) = changes.into_iter().partition(|change| !change.remove.is_empty());
+        let free = PROPOSALS_MAX.saturating_sub(self.proposals.len());
+        self.proposals.extend(others.into_iter().take(free));
+        for change in evictions {
+            let known = self.evictions.get(&change.partition).is_some_and(|(known, _)| *known == change);
+            if !known && self.evictions.len() < PROPOSALS_MAX {
+                self.evictions.insert(change.partition, (change, None));
+            }
+        }
+    }
+
+    /// Whether clients wait for one of the proposed changes. It must be proposed at once then.
+    pub(super) fn is_awaited(&self) -> bool {
+        !self.evictions.is_empty() || self.proposals.iter().any(is_awaited)
+    }
+
+    /// The evictions that may be proposed: their primary's stream has just worked in both directions. A primary that
+    /// can only send would take healthy nodes for dead, and evict a majority.
+    fn proven_evictions(&mut self, now: Instant, state: &ControlState) -> Vec<InSyncChange> {
+        let Some(leadership) = &self.leadership else { return Vec::new() };
+        let mut proven = Vec::new();
+        let mut former_read_until = std::mem::take(&mut self.former_read_until);
+        former_read_until.retain(|_, until| now <= *until);
+        self.evictions.retain(|_, (change, looked_at)| {
+            let since = *looked_at.get_or_insert(now);
+            let is_proven =
+                requires(Rule::EvictionNeedsProof, leadership.streams.has_moved(now, change.proposer, since))
+                    && !may_read(now, state, change, &former_read_until);
+            if is_proven {
+                proven.push(*change);
+            }
+            !is_proven && now.since(since) < EVICTION_KEPT_FOR
+        });
+        self.former_read_until = former_read_until;
+        proven
+    }
+
+    /// Whether an entry is under way that replaces `node` as a primary: its death, or another process in its slot. A
+    /// lease granted now would outlast that entry:
+    ///
+    /// 1. n2 is silent and its lease has ended, so its death is proposed.
+    /// 2. n2 is heard again and asks for a lease. With one it would go on answering reads.
+    /// 3. The death is committed. n3 takes over and acknowledges a write that n2 never gets.
+    pub(super) fn is_being_replaced(&self, node: NodeId, state: &ControlState) -> bool {
+        let Some(leadership) = &self.leadership else { return false };
+        if leadership.streams.falters(node) {
+            return true;
+        }
+        if state.stopping().contains(node.slot)
+            && requires(Rule::StoppingNodesLeadNothing, state.leads_nothing(node.slot))
+        {
+            return true;
+        }
+        leadership.node_states.iter().any(|(&other, &(index, up))| {
+            let replaces = if up { other.slot == node.slot && other != node } else { other == node };
+            forbids(Rule::NoLeaseForDyingNodes, replaces && state.applied() < index)
+        })
+    }
+
+    /// Whether no change of an in-sync set waits here.
+    pub(super) fn is_at_rest(&self) -> bool {
+        self.proposals.is_empty() && self.evictions.is_empty()
+    }
+
+    /// The events since the last call.
+    pub(super) fn take_events(&mut self) -> Vec<ControlEvent> {
+        std::mem::take(&mut self.events)
+    }
+
+    /// Notes that this node has become leader, or no longer leads.
+    pub(super) fn handle_role(&mut self, now: Instant, raft: &Raft, predecessor: Option<(NodeId, Instant)>) {
+        if !raft.is_leader() {
+            self.leadership = None;
+            self.proposals.clear();
+            self.evictions.clear();
+            // The next leader was elected after all leases of this term had ended.
+            self.former_read_until.clear();
+            // The nodes tell the next leader again.
+            self.stopping.clear();
+            self.keeping = Keeping::default();
+        } else if self.leadership.as_ref().is_none_or(|leadership| leadership.term != raft.term()) {
+            self.leadership = Some(Leadership {
+                term: raft.term(),
+                began_at: now,
+                predecessor,
+                founding: None,
+                raised_to: None,
+                ready_for: None,
+                changing: None,
+                changed_at: Instant::ZERO,
+                roster: None,
+                streams: Streams::new(now, predecessor.map(|(node, _)| node)),
+                falls: Falls::default(),
+                awaited: BTreeMap::new(),
+                stopping: BTreeMap::new(),
+                told_at: BTreeMap::new(),
+                node_states: BTreeMap::new(),
+                learners: BTreeMap::new(),
+            });
+        }
+    }
+
+    /// Carries out the leader's duties.
+    pub(super) fn supervise(
+        &mut self,
+        now: Instant,
+        raft: &mut Raft,
+        state: &ControlState,
+        granter: &LeaseGranter,
+        measurements: &Measurements,
+        options: &Options,
+    ) {
+        self.replaced.note(raft.membership());
+        if self.leadership.is_none() || !raft.is_leader() || self.all_end(raft, state, options) {
+            return;
+        }
+        if let Some(leadership) = &mut self.leadership {
+            leadership.node_states.retain(|_, (index, _)| state.applied() < *index);
+            leadership.streams.watch(now, raft, options.me);
+        }
+        self.propose_deaths(now, raft, state, granter, measurements, options);
+        if forbids(Rule::ChangesNeedOwnEntry, !raft.is_ready_leader()) {
+            return;
+        }
+        self.maybe_found(now, raft, state, options);
+        self.propose_returns(now, raft, state, granter, measurements, options);
+        self.propose_stops(now, raft, state);
+        self.propose_changes(now, raft, state);
+        self.admit_joiners(now, raft, state, options);
+        self.report_second_processes(now, raft, options);
+        self.tell_of_upgrades(now, state, options);
+        self.promote_learners(now, raft, state);
+        self.drop_lost_learners(now, raft);
+        self.demote_silent(now, raft, state, options);
+        self.shrink_voters(now, raft, state, options);
+        self.replace_absent(now, raft, state, options);
+        self.see_off(now, raft, state, options);
+    }
+
+    /// Proposes the first command of a cluster. It names all founders.
+    fn maybe_found(&mut self, now: Instant, raft: &mut Raft, state: &ControlState, options: &Options) {
+        let Some(leadership) = &self.leadership else { return };
+        if state.settings().is_some() || leadership.founding.is_some_and(|index| state.applied() < index) {
+            return;
+        }
+        let founders: Vec<NodeId> = raft.membership().voters.iter().copied().collect();
+        let Some(level) = self.founding_level(now, &founders, options) else { return };
+        let Some((level, first)) = self.first_command(now, raft, state, (founders, level), options) else { return };
+        // Raise the level first. If this leader dies in between, the next one founds at the same level.
+        if level > state.level() && self.raise_level(now, raft, level).is_none() {
+            return;
+        }
+        let founding = propose(now, raft, &first);
+        if let Some(leadership) = &mut self.leadership {
+            leadership.founding = founding;
+        }
+    }
+
+    /// Declares nodes down. A node is dead if it is silent for `down`, if its workers hang, or if it starves and the
+    /// others can do without it. Its last lease must have ended, because another node takes over its partitions. For a
+    /// node that is down already, another `NodeDown` follows when live copies join its in-sync sets.
+    fn propose_deaths(
+        &mut self,
+        now: Instant,
+        raft: &mut Raft,
+        state: &ControlState,
+        granter: &LeaseGranter,
+        measurements: &Measurements,
+        options: &Options,
+    ) {
+        let stopping = self.waited_long_enough(now, state, options);
+        let Some(leadership) = &mut self.leadership else { return };
+        let (timing, me) = (raft.timing(), options.me);
+        let others = || {
+            let registered = state.nodes().iter().filter_map(|entry| Some((entry.node?, entry.up)));
+            registered.filter(|(node, _)| *node != me)
+        };
+        let evidence = Evidence { now, raft, measurements, streams: &leadership.streams };
+        let acked_lately = |node: NodeId| acked_lately(now, raft, node);
+        // A leader that hears no majority may itself be cut off, and must not take the partitions of the majority away.
+        // Just after the election, its votes count instead of acks.
+        let is_new = now.since(leadership.began_at) < timing.heartbeat;
+        let hears_majority = raft.membership().is_quorum(|node| node == me || acked_lately(node));
+        if forbids(Rule::DeathNeedsMajority, !is_new && !hears_majority) {
+            return;
+        }
+        // An unregistered process has none of its slot's copies. It may already lead.
+        let own = Some(me).filter(|me| state.node(me.slot).node == Some(*me));
+        let candidates = others().map(|(node, _)| node).chain(own);
+        let witnesses: SlotSet =
+            candidates.filter(|node| evidence.is_witness(*node, me)).map(|node| node.slot).collect();
+        let may_go = |node: &NodeId| departures::may_go(raft, state, *node, witnesses, acked_lately);
+        let leaving = departures::next_to_go(stopping, &leadership.node_states, may_go);
+        for (node, is_up) in others() {
+            let heard_at = leadership.heard_at(node, raft);
+            let tolerated = Tolerated {
+                // If the workers of all nodes hang, no other node would serve better.
+                hanging: witnesses.is_empty(),
+                // The second condition visits all partitions, so it comes after the first.
+                starving: !measurements.starves(node)
+                    || !state.spares(node.slot, witnesses)
+                    || leadership.falls.has_just_returned(now, node, options.replace_after),
+            };
+            let evidence = Evidence { now, raft, measurements, streams: &leadership.streams };
+            let verdict = evidence.verdict(node, heard_at, tolerated);
+            let leaves = leaving == Some(node);
+            let mut is_dead = (leaves || verdict.is_some()) && now > granter.ends_at(node.slot);
+            if !holds(Rule::DeathAwaitsLease) {
+                is_dead |= now.since(heard_at) > 2 * timing.heartbeat;
+            }
+            let is_due = if is_up { is_dead } else { state.lingers(node, witnesses) };
+            if is_due
+                && !leadership.is_proposed(node, false, state)
+                && let Some(index) = propose(now, raft, &Command::NodeDown { node, witnesses })
+            {
+                leadership.node_states.insert(node, (index, false));
+                if is_up && leaves {
+                    self.events.push(ControlEvent::LetGo { node });
+                } else if is_up {
+                    leadership.falls.note_fall(now, node, options.replace_after);
+                    self.events.extend(verdict.map(|verdict| verdict.event(node)));
+                }
+            }
+        }
+    }
+
+    /// Proposes collected changes, one entry at a time. Changes that no client waits for are held back for a while, or
+    /// go with an urgent one.
+    fn propose_changes(&mut self, now: Instant, raft: &mut Raft, state: &ControlState) {
+        let proven = self.proven_evictions(now, state);
+        self.proposals.extend(proven);
+        self.drop_unfit_givings(now, raft);
+        let Some(leadership) = &mut self.leadership else { return };
+        let is_gathering = now < leadership.changed_at + GATHERED_FOR && !self.proposals.iter().any(is_awaited);
+        let is_under_way = leadership.changing.is_some_and(|index| state.applied() < index);
+        if self.proposals.is_empty() || is_gathering || is_under_way {
+            return;
+        }
+        let count = self.proposals.len().min(CHANGES_PER_ENTRY);
+        let changes: Vec<InSyncChange> = self.proposals.drain(..count).collect();
+        leadership.changing = propose(now, raft, &Command::ChangeInSync(changes));
+        leadership.changed_at = now;
+    }
+
+    /// Proposes to give up lost data. Returns the entry's index, or `None` if the log accepts nothing now.
+    pub(super) fn accept_loss(&mut self, now: Instant, raft: &mut Raft) -> Option<LogIndex> {
+        self.leadership.as_ref()?;
+        propose(now, raft, &Command::AcceptLoss)
+    }
+
+    /// Makes announced processes learners, if their slot has no live node.
+    fn admit_joiners(&mut self, now: Instant, raft: &mut Raft, state: &ControlState, options: &Options) {
+        let Some(leadership) = &self.leadership else { return };
+        self.joiners.retain(|_, joiner| now.since(joiner.heard_at) < JOINER_HEARD_FOR);
+        let too_old: BTreeSet<Slot> = self
+            .joiners
+            .values()
+            .filter(|joiner| self.is_too_old(state, joiner.node))
+            .map(|joiner| joiner.node.slot)
+            .collect();
+        for joiner in self.joiners.values_mut() {
+            let membership = raft.membership();
+            let is_outside = state.settings().is_some() && !state.roster().slots.contains(joiner.node.slot);
+            if membership.contains(joiner.node) || is_outside {
+                continue;
+            }
+            let holder = membership.voters.iter().find(|voter| voter.slot == joiner.node.slot).copied();
+            let holder_lives = holder.is_some_and(|holder| {
+                holder == options.me || now.since(leadership.heard_at(holder, raft)) < 2 * raft.timing().down
+            });
+            joiner.is_second = holder_lives;
+            // A replaced process may come back if its successor has died. Unlike a late datagram of an ended process,
+            // it is heard for a long time.
+            let is_brief = now.since(joiner.since) < REPLACED_HEARD_FOR;
+            if holder_lives || self.replaced.contains(joiner.node) && is_brief {
+                continue;
+            }
+            if !too_old.contains(&joiner.node.slot) && raft.propose_learner(now, joiner.node).is_ok() {
+                self.events.push(ControlEvent::Admitted { node: joiner.node });
+            }
+        }
+    }
+
+    /// Reports processes that claim the slot of a live node.
+    fn report_second_processes(&mut self, now: Instant, raft: &Raft, options: &Options) {
+        let found = self.second_processes.report(now, |slot| {
+            let holder = raft.membership().voters.iter().find(|voter| voter.slot == slot).copied()?;
+            let answered_at = if holder == options.me { Some(now) } else { raft.peer_acked_at(holder) };
+            answered_at.map(|at| (holder, at))
+        });
+        self.events.extend(found.into_iter().map(|newcomer| ControlEvent::DuplicateSlot { newcomer }));
+    }
+
+    /// Gives a learner that has the log its slot's vote, by one joint change.
+    fn promote_learners(&mut self, now: Instant, raft: &mut Raft, state: &ControlState) {
+        let membership = raft.membership();
+        if !membership.outgoing.is_empty() {
+            return;
+        }
+        let ready = membership.learners.iter().copied().find(|&learner| {
+            votes::may_vote(state, learner)
+                && raft.match_index(learner) >= Some(raft.commit_index())
+                && raft.peer_acked_at(learner).is_some_and(|acked| now.since(acked) < raft.timing().down)
+        });
+        if let Some(learner) = ready {
+            let stay = membership.voters.iter().copied().filter(|voter| voter.slot != learner.slot);
+            let voters: BTreeSet<NodeId> = stay.chain([learner]).collect();
+            // This fails during another change. The next round tries again.
+            let _ = raft.propose_voters(now, voters);
+        }
+    }
+}
+
+impl Leadership {
+    /// When `node` was last heard, for measuring its silence. A new leader gives each node time from the start of its
+    /// term. Only the silence of its predecessor counts from before, because it caused the election.
+    fn heard_at(&self, node: NodeId, raft: &Raft) -> Instant {
+        let baseline = match self.predecessor {
+            Some((predecessor, heard_at)) if predecessor == node => heard_at,
+            _ => self.began_at,
+        };
+        raft.peer_acked_at(node).map_or(baseline, |acked| acked.max(baseline))
+    }
+
+    /// Whether a proposal that `node` is up, or down, isn't applied yet.
+    fn is_proposed(&self, node: NodeId, up: bool, state: &ControlState) -> bool {
+        self.node_states.get(&node).is_some_and(|&(index, proposed)| proposed == up && state.applied() < index)
+    }
+}
+
+/// Whether writes wait for the decision about `change`.
+fn is_awaited(change: &InSyncChange) -> bool {
+    change.give_to.is_some() || !change.remove.is_empty()
+}
+
+/// Appends `command` and returns its index. Returns `None` if the log accepts nothing now. The caller tries again
+/// later.
+fn propose(now: Instant, raft: &mut Raft, command: &Command) -> Option<LogIndex> {
+    let mut bytes = Vec::new();
+    codec::encode_into(command, &mut bytes).expect("a command of bounded size encodes");
+    raft.propose(now, Blob::from(bytes)).ok()
+}
+
+// ---- outgoing primaries ---------------------------------------------------------------------------------------------
+// Primaries that give partitions back: which nodes may get them, and how long the former primary's leases last.
+//
+// The new primary waits for the ack of the former one, which answers no reads from then on. But it might have the
+// former primary evicted:
+//
+// 1. n1 gives a partition to n2. The leader applies this. n1 hasn't heard of it, and its lease continues.
+// 2. n1 is slow, so n2 has it evicted. A write is acknowledged that n1 doesn't have.
+// 3. n1 answers a read with the old value.
+//
+// So n1 can't be evicted until the leases that it had at step 1 have ended. Later leases count only once it has
+// applied step 1. A leader that is elected later needn't wait, because all leases have ended by then.
+
+impl Supervisor {
+    /// Notes that `from` gave a partition back, which began `epoch`. Its earlier leases last until `reads_until`.
+    pub(super) fn handle_given_back(&mut self, from: Slot, epoch: Epoch, reads_until: Instant) {
+        if self.leadership.is_some() {
+            self.former_read_until.insert((from, epoch), reads_until);
+        }
+    }
+
+    /// Drops proposals to give partitions to nodes that may be dead. Their primaries continue, and try again later.
+    fn drop_unfit_givings(&mut self, now: Instant, raft: &Raft) {
+        let Some(leadership) = &self.leadership else { return };
+        let is_well = |node: NodeId| acked_lately(now, raft, node) && !leadership.streams.falters(node);
+        let leader = raft.leader();
+        let is_fit = |slot: Slot| {
+            let mut nodes = raft.membership().voters.iter().copied().filter(|node| node.slot == slot);
+            nodes.any(|node| Some(node) == leader || is_well(node))
+        };
+        self.proposals.retain(|change| change.give_to.is_none_or(is_fit));
+    }
+}
+
+/// Whether `change` evicts a former primary that may still have a lease.
+fn may_read(
+    now: Instant,
+    state: &ControlState,
+    change: &InSyncChange,
+    former_read_until: &BTreeMap<(Slot, Epoch), Instant>,
+) -> bool {
+    let Some(record) = state.table().get(change.partition.index()) else { return false };
+    let former = record.former.filter(|former| change.remove.contains(*former));
+    // Wait only for the leases from before this partition's epoch began. The node may give away hundreds of partitions,
+    // and this eviction must not wait for the last of them.
+    let given =
+        former.and_then(|former| former_read_until.range((former, Epoch::ZERO)..=(former, record.epoch)).next_back());
+    forbids(Rule::FormerLeaseEndsFirst, given.is_some_and(|(_, until)| now <= *until))
+}

@@ -1,0 +1,432 @@
+//! Messages between the replicas of one partition.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bincode::{Decode, Encode};
+use jumpgate_types::api::{ContentType, Key};
+use jumpgate_types::base::{Blob, ChangeNumber, Epoch, Instant, Level, Position, Seq, Version};
+
+use super::History;
+use crate::store::{Aged, BucketSet, Buckets, Digest, Effect, Record, RecordHash, Stored};
+
+/// The number of a learner's filling. A primary counts up, so answers to an earlier filling are recognised. 0 is for
+/// copies that were in sync when the epoch began.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub struct AttachId(pub u64);
+
+/// A message between the replicas of one partition. The partition's number is sent with it, and messages for another
+/// incarnation are dropped earlier.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Message {
+    /// Primary to an in-sync copy: my epoch has begun. Fence all earlier ones.
+    NewEpoch {
+        /// The new epoch.
+        epoch: Epoch,
+        /// The change number of the record that the primary knows.
+        change: ChangeNumber,
+    },
+    /// The copy has fenced earlier epochs and reports its history.
+    NewEpochAck {
+        /// The new epoch.
+        epoch: Epoch,
+        /// The last effect that it has applied.
+        applied: Position,
+        /// Its tail after that: each epoch with its last sequence number, in rising order.
+        runs: Vec<Position>,
+    },
+    /// Primary to another copy: append these effects.
+    Prepare {
+        /// The primary's epoch.
+        epoch: Epoch,
+        /// The effect before the first of these. A receiver with a different one accepts nothing.
+        previous: Position,
+        /// Everything up to here is committed.
+        commit: Seq,
+        /// The effects, each with the epoch in which it was ordered.
+        effects: Vec<(Epoch, Arc<Effect>)>,
+    },
+    /// The copy has everything up to `seq`, like the primary of this epoch.
+    Ack {
+        /// The primary's epoch.
+        epoch: Epoch,
+        /// The number of the learner's filling.
+        attach: AttachId,
+        /// The last effect that it has.
+        seq: Seq,
+        /// The commit point that it knows.
+        commit: Seq,
+    },
+    /// The copy can't append: it has fenced the sender's epoch, or it lacks earlier effects.
+    Reject {
+        /// The copy's epoch. If it is higher than the sender's, the sender is no longer the primary.
+        epoch: Epoch,
+        /// The number of the learner's filling.
+        attach: AttachId,
+        /// It has everything up to here. The primary continues after that.
+        seq: Seq,
+    },
+    /// Primary to another copy: everything up to `seq` is committed. Sent only if no Prepare follows soon.
+    Commit {
+        /// The primary's epoch.
+        epoch: Epoch,
+        /// The commit point.
+        seq: Seq,
+    },
+    /// Primary to a learner: new effects and a scan of the table begin here. The primary repeats this with the same
+    /// number after a change of the record, to ask whether the filling is still valid.
+    AttachLearner {
+        /// The primary's epoch.
+        epoch: Epoch,
+        /// The change number of the record that the primary knows.
+        change: ChangeNumber,
+        /// The number of this filling.
+        attach: AttachId,
+        /// New effects begin after this one. The scanned table certainly contains everything up to it.
+        previous: Position,
+        /// The highest version so far. Scanned records don't show it, because deletes have versions, too.
+        version_max: Version,
+    },
+    /// Primary to a learner: the records after `after`, in key order.
+    ScanChunk {
+        /// The primary's epoch.
+        epoch: Epoch,
+        /// The number of this filling.
+        attach: AttachId,
+        /// The key before these records, which the learner has reached.
+        after: Option<Key>,
+        /// The records.
+        records: Vec<ScannedRecord>,
+        /// Whether these are the last records.
+        last: bool,
+        /// With the last records: recent writes with idempotency keys.
+        recent: Vec<Aged>,
+    },
+    /// Learner to primary: the filling is valid, and this is the progress of the scan.
+    ScanAck {
+        /// The primary's epoch.
+        epoch: Epoch,
+        /// The number of this filling.
+        attach: AttachId,
+        /// The newest change number that the learner knows. No record up to this one can make it drop its data any
+        /// more.
+        heard: ChangeNumber,
+        /// The last key that it has reached.
+        after: Option<Key>,
+        /// Whether the scan has ended.
+        done: bool,
+    },
+    /// Learner to primary: the data of this filling is gone. A record that the primary hasn't seen had removed the
+    /// learner.
+    Detached {
+        /// The primary's epoch.
+        epoch: Epoch,
+        /// The number of the lost filling.
+        attach: AttachId,
+    },
+    /// Primary to a backup: this was my table after `seq`.
+    Check {
+        /// The primary's epoch.
+        epoch: Epoch,
+        /// The backup compares its table when it has applied exactly this effect.
+        seq: Seq,
+        /// What to compare.
+        check: Box<Check>,
+    },
+    /// The result of a comparison.
+    Finding {
+        /// The primary's epoch.
+        epoch: Epoch,
+        /// The result.
+        finding: Box<Finding>,
+    },
+    /// Asks for an undamaged copy of this record.
+    Fetch {
+        /// The epoch of both replicas.
+        epoch: Epoch,
+        /// The key of the record.
+        key: Key,
+        /// Its version.
+        version: Version,
+    },
+    /// The requested record.
+    Fetched {
+        /// The epoch of both replicas.
+        epoch: Epoch,
+        /// The record.
+        record: Box<ScannedRecord>,
+    },
+    /// A copy of the reserve that will be primary asks another one for newer data.
+    AskNewer {
+        /// The epoch in which the sender will be primary.
+        epoch: Epoch,
+        /// The sender has every acknowledged effect up to this version.
+        above: Version,
+        /// The last key that it has reached.
+        after: Option<Key>,
+    },
+    /// The newer data.
+    Newer {
+        /// The epoch of the request.
+        epoch: Epoch,
+        /// The key before these records. Both keys are boxed, so that other messages are cheap to move.
+        after: Box<Option<Key>>,
+        /// The records.
+        records: Vec<ScannedRecord>,
+        /// Deleted keys, each with the version of its delete.
+        deleted: Vec<(Key, Version)>,
+        /// The last key covered, if there is more after it.
+        reached: Box<Option<Key>>,
+        /// With the last records: recent writes with idempotency keys.
+        recent: Vec<Aged>,
+    },
+    /// [`Message::AttachLearner`], with the epochs that lead up to `previous`.
+    AttachWithHistory {
+        /// The primary's epoch.
+        epoch: Epoch,
+        /// The change number of the record that the primary knows.
+        change: ChangeNumber,
+        /// The number of this filling.
+        attach: AttachId,
+        /// New effects begin after this one.
+        previous: Position,
+        /// The highest version so far.
+        version_max: Version,
+        /// The primary's history, at least up to `previous`.
+        history: Box<History>,
+    },
+    /// A copy of the reserve that will be primary asks another one for the newest history that it knows.
+    AskHistory {
+        /// The epoch in which the sender will be primary.
+        epoch: Epoch,
+    },
+    /// That history.
+    History {
+        /// The epoch of the request.
+        epoch: Epoch,
+        /// The history.
+        history: Box<History>,
+    },
+    /// [`Message::AskNewer`], for the data of one history.
+    AskNewerIn {
+        /// The epoch in which the sender will be primary.
+        epoch: Epoch,
+        /// The sender has every acknowledged effect up to this version.
+        above: Version,
+        /// The last key that it has reached.
+        after: Option<Key>,
+        /// Uncommitted effects count only if they belong to this history.
+        history: Box<History>,
+    },
+}
+
+impl Message {
+    /// The first level that has this message.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        match self {
+            Self::Prepare { effects, .. } => {
+                effects.iter().map(|(_, effect)| effect.level()).max().unwrap_or(Level::FIRST)
+            }
+            Self::NewEpoch { .. }
+            | Self::NewEpochAck { .. }
+            | Self::Ack { .. }
+            | Self::Reject { .. }
+            | Self::Commit { .. }
+            | Self::AttachLearner { .. }
+            | Self::ScanChunk { .. }
+            | Self::ScanAck { .. }
+            | Self::Detached { .. }
+            | Self::Check { .. }
+            | Self::Finding { .. }
+            | Self::Fetch { .. }
+            | Self::Fetched { .. } => Level::FIRST,
+            Self::AskNewer { .. } | Self::Newer { .. } => Level::SECOND,
+            Self::AttachWithHistory { .. }
+            | Self::AskHistory { .. }
+            | Self::History { .. }
+            | Self::AskNewerIn { .. } => Level::THIRD,
+        }
+    }
+}
+
+/// What a primary sends about its table for a comparison.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Check {
+    /// The digest of the whole table.
+    Digest(Digest),
+    /// The digests of its buckets.
+    Buckets(Box<Buckets>),
+    /// Its keys.
+    Keys {
+        /// Only keys in these buckets.
+        buckets: BucketSet,
+        /// Only keys after this one.
+        after: Option<Key>,
+        /// Only keys up to this one; `None` for the end of the table.
+        through: Option<Key>,
+        /// All matching keys, in order.
+        entries: Vec<Fingerprint>,
+    },
+    /// The records for the backup.
+    Records {
+        /// The buckets that are being compared.
+        buckets: BucketSet,
+        /// Keys after this one are still to be compared; `None` at the end.
+        reached: Option<Key>,
+        /// The keys that differed, each with the primary's record if there is one.
+        records: Vec<(Key, Option<ScannedRecord>)>,
+    },
+}
+
+/// What a backup has found.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Finding {
+    /// The tables differ.
+    Differs,
+    /// These buckets differ.
+    Buckets(BucketSet),
+    /// The records of these keys differ.
+    Keys {
+        /// The buckets that are being compared.
+        buckets: BucketSet,
+        /// The keys, in order.
+        keys: Vec<Key>,
+        /// Keys after this one are still to be compared; `None` at the end.
+        reached: Option<Key>,
+    },
+    /// Everything up to a key is equal now.
+    Done {
+        /// The buckets that are being compared.
+        buckets: BucketSet,
+        /// Keys after this one are still to be compared; `None` at the end.
+        reached: Option<Key>,
+    },
+}
+
+impl Finding {
+    /// Whether the comparison is complete.
+    #[must_use]
+    pub const fn is_end(&self) -> bool {
+        matches!(self, Self::Buckets(BucketSet(0)) | Self::Done { reached: None, .. })
+    }
+}
+
+/// What is compared of a record.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Fingerprint {
+    /// Its key.
+    pub key: Key,
+    /// Its version.
+    pub version: Version,
+    /// The hash stored with it.
+    pub hash: RecordHash,
+}
+
+impl Message {
+    /// Whether a healthy receiver answers at once.
+    #[must_use]
+    pub const fn asks(&self) -> bool {
+        matches!(
+            self,
+            Self::NewEpoch { .. }
+                | Self::Prepare { .. }
+                | Self::AttachLearner { .. }
+                | Self::AttachWithHistory { .. }
+                | Self::ScanChunk { .. }
+        )
+    }
+
+    /// Whether this is a copy's answer to its primary.
+    #[must_use]
+    pub const fn is_answer(&self) -> bool {
+        matches!(
+            self,
+            Self::NewEpochAck { .. }
+                | Self::Ack { .. }
+                | Self::Reject { .. }
+                | Self::ScanAck { .. }
+                | Self::Detached { .. }
+                | Self::Finding { .. }
+        )
+    }
+
+    /// The size of the scanned data, remembered writes included.
+    #[must_use]
+    pub fn filling_bytes(&self) -> u64 {
+        let Self::ScanChunk { records, recent, .. } = self else { return 0 };
+        let bytes = |record: &ScannedRecord| record.key.as_bytes().len() + record.value.len();
+        let records: usize = records.iter().map(|record| bytes(record) + size_of::<ScannedRecord>()).sum();
+        (records + size_of_val(&recent[..])) as u64
+    }
+
+    /// The sender's epoch.
+    #[must_use]
+    pub const fn epoch(&self) -> Epoch {
+        match self {
+            Self::NewEpoch { epoch, .. }
+            | Self::NewEpochAck { epoch, .. }
+            | Self::Prepare { epoch, .. }
+            | Self::Ack { epoch, .. }
+            | Self::Reject { epoch, .. }
+            | Self::Commit { epoch, .. }
+            | Self::AttachLearner { epoch, .. }
+            | Self::ScanChunk { epoch, .. }
+            | Self::ScanAck { epoch, .. }
+            | Self::Detached { epoch, .. }
+            | Self::Check { epoch, .. }
+            | Self::Finding { epoch, .. }
+            | Self::Fetch { epoch, .. }
+            | Self::Fetched { epoch, .. }
+            | Self::AskNewer { epoch, .. }
+            | Self::Newer { epoch, .. }
+            | Self::AttachWithHistory { epoch, .. }
+            | Self::AskHistory { epoch }
+            | Self::History { epoch, .. }
+            | Self::AskNewerIn { epoch, .. } => *epoch,
+        }
+    }
+}
+
+/// A record in a scan.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct ScannedRecord {
+    /// Its key.
+    pub key: Key,
+    /// Its bytes.
+    pub value: Blob,
+    /// Its content type.
+    pub content_type: Option<ContentType>,
+    /// Its version.
+    pub version: Version,
+    /// The milliseconds left until it expires; `None` for no expiry.
+    pub ttl_ms: Option<u64>,
+    /// The hash stored with it.
+    pub hash: RecordHash,
+}
+
+impl ScannedRecord {
+    /// A stored record with its stored hash, as it is sent `now`.
+    #[must_use]
+    pub fn of(now: Instant, stored: &Stored) -> Self {
+        Self {
+            key: stored.key(),
+            value: stored.to_blob(),
+            content_type: stored.content_type(),
+            version: stored.version(),
+            ttl_ms: stored.ttl_ms(now),
+            hash: stored.hash(),
+        }
+    }
+
+    /// The record, as it is received `now`.
+    #[must_use]
+    pub fn to_record(&self, now: Instant) -> Record {
+        Record {
+            value: self.value.clone(),
+            content_type: self.content_type.clone(),
+            version: self.version,
+            expires_at: self.ttl_ms.map(|left| now + Duration::from_millis(left)),
+        }
+    }
+}

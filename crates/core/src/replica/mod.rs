@@ -1,0 +1,788 @@
+//! The replication protocol of one partition on one node.
+//!
+//! A [`Replica`] is one copy of a partition: a [`Table`] of committed records, and a *tail* of effects that aren't
+//! committed yet. It is a pure state machine. Its inputs are records of the control log, messages of other replicas,
+//! writes of clients, and time. It adds its outputs to a list of [`Output`]s, which the shard carries out. A shard has
+//! thousands of replicas, so an idle one has no timer and no large buffer.
+//!
+//! The protocol follows PacificA (Lin et al., "PacificA: Replication in Log-Based Distributed Storage Systems", 2008).
+//! The control log names the primary and the in-sync set, and the primary puts effects in order. An effect is committed
+//! when *every* in-sync copy has it. As in Raft, each effect has a [`Position`] of epoch and sequence number. Two
+//! replicas with the same effect at a position have the same effects before it.
+//!
+//! ```text
+//!  client      primary                      backup                     (learner)
+//!    │ write      │                            │
+//!    │──────────▶ │ check, append to tail      │
+//!    │            │ Prepare ─────────────────▶ │ append, if the effect before matches       (flush)
+//!    │            │ ◀───────────────────── Ack │
+//!    │ ◀───────── │ all of max-in-sync: apply, reply
+//!    │            │ next Prepare, or Commit ─▶ │ apply
+//!
+//!  new epoch:       NewEpoch ────────────────▶ │ fence every lower epoch
+//!                   ◀──── NewEpochAck(tail) ── │
+//!                   Prepare(from the last match, own tail, EpochStart) ─▶ truncate what differs, append, Ack
+//!
+//!  learner:         AttachLearner ───────────────────────────────────▶ │ empty the table
+//!                   Prepare, Prepare, … (live)                         │
+//!                   ScanChunk ⇄ ScanAck, one at a time                 │ keep the newer version; remember deletes
+//!                   caught up, and confirmed under the newest record:
+//!                   propose it to the control log; from then on its acks are required
+//! ```
+//!
+//! | role | is | its tail |
+//! |---|---|---|
+//! | none | no copy | empty |
+//! | primary | named by the record of its epoch | its whole order; serves once EpochStart is committed |
+//! | backup | in sync | effects that aren't known to be committed |
+//! | learner | being filled | the same; its table is incomplete until the scan has ended |
+//! | reserve | out of the in-sync set, and still counts | empty |
+//!
+//! # Invariants
+//!
+//! - Only committed effects are applied, so nothing is ever undone. An effect that one replica has applied is in the
+//!   history of every copy of every later in-sync set.
+//! - A copy acks only what the primary of its epoch has. Once it has fenced an epoch, it acks nothing from that epoch.
+//! - *max-in-sync* is the record's in-sync set and every learner that this primary has proposed. Every commit waits for
+//!   all of it. While fewer than `min_copies` copies are in sync, a new write also waits for the learners that *count*.
+//!   A proposal stays in force until a later change number shows that it was refused, because it may be applied at any
+//!   time.
+//! - Versions rise strictly with sequence numbers, also across epochs.
+//! - Every answer to a write, refusals included, depends on committed effects only.
+//!
+//! # Left out
+//!
+//! The shard checks leases. Reads need one, and so does a refusal that is answered at once from applied data. The shard
+//! also decides when copies are compared and hashed.
+//!
+//! | file | has |
+//! |---|---|
+//! | `writes` | how a write becomes an effect: conditions, batches, idempotency keys, expiry, eviction |
+//! | `primary` | taking over, sending, the commit, changes of the in-sync set |
+//! | `backup` | fencing, appending, following the commit point; how a learner is filled |
+//! | `reads` | reads on primaries, backups and survivors |
+//! | `reserve` | copies that left the in-sync set and still count, and how one of them becomes primary |
+//! | `history` | where each epoch has ended, which tells the reserve what was kept |
+//! | `verify` | anti-entropy: comparing copies and repairing damage |
+//! | `message` | [`Message`] |
+//! | `peer_copies` | what a primary knows about one other copy |
+//! | `tail`, `ring` | effects that aren't committed yet; the last committed ones, for the feed |
+//! | `simulation` | for tests: the copies of one partition under faults from a seed |
+
+mod backup;
+mod history;
+mod message;
+mod peer_copies;
+mod primary;
+mod reads;
+mod reserve;
+mod ring;
+#[cfg(any(test, feature = "sim"))]
+pub mod simulation;
+mod tail;
+#[cfg(test)]
+mod tests;
+mod verify;
+mod writes;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use backup::Following;
+pub use history::History;
+use jumpgate_types::api::{Error, Once, Operation, Response};
+use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
+use jumpgate_types::base::{
+    ChangeNumber, Epoch, InSyncChange, Instant, Level, NodeId, PartitionId, PartitionRecord, Position, RequestId, Seq,
+    SlotSet, Version,
+};
+pub use message::{AttachId, Check, Finding, Fingerprint, Message, ScannedRecord};
+pub use peer_copies::{CHUNK_COSTS, ScanPermit, ScanWaits};
+use primary::Primary;
+use reserve::{Kept, Reunion, Wanted};
+pub use ring::{Ring, RingEntry, Stamp};
+use tail::Tail;
+use thiserror::Error;
+use verify::Verifying;
+pub use verify::{Damage, Fault};
+use writes::Unsure;
+
+use crate::store::Table;
+
+/// Sequence numbers, versions and filling numbers from peers must be lower. Otherwise counting on from them could
+/// overflow.
+const COUNTER_SANE_MAX: u64 = 1 << 62;
+
+/// The most effects that a partition orders for each entry of the control log. The log grows by several entries a
+/// second in any case.
+const EFFECTS_PER_ENTRY_MAX: u64 = 1 << 20;
+
+/// The number before the first effect of a lost partition that starts over in `epoch`. It is higher than all earlier
+/// ones, because viewers would take lower numbers for old.
+fn first_after_loss(epoch: Epoch) -> Seq {
+    Seq(epoch.0.min(COUNTER_SANE_MAX / EFFECTS_PER_ENTRY_MAX / 2) * EFFECTS_PER_ENTRY_MAX)
+}
+
+/// The output of an input.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Output {
+    /// Send this message to another replica of the partition.
+    Send {
+        /// The receiver.
+        to: NodeId,
+        /// The message.
+        message: Message,
+    },
+    /// Answer a client's write.
+    Reply {
+        /// The request.
+        request: RequestId,
+        /// The answer.
+        result: Result<Response, Error>,
+    },
+    /// Propose this change to the control log. The replica repeats it until it gets a record with a higher change
+    /// number.
+    Propose(InSyncChange),
+    /// This backup's table equals the primary's.
+    Verified,
+    /// Damage was found in this copy, or repaired.
+    Damage(Damage),
+}
+
+/// The role of a replica by the last record.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ReplicaRole {
+    /// It isn't a copy of the partition.
+    #[default]
+    None,
+    /// It puts the partition's writes in order.
+    Primary,
+    /// It is in sync.
+    Backup,
+    /// It is being filled.
+    Learner,
+    /// It left the in-sync set and still counts, or it is about to become primary.
+    Reserve,
+}
+
+/// This replica can't answer: it isn't the primary, or doesn't serve yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[error("this node doesn't serve the partition at the moment")]
+pub struct NotServing;
+
+/// The state of a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplicaStatus {
+    /// Its role.
+    pub role: ReplicaRole,
+    /// Whether it takes writes, and with a lease answers reads.
+    pub serving: bool,
+    /// Its epoch.
+    pub epoch: Epoch,
+    /// The last effect that it has applied.
+    pub applied: Position,
+    /// The last effect that it has.
+    pub last: Position,
+    /// The number of its records.
+    pub records: usize,
+    /// The size of its table and tail.
+    pub bytes: usize,
+    /// Records that are known to be damaged. They aren't returned by reads.
+    pub rotten: usize,
+}
+
+/// What has changed in a replica, for the accounts of its shard: see [`Replica::change`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Changes {
+    /// How many more records it has.
+    pub records: i64,
+    /// How much its table and tail have grown.
+    pub bytes: i64,
+    /// How much its ring has grown.
+    pub ring_bytes: i64,
+    /// How many effects it has applied, and added to its ring.
+    pub applied: u64,
+    /// The last effect in its ring before these.
+    pub applied_after: Seq,
+    /// How many effects have left its ring, because that started over.
+    pub forgotten: usize,
+    /// The bytes of its scans under way, before and now.
+    pub scan_bytes: (u64, u64),
+    /// Whether it can serve requests that it couldn't before.
+    pub serves_more: bool,
+    /// Whether it has become a backup.
+    pub became_backup: bool,
+    /// Whether it has rotten records, if their number has changed.
+    pub has_rotten: Option<bool>,
+}
+
+/// The state of a replica, as far as [`Changes`] follow from it.
+struct Counters {
+    records: usize,
+    bytes: usize,
+    ring_bytes: usize,
+    ring_held: usize,
+    ring_pushed: u64,
+    ring_last: Seq,
+    scan_bytes: u64,
+    rotten: usize,
+    role: ReplicaRole,
+    serves: bool,
+    withholds_writes: bool,
+}
+
+/// One copy of one partition.
+///
+/// Invariants ([`Replica::check_invariants`]):
+/// - `base ≤ applied ≤ last` in the tail. Only a primary keeps applied effects there.
+/// - No effect has a higher epoch than the replica.
+/// - No known version is higher than `version_max`.
+#[derive(Clone, Debug)]
+pub struct Replica {
+    partition: PartitionId,
+    options: Arc<ReplicaOptions>,
+    /// The last record that it has handled.
+    record: PartitionRecord,
+    /// The highest change number it knows, from a record or from a message that was faster than its record.
+    heard: ChangeNumber,
+    /// The epoch of this replica. All lower ones are fenced.
+    epoch: Epoch,
+    role: ReplicaRole,
+    table: Table,
+    /// The last applied effect. It is certainly committed.
+    applied: Position,
+    /// The epochs before that of `applied`.
+    history: History,
+    /// The first epoch in which it was primary since it last followed another one.
+    leads_since: Option<Epoch>,
+    tail: Tail,
+    ring: Ring,
+    version_max: Version,
+    /// Set exactly while the role is primary.
+    primary: Option<Box<Primary>>,
+    following: Following,
+    /// The version of the last effect that was applied in order.
+    applied_version: Version,
+    /// What it had besides its table when it left the in-sync set. Kept until it is in sync again.
+    kept: Option<Box<Kept>>,
+    /// Set while a copy of the reserve is about to become primary.
+    reunion: Option<Box<Reunion>>,
+    /// Idempotency keys of writes whose outcome no copy knows, each with the time when this copy became primary.
+    unsure: Option<Box<Unsure>>,
+    verifying: Verifying,
+    /// Whether more may be sent to learners.
+    scan_permit: ScanPermit,
+    /// The cluster's level. It sends no message of a later one.
+    level: Level,
+}
+
+impl Replica {
+    /// A replica without data or record.
+    #[must_use]
+    pub fn new(partition: PartitionId, options: &Arc<ReplicaOptions>) -> Self {
+        Self {
+            partition,
+            options: Arc::clone(options),
+            record: PartitionRecord::default(),
+            heard: ChangeNumber::ZERO,
+            epoch: Epoch::ZERO,
+            role: ReplicaRole::None,
+            table: Table::default(),
+            applied: Position::ZERO,
+            history: History::default(),
+            leads_since: None,
+            tail: Tail::default(),
+            ring: Ring::default(),
+            version_max: Version::ZERO,
+            primary: None,
+            following: Following::default(),
+            applied_version: Version::ZERO,
+            kept: None,
+            reunion: None,
+            unsure: None,
+            verifying: Verifying::default(),
+            scan_permit: ScanPermit { may_send: true, is_hurried: true, ..ScanPermit::default() },
+            level: Level::FIRST,
+        }
+    }
+
+    /// Sets the cluster's level.
+    pub const fn set_level(&mut self, level: Level) {
+        self.level = level;
+    }
+
+    /// Handles the partition's record, which may be the same as before. `nodes` are the registered nodes by slot.
+    pub fn handle_record(
+        &mut self,
+        now: Instant,
+        record: &PartitionRecord,
+        nodes: &[Option<NodeId>],
+        out: &mut Vec<Output>,
+    ) {
+        // This record is outdated if a message of a newer primary was faster. After a forced recovery that isn't so:
+        // change numbers continue from those of the survivors, and may be lower than the highest one heard before.
+        let is_history = record.change < self.heard && !record.epoch.is_forced_after(self.epoch);
+        if is_history || record.epoch < self.epoch {
+            return;
+        }
+        if record.epoch > self.epoch {
+            self.fence(record.epoch, out);
+        }
+        // It was in sync until now, so if it is empty, nothing was ever committed.
+        let succeeds = self.role == ReplicaRole::Backup && record.change == self.record.change.next();
+        self.heard = record.change;
+        self.record = *record;
+        let registered = |slot: jumpgate_types::base::Slot| nodes.get(slot.index()).copied().flatten();
+        let me = self.options.me;
+        self.following.primary = record.primary.and_then(registered);
+        // It was called back, and declared down before it was known to serve. It will have to ask the others again.
+        let is_recalled = record.reserve.is_called_back && record.in_sync.contains(me.slot);
+        let role = if registered(me.slot) != Some(me) {
+            ReplicaRole::None
+        } else if record.primary == Some(me.slot) {
+            ReplicaRole::Primary
+        } else if forbids(Rule::CalledBackCopiesStayInReserve, is_recalled) {
+            ReplicaRole::Reserve
+        } else if record.in_sync.contains(me.slot) {
+            ReplicaRole::Backup
+        } else if record.learners.contains(me.slot) {
+            ReplicaRole::Learner
+        } else if record.reserve.slots().contains(me.slot) {
+            ReplicaRole::Reserve
+        } else {
+            ReplicaRole::None
+        };
+        if role != ReplicaRole::Primary {
+            self.leave_office(out);
+            self.reunion.take_if(|_| !is_recalled);
+        } else if forbids(Rule::ReserveCatchesUp, record.reserve.is_called_back && self.primary.is_none()) {
+            self.reunite(now, nodes, out);
+            return;
+        } else if self.following.filling.is_some() && record.in_sync.len() == 1 {
+            // A lost partition restarts empty, so this copy drops its incomplete data.
+            self.become_none();
+        }
+        if forbids(Rule::NumbersRiseAfterLoss, role == ReplicaRole::Primary && !succeeds && self.is_begun_anew()) {
+            self.number_from(Position::new(Epoch::ZERO, first_after_loss(record.epoch)));
+        }
+        if matches!(role, ReplicaRole::Learner | ReplicaRole::Reserve)
+            && role != self.role
+            && (is_recalled || record.reserve.slots().contains(me.slot))
+        {
+            self.keep_uncommitted();
+        }
+        match role {
+            ReplicaRole::None => self.become_none(),
+            ReplicaRole::Primary if self.primary.is_some() => self.on_members_changed(now, &registered, out),
+            ReplicaRole::Primary => self.become_primary(now, &registered, out),
+            ReplicaRole::Backup => self.become_backup(),
+            ReplicaRole::Learner => self.become_learner(),
+            ReplicaRole::Reserve => self.role = ReplicaRole::Reserve,
+        }
+    }
+
+    /// Handles a message of another replica of the partition. `from` is its verified sender. An ack may wait for
+    /// [`Replica::flush`].
+    pub fn handle_message(&mut self, now: Instant, from: NodeId, message: Message, out: &mut Vec<Output>) {
+        match message {
+            Message::NewEpoch { epoch, change } => self.on_new_epoch(from, epoch, change, out),
+            Message::Prepare { epoch, previous, commit, effects } => {
+                self.on_prepare(now, from, (epoch, previous, commit), effects, out);
+            }
+            Message::Commit { epoch, seq } => self.on_commit(now, from, epoch, seq, out),
+            Message::AttachLearner { epoch, change, attach, previous, version_max } => {
+                let begins = (previous, History::since(previous.epoch));
+                self.on_attach_learner(from, (epoch, change, attach), begins, version_max, out);
+            }
+            Message::AttachWithHistory { epoch, change, attach, previous, version_max, history } => {
+                self.on_attach_learner(from, (epoch, change, attach), (previous, *history), version_max, out);
+            }
+            Message::ScanChunk { epoch, attach, after, records, last, recent } => {
+                self.on_scan_chunk(now, from, (epoch, attach), (after, records, last), recent, out);
+            }
+            Message::NewEpochAck { epoch, applied, runs } => {
+                self.on_new_epoch_ack(now, from, epoch, applied, &runs, out);
+            }
+            Message::Ack { epoch, attach, seq, commit } => self.on_ack(now, from, (epoch, attach), seq, commit, out),
+            Message::Reject { epoch, attach, seq } => self.on_reject(now, from, (epoch, attach), seq, out),
+            Message::ScanAck { epoch, attach, heard, after, done } => {
+                self.on_scan_ack(now, from, (epoch, attach), heard, (after, done), out);
+            }
+            Message::Detached { epoch, attach } => self.on_detached(now, from, (epoch, attach), out),
+            Message::Check { epoch, seq, check } => self.on_check(now, from, (epoch, seq), *check, out),
+            Message::Finding { epoch, finding } => self.on_finding(now, from, epoch, *finding, out),
+            Message::Fetch { epoch, key, version } => self.on_fetch(now, from, (epoch, key, version), out),
+            Message::Fetched { epoch, record } => self.on_fetched(now, from, epoch, *record, out),
+            Message::AskHistory { epoch } => self.on_ask_history(from, epoch, out),
+            Message::History { epoch, history } => self.on_history(now, from, epoch, *history, out),
+            Message::AskNewer { epoch, above, after } => {
+                let wanted = Wanted { above, after, history: self.newest_history() };
+                self.on_ask_newer(now, from, epoch, wanted, out);
+            }
+            Message::AskNewerIn { epoch, above, after, history } => {
+                self.on_ask_newer(now, from, epoch, Wanted { above, after, history: *history }, out);
+            }
+            Message::Newer { epoch, after, records, deleted, reached, recent } => {
+                self.on_newer(now, from, epoch, (*after, *reached), (records, deleted, recent), out);
+            }
+        }
+    }
+
+    /// Handles a client's write. The answer is an [`Output::Reply`]. It comes at once if committed data is enough to
+    /// refuse the write, and otherwise when everything that it depends on is committed. `unix_micros` is the time of
+    /// the hybrid clock. Other copies get the write from [`Replica::flush`].
+    ///
+    /// An immediate refusal is a read of applied data. So the caller needs a lease, as for [`Replica::read`].
+    pub fn handle_write(
+        &mut self,
+        now: Instant,
+        unix_micros: u64,
+        request: RequestId,
+        operation: Operation,
+        out: &mut Vec<Output>,
+    ) {
+        self.handle_write_once(now, unix_micros, (request, None), operation, out);
+    }
+
+    /// The same with an optional idempotency key. A write that was done before isn't repeated. It gets its first answer
+    /// again ([`Response::Replayed`]).
+    pub fn handle_write_once(
+        &mut self,
+        now: Instant,
+        unix_micros: u64,
+        (request, once): (RequestId, Option<Once>),
+        operation: Operation,
+        out: &mut Vec<Output>,
+    ) {
+        match operation {
+            Operation::Batch(parts) => self.on_batch(now, unix_micros, (request, once), parts, out),
+            operation => self.on_write(now, unix_micros, (request, once), operation, out),
+        }
+    }
+
+    /// Handles the time of [`Replica::next_deadline`].
+    pub fn handle_timeout(&mut self, now: Instant, unix_micros: u64, out: &mut Vec<Output>) {
+        if self.primary.is_some() {
+            self.on_primary_timeout(now, unix_micros, out);
+        } else if self.reunion.is_some() {
+            self.ask_again(now, out);
+        } else {
+            self.maybe_nudge(now, out);
+        }
+    }
+
+    /// Evicts copies on nodes that were unresponsive for too long in another partition and haven't been heard since.
+    pub fn handle_unresponsive(&mut self, now: Instant, unresponsive: SlotSet, out: &mut Vec<Output>) {
+        self.evict_unresponsive(now, unresponsive, out);
+    }
+
+    /// When [`Replica::handle_timeout`] is due next; [`Instant::FAR`] if nothing is.
+    #[must_use]
+    pub fn next_deadline(&self) -> Instant {
+        self.primary_deadline().unwrap_or(self.following.nudge_at)
+    }
+
+    /// Whether this replica is the primary of its epoch, and the epoch's first effect is committed.
+    #[must_use]
+    pub fn is_serving(&self) -> bool {
+        self.primary
+            .as_ref()
+            .is_some_and(|primary| requires(Rule::ServeAfterEpochStart, primary.epoch_start <= self.applied.seq))
+    }
+
+    /// Whether this replica proposes no change of its in-sync set.
+    #[must_use]
+    pub fn is_at_rest(&self) -> bool {
+        self.primary.as_ref().is_none_or(|primary| primary.proposes_nothing())
+    }
+
+    /// The first effect of the epoch, if this replica is its primary.
+    #[must_use]
+    pub fn epoch_start(&self) -> Option<Seq> {
+        self.primary.as_ref().map(|primary| primary.epoch_start)
+    }
+
+    /// Whether this copy has every acknowledged write, because it is in sync by the last record.
+    #[must_use]
+    pub const fn holds_all(&self) -> bool {
+        matches!(self.role, ReplicaRole::Primary | ReplicaRole::Backup) && self.following.filling.is_none()
+    }
+
+    /// The partition.
+    #[must_use]
+    pub const fn partition(&self) -> PartitionId {
+        self.partition
+    }
+
+    /// The last record that it has handled.
+    #[must_use]
+    pub const fn record(&self) -> &PartitionRecord {
+        &self.record
+    }
+
+    /// Whether its history has the effect at `position`. Of applied effects it remembers only the last one's epoch.
+    #[must_use]
+    pub fn holds(&self, position: Position) -> bool {
+        let is_settled = position.seq < self.applied.seq || position == self.applied;
+        is_settled || self.tail.epoch_at(position.seq) == Some(position.epoch)
+    }
+
+    /// Its last committed effects.
+    #[must_use]
+    pub const fn ring(&self) -> &Ring {
+        &self.ring
+    }
+
+    /// Drops the oldest effect of its ring, and returns the freed bytes.
+    pub fn evict_from_ring(&mut self) -> usize {
+        self.ring.evict().unwrap_or(0)
+    }
+
+    fn counters(&self) -> Counters {
+        Counters {
+            records: self.table.len(),
+            bytes: self.table.bytes() + self.tail.bytes(),
+            ring_bytes: self.ring.bytes(),
+            ring_held: self.ring.held(),
+            ring_pushed: self.ring.pushed(),
+            ring_last: self.ring.last(),
+            scan_bytes: self.scans_under_way(),
+            rotten: self.verifying.rotten(),
+            role: self.role,
+            serves: self.is_serving(),
+            withholds_writes: self.withholds_writes(),
+        }
+    }
+
+    /// Gives the replica inputs through `act`, and returns what they have changed.
+    pub fn change(&mut self, act: impl FnOnce(&mut Self)) -> Changes {
+        let before = self.counters();
+        act(self);
+        self.changes_since(&before)
+    }
+
+    fn changes_since(&self, before: &Counters) -> Changes {
+        let now = self.counters();
+        let applied = now.ring_pushed - before.ring_pushed;
+        Changes {
+            records: now.records as i64 - before.records as i64,
+            bytes: now.bytes as i64 - before.bytes as i64,
+            ring_bytes: now.ring_bytes as i64 - before.ring_bytes as i64,
+            applied,
+            applied_after: before.ring_last,
+            forgotten: before.ring_held + applied as usize - now.ring_held,
+            scan_bytes: (before.scan_bytes, now.scan_bytes),
+            serves_more: now.serves && !before.serves
+                || before.withholds_writes && !now.withholds_writes
+                || now.rotten < before.rotten,
+            became_backup: now.role == ReplicaRole::Backup && before.role != ReplicaRole::Backup,
+            has_rotten: (now.rotten != before.rotten).then_some(now.rotten > 0),
+        }
+    }
+
+    /// All later versions of this replica are above `floor`. Its successor has its own versions.
+    pub fn raise_version(&mut self, floor: Version) {
+        self.version_max = self.version_max.max(floor);
+    }
+
+    /// Whether it is the primary of its epoch, even if it doesn't serve yet.
+    #[must_use]
+    pub const fn is_in_office(&self) -> bool {
+        self.primary.is_some()
+    }
+
+    /// When it became primary, if it is one.
+    #[must_use]
+    pub fn in_office_since(&self) -> Option<Instant> {
+        self.primary.as_ref().map(|primary| primary.since)
+    }
+
+    /// The lowest version of its own epoch that isn't committed yet, if this replica is the primary.
+    #[must_use]
+    pub fn first_uncommitted(&self) -> Option<Version> {
+        let primary = self.primary.as_ref()?;
+        let first = primary.epoch_start.max(self.applied.seq.next());
+        self.tail.entry(first).map(|entry| entry.effect.version())
+    }
+
+    /// The replica's state.
+    #[must_use]
+    pub fn status(&self) -> ReplicaStatus {
+        ReplicaStatus {
+            role: self.role,
+            serving: self.is_serving(),
+            epoch: self.epoch,
+            applied: self.applied,
+            last: self.tail.last(),
+            records: self.table.len(),
+            bytes: self.table.bytes() + self.tail.bytes(),
+            rotten: self.verifying.rotten(),
+        }
+    }
+
+    /// Panics if the replica contradicts itself. This visits all records.
+    pub fn check_invariants(&self) {
+        self.table.check_invariants();
+        self.tail.check_invariants();
+        self.ring.check_invariants();
+        assert_eq!(self.ring.last(), self.applied.seq, "the ring doesn't end with what is applied");
+        let (base, applied, last) = (self.tail.base(), self.applied, self.tail.last());
+        assert!(base.seq <= applied.seq && applied.seq <= last.seq, "{base} ≤ {applied} ≤ {last} doesn't hold");
+        assert_eq!(self.tail.epoch_at(applied.seq), Some(applied.epoch), "what is applied is not in the tail");
+        assert!(last.epoch <= self.epoch, "an effect of {last} in epoch {}", self.epoch);
+        assert_eq!(self.role == ReplicaRole::Primary, self.primary.is_some(), "{:?} and its office differ", self.role);
+        let newest = self.tail.range(Seq::ZERO..=last.seq).map(|(_, entry)| entry.effect.version()).max();
+        assert!(newest.unwrap_or_default() <= self.version_max, "{newest:?} is above {}", self.version_max);
+        for stored in self.table.scan(&[], None) {
+            assert!(stored.version() <= self.version_max, "{stored:?} has a version above {}", self.version_max);
+        }
+        match &self.primary {
+            Some(primary) => primary.check_invariants(&self.tail, applied.seq),
+            None => assert_eq!(base, applied, "a replica that isn't primary retains what is applied"),
+        }
+    }
+
+    /// Enters `epoch`. From now on nothing of an earlier one is acked or ordered.
+    fn fence(&mut self, epoch: Epoch, out: &mut Vec<Output>) {
+        assert!(epoch > self.epoch, "epoch {epoch} doesn't fence {}", self.epoch);
+        self.leave_office(out);
+        if epoch.is_forced_after(self.epoch) && self.following.filling.take().is_some() {
+            // No in-sync copy has survived, so this learner may become primary with what it has. No node will fill it
+            // further.
+            self.table.end_scan();
+        }
+        self.epoch = epoch;
+        self.following.fence(self.applied.seq);
+        self.verifying.end_round();
+    }
+
+    /// Whether the new record makes this replica the only copy of a lost partition, and it is empty.
+    fn is_begun_anew(&self) -> bool {
+        let holds_nothing = self.primary.is_none() && self.tail.last() == Position::ZERO;
+        holds_nothing && self.record.in_sync.len() == 1 && self.record.change > ChangeNumber::ZERO.next()
+    }
+
+    /// Starts a new history after `base`.
+    fn number_from(&mut self, base: Position) {
+        (self.applied, self.history) = (base, History::default());
+        self.tail.reset(base);
+        self.ring.reset(base.seq, None);
+        self.following.detach(base.seq);
+    }
+
+    /// Drops everything, because this replica isn't a copy any more.
+    fn become_none(&mut self) {
+        self.role = ReplicaRole::None;
+        self.table.clear();
+        self.verifying.clear();
+        (self.applied, self.history, self.leads_since) = (Position::ZERO, History::default(), None);
+        self.version_max = Version::ZERO;
+        self.tail.reset(Position::ZERO);
+        self.ring.reset(Seq::ZERO, None);
+        (self.following.filling, self.following.is_filled) = (None, false);
+        self.applied_version = Version::ZERO;
+        (self.kept, self.reunion) = (None, None);
+        self.unsure = None;
+        // Remember the primary, whose first message may be faster than the record that makes this replica a copy.
+        self.following.detach(Seq::ZERO);
+    }
+}
+
+// ---- options --------------------------------------------------------------------------------------------------------
+// The options of all replicas of one process.
+
+/// The options of all replicas of one process.
+#[derive(Clone, Debug)]
+pub struct ReplicaOptions {
+    /// The identity of this process.
+    pub me: NodeId,
+    /// Writes are refused with fewer copies, counting learners included.
+    pub min_copies: u8,
+    /// The most uncommitted effects of one partition. Further writes are refused as busy. A learner that is further
+    /// behind starts over.
+    pub tail_effects_max: usize,
+    /// The same in bytes.
+    pub tail_bytes_max: usize,
+    /// A message without an answer is sent again after this time. It is longer than a round trip under load, because
+    /// messages get lost only when a connection breaks.
+    pub resend_after: Duration,
+    /// How long a commit may stay unannounced if no write carries it.
+    pub commit_notice_after: Duration,
+    /// How often an undecided proposal for the in-sync set is repeated.
+    pub propose_after: Duration,
+    /// An in-sync copy that leaves something unanswered for this long is evicted.
+    pub evict_after: Duration,
+    /// The size of a scan's chunk, except for its last record.
+    pub scan_chunk_bytes: usize,
+    /// The size of a Prepare, except for its last effect.
+    pub prepare_bytes: usize,
+    /// The most expired records that are deleted at a time.
+    pub expire_max: usize,
+    /// The largest value that a change may produce.
+    pub value_bytes_max: usize,
+}
+
+impl ReplicaOptions {
+    /// The defaults for the process `me`.
+    #[must_use]
+    pub const fn new(me: NodeId) -> Self {
+        Self {
+            me,
+            min_copies: 1,
+            tail_effects_max: 4096,
+            tail_bytes_max: 64 << 20,
+            resend_after: Duration::from_millis(150),
+            commit_notice_after: Duration::from_millis(5),
+            propose_after: Duration::from_millis(300),
+            evict_after: Duration::from_millis(500),
+            scan_chunk_bytes: 256 << 10,
+            prepare_bytes: 1 << 20,
+            expire_max: 128,
+            value_bytes_max: 16 << 20,
+        }
+    }
+}
+
+// ---- kept copy ------------------------------------------------------------------------------------------------------
+// Copies that outlive their process: taken from a replica that has stopped, and given to a new one.
+
+/// The data of a replica that has stopped.
+#[derive(Clone, Debug, Default)]
+pub struct KeptCopy {
+    /// Its records, with every acked effect applied.
+    pub table: Table,
+    /// The last of these effects. Copies with the same one are equal.
+    pub last: Position,
+    /// Later versions must be higher than this.
+    pub version_max: Version,
+}
+
+impl Replica {
+    /// The last effect, committed or not; `None` without a copy.
+    #[must_use]
+    pub fn last_held(&self) -> Option<Position> {
+        (self.role != ReplicaRole::None).then(|| self.tail.last())
+    }
+
+    /// Takes the copy. It includes effects that aren't known to be committed, because they may have been, and no node
+    /// could say so later.
+    pub fn take_copy(&mut self) -> Option<KeptCopy> {
+        let last = self.last_held()?;
+        for (_, entry) in self.tail.range(self.applied.seq.next()..=last.seq) {
+            if holds(Rule::KeptCopiesHaveAckedWrites) {
+                self.table.apply(entry.received, &entry.effect);
+            }
+        }
+        self.table.end_scan();
+        let copy = KeptCopy { table: std::mem::take(&mut self.table), last, version_max: self.version_max };
+        self.become_none();
+        Some(copy)
+    }
+
+    /// Begins with a kept copy. Epochs of the former cluster mean nothing in the new one.
+    pub fn restore(&mut self, copy: KeptCopy) {
+        let KeptCopy { table, last, version_max } = copy;
+        (self.table, self.version_max) = (table, version_max);
+        self.number_from(Position::new(Epoch::ZERO, last.seq));
+    }
+}

@@ -1,0 +1,531 @@
+//! What a primary knows about one other copy, and how it sends effects to it.
+
+use std::time::Duration;
+
+use jumpgate_types::api::Key;
+use jumpgate_types::base::rule::{Rule, forbids, requires};
+use jumpgate_types::base::{
+    ChangeNumber, Epoch, Instant, NodeId, PartitionRecord, Position, Seq, SlotSet, Version, limits,
+};
+
+use super::message::{AttachId, Message, ScannedRecord};
+use super::tail::Tail;
+use super::verify::Verifying;
+use super::{History, Output, ReplicaOptions};
+use crate::store::{Effect, Table};
+
+/// The overhead of a scan's chunk, besides its records. Small partitions have many such chunks.
+pub const CHUNK_COSTS: u64 = 4 << 10;
+/// Without answers, each resend waits twice as long as the one before, up to this factor. If the link is just full,
+/// repeats would make it worse.
+const RESEND_SLOWED_MAX: u32 = 4;
+/// The most effects that a message allocates room for in advance. Few messages have more.
+const EFFECTS_USUAL: u64 = 256;
+/// How soon a scan that waits for a permit checks by itself.
+const WAITS_AT_MOST: Duration = Duration::from_secs(1);
+
+/// Another copy, as the primary of an epoch sees it.
+///
+/// Invariant: `matched ≤ sent` while effects are being sent, and neither is higher than the primary's last effect.
+#[derive(Clone, Debug)]
+pub struct PeerCopy {
+    /// The node. Answers from another process in its slot are dropped.
+    pub node: NodeId,
+    /// The number of its filling; 0 for a copy that was in sync when the epoch began.
+    pub attach: AttachId,
+    /// The state of the stream to it.
+    pub stream: Stream,
+    /// The last effect that it has acked in this epoch.
+    pub matched: Seq,
+    /// The last effect that was sent to it.
+    pub sent: Seq,
+    /// The last commit point that was sent to it.
+    pub told: Seq,
+    /// When something is sent again, unless an answer comes first.
+    pub resend_at: Instant,
+    /// How often effects were sent again since its last new ack.
+    pub resends: u32,
+    /// The state of its filling; `None` for an in-sync copy.
+    pub filling: Option<Filling>,
+    /// Since when it has its present role.
+    pub since: Instant,
+}
+
+/// The state of the stream to a copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stream {
+    /// It hasn't answered the first message (`NewEpoch`, `AttachLearner`), so nothing else is sent.
+    Greeting,
+    /// Something got lost. One message is sent at a time, until it acks something new.
+    Probing,
+    /// Effects are sent without waiting.
+    Flowing,
+}
+
+/// The state of a learner's filling.
+#[derive(Clone, Debug, Default)]
+pub struct Filling {
+    /// The last effect before those that are sent to it directly.
+    pub previous: Position,
+    /// The scan waits until it has acked this effect.
+    pub scan_after: Option<Seq>,
+    /// The last key that it has acked.
+    pub acked: Option<Key>,
+    /// When its chunk, or the question whether its filling is still valid, is sent again. This needs its own timer,
+    /// because the acks of new effects say nothing about the scan.
+    pub resend_at: Option<Instant>,
+    /// How often this was done since its last progress.
+    pub resends: u32,
+    /// Whether the next chunk, or the whole filling, waits for a permit.
+    pub waits: bool,
+    /// Whether a chunk is under way, or the first message after a permit.
+    pub is_under_way: bool,
+    /// The size of the last chunk sent. `acked_bytes` is the size of all acked ones.
+    pub chunk_bytes: u64,
+    pub acked_bytes: u64,
+    /// Whether it has the whole table.
+    pub done: bool,
+    /// The change number of the last record under which it has confirmed its data.
+    pub confirmed: ChangeNumber,
+    /// A damaged record that stops its scan, with its version.
+    pub met_rotten: Option<(Key, Version)>,
+    /// It is so far behind that it lacks effects that aren't kept any more. It must start over.
+    pub lapsed: bool,
+}
+
+/// What a primary needs for sending.
+#[derive(Clone, Copy)]
+pub struct StreamContext<'a> {
+    /// The present time.
+    pub now: Instant,
+    /// The options.
+    pub options: &'a ReplicaOptions,
+    /// The primary's epoch.
+    pub epoch: Epoch,
+    /// The commit point.
+    pub committed: Seq,
+    /// The primary's tail.
+    pub tail: &'a Tail,
+    /// The epochs before that of the commit point, if the cluster's level lets learners be told.
+    pub history: Option<&'a History>,
+    /// The damaged records.
+    pub verifying: &'a Verifying,
+    /// Whether more of a scan may be sent now.
+    pub scan_permit: ScanPermit,
+}
+
+/// Whether a primary may send more to its learners.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ScanPermit {
+    /// Whether another chunk may be sent.
+    pub may_send: bool,
+    /// Whether a copy is missing that was there before. If not, a learner isn't even contacted without a permit,
+    /// because it gets all new effects from then on.
+    pub is_hurried: bool,
+    /// The nodes that get nothing because they are short of memory.
+    pub shut_out: SlotSet,
+}
+
+/// A scan that waits for a permit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ScanWaits {
+    /// Whether it has begun. If not, its learner hasn't been contacted.
+    pub has_begun: bool,
+    /// About how many bytes of the table are still to be sent.
+    pub bytes: u64,
+}
+
+impl PeerCopy {
+    /// A copy that hasn't been contacted.
+    pub const fn new(node: NodeId, attach: AttachId, filling: Option<Filling>, since: Instant) -> Self {
+        Self {
+            node,
+            attach,
+            stream: Stream::Greeting,
+            matched: Seq::ZERO,
+            sent: Seq::ZERO,
+            told: Seq::ZERO,
+            resend_at: Instant::FAR,
+            resends: 0,
+            filling,
+            since,
+        }
+    }
+
+    /// Whether it is a learner.
+    pub const fn is_learner(&self) -> bool {
+        self.filling.is_some()
+    }
+
+    /// Whether it is a learner with a filling that is under way or complete.
+    pub fn is_filled(&self) -> bool {
+        self.filling.as_ref().is_some_and(|filling| !filling.lapsed) && !self.waits_to_be_greeted()
+    }
+
+    /// Whether it has confirmed its data under the record with this change number. In-sync copies needn't.
+    pub fn stands_under(&self, change: ChangeNumber) -> bool {
+        self.filling.as_ref().is_none_or(|filling| filling.confirmed >= change)
+    }
+
+    /// When it has left something unanswered for too long; [`Instant::FAR`] if nothing is unanswered.
+    pub fn late_at(&self, context: StreamContext<'_>) -> Instant {
+        let waits_since = match self.stream {
+            Stream::Greeting if self.waits_to_be_greeted() => None,
+            Stream::Greeting => Some(self.since),
+            Stream::Probing | Stream::Flowing => {
+                context.tail.entry(self.matched.next()).map(|entry| entry.received.max(self.since))
+            }
+        };
+        waits_since.map_or(Instant::FAR, |since| since + context.options.evict_after)
+    }
+
+    /// The learner still needs all effects after this one, even applied ones. `None` if it needs nothing.
+    pub fn retained_from(&self) -> Option<Seq> {
+        let filling = self.filling.as_ref().filter(|filling| !filling.lapsed && !self.waits_to_be_greeted())?;
+        Some(if self.stream == Stream::Greeting { filling.previous.seq } else { self.matched })
+    }
+
+    /// The learner is so far behind that nothing is kept for it any more. It starts over after `resend_after`, not at
+    /// once, because the cause of its delay is still there.
+    pub fn lapse(&mut self, context: StreamContext<'_>) {
+        self.reset();
+        self.filling = Some(Filling { lapsed: true, ..Filling::default() });
+        self.resend_at = context.now + context.options.resend_after;
+    }
+
+    /// Begins to fill the learner from the primary's present table.
+    pub fn attach_anew(&mut self, attach: AttachId, previous: Position) {
+        self.reset();
+        self.attach = attach;
+        self.filling = Some(Filling { previous, ..Filling::default() });
+    }
+
+    /// Begins to fill a learner that was never contacted. If it `is_urgent`, this happens at once, and otherwise when
+    /// it has a permit and its node has memory. Until then nothing is sent and nothing is kept for it. Returns whether to
+    /// contact it now.
+    pub fn begin_filling(
+        &mut self,
+        context: StreamContext<'_>,
+        is_urgent: bool,
+        (attach, previous): (AttachId, Position),
+    ) -> bool {
+        self.attach_anew(attach, previous);
+        self.since = context.now;
+        let ScanPermit { may_send, is_hurried, shut_out } = context.scan_permit;
+        let is_unhurried = !is_urgent && !is_hurried;
+        // Counting learners get new effects even if short of memory. Without their acks, clients could delete nothing.
+        let is_shut_out = !is_urgent && shut_out.contains(self.node.slot);
+        let Some(filling) = &mut self.filling else { return true };
+        filling.waits = is_shut_out || is_unhurried && !may_send;
+        filling.is_under_way = is_unhurried && !filling.waits;
+        !filling.waits
+    }
+
+    /// Whether it is a learner that wasn't contacted yet, because it has no permit.
+    pub fn waits_to_be_greeted(&self) -> bool {
+        self.stream == Stream::Greeting && self.waits_to_scan()
+    }
+
+    fn reset(&mut self) {
+        self.stream = Stream::Greeting;
+        (self.matched, self.sent, self.told) = (Seq::ZERO, Seq::ZERO, Seq::ZERO);
+    }
+
+    /// Sends the first message.
+    pub fn greet(
+        &mut self,
+        context: StreamContext<'_>,
+        change: ChangeNumber,
+        version_max: Version,
+        out: &mut Vec<Output>,
+    ) {
+        let (epoch, attach) = (context.epoch, self.attach);
+        let message = match (self.filling.as_ref().map(|filling| filling.previous), context.history) {
+            (None, _) => Message::NewEpoch { epoch, change },
+            (Some(previous), None) => Message::AttachLearner { epoch, change, attach, previous, version_max },
+            (Some(previous), Some(history)) => {
+                let history = Box::new(history.clone());
+                Message::AttachWithHistory { epoch, change, attach, previous, version_max, history }
+            }
+        };
+        out.push(Output::Send { to: self.node, message });
+        let again_at = context.now + context.options.resend_after;
+        match &mut self.filling {
+            Some(filling) if self.stream != Stream::Greeting => filling.resend_at = Some(again_at),
+            _ => self.resend_at = again_at,
+        }
+    }
+
+    /// The copy has the primary's history up to `matched`. Sends effects from there on.
+    pub fn begin_streaming(&mut self, context: StreamContext<'_>, matched: Seq, out: &mut Vec<Output>) {
+        self.stream = Stream::Flowing;
+        self.matched = matched;
+        self.sent = matched;
+        self.told = Seq::ZERO;
+        self.advance(context, out);
+    }
+
+    /// Sends new effects.
+    pub fn advance(&mut self, context: StreamContext<'_>, out: &mut Vec<Output>) {
+        while self.stream == Stream::Flowing && self.sent < context.tail.last().seq {
+            self.send_batch(context, out);
+        }
+        self.rest(context, false);
+    }
+
+    /// The copy has everything up to `seq`. Returns whether that is new.
+    pub fn on_matched(&mut self, context: StreamContext<'_>, seq: Seq, out: &mut Vec<Output>) -> bool {
+        if seq <= self.matched || seq > context.tail.last().seq {
+            return false;
+        }
+        self.matched = seq;
+        self.resends = 0;
+        self.sent = self.sent.max(seq);
+        if self.stream == Stream::Probing {
+            self.stream = Stream::Flowing;
+        }
+        self.rest(context, true);
+        self.advance(context, out);
+        true
+    }
+
+    /// The copy has everything up to `seq`, and lacks the next effects.
+    pub fn on_gap(&mut self, context: StreamContext<'_>, seq: Seq, out: &mut Vec<Output>) {
+        if seq > context.tail.last().seq {
+            return;
+        }
+        let is_news = seq > self.matched;
+        self.matched = self.matched.max(seq);
+        // After a lost message, the copy rejects all later ones. Only the first rejection says something new.
+        if is_news || self.stream == Stream::Flowing {
+            self.resends = 0;
+            self.resend(context, out);
+        }
+    }
+
+    /// Sends one batch after the last acked effect, and nothing more until it is acked.
+    fn resend(&mut self, context: StreamContext<'_>, out: &mut Vec<Output>) {
+        self.sent = self.matched;
+        if self.sent < context.tail.last().seq {
+            self.stream = Stream::Probing;
+            self.send_batch(context, out);
+        }
+        self.resend_at = context.now + slowed(context, self.resends);
+    }
+
+    /// Begins the scan if it has waited for the effects that are acked now.
+    pub fn maybe_begin_scan(&mut self, context: StreamContext<'_>, table: &Table, out: &mut Vec<Output>) {
+        if self.filling.as_ref().and_then(|filling| filling.scan_after).is_some_and(|seq| seq <= self.matched) {
+            self.send_chunk(context, table, out);
+        }
+    }
+
+    /// Sends the next chunk of the scan.
+    pub fn send_chunk(&mut self, context: StreamContext<'_>, table: &Table, out: &mut Vec<Output>) {
+        let ScanPermit { may_send, shut_out, .. } = context.scan_permit;
+        let may_send = may_send && !shut_out.contains(self.node.slot);
+        let Some(filling) = &mut self.filling else { return };
+        filling.scan_after.take_if(|seq| *seq <= self.matched);
+        if filling.scan_after.is_some() {
+            filling.resend_at = Some(context.now + context.options.resend_after);
+            return;
+        }
+        filling.waits = !may_send && !filling.is_under_way;
+        if filling.waits {
+            filling.resend_at = Some(context.now + WAITS_AT_MOST);
+            return;
+        }
+        let (mut records, mut bytes, mut last) = (Vec::new(), 0, true);
+        for stored in table.scan(&[], filling.acked.as_ref()) {
+            if bytes >= context.options.scan_chunk_bytes {
+                last = false;
+                break;
+            }
+            // If this record is damaged, another copy probably isn't. Don't send it with a new hash that would hide the
+            // damage.
+            let is_sound = requires(Rule::ScansSendSoundRecords, stored.is_sound());
+            if !is_sound && context.verifying.is_awaited(&stored.key(), stored.version()) {
+                filling.met_rotten = Some((stored.key(), stored.version()));
+                last = false;
+                break;
+            }
+            bytes += stored.key_bytes().len() + stored.value().len() + size_of::<ScannedRecord>();
+            records.push(ScannedRecord::of(context.now, stored));
+        }
+        if records.is_empty() && !last {
+            filling.resend_at = Some(context.now + context.options.resend_after);
+            return;
+        }
+        let recent = table.recent().filter(|_| last).map(|recent| recent.iter(context.now).collect());
+        let recent = recent.unwrap_or_default();
+        let message = Message::ScanChunk {
+            epoch: context.epoch,
+            attach: self.attach,
+            after: filling.acked.clone(),
+            records,
+            last,
+            recent,
+        };
+        filling.chunk_bytes = message.filling_bytes();
+        filling.is_under_way = true;
+        out.push(Output::Send { to: self.node, message });
+        filling.resend_at = Some(context.now + slowed(context, filling.resends));
+    }
+
+    /// The learner reports its progress. Records up to change number `heard` can't undo its filling any more.
+    pub fn on_scanned(
+        &mut self,
+        context: StreamContext<'_>,
+        table: &Table,
+        (record, heard): (&PartitionRecord, ChangeNumber),
+        (after, done): (Option<Key>, bool),
+        out: &mut Vec<Output>,
+    ) {
+        let Some(filling) = self.filling.as_mut().filter(|filling| !filling.lapsed) else { return };
+        filling.confirmed = filling.confirmed.max(heard);
+        if self.stream == Stream::Greeting {
+            let (previous, last) = (filling.previous.seq, context.tail.last().seq);
+            // The table lacks the effects that aren't committed here, and an earlier primary may have acknowledged them. A
+            // scan would replace them in a copy of the reserve, so the stream brings them first.
+            filling.scan_after = forbids(Rule::ScansFollowTheStream, last > previous).then_some(last);
+            self.begin_streaming(context, previous, out);
+            self.send_chunk(context, table, out);
+            return;
+        }
+        filling.done |= done;
+        if filling.done {
+            filling.is_under_way = false;
+            if filling.confirmed >= record.change {
+                filling.resend_at = None;
+            }
+        } else if after > filling.acked {
+            // An answer without progress belongs to a repeated chunk. Sending another one for it would double the
+            // traffic.
+            filling.acked = after;
+            filling.resends = 0;
+            filling.acked_bytes += filling.chunk_bytes;
+            filling.is_under_way = false;
+            self.send_chunk(context, table, out);
+        }
+    }
+
+    /// When something must be sent again.
+    pub fn deadline(&self) -> Instant {
+        self.resend_at.min(self.scan_deadline())
+    }
+
+    /// Sends again what is overdue. First messages are repeated elsewhere.
+    pub fn on_deadline(
+        &mut self,
+        context: StreamContext<'_>,
+        table: &Table,
+        (record, version_max): (&PartitionRecord, Version),
+        out: &mut Vec<Output>,
+    ) {
+        if self.resend_at <= context.now {
+            self.resends += 1;
+            self.resend(context, out);
+            self.rest(context, true);
+        }
+        if self.scan_deadline() > context.now {
+            return;
+        }
+        let is_confirmed = |filling: &Filling| filling.confirmed >= record.change;
+        match &mut self.filling {
+            // The learner has already confirmed this record, because it knew it before the primary.
+            Some(filling) if filling.done && is_confirmed(filling) => filling.resend_at = None,
+            _ => {}
+        }
+        if self.filling.as_ref().is_some_and(|filling| !is_confirmed(filling)) {
+            self.greet(context, record.change, version_max, out);
+        }
+        if let Some(filling) = self.filling.as_mut().filter(|filling| !filling.done) {
+            filling.resends += u32::from(filling.is_under_way);
+            self.send_chunk(context, table, out);
+        }
+    }
+
+    /// Whether it is a learner that may be proposed: its table is complete, it has all committed effects, and it is
+    /// confirmed under `record`.
+    pub fn is_caught_up(&self, record: &PartitionRecord, committed: Seq) -> bool {
+        self.stream != Stream::Greeting
+            && self.matched >= committed
+            && self.filling.as_ref().is_some_and(|filling| {
+                requires(Rule::LearnersFinishTheirScan, filling.done) && filling.confirmed >= record.change
+            })
+    }
+
+    /// The bytes of its scan under way.
+    pub fn scan_under_way(&self) -> u64 {
+        let filling = self.filling.as_ref().filter(|filling| filling.is_under_way);
+        filling.map_or(0, |filling| filling.chunk_bytes + CHUNK_COSTS)
+    }
+
+    /// Whether its scan waits for a permit.
+    pub fn waits_to_scan(&self) -> bool {
+        self.filling.as_ref().is_some_and(|filling| filling.waits)
+    }
+
+    /// Whether its scan waits for a permit, and its node has memory for it.
+    pub fn waits_for_room(&self, shut_out: SlotSet) -> bool {
+        self.waits_to_scan() && !shut_out.contains(self.node.slot)
+    }
+
+    fn scan_deadline(&self) -> Instant {
+        self.filling.as_ref().and_then(|filling| filling.resend_at).unwrap_or(Instant::FAR)
+    }
+
+    /// Sends the commit point if it is new.
+    pub fn maybe_tell_commit(&mut self, context: StreamContext<'_>, out: &mut Vec<Output>) {
+        if self.stream != Stream::Greeting && self.told < context.committed {
+            self.told = context.committed;
+            let message = Message::Commit { epoch: context.epoch, seq: context.committed };
+            out.push(Output::Send { to: self.node, message });
+        }
+    }
+
+    fn send_batch(&mut self, context: StreamContext<'_>, out: &mut Vec<Output>) {
+        let previous = context.tail.position(self.sent);
+        let count = context.tail.last().seq.0 - self.sent.0;
+        let (mut effects, mut bytes, mut left) = (Vec::with_capacity(count.min(EFFECTS_USUAL) as usize), 0, 0);
+        for (seq, entry) in context.tail.range(self.sent.next()..=context.tail.last().seq) {
+            // A member that has a part of a batch could become primary and keep only that.
+            if bytes >= context.options.prepare_bytes && requires(Rule::BatchesTravelWhole, left == 0) {
+                break;
+            }
+            // A batch may fill a frame by itself.
+            if let Effect::BatchStart { count, .. } = *entry.effect
+                && !effects.is_empty()
+            {
+                let batch = context.tail.range(seq..=Seq(seq.0 + u64::from(count)));
+                let batch_bytes: usize = batch.map(|(_, entry)| entry.effect.bytes()).sum();
+                if bytes + batch_bytes > limits::BATCH_EFFECTS_BYTES_MAX {
+                    break;
+                }
+            }
+            left = entry.effect.left_after(left);
+            bytes += entry.effect.bytes();
+            effects.push((entry.epoch, Effect::aged_shared(&entry.effect, context.now.since(entry.received))));
+            self.sent = seq;
+        }
+        self.told = self.told.max(context.committed);
+        let message = Message::Prepare { epoch: context.epoch, previous, commit: context.committed, effects };
+        out.push(Output::Send { to: self.node, message });
+    }
+
+    /// Sets the resend timer for unanswered effects. It starts again if `anew`, that is after an answer.
+    fn rest(&mut self, context: StreamContext<'_>, anew: bool) {
+        if self.matched >= context.tail.last().seq || self.waits_to_be_greeted() {
+            self.resend_at = Instant::FAR;
+        } else if anew || self.resend_at == Instant::FAR {
+            self.resend_at = context.now + slowed(context, self.resends);
+        }
+    }
+}
+
+/// The pause before the next resend.
+fn slowed(context: StreamContext<'_>, resends: u32) -> Duration {
+    let first = context.options.resend_after;
+    // This is called for each write, and nearly always for a copy that answers.
+    if resends == 0 { first } else { first * 2_u32.saturating_pow(resends).min(RESEND_SLOWED_MAX) }
+}

@@ -1,0 +1,1001 @@
+//! The primary: it takes over, sends effects to the other copies, commits them, and proposes changes of the in-sync set.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use jumpgate_types::api::{Done, Error, IdempotencyKey, Key, Response, Value};
+use jumpgate_types::base::rule::{Rule, forbids, holds};
+use jumpgate_types::base::{
+    ChangeNumber, Epoch, InSyncChange, Instant, Level, NodeId, PartitionRecord, Position, RequestId, Seq, Slot,
+    SlotSet, Version,
+};
+use rustc_hash::FxHashMap;
+
+use super::message::AttachId;
+use super::peer_copies::{Filling, PeerCopy, ScanPermit, ScanWaits, Stream, StreamContext};
+use super::ring::{RingEntry, Stamp};
+use super::tail::{Entry, Tail};
+use super::{Output, Replica, ReplicaRole};
+use crate::store::{Effect, Table};
+
+/// The most capacity that an idle partition keeps for pending keys, because there are thousands of partitions.
+const PENDING_KEPT_MAX: usize = 16;
+
+/// What only the primary of an epoch has.
+///
+/// Invariants ([`Primary::check_invariants`]):
+/// - `members` are the other copies, sorted by slot.
+/// - Answers wait in the order of the effects that they depend on.
+/// - `pending` has the last uncommitted effect of each key.
+#[derive(Clone, Debug)]
+pub struct Primary {
+    /// When it became primary.
+    pub(super) since: Instant,
+    /// The epoch's first effect.
+    pub epoch_start: Seq,
+    /// Whether it had effects that weren't known to be committed when it took over.
+    has_leftovers: bool,
+    pub(super) members: Vec<(Slot, PeerCopy)>,
+    /// Learners proposed for the in-sync set while the record had change number `proposed_under`.
+    pub(super) proposed: SlotSet,
+    /// Unresponsive copies that are proposed for eviction. Their acks are required until that is decided.
+    pub(super) evicted: SlotSet,
+    /// Nodes that are unresponsive in other partitions are evicted at once, but not before this time.
+    pub(super) may_evict_unresponsive_at: Instant,
+    /// Whether it has proposed to end the role of the former primary.
+    pub(super) dismisses: bool,
+    pub(super) giving: Giving,
+    pub(super) proposed_under: ChangeNumber,
+    /// The last uncommitted effect of each key.
+    pub(super) pending: FxHashMap<Key, Seq>,
+    /// The uncommitted effects with an idempotency key.
+    pub(super) pending_marks: FxHashMap<IdempotencyKey, Seq>,
+    waiting: VecDeque<Waiting>,
+    /// Whether new effects wait for [`Replica::flush`].
+    pub(super) has_unsent: bool,
+    attach_last: AttachId,
+    notice_at: Instant,
+    /// The next time at which a required copy counts as unresponsive, as known at the last timeout.
+    late_at: Instant,
+    pub(super) propose_at: Instant,
+}
+
+/// An answer to a client that depends on an uncommitted effect.
+#[derive(Clone, Debug)]
+struct Waiting {
+    seq: Seq,
+    request: RequestId,
+    answer: Answer,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Answer {
+    Written { version: Version, created: bool },
+    Deleted { version: Version },
+    Changed { version: Version, done: Done, value: Option<Value> },
+    Batch(Vec<Option<(Version, Done)>>),
+    Refused(Result<Response, Error>),
+}
+
+/// The parts of a primary, borrowed separately.
+pub struct Office<'a> {
+    pub primary: &'a mut Primary,
+    pub context: StreamContext<'a>,
+    pub table: &'a Table,
+    pub record: &'a PartitionRecord,
+    pub applied: Position,
+    pub version_max: Version,
+}
+
+impl Primary {
+    /// The copy on `node` with this filling number.
+    pub fn member_mut(&mut self, node: NodeId, attach: AttachId) -> Option<&mut PeerCopy> {
+        let member = self.members.iter_mut().map(|(_, member)| member).find(|member| member.node == node)?;
+        (member.attach == attach).then_some(member)
+    }
+
+    /// A new filling number.
+    pub fn next_attach(&mut self) -> AttachId {
+        self.attach_last.0 += 1;
+        self.attach_last
+    }
+
+    /// Whether this learner was proposed, so that its acks are required.
+    pub fn has_proposed(&self, slot: Slot) -> bool {
+        self.proposed.contains(slot)
+    }
+
+    pub(super) fn member(&self, slot: Slot) -> Option<&PeerCopy> {
+        self.members.iter().find(|(other, _)| *other == slot).map(|(_, member)| member)
+    }
+
+    /// Announces the commit point soon, unless a Prepare does.
+    pub fn notice_soon(&mut self, context: StreamContext<'_>) {
+        if self.notice_at == Instant::FAR && !self.members.is_empty() {
+            self.notice_at = context.now + context.options.commit_notice_after;
+        }
+    }
+
+    /// All copies whose acks every commit needs.
+    fn max_in_sync(&self, record: &PartitionRecord) -> SlotSet {
+        let remaining = if holds(Rule::EvictedCopiesAckUntilCommitted) { SlotSet::EMPTY } else { self.evicted };
+        let proposed = if holds(Rule::ProposedCopiesAck) { self.proposed } else { SlotSet::EMPTY };
+        record.in_sync.difference(remaining).union(proposed)
+    }
+
+    /// The last effect that all required copies have acked. Writes of this epoch also need the counting learners, and
+    /// `min_copies` copies in all. Effects of earlier epochs need only in-sync copies, so that reads go on. But while
+    /// the partition has a reserve, they need the counting learners, too. They are committed with this epoch's first effect,
+    /// not before: a copy that has acked them then knows that this history is newer than one that dropped them.
+    /// Acks of a learner count only after it has confirmed its data under this record. The primary may have missed a
+    /// record that removed the learner, and then it has dropped what it had acked.
+    fn commit_point(&self, record: &PartitionRecord, me: Slot, min_copies: u8, last: Seq) -> Seq {
+        let acked = |slot| self.member(slot).map_or(Seq::ZERO, |member| member.matched);
+        let all_acked = |slots: SlotSet| slots.without(me).iter().map(acked).min().unwrap_or(last);
+        let stands =
+            |slot| self.member(slot).filter(|member| member.stands_under(record.change)).map(|member| member.matched);
+        let all_stand = |slots: SlotSet| {
+            slots.without(me).iter().map(|slot| stands(slot).unwrap_or_default()).min().unwrap_or(last)
+        };
+        let point = all_acked(self.max_in_sync(record));
+        let point = if holds(Rule::AckAfterCopies) { point } else { last };
+        let is_short = forbids(Rule::WritesNeedMinCopies, record.copies() < usize::from(min_copies));
+        let counted = match is_short {
+            true => Seq::ZERO,
+            false if holds(Rule::CountingLearnersAck) => all_stand(record.counting),
+            false => last,
+        };
+        // If this primary dies, a copy of the reserve may replace it, and needs another copy with these effects.
+        let others_settle = self.has_leftovers && !record.reserve.slots().is_empty();
+        let settled_alone = if others_settle { Seq::ZERO } else { self.epoch_start };
+        let point = point.min(counted.max(settled_alone));
+        if forbids(Rule::LeftoversCommitWithEpochStart, point < self.epoch_start) { Seq::ZERO } else { point }
+    }
+
+    /// Panics if the primary contradicts itself or the tail.
+    pub fn check_invariants(&self, tail: &Tail, applied: Seq) {
+        let last = tail.last().seq;
+        assert!(self.members.is_sorted_by(|(left, _), (right, _)| left < right), "members are out of order");
+        for (slot, member) in &self.members {
+            let (matched, sent) = (member.matched, member.sent);
+            assert!(matched <= sent && sent <= last, "{slot}: {matched} ≤ {sent} ≤ {last} doesn't hold");
+            assert!(
+                !self.proposed.contains(*slot) || matched >= applied,
+                "{slot} was proposed and has acked only {matched} of {applied}"
+            );
+        }
+        assert!(self.waiting.iter().is_sorted_by_key(|waiting| waiting.seq), "answers wait out of order");
+        let uncommitted: BTreeMap<&Key, Seq> = tail
+            .range(applied.next()..=last)
+            .filter_map(|(seq, entry)| entry.effect.key().map(|key| (key, seq)))
+            .collect();
+        assert!(
+            uncommitted == self.pending.iter().map(|(key, seq)| (key, *seq)).collect(),
+            "the index of pending keys is {:?}, the tail has {uncommitted:?}",
+            self.pending
+        );
+    }
+}
+
+impl Replica {
+    /// The parts of the primary, if this replica is one.
+    pub(super) fn office(&mut self, now: Instant) -> Option<Office<'_>> {
+        Some(Office {
+            primary: self.primary.as_deref_mut()?,
+            context: StreamContext {
+                now,
+                options: &self.options,
+                epoch: self.epoch,
+                committed: self.applied.seq,
+                tail: &self.tail,
+                history: (self.level >= Level::THIRD).then_some(&self.history),
+                verifying: &self.verifying,
+                scan_permit: self.scan_permit,
+            },
+            table: &self.table,
+            record: &self.record,
+            applied: self.applied,
+            version_max: self.version_max,
+        })
+    }
+
+    /// Becomes the primary of a new epoch. It keeps its whole tail, because any effect may have been acknowledged.
+    pub(super) fn become_primary(
+        &mut self,
+        now: Instant,
+        registered: &dyn Fn(Slot) -> Option<NodeId>,
+        out: &mut Vec<Output>,
+    ) {
+        assert!(self.following.filling.is_none(), "{} is made primary in the middle of a scan", self.options.me);
+        self.role = ReplicaRole::Primary;
+        self.kept = None;
+        self.leads_since.get_or_insert(self.epoch);
+        self.table.end_scan();
+        #[cfg(any(test, feature = "sim"))]
+        if !holds(Rule::PrimaryKnowsIdempotencyKeys) {
+            self.table.forget_recent();
+        }
+        (self.following.nudge_at, self.following.owes_ack) = (Instant::FAR, false);
+        let entries = || self.uncommitted_entries();
+        let pending = entries().filter_map(|(seq, entry)| Some((entry.effect.key()?.clone(), seq))).collect();
+        let pending_marks = entries().filter_map(|(seq, entry)| Some((entry.effect.marked()?.once.key, seq))).collect();
+        self.version_max = self.version_max.next();
+        let has_leftovers = self.uncommitted() > 0;
+        let effect = Arc::new(Effect::EpochStart { version: self.version_max });
+        let epoch_start = self.tail.push(Entry { epoch: self.epoch, received: now, effect });
+        self.primary = Some(Box::new(Primary {
+            since: now,
+            epoch_start: epoch_start.seq,
+            has_leftovers,
+            members: Vec::new(),
+            proposed: SlotSet::EMPTY,
+            evicted: SlotSet::EMPTY,
+            may_evict_unresponsive_at: now,
+            dismisses: false,
+            giving: Giving::new(now),
+            proposed_under: self.record.change,
+            pending,
+            pending_marks,
+            waiting: VecDeque::new(),
+            has_unsent: false,
+            attach_last: AttachId::default(),
+            notice_at: Instant::FAR,
+            late_at: Instant::FAR,
+            propose_at: Instant::FAR,
+        }));
+        self.on_members_changed(now, registered, out);
+    }
+
+    /// Updates the list of other copies after a new record.
+    pub(super) fn on_members_changed(
+        &mut self,
+        now: Instant,
+        registered: &dyn Fn(Slot) -> Option<NodeId>,
+        out: &mut Vec<Output>,
+    ) {
+        let me = self.options.me.slot;
+        let Some(Office { primary, context, record, applied, version_max, .. }) = self.office(now) else { return };
+        let is_changed = record.change > primary.proposed_under;
+        if is_changed {
+            // All proposals under an earlier change number were applied or refused.
+            primary.proposed = SlotSet::EMPTY;
+            primary.evicted = SlotSet::EMPTY;
+            primary.dismisses = false;
+            primary.giving = Giving::new(now);
+            primary.proposed_under = record.change;
+            primary.propose_at = Instant::FAR;
+        }
+        let mut former = std::mem::take(&mut primary.members);
+        for slot in record.members().without(me).iter() {
+            let Some(node) = registered(slot) else { continue };
+            let is_learner = record.learners.contains(slot);
+            let known = former.iter().position(|(other, member)| *other == slot && member.node == node);
+            let mut member = match known.map(|index| former.swap_remove(index).1) {
+                Some(mut member) if !is_learner => {
+                    // A learner that has caught up is in sync from now on.
+                    if member.filling.take().is_some() {
+                        member.since = now;
+                    }
+                    member
+                }
+                Some(member) if member.is_learner() => member,
+                _ => PeerCopy::new(node, AttachId::default(), is_learner.then(Filling::default), now),
+            };
+            let is_new = member.stream == Stream::Greeting && member.resend_at == Instant::FAR;
+            let mut is_greeted = is_new;
+            if is_new && is_learner {
+                let filling = (primary.next_attach(), applied);
+                is_greeted = member.begin_filling(context, record.counting.contains(slot), filling);
+            }
+            if is_greeted || (is_changed && member.is_filled()) {
+                member.greet(context, record.change, version_max, out);
+            }
+            primary.members.push((slot, member));
+        }
+        self.advance_commit(now, out);
+        self.release_retained();
+        self.maybe_propose(now, out);
+    }
+
+    /// Stops being primary, if this replica was. The outcome of waiting writes is unknown.
+    pub(super) fn leave_office(&mut self, out: &mut Vec<Output>) {
+        let Some(primary) = self.primary.take() else { return };
+        for waiting in primary.waiting {
+            let error = match waiting.answer {
+                Answer::Written { .. } | Answer::Deleted { .. } | Answer::Changed { .. } | Answer::Batch(_) => {
+                    Error::OutcomeUnknown(format!("{} got another primary meanwhile", self.partition))
+                }
+                // The next primary may have the first attempt and commit it.
+                Answer::Refused(Ok(Response::Replayed { .. })) => Error::OutcomeUnknown(format!(
+                    "{} got another primary before the first attempt was done",
+                    self.partition
+                )),
+                Answer::Refused(_) => self.unavailable("it got another primary meanwhile"),
+            };
+            out.push(Output::Reply { request: waiting.request, result: Err(error) });
+        }
+        self.role = ReplicaRole::Backup;
+        self.tail.drop_through(self.applied.seq);
+        self.table.rearm_expiry();
+    }
+
+    /// The client gets this answer when everything up to `seq` is committed.
+    pub(super) fn answer_once_committed(&mut self, seq: Seq, request: RequestId, answer: Answer) {
+        if let Some(primary) = &mut self.primary {
+            primary.waiting.push_back(Waiting { seq, request, answer });
+        }
+    }
+
+    /// Commits effects that all required copies have acked: applies them, answers clients, and adds them to the ring.
+    fn advance_commit(&mut self, now: Instant, out: &mut Vec<Output>) {
+        let (me, min_copies) = (self.options.me.slot, self.options.min_copies);
+        let Some(primary) = self.primary.as_deref() else { return };
+        let point = primary.commit_point(&self.record, me, min_copies, self.tail.last().seq);
+        if point <= self.applied.seq {
+            return;
+        }
+        self.prefetch_through(point);
+        let Some(primary) = self.primary.as_deref_mut() else { return };
+        for (seq, entry) in self.tail.range(self.applied.seq.next()..=point) {
+            if entry.epoch != self.applied.epoch {
+                self.history.end_at(self.applied);
+            }
+            self.applied = Position::new(entry.epoch, seq);
+            self.table.apply(entry.received, &entry.effect);
+            self.applied_version = entry.effect.version();
+            if let Some(key) = entry.effect.key()
+                && primary.pending.get(key) == Some(&seq)
+            {
+                primary.pending.remove(key);
+            }
+            if let Some(marked) = entry.effect.marked() {
+                primary.pending_marks.remove(&marked.once.key);
+            }
+            let stamp =
+                (entry.epoch == self.epoch).then(|| Stamp { by: self.options.me, version: entry.effect.version() });
+            self.ring.push(RingEntry { seq, stamp, effect: Arc::clone(&entry.effect) });
+        }
+        if primary.pending.is_empty() && primary.pending.capacity() > PENDING_KEPT_MAX {
+            (primary.pending, primary.pending_marks) = Default::default();
+        }
+        let copies = primary.max_in_sync(&self.record).union(self.record.counting).len() as u8;
+        while primary.waiting.front().is_some_and(|waiting| waiting.seq <= point)
+            && let Some(waiting) = primary.waiting.pop_front()
+        {
+            let result = match waiting.answer {
+                Answer::Written { version, created } => Ok(Response::Written { version, created, copies }),
+                Answer::Deleted { version } => Ok(Response::Deleted { version, copies }),
+                Answer::Changed { version, done, value } => Ok(Response::Changed { version, done, copies, value }),
+                Answer::Batch(parts) => Ok(Response::Batch { parts, copies }),
+                Answer::Refused(result) => result,
+            };
+            out.push(Output::Reply { request: waiting.request, result });
+        }
+        if let Some(Office { primary, context, .. }) = self.office(now) {
+            primary.notice_soon(context);
+        }
+        self.release_retained();
+        self.maybe_lapse(now);
+        self.maybe_propose_giving(now, out);
+    }
+
+    /// When the primary's next timer is due; `None` if this replica isn't the primary.
+    pub(super) fn primary_deadline(&self) -> Option<Instant> {
+        let primary = self.primary.as_ref()?;
+        let resend = primary.members.iter().map(|(_, member)| member.deadline()).min().unwrap_or(Instant::FAR);
+        let expiry = self.table.next_deadline();
+        let expiry = if expiry != Instant::FAR && self.check_writable().is_ok() { expiry } else { Instant::FAR };
+        let own = primary.notice_at.min(primary.late_at).min(primary.propose_at).min(primary.giving.deadline());
+        Some(own.min(resend).min(expiry))
+    }
+
+    /// Handles the primary's timers.
+    pub(super) fn on_primary_timeout(&mut self, now: Instant, unix_micros: u64, out: &mut Vec<Output>) {
+        let Some(Office { primary, context, table, record, applied, version_max }) = self.office(now) else { return };
+        if primary.giving.deadline() <= now {
+            primary.giving.give_up(now);
+        }
+        if primary.notice_at <= now {
+            primary.notice_at = Instant::FAR;
+            for (_, member) in &mut primary.members {
+                member.maybe_tell_commit(context, out);
+            }
+        }
+        for (_, member) in primary.members.iter_mut().filter(|(_, member)| member.deadline() <= now) {
+            if member.stream == Stream::Greeting {
+                if member.filling.as_ref().is_some_and(|filling| filling.lapsed) {
+                    // `members` is borrowed, so `next_attach` can't be called.
+                    primary.attach_last.0 += 1;
+                    member.attach_anew(primary.attach_last, applied);
+                }
+                member.greet(context, record.change, version_max, out);
+                continue;
+            }
+            member.on_deadline(context, table, (record, version_max), out);
+        }
+        let needed = record.in_sync.union(record.counting);
+        let mut late = SlotSet::EMPTY;
+        // Resends come before eviction, so this is set in time.
+        primary.late_at = Instant::FAR;
+        for (slot, member) in primary.members.iter().filter(|(slot, _)| needed.contains(*slot)) {
+            match member.late_at(context) {
+                at if at <= now => late = late.with(*slot),
+                at => primary.late_at = primary.late_at.min(at),
+            }
+        }
+        let is_news = !late.is_subset(primary.evicted);
+        if is_news || primary.propose_at <= now {
+            primary.evicted = late;
+            let is_done = primary.evicted.union(primary.proposed).is_empty() && !primary.dismisses;
+            if is_news {
+                primary.giving.give_up(now);
+            }
+            primary.propose_at = if is_done { Instant::FAR } else { now + context.options.propose_after };
+            self.propose(out);
+        }
+        self.note_rotten_scans(out);
+        self.expire(now, unix_micros, out);
+    }
+
+    /// Adds an effect of this epoch to the tail. Its time to live counts from `received`.
+    pub(super) fn append(&mut self, received: Instant, effect: Effect) -> Seq {
+        self.version_max = self.version_max.max(effect.version());
+        let (key, marked) = (effect.key().cloned(), effect.marked());
+        let seq = self.tail.push(Entry { epoch: self.epoch, received, effect: Arc::new(effect) }).seq;
+        if let (Some(primary), Some(key)) = (&mut self.primary, key) {
+            primary.pending.insert(key, seq);
+            primary.pending_marks.extend(marked.map(|marked| (marked.once.key, seq)));
+        }
+        seq
+    }
+
+    /// Answers a refusal. If it depends on an uncommitted effect, it waits until everything before it is committed.
+    /// This keeps answers in order and takes at most a round trip.
+    pub(super) fn refuse(
+        &mut self,
+        request: RequestId,
+        result: Result<Response, Error>,
+        is_pending: bool,
+        out: &mut Vec<Output>,
+    ) {
+        let seq = self.tail.last().seq;
+        match &mut self.primary {
+            Some(primary) if is_pending => {
+                primary.waiting.push_back(Waiting { seq, request, answer: Answer::Refused(result) });
+            }
+            _ => out.push(Output::Reply { request, result }),
+        }
+    }
+
+    /// The last uncommitted effect on `key`.
+    pub(super) fn last_ordered(&self, key: &Key) -> Option<&Entry> {
+        self.tail.entry(*self.primary.as_ref()?.pending.get(key)?)
+    }
+
+    /// The next version: the clock, or the last version plus one if that is higher.
+    pub(super) fn next_version(&self, unix_micros: u64) -> Version {
+        let floor = if holds(Rule::VersionsRise) { self.version_max.next() } else { Version::ZERO };
+        floor.max(Version(unix_micros))
+    }
+
+    /// Whether the primary accepts writes now.
+    pub(super) fn check_writable(&self) -> Result<(), Error> {
+        let (copies, copies_min) = (self.record.copies(), self.options.min_copies);
+        if !self.is_serving() {
+            Err(self.unavailable("this node is not its primary"))
+        } else if forbids(Rule::WritesNeedMinCopies, copies < usize::from(copies_min)) {
+            Err(Error::TooFewCopies { copies: copies as u8, copies_min })
+        } else if self.withholds_writes() {
+            Err(self.unavailable("this node is giving it to another one"))
+        } else if self.uncommitted() >= self.options.tail_effects_max
+            || self.tail.bytes() >= self.options.tail_bytes_max
+        {
+            Err(Error::Busy(format!("{} has too many writes in flight", self.partition)))
+        } else {
+            Ok(())
+        }
+    }
+
+    fn unavailable(&self, detail: &str) -> Error {
+        Error::Unavailable { partition: self.partition, detail: detail.to_owned() }
+    }
+
+    /// The effects that aren't known to be committed, in order.
+    pub(super) fn uncommitted_entries(&self) -> impl Iterator<Item = (Seq, &Entry)> {
+        self.tail.range(self.applied.seq.next()..=self.tail.last().seq)
+    }
+
+    /// The number of effects that aren't known to be committed.
+    #[must_use]
+    pub fn uncommitted(&self) -> usize {
+        (self.tail.last().seq.0 - self.applied.seq.0) as usize
+    }
+
+    /// Drops applied effects that no learner needs.
+    fn release_retained(&mut self) {
+        let Some(primary) = &self.primary else { return };
+        let needed = primary.members.iter().filter_map(|(_, member)| member.retained_from()).min();
+        self.tail.drop_through(needed.map_or(self.applied.seq, |seq| seq.min(self.applied.seq)));
+    }
+
+    /// Makes learners start over if too many effects are kept for them.
+    fn maybe_lapse(&mut self, now: Instant) {
+        let retained = self.tail.len() - self.uncommitted();
+        if retained == 0
+            || (retained <= self.options.tail_effects_max && self.tail.bytes() < self.options.tail_bytes_max / 2)
+        {
+            return;
+        }
+        let Some(Office { primary, context, applied, .. }) = self.office(now) else { return };
+        for (_, member) in &mut primary.members {
+            if member.retained_from().is_some_and(|from| from < applied.seq) {
+                member.lapse(context);
+            }
+        }
+        self.release_retained();
+    }
+}
+
+// ---- flush ----------------------------------------------------------------------------------------------------------
+// Combines messages. Many writes to a partition at the same time take one message to each copy, and one back.
+
+impl Replica {
+    /// Leaves new effects to [`Replica::flush`], which sends them together. Without other copies they are committed at
+    /// once.
+    pub(super) fn stream_soon(&mut self, now: Instant, out: &mut Vec<Output>) {
+        self.advance_commit(now, out);
+        self.maybe_lapse(now);
+        if let Some(primary) = &mut self.primary {
+            primary.has_unsent = true;
+        }
+    }
+
+    /// Sends new effects to all copies at once.
+    pub(super) fn stream_and_commit(&mut self, now: Instant, out: &mut Vec<Output>) {
+        self.stream_soon(now, out);
+        self.flush(now, out);
+    }
+
+    /// Whether [`Replica::flush`] has something to send.
+    #[must_use]
+    pub fn has_gathered(&self) -> bool {
+        self.primary.as_ref().map_or(self.following.owes_ack, |primary| primary.has_unsent)
+    }
+
+    /// Sends what the last inputs have gathered: a primary's new effects, or a copy's ack. Many writes to a partition
+    /// take one message to each copy and one back if this is called after all of them. Call it before anything is
+    /// waited for.
+    pub fn flush(&mut self, now: Instant, out: &mut Vec<Output>) {
+        if let Some(Office { primary, context, .. }) = self.office(now) {
+            if std::mem::take(&mut primary.has_unsent) {
+                primary.members.iter_mut().for_each(|(_, member)| member.advance(context, out));
+            }
+        } else if std::mem::take(&mut self.following.owes_ack)
+            && let Some(primary) = self.following.primary
+        {
+            self.acknowledge(primary, out);
+        }
+    }
+}
+
+// ---- answers of other copies ----------------------------------------------------------------------------------------
+// How a primary handles the answers of other copies.
+
+impl Replica {
+    /// An in-sync copy has entered the new epoch and reports its history.
+    pub(super) fn on_new_epoch_ack(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        epoch: Epoch,
+        applied: Position,
+        runs: &[Position],
+        out: &mut Vec<Output>,
+    ) {
+        if epoch != self.epoch {
+            return;
+        }
+        let Some(Office { primary, context, .. }) = self.office(now) else { return };
+        let Some(member) = primary.member_mut(from, AttachId::default()) else { return };
+        if member.stream != Stream::Greeting || member.is_learner() {
+            return;
+        }
+        // Without a common position, the copy lacks effects that were committed while it was in sync. The primary can't
+        // repair this, so the copy stays without acks.
+        if let Some(position) = context.tail.last_match(applied, runs) {
+            member.begin_streaming(context, position.seq, out);
+            self.advance_commit(now, out);
+        }
+    }
+
+    /// A copy has everything up to `seq`.
+    pub(super) fn on_ack(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        (epoch, attach): (Epoch, AttachId),
+        seq: Seq,
+        commit: Seq,
+        out: &mut Vec<Output>,
+    ) {
+        if epoch != self.epoch {
+            return;
+        }
+        let Some(Office { primary, context, .. }) = self.office(now) else { return };
+        let Some(member) = primary.member_mut(from, attach) else { return };
+        if member.stream == Stream::Greeting {
+            return;
+        }
+        member.on_matched(context, seq, out);
+        let is_learner = member.is_learner();
+        if commit < member.told {
+            // The message was lost or crosses this answer. Repeating it does no harm.
+            member.told = commit;
+            primary.notice_soon(context);
+        }
+        self.advance_commit(now, out);
+        if is_learner && let Some(Office { primary, context, table, .. }) = self.office(now) {
+            primary.member_mut(from, attach).into_iter().for_each(|it| it.maybe_begin_scan(context, table, out));
+            self.note_rotten_scans(out);
+        }
+        self.release_retained();
+        self.maybe_propose(now, out);
+    }
+
+    /// A copy can't append what it was sent.
+    pub(super) fn on_reject(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        (epoch, attach): (Epoch, AttachId),
+        seq: Seq,
+        out: &mut Vec<Output>,
+    ) {
+        if epoch > self.epoch {
+            // Another node is the primary, or will be. Stop serving and wait for the record.
+            if self.primary.is_some() {
+                self.fence(epoch, out);
+            }
+            return;
+        }
+        if epoch < self.epoch {
+            return;
+        }
+        let Some(Office { primary, context, .. }) = self.office(now) else { return };
+        let Some(member) = primary.member_mut(from, attach) else { return };
+        if member.stream != Stream::Greeting {
+            member.on_gap(context, seq, out);
+        }
+        self.advance_commit(now, out);
+        self.maybe_propose(now, out);
+    }
+
+    /// A learner reports the progress of its scan.
+    pub(super) fn on_scan_ack(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        (epoch, attach): (Epoch, AttachId),
+        heard: ChangeNumber,
+        reached: (Option<Key>, bool),
+        out: &mut Vec<Output>,
+    ) {
+        if epoch != self.epoch {
+            return;
+        }
+        let Some(Office { primary, context, table, record, .. }) = self.office(now) else { return };
+        let Some(member) = primary.member_mut(from, attach) else { return };
+        member.on_scanned(context, table, (record, heard), reached, out);
+        self.note_rotten_scans(out);
+        self.advance_commit(now, out);
+        self.maybe_propose(now, out);
+    }
+
+    /// A learner has lost its data and starts over.
+    pub(super) fn on_detached(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        (epoch, attach): (Epoch, AttachId),
+        out: &mut Vec<Output>,
+    ) {
+        if epoch != self.epoch {
+            return;
+        }
+        let Some(Office { primary, context, record, applied, version_max, .. }) = self.office(now) else { return };
+        if primary.has_proposed(from.slot) {
+            // The learner was confirmed when it was proposed. So there is a newer record, which will decide.
+            return;
+        }
+        let attach_next = primary.next_attach();
+        let Some(member) = primary.member_mut(from, attach).filter(|member| member.is_learner()) else { return };
+        member.attach_anew(attach_next, applied);
+        member.greet(context, record.change, version_max, out);
+    }
+}
+
+// ---- changes of the in-sync set -------------------------------------------------------------------------------------
+// What a primary proposes for its in-sync set: copies that enter and copies that leave. The control log decides. Also
+// schedules the scans of learners.
+//
+// While a proposal is undecided, commits need the copies of both sets, because either may be in force.
+
+impl Primary {
+    /// Whether this primary proposes no change.
+    pub const fn proposes_nothing(&self) -> bool {
+        self.proposed.is_empty() && self.evicted.is_empty() && !self.dismisses && !self.giving.is_under_way()
+    }
+
+    /// Proposes to evict the `unresponsive` copies whose acks are needed and missing. Returns whether that is new.
+    /// Other unresponsive learners are evicted with them, so that none of them counts next. Otherwise two of them could
+    /// replace each other thousands of times a second.
+    pub fn evict(&mut self, context: StreamContext<'_>, record: &PartitionRecord, unresponsive: SlotSet) -> bool {
+        let last = context.tail.last().seq;
+        let needed = record.in_sync.union(record.counting).intersection(unresponsive);
+        let late = needed.iter().filter(|slot| self.member(*slot).is_some_and(|member| member.matched < last));
+        let late: SlotSet = late.collect();
+        let is_news = !late.is_subset(self.evicted);
+        if is_news {
+            // The next primary may be among them, and without their acks nothing commits now.
+            self.giving.give_up(context.now);
+            let useless = record.learners.intersection(unresponsive).difference(self.proposed);
+            self.evicted = self.evicted.union(late).union(useless);
+            self.propose_at = context.now + context.options.propose_after;
+        }
+        is_news
+    }
+
+    /// The learner whose scan continues with the next permit. Scans that have begun come first.
+    fn next_to_fill(&self, shut_out: SlotSet) -> Option<usize> {
+        let waiting = (0..self.members.len()).filter(|place| self.members[*place].1.waits_for_room(shut_out));
+        waiting.min_by_key(|place| self.members[*place].1.waits_to_be_greeted())
+    }
+}
+
+impl Replica {
+    /// Proposes learners that have caught up. From now on their acks are required. Also reports that this epoch has
+    /// started, if a former primary is waiting for that.
+    fn maybe_propose(&mut self, now: Instant, out: &mut Vec<Output>) {
+        if !self.is_serving() {
+            return;
+        }
+        let Some(Office { primary, context, record, applied, .. }) = self.office(now) else { return };
+        let ready = primary.members.iter().filter(|(_, member)| member.is_caught_up(record, applied.seq));
+        let ready: SlotSet = ready.map(|(slot, _)| *slot).collect();
+        let dismisses = record.former.is_some() || record.reserve.is_called_back;
+        if ready.is_subset(primary.proposed) && dismisses == primary.dismisses {
+            return;
+        }
+        primary.dismisses = dismisses;
+        primary.proposed = primary.proposed.union(ready);
+        primary.propose_at = context.now + context.options.propose_after;
+        self.propose(out);
+    }
+
+    /// Evicts copies in `unresponsive` whose acks are needed here. They have left something of another partition unanswered for
+    /// too long. Evicting them at once means that the first write to each partition needn't wait for the same dead
+    /// stream.
+    pub(super) fn evict_unresponsive(&mut self, now: Instant, unresponsive: SlotSet, out: &mut Vec<Output>) {
+        if self.uncommitted() == 0 {
+            return;
+        }
+        let Some(Office { primary, context, record, .. }) = self.office(now) else { return };
+        // If there are only unresponsive nodes, they would replace each other without end. So each replacement gets
+        // some time to respond.
+        let is_too_soon = forbids(Rule::ReplacementsGetTime, now < primary.may_evict_unresponsive_at);
+        if !is_too_soon && primary.evict(context, record, unresponsive) {
+            primary.may_evict_unresponsive_at = now + context.options.resend_after;
+            self.propose(out);
+        }
+    }
+
+    /// For each learner with a scan under way: the bytes of the table that it has, and about how many it lacks.
+    pub fn fillings(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
+        let table_bytes = self.table.bytes() as u64;
+        let members = self.primary.iter().flat_map(|primary| primary.members.iter());
+        let fillings = members.filter_map(|(_, member)| member.filling.as_ref()).filter(|filling| !filling.done);
+        fillings.map(move |filling| (filling.acked_bytes, table_bytes.saturating_sub(filling.acked_bytes)))
+    }
+
+    /// The bytes of scans under way to learners, with an overhead for each chunk.
+    #[must_use]
+    pub fn scans_under_way(&self) -> u64 {
+        self.primary.iter().flat_map(|primary| &primary.members).map(|(_, member)| member.scan_under_way()).sum()
+    }
+
+    /// The number of learners that get nothing because their nodes are short of memory.
+    #[must_use]
+    pub fn shut_out(&self) -> usize {
+        let members = self.primary.iter().flat_map(|primary| &primary.members).map(|(_, member)| member);
+        let shut_out = self.scan_permit.shut_out;
+        members.filter(|member| member.waits_to_scan() && shut_out.contains(member.node.slot)).count()
+    }
+
+    /// The nodes that must store new writes: in-sync copies, and learners that get all new effects.
+    #[must_use]
+    pub fn holders(&self) -> SlotSet {
+        let members = self.primary.iter().flat_map(|primary| &primary.members);
+        let streaming = members.filter(|(_, member)| !member.waits_to_be_greeted()).map(|(slot, _)| *slot);
+        streaming.collect::<SlotSet>().union(self.record.in_sync)
+    }
+
+    /// The next scan that waits for a permit. Learners that are shut out don't count.
+    #[must_use]
+    pub fn waits_to_scan(&self) -> Option<ScanWaits> {
+        let primary = self.primary.as_deref()?;
+        let (_, member) = &primary.members[primary.next_to_fill(self.scan_permit.shut_out)?];
+        let acked_bytes = member.filling.as_ref().map_or(0, |filling| filling.acked_bytes);
+        let bytes = (self.table.bytes() as u64).saturating_sub(acked_bytes);
+        Some(ScanWaits { has_begun: !member.waits_to_be_greeted(), bytes })
+    }
+
+    /// Sets whether another chunk may be sent.
+    pub const fn set_scan_permit(&mut self, permit: ScanPermit) {
+        self.scan_permit = permit;
+    }
+
+    /// Continues the next scan, because it has a permit.
+    pub fn go_on_scanning(&mut self, now: Instant, out: &mut Vec<Output>) {
+        let Some(Office { primary, context, table, record, applied, version_max }) = self.office(now) else { return };
+        let attach = primary.next_attach();
+        let shut_out = context.scan_permit.shut_out;
+        let Some(place) = primary.next_to_fill(shut_out) else { return };
+        let (_, member) = &mut primary.members[place];
+        if !member.waits_to_be_greeted() {
+            member.send_chunk(context, table, out);
+            return;
+        }
+        if member.begin_filling(context, false, (attach, applied)) {
+            member.greet(context, record.change, version_max, out);
+        }
+    }
+
+    /// Sends the undecided proposal, again if necessary.
+    pub(super) fn propose(&self, out: &mut Vec<Output>) {
+        let Some(primary) = &self.primary else { return };
+        if primary.dismisses || !primary.proposed.union(primary.evicted).is_empty() {
+            out.push(Output::Propose(InSyncChange {
+                partition: self.partition,
+                proposer: self.options.me,
+                epoch: self.epoch,
+                change: primary.proposed_under,
+                add: primary.proposed,
+                remove: primary.evicted,
+                give_to: None,
+            }));
+        }
+    }
+}
+
+// ---- primary transfer -----------------------------------------------------------------------------------------------
+// Giving a partition back to its target primary.
+//
+// ```text
+// calm for a while ─▶ accepts no new writes ─▶ all is committed and told ─▶ proposes it ─▶ the record names the new primary
+//                         │ (writes wait in the shard, reads go on)           │
+//                         └────── no decision in time ◀───────────────────────┘ ─▶ accepts writes again, tries again later
+// ```
+//
+// So no write is cut off, and no client is told `unknown`. A proposal without a decision in time may still be applied
+// later. Then it ends this primary like any new epoch.
+
+/// A partition is given back when its record hasn't changed for this long. While nodes come and go, more changes
+/// follow, and each costs clients some milliseconds.
+const CALM_FOR: Duration = Duration::from_secs(1);
+/// How long new writes may wait. A log entry takes some milliseconds, or some heartbeats while the leader changes.
+const GIVES_UP_AFTER: Duration = Duration::from_millis(500);
+/// The pause before a stopping node tries again.
+const HURRIED_AGAIN_AFTER: Duration = Duration::from_millis(200);
+/// The pause before another attempt.
+const AGAIN_AFTER: Duration = Duration::from_secs(2);
+
+/// How far a primary is with giving its partition back.
+#[derive(Clone, Debug)]
+pub struct Giving {
+    /// The earliest time of the next attempt. `hurried_not_before` is the same for a stopping node.
+    not_before: Instant,
+    hurried_not_before: Instant,
+    under_way: Option<UnderWay>,
+}
+
+#[derive(Clone, Debug)]
+struct UnderWay {
+    to: Slot,
+    is_proposed: bool,
+    gives_up_at: Instant,
+}
+
+impl Giving {
+    /// The record has changed, so all proposals are decided and the calm begins again.
+    pub fn new(now: Instant) -> Self {
+        Self { not_before: now + CALM_FOR, hurried_not_before: now, under_way: None }
+    }
+
+    /// Whether new writes must wait.
+    pub const fn is_under_way(&self) -> bool {
+        self.under_way.is_some()
+    }
+
+    /// When the attempt must have succeeded.
+    pub fn deadline(&self) -> Instant {
+        self.under_way.as_ref().map_or(Instant::FAR, |under_way| under_way.gives_up_at)
+    }
+
+    /// Ends a failed attempt. New writes are accepted again.
+    pub fn give_up(&mut self, now: Instant) {
+        let hurried_not_before = now + HURRIED_AGAIN_AFTER;
+        *self = Self { not_before: now + AGAIN_AFTER, hurried_not_before, under_way: None };
+    }
+}
+
+impl Primary {
+    /// Whether the copy in `slot` follows this primary without gaps.
+    fn follows(&self, slot: Slot) -> bool {
+        self.member(slot).is_some_and(|member| !member.is_learner() && member.stream == Stream::Flowing)
+    }
+}
+
+impl Replica {
+    /// Whether this primary is giving the partition back and accepts no new writes.
+    #[must_use]
+    pub fn is_giving_back(&self) -> bool {
+        self.primary.as_ref().is_some_and(|primary| primary.giving.is_under_way())
+    }
+
+    /// Whether writes must wait for the decision.
+    #[must_use]
+    pub fn withholds_writes(&self) -> bool {
+        forbids(Rule::NoWritesWhileGivingBack, self.is_giving_back())
+    }
+
+    /// When this primary may next give the partition back; `None` while other changes are open. `hurried` is for
+    /// stopping nodes.
+    #[must_use]
+    pub fn may_give_back_at(&self, hurried: bool) -> Option<Instant> {
+        let primary = self.primary.as_ref().filter(|primary| primary.proposes_nothing() && self.is_serving())?;
+        Some(if hurried { primary.giving.hurried_not_before } else { primary.giving.not_before })
+    }
+
+    /// Begins to give the partition to `to`: the target primary, or any in-sync node if this one is stopping
+    /// (`hurried`). Returns whether that is possible now.
+    pub fn give_back(&mut self, now: Instant, to: Slot, hurried: bool, out: &mut Vec<Output>) -> bool {
+        // Expired records must be deleted first.
+        let may_begin = self.may_give_back_at(hurried).is_some_and(|at| at <= now) && self.table.next_deadline() > now;
+        let is_laggard = forbids(Rule::GiveBackToInSync, !self.record.in_sync.contains(to));
+        let Some(primary) = self.primary.as_deref_mut().filter(|_| may_begin && !is_laggard) else { return false };
+        if forbids(Rule::GiveBackToInSync, !primary.follows(to)) {
+            return false;
+        }
+        let gives_up_at = now + GIVES_UP_AFTER;
+        primary.giving.under_way = Some(UnderWay { to, is_proposed: false, gives_up_at });
+        self.maybe_propose_giving(now, out);
+        true
+    }
+
+    /// Proposes the new primary once everything is committed and all copies know it.
+    fn maybe_propose_giving(&mut self, now: Instant, out: &mut Vec<Output>) {
+        if !self.is_giving_back() || self.uncommitted() > 0 {
+            return;
+        }
+        let Some(Office { primary, context, .. }) = self.office(now) else { return };
+        let (change, epoch) = (primary.proposed_under, context.epoch);
+        let Some(under_way) = primary.giving.under_way.as_mut().filter(|under_way| !under_way.is_proposed) else {
+            return;
+        };
+        under_way.is_proposed = true;
+        let give_to = Some(under_way.to);
+        // So the new primary stores these effects with the versions of this epoch, and viewers see nothing twice.
+        for (_, member) in &mut primary.members {
+            member.maybe_tell_commit(context, out);
+        }
+        out.push(Output::Propose(InSyncChange {
+            partition: self.partition,
+            proposer: self.options.me,
+            epoch,
+            change,
+            give_to,
+            ..InSyncChange::default()
+        }));
+    }
+}

@@ -1,0 +1,193 @@
+//! Reads from a replica. The shard decides whether its node may read, and the replica's role decides the rest.
+
+use std::collections::BTreeMap;
+use std::hint::black_box;
+use std::sync::Arc;
+
+use jumpgate_types::api::{Key, Value};
+use jumpgate_types::base::rule::{Rule, forbids, holds};
+use jumpgate_types::base::{Instant, Seq, touch};
+
+use super::{NotServing, Replica, ReplicaRole, tail};
+use crate::store::{Effect, Record, Stored, Table};
+
+/// A backup with more uncommitted effects refuses reads instead of searching all of them.
+const PENDING_LOOKED_AT_MAX: usize = 16;
+
+impl Replica {
+    /// The committed value of `key`. This is linearizable if the caller has a lease for the partition.
+    ///
+    /// # Errors
+    /// If this replica doesn't serve. Also if the record of `key` is damaged or has [expired](Replica::has_run_out).
+    pub fn read(&self, now: Instant, key: &Key) -> Result<Option<Value>, NotServing> {
+        self.tell(now, key, self.table.read(key))
+    }
+
+    /// The same as [`Replica::read`] for several keys, each with its replica. It takes less time, because all searches wait
+    /// for memory together.
+    pub fn read_all(now: Instant, places: &[(&Self, &Key)]) -> Vec<Result<Option<Value>, NotServing>> {
+        let tables: Vec<(&Table, &Key)> = places.iter().map(|(replica, key)| (&replica.table, *key)).collect();
+        let records = Table::read_all(&tables);
+        places.iter().zip(records).map(|((replica, key), record)| replica.tell(now, key, record)).collect()
+    }
+
+    /// The answer to a read that has found `record`.
+    fn tell(&self, now: Instant, key: &Key, record: Option<&Stored>) -> Result<Option<Value>, NotServing> {
+        if !self.is_serving() || self.is_rotten(key) {
+            return Err(NotServing);
+        }
+        match record {
+            Some(record) if !record.is_expired(now) => Ok(Some(record.to_value(now, false))),
+            Some(_) if !self.tells_by_clock() => Err(NotServing),
+            _ => Ok(None),
+        }
+    }
+
+    /// The committed value of `key` in a backup. This is linearizable if the caller is the leader with a lease, and its
+    /// newest record has this copy in sync (`docs/protocol.md`, "Reads at the leader").
+    ///
+    /// # Errors
+    /// If this isn't a complete backup, or an effect on the key may be uncommitted. Also if only the primary can
+    /// decide: whether a record has expired, and what a damaged one should be.
+    pub fn read_backup(&self, now: Instant, key: &Key) -> Result<Option<Value>, NotServing> {
+        let is_whole = self.role == ReplicaRole::Backup && self.following.filling.is_none();
+        let is_newest = self.record.change == self.heard && self.record.epoch == self.epoch;
+        if forbids(Rule::LeaderReadsInSync, !is_whole) || !is_newest {
+            return Err(NotServing);
+        }
+        if forbids(Rule::LeaderReadsCommitted, self.may_be_pending(key)) || self.is_rotten(key) {
+            return Err(NotServing);
+        }
+        match self.table.read(key) {
+            // Its time to live counts from the arrival here, which was later than at the primary, and on another clock.
+            Some(record) if forbids(Rule::PrimaryDecidesExpiry, record.expires_at().is_some()) => Err(NotServing),
+            Some(_) => Ok(self.read_applied(now, key, false)),
+            None => Ok(None),
+        }
+    }
+
+    /// Whether an effect on `key` may be uncommitted.
+    fn may_be_pending(&self, key: &Key) -> bool {
+        let mut pending = self.uncommitted_entries();
+        self.uncommitted() > PENDING_LOOKED_AT_MAX || pending.any(|(_, entry)| entry.effect.key() == Some(key))
+    }
+
+    /// A committed value of `key`, marked as stale. It may have been replaced since.
+    ///
+    /// # Errors
+    /// If this replica isn't in sync, or an effect on the key may have been acknowledged without this copy knowing of
+    /// the commit. A client wants to see its own last write.
+    pub fn read_stale(&self, now: Instant, key: &Key) -> Result<Option<Value>, NotServing> {
+        if !holds(Rule::StaleReadsAreCommitted) {
+            // Only with the rule broken: return a value that may be uncommitted, and don't mark it.
+            let read = self.read_degraded(now, key)?;
+            return Ok(read.map(|value| Value { degraded: false, ..value }));
+        }
+        if self.holds_all() && !self.is_rotten(key) && !self.may_be_pending(key) {
+            Ok(self.read_applied(now, key, true))
+        } else {
+            Err(NotServing)
+        }
+    }
+
+    /// The newest known value of `key`, committed or not, marked as stale and degraded. The survivors of a lost
+    /// majority use it: every in-sync copy has all effects that may have been acknowledged.
+    ///
+    /// # Errors
+    /// If this replica isn't in sync.
+    pub fn read_degraded(&self, now: Instant, key: &Key) -> Result<Option<Value>, NotServing> {
+        if !self.holds_all() {
+            return Err(NotServing);
+        }
+        let mut newest = Table::default();
+        let uncommitted = self.uncommitted_entries();
+        let of_key = uncommitted.filter(|(_, entry)| entry.effect.key() == Some(key)).last();
+        let table = match of_key {
+            Some((_, entry)) => {
+                newest.apply(entry.received, &entry.effect);
+                &newest
+            }
+            None if self.is_rotten(key) => return Err(NotServing),
+            None => &self.table,
+        };
+        let record = table.read(key).filter(|record| !record.is_expired(now));
+        Ok(record.map(|record| Value { degraded: true, ..record.to_value(now, true) }))
+    }
+
+    /// The last uncommitted effect on each key, as a record or `None` for a delete. It is for the same use as
+    /// [`Replica::read_degraded`].
+    #[must_use]
+    pub fn uncommitted_records(&self, now: Instant) -> BTreeMap<Key, Option<Stored>> {
+        let entries = self.uncommitted_entries();
+        let of_key = |entry: &tail::Entry| {
+            let key = entry.effect.key()?;
+            let stored = Record::of(entry.received, &entry.effect).map(|record| Stored::new(key, record));
+            Some((key.clone(), stored.filter(|stored| !stored.is_expired(now))))
+        };
+        entries.filter_map(|(_, entry)| of_key(entry)).collect()
+    }
+
+    /// The committed records of several replicas, each in key order and without expired ones: those after `after` that
+    /// begin with `prefix`. Searching all replicas together is faster than one by one. The caller checks whether it may
+    /// read ([`Replica::is_serving`], [`Replica::holds_all`]).
+    pub fn scans<'a>(
+        replicas: &[&'a Self],
+        now: Instant,
+        prefix: &'a [u8],
+        after: Option<&Key>,
+    ) -> Vec<impl Iterator<Item = &'a Stored> + use<'a>> {
+        let tables: Vec<&'a Table> = replicas.iter().map(|replica| &replica.table).collect();
+        let scans = Table::scans(&tables, prefix, after).into_iter();
+        scans.map(|records| records.filter(move |stored| !stored.is_expired(now))).collect()
+    }
+
+    fn read_applied(&self, now: Instant, key: &Key, stale: bool) -> Option<Value> {
+        let record = self.table.read(key)?;
+        (!record.is_expired(now)).then(|| record.to_value(now, stale))
+    }
+}
+
+// ---- prefetch -------------------------------------------------------------------------------------------------------
+// Brings what several inputs or effects will need into the processor's cache at once. One by one, each would wait for memory
+// several times.
+
+/// How many uncommitted effects are prefetched before a message is handled. A commit of more prefetches its own.
+const FIRST_EFFECTS: usize = 2;
+/// With fewer effects there is little to gain, and more don't fit into the cache.
+const EFFECTS_TOGETHER: std::ops::Range<u64> = 4..512;
+
+impl Replica {
+    /// Prefetches the records of several keys, each with its replica.
+    pub fn prefetch(places: &[(&Self, &Key)]) {
+        black_box(places.iter().filter(|(replica, _)| replica.primary.is_some()).count());
+        black_box(places.iter().filter(|(replica, _)| replica.is_serving()).count());
+        let tables: Vec<(&Table, &Key)> = places.iter().map(|(replica, key)| (&replica.table, *key)).collect();
+        Table::prefetch(&tables);
+    }
+
+    /// The keys of the first uncommitted effects.
+    pub fn first_uncommitted_keys(&self) -> impl Iterator<Item = &Key> {
+        let entries = self.uncommitted_entries().take(FIRST_EFFECTS);
+        entries.filter_map(|(_, entry)| entry.effect.key())
+    }
+
+    /// Prefetches for the effects up to `point`, which are about to be applied.
+    pub(super) fn prefetch_through(&self, point: Seq) {
+        let count = point.0.saturating_sub(self.applied.seq.0);
+        if count < EFFECTS_TOGETHER.start {
+            return;
+        }
+        let last = Seq(self.applied.seq.0 + count.min(EFFECTS_TOGETHER.end));
+        let effects = || self.tail.range(self.applied.seq.next()..=last).map(|(_, entry)| &*entry.effect);
+        let tables: Vec<(&Table, &Key)> = effects().filter_map(|effect| Some((&self.table, effect.key()?))).collect();
+        // Load the values, and the effects that they will push out of the ring: another thread wrote most of them.
+        black_box(effects().filter_map(Effect::value).fold(0, |sum, value| sum ^ touch(value)));
+        black_box(
+            self.ring.oldest(tables.len()).fold(0, |sum, effect| sum ^ effect.bytes() ^ Arc::strong_count(effect)),
+        );
+        Table::prefetch(&tables);
+        if let Some(recent) = self.table.recent() {
+            recent.prefetch(effects().filter_map(|effect| Some(effect.marked()?.once)));
+        }
+    }
+}

@@ -1,0 +1,470 @@
+//! The reserve: copies that left the in-sync set and still count, and how one of them becomes primary.
+//!
+//! ```text
+//!  complete copy, to become primary           another copy of the reserve, perhaps incomplete
+//!    │ AskHistory(epoch) ────────────────────▶ │ fences every lower epoch                      (from level 3 on)
+//!    │ ◀─────────────────────────── History ── │
+//!    │ … from all of them; the one with the last epoch counts
+//!    │ AskNewerIn(epoch, above, history) ────▶ │
+//!    │ ◀──── Newer(records, deletes, marks) ── │ its data above that version, by key, until the end
+//!    │ … from all of them
+//!    │ adds its own uncommitted effects that the history contains
+//!    │ becomes primary; numbers continue after all earlier ones
+//! ```
+//!
+//! Versions show which committed data is newer, because they rise within a history. An uncommitted effect may have been
+//! dropped by the next primary, which then judged other writes without it. Applying it after all would tear a batch, or
+//! let a write land whose condition no longer holds. So only effects of the newest history count, and the result is a prefix
+//! of that history. It has every acknowledged write: some copy that is asked has acked an effect of the write's epoch.
+//!
+//! At level 2 the copies can't compare histories, and each goes by its own. That is exact for the effects that a copy has
+//! ordered itself. Those that it got from another primary count for the keys of which no other copy knows another version.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jumpgate_types::api::Key;
+use jumpgate_types::base::rule::{Rule, forbids};
+use jumpgate_types::base::{Epoch, Instant, Level, NodeId, Position, Seq, Slot, Version};
+
+use super::message::{Message, ScannedRecord};
+use super::tail::Entry;
+use super::{History, Output, Replica, ReplicaRole, first_after_loss};
+use crate::store::{Aged, Effect, RecordHash, Remembered, Stored, Table};
+
+/// What a copy has besides its table.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Kept {
+    /// It has every acknowledged effect up to this version.
+    through: Version,
+    /// The newest history that it followed before its present one.
+    history: History,
+    /// Effects that weren't known to be committed when it left the in-sync set. If they were acknowledged, all copies
+    /// of that set had them.
+    in_sync: Vec<Uncommitted>,
+    /// Effects that weren't known to be committed when a filling ended early. They may have been acknowledged because
+    /// of this copy.
+    learnt: Vec<Uncommitted>,
+}
+
+/// An effect that has left the tail without being applied.
+#[derive(Clone, Debug)]
+struct Uncommitted {
+    position: Position,
+    entry: Entry,
+    /// A later filling has brought the state of its key.
+    is_refilled: bool,
+}
+
+/// A copy that collects newer data before it becomes primary.
+#[derive(Clone, Debug)]
+pub(super) struct Reunion {
+    /// The registered nodes by slot.
+    nodes: Vec<Option<NodeId>>,
+    /// The newest history that is known.
+    history: History,
+    comparison: Comparison,
+    /// The copies that have more data.
+    sources: Vec<Source>,
+    /// The copies that have sent everything.
+    heard: Vec<NodeId>,
+    /// All keys that they have named, with the highest version.
+    named: BTreeMap<Key, Version>,
+}
+
+/// Another copy, and what it has sent so far. That counts only once it is complete: with a part of it, a batch could be
+/// torn if the partition goes on without this copy.
+#[derive(Clone, Debug, Default)]
+struct Source {
+    node: NodeId,
+    /// The last key received.
+    after: Option<Key>,
+    records: Vec<ScannedRecord>,
+    deleted: Vec<(Key, Version)>,
+}
+
+/// How far the histories of the copies are compared.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Comparison {
+    /// The cluster's level has no messages for it.
+    Impossible,
+    /// These copies have sent theirs. No data is asked for yet.
+    UnderWay(Vec<NodeId>),
+    /// The history is chosen. A copy that comes up later has no acknowledged write that the others lack.
+    Done,
+}
+
+/// What a copy that will be primary asks for.
+pub(super) struct Wanted {
+    /// Only higher versions.
+    pub(super) above: Version,
+    /// Only later keys.
+    pub(super) after: Option<Key>,
+    /// Only uncommitted effects that this history hasn't dropped.
+    pub(super) history: History,
+}
+
+impl Uncommitted {
+    fn of((seq, entry): (Seq, &Entry)) -> Self {
+        Self { position: Position::new(entry.epoch, seq), entry: entry.clone(), is_refilled: false }
+    }
+
+    fn is_dropped_by(&self, history: &History) -> bool {
+        forbids(Rule::ReserveKeepsOneHistory, history.contains(self.position) == Some(false))
+    }
+}
+
+impl Replica {
+    /// Keeps uncommitted effects separately, because this copy leaves the in-sync set or its filling starts over.
+    pub(super) fn keep_uncommitted(&mut self) {
+        let was_in_sync = matches!(self.role, ReplicaRole::Backup | ReplicaRole::Primary);
+        if !was_in_sync && self.role != ReplicaRole::Learner {
+            return;
+        }
+        // What it ordered itself was acknowledged, if at all, by a successor, and then the counting learners have it.
+        let leads_since = self.leads_since.take();
+        let is_own = |entry: &Entry| leads_since.is_some_and(|epoch| entry.epoch >= epoch);
+        let uncommitted = self.uncommitted_entries();
+        let uncommitted = uncommitted.filter(|(_, entry)| !forbids(Rule::ReserveKeepsOneHistory, is_own(entry)));
+        let mut uncommitted: Vec<Uncommitted> = uncommitted.map(Uncommitted::of).collect();
+        let history = self.newest_history();
+        self.tail.truncate_after(self.applied.seq);
+        self.following.detach(self.applied.seq);
+        let is_filled = std::mem::take(&mut self.following.is_filled);
+        let kept = self.kept.get_or_insert_default();
+        if was_in_sync {
+            **kept = Kept { through: self.applied_version, history, in_sync: uncommitted, learnt: Vec::new() };
+            return;
+        }
+        if is_filled {
+            // Its table is complete again. It may even have entered the in-sync set and left it, by records that it missed.
+            let before_tail = uncommitted.first().map(|it| Version(it.entry.effect.version().0.saturating_sub(1)));
+            kept.through = before_tail.map_or(self.applied_version, |before| before.min(self.applied_version));
+            kept.in_sync.clear();
+            // Only other copies may still need these.
+            kept.learnt.iter_mut().for_each(|it| it.is_refilled = true);
+        }
+        kept.history = history;
+        kept.learnt.append(&mut uncommitted);
+    }
+
+    /// Notes how far a refill has come, before it ends early.
+    pub(super) fn note_refilled(&mut self) {
+        let kept = self.kept.as_mut().filter(|_| self.table.is_refilled());
+        for uncommitted in kept.into_iter().flat_map(|kept| &mut kept.in_sync) {
+            uncommitted.is_refilled |= uncommitted.entry.effect.key().is_some_and(|key| !self.table.is_old(key));
+        }
+    }
+
+    /// The newest history that this copy has followed.
+    pub(super) fn newest_history(&self) -> History {
+        let mut history = self.history.clone();
+        history.end_at(self.applied);
+        let runs = self.tail.runs().into_iter().filter(|run| run.seq > self.applied.seq);
+        runs.for_each(|run| history.end_at(run));
+        self.kept.iter().for_each(|kept| history.keep_newer(kept.history.clone()));
+        history
+    }
+
+    /// The record makes this copy of the reserve the primary. It first asks the other copies for newer data.
+    pub(super) fn reunite(&mut self, now: Instant, nodes: &[Option<NodeId>], out: &mut Vec<Output>) {
+        self.keep_uncommitted();
+        self.role = ReplicaRole::Reserve;
+        let mut reunion = self.reunion.take().unwrap_or_else(|| self.begin_reunion());
+        let wanted = self.record.reserve.sources.iter().filter_map(|slot| nodes.get(slot.index()).copied().flatten());
+        let mut known = std::mem::take(&mut reunion.sources);
+        let source = |node| match known.iter().position(|source| source.node == node) {
+            Some(place) => known.swap_remove(place),
+            None => Source { node, ..Source::default() },
+        };
+        reunion.sources = wanted.filter(|node| !reunion.heard.contains(node)).map(source).collect();
+        reunion.nodes = nodes.to_vec();
+        reunion.maybe_end_comparison();
+        self.reunion = Some(reunion);
+        self.ask_again(now, out);
+        self.maybe_take_office(now, out);
+    }
+
+    fn begin_reunion(&mut self) -> Box<Reunion> {
+        self.note_refilled();
+        self.table.end_refill();
+        self.table.begin_scan();
+        self.following.filling = None;
+        let compares = forbids(Rule::ReserveComparesHistories, self.level >= Level::THIRD);
+        Box::new(Reunion {
+            nodes: Vec::new(),
+            history: self.newest_history(),
+            comparison: if compares { Comparison::UnderWay(Vec::new()) } else { Comparison::Impossible },
+            sources: Vec::new(),
+            heard: Vec::new(),
+            named: BTreeMap::new(),
+        })
+    }
+
+    /// Whether the record of this copy's epoch names it as the primary. A reunion rests while its node is declared down.
+    fn is_named_primary(&self) -> bool {
+        self.record.epoch == self.epoch && self.record.primary == Some(self.options.me.slot)
+    }
+
+    /// Asks the copies that haven't sent everything.
+    pub(super) fn ask_again(&mut self, now: Instant, out: &mut Vec<Output>) {
+        let Some(reunion) = self.reunion.as_ref().filter(|_| self.is_named_primary()) else { return };
+        reunion.sources.iter().for_each(|source| self.ask(source.node, source.after.clone(), out));
+        self.following.nudge_at = now + self.options.resend_after;
+    }
+
+    /// Asks a copy for what is missing next: its history, or its data after a key.
+    fn ask(&self, to: NodeId, after: Option<Key>, out: &mut Vec<Output>) {
+        let Some(reunion) = &self.reunion else { return };
+        let (epoch, above) = (self.epoch, self.kept.as_ref().map_or(Version::ZERO, |kept| kept.through));
+        let message = match &reunion.comparison {
+            Comparison::Impossible => Message::AskNewer { epoch, above, after },
+            Comparison::UnderWay(told) if told.contains(&to) => return,
+            Comparison::UnderWay(_) => Message::AskHistory { epoch },
+            Comparison::Done => Message::AskNewerIn { epoch, above, after, history: Box::new(reunion.history.clone()) },
+        };
+        out.push(Output::Send { to, message });
+    }
+
+    /// Whether `from` may ask as the primary of `epoch`. If so, this copy acks nothing from earlier primaries any more.
+    fn yields_to(&mut self, from: NodeId, epoch: Epoch, out: &mut Vec<Output>) -> bool {
+        if epoch < self.epoch {
+            self.reject(from, out);
+            return false;
+        }
+        let is_known = self.record.epoch == epoch || (self.epoch == epoch && self.following.primary.is_some());
+        if is_known && self.following.primary != Some(from) {
+            return false;
+        }
+        if epoch > self.epoch {
+            self.fence(epoch, out);
+        }
+        true
+    }
+
+    /// Tells a copy that will be primary which history this one has followed.
+    pub(super) fn on_ask_history(&mut self, from: NodeId, epoch: Epoch, out: &mut Vec<Output>) {
+        if self.yields_to(from, epoch, out) {
+            let history = Box::new(self.newest_history());
+            out.push(Output::Send { to: from, message: Message::History { epoch, history } });
+        }
+    }
+
+    /// Handles the history of another copy. After the last one, asks for their data.
+    pub(super) fn on_history(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        epoch: Epoch,
+        history: History,
+        out: &mut Vec<Output>,
+    ) {
+        let Some(reunion) = self.reunion.as_mut().filter(|_| epoch == self.epoch) else { return };
+        let Comparison::UnderWay(told) = &mut reunion.comparison else { return };
+        if told.contains(&from) || reunion.sources.iter().all(|source| source.node != from) {
+            return;
+        }
+        told.push(from);
+        reunion.history.keep_newer(history);
+        if reunion.maybe_end_comparison() {
+            self.ask_again(now, out);
+        }
+    }
+
+    /// Sends a copy that will be primary the next part of the newer data.
+    pub(super) fn on_ask_newer(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        epoch: Epoch,
+        wanted: Wanted,
+        out: &mut Vec<Output>,
+    ) {
+        if self.yields_to(from, epoch, out) {
+            out.push(Output::Send { to: from, message: self.newer(now, wanted) });
+        }
+    }
+
+    /// The wanted data of this copy, as much as fits into one message.
+    fn newer(&self, now: Instant, Wanted { above, after, history }: Wanted) -> Message {
+        // The copy that asks was in sync, too, so it has all acknowledged effects of in-sync copies.
+        let is_learner = self.role == ReplicaRole::Learner;
+        let in_tail = self.uncommitted_entries().filter(|_| is_learner).map(Uncommitted::of);
+        let learnt = self.kept.iter().flat_map(|kept| kept.learnt.iter().cloned());
+        let kept = learnt.chain(in_tail).filter(|it| !it.is_dropped_by(&history)).map(|it| it.entry);
+        // The copy that asks may have seen an older effect's key deleted since.
+        let entries: Vec<Entry> = kept.filter(|entry| entry.effect.version() > above).collect();
+        // Effects that aren't applied yet, as a separate table.
+        let mut pending = Table::default();
+        pending.begin_scan();
+        entries.iter().for_each(|entry| pending.apply(entry.received, &entry.effect));
+        // The newest state of each key above that version, up to the end of the table's part.
+        let (mut newest, mut bytes, mut reached) = (BTreeMap::new(), 0, None);
+        for stored in self.table.scan(&[], after.as_ref()) {
+            if bytes >= self.options.scan_chunk_bytes {
+                break;
+            }
+            reached = Some(stored.key());
+            if stored.version() > above {
+                let record = ScannedRecord::of(now, stored);
+                bytes += size_of_record(&record);
+                newest.insert(stored.key(), (stored.version(), Some(record)));
+            }
+        }
+        let is_last = reached.as_ref().is_none_or(|key| self.table.scan(&[], Some(key)).next().is_none());
+        reached = reached.filter(|_| !is_last);
+        let written = pending.scan(&[], after.as_ref());
+        let written = written.map(|stored| (stored.key(), stored.version(), Some(ScannedRecord::of(now, stored))));
+        let deleted = self.table.deleted(after.as_ref()).filter(|(_, version)| *version > above);
+        let deleted = deleted.chain(pending.deleted(after.as_ref()));
+        let others = written.chain(deleted.map(|(key, version)| (key.clone(), version, None)));
+        for (key, version, record) in others.filter(|(key, ..)| reached.as_ref().is_none_or(|reached| key <= reached)) {
+            let known = newest.entry(key).or_insert((Version::ZERO, None));
+            if known.0 <= version {
+                *known = (version, record);
+            }
+        }
+        // All of that may be too much for one message, because there may be many large uncommitted effects.
+        let (mut records, mut deleted, mut bytes, mut last) = (Vec::new(), Vec::new(), 0, None);
+        for (key, (version, record)) in newest {
+            if bytes >= self.options.scan_chunk_bytes {
+                reached = last;
+                break;
+            }
+            last = Some(key.clone());
+            match record {
+                Some(record) => {
+                    bytes += size_of_record(&record);
+                    records.push(record);
+                }
+                None => {
+                    bytes += key.as_bytes().len() + size_of::<ScannedRecord>();
+                    deleted.push((key, version));
+                }
+            }
+        }
+        let recent = if reached.is_none() { self.marks(now, &entries) } else { Vec::new() };
+        Message::Newer { epoch: self.epoch, after: after.into(), records, deleted, reached: reached.into(), recent }
+    }
+
+    /// The recent writes with idempotency keys, including those in `entries`.
+    fn marks(&self, now: Instant, entries: &[Entry]) -> Vec<Aged> {
+        let known = self.table.recent().map(|recent| recent.iter(now).collect::<Vec<_>>()).unwrap_or_default();
+        let of = |entry: &Entry| {
+            let done = Remembered { marked: entry.effect.marked()?, version: entry.effect.version() };
+            Some(Aged { done, age_ms: now.since(entry.received).as_millis() as u64 })
+        };
+        known.into_iter().chain(entries.iter().filter_map(of)).collect()
+    }
+
+    /// Handles the newer data of another copy.
+    pub(super) fn on_newer(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        epoch: Epoch,
+        (after, reached): (Option<Key>, Option<Key>),
+        (records, deleted, recent): (Vec<ScannedRecord>, Vec<(Key, Version)>, Vec<Aged>),
+        out: &mut Vec<Output>,
+    ) {
+        let Some(reunion) = self.reunion.as_mut().filter(|_| epoch == self.epoch) else { return };
+        let is_asked = |source: &Source| source.node == from && source.after == after;
+        let Some(place) = reunion.sources.iter().position(is_asked) else { return };
+        let source = &mut reunion.sources[place];
+        source.records.extend(records);
+        source.deleted.extend(deleted);
+        if reached.is_some() {
+            source.after.clone_from(&reached);
+            return self.ask(from, reached, out);
+        }
+        let Source { records, deleted, .. } = reunion.sources.remove(place);
+        reunion.heard.push(from);
+        let mut name = |key, version: Version| {
+            let highest = reunion.named.entry(key).or_default();
+            *highest = version.max(*highest);
+        };
+        let is_sane = |version: Version| version.0 < super::COUNTER_SANE_MAX;
+        // A node of release 0.2.0 also sends older effects, whose keys may have been deleted since.
+        let through = self.kept.as_ref().map_or(Version::ZERO, |kept| kept.through);
+        let is_newer = |version: Version| version > through && is_sane(version);
+        let mut rotten = Vec::new();
+        for scanned in records.into_iter().filter(|scanned| is_newer(scanned.version)) {
+            let record = scanned.to_record(now);
+            if RecordHash::of(&scanned.key, &record) != scanned.hash {
+                rotten.push((scanned.key.clone(), scanned.version));
+            }
+            self.version_max = self.version_max.max(scanned.version);
+            self.table.insert_hashed(&scanned.key, record, scanned.hash);
+            name(scanned.key, scanned.version);
+        }
+        for (key, version) in deleted.into_iter().filter(|(_, version)| is_newer(*version)) {
+            self.version_max = self.version_max.max(version);
+            self.table.apply(now, &Effect::Delete { key: key.clone(), version, expired: false, marked: None });
+            name(key, version);
+        }
+        let sane = recent.into_iter().rev().filter(|aged| is_sane(aged.done.version));
+        sane.for_each(|aged| self.table.remember_aged(now, aged));
+        self.handle_rotten(rotten, out);
+        self.maybe_take_office(now, out);
+    }
+
+    /// Splits own effects that aren't known to be dropped: first those on keys with a later write, unless the history is
+    /// known to contain them, then the others.
+    fn sort_out(&self, reunion: &Reunion, effects: Vec<Uncommitted>) -> (Vec<Uncommitted>, Vec<Uncommitted>) {
+        // Another copy may have named a key only because it heard of one more commit than this one.
+        let mut overwritten: BTreeSet<&Key> = reunion.named.keys().collect();
+        for effect in effects.iter().map(|it| &it.entry.effect) {
+            let Some(key) = effect.key().filter(|key| reunion.named.get(*key) == Some(&effect.version())) else {
+                continue;
+            };
+            if self.table.read(key).map(Stored::value) == effect.value().map(|value| &value[..]) {
+                overwritten.remove(key);
+            }
+        }
+        effects.into_iter().partition(|it| {
+            let is_placed = forbids(Rule::ReserveKeepsOneHistory, reunion.history.contains(it.position).is_some());
+            let is_overwritten = it.entry.effect.key().is_some_and(|key| overwritten.contains(key));
+            (is_overwritten && !(is_placed && reunion.comparison == Comparison::Done)) || (it.is_refilled && !is_placed)
+        })
+    }
+
+    /// Becomes primary once all other copies have sent everything.
+    fn maybe_take_office(&mut self, now: Instant, out: &mut Vec<Output>) {
+        let is_named = self.is_named_primary();
+        let Some(reunion) = self.reunion.take_if(|reunion| is_named && reunion.sources.is_empty()) else { return };
+        let Kept { in_sync, learnt, .. } = self.kept.take().map(|kept| *kept).unwrap_or_default();
+        let is_kept = |it: &Uncommitted| !it.is_dropped_by(&reunion.history);
+        let (superseded, own) = self.sort_out(&reunion, in_sync.into_iter().filter(is_kept).collect());
+        let learnt = learnt.into_iter().filter(|it| !it.is_refilled && is_kept(it));
+        for Uncommitted { entry, .. } in own.into_iter().chain(learnt) {
+            self.version_max = self.version_max.max(entry.effect.version());
+            self.table.apply(entry.received, &entry.effect);
+        }
+        for marked in superseded.iter().filter_map(|it| it.entry.effect.marked()) {
+            // The key has a later write, so it is unknown whether this one took effect before it.
+            if self.table.recent().is_none_or(|recent| recent.find(&marked.once).is_none()) {
+                self.unsure.get_or_insert_default().0.push((now, marked.once.key));
+            }
+        }
+        // If it has to ask again, older records must not come back whose deletes it has forgotten by then.
+        self.applied_version = self.version_max;
+        self.number_from(Position::new(Epoch::ZERO, first_after_loss(self.epoch)));
+        let registered = |slot: Slot| reunion.nodes.get(slot.index()).copied().flatten();
+        self.become_primary(now, &registered, out);
+    }
+}
+
+impl Reunion {
+    /// Chooses the history once all sources have sent theirs. Returns whether that happened now.
+    fn maybe_end_comparison(&mut self) -> bool {
+        let Comparison::UnderWay(told) = &self.comparison else { return false };
+        let is_done = self.sources.iter().all(|source| told.contains(&source.node));
+        if is_done {
+            self.comparison = Comparison::Done;
+        }
+        is_done
+    }
+}
+
+fn size_of_record(record: &ScannedRecord) -> usize {
+    record.key.as_bytes().len() + record.value.len() + size_of::<ScannedRecord>()
+}

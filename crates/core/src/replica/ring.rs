@@ -1,0 +1,270 @@
+//! The ring: the last committed effects of a partition, for returning viewers.
+//!
+//! Every copy has one, so a new primary has the effects that its predecessor had. Effects have their sequence numbers,
+//! without gaps. The shard limits all its rings together and drops its oldest effect first.
+//!
+//! Each effect may have a *stamp*: the process that committed it, and the version that it gave. Cursors are compared
+//! with stamps (`docs/protocol.md`, "Feed"). An effect that was ordered in one epoch and applied here in a later one
+//! has no stamp. The `EpochStart` after it has one.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use jumpgate_types::api::{EventKind, FeedCursor, FeedEvent};
+use jumpgate_types::base::{NodeId, PartitionId, Seq, Version, shrink_if_sparse};
+
+use crate::store::Effect;
+
+/// The overhead of an entry, in bytes.
+const ENTRY_BYTES: usize = size_of::<RingEntry>();
+
+/// The process that committed an effect, and the effect's version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stamp {
+    /// The primary that committed it.
+    pub by: NodeId,
+    /// Its version.
+    pub version: Version,
+}
+
+/// A committed effect.
+#[derive(Clone, Debug)]
+pub struct RingEntry {
+    /// Its number.
+    pub seq: Seq,
+    /// Its stamp, if it has one.
+    pub stamp: Option<Stamp>,
+    /// What it does.
+    pub effect: Arc<Effect>,
+}
+
+impl RingEntry {
+    fn bytes(&self) -> usize {
+        ENTRY_BYTES + self.effect.bytes()
+    }
+
+    /// What viewers of `partition` are shown; none where nothing changed.
+    #[must_use]
+    pub fn event(&self, partition: PartitionId) -> Option<FeedEvent> {
+        match &*self.effect {
+            Effect::Put { key, value, content_type, version, .. } => Some(FeedEvent {
+                kind: EventKind::Put,
+                key: key.clone(),
+                partition,
+                version: *version,
+                value: Some(value.clone()),
+                content_type: content_type.clone(),
+            }),
+            Effect::Delete { key, version, expired, .. } => Some(FeedEvent {
+                kind: if *expired { EventKind::Expire } else { EventKind::Delete },
+                key: key.clone(),
+                partition,
+                version: *version,
+                value: None,
+                content_type: None,
+            }),
+            Effect::Evict { key, version } => Some(FeedEvent {
+                kind: EventKind::Evict,
+                key: key.clone(),
+                partition,
+                version: *version,
+                value: None,
+                content_type: None,
+            }),
+            Effect::EpochStart { .. } | Effect::BatchStart { .. } => None,
+        }
+    }
+}
+
+/// The last committed effects of one copy.
+///
+/// Invariant: the entries have the numbers after `base`, without gaps.
+#[derive(Clone, Debug, Default)]
+pub struct Ring {
+    base: Seq,
+    base_stamp: Option<Stamp>,
+    entries: VecDeque<RingEntry>,
+    bytes: usize,
+    pushed: u64,
+}
+
+impl Ring {
+    /// Drops everything and starts again after `base`. A viewer whose cursor covers `stamp` has seen everything before.
+    pub(super) fn reset(&mut self, base: Seq, stamp: Option<Stamp>) {
+        *self = Self { base, base_stamp: stamp, pushed: self.pushed, ..Self::default() };
+    }
+
+    /// Adds the next effect.
+    pub(super) fn push(&mut self, entry: RingEntry) {
+        if entry.seq != self.last().next() {
+            self.reset(Seq(entry.seq.0.saturating_sub(1)), None);
+        }
+        self.bytes += entry.bytes();
+        self.pushed += 1;
+        self.entries.push_back(entry);
+    }
+
+    /// Drops the oldest effect, if there is one, and returns its size.
+    pub(super) fn evict(&mut self) -> Option<usize> {
+        let entry = self.entries.pop_front()?;
+        let bytes = entry.bytes();
+        self.bytes -= bytes;
+        (self.base, self.base_stamp) = (entry.seq, entry.stamp);
+        if self.entries.is_empty() {
+            // An idle partition keeps no large buffer, because there are thousands.
+            self.entries = VecDeque::new();
+        } else {
+            // The same is true of one that was busy once.
+            shrink_if_sparse(&mut self.entries);
+        }
+        Some(bytes)
+    }
+
+    /// Up to `count` of the oldest effects.
+    pub(super) fn oldest(&self, count: usize) -> impl Iterator<Item = &Arc<Effect>> {
+        self.entries.iter().take(count).map(|entry| &entry.effect)
+    }
+
+    /// The number of effects.
+    #[must_use]
+    pub fn held(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// The number before the first entry.
+    #[must_use]
+    pub const fn base(&self) -> Seq {
+        self.base
+    }
+
+    /// The number of the last entry, or the base without entries.
+    #[must_use]
+    pub fn last(&self) -> Seq {
+        Seq(self.base.0 + self.entries.len() as u64)
+    }
+
+    /// The size of all entries, including values that they share with tables.
+    #[must_use]
+    pub const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// How many effects were ever added.
+    #[must_use]
+    pub const fn pushed(&self) -> u64 {
+        self.pushed
+    }
+
+    /// The effects after `seq`; `None` if some of them were dropped.
+    #[must_use]
+    pub fn after(&self, seq: Seq) -> Option<impl Iterator<Item = &RingEntry>> {
+        let skipped = usize::try_from(seq.0.checked_sub(self.base.0)?).unwrap_or(usize::MAX);
+        Some(self.entries.range(skipped.min(self.entries.len())..))
+    }
+
+    /// The last effect that a viewer with this cursor has seen; `None` if that is no longer known.
+    ///
+    /// Viewers see a partition's effects in order, so they have seen everything before it.
+    #[must_use]
+    pub fn resume(&self, cursor: &FeedCursor) -> Option<Seq> {
+        let covers = |stamp: Option<Stamp>| stamp.is_some_and(|stamp| cursor.covers(stamp.by, stamp.version));
+        let seen = self.entries.iter().rev().find(|entry| covers(entry.stamp)).map(|entry| entry.seq);
+        // Before the very first effect, nothing can be missing.
+        seen.or_else(|| (self.base == Seq::ZERO || covers(self.base_stamp)).then_some(self.base))
+    }
+
+    /// Panics if the ring contradicts itself.
+    pub(super) fn check_invariants(&self) {
+        let numbers = self.entries.iter().map(|entry| entry.seq.0);
+        assert!(numbers.eq(self.base.0 + 1..=self.last().0), "the ring's numbers have a hole");
+        let bytes: usize = self.entries.iter().map(RingEntry::bytes).sum();
+        assert_eq!(self.bytes, bytes, "the ring's bytes differ from the sum over its entries");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jumpgate_types::base::{ClusterId, Generation, Incarnation, Slot};
+
+    use super::*;
+
+    fn node(slot: u8) -> NodeId {
+        NodeId::new(Slot(slot), Incarnation(u128::from(slot) + 1))
+    }
+
+    fn entry(seq: u64, by: Option<u8>, version: u64) -> RingEntry {
+        let stamp = by.map(|slot| Stamp { by: node(slot), version: Version(version) });
+        RingEntry { seq: Seq(seq), stamp, effect: Arc::new(Effect::EpochStart { version: Version(version) }) }
+    }
+
+    fn cursor(places: &[(u8, u64)]) -> FeedCursor {
+        let mut cursor = FeedCursor::new(ClusterId(1), Generation(0));
+        for &(slot, version) in places {
+            cursor.advance(node(slot), Version(version));
+        }
+        cursor
+    }
+
+    fn numbers(ring: &Ring, after: u64) -> Option<Vec<u64>> {
+        Some(ring.after(Seq(after))?.map(|entry| entry.seq.0).collect())
+    }
+
+    /// Effects 1 to 3 were ordered by n1, but n2 committed the last one.
+    fn ring() -> Ring {
+        let mut ring = Ring::default();
+        ring.push(entry(1, Some(0), 10));
+        ring.push(entry(2, Some(0), 20));
+        ring.push(entry(3, None, 30));
+        ring.push(entry(4, Some(1), 5));
+        ring.push(entry(5, Some(1), 6));
+        ring.check_invariants();
+        ring
+    }
+
+    #[test]
+    fn a_cursor_names_the_last_effect_that_was_sent() {
+        let ring = ring();
+        assert_eq!(ring.resume(&cursor(&[])), Some(Seq(0)), "the whole history is here");
+        assert_eq!(ring.resume(&cursor(&[(0, 10)])), Some(Seq(1)));
+        // n1 gave version 30 but died before the commit. So what n1 has closed says nothing about it.
+        assert_eq!(ring.resume(&cursor(&[(0, 99)])), Some(Seq(2)));
+        assert_eq!(ring.resume(&cursor(&[(0, 99), (1, 5)])), Some(Seq(4)));
+        assert_eq!(ring.resume(&cursor(&[(1, 6)])), Some(Seq(5)));
+    }
+
+    #[test]
+    fn dropped_effects_are_a_gap_only_for_viewers_that_have_not_seen_them() {
+        let mut ring = ring();
+        (0..2).for_each(|_| _ = ring.evict());
+        assert_eq!((ring.base(), ring.last(), numbers(&ring, 2)), (Seq(2), Seq(5), Some(vec![3, 4, 5])));
+        assert_eq!(numbers(&ring, 1), None);
+        assert_eq!(numbers(&ring, 9), Some(vec![]));
+        assert_eq!(ring.resume(&cursor(&[(0, 19)])), None, "2 is gone");
+        assert_eq!(ring.resume(&cursor(&[(0, 20)])), Some(Seq(2)));
+        (0..9).for_each(|_| _ = ring.evict());
+        ring.check_invariants();
+        assert_eq!((ring.base(), ring.bytes(), ring.pushed()), (Seq(5), 0, 5));
+        assert_eq!(ring.resume(&cursor(&[(1, 6)])), Some(Seq(5)));
+        ring.push(entry(6, Some(1), 7));
+        assert_eq!(ring.resume(&cursor(&[(1, 5)])), None);
+    }
+
+    #[test]
+    fn a_shrinking_ring_frees_memory_before_it_is_empty() {
+        let mut ring = Ring::default();
+        (1..=1000).for_each(|seq| ring.push(entry(seq, Some(0), seq)));
+        (0..990).for_each(|_| _ = ring.evict());
+        assert!(ring.entries.capacity() <= 64, "{} for {}", ring.entries.capacity(), ring.held());
+    }
+
+    #[test]
+    fn a_filled_copy_knows_the_viewers_that_its_primary_knew() {
+        let mut ring = ring();
+        ring.reset(Seq(40), Some(Stamp { by: node(2), version: Version(70) }));
+        assert_eq!(ring.resume(&cursor(&[(2, 69), (1, 99)])), None);
+        assert_eq!(ring.resume(&cursor(&[(2, 70)])), Some(Seq(40)));
+        // After a gap in its input, the earlier history is useless.
+        ring.push(entry(50, Some(2), 80));
+        assert_eq!((ring.base(), ring.resume(&cursor(&[(2, 79)]))), (Seq(49), None));
+    }
+}

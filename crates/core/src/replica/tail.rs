@@ -1,0 +1,175 @@
+//! The tail: effects that aren't committed yet, or that a learner still needs.
+
+use std::collections::VecDeque;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use jumpgate_types::base::rule::{Rule, requires};
+use jumpgate_types::base::{Epoch, Instant, Position, Seq, shrink_if_sparse};
+
+use crate::store::Effect;
+
+/// The capacity that an empty tail keeps, so that a partition with few writes doesn't allocate for each of them.
+const ENTRIES_KEPT_MAX: usize = 4;
+/// A larger capacity is given back before the tail is empty. While a learner is filled, that may take long.
+const ENTRIES_LARGE: usize = 64;
+
+/// An effect in a tail.
+#[derive(Clone, Debug)]
+pub struct Entry {
+    /// The epoch in which it was ordered. It stays the same when a later primary sends it again.
+    pub epoch: Epoch,
+    /// When it arrived here. Its time to live counts from then.
+    pub received: Instant,
+    /// The effect. Messages and the ring share it.
+    pub effect: Arc<Effect>,
+}
+
+/// The last effects of a partition that this replica knows, without gaps, after `base`.
+///
+/// A backup's tail has uncommitted effects. A primary's may begin earlier, with effects that a learner hasn't acked.
+#[derive(Clone, Debug, Default)]
+pub struct Tail {
+    base: Position,
+    entries: VecDeque<Entry>,
+    bytes: usize,
+}
+
+impl Tail {
+    /// Drops everything and starts again after `base`.
+    pub fn reset(&mut self, base: Position) {
+        *self = Self { base, ..Self::default() };
+    }
+
+    /// The position before the first entry.
+    pub const fn base(&self) -> Position {
+        self.base
+    }
+
+    /// The position of the last entry, or the base without entries.
+    pub fn last(&self) -> Position {
+        let seq = Seq(self.base.seq.0 + self.entries.len() as u64);
+        Position::new(self.entries.back().map_or(self.base.epoch, |entry| entry.epoch), seq)
+    }
+
+    /// The number of entries.
+    pub fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Their size.
+    pub const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The entry with this number.
+    pub fn entry(&self, seq: Seq) -> Option<&Entry> {
+        let index = seq.0.checked_sub(self.base.seq.0)?.checked_sub(1)?;
+        self.entries.get(usize::try_from(index).ok()?)
+    }
+
+    /// The epoch of `seq`; `None` outside of the tail.
+    pub fn epoch_at(&self, seq: Seq) -> Option<Epoch> {
+        if seq == self.base.seq { Some(self.base.epoch) } else { self.entry(seq).map(|entry| entry.epoch) }
+    }
+
+    /// The position of `seq`, which must be between base and last.
+    pub fn position(&self, seq: Seq) -> Position {
+        let epoch = self.epoch_at(seq);
+        let epoch = epoch.unwrap_or_else(|| panic!("{seq} is not between {} and {}", self.base, self.last()));
+        Position::new(epoch, seq)
+    }
+
+    /// Appends the next entry and returns its position.
+    pub fn push(&mut self, entry: Entry) -> Position {
+        let last = self.last();
+        assert!(entry.epoch >= last.epoch, "an effect of epoch {} after {last}", entry.epoch);
+        self.bytes += entry.effect.bytes();
+        self.entries.push_back(entry);
+        self.last()
+    }
+
+    /// Drops everything after `seq`.
+    pub fn truncate_after(&mut self, seq: Seq) {
+        assert!(seq >= self.base.seq, "a truncation to {seq} would cut below the base {}", self.base);
+        let keep = usize::try_from(seq.0 - self.base.seq.0).unwrap_or(usize::MAX);
+        while self.entries.len() > keep {
+            let entry = self.entries.pop_back().expect("it is longer than what is kept");
+            self.bytes -= entry.effect.bytes();
+        }
+    }
+
+    /// Drops everything up to `seq`, which becomes the base.
+    pub fn drop_through(&mut self, seq: Seq) {
+        while self.base.seq < seq {
+            self.take_first();
+        }
+    }
+
+    /// Takes out the first entry, whose position becomes the base.
+    pub fn take_first(&mut self) -> Entry {
+        let entry = self.entries.pop_front().unwrap_or_else(|| panic!("there is nothing after {}", self.base));
+        self.bytes -= entry.effect.bytes();
+        self.base = Position::new(entry.epoch, self.base.seq.next());
+        if self.entries.is_empty() && self.entries.capacity() > ENTRIES_KEPT_MAX {
+            // An idle partition keeps no large buffer, because there are thousands.
+            self.entries = VecDeque::new();
+        } else if self.entries.capacity() > ENTRIES_LARGE {
+            shrink_if_sparse(&mut self.entries);
+        }
+        entry
+    }
+
+    /// The entries with these numbers, as far as the tail has them.
+    pub fn range(&self, seqs: RangeInclusive<Seq>) -> impl Iterator<Item = (Seq, &Entry)> {
+        let (first, last) = (seqs.start().0.max(self.base.seq.0 + 1), seqs.end().0);
+        (first..=last).map_while(|seq| Some((Seq(seq), self.entry(Seq(seq))?)))
+    }
+
+    /// The epochs of the entries, each with its last number.
+    pub fn runs(&self) -> Vec<Position> {
+        let mut runs: Vec<Position> = Vec::new();
+        for (offset, entry) in self.entries.iter().enumerate() {
+            let position = Position::new(entry.epoch, Seq(self.base.seq.0 + 1 + offset as u64));
+            match runs.last_mut() {
+                Some(run) if run.epoch == position.epoch => *run = position,
+                _ => runs.push(position),
+            }
+        }
+        runs
+    }
+
+    /// The last position that this tail shares with another history, which was applied up to `applied` and continues
+    /// with `runs`. `None` if they share nothing after this tail's base.
+    ///
+    /// Histories with the same effect at a position have the same effects before it, so the highest common position is
+    /// right. Comparing only lengths or commit points would keep effects that another primary has replaced.
+    pub fn last_match(&self, applied: Position, runs: &[Position]) -> Option<Position> {
+        let lowest = applied.seq.max(self.base.seq);
+        let mut upper = self.last().seq;
+        for index in (0..runs.len()).rev() {
+            let (run, before) = (runs[index], index.checked_sub(1).map_or(applied, |before| runs[before]));
+            let from = Seq(before.seq.0.saturating_add(1)).max(lowest);
+            let mut seq = run.seq.min(upper);
+            while seq >= from {
+                if requires(Rule::HistoriesMatchByEpoch, self.epoch_at(seq) == Some(run.epoch)) {
+                    return Some(Position::new(run.epoch, seq));
+                }
+                seq = Seq(seq.0 - 1);
+            }
+            upper = upper.min(before.seq);
+        }
+        (self.epoch_at(applied.seq) == Some(applied.epoch)).then_some(applied)
+    }
+
+    /// Panics if the tail contradicts itself.
+    pub fn check_invariants(&self) {
+        let mut epoch = self.base.epoch;
+        for entry in &self.entries {
+            assert!(entry.epoch >= epoch, "epoch {} after epoch {epoch}", entry.epoch);
+            epoch = entry.epoch;
+        }
+        let bytes: usize = self.entries.iter().map(|entry| entry.effect.bytes()).sum();
+        assert_eq!(self.bytes, bytes, "accounted bytes differ from the sum over the entries");
+    }
+}

@@ -1,0 +1,95 @@
+//! Values that make room for others.
+
+use jumpgate_types::base::Level;
+use jumpgate_types::base::rule::{Rule, with_broken};
+
+use super::*;
+use crate::store::LastUse;
+
+/// Whether the eviction of `key` was ordered.
+fn evict(net: &mut Net, name: &str, level: Level) -> bool {
+    let mut bytes = None;
+    net.run(0, |replica, now, out| bytes = replica.evict_value((now, CLOCK), level, key(name), out));
+    bytes.is_some()
+}
+
+/// The keys that may be evicted, of a sample that has all.
+fn evictable(net: &Net) -> Vec<String> {
+    let mut keys: Vec<String> = net.replicas[0].evictable(7, 100).map(|stored| stored.key().to_string()).collect();
+    keys.sort_unstable();
+    keys
+}
+
+#[test]
+fn a_value_is_there_until_its_eviction_is_committed_and_then_nowhere() {
+    for (level, kind) in [(Level::FIRST, EventKind::Expire), (Level::SECOND, EventKind::Evict)] {
+        let mut net = Net::new(2, &[0, 1], 2);
+        net.write(0, 1, put("k", "v"));
+        net.settle();
+        assert!(evict(&mut net, "k", level));
+        assert_eq!(net.read(0, "k"), Some(b"v".to_vec()));
+        assert!(!evict(&mut net, "k", level), "it is on its way");
+        assert!(net.wire.iter().all(|(_, _, message)| message.level() == level));
+        net.settle();
+        assert_eq!((net.read(0, "k"), net.replicas[1].status().records), (None, 0));
+        assert_eq!(net.events.last().map(|event| event.kind), Some(kind));
+    }
+}
+
+#[test]
+fn files_and_values_that_are_being_written_stay() {
+    let mut net = Net::new(2, &[0, 1], 2);
+    let chunk = format!("{}files/1/0", api::RESERVED);
+    for (request, name) in ["a", "b", "files/a.txt", &chunk].into_iter().enumerate() {
+        net.write(0, request as u64, put(name, "old"));
+    }
+    net.settle();
+    assert_eq!(evictable(&net), ["a", "b"]);
+    assert!(!evict(&mut net, "files/a.txt", Level::SECOND) && !evict(&mut net, &chunk, Level::SECOND));
+    net.write(0, 9, put("a", "new"));
+    assert_eq!(evictable(&net), ["b"]);
+    assert!(!evict(&mut net, "a", Level::SECOND));
+    with_broken(Rule::PendingValuesStay, || assert!(evict(&mut net, "a", Level::SECOND)));
+    net.settle();
+    assert_eq!(net.read(0, "a"), None, "the rule saves what was just written");
+}
+
+#[test]
+fn the_only_value_is_found_among_many_files() {
+    for name in ["a", "files", "files0", "z"] {
+        let mut net = Net::new(2, &[0, 1], 2);
+        for nth in 0..200 {
+            let folder = if nth % 2 == 0 { api::FILES } else { api::RESERVED };
+            net.write(0, nth, put(&format!("{folder}{nth}"), "v"));
+            net.settle();
+        }
+        assert!(net.replicas[0].first_evictable().is_none());
+        net.write(0, 200, put(name, "v"));
+        assert!(net.replicas[0].first_evictable().is_none() && net.replicas[0].has_pending_values());
+        net.settle();
+        assert_eq!(net.replicas[0].first_evictable().map(Stored::key), Some(key(name)));
+    }
+}
+
+#[test]
+fn reads_count_as_use_and_the_leader_reports_them_now_and_then() {
+    let mut net = Net::new(2, &[0, 1], 2);
+    net.write(0, 1, put("k", "v"));
+    net.settle();
+    let at = |seconds: u64| LastUse::at(CLOCK + seconds * 1_000_000);
+    let (name, used) = (key("k"), |net: &Net| net.replicas[0].evictable(0, 1).next().map(Stored::used));
+    assert_eq!(used(&net), Some(at(0)), "a write is a use");
+    net.replicas[0].note_use(&name, at(50));
+    assert_eq!(used(&net), Some(at(50)));
+    let backup = &mut net.replicas[1];
+    let mut reports = |second: u64, idle| {
+        backup.version_max = Version(CLOCK + second * 1_000_000);
+        backup.reports_use(&name, idle)
+    };
+    let reported: Vec<u64> = (0..1000).filter(|second| reports(*second, None)).collect();
+    assert!((15..40).contains(&reported.len()), "by the age of the value: {reported:?}");
+    let idle = LastUse::at(0).steps_until(LastUse::at(400_000_000));
+    let reported = (1000..2000).filter(|second| reports(*second, Some(idle))).count();
+    assert!((9..=11).contains(&reported), "every 100 s, if values go after 400 s: {reported}");
+    assert!(!backup.reports_use(&key("other"), None));
+}

@@ -1,0 +1,38 @@
+//! Copies that are known to be unresponsive from other partitions.
+
+use jumpgate_types::base::rule::{Rule, with_broken};
+
+use super::*;
+
+impl Net {
+    fn learner_counts(&mut self, slot: u8) {
+        self.change(|record| (record.learners, record.counting) = (set(&[slot]), set(&[slot])));
+        self.tell(0);
+    }
+
+    /// Tells the primary that both others are unresponsive. Returns the copies that it proposes to evict.
+    fn unresponsive(&mut self) -> Vec<SlotSet> {
+        self.run(0, |replica, now, out| replica.handle_unresponsive(now, set(&[1, 2]), out));
+        self.proposals.drain(..).map(|change| change.remove).collect()
+    }
+}
+
+/// The only in-sync copy has a write that needs a learner. Returns whether the next learner is evicted as soon as it
+/// replaces the previous one.
+fn is_evicted_at_once() -> bool {
+    let mut net = Net::new(3, &[0], 2);
+    net.learner_counts(1);
+    net.write(0, 1, put("a", "v"));
+    assert_eq!(net.unresponsive(), [set(&[1])]);
+    net.learner_counts(2);
+    let is_evicted = net.unresponsive() == [set(&[2])];
+    net.now = net.now + Duration::from_millis(150);
+    assert!(is_evicted || net.unresponsive() == [set(&[2])], "it is never evicted");
+    is_evicted
+}
+
+#[test]
+fn a_replacement_of_an_unresponsive_copy_has_time_to_answer() {
+    assert!(!is_evicted_at_once());
+    assert!(with_broken(Rule::ReplacementsGetTime, is_evicted_at_once));
+}

@@ -1,0 +1,567 @@
+//! Anti-entropy: comparing copies and repairing damage.
+//!
+//! There are two kinds of damage. If bits of a record flip, it doesn't match its hash any more. Hashing it again shows
+//! this, and any other copy of the same version has the right data. If an effect was lost or a wrong one applied, the
+//! record matches its hash. Only a comparison of two copies shows that.
+//!
+//! ```text
+//!  primary                                     backup
+//!    │ Check(s, digest) ─────────────────────▶ │ when it has applied exactly s: nearly always equal, and that is all
+//!    │ ◀───────────────────── Finding(differs) │
+//!    │ Check(s', sums of 64 buckets) ────────▶ │
+//!    │ ◀────────────────────── Finding(buckets)│
+//!    │ Check(s'', keys, versions, hashes) ───▶ │
+//!    │ ◀───────────────────────── Finding(keys)│
+//!    │ Check(s''', records of these keys) ───▶ │ repaired, logged, counted
+//! ```
+//!
+//! Each `Check` has the number of the last effect in the primary's table. The backup compares when its own table has
+//! exactly the same effects. It waits if it has fewer, and drops the check if it has more. So effects under way never
+//! look like differences, and a repair never undoes a later effect. Every answer says how far the comparison is, so the
+//! primary remembers nothing. A comparison ends if a message gets lost or the primary changes, and the next one starts
+//! over.
+//!
+//! A *rotten* record doesn't match its hash. Reads don't return it, and it isn't sent as undamaged. A backup asks its
+//! primary for the record, and a primary asks an in-sync copy. Records with the same version come from the same write,
+//! so no effect number is needed.
+
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use jumpgate_types::api::Key;
+use jumpgate_types::base::rule::{Rule, forbids, requires};
+use jumpgate_types::base::{Epoch, Instant, NodeId, Seq, Version};
+
+use super::message::{Check, Finding, Fingerprint, Message, ScannedRecord};
+use super::peer_copies::Stream;
+use super::{COUNTER_SANE_MAX, Output, Replica, ReplicaRole};
+use crate::store::{BucketSet, Digest, Record, RecordHash, Stored, Table};
+
+/// Keys in one message of the primary.
+const KEYS_MAX: usize = 512;
+/// Keys that a backup asks for in one message.
+const DIFFERENCES_MAX: usize = 256;
+/// Checks that wait for an effect. The next one replaces the oldest, which ends that comparison.
+const CHECKS_MAX: usize = 8;
+/// Rotten records that are remembered for each partition. Others will be found again.
+const ROTTEN_MAX: usize = 1024;
+/// Rotten records that are asked for at a time.
+const ASKED_AT_ONCE_MAX: usize = 64;
+/// After this many requests without an answer, a learner gets a rotten record as it is, marked by its old hash.
+/// Otherwise its scan would never continue.
+const ASKED_MAX: u32 = 5;
+/// A comparison without messages for this long has ended.
+const ROUND_ENDS_AFTER: Duration = Duration::from_secs(2);
+
+/// The kinds of damage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// The record doesn't match its hash.
+    Rotten,
+    /// The primary has the record, and this copy doesn't.
+    Missing,
+    /// This copy has the record, and the primary doesn't.
+    Surplus,
+    /// The primary has a different record.
+    Different,
+    /// All records are right, but the digest was wrong.
+    Sums,
+}
+
+/// Damage in this copy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Damage {
+    /// The kind of damage.
+    pub fault: Fault,
+    /// The key of the record; `None` for the digest.
+    pub key: Option<Key>,
+    /// The node whose copy has replaced it; `None` if it isn't repaired yet.
+    pub repaired_from: Option<NodeId>,
+}
+
+/// The comparisons and repairs under way. There are nearly always none.
+#[derive(Clone, Debug, Default)]
+pub struct Verifying(Option<Box<Work>>);
+
+#[derive(Clone, Debug, Default)]
+struct Work {
+    /// The version of each rotten record, and how often it was asked for.
+    rotten: BTreeMap<Key, (Version, u32)>,
+    /// Checks that wait for an effect, in order.
+    checks: VecDeque<(Seq, Check)>,
+    /// When the comparison last had a message.
+    round_at: Option<Instant>,
+}
+
+impl Verifying {
+    /// The number of known rotten records.
+    pub fn rotten(&self) -> usize {
+        self.0.as_ref().map_or(0, |work| work.rotten.len())
+    }
+
+    /// Whether a learner must wait for this rotten record, because another copy may have it.
+    pub fn is_awaited(&self, key: &Key, version: Version) -> bool {
+        let known = self.0.as_ref().and_then(|work| work.rotten.get(key));
+        known.is_none_or(|(of, asked)| *of != version || *asked < ASKED_MAX)
+    }
+
+    /// Forgets everything, because the table was replaced.
+    pub fn clear(&mut self) {
+        self.0 = None;
+    }
+
+    /// Ends the comparison with an earlier primary. Rotten records are still remembered.
+    pub fn end_round(&mut self) {
+        if let Some(work) = &mut self.0 {
+            work.checks.clear();
+            work.round_at = None;
+        }
+        self.rest();
+    }
+
+    fn has(&self, key: &Key, version: Version) -> bool {
+        self.0.as_ref().and_then(|work| work.rotten.get(key)).is_some_and(|(of, _)| *of == version)
+    }
+
+    fn rest(&mut self) {
+        let is_idle = |work: &Work| work.rotten.is_empty() && work.checks.is_empty() && work.round_at.is_none();
+        if self.0.as_deref().is_some_and(is_idle) {
+            self.0 = None;
+        }
+    }
+
+    /// The effect that the first check waits for.
+    pub(super) fn waits_for(&self) -> Option<Seq> {
+        self.0.as_ref()?.checks.front().map(|(seq, _)| *seq)
+    }
+}
+
+// ---- the primary ---------------------------------------------------------------------------------------------------
+
+impl Replica {
+    /// The digest for the comparison with in-sync backups, and these backups. `None` if this replica isn't a primary
+    /// that serves.
+    #[must_use]
+    pub fn to_compare(&self) -> Option<(Epoch, Seq, Digest, Vec<NodeId>)> {
+        let primary = self.primary.as_ref().filter(|_| self.is_serving())?;
+        let in_sync = primary.members.iter().filter(|(slot, member)| {
+            self.record.in_sync.contains(*slot) && !member.is_learner() && member.stream != Stream::Greeting
+        });
+        let backups = in_sync.map(|(_, member)| member.node).collect();
+        Some((self.epoch, self.applied.seq, self.table.digest(), backups))
+    }
+
+    /// Handles a backup's finding.
+    pub(super) fn on_finding(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        epoch: Epoch,
+        finding: Finding,
+        out: &mut Vec<Output>,
+    ) {
+        if epoch != self.epoch || !self.to_compare().is_some_and(|(_, _, _, backups)| backups.contains(&from)) {
+            return;
+        }
+        match finding {
+            Finding::Differs => {
+                self.recount(out);
+                let buckets = self.table.buckets();
+                self.check_at(from, Check::Buckets(Box::new(buckets)), out);
+            }
+            Finding::Buckets(buckets) => self.tell_keys(from, buckets, None, out),
+            Finding::Keys { buckets, keys, reached } => self.tell_records(now, from, (buckets, keys, reached), out),
+            Finding::Done { buckets, reached: Some(reached) } => self.tell_keys(from, buckets, Some(&reached), out),
+            Finding::Done { reached: None, .. } => {}
+        }
+    }
+
+    fn check_at(&self, to: NodeId, check: Check, out: &mut Vec<Output>) {
+        let message = Message::Check { epoch: self.epoch, seq: self.applied.seq, check: Box::new(check) };
+        out.push(Output::Send { to, message });
+    }
+
+    fn tell_keys(&self, to: NodeId, buckets: BucketSet, after: Option<&Key>, out: &mut Vec<Output>) {
+        let known = self.table.in_buckets(buckets, after).take(KEYS_MAX);
+        let of = |stored: &Stored| Fingerprint { key: stored.key(), version: stored.version(), hash: stored.hash() };
+        let entries: Vec<Fingerprint> = known.map(of).collect();
+        let through = entries.last().filter(|_| entries.len() == KEYS_MAX).map(|last| last.key.clone());
+        self.check_at(to, Check::Keys { buckets, after: after.cloned(), through, entries }, out);
+    }
+
+    /// Sends a backup the records that differ. If one is rotten here, the backup may have the right one.
+    fn tell_records(
+        &mut self,
+        now: Instant,
+        to: NodeId,
+        (buckets, keys, mut reached): (BucketSet, Vec<Key>, Option<Key>),
+        out: &mut Vec<Output>,
+    ) {
+        let (mut records, mut bytes, mut rotten) = (Vec::new(), 0, Vec::new());
+        for key in keys {
+            if bytes >= self.options.scan_chunk_bytes {
+                break;
+            }
+            let is_sound = requires(Rule::RepairsAreVerified, self.table.is_sound(&key));
+            let record = self.table.read(&key);
+            bytes +=
+                key.as_bytes().len() + record.map_or(0, |record| record.value().len()) + size_of::<ScannedRecord>();
+            match record {
+                Some(record) if !is_sound => rotten.push((key.clone(), record.version())),
+                Some(record) => records.push((key.clone(), Some(scanned(now, record)))),
+                None => records.push((key.clone(), None)),
+            }
+            if bytes >= self.options.scan_chunk_bytes {
+                // The records after this key come with the next message.
+                reached = Some(key);
+            }
+        }
+        self.handle_rotten(rotten, out);
+        self.check_at(to, Check::Records { buckets, reached, records }, out);
+    }
+}
+
+// ---- the backup ----------------------------------------------------------------------------------------------------
+
+impl Replica {
+    /// Handles a check. The backup compares when it has applied `seq`.
+    pub(super) fn on_check(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        (epoch, seq): (Epoch, Seq),
+        check: Check,
+        out: &mut Vec<Output>,
+    ) {
+        let follows = epoch == self.epoch && self.following.primary == Some(from);
+        if !follows || !self.may_be_compared() {
+            return;
+        }
+        let is_repair = matches!(check, Check::Records { .. });
+        let is_in_order = requires(Rule::CompareEqualHistories, seq == self.applied.seq);
+        let is_due = if is_repair { requires(Rule::RepairsKeepOrder, is_in_order) } else { is_in_order };
+        if is_due {
+            self.look(now, from, check, out);
+        } else if seq > self.applied.seq && seq.0 < COUNTER_SANE_MAX {
+            let checks = &mut self.verifying.0.get_or_insert_default().checks;
+            if checks.back().is_some_and(|(last, _)| *last > seq) {
+                return;
+            }
+            checks.push_back((seq, check));
+            if checks.len() > CHECKS_MAX {
+                checks.pop_front();
+            }
+        }
+    }
+
+    /// Handles a digest. These are sent for many partitions together.
+    pub fn handle_digest(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        (epoch, seq): (Epoch, Seq),
+        digest: Digest,
+        out: &mut Vec<Output>,
+    ) {
+        self.on_check(now, from, (epoch, seq), Check::Digest(digest), out);
+    }
+
+    /// Whether the table should have everything that is committed up to the applied effect.
+    fn may_be_compared(&self) -> bool {
+        self.role == ReplicaRole::Backup && self.following.filling.is_none()
+    }
+
+    /// Does the checks that wait for the last applied effect.
+    pub(super) fn look_here(&mut self, now: Instant, out: &mut Vec<Output>) {
+        let from = self.following.primary.filter(|_| self.may_be_compared());
+        let Some(from) = from else { return self.verifying.end_round() };
+        while self.verifying.waits_for().is_some_and(|seq| seq <= self.applied.seq)
+            && let Some((_, check)) = self.verifying.0.as_mut().and_then(|work| work.checks.pop_front())
+        {
+            self.look(now, from, check, out);
+        }
+        self.verifying.rest();
+    }
+
+    /// Compares the primary's data with this copy, at the same effect.
+    fn look(&mut self, now: Instant, from: NodeId, check: Check, out: &mut Vec<Output>) {
+        let finding = match check {
+            Check::Digest(theirs) => {
+                let is_equal = self.table.digest() == theirs || (self.recount(out) && self.table.digest() == theirs);
+                if is_equal {
+                    out.push(Output::Verified);
+                    return self.note_round(None);
+                }
+                if self.is_in_round(now) {
+                    return;
+                }
+                Finding::Differs
+            }
+            Check::Buckets(theirs) => Finding::Buckets(BucketSet::differing(&self.table.buckets(), &theirs)),
+            Check::Keys { buckets, after, through, entries } => {
+                let (keys, reached) = self.differing(buckets, after.as_ref(), through, &entries);
+                if keys.is_empty() {
+                    Finding::Done { buckets, reached }
+                } else {
+                    Finding::Keys { buckets, keys, reached }
+                }
+            }
+            Check::Records { buckets, reached, records } => {
+                records.into_iter().for_each(|(key, theirs)| self.put_right(now, from, key, theirs, out));
+                Finding::Done { buckets, reached }
+            }
+        };
+        if finding.is_end() {
+            return self.note_round(None);
+        }
+        self.note_round(Some(now));
+        out.push(Output::Send {
+            to: from,
+            message: Message::Finding { epoch: self.epoch, finding: Box::new(finding) },
+        });
+    }
+
+    /// The keys with different records, and the last key that was compared if there are more.
+    fn differing(
+        &self,
+        buckets: BucketSet,
+        after: Option<&Key>,
+        through: Option<Key>,
+        theirs: &[Fingerprint],
+    ) -> (Vec<Key>, Option<Key>) {
+        let is_within =
+            |stored: &&Stored| through.as_ref().is_none_or(|through| stored.key_bytes() <= through.as_bytes());
+        let mut mine = self.table.in_buckets(buckets, after).take_while(is_within).peekable();
+        let mut theirs = theirs.iter().peekable();
+        let mut keys: Vec<Key> = Vec::new();
+        while keys.len() < DIFFERENCES_MAX {
+            let order = match (mine.peek(), theirs.peek()) {
+                (None, None) => break,
+                (Some(_), None) => Ordering::Less,
+                (None, Some(_)) => Ordering::Greater,
+                (Some(my), Some(their)) => my.key_bytes().cmp(their.key.as_bytes()),
+            };
+            let my = if order.is_le() { mine.next() } else { None };
+            let their = if order.is_ge() { theirs.next() } else { None };
+            let is_same = my.map(|my| (my.version(), my.hash())) == their.map(|their| (their.version, their.hash));
+            if let Some(key) = my.map(Stored::key).or_else(|| Some(their?.key.clone())).filter(|_| !is_same) {
+                keys.push(key);
+            }
+        }
+        let is_cut = mine.peek().is_some() || theirs.peek().is_some();
+        let reached = if is_cut { keys.last().cloned() } else { through };
+        (keys, reached)
+    }
+
+    /// Makes the record of `key` equal to the primary's.
+    fn put_right(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        key: Key,
+        theirs: Option<ScannedRecord>,
+        out: &mut Vec<Output>,
+    ) {
+        let theirs_known = theirs.as_ref().map(|record| (record.version, record.hash));
+        let mine = self.table.read(&key).map(|stored| (stored.version(), stored.hash()));
+        let fault = match (mine, theirs_known) {
+            (mine, theirs) if mine == theirs => return,
+            (None, _) => Fault::Missing,
+            (_, None) => Fault::Surplus,
+            _ => Fault::Different,
+        };
+        let record = match theirs {
+            None => None,
+            Some(theirs) => match received(now, &theirs) {
+                Some(record) => Some(record),
+                None => return,
+            },
+        };
+        self.version_max = self.version_max.max(record.as_ref().map_or(Version::ZERO, |record| record.version));
+        self.table.repair(&key, record);
+        if let Some(work) = &mut self.verifying.0 {
+            work.rotten.remove(&key);
+        }
+        out.push(Output::Damage(Damage { fault, key: Some(key), repaired_from: Some(from) }));
+    }
+
+    fn is_in_round(&self, now: Instant) -> bool {
+        let heard = self.verifying.0.as_ref().and_then(|work| work.round_at);
+        heard.is_some_and(|at| now.since(at) < ROUND_ENDS_AFTER)
+    }
+
+    fn note_round(&mut self, at: Option<Instant>) {
+        if at.is_some() || self.verifying.0.is_some() {
+            self.verifying.0.get_or_insert_default().round_at = at;
+            self.verifying.rest();
+        }
+    }
+
+    /// Computes the digest again. Returns whether it was wrong.
+    fn recount(&mut self, out: &mut Vec<Output>) -> bool {
+        let was_wrong = self.table.recount();
+        if was_wrong {
+            let me = self.options.me;
+            out.push(Output::Damage(Damage { fault: Fault::Sums, key: None, repaired_from: Some(me) }));
+        }
+        was_wrong
+    }
+}
+
+// ---- damaged records, on any copy ----------------------------------------------------------------------------------
+
+impl Replica {
+    /// The table, for hashing its records again.
+    #[must_use]
+    pub const fn table(&self) -> &Table {
+        &self.table
+    }
+
+    /// Notes that these records don't match their hashes.
+    pub fn handle_rotten(&mut self, rotten: Vec<(Key, Version)>, out: &mut Vec<Output>) {
+        for (key, version) in rotten {
+            let work = self.verifying.0.get_or_insert_default();
+            let is_known = work.rotten.get(&key).is_some_and(|(of, _)| *of == version);
+            if is_known || work.rotten.len() >= ROTTEN_MAX {
+                continue;
+            }
+            work.rotten.insert(key.clone(), (version, 0));
+            out.push(Output::Damage(Damage { fault: Fault::Rotten, key: Some(key.clone()), repaired_from: None }));
+            self.ask_for(&key, out);
+        }
+        self.verifying.rest();
+    }
+
+    /// Asks again for rotten records.
+    pub fn chase_rotten(&mut self, out: &mut Vec<Output>) {
+        let Some(work) = &mut self.verifying.0 else { return };
+        let table = &self.table;
+        // Later writes have replaced some of them.
+        work.rotten.retain(|key, (version, _)| table.read(key).is_some_and(|record| record.version() == *version));
+        let keys: Vec<Key> = work.rotten.keys().take(ASKED_AT_ONCE_MAX).cloned().collect();
+        keys.iter().for_each(|key| self.ask_for(key, out));
+        self.verifying.rest();
+    }
+
+    /// Whether the record of `key` is known to be rotten.
+    pub(super) fn is_rotten(&self, key: &Key) -> bool {
+        forbids(
+            Rule::DamagedRecordsAreHidden,
+            self.verifying.rotten() > 0
+                && self.table.read(key).is_some_and(|stored| self.verifying.has(key, stored.version())),
+        )
+    }
+
+    /// The number of known rotten records.
+    #[must_use]
+    pub fn rotten(&self) -> usize {
+        self.verifying.rotten()
+    }
+
+    fn ask_for(&mut self, key: &Key, out: &mut Vec<Output>) {
+        let members = self.primary.as_ref().map(|primary| &primary.members);
+        let in_sync = members.map(|members| {
+            let in_sync = members.iter().filter(|(slot, _)| self.record.in_sync.contains(*slot));
+            in_sync.map(|(_, member)| member.node).collect::<Vec<_>>()
+        });
+        let others = in_sync.unwrap_or_else(|| self.following.primary.into_iter().collect());
+        let Some((version, asked)) = self.verifying.0.as_mut().and_then(|work| work.rotten.get_mut(key)) else {
+            return;
+        };
+        let nth = *asked as usize;
+        *asked = asked.saturating_add(1);
+        if !others.is_empty() {
+            let message = Message::Fetch { epoch: self.epoch, key: key.clone(), version: *version };
+            out.push(Output::Send { to: others[nth % others.len()], message });
+        }
+    }
+
+    /// Another copy asks for a record that is rotten there.
+    pub(super) fn on_fetch(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        (epoch, key, version): (Epoch, Key, Version),
+        out: &mut Vec<Output>,
+    ) {
+        if epoch != self.epoch || !self.is_partner(from) {
+            return;
+        }
+        let Some(stored) = self.table.read(&key).filter(|stored| stored.version() == version) else { return };
+        if stored.is_sound() {
+            let record = scanned(now, stored);
+            out.push(Output::Send { to: from, message: Message::Fetched { epoch, record: Box::new(record) } });
+        } else {
+            self.handle_rotten(vec![(key, version)], out);
+        }
+    }
+
+    /// Handles the right version of a rotten record. The same version is always the same write, so the record can be
+    /// replaced at any time, unless a later write has done that.
+    pub(super) fn on_fetched(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        epoch: Epoch,
+        theirs: ScannedRecord,
+        out: &mut Vec<Output>,
+    ) {
+        let is_asked_for =
+            epoch == self.epoch && self.is_partner(from) && self.verifying.has(&theirs.key, theirs.version);
+        let mine = self.table.read(&theirs.key).map(Stored::version);
+        let is_same = requires(Rule::RepairsKeepOrder, mine == Some(theirs.version));
+        let Some(record) = received(now, &theirs).filter(|_| is_asked_for && is_same) else { return };
+        self.table.repair(&theirs.key, Some(record));
+        if let Some(work) = &mut self.verifying.0 {
+            work.rotten.remove(&theirs.key);
+        }
+        self.verifying.rest();
+        let damage = Damage { fault: Fault::Rotten, key: Some(theirs.key), repaired_from: Some(from) };
+        out.push(Output::Damage(damage));
+    }
+
+    /// Asks for rotten records that stop a scan.
+    pub(super) fn note_rotten_scans(&mut self, out: &mut Vec<Output>) {
+        let Some(primary) = &mut self.primary else { return };
+        let met = primary.members.iter_mut().filter_map(|(_, member)| member.filling.as_mut()?.met_rotten.take());
+        let met: Vec<(Key, Version)> = met.collect();
+        if !met.is_empty() {
+            self.handle_rotten(met, out);
+        }
+    }
+
+    /// Whether `node` is this backup's primary, or one of this primary's other copies.
+    fn is_partner(&self, node: NodeId) -> bool {
+        match &self.primary {
+            Some(primary) => primary.members.iter().any(|(_, member)| member.node == node),
+            None => self.following.primary == Some(node),
+        }
+    }
+}
+
+/// A record for another copy, with a new hash of its present content.
+fn scanned(now: Instant, stored: &Stored) -> ScannedRecord {
+    ScannedRecord { hash: stored.rehash(), ..ScannedRecord::of(now, stored) }
+}
+
+/// A record from another copy, if it arrived undamaged.
+fn received(now: Instant, theirs: &ScannedRecord) -> Option<Record> {
+    let record = theirs.to_record(now);
+    let is_sound = RecordHash::of(&theirs.key, &record) == theirs.hash && theirs.version.0 < COUNTER_SANE_MAX;
+    is_sound.then_some(record)
+}
+
+/// Faults for tests.
+#[cfg(any(test, feature = "sim"))]
+impl Replica {
+    /// Flips a bit in the record of `key`. Returns false if there is none.
+    pub fn rot(&mut self, key: &Key) -> bool {
+        self.table.rot(key)
+    }
+
+    /// Replaces the record of `key` by one that no effect has made, with a matching hash.
+    pub fn forge(&mut self, key: &Key, record: Option<Record>) {
+        self.table.repair(key, record);
+    }
+}

@@ -1,0 +1,170 @@
+//! Checksums that copies of a table compare.
+//!
+//! Each record is stored with a hash of everything that replicas must agree on. The digest of a table is the sum of
+//! these hashes. An insert adds one and a removal subtracts one, in any order. There are also sums of 64 *buckets* of
+//! keys, so that copies that differ needn't send each other all their keys.
+//!
+//! A removal subtracts the *stored* hash. So flipped bits in a record don't change the sums;
+//! [`Table::scrub`](super::Table::scrub) finds them by hashing the record again. A wrong record with a matching hash
+//! changes the sums, so the comparison finds it.
+
+use bincode::{Decode, Encode};
+use jumpgate_types::api::{ContentType, Key};
+use jumpgate_types::base::Version;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::table::Parts;
+use super::{Record, Stored};
+
+/// The number of buckets.
+pub const BUCKETS: usize = 64;
+/// Tables up to this size keep no sums of buckets. They are computed when needed.
+const RECORDS_WITHOUT_BUCKETS: usize = 256;
+/// The seed of record hashes: "entropy!" in ASCII.
+const SEED: u64 = 0x656e_7472_6f70_7921;
+
+/// The sums of a table's buckets.
+pub type Buckets = [u64; BUCKETS];
+
+/// The hash that a record is stored with: the upper 56 bits of XXH3 of its key, version, value, content type, and
+/// whether it expires.
+///
+/// It omits the expiry time, because every replica counts that on its own clock. It detects flipped bits and missing
+/// effects, not attacks by chosen values.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct RecordHash(pub u64);
+
+impl RecordHash {
+    /// The hash of `record` under `key`.
+    #[must_use]
+    pub fn of(key: &Key, record: &Record) -> Self {
+        Self::of_borrowed(key, record.as_parts())
+    }
+
+    /// The same for borrowed parts.
+    pub(super) fn of_borrowed(key: &Key, parts: Parts<'_>) -> Self {
+        let content_type = parts.content_type.map(ContentType::stored_bytes);
+        Self::of_parts(key.as_bytes(), parts.value, content_type, parts.version, parts.expires_at.is_some())
+    }
+
+    /// The hash of a record's parts.
+    pub(super) fn of_parts(
+        key: &[u8],
+        value: &[u8],
+        content_type: Option<&[u8]>,
+        version: Version,
+        expires: bool,
+    ) -> Self {
+        let flags = u64::from(content_type.is_some()) | u64::from(expires) << 1;
+        // Each part has a fixed place, so no two records give the same bytes.
+        let parts = [
+            xxh3_64(key),
+            xxh3_64(value),
+            value.len() as u64,
+            xxh3_64(content_type.unwrap_or_default()),
+            version.0,
+            flags,
+        ];
+        let mut bytes = [0; 48];
+        for (place, part) in bytes.chunks_exact_mut(8).zip(parts) {
+            place.copy_from_slice(&part.to_le_bytes());
+        }
+        // The other eight bits of a packed record hold its flags.
+        Self(xxh3_64_with_seed(&bytes, SEED) >> 8)
+    }
+}
+
+/// The checksum of a table.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Digest {
+    /// The sum of the hashes of its records.
+    pub sum: u64,
+    /// The number of records.
+    pub records: u64,
+}
+
+/// A set of buckets, one bit each.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct BucketSet(pub u64);
+
+impl BucketSet {
+    /// The buckets whose sums differ.
+    #[must_use]
+    pub fn differing(one: &Buckets, other: &Buckets) -> Self {
+        let pairs = one.iter().zip(other).enumerate();
+        Self(pairs.fold(0, |set, (bucket, (one, other))| set | u64::from(one != other) << bucket))
+    }
+
+    /// Whether `key` falls into one of them.
+    #[must_use]
+    pub fn contains(self, key: &[u8]) -> bool {
+        self.0 >> bucket_of(key) & 1 == 1
+    }
+}
+
+fn bucket_of(key: &[u8]) -> usize {
+    (xxh3_64(key) >> 58) as usize
+}
+
+/// The sums of a table, updated with every change.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Sums {
+    pub(super) sum: u64,
+    buckets: Option<Box<Buckets>>,
+}
+
+impl Sums {
+    /// The sums of `count` records.
+    pub(super) fn of<'a>(count: usize, records: impl Iterator<Item = &'a Stored>) -> Self {
+        let mut sums = Self::default();
+        if count > RECORDS_WITHOUT_BUCKETS {
+            sums.buckets = Some(Box::new([0; BUCKETS]));
+        }
+        records.for_each(|stored| sums.add(stored.key_bytes(), stored.hash()));
+        sums
+    }
+
+    pub(super) fn add(&mut self, key: &[u8], hash: RecordHash) {
+        self.sum = self.sum.wrapping_add(hash.0);
+        if let Some(buckets) = &mut self.buckets {
+            let bucket = &mut buckets[bucket_of(key)];
+            *bucket = bucket.wrapping_add(hash.0);
+        }
+    }
+
+    pub(super) fn remove(&mut self, key: &[u8], hash: RecordHash) {
+        self.sum = self.sum.wrapping_sub(hash.0);
+        if let Some(buckets) = &mut self.buckets {
+            let bucket = &mut buckets[bucket_of(key)];
+            *bucket = bucket.wrapping_sub(hash.0);
+        }
+    }
+
+    /// The record of `key` has another hash now.
+    pub(super) fn replace(&mut self, key: &[u8], before: RecordHash, after: RecordHash) {
+        self.add(key, RecordHash(after.0.wrapping_sub(before.0)));
+    }
+
+    /// Whether a table of this size should have sums of buckets and has none.
+    pub(super) fn lacks_buckets(&self, records: usize) -> bool {
+        self.buckets.is_none() && records > RECORDS_WITHOUT_BUCKETS
+    }
+
+    /// The sums of the buckets, if they are kept.
+    pub(super) fn buckets(&self) -> Option<&Buckets> {
+        self.buckets.as_deref()
+    }
+
+    /// Whether both are equal, as far as both have sums.
+    pub(super) fn agrees(&self, other: &Self) -> bool {
+        let buckets = self.buckets.as_ref().zip(other.buckets.as_ref());
+        self.sum == other.sum && buckets.is_none_or(|(one, other)| one == other)
+    }
+}
+
+/// The sums of the buckets of these records.
+pub(super) fn buckets_of<'a>(records: impl Iterator<Item = &'a Stored>) -> Buckets {
+    let mut sums = Sums { sum: 0, buckets: Some(Box::new([0; BUCKETS])) };
+    records.for_each(|stored| sums.add(stored.key_bytes(), stored.hash()));
+    sums.buckets.map_or([0; BUCKETS], |buckets| *buckets)
+}

@@ -1,0 +1,190 @@
+//! The replicated result of a write.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bincode::{Decode, Encode};
+use jumpgate_types::api::{ContentType, Done, Key, Once};
+use jumpgate_types::base::{Blob, Level, Version};
+
+/// What replicas remember of a write with an idempotency key. It is replicated with the write, so no replica has one
+/// without the other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Marked {
+    /// The key and a fingerprint of the request.
+    pub once: Once,
+    /// What the write did.
+    pub done: Done,
+}
+
+/// A write that was done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Remembered {
+    /// The request and its result.
+    pub marked: Marked,
+    /// The version of the write.
+    pub version: Version,
+}
+
+/// One decided change of a partition. The primary has already checked conditions and chosen the version. So the same
+/// effects in the same order give the same table on every replica.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Effect {
+    /// The key gets this value.
+    Put {
+        /// The key.
+        key: Key,
+        /// The bytes of the value.
+        value: Blob,
+        /// The content type.
+        content_type: Option<ContentType>,
+        /// The version from the primary.
+        version: Version,
+        /// Milliseconds left when this was sent; `None` if it never expires. A deadline could not be sent, because the
+        /// clocks of two processes can't be compared.
+        ttl_ms: Option<u64>,
+        /// Set if the write had an idempotency key.
+        marked: Option<Marked>,
+    },
+    /// The key has no value any more.
+    Delete {
+        /// The key.
+        key: Key,
+        /// The version of the delete itself.
+        version: Version,
+        /// Whether the value expired, and no client deleted it.
+        expired: bool,
+        /// Set if the write had an idempotency key.
+        marked: Option<Marked>,
+    },
+    /// Changes nothing. It is the first effect of every epoch: once it is committed, so is everything before it.
+    EpochStart {
+        /// Its version, by which a cursor shows that a viewer has seen the epoch begin.
+        version: Version,
+    },
+    /// Changes nothing. The effects behind it are one batch: each replica has all of them or none. Since level 2.
+    BatchStart {
+        /// Its version.
+        version: Version,
+        /// The number of effects in the batch.
+        count: u16,
+    },
+    /// Removes a value because the primary needed the memory. Nodes of release 0.1.0 get an [`Effect::Delete`] of an
+    /// expired value instead.
+    Evict {
+        /// The key.
+        key: Key,
+        /// The version of the removal itself.
+        version: Version,
+    },
+}
+
+impl Effect {
+    /// The key that it changes.
+    #[must_use]
+    pub const fn key(&self) -> Option<&Key> {
+        match self {
+            Self::Put { key, .. } | Self::Delete { key, .. } | Self::Evict { key, .. } => Some(key),
+            Self::EpochStart { .. } | Self::BatchStart { .. } => None,
+        }
+    }
+
+    /// The value that it stores.
+    #[must_use]
+    pub const fn value(&self) -> Option<&Blob> {
+        if let Self::Put { value, .. } = self { Some(value) } else { None }
+    }
+
+    /// Its version.
+    #[must_use]
+    pub const fn version(&self) -> Version {
+        match self {
+            Self::Put { version, .. }
+            | Self::Delete { version, .. }
+            | Self::EpochStart { version }
+            | Self::BatchStart { version, .. }
+            | Self::Evict { version, .. } => *version,
+        }
+    }
+
+    /// What to remember of it.
+    #[must_use]
+    pub const fn marked(&self) -> Option<Marked> {
+        match self {
+            Self::Put { marked, .. } | Self::Delete { marked, .. } => *marked,
+            Self::EpochStart { .. } | Self::BatchStart { .. } | Self::Evict { .. } => None,
+        }
+    }
+
+    /// How many effects of an atomic batch are missing after this one, if `left` were missing before it.
+    #[must_use]
+    pub const fn left_after(&self, left: u16) -> u16 {
+        match self {
+            Self::BatchStart { count, .. } => *count,
+            _ => left.saturating_sub(1),
+        }
+    }
+
+    /// The first level whose nodes know it.
+    #[must_use]
+    pub const fn level(&self) -> Level {
+        match self {
+            Self::Put { .. } | Self::Delete { .. } | Self::EpochStart { .. } => Level::FIRST,
+            Self::BatchStart { .. } | Self::Evict { .. } => Level::SECOND,
+        }
+    }
+
+    /// Its size in memory. On the wire it takes no more, with its epoch.
+    #[inline]
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        let content = match self {
+            Self::Put { key, value, content_type, .. } => {
+                key.as_bytes().len() + value.len() + content_type.as_ref().map_or(0, |kind| kind.stored_bytes().len())
+            }
+            Self::Delete { key, .. } | Self::Evict { key, .. } => key.as_bytes().len(),
+            Self::EpochStart { .. } | Self::BatchStart { .. } => 0,
+        };
+        content + size_of::<Self>()
+    }
+
+    /// The same effect `age` later. Without a time to live, that is the same one.
+    #[must_use]
+    pub fn aged_shared(effect: &Arc<Self>, age: Duration) -> Arc<Self> {
+        match &**effect {
+            Self::Put { ttl_ms: Some(_), .. } if age >= Duration::from_millis(1) => Arc::new(effect.aged(age)),
+            _ => Arc::clone(effect),
+        }
+    }
+
+    /// The same effect `age` later, with less time left.
+    #[must_use]
+    pub fn aged(&self, age: Duration) -> Self {
+        let mut aged = self.clone();
+        if let Self::Put { ttl_ms: Some(left), .. } = &mut aged {
+            *left = left.saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
+        }
+        aged
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_put_that_is_sent_later_has_less_time_left() {
+        let key: Key = "k".parse().expect("a key");
+        let put = |ttl_ms| Effect::Put {
+            key: key.clone(),
+            value: Blob::from_static(b"v"),
+            content_type: None,
+            version: Version(7),
+            ttl_ms,
+            marked: None,
+        };
+        assert_eq!(put(Some(1000)).aged(Duration::from_micros(250_900)), put(Some(750)));
+        assert_eq!(put(Some(1000)).aged(Duration::from_secs(9)), put(Some(0)));
+        assert_eq!(put(None).aged(Duration::from_secs(9)), put(None));
+    }
+}

@@ -1,0 +1,539 @@
+//! Records in key order, with little memory beside one handle each.
+//!
+//! The records lie in sorted *runs* of up to [`RUN_MAX`] handles. A full run is split in two, and small neighbours are
+//! joined. The runs' first keys are their [`Separators`], which find the run of a key. This is a tree of two levels:
+//! with thousands of partitions, a table is rarely large enough for a third. The nodes of a B-tree would be two thirds full,
+//! which would add a third to the overhead of small records.
+//!
+//! A handle has 16 bytes and points to the key, which is rarely in a cache. So each run also has *marks*: 16 bits of a
+//! hash of each key, in one or two cache lines. A search for an existing key compares marks and follows hardly any
+//! wrong handle. Only the insertion of a new key needs its place, and reads about ten keys.
+//!
+//! Invariants ([`Index::check_invariants`]): no run is empty or longer than [`RUN_MAX`]; keys rise strictly; each
+//! record has its key's mark.
+
+use std::hint::black_box;
+use std::ops::{Bound, Range};
+
+use jumpgate_types::base::rule::{Rule, holds};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::Stored;
+use super::separators::Separators;
+
+/// The most handles in a run: few enough that shifting them is cheap.
+const RUN_MAX: usize = 64;
+/// Neighbouring runs are joined if they have at most this many records together. That leaves room, so that they aren't
+/// split again at once.
+const JOIN_MAX: usize = RUN_MAX / 2;
+/// Keys that a search for a place reads at once.
+const KEYS_AT_ONCE: usize = 7;
+/// Marks that are compared at once.
+const MARKS_AT_ONCE: usize = 8;
+/// A full run grows by this many handles. Doubling would leave a quarter unused.
+const GROWTH: usize = 8;
+
+/// A short hash of a key, so that many fit into a cache line. One in a thousand runs has two keys with the same mark.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Mark(u16);
+
+impl Mark {
+    /// The keys of a table share the upper bits of this hash, because they belong to one partition. So take the lower
+    /// ones.
+    #[inline]
+    fn of(key: &[u8]) -> Self {
+        Self(xxh3_64(key) as u16)
+    }
+}
+
+/// Records in key order, and their marks at the same places.
+#[derive(Clone, Debug, Default)]
+struct Run {
+    marks: Vec<Mark>,
+    records: Vec<Stored>,
+}
+
+impl Run {
+    fn of(mark: Mark, stored: Stored) -> Self {
+        Self { marks: vec![mark], records: vec![stored] }
+    }
+
+    fn len(&self) -> usize {
+        self.records.len()
+    }
+
+    /// The place of the record of `key`.
+    #[inline]
+    fn find(&self, mark: Mark, key: &[u8]) -> Option<usize> {
+        let (groups, others) = self.marks.as_chunks::<MARKS_AT_ONCE>();
+        // The processor compares all marks of a group at once, but tells only whether one is the same.
+        let is_in = |group: &[Mark; MARKS_AT_ONCE]| group.iter().fold(false, |is_in, known| is_in | (*known == mark));
+        let find = |first: usize, marks: &[Mark]| {
+            let marked = (first..).zip(marks).filter(|(_, known)| **known == mark);
+            marked.map(|(place, _)| place).find(|&place| self.records[place].key_bytes() == key)
+        };
+        for (nth, group) in groups.iter().enumerate().filter(|(_, group)| is_in(group)) {
+            if let Some(place) = find(nth * MARKS_AT_ONCE, group) {
+                return Some(place);
+            }
+        }
+        find(groups.len() * MARKS_AT_ONCE, others)
+    }
+
+    /// The first record with this mark. Most often it is the right one.
+    fn marked(&self, mark: Mark) -> Option<&Stored> {
+        self.marks.iter().position(|known| *known == mark).map(|place| &self.records[place])
+    }
+
+    /// The place of the first record whose key is not below `key`. A binary search would wait for one key after the other to
+    /// come from memory. This one asks for several at once, and compares them then.
+    fn place_of(&self, key: &[u8]) -> usize {
+        let (mut low, mut high) = (0, self.records.len());
+        while low < high {
+            let step = (high - low).div_ceil(KEYS_AT_ONCE + 1);
+            let places = (low + step - 1..high).step_by(step);
+            black_box(
+                places
+                    .clone()
+                    .fold(0, |sum, place| sum ^ self.records[place].key_bytes().first().copied().unwrap_or(0)),
+            );
+            for place in places {
+                if self.records[place].key_bytes() >= key {
+                    high = place;
+                    break;
+                }
+                low = place + 1;
+            }
+        }
+        low
+    }
+
+    fn insert(&mut self, place: usize, mark: Mark, stored: Stored) {
+        if self.records.len() == self.records.capacity() {
+            self.records.reserve_exact(GROWTH);
+            self.marks.reserve_exact(GROWTH);
+        }
+        self.records.insert(place, stored);
+        self.marks.insert(place, mark);
+    }
+
+    fn remove(&mut self, place: usize) -> Stored {
+        self.marks.remove(place);
+        self.records.remove(place)
+    }
+
+    /// Keeps the lower half and returns the upper one.
+    fn split(&mut self) -> Self {
+        let upper = Self { marks: self.marks.split_off(RUN_MAX / 2), records: self.records.split_off(RUN_MAX / 2) };
+        self.marks.shrink_to(RUN_MAX / 2 + GROWTH);
+        self.records.shrink_to(RUN_MAX / 2 + GROWTH);
+        upper
+    }
+
+    fn append(&mut self, upper: Self) {
+        self.marks.extend(upper.marks);
+        self.records.extend(upper.records);
+    }
+}
+
+/// A set of records, one for each key.
+#[derive(Clone, Debug, Default)]
+pub struct Index {
+    runs: Vec<Run>,
+    /// `None` for a single run, because thousands of tables are small.
+    separators: Option<Box<Separators>>,
+    len: usize,
+}
+
+impl Index {
+    /// The number of records.
+    pub const fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Whether there are none.
+    pub const fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// The record of `key`.
+    pub fn find(&self, key: &[u8]) -> Option<&Stored> {
+        let run = self.runs.get(self.run_of(key))?;
+        run.find(Mark::of(key), key).map(|place| &run.records[place])
+    }
+
+    /// The same, to be changed. Its key must stay.
+    pub fn find_mut(&mut self, key: &[u8]) -> Option<&mut Stored> {
+        let at = self.run_of(key);
+        let run = self.runs.get_mut(at)?;
+        run.find(Mark::of(key), key).map(|place| &mut run.records[place])
+    }
+
+    /// Up to `count` records at even distances, from the runs up to the key `end` but not those that lie within `skipped`.
+    /// The random `bits` choose the first one. Neighbours would be a poor sample: keys often rise with time.
+    pub fn sample(&self, skipped: Range<&[u8]>, end: &[u8], bits: u64, count: usize) -> impl Iterator<Item = &Stored> {
+        let before = self.run_of(skipped.start) + 1;
+        let gap = self.run_of(skipped.end).saturating_sub(before);
+        let runs = (self.run_of(end) + 1 - gap) as u64;
+        let count = count.min(self.len) as u64;
+        // Each record of the sample has a stretch of this length. A run has `count` of them.
+        let (stretch, first) = (1 << 32, bits >> 32);
+        (0..count).map(move |nth| {
+            let at = match holds(Rule::SamplesAreSpread) {
+                true => (nth * stretch + first) * runs,
+                false => first * runs / stretch * count * stretch + nth * stretch,
+            };
+            let (run, within) = ((at / (count * stretch)) as usize, at % (count * stretch));
+            let records = &self.runs[if run < before { run } else { run + gap }].records;
+            &records[(within * records.len() as u64 / (count * stretch)) as usize]
+        })
+    }
+
+    /// Inserts a record and returns the one that it replaces.
+    pub fn replace(&mut self, stored: Stored) -> Option<Stored> {
+        let key = stored.key_bytes();
+        let (at, mark) = (self.run_of(key), Mark::of(key));
+        let Some(run) = self.runs.get_mut(at) else {
+            self.runs.push(Run::of(mark, stored));
+            self.len += 1;
+            return None;
+        };
+        if let Some(place) = run.find(mark, key) {
+            return Some(std::mem::replace(&mut run.records[place], stored));
+        }
+        run.insert(run.place_of(key), mark, stored);
+        self.len += 1;
+        if run.len() == RUN_MAX {
+            let upper = run.split();
+            self.runs.insert(at + 1, upper);
+            let separators = self.separators.get_or_insert_default();
+            separators.insert((at, first_of(&self.runs[at + 1])), firsts(&self.runs));
+        }
+        None
+    }
+
+    /// Removes and returns the record of `key`.
+    pub fn take(&mut self, key: &[u8]) -> Option<Stored> {
+        let at = self.run_of(key);
+        let run = self.runs.get_mut(at)?;
+        let place = run.find(Mark::of(key), key)?;
+        let taken = run.remove(place);
+        self.len -= 1;
+        if run.len() == 0 {
+            self.remove_run(at);
+        } else {
+            if place == 0
+                && at > 0
+                && let Some(separators) = &mut self.separators
+            {
+                separators.replace((at - 1, first_of(&self.runs[at])), firsts(&self.runs));
+            }
+            self.maybe_join(at);
+        }
+        Some(taken)
+    }
+
+    /// All records from `start` on, in order.
+    pub fn range(&self, start: Bound<&[u8]>) -> impl Iterator<Item = &Stored> {
+        let mut search = Search::new(self, start);
+        if let Bound::Included(key) | Bound::Excluded(key) = start {
+            while !search.has_ended() {
+                search.narrow(key);
+            }
+        }
+        search.records(start)
+    }
+
+    /// The result of [`Index::range`] for each of `indices`. A search mostly waits for memory, and these searches wait
+    /// together. So about 12 to 24 at a time are best, which is what a processor can wait for.
+    pub fn ranges<'a>(indices: &[&'a Self], start: Bound<&[u8]>) -> Vec<impl Iterator<Item = &'a Stored> + use<'a>> {
+        let mut searches: Vec<Search<'a>> = indices.iter().map(|index| Search::new(index, start)).collect();
+        let mut heads = Vec::with_capacity(searches.len());
+        if let Bound::Included(key) | Bound::Excluded(key) = start {
+            while searches.iter().any(|search| !search.has_ended()) {
+                fetch(&searches, &mut heads);
+                searches.iter_mut().for_each(|search| search.narrow(key));
+            }
+        }
+        fetch(&searches, &mut heads);
+        searches.into_iter().map(|search| search.records(start)).collect()
+    }
+
+    /// The records of several keys, each with its index.
+    pub fn find_all<'a>(searches: &[(&'a Self, &[u8])]) -> Vec<Option<&'a Stored>> {
+        let mut found = Self::marked(searches);
+        for (found, (index, key)) in found.iter_mut().zip(searches) {
+            if found.is_some_and(|stored| stored.key_bytes() != *key) {
+                *found = index.find(key);
+            }
+        }
+        found
+    }
+
+    /// Brings the records of several keys into the processor's cache, each with its index.
+    pub fn prefetch(searches: &[(&Self, &[u8])]) {
+        Self::marked(searches);
+    }
+
+    /// For each key the first record with its mark, which is most often the right one. One search after the other would wait
+    /// for memory four times each. Here each loop only loads, so all of them wait together.
+    fn marked<'a>(searches: &[(&'a Self, &[u8])]) -> Vec<Option<&'a Stored>> {
+        black_box(searches.iter().fold(0, |sum, (index, _)| sum ^ index.runs.len()));
+        let run = |(index, key): &(&'a Self, &[u8])| (index.runs.get(index.run_of(key)), Mark::of(key));
+        let runs: Vec<(Option<&Run>, Mark)> = searches.iter().map(run).collect();
+        let known = || runs.iter().filter_map(|(run, _)| *run);
+        black_box(known().fold(0, |sum, run| sum ^ run.marks.len()));
+        black_box(known().fold(0, |sum, run| sum ^ run.marks[0].0 ^ run.marks[run.marks.len() - 1].0));
+        let records: Vec<Option<&Stored>> =
+            runs.iter().map(|(run, mark)| run.and_then(|run| run.marked(*mark))).collect();
+        records.iter().flatten().for_each(|stored| stored.touch());
+        records
+    }
+
+    /// All records, in order.
+    pub fn iter(&self) -> impl Iterator<Item = &Stored> {
+        self.runs.iter().flat_map(|run| &run.records)
+    }
+
+    /// Panics if the index contradicts itself.
+    pub fn check_invariants(&self) {
+        assert!(self.runs.iter().all(|run| (1..RUN_MAX).contains(&run.len())), "a run is empty or too long");
+        assert!(self.iter().is_sorted_by(|one, next| one.key_bytes() < next.key_bytes()), "keys out of order");
+        assert_eq!(self.len, self.iter().count(), "records were miscounted");
+        assert_eq!(self.separators.is_some(), self.runs.len() > 1, "there are separators for a single run, or none");
+        self.separators.iter().for_each(|separators| separators.check_invariants(firsts(&self.runs)));
+        for run in &self.runs {
+            let marks = run.records.iter().map(|stored| Mark::of(stored.key_bytes()));
+            assert!(marks.eq(run.marks.iter().copied()), "a record has another key's mark");
+        }
+    }
+
+    /// The run that has `key`, or would have it.
+    #[inline]
+    fn run_of(&self, key: &[u8]) -> usize {
+        let Some(separators) = &self.separators else { return 0 };
+        separators.count_through(key, |nth| first_of(&self.runs[nth + 1]))
+    }
+
+    fn remove_run(&mut self, at: usize) -> Run {
+        if self.runs.len() <= 2 {
+            self.separators = None;
+        } else if let Some(separators) = &mut self.separators {
+            // Without the first run, the second one takes all lower keys, so it needs no separator.
+            separators.remove(at.saturating_sub(1));
+        }
+        self.runs.remove(at)
+    }
+
+    /// Joins a run with a neighbour if they are small enough together.
+    fn maybe_join(&mut self, at: usize) {
+        let length = |nth: usize| self.runs.get(nth).map_or(RUN_MAX, Run::len);
+        let first = if length(at) + length(at + 1) <= JOIN_MAX {
+            at
+        } else if at > 0 && length(at - 1) + length(at) <= JOIN_MAX {
+            at - 1
+        } else {
+            return;
+        };
+        let upper = self.remove_run(first + 1);
+        self.runs[first].append(upper);
+    }
+}
+
+/// The first keys of all runs but the first.
+fn firsts(runs: &[Run]) -> impl DoubleEndedIterator<Item = &[u8]> + Clone {
+    runs.iter().skip(1).map(first_of)
+}
+
+fn first_of(run: &Run) -> &[u8] {
+    run.records[0].key_bytes()
+}
+
+/// A binary search: first among the runs, then in one. It can pause before each comparison, while the next record is
+/// fetched from memory.
+struct Search<'a> {
+    index: &'a Index,
+    /// `None` during the search for the run.
+    run: Option<usize>,
+    /// The result lies between these, both included: first the run after the wanted one, then the record.
+    low: usize,
+    high: usize,
+}
+
+impl<'a> Search<'a> {
+    fn new(index: &'a Index, start: Bound<&[u8]>) -> Self {
+        match start {
+            Bound::Unbounded => Self { index, run: Some(0), low: 0, high: 0 },
+            // The first run also takes all keys below its first one.
+            _ => Self { index, run: None, low: 1, high: index.runs.len().max(1) },
+        }
+    }
+
+    const fn has_ended(&self) -> bool {
+        self.run.is_some() && self.low == self.high
+    }
+
+    /// The middle of the remaining places and the record there. At the end, this is the result.
+    fn middle(&self) -> (usize, Option<&'a Stored>) {
+        let middle = usize::midpoint(self.low, self.high);
+        let runs = &self.index.runs;
+        let stored = match self.run {
+            None => runs.get(middle).and_then(|run| run.records.first()),
+            Some(run) => runs.get(run).and_then(|run| run.records.get(middle)),
+        };
+        (middle, stored)
+    }
+
+    /// The records from the found place on.
+    fn records(self, start: Bound<&[u8]>) -> impl Iterator<Item = &'a Stored> + use<'a> {
+        let run = self.run.unwrap_or(0);
+        let from = self.index.runs.get(run).map_or(&[][..], |run| &run.records[self.low..]);
+        let is_left_out = |first: &Stored| matches!(start, Bound::Excluded(key) if first.key_bytes() == key);
+        let from = &from[usize::from(from.first().is_some_and(is_left_out))..];
+        let others = self.index.runs.get(run + 1..).unwrap_or_default();
+        from.iter().chain(others.iter().flat_map(|run| &run.records))
+    }
+
+    /// Makes one comparison, unless the search has ended.
+    fn narrow(&mut self, key: &[u8]) {
+        if self.low < self.high
+            && let (middle, Some(stored)) = self.middle()
+        {
+            let is_before = match self.run {
+                None => stored.key_bytes() <= key,
+                Some(_) => stored.key_bytes() < key,
+            };
+            if is_before {
+                self.low = middle + 1;
+            } else {
+                self.high = middle;
+            }
+        }
+        if self.low == self.high && self.run.is_none() {
+            let run = self.low - 1;
+            *self =
+                Self { index: self.index, run: Some(run), low: 0, high: self.index.runs.get(run).map_or(0, Run::len) };
+        }
+    }
+}
+
+/// Fetches the next record of each search from memory. The second loop only loads, so the processor requests several
+/// records while it waits for the first.
+fn fetch<'a>(searches: &[Search<'a>], heads: &mut Vec<&'a [u8]>) {
+    heads.clear();
+    heads.extend(searches.iter().filter_map(|search| search.middle().1?.head()));
+    black_box(heads.iter().fold(0, |sum, head| sum ^ head[0] ^ head[head.len() - 1]));
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use jumpgate_types::api::Key;
+    use jumpgate_types::base::{Blob, Rng, Version};
+
+    use super::*;
+    use crate::store::Record;
+
+    fn stored(key: &str, version: u64) -> Stored {
+        let key: Key = key.parse().expect("a key");
+        let value = Blob::from_static(b"v");
+        Stored::new(&key, Record { value, content_type: None, version: Version(version), expires_at: None })
+    }
+
+    fn keys<'a>(records: impl Iterator<Item = &'a Stored>) -> Vec<(String, u64)> {
+        records.map(|stored| (stored.key().to_string(), stored.version().0)).collect()
+    }
+
+    /// Grows, shrinks and grows again, and always equals a map of the standard library.
+    #[test]
+    fn it_is_an_ordered_map() {
+        for seed in 0..20 {
+            let mut rng = Rng::new(seed);
+            let (mut index, mut model) = (Index::default(), BTreeMap::new());
+            for step in 0..3_000 {
+                let key = format!("key {}", rng.below(600));
+                let shrinks = (step / 700) % 2 == 1;
+                if rng.below(10) < if shrinks { 8 } else { 2 } {
+                    assert_eq!(index.take(key.as_bytes()).map(|stored| stored.version().0), model.remove(&key));
+                } else {
+                    let before = index.replace(stored(&key, step));
+                    assert_eq!(before.map(|stored| stored.version().0), model.insert(key.clone(), step));
+                }
+                assert_eq!(index.find(key.as_bytes()).map(|stored| stored.version().0), model.get(&key).copied());
+                assert_eq!((index.len(), index.is_empty()), (model.len(), model.is_empty()));
+                if step % 50 == 0 {
+                    index.check_invariants();
+                    let all: Vec<(String, u64)> = model.iter().map(|(key, version)| (key.clone(), *version)).collect();
+                    assert_eq!(keys(index.iter()), all);
+                    let names: Vec<String> = (0..64).map(|_| format!("key {}", rng.below(600))).collect();
+                    let searches: Vec<(&Index, &[u8])> = names.iter().map(|name| (&index, name.as_bytes())).collect();
+                    let found =
+                        Index::find_all(&searches).into_iter().map(|found| found.map(|stored| stored.version().0));
+                    assert!(found.eq(names.iter().map(|name| model.get(name).copied())), "{names:?}");
+                    let mut half = index.clone();
+                    model.keys().step_by(2).for_each(|key| drop(half.take(key.as_bytes())));
+                    let bounds = [Bound::Included(&*key), Bound::Excluded(&*key), Bound::Unbounded];
+                    for bound in bounds {
+                        let expected = model.range::<str, _>((bound, Bound::Unbounded));
+                        let expected: Vec<(String, u64)> =
+                            expected.map(|(key, version)| (key.clone(), *version)).collect();
+                        let bound = bound.map(str::as_bytes);
+                        assert_eq!(keys(index.range(bound)), expected);
+                        let several = [&index, &Index::default(), &half, &index];
+                        let ranges = Index::ranges(&several, bound).into_iter().map(keys);
+                        let of_half = keys(half.range(bound));
+                        assert!(ranges.eq([expected.clone(), Vec::new(), of_half, expected]));
+                    }
+                }
+            }
+            for key in model.keys() {
+                assert!(index.take(key.as_bytes()).is_some());
+                index.check_invariants();
+            }
+            assert!(index.is_empty() && index.runs.is_empty(), "an empty table keeps no runs");
+        }
+    }
+
+    /// With marks of 16 bits, a few hundred of 20,000 keys share one with another key of their run.
+    #[test]
+    fn keys_with_one_mark_are_told_apart() {
+        let name = |nth: u64| format!("key {nth}");
+        let mut index = Index::default();
+        for nth in 0..20_000 {
+            assert!(index.replace(stored(&name(nth), nth)).is_none(), "{nth} was taken for another");
+        }
+        index.check_invariants();
+        let shares_mark = |run: &Run| (1..run.len()).any(|place| run.marks[..place].contains(&run.marks[place]));
+        assert!(index.runs.iter().filter(|run| shares_mark(run)).count() > 2, "no two keys shared a mark");
+        for nth in 0..20_000 {
+            assert_eq!(index.find(name(nth).as_bytes()).map(|stored| stored.version().0), Some(nth));
+        }
+    }
+
+    #[test]
+    fn a_sample_is_spread_over_all_keys_but_the_skipped_ones() {
+        let mut index = Index::default();
+        assert_eq!(index.sample(b"b"..b"c", b"d", 7, 16).count(), 0);
+        for (prefix, count) in [("a", 1_000), ("b", 5_000), ("c", 1_000), ("d", 5_000)] {
+            (0..count).for_each(|nth| drop(index.replace(stored(&format!("{prefix}{nth:04}"), nth))));
+        }
+        for bits in [0, 1 << 63, u64::MAX] {
+            let sample = keys(index.sample(b"b"..b"c", b"d", bits, 16));
+            let count = |prefix| sample.iter().filter(|(key, _)| key.starts_with(prefix)).count();
+            assert!(count("a") >= 7 && count("c") >= 7, "{sample:?}");
+            assert!(sample.windows(2).all(|pair| pair[0].1.abs_diff(pair[1].1) > 64), "{sample:?}");
+        }
+    }
+
+    #[test]
+    fn runs_are_mostly_full() {
+        let mut rng = Rng::new(7);
+        let mut index = Index::default();
+        for nth in 0..5_000 {
+            index.replace(stored(&format!("{:016x}", rng.bits()), nth));
+        }
+        let room: usize = index.runs.iter().map(|run| run.records.capacity()).sum();
+        assert!(room * 4 < index.len() * 5, "room for {room} for {} records", index.len());
+    }
+}

@@ -1,0 +1,328 @@
+//! Recent writes with an idempotency key, so that none is done twice.
+//!
+//! This is part of the partition's state, like the records. Every replica that applies an effect remembers it, and a
+//! learner gets the rest at the end of its scan. Each replica counts the age on its own monotonic clock, and sends it
+//! as an age. Versions can't serve as a clock: the wall clocks of two nodes may be an hour apart. So replicas forget a
+//! write at slightly different times. That is harmless, because only a minimum is promised.
+
+use std::collections::VecDeque;
+use std::collections::hash_map::Entry;
+use std::hint::black_box;
+use std::time::Duration;
+
+use bincode::{Decode, Encode};
+use jumpgate_types::api::{Decimal, Done, Fingerprint, IdempotencyKey, Once};
+use jumpgate_types::base::{Instant, Version, shrink_if_sparse};
+use rustc_hash::FxHashMap;
+
+use super::effect::{Marked, Remembered};
+use super::gateway_writes::GatewayWrites;
+
+/// How long a write is remembered: longer than any client retries by itself.
+const KEPT_FOR: Duration = Duration::from_secs(10 * 60);
+/// Beyond this number of writes to one partition, only those of the last [`KEPT_AT_LEAST_FOR`] are remembered. With
+/// 4096 partitions, this takes up to 100 MB.
+const COUNT_USUAL: usize = 256;
+/// How long a write to a busy partition is remembered: three times as long as clients retry by themselves.
+const KEPT_AT_LEAST_FOR: Duration = Duration::from_secs(30);
+/// The most writes that one partition remembers.
+const COUNT_MAX: usize = 1 << 14;
+/// The accounted size of one write: its places in the maps and in the order, and their unused parts.
+const BYTES_EACH: usize = 112;
+
+/// A remembered write on its way to a learner.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Aged {
+    /// The write.
+    pub done: Remembered,
+    /// Milliseconds since its effect reached the sender.
+    pub age_ms: u64,
+}
+
+/// The remembered writes of one partition.
+///
+/// Most lookups find nothing, and cost mainly the access to cold memory. A hash map touches one cache line, a tree
+/// several. Nothing depends on the map's order: it is only used for lookups.
+///
+/// Invariants: `order` names exactly the keys of `by_key`, oldest first. `sums` has those that added to a counter.
+#[derive(Clone, Debug, Default)]
+pub struct Recent {
+    by_key: FxHashMap<IdempotencyKey, Kept>,
+    /// The new numbers of counters. In [`Kept`] they would more than double the size of all other writes.
+    sums: FxHashMap<IdempotencyKey, Decimal>,
+    order: Order,
+    of_gateways: GatewayWrites,
+}
+
+/// What is kept of a write beside its key.
+#[derive(Clone, Copy, Debug)]
+#[repr(Rust, packed)]
+struct Kept {
+    request: Fingerprint,
+    version: Version,
+    kind: Kind,
+}
+
+/// [`Done`] without its number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Created,
+    Replaced,
+    Deleted,
+    Added,
+}
+
+impl Recent {
+    /// The write with the idempotency key of `once`. Another request may have used that key.
+    pub fn find(&self, once: &Once) -> Option<Remembered> {
+        match once.gateway_and_number() {
+            Some(id) => self.of_gateways.find(id),
+            None => self.of_client(once.key),
+        }
+    }
+
+    fn of_client(&self, key: IdempotencyKey) -> Option<Remembered> {
+        let Kept { request, version, kind } = *self.by_key.get(&key)?;
+        let done = match kind {
+            Kind::Created => Done::Created,
+            Kind::Replaced => Done::Replaced,
+            Kind::Deleted => Done::Deleted,
+            Kind::Added => Done::Added(self.sums[&key]),
+        };
+        Some(Remembered { marked: Marked { once: Once { key, request }, done }, version })
+    }
+
+    /// Brings the places of new writes into the processor's cache, and those of as many old ones, which they will replace.
+    pub fn prefetch(&self, new: impl Iterator<Item = Once>) {
+        let pairs = self.order.iter().zip(new.filter(|once| once.gateway_and_number().is_none()));
+        black_box(
+            pairs.flat_map(|((_, old), new)| [*old, new.key]).filter(|key| self.by_key.contains_key(key)).count(),
+        );
+    }
+
+    /// All remembered writes.
+    pub fn iter(&self, now: Instant) -> impl Iterator<Item = Aged> {
+        let of_clients = self.order.iter().filter_map(|(at, key)| Some((*at, self.of_client(*key)?)));
+        let aged =
+            move |(at, done)| Aged { done, age_ms: u64::try_from(now.since(at).as_millis()).unwrap_or(u64::MAX) };
+        of_clients.chain(self.of_gateways.iter()).map(aged)
+    }
+
+    /// The accounted size.
+    pub fn bytes(&self) -> usize {
+        (self.by_key.len() + self.of_gateways.len()) * BYTES_EACH
+    }
+
+    /// Remembers a write whose effect arrived at `at`, and forgets old ones. A known write stays as it is. But if a key
+    /// was used again, the new write counts: the primary that ordered it had already forgotten the old one.
+    pub fn remember(&mut self, at: Instant, done: Remembered) {
+        let Remembered { marked: Marked { once, done }, version } = done;
+        if let Some(id) = once.gateway_and_number() {
+            return self.of_gateways.remember(at, id, version, done);
+        }
+        let Once { key, request } = once;
+        let kind = match done {
+            Done::Created => Kind::Created,
+            Done::Replaced => Kind::Replaced,
+            Done::Deleted => Kind::Deleted,
+            Done::Added(_) => Kind::Added,
+        };
+        let kept = Kept { request, version, kind };
+        let order = &mut self.order;
+        match self.by_key.entry(key) {
+            Entry::Vacant(place) => drop(place.insert(kept)),
+            Entry::Occupied(mut known) if { known.get().version } < version => {
+                known.insert(kept);
+                self.sums.remove(&key);
+                order.retain(|(_, other)| *other != key);
+            }
+            Entry::Occupied(_) => return,
+        }
+        if let Done::Added(sum) = done {
+            self.sums.insert(key, sum);
+        }
+        // It is usually the newest. Only writes that a learner receives at the end of its scan may be older.
+        if order.back().is_none_or(|(newest, _)| *newest <= at) {
+            order.push_back((at, key));
+        } else {
+            let place = order.partition_point(|(other, _)| *other <= at);
+            order.insert(place, (at, key));
+        }
+        let newest = order.back().map_or(at, |(newest, _)| *newest);
+        self.forget_old(newest);
+    }
+
+    /// Forgets writes that are too old `now`. Each new write does this, too. Without new writes the caller has to do
+    /// it, or old ones would take memory for ever.
+    pub fn forget_old(&mut self, now: Instant) {
+        self.of_gateways.forget_old(now);
+        while is_old(&self.order, now)
+            && let Some((_, key)) = self.order.pop_front()
+        {
+            if self.by_key.remove(&key).is_some_and(|kept| kept.kind == Kind::Added) {
+                self.sums.remove(&key);
+            }
+        }
+        shrink_if_sparse(&mut self.order);
+        if self.by_key.len() < self.by_key.capacity() / 8 {
+            self.by_key.shrink_to(self.by_key.len() * 2);
+            self.sums.shrink_to(self.sums.len() * 2);
+        }
+    }
+
+    /// Whether the oldest write is too old `now`.
+    pub fn has_old(&self, now: Instant) -> bool {
+        is_old(&self.order, now) || self.of_gateways.has_old(now)
+    }
+
+    /// Whether there are none.
+    pub fn is_empty(&self) -> bool {
+        self.by_key.is_empty() && self.of_gateways.len() == 0
+    }
+
+    /// Panics if the state contradicts itself.
+    pub fn check_invariants(&self) {
+        self.of_gateways.check_invariants();
+        assert!(self.order.iter().is_sorted_by_key(|(at, _)| *at), "writes are remembered out of order");
+        assert_eq!(self.order.len(), self.by_key.len(), "the order and the map of remembered writes differ");
+        assert!(self.order.iter().all(|(_, key)| self.by_key.contains_key(key)), "the order names an unknown write");
+        let added = self.by_key.values().filter(|kept| kept.kind == Kind::Added).count();
+        assert_eq!(added, self.sums.len(), "the writes to counters and their numbers differ");
+    }
+}
+
+/// The writes in the order of their arrival.
+type Order = VecDeque<(Instant, IdempotencyKey)>;
+
+/// Whether the oldest write is too old `now`, or one of too many.
+fn is_old(order: &Order, now: Instant) -> bool {
+    let Some(&(oldest, _)) = order.front() else { return false };
+    let (age, count) = (now.since(oldest), order.len());
+    age > KEPT_FOR || count > COUNT_MAX || count > COUNT_USUAL && age > KEPT_AT_LEAST_FOR
+}
+
+#[cfg(test)]
+mod tests {
+    use jumpgate_types::api::{Done, Fingerprint, Once};
+
+    use super::*;
+
+    fn done(nth: u64) -> Remembered {
+        let mut key = [0; 16];
+        key[..8].copy_from_slice(&nth.to_le_bytes());
+        let once = Once { key: IdempotencyKey(key), request: Fingerprint(nth + 1) };
+        Remembered { marked: Marked { once, done: Done::Created }, version: Version(nth) }
+    }
+
+    fn at(time: Duration) -> Instant {
+        Instant::ZERO + time
+    }
+
+    fn knows(recent: &Recent, nth: u64) -> bool {
+        recent.check_invariants();
+        recent.find(&done(nth).marked.once).is_some()
+    }
+
+    fn count(recent: &Recent) -> usize {
+        recent.iter(Instant::ZERO).count()
+    }
+
+    #[test]
+    fn the_first_answer_stands_and_the_order_of_arrival_does_not_matter() {
+        let (mut one, mut other) = (Recent::default(), Recent::default());
+        for (nth, seconds) in [(1, 10), (2, 20), (3, 30)] {
+            one.remember(at(Duration::from_secs(seconds)), done(nth));
+        }
+        for (nth, seconds) in [(3, 30), (1, 10), (2, 20), (3, 99)] {
+            other.remember(at(Duration::from_secs(seconds)), done(nth));
+        }
+        let now = at(Duration::from_secs(31));
+        assert!(one.iter(now).eq(other.iter(now)) && count(&one) == 3);
+        assert_eq!(one.iter(now).map(|aged| aged.age_ms).collect::<Vec<_>>(), [21_000, 11_000, 1000]);
+    }
+
+    #[test]
+    fn a_write_is_remembered_for_ten_minutes_unless_many_follow() {
+        let mut recent = Recent::default();
+        recent.remember(at(Duration::ZERO), done(0));
+        recent.remember(at(KEPT_FOR), done(1));
+        assert!(knows(&recent, 0));
+        recent.remember(at(KEPT_FOR + Duration::from_nanos(1)), done(2));
+        assert!(!knows(&recent, 0) && knows(&recent, 1));
+
+        let mut busy = Recent::default();
+        (0..1000).for_each(|nth| busy.remember(at(Duration::from_millis(nth)), done(nth)));
+        assert!(knows(&busy, 0), "all of the last half minute");
+        busy.remember(at(KEPT_AT_LEAST_FOR + Duration::from_millis(500)), done(1000));
+        assert!(!knows(&busy, 499) && knows(&busy, 500));
+        busy.remember(at(KEPT_AT_LEAST_FOR * 3), done(1001));
+        assert_eq!(count(&busy), COUNT_USUAL);
+    }
+
+    /// The primary had forgotten the first write, but this copy had not.
+    #[test]
+    fn a_key_that_is_used_again_is_remembered_from_then_on() {
+        let mut recent = Recent::default();
+        recent.remember(at(Duration::ZERO), done(1));
+        let again = Remembered { version: Version(2), ..done(1) };
+        recent.remember(at(KEPT_FOR - Duration::from_secs(1)), again);
+        recent.forget_old(at(KEPT_FOR + Duration::from_secs(5)));
+        assert!(knows(&recent, 1));
+        assert_eq!(recent.find(&again.marked.once).map(|known| known.version), Some(Version(2)));
+    }
+
+    #[test]
+    fn each_kind_of_write_is_found_as_it_was_done() {
+        let added = |text: &str| Done::Added(Decimal::parse(text.as_bytes()).expect("a number"));
+        let mut recent = Recent::default();
+        for (nth, kind) in (1..).zip([added("-1.5"), Done::Replaced, Done::Deleted, Done::Created, added("2")]) {
+            let write = Remembered { marked: Marked { done: kind, ..done(1).marked }, version: Version(nth) };
+            recent.remember(at(Duration::ZERO), write);
+            // An older write with this key changes nothing.
+            let older = Remembered { marked: Marked { done: added("9"), ..write.marked }, version: Version(0) };
+            recent.remember(at(Duration::ZERO), older);
+            assert!(knows(&recent, 1));
+            assert_eq!(recent.find(&write.marked.once), Some(write));
+        }
+        recent.forget_old(at(2 * KEPT_FOR));
+        assert!(!knows(&recent, 1));
+    }
+
+    #[test]
+    fn writes_with_a_key_of_a_gateway_are_soon_forgotten() {
+        let mut recent = Recent::default();
+        let brief = |nth| {
+            let mut brief = done(nth);
+            brief.marked.once.request = Fingerprint::OF_GATEWAY;
+            brief
+        };
+        recent.remember(at(Duration::ZERO), done(1));
+        recent.remember(at(Duration::ZERO), brief(2));
+        (0..COUNT_MAX as u64).for_each(|nth| recent.remember(at(Duration::from_secs(1)), brief(nth + 10)));
+        assert!(knows(&recent, 1), "they don't push out the keys of clients");
+        assert_eq!((recent.find(&brief(2).marked.once), count(&recent)), (Some(brief(2)), COUNT_MAX + 2));
+        assert!(recent.has_old(at(Duration::from_secs(5))));
+        recent.forget_old(at(Duration::from_secs(5)));
+        assert_eq!((count(&recent), knows(&recent, 1)), (1, true));
+    }
+
+    #[test]
+    fn time_alone_makes_it_forget() {
+        let mut recent = Recent::default();
+        (0..1000).for_each(|nth| recent.remember(at(Duration::from_millis(nth)), done(nth)));
+        let later = at(KEPT_AT_LEAST_FOR + Duration::from_secs(1));
+        assert!(!recent.has_old(at(KEPT_AT_LEAST_FOR)) && recent.has_old(later));
+        recent.forget_old(later);
+        assert_eq!((count(&recent), knows(&recent, 743), knows(&recent, 744)), (COUNT_USUAL, false, true));
+        recent.forget_old(at(KEPT_FOR + Duration::from_secs(1)));
+        assert!(recent.is_empty() && recent.by_key.is_empty());
+        assert_eq!((recent.order.capacity(), recent.by_key.capacity()), (0, 0), "its room is given back");
+    }
+
+    #[test]
+    fn there_is_an_end_to_it() {
+        let mut recent = Recent::default();
+        (0..COUNT_MAX as u64 + 5).for_each(|nth| recent.remember(at(Duration::ZERO), done(nth)));
+        assert_eq!((count(&recent), knows(&recent, 4), knows(&recent, 5)), (COUNT_MAX, false, true));
+    }
+}

@@ -1,0 +1,162 @@
+//! A table that is filled over an older copy of the same partition.
+//!
+//! A learner that was in sync a moment ago keeps its records during the primary's scan, because it may have to take
+//! over if the primary dies. A record is *old* until the scan or the live stream has named its key. Anything that the
+//! primary sends replaces an old record, whatever their versions.
+
+use std::collections::BTreeSet;
+
+use jumpgate_types::api::Key;
+use jumpgate_types::base::Version;
+
+use super::{RecordHash, Stored, Table};
+
+/// How far an older copy is replaced.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Refill {
+    /// The scan has passed all keys up to this one.
+    reached: Option<Key>,
+    /// Keys after that which the live stream has named.
+    named: BTreeSet<Key>,
+}
+
+impl Refill {
+    fn is_old(&self, key: &Key) -> bool {
+        Some(key) > self.reached.as_ref() && !self.named.contains(key)
+    }
+}
+
+impl Table {
+    /// Begins a scan whose records replace the present ones.
+    pub fn begin_refill(&mut self) {
+        self.begin_scan();
+        self.refill = Some(Box::default());
+    }
+
+    /// Ends the replacement. The present records count as they are.
+    pub fn end_refill(&mut self) {
+        self.refill = None;
+    }
+
+    /// Whether a scan replaces the present records.
+    #[must_use]
+    pub const fn is_refilled(&self) -> bool {
+        self.refill.is_some()
+    }
+
+    /// Whether the primary has said nothing of `key` since the refill began.
+    #[must_use]
+    pub fn is_old(&self, key: &Key) -> bool {
+        self.refill.as_ref().is_some_and(|refill| refill.is_old(key))
+    }
+
+    /// Drops the old record of `key`, because the live stream brings an effect on it.
+    pub(super) fn name(&mut self, key: &Key) {
+        if self.is_old(key) {
+            self.forget_old(key);
+            if let Some(refill) = &mut self.refill {
+                refill.named.insert(key.clone());
+            }
+        }
+    }
+
+    /// Drops the old record of `key`, unless the scan brings the same one.
+    pub fn make_way(&mut self, key: &Key, version: Version, hash: RecordHash) {
+        let is_same = |stored: &Stored| (stored.version(), stored.hash()) == (version, hash);
+        if self.is_old(key) && !self.read(key).is_some_and(is_same) {
+            self.forget_old(key);
+        }
+    }
+
+    /// Drops the old records that the scan has passed without bringing them. It has reached `through` (`None`: the
+    /// end), and brought `keys`, which are sorted.
+    pub fn pass(&mut self, through: Option<&Key>, keys: &[Key]) {
+        let Some(refill) = &self.refill else { return };
+        let is_passed = |key: &Key| through.is_none_or(|through| key <= through);
+        let old = self.scan(&[], refill.reached.as_ref()).map(Stored::key).take_while(is_passed);
+        let gone: Vec<Key> = old.filter(|key| refill.is_old(key) && keys.binary_search(key).is_err()).collect();
+        gone.iter().for_each(|key| self.remove(key));
+        match (&mut self.refill, through) {
+            (Some(refill), Some(through)) => {
+                refill.named = refill.named.split_off(through);
+                refill.reached = Some(through.clone());
+            }
+            (refill, _) => *refill = None,
+        }
+    }
+
+    fn forget_old(&mut self, key: &Key) {
+        self.remove(key);
+        if let Some(tombstones) = &mut self.tombstones {
+            tombstones.remove(key);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jumpgate_types::base::{Blob, Instant};
+
+    use super::*;
+    use crate::store::{Effect, Record};
+
+    fn key(name: &str) -> Key {
+        name.parse().expect("it is a key")
+    }
+
+    fn put(table: &mut Table, name: &str, version: u64) {
+        let value = Blob::from(format!("{version}").into_bytes());
+        let effect = Effect::Put {
+            key: key(name),
+            value,
+            content_type: None,
+            version: Version(version),
+            ttl_ms: None,
+            marked: None,
+        };
+        table.apply(Instant(1), &effect);
+    }
+
+    fn scanned(table: &mut Table, through: Option<&str>, records: &[(&str, u64)]) {
+        for (name, version) in records {
+            let value = Blob::from(format!("{version}").into_bytes());
+            let record = Record { value, content_type: None, version: Version(*version), expires_at: None };
+            let hash = RecordHash::of(&key(name), &record);
+            table.make_way(&key(name), Version(*version), hash);
+            table.insert_hashed(&key(name), record, hash);
+        }
+        let keys: Vec<Key> = records.iter().map(|(name, _)| key(name)).collect();
+        table.pass(through.map(key).as_ref(), &keys);
+    }
+
+    fn held(table: &Table) -> Vec<(String, u64)> {
+        table.scan(&[], None).map(|stored| (stored.key().to_string(), stored.version().0)).collect()
+    }
+
+    #[test]
+    fn the_scan_replaces_what_was_there_whatever_its_version() {
+        let mut table = Table::default();
+        [("a", 1), ("b", 9), ("c", 3), ("d", 4)].iter().for_each(|(name, version)| put(&mut table, name, *version));
+        table.begin_refill();
+        scanned(&mut table, Some("b"), &[("a", 1), ("b", 5)]);
+        assert_eq!(held(&table), [("a".into(), 1), ("b".into(), 5), ("c".into(), 3), ("d".into(), 4)]);
+        assert!(!table.is_old(&key("b")) && table.is_old(&key("c")));
+        scanned(&mut table, None, &[("d", 4)]);
+        assert_eq!(held(&table), [("a".into(), 1), ("b".into(), 5), ("d".into(), 4)], "c is gone at the primary");
+        table.check_invariants();
+    }
+
+    #[test]
+    fn what_the_live_stream_has_named_is_newer_than_the_scan() {
+        let mut table = Table::default();
+        [("a", 90), ("b", 2), ("c", 3)].iter().for_each(|(name, version)| put(&mut table, name, *version));
+        table.begin_refill();
+        put(&mut table, "a", 50);
+        let delete = Effect::Delete { key: key("b"), version: Version(51), expired: false, marked: None };
+        table.apply(Instant(1), &delete);
+        assert_eq!(held(&table), [("a".into(), 50), ("c".into(), 3)], "the older copy may have what came to nothing");
+        scanned(&mut table, None, &[("a", 10), ("b", 2), ("c", 3)]);
+        assert_eq!(held(&table), [("a".into(), 50), ("c".into(), 3)]);
+        table.check_invariants();
+    }
+}

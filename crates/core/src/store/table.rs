@@ -1,0 +1,521 @@
+//! The table of one partition.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::time::Duration;
+
+use jumpgate_types::api::{ContentType, FILES, Key, RESERVED};
+use jumpgate_types::base::rule::{Rule, holds};
+use jumpgate_types::base::{Blob, Instant, Version};
+
+use super::digest::{BucketSet, Buckets, Digest, RecordHash, Sums, buckets_of};
+use super::expiry::Expiry;
+use super::index::Index;
+use super::recent::{Aged, Recent};
+use super::refill::Refill;
+use super::{Effect, LastUse, Remembered, Stored};
+
+/// The value stored under a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Record {
+    /// Its bytes.
+    pub value: Blob,
+    /// Its content type.
+    pub content_type: Option<ContentType>,
+    /// Its version.
+    pub version: Version,
+    /// When it expires, on this replica's own clock.
+    pub expires_at: Option<Instant>,
+}
+
+impl Record {
+    /// The record that `effect` creates, if it is a put. Its time to live counts from `received`.
+    #[must_use]
+    pub fn of(received: Instant, effect: &Effect) -> Option<Self> {
+        let Effect::Put { value, content_type, version, ttl_ms, .. } = effect else { return None };
+        Some(Self {
+            value: value.clone(),
+            content_type: content_type.clone(),
+            version: *version,
+            expires_at: ttl_ms.map(|left| received + Duration::from_millis(left)),
+        })
+    }
+
+    pub(super) const fn as_parts(&self) -> Parts<'_> {
+        let Self { value, content_type, version, expires_at } = self;
+        Parts { value, content_type: content_type.as_ref(), version: *version, expires_at: *expires_at }
+    }
+}
+
+/// A record's parts, borrowed from where they arrived.
+#[derive(Clone, Copy)]
+pub(super) struct Parts<'a> {
+    pub value: &'a Blob,
+    pub content_type: Option<&'a ContentType>,
+    pub version: Version,
+    pub expires_at: Option<Instant>,
+}
+
+impl Parts<'_> {
+    pub fn to_record(self) -> Record {
+        let Self { value, content_type, version, expires_at } = self;
+        Record { value: value.clone(), content_type: content_type.cloned(), version, expires_at }
+    }
+}
+
+/// The result of hashing a part of a table again.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Scrubbed {
+    /// The last key of the part; `None` at the end of the table.
+    pub reached: Option<Key>,
+    /// The number of records hashed.
+    pub records: u64,
+    /// Their accounted size in bytes.
+    pub bytes: u64,
+    /// Records that have changed since they were stored.
+    pub rotten: Vec<(Key, Version)>,
+}
+
+/// How many records are fetched from memory before they are hashed.
+const SCRUBBED_AT_ONCE: usize = 16;
+/// The first key after all that begin with [`FILES`].
+const AFTER_FILES: &[u8] = b"files0";
+
+/// The committed records of one partition, in key order.
+///
+/// Invariants ([`Table::check_invariants`]):
+/// - `bytes` is the sum over all records, and the digest is the sum of their stored hashes;
+/// - exactly the records with a deadline are in the expiry index;
+/// - a key has a record or a tombstone, not both. Tombstones exist only during a scan.
+#[derive(Clone, Debug, Default)]
+pub struct Table {
+    records: Index,
+    sums: Sums,
+    expiry: Expiry,
+    /// During a scan: the deleted keys, with the version of the delete.
+    pub(super) tombstones: Option<BTreeMap<Key, Version>>,
+    /// Set while a scan replaces an older copy.
+    pub(super) refill: Option<Box<Refill>>,
+    bytes: usize,
+    /// `None` if no write had an idempotency key.
+    recent: Option<Box<Recent>>,
+}
+
+impl Table {
+    /// The record of `key`, expired or not.
+    #[must_use]
+    pub fn read(&self, key: &Key) -> Option<&Stored> {
+        self.records.find(key.as_bytes())
+    }
+
+    /// The records of several keys, each with its table. It takes less time than to [read](Table::read) one by one.
+    #[must_use]
+    pub fn read_all<'a>(searches: &[(&'a Self, &Key)]) -> Vec<Option<&'a Stored>> {
+        let searches: Vec<_> = searches.iter().map(|(table, key)| (&table.records, key.as_bytes())).collect();
+        Index::find_all(&searches)
+    }
+
+    /// Brings the records of several keys into the processor's cache, each with its table.
+    pub fn prefetch(searches: &[(&Self, &Key)]) {
+        let searches: Vec<_> = searches.iter().map(|(table, key)| (&table.records, key.as_bytes())).collect();
+        Index::prefetch(&searches);
+    }
+
+    /// The number of records, including expired ones.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.records.len()
+    }
+
+    /// Whether the table is empty.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.records.is_empty()
+    }
+
+    /// The accounted memory: [`Stored::bytes`] of each record, and the remembered idempotency keys.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes + self.recent().map_or(0, Recent::bytes)
+    }
+
+    /// Recent writes with an idempotency key; `None` if there are none.
+    #[must_use]
+    pub fn recent(&self) -> Option<&Recent> {
+        self.recent.as_deref()
+    }
+
+    /// Remembers a write whose effect arrived at `at`.
+    pub fn remember(&mut self, at: Instant, done: Remembered) {
+        self.recent.get_or_insert_default().remember(at, done);
+    }
+
+    /// Remembers a write that another copy told of `now`.
+    pub fn remember_aged(&mut self, now: Instant, aged: Aged) {
+        self.remember(now - Duration::from_millis(aged.age_ms), aged.done);
+    }
+
+    /// Whether some remembered writes are too old `now`.
+    #[must_use]
+    pub fn has_old_marks(&self, now: Instant) -> bool {
+        self.recent().is_some_and(|recent| recent.has_old(now))
+    }
+
+    /// Forgets writes that are too old.
+    pub fn forget_old_marks(&mut self, now: Instant) {
+        if let Some(recent) = &mut self.recent {
+            recent.forget_old(now);
+            if recent.is_empty() {
+                self.recent = None;
+            }
+        }
+    }
+
+    /// Forgets all remembered writes. Only tests may do that.
+    #[cfg(any(test, feature = "sim"))]
+    pub fn forget_recent(&mut self) {
+        self.recent = None;
+    }
+
+    /// Applies a committed effect that arrived at `received`. Its time to live counts from then.
+    ///
+    /// An effect that is older than the stored version changes nothing. This happens only while a table is being
+    /// filled: the scan may have brought the later state first.
+    pub fn apply(&mut self, received: Instant, effect: &Effect) {
+        if let Some(marked) = effect.marked() {
+            self.remember(received, Remembered { marked, version: effect.version() });
+        }
+        if self.refill.is_some()
+            && let Some(key) = effect.key()
+        {
+            self.name(key);
+        }
+        match effect {
+            Effect::Put { key, value, content_type, version, ttl_ms, .. } => {
+                let expires_at = ttl_ms.map(|left| received + Duration::from_millis(left));
+                let parts = Parts { value, content_type: content_type.as_ref(), version: *version, expires_at };
+                self.insert(key, parts, RecordHash::of_borrowed(key, parts));
+            }
+            Effect::Delete { key, version, .. } | Effect::Evict { key, version } => {
+                if self.newest(key).is_some_and(|known| known >= *version) {
+                    return;
+                }
+                self.remove(key);
+                if let Some(tombstones) = &mut self.tombstones {
+                    tombstones.insert(key.clone(), *version);
+                }
+            }
+            Effect::EpochStart { .. } | Effect::BatchStart { .. } => {}
+        }
+    }
+
+    /// Inserts a record unless the table has a value or tombstone that is at least as new. Returns whether it did.
+    pub fn insert_newer(&mut self, key: &Key, record: Record) -> bool {
+        let parts = record.as_parts();
+        self.insert(key, parts, RecordHash::of_borrowed(key, parts))
+    }
+
+    /// Inserts a record that another table held under `hash`. If it was rotten there, it counts as rotten here.
+    pub fn insert_hashed(&mut self, key: &Key, record: Record, hash: RecordHash) -> bool {
+        if !holds(Rule::NewerRecordsStay) {
+            if let Some(tombstones) = &mut self.tombstones {
+                tombstones.remove(key);
+            }
+            self.repair(key, Some(record));
+            return true;
+        }
+        self.insert(key, record.as_parts(), hash)
+    }
+
+    fn insert(&mut self, key: &Key, parts: Parts<'_>, hash: RecordHash) -> bool {
+        let version = parts.version;
+        if let Some(tombstones) = &mut self.tombstones {
+            if tombstones.get(key).is_some_and(|gone| *gone >= version) {
+                return false;
+            }
+            tombstones.remove(key);
+        }
+        // A write usually replaces an older record, and most of its cost is the search. So search once.
+        if let Some(stored) = self.records.find_mut(key.as_bytes()) {
+            if stored.version() >= version {
+                return false;
+            }
+            if let Some(replaced) = stored.overwrite(parts, hash) {
+                self.sums.replace(key.as_bytes(), replaced, hash);
+                return true;
+            }
+            let before = Share::of(stored);
+            stored.replace(key, parts, hash);
+            let share = Share::of(stored);
+            self.forget(key, before);
+            self.account(key, share);
+        } else {
+            let stored = Stored::of_parts(key, parts, hash);
+            let share = Share::of(&stored);
+            self.records.replace(stored);
+            self.account(key, share);
+        }
+        true
+    }
+
+    /// Replaces `key` by the record of another copy, whatever is here: a repair.
+    pub fn repair(&mut self, key: &Key, record: Option<Record>) {
+        self.remove(key);
+        if let Some(record) = record {
+            let stored = Stored::new(key, record);
+            let share = Share::of(&stored);
+            self.records.replace(stored);
+            self.account(key, share);
+        }
+    }
+
+    /// The records after `after` that begin with `prefix`, in key order. Expired ones are included.
+    pub fn scan<'a>(&'a self, prefix: &'a [u8], after: Option<&'a Key>) -> impl Iterator<Item = &'a Stored> + 'a {
+        let records = self.records.range(start_of(prefix, after));
+        records.take_while(move |stored| stored.key_bytes().starts_with(prefix))
+    }
+
+    /// The result of [`Table::scan`] for each of about 12 to 24 tables. This is faster than one scan after the other.
+    pub fn scans<'a>(
+        tables: &[&'a Self],
+        prefix: &'a [u8],
+        after: Option<&Key>,
+    ) -> Vec<impl Iterator<Item = &'a Stored> + use<'a>> {
+        let indices: Vec<&'a Index> = tables.iter().map(|table| &table.records).collect();
+        let ranges = Index::ranges(&indices, start_of(prefix, after)).into_iter();
+        ranges.map(|records| records.take_while(|stored| stored.key_bytes().starts_with(prefix))).collect()
+    }
+
+    /// Notes that the record of `key` is used `now`, and returns its last use before that.
+    pub fn note_use(&mut self, key: &Key, now: LastUse) -> Option<LastUse> {
+        let stored = self.records.find_mut(key.as_bytes())?;
+        let before = stored.used();
+        stored.set_used(now);
+        Some(before)
+    }
+
+    /// Up to `count` records from all over the table, chosen by the random `bits`. Few of them belong to files, however many
+    /// files there are.
+    pub fn sample(&self, bits: u64, count: usize) -> impl Iterator<Item = &Stored> {
+        self.records.sample(FILES.as_bytes()..AFTER_FILES, RESERVED.as_bytes(), bits, count)
+    }
+
+    /// The records that don't belong to files, in key order. It skips the files without reading them.
+    pub fn values(&self) -> impl Iterator<Item = &Stored> {
+        let before = self.records.iter().take_while(|stored| stored.key_bytes() < FILES.as_bytes());
+        let after = self.records.range(Bound::Included(AFTER_FILES));
+        before.chain(after.take_while(|stored| stored.key_bytes() < RESERVED.as_bytes()))
+    }
+
+    /// The next expiry time that was not polled; [`Instant::FAR`] if there is none.
+    #[must_use]
+    pub fn next_deadline(&self) -> Instant {
+        self.expiry.next_deadline()
+    }
+
+    /// At most `count_max` expired records, each once. Only a primary may order their deletes.
+    pub fn poll_expired(&mut self, now: Instant, count_max: usize) -> Vec<(Key, Version)> {
+        let mut expired = Vec::new();
+        while expired.len() < count_max
+            && let Some(key) = self.expiry.poll(now)
+        {
+            let stored = self.read(&key).expect("the index of deadlines names records that exist");
+            let version = stored.version();
+            expired.push((key, version));
+        }
+        expired
+    }
+
+    /// Lets [`Table::poll_expired`] return all expired records again, because this replica no longer orders their
+    /// deletes.
+    pub fn rearm_expiry(&mut self) {
+        self.expiry.rearm();
+    }
+
+    /// Removes everything.
+    pub fn clear(&mut self) {
+        *self = Self::default();
+    }
+
+    /// From now on deletes leave tombstones, because a scan brings records that may be older.
+    pub fn begin_scan(&mut self) {
+        if holds(Rule::ScansRememberDeletes) {
+            self.tombstones.get_or_insert_default();
+        }
+    }
+
+    /// Ends the scan: no older records arrive any more.
+    pub fn end_scan(&mut self) {
+        (self.tombstones, self.refill) = (None, None);
+    }
+
+    /// The keys after `after` that were deleted while scanning, and by which version.
+    pub fn deleted<'a>(&'a self, after: Option<&'a Key>) -> impl Iterator<Item = (&'a Key, Version)> + 'a {
+        let deleted = self.tombstones.iter().flatten().map(|(key, version)| (key, *version));
+        deleted.filter(move |(key, _)| Some(*key) > after)
+    }
+
+    /// The checksum of the table. Expired records are included.
+    #[must_use]
+    pub fn digest(&self) -> Digest {
+        Digest { sum: self.sums.sum, records: self.records.len() as u64 }
+    }
+
+    /// The sums of its buckets.
+    #[must_use]
+    pub fn buckets(&self) -> Buckets {
+        self.sums.buckets().copied().unwrap_or_else(|| buckets_of(self.records.iter()))
+    }
+
+    /// Sums up the stored hashes again, and corrects the kept sums if they were wrong. Returns whether they were. It
+    /// reads the whole table.
+    pub fn recount(&mut self) -> bool {
+        let counted = Sums::of(self.records.len(), self.records.iter());
+        let is_wrong = !counted.agrees(&self.sums);
+        if is_wrong {
+            self.sums = counted;
+        }
+        is_wrong
+    }
+
+    /// The records after `after` whose keys fall into `buckets`, in key order.
+    pub fn in_buckets<'a>(
+        &'a self,
+        buckets: BucketSet,
+        after: Option<&'a Key>,
+    ) -> impl Iterator<Item = &'a Stored> + 'a {
+        self.scan(&[], after).filter(move |stored| buckets.contains(stored.key_bytes()))
+    }
+
+    /// Whether the record of `key` is unchanged since it was stored, or there is none.
+    #[must_use]
+    pub fn is_sound(&self, key: &Key) -> bool {
+        self.read(key).is_none_or(Stored::is_sound)
+    }
+
+    /// Hashes the records after `after` again, up to `bytes_max` bytes or the end of the table.
+    #[must_use]
+    pub fn scrub(&self, after: Option<&Key>, bytes_max: u64) -> Scrubbed {
+        let mut scrubbed = Scrubbed::default();
+        let bytes_max = bytes_max.max(1);
+        let mut records = self.scan(&[], after);
+        let mut group: Vec<&Stored> = Vec::with_capacity(SCRUBBED_AT_ONCE);
+        loop {
+            // The records are scattered in memory. Fetch several at once instead of waiting for each one.
+            group.clear();
+            while group.len() < SCRUBBED_AT_ONCE && scrubbed.bytes < bytes_max {
+                let Some(stored) = records.next() else { break };
+                stored.touch();
+                scrubbed.bytes += stored.bytes() as u64;
+                group.push(stored);
+            }
+            let Some(last) = group.last() else { return scrubbed };
+            scrubbed.records += group.len() as u64;
+            let rotten = group.iter().filter(|stored| !stored.is_sound());
+            scrubbed.rotten.extend(rotten.map(|stored| (stored.key(), stored.version())));
+            if scrubbed.bytes >= bytes_max {
+                scrubbed.reached = Some(last.key());
+                return scrubbed;
+            }
+        }
+    }
+
+    /// Panics if the table contradicts itself. It reads the whole table.
+    pub fn check_invariants(&self) {
+        self.records.check_invariants();
+        let bytes: usize = self.records.iter().map(Stored::bytes).sum();
+        assert_eq!(self.bytes, bytes, "accounted bytes differ from the sum over the records");
+        assert!(
+            Sums::of(self.records.len(), self.records.iter()).agrees(&self.sums),
+            "the digest differs from the sum over the records"
+        );
+        let expiring = self.records.iter().filter(|stored| stored.expires_at().is_some()).count();
+        assert_eq!(self.expiry.len(), expiring, "the index of deadlines differs from the records");
+        self.recent().into_iter().for_each(Recent::check_invariants);
+        for (key, version) in self.tombstones.iter().flatten() {
+            assert!(self.read(key).is_none(), "{key:?} has a record and a tombstone of version {version}");
+        }
+    }
+
+    /// The version of the last known change of `key`.
+    fn newest(&self, key: &Key) -> Option<Version> {
+        let stored = self.read(key).map(Stored::version);
+        stored.or_else(|| self.tombstones.as_ref()?.get(key).copied())
+    }
+
+    pub(super) fn remove(&mut self, key: &Key) {
+        if let Some(share) = self.records.take(key.as_bytes()).as_ref().map(Share::of) {
+            if !holds(Rule::DigestsDropDeleted) {
+                self.sums.add(key.as_bytes(), share.hash);
+            }
+            self.forget(key, share);
+        }
+    }
+
+    /// Adds a record that was just stored to the sums.
+    fn account(&mut self, key: &Key, share: Share) {
+        self.bytes += share.bytes;
+        self.sums.add(key.as_bytes(), share.hash);
+        if self.sums.lacks_buckets(self.records.len()) {
+            self.sums = Sums::of(self.records.len(), self.records.iter());
+        }
+        if let Some(deadline) = share.deadline {
+            self.expiry.insert(deadline, key.clone());
+        }
+    }
+
+    /// Subtracts a removed record from the sums.
+    fn forget(&mut self, key: &Key, share: Share) {
+        self.bytes -= share.bytes;
+        self.sums.remove(key.as_bytes(), share.hash);
+        if let Some(deadline) = share.deadline {
+            self.expiry.remove(deadline, key);
+        }
+    }
+}
+
+/// The first position after `after` that may begin with `prefix`.
+fn start_of<'a>(prefix: &'a [u8], after: Option<&'a Key>) -> Bound<&'a [u8]> {
+    match after {
+        Some(after) if after.as_bytes() >= prefix => Bound::Excluded(after.as_bytes()),
+        // Without a prefix, start at the beginning.
+        _ if prefix.is_empty() => Bound::Unbounded,
+        _ => Bound::Included(prefix),
+    }
+}
+
+/// What one record adds to the table's sums.
+struct Share {
+    bytes: usize,
+    /// The stored hash. The sums must not follow bits that have flipped since.
+    hash: RecordHash,
+    deadline: Option<Instant>,
+}
+
+impl Share {
+    fn of(stored: &Stored) -> Self {
+        Self { bytes: stored.bytes(), hash: stored.hash(), deadline: stored.expires_at() }
+    }
+}
+
+/// Faults, for tests.
+#[cfg(any(test, feature = "sim"))]
+impl Table {
+    /// Flips a bit of the value of `key` in this copy. Returns false if the value is empty.
+    pub fn rot(&mut self, key: &Key) -> bool {
+        let Some(stored) = self.records.take(key.as_bytes()) else { return false };
+        let (stored, has_bits) = match stored.rotten() {
+            Ok(stored) => (stored, true),
+            Err(stored) => (stored, false),
+        };
+        self.records.replace(stored);
+        has_bits
+    }
+
+    /// Flips a bit of the stored hash of `key`. Returns false if there is no record.
+    pub fn rot_hash(&mut self, key: &Key) -> bool {
+        // The sums belong to the original record.
+        let stored = self.records.take(key.as_bytes()).map(Stored::with_rotten_hash);
+        stored.is_some_and(|stored| self.records.replace(stored).is_none())
+    }
+}

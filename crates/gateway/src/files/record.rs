@@ -1,0 +1,318 @@
+//! The record of an upload: a small value that says which paths may use its chunks. It changes only by compare-and-set.
+//!
+//! An operation that makes chunks reachable, or stops using them, changes the record *first*. So a collector knows
+//! where to look before it deletes them.
+
+use std::fmt;
+use std::str::FromStr;
+
+use jumpgate_types::api::{ContentType, Key, RESERVED, UPLOADS};
+use jumpgate_types::base::{Blob, Version};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::manifest::json;
+use super::path::FilePath;
+use super::store::{Asker, Set, Store};
+use super::{FileError, PathError};
+
+/// The id of an upload: 128 random bits.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct UploadId(pub u128);
+
+/// The most paths in a record. A file has one, and two while it is renamed.
+const PATHS_MAX: usize = 64;
+
+/// A compare-and-set fails only if another one succeeded. More failures than this are a bug, or far too much traffic.
+pub(super) const ATTEMPTS_MAX: usize = 16;
+
+/// The state of an upload.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Record {
+    pub(super) state: State,
+    /// The paths whose manifests may name it.
+    pub(super) paths: Vec<String>,
+    /// Counts changes, so that even one that alters nothing else is visible.
+    #[serde(default)]
+    pub(super) beat: u64,
+    /// Another upload was to replace the file that begins with this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) replacing: Option<Replacing>,
+}
+
+/// What is known of an upload that was to replace a file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Replacing {
+    /// It is under way, or its node has failed or couldn't note that it broke.
+    Begun {
+        /// The address of its client.
+        client: String,
+        /// When, in milliseconds since 1970, by that node's clock.
+        at_ms: u64,
+    },
+    /// Its node saw it break.
+    Broken {
+        /// The address of its client.
+        client: String,
+        /// When, in milliseconds since 1970, by that node's clock.
+        at_ms: u64,
+    },
+}
+
+/// The states are explained in [`super`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum State {
+    Uploading,
+    Settled,
+    Retired,
+    Deleting,
+}
+
+impl UploadId {
+    /// The key of its record.
+    pub(super) fn key(self) -> Key {
+        format!("{UPLOADS}{self}").parse().expect("a short text")
+    }
+
+    /// The key of one of its chunks.
+    pub(super) fn chunk_key(self, index: u64) -> Key {
+        format!("{}{index:08x}", self.chunks()).parse().expect("a short text")
+    }
+
+    /// The prefix of all its chunks.
+    pub(super) fn chunks(self) -> String {
+        format!("{RESERVED}files/{self}/")
+    }
+
+    /// The upload whose record has this key.
+    pub(super) fn of_record(key: &str) -> Option<Self> {
+        key.strip_prefix(UPLOADS)?.parse().ok()
+    }
+
+    /// The upload that a chunk with this key belongs to.
+    pub(super) fn of_chunk(key: &str) -> Option<Self> {
+        key.strip_prefix(RESERVED)?.strip_prefix("files/")?.split_once('/')?.0.parse().ok()
+    }
+}
+
+impl Record {
+    pub(super) fn new(state: State, path: &FilePath) -> Self {
+        Self { state, paths: vec![path.as_str().to_owned()], beat: 0, replacing: None }
+    }
+
+    pub(super) fn to_value(&self) -> (Blob, ContentType) {
+        (json(self), ContentType::new("application/vnd.jumpgate.upload+json").expect("it is visible ASCII"))
+    }
+
+    pub(super) fn read(bytes: &[u8]) -> Option<Self> {
+        serde_json::from_slice(bytes).ok()
+    }
+
+    /// The record with another state.
+    pub(super) fn become_state(&self, state: State) -> Self {
+        Self { state, beat: self.beat.wrapping_add(1), ..self.clone() }
+    }
+
+    /// Whether a manifest at `path` may name the upload.
+    pub(super) fn names(&self, path: &FilePath) -> bool {
+        self.paths.iter().any(|known| known == path.as_str())
+    }
+
+    /// The record with one more path.
+    pub(super) fn with_path(&self, path: &FilePath) -> Result<Self, FileError> {
+        let mut next = self.become_state(self.state);
+        if !next.names(path) {
+            if next.paths.len() >= PATHS_MAX {
+                return Err(FileError::Busy);
+            }
+            next.paths.push(path.as_str().to_owned());
+        }
+        Ok(next)
+    }
+}
+
+/// Merges an imported record with `present`, the cluster's own, which may know other paths. Returns `None` while the
+/// chunks are being deleted.
+///
+/// Both may lack the file's path, if it has moved since the manifest was exported. A collector finds it.
+#[must_use]
+pub fn imported_record(imported: &[u8], present: Option<&[u8]>) -> Option<Blob> {
+    let Some(record) = Record::read(imported) else { return Some(Blob::from(imported)) };
+    let mut record = record.become_state(State::Settled);
+    if let Some(present) = present.and_then(Record::read) {
+        if present.state == State::Deleting {
+            return None;
+        }
+        let others = present.paths.into_iter().filter(|path| !record.paths.contains(path)).collect::<Vec<_>>();
+        record.paths.extend(others);
+        record.replacing = present.replacing.or(record.replacing);
+        record.beat = record.beat.max(present.beat.wrapping_add(1));
+    }
+    Some(record.to_value().0)
+}
+
+/// A rename, as recorded for one upload.
+#[derive(Debug)]
+pub(super) struct Move {
+    upload: UploadId,
+    /// The version of the record that [`begin_move`] wrote.
+    version: Version,
+    /// Before the rename, the record was settled and had only the old path.
+    is_alone: bool,
+}
+
+/// The record of `upload` and its version.
+pub(super) async fn read<S: Store>(
+    asker: &mut Asker<S>,
+    upload: UploadId,
+) -> Result<Option<(Record, Version)>, FileError> {
+    let Some(value) = asker.value(upload.key()).await? else { return Ok(None) };
+    // If the value is not a record, a client has written it under this key. Treat it as missing.
+    Ok(Record::read(&value.bytes).map(|record| (record, value.version)))
+}
+
+/// Changes the record of `upload`. `change` returns the new record, or none to keep it. Repeats this if another change
+/// came first.
+pub(super) async fn change<S: Store>(
+    asker: &mut Asker<S>,
+    upload: UploadId,
+    change: impl Fn(Option<&Record>) -> Result<Option<Record>, FileError> + Send + Sync,
+) -> Result<(), FileError> {
+    for _ in 0..ATTEMPTS_MAX {
+        let current = read(asker, upload).await?;
+        let Some(next) = change(current.as_ref().map(|(record, _)| record))? else { return Ok(()) };
+        let (bytes, kind) = next.to_value();
+        let version = current.map(|(_, version)| version);
+        match asker.set(upload.key(), bytes, kind, version).await? {
+            Set::Done { .. } => return Ok(()),
+            Set::Lost => {}
+        }
+    }
+    Err(FileError::Busy)
+}
+
+/// The file at `from` will move to `to`: the record of `upload` names both from now on.
+pub(super) async fn begin_move<S: Store>(
+    asker: &mut Asker<S>,
+    upload: UploadId,
+    from: &FilePath,
+    to: &FilePath,
+) -> Result<Move, FileError> {
+    for _ in 0..ATTEMPTS_MAX {
+        let current = read(asker, upload).await?;
+        let (next, is_alone) = match &current {
+            Some((record, _)) if record.state == State::Deleting => return Err(FileError::Busy),
+            Some((record, _)) => {
+                let is_alone = record.state == State::Settled && record.paths == [from.as_str()];
+                (record.with_path(from)?.with_path(to)?, is_alone)
+            }
+            None => (Record::new(State::Settled, from).with_path(to)?, false),
+        };
+        let (bytes, kind) = next.to_value();
+        let version = current.map(|(_, version)| version);
+        if let Set::Done { version, .. } = asker.set(upload.key(), bytes, kind, version).await? {
+            return Ok(Move { upload, version, is_alone });
+        }
+    }
+    Err(FileError::Busy)
+}
+
+/// The file is at `to`. `is_moved` says that this rename has also removed it from its old path.
+///
+/// The old path is removed from the record only if no other operation can be about to use the upload there or
+/// elsewhere: the record had only that path before, and has not changed since [`begin_move`] wrote it. Otherwise two
+/// renames of the same file could go wrong:
+///
+/// 1. One goes from `b` to `c`, the other from `b` to `a`. The record names all three paths.
+/// 2. Both write their manifests, at `c` and `a`, and one of them removes the one at `b`.
+/// 3. That one makes the record name only `a`, so `c` is forgotten.
+/// 4. The file `a` is replaced. A collector checks `a`, finds no use of the upload, and deletes the chunks of `c`.
+///
+/// In all other cases a collector checks every path once nothing changes the record any more.
+pub(super) async fn end_move<S: Store>(
+    asker: &mut Asker<S>,
+    moving: Move,
+    to: &FilePath,
+    is_moved: bool,
+) -> Result<(), FileError> {
+    let Move { upload, version, is_alone } = moving;
+    if is_alone && is_moved {
+        let (bytes, kind) = Record { beat: 2, ..Record::new(State::Settled, to) }.to_value();
+        if asker.set(upload.key(), bytes, kind, Some(version)).await? != Set::Lost {
+            return Ok(());
+        }
+    }
+    change(asker, upload, |record| match record {
+        Some(record) if matches!(record.state, State::Settled | State::Uploading) => {
+            Ok(Some(record.become_state(State::Retired)))
+        }
+        _ => Ok(None),
+    })
+    .await
+}
+
+/// After this, the file at `path` may no longer name `upload`.
+pub(super) async fn retire<S: Store>(asker: &mut Asker<S>, upload: UploadId, path: &FilePath) -> Result<(), FileError> {
+    change(asker, upload, |record| match record {
+        // The collector that deletes it has checked its paths before this change, and must check again. Until then no
+        // rename may use the upload, because its chunks may disappear.
+        Some(record) if record.state == State::Deleting => record.with_path(path).map(Some),
+        Some(record) => record.with_path(path).map(|record| Some(record.become_state(State::Retired))),
+        None => Ok(Some(Record::new(State::Retired, path))),
+    })
+    .await
+}
+
+/// The file at `path` names `upload` now. [`FileError::Changed`] if its chunks are gone or will be.
+pub(super) async fn settle<S: Store>(asker: &mut Asker<S>, upload: UploadId, path: &FilePath) -> Result<(), FileError> {
+    change(asker, upload, |record| match record {
+        None => Err(FileError::Changed),
+        Some(record) if record.state == State::Deleting => Err(FileError::Changed),
+        // Another operation has changed or moved the file meanwhile, and its record is newer.
+        Some(record) if record.state != State::Uploading || record.paths != [path.as_str()] => Ok(None),
+        Some(record) => Ok(Some(record.become_state(State::Settled))),
+    })
+    .await
+}
+
+/// The valid paths in a record. Others were written by a client, and are left out.
+pub(super) fn paths(record: &Record, key_bytes_max: usize) -> Vec<FilePath> {
+    let path = |text: &String| super::TreePath::new(text.as_bytes(), key_bytes_max).and_then(super::TreePath::file);
+    record.paths.iter().map(path).filter_map(Result::<FilePath, PathError>::ok).collect()
+}
+
+impl fmt::Display for UploadId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", self.0)
+    }
+}
+
+impl fmt::Debug for UploadId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl FromStr for UploadId {
+    type Err = ();
+
+    /// Parses 32 hexadecimal digits.
+    fn from_str(text: &str) -> Result<Self, ()> {
+        let id = u128::from_str_radix(text, 16).map(Self).map_err(|_| ())?;
+        if id.to_string() == text { Ok(id) } else { Err(()) }
+    }
+}
+
+impl Serialize for UploadId {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for UploadId {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        text.parse().map_err(|()| serde::de::Error::custom("not the id of an upload: 32 hexadecimal digits"))
+    }
+}

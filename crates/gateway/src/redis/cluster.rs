@@ -1,0 +1,272 @@
+//! `CLUSTER`: tells clients of Redis Cluster which node serves which hash slots, and redirects them.
+//!
+//! Any node answers for any key. So a client whose map is outdated is served all the same, only with a detour. `MOVED`
+//! asks it to load a new map. Two conditions keep that useful:
+//!
+//! - The client has asked for the map on the same connection, or has sent `READONLY`. Any other client wouldn't
+//!   understand the error.
+//! - The hash slot has had its node for [`SETTLED_AFTER`]. After a failure partitions move more than once, and some
+//!   libraries load the whole map after a few redirections.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwapOption;
+use jumpgate_types::api::{Key, SlotMap};
+use jumpgate_types::base::{HASH_SLOTS, KeyHash, NodeId, Slot, hash_slot};
+use tokio::time::Instant;
+
+use super::command::Command;
+use super::reply::{Failure, Reply};
+use crate::service::Core;
+use crate::{GatewayOptions, RedisAddress};
+
+/// How long a hash slot must have had the same node before clients are redirected to it.
+const SETTLED_AFTER: Duration = Duration::from_secs(10);
+/// How often the map for redirections is refreshed.
+const LOOKED_AT_EVERY: Duration = Duration::from_secs(1);
+/// How long a command waits for a node that has just started. With its own time limit, it still ends within two seconds.
+const CLUSTER_AWAITED_FOR: Duration = Duration::from_millis(200);
+/// How often it looks meanwhile.
+const CLUSTER_LOOKED_FOR_EVERY: Duration = Duration::from_millis(10);
+
+/// Whether the keys of this node's cluster have hash slots; `None` while it knows no cluster.
+pub(super) fn has_hash_slots(core: &dyn Core) -> Option<bool> {
+    core.key_hash().map(|hash| hash == KeyHash::Crc16)
+}
+
+/// Like [`has_hash_slots`], but waits a moment for a cluster.
+pub(super) async fn awaited_hash_slots(core: &dyn Core) -> Option<bool> {
+    let ends = Instant::now() + CLUSTER_AWAITED_FOR;
+    while core.key_hash().is_none() && Instant::now() < ends {
+        tokio::time::sleep(CLUSTER_LOOKED_FOR_EVERY).await;
+    }
+    has_hash_slots(core)
+}
+
+/// The error of this `kind` for a command that depends on whether there are hash slots.
+pub(super) fn loading(kind: &'static str) -> Failure {
+    Failure::new(kind, "this node is loading, and knows no cluster yet")
+}
+
+/// Executes `CLUSTER` with the arguments `words`.
+pub(super) fn answer(core: &dyn Core, options: &GatewayOptions, words: &[Vec<u8>]) -> Result<Reply, Failure> {
+    let subcommand = words.first().map(|word| word.to_ascii_lowercase()).unwrap_or_default();
+    let nodes = match core.key_hash() {
+        Some(KeyHash::Crc16) => Nodes::of(core, options),
+        Some(KeyHash::Xxh3) => None,
+        None => return Err(loading("CLUSTERDOWN")),
+    };
+    // Libraries compare this text.
+    let nodes = nodes.ok_or_else(|| Failure::wrong("This instance has cluster support disabled"))?;
+    match (subcommand.as_slice(), words.len()) {
+        (b"slots", 1) => Ok(nodes.slots()),
+        (b"shards", 1) => Ok(nodes.shards(options)),
+        (b"nodes", 1) => Ok(nodes.lines()),
+        (b"info", 1) => Ok(nodes.info(core.health().ready)),
+        (b"myid" | b"myshardid", 1) => Ok(Reply::text(id(nodes.map.me))),
+        (b"keyslot", 2) => Ok(Reply::number(hash_slot(&words[1]))),
+        (b"countkeysinslot" | b"getkeysinslot", _) => {
+            Err(Failure::wrong("keys are not listed by hash slot; SCAN with MATCH *{tag}* finds those of one tag"))
+        }
+        _ => Err(Failure::wrong(
+            "unknown subcommand or wrong number of arguments; there are INFO, KEYSLOT, MYID, NODES, SHARDS and SLOTS",
+        )),
+    }
+}
+
+/// The id of a node: that of its process, because a restarted node begins empty.
+fn id(node: NodeId) -> String {
+    format!("{:032x}{:08x}", node.incarnation.0, node.slot.0)
+}
+
+/// The nodes that clients can reach, and the hash slots that each serves.
+struct Nodes<'a> {
+    map: SlotMap,
+    addresses: &'a [Option<RedisAddress>],
+}
+
+impl<'a> Nodes<'a> {
+    /// `None` if this node has no address for Redis clients. It claims the hash slots of other nodes without one.
+    fn of(core: &dyn Core, options: &'a GatewayOptions) -> Option<Self> {
+        let (mut map, addresses) = (core.slot_map()?, options.redis_addresses.as_slice());
+        let has_address = |slot: Slot| addresses.get(slot.index()).is_some_and(Option::is_some);
+        let me = Some(map.me.slot).filter(|me| has_address(*me))?;
+        map.ranges = SlotMap::ranges_of(map.by_hash_slot().map(|node| if has_address(node) { node } else { me }));
+        map.nodes.retain(|node| has_address(node.slot));
+        Some(Self { map, addresses })
+    }
+
+    fn address(&self, slot: Slot) -> (&str, u16) {
+        let address = self.addresses.get(slot.index()).and_then(Option::as_ref);
+        address.map_or(("", 0), |address| (&address.host, address.port))
+    }
+
+    fn id(&self, slot: Slot) -> String {
+        let process = self.map.nodes.iter().find(|node| node.slot == slot);
+        id(process.copied().unwrap_or(self.map.me))
+    }
+
+    fn slots(&self) -> Reply {
+        let entry = |range: &jumpgate_types::api::SlotRange| {
+            let (host, port) = self.address(range.node);
+            let node =
+                [Reply::text(host), Reply::number(port), Reply::text(self.id(range.node)), Reply::List(Vec::new())];
+            Reply::List(vec![Reply::number(range.first), Reply::number(range.last), Reply::List(node.to_vec())])
+        };
+        Reply::List(self.map.ranges.iter().map(entry).collect())
+    }
+
+    fn shards(&self, options: &GatewayOptions) -> Reply {
+        let named = |facts: Vec<(&'static str, Reply)>| {
+            Reply::Map(facts.into_iter().map(|(name, value)| (Reply::fixed(name), value)).collect())
+        };
+        let shard = |node: &NodeId| {
+            let its = self.map.ranges.iter().filter(|range| range.node == node.slot);
+            let slots = its.flat_map(|range| [Reply::number(range.first), Reply::number(range.last)]).collect();
+            let (host, port) = self.address(node.slot);
+            let ports = [("port", options.http || options.tls.is_none()), ("tls-port", options.tls.is_some())];
+            let mut facts = vec![("id", Reply::text(id(*node)))];
+            facts
+                .extend(ports.into_iter().filter(|(_, is_open)| *is_open).map(|(name, _)| (name, Reply::number(port))));
+            facts.extend([
+                ("ip", Reply::text(host)),
+                ("endpoint", Reply::text(host)),
+                ("role", Reply::fixed("master")),
+                ("replication-offset", Reply::Number(0)),
+                ("health", Reply::fixed("online")),
+            ]);
+            named(vec![("slots", Reply::List(slots)), ("nodes", Reply::List(vec![named(facts)]))])
+        };
+        Reply::List(self.map.nodes.iter().map(shard).collect())
+    }
+
+    fn lines(&self) -> Reply {
+        let mut text = String::new();
+        for node in &self.map.nodes {
+            let (host, port) = self.address(node.slot);
+            let flags = if *node == self.map.me { "myself,master" } else { "master" };
+            // There is no port for the bus of Redis.
+            let written = write!(text, "{} {host}:{port}@0 {flags} - 0 0 1 connected", id(*node));
+            written.expect("a string takes everything");
+            for range in self.map.ranges.iter().filter(|range| range.node == node.slot) {
+                let written = match range.first == range.last {
+                    true => write!(text, " {}", range.first),
+                    false => write!(text, " {}-{}", range.first, range.last),
+                };
+                written.expect("a string takes everything");
+            }
+            text.push('\n');
+        }
+        Reply::text(text)
+    }
+
+    /// `is_ready` is what `/readyz` says. Balancers read it here.
+    fn info(&self, is_ready: bool) -> Reply {
+        let count = self.map.nodes.len();
+        let facts = [
+            ("cluster_state", if is_ready { "ok" } else { "fail" }.to_owned()),
+            ("cluster_slots_assigned", HASH_SLOTS.to_string()),
+            ("cluster_slots_ok", HASH_SLOTS.to_string()),
+            ("cluster_slots_pfail", "0".to_owned()),
+            ("cluster_slots_fail", "0".to_owned()),
+            ("cluster_known_nodes", count.to_string()),
+            ("cluster_size", count.to_string()),
+            ("cluster_current_epoch", "1".to_owned()),
+            ("cluster_my_epoch", "1".to_owned()),
+        ];
+        Reply::text(facts.map(|(name, value)| format!("{name}:{value}\r\n")).concat())
+    }
+}
+
+/// The node of each hash slot, and since when it has had it.
+#[derive(Debug)]
+struct Seen {
+    looked_at: Instant,
+    me: Slot,
+    nodes: Vec<(Slot, Instant)>,
+}
+
+impl Seen {
+    fn next(before: Option<&Self>, map: &SlotMap, now: Instant) -> Self {
+        let since = |slot: usize, node: Slot| {
+            let known = before.and_then(|before| before.nodes.get(slot)).filter(|(known, _)| *known == node);
+            known.map_or(now, |(_, since)| *since)
+        };
+        let nodes = map.by_hash_slot().enumerate().map(|(slot, node)| (node, since(slot, node))).collect();
+        Self { looked_at: now, me: map.me.slot, nodes }
+    }
+
+    /// The node of `slot`, if it is another one and has had it for long enough.
+    fn elsewhere(&self, slot: u16, now: Instant) -> Option<Slot> {
+        let (node, since) = *self.nodes.get(usize::from(slot))?;
+        (node != self.me && now.duration_since(since) >= SETTLED_AFTER).then_some(node)
+    }
+}
+
+/// Redirects clients to the nodes that serve their keys.
+#[derive(Debug, Default)]
+pub(super) struct Redirects(ArcSwapOption<Seen>);
+
+impl Redirects {
+    /// The redirection of `command`, if there should be one.
+    pub(super) fn of(&self, core: &dyn Core, options: &GatewayOptions, command: &Command) -> Option<Failure> {
+        let slot = the_only_slot(command)?;
+        let now = Instant::now();
+        let mut seen = self.0.load_full();
+        if seen.as_ref().is_none_or(|seen| now.duration_since(seen.looked_at) >= LOOKED_AT_EVERY) {
+            let next = Nodes::of(core, options).map(|nodes| Arc::new(Seen::next(seen.as_deref(), &nodes.map, now)));
+            self.0.store(next.clone());
+            seen = next;
+        }
+        let node = seen?.elsewhere(slot, now)?;
+        let address = options.redis_addresses.get(node.index())?.as_ref()?;
+        Some(Failure::new("MOVED", format!("{slot} {}:{}", address.host, address.port)))
+    }
+}
+
+/// The hash slot of all keys of `command`. `None` if there are no keys, or several slots.
+fn the_only_slot(command: &Command) -> Option<u16> {
+    let slot = |key: &Key| hash_slot(key.as_bytes());
+    match command {
+        Command::One(key, _) => Some(slot(key)),
+        Command::Many(parts, _) => {
+            let first = slot(&parts.first()?.0);
+            parts.iter().all(|(key, _)| slot(key) == first).then_some(first)
+        }
+        Command::Joint(joint) => {
+            let slots: BTreeSet<u16> = joint.keys().iter().map(|key| slot(key)).collect();
+            slots.first().copied().filter(|_| slots.len() == 1)
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn map(nodes: [u8; 2]) -> SlotMap {
+        let half = HASH_SLOTS / 2;
+        let nodes = (0..HASH_SLOTS).map(|slot| Slot(nodes[usize::from(slot >= half)]));
+        SlotMap { ranges: SlotMap::ranges_of(nodes), ..SlotMap::default() }
+    }
+
+    #[test]
+    fn clients_are_redirected_to_nodes_that_have_settled() {
+        let begun = Instant::now();
+        let at = |seconds| begun + Duration::from_secs(seconds);
+        let mut seen = Seen::next(None, &map([0, 1]), begun);
+        assert_eq!(seen.elsewhere(HASH_SLOTS - 1, at(9)), None, "it may move on");
+        seen = Seen::next(Some(&seen), &map([0, 1]), at(10));
+        assert_eq!(seen.elsewhere(HASH_SLOTS - 1, at(10)), Some(Slot(1)));
+        assert_eq!(seen.elsewhere(0, at(10)), None, "this node serves it");
+        seen = Seen::next(Some(&seen), &map([0, 2]), at(11));
+        assert_eq!(
+            (seen.elsewhere(HASH_SLOTS - 1, at(20)), seen.elsewhere(HASH_SLOTS - 1, at(21))),
+            (None, Some(Slot(2)))
+        );
+    }
+}

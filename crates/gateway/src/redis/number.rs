@@ -1,0 +1,99 @@
+//! Integers and decimal numbers in values.
+//!
+//! Decimal numbers are added in units of 10⁻¹⁷, so `0.1 + 0.2` is `0.3`. Too large ones are added as `f64`.
+
+use jumpgate_types::api::Decimal;
+
+/// Digits after the point.
+const DIGITS: u32 = 17;
+const ONE: i128 = 10_i128.pow(DIGITS);
+/// Smaller numbers are exact.
+const EXACT_BELOW: i128 = 10_i128.pow(20) * ONE;
+/// Longer texts are no numbers, as in Redis. So no command reads a large value to find that out.
+pub(super) const TEXT_BYTES_MAX: usize = (5 << 10) - 1;
+
+/// Parses an integer in its shortest form, as nodes do when they count.
+pub(super) fn whole(text: &[u8]) -> Option<i64> {
+    if text.len() > TEXT_BYTES_MAX { None } else { Decimal::parse_whole(text) }
+}
+
+/// The sum of two decimal numbers. `None` if one of them or the sum isn't finite.
+pub(super) fn add(left: &str, right: &str) -> Option<String> {
+    if let (Some(left), Some(right)) = (exact(left), exact(right)) {
+        return Some(show(left + right));
+    }
+    let sum = decimal(left)? + decimal(right)?;
+    sum.is_finite().then(|| sum.to_string())
+}
+
+/// Parses a decimal number such as `3`, `-0.5` or `5.0e3`.
+pub(super) fn decimal(text: &str) -> Option<f64> {
+    let is_number = text.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b'.' | b'-' | b'+' | b'e' | b'E'));
+    text.parse().ok().filter(|number: &f64| is_number && number.is_finite())
+}
+
+/// The number in units of 10⁻¹⁷. `None` if it is too large or has more digits.
+fn exact(text: &str) -> Option<i128> {
+    decimal(text)?;
+    let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+    let exponent: i32 = exponent.parse().ok()?;
+    let (sign, digits) = match mantissa.strip_prefix('-') {
+        Some(digits) => (-1, digits),
+        None => (1, mantissa.strip_prefix('+').unwrap_or(mantissa)),
+    };
+    let (before, after) = digits.split_once('.').unwrap_or((digits, ""));
+    let after = after.trim_end_matches('0');
+    let all = [before, after].concat();
+    let all = all.trim_start_matches('0');
+    let units: i128 = if all.is_empty() { 0 } else { all.parse().ok()? };
+    let shift = i32::try_from(DIGITS).ok()?.checked_add(exponent)?.checked_sub(i32::try_from(after.len()).ok()?)?;
+    let scale = 10_i128.checked_pow(u32::try_from(shift).ok()?);
+    let units = if units == 0 { 0 } else { units.checked_mul(scale?)? };
+    (units < EXACT_BELOW).then_some(sign * units)
+}
+
+fn show(units: i128) -> String {
+    let (whole, part) = (units.unsigned_abs() / ONE.unsigned_abs(), units.unsigned_abs() % ONE.unsigned_abs());
+    let sign = if units < 0 { "-" } else { "" };
+    let text = format!("{sign}{whole}.{part:017}");
+    text.trim_end_matches('0').trim_end_matches('.').to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_whole_number_is_written_in_one_way() {
+        let numbers = ["0", "-1", "9223372036854775807", "-9223372036854775808"];
+        assert_eq!(
+            numbers.map(|text| whole(text.as_bytes()).map(|number| number.to_string())),
+            numbers.map(|text| Some(text.to_owned()))
+        );
+        for text in ["", " 1", "1 ", "+1", "01", "-0", "1.0", "9223372036854775808", "a", "-"] {
+            assert_eq!(whole(text.as_bytes()), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn decimal_numbers_are_added_as_people_add_them() {
+        for (left, right, sum) in [
+            ("0.1", "0.2", "0.3"),
+            ("10.50", "0.1", "10.6"),
+            ("5.0e3", "2.0e2", "5200"),
+            ("1", "-1", "0"),
+            ("-0.5", "0.25", "-0.25"),
+            ("3", "1e-17", "3.00000000000000001"),
+            ("+.5", "1.", "1.5"),
+            ("99999999999999999999", "-0.5", "99999999999999999998.5"),
+            ("1e300", "1", &1e300_f64.to_string()),
+            ("0e999999999", "1", "1"),
+        ] {
+            assert_eq!(add(left, right).as_deref(), Some(sum), "{left} + {right}");
+        }
+        for text in ["", "a", "inf", "nan", "infinity", "1e999", "1 ", "0x10", "1e"] {
+            assert_eq!(add(text, "1"), None, "{text}");
+        }
+        assert_eq!(add("1.7e308", "1.7e308"), None);
+    }
+}

@@ -1,0 +1,155 @@
+//! Answers on their way to a client.
+//!
+//! Many libraries send a whole pipeline before they read the first answer. A node that waited for them to read would wait for
+//! ever. So it executes further commands while answers wait, as long as there is memory for them.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use tokio::io::AsyncWrite;
+use tokio::time::Instant;
+
+use super::reply::Output;
+use crate::body::{BodyBytes, Reservation};
+
+/// So many bytes may wait without a reservation.
+const FREE_BYTES: usize = 256 << 10;
+/// Memory for more is reserved in steps of this size.
+const STEP_BYTES: usize = 1 << 20;
+/// One client gets at most this fraction of the memory for downloads.
+const PART_MAX: usize = 4;
+/// The client must accept this many bytes within the write time-out.
+const ACCEPTED_BYTES_MIN: usize = 64 << 10;
+/// The slowest accepted transfer of a command. A client that sends commands at this speed has longer to accept answers.
+pub(super) const BYTES_PER_SECOND_MIN: u64 = 16 << 10;
+
+/// The answers that a client hasn't accepted yet.
+#[derive(Default)]
+pub(super) struct Outgoing {
+    /// New answers.
+    pub(super) output: Output,
+    /// Those that are being sent.
+    leaving: Output,
+    /// Whether TLS may still buffer written bytes, which need a flush.
+    is_held_back: bool,
+    reserved: Vec<Reservation>,
+    /// Whether other clients use the memory that it needs.
+    is_short: bool,
+    waits: Option<Waits>,
+}
+
+/// A period in which the client's socket is full.
+#[derive(Clone, Copy)]
+struct Waits {
+    since: Instant,
+    /// The bytes that the client has accepted since then; `received` counts those it has sent.
+    accepted: usize,
+    received: u64,
+    /// When it last sent some.
+    received_at: Instant,
+}
+
+impl Waits {
+    fn begin() -> Self {
+        let now = Instant::now();
+        Self { since: now, accepted: 0, received: 0, received_at: now }
+    }
+}
+
+impl Outgoing {
+    /// The number of bytes in memory.
+    pub(super) fn len(&self) -> usize {
+        self.output.len() + self.leaving.len()
+    }
+
+    /// Sends what `socket` takes. Ready once everything has left.
+    pub(super) fn poll_send(
+        &mut self,
+        socket: &mut (impl AsyncWrite + Unpin),
+        context: &mut Context<'_>,
+    ) -> Poll<io::Result<()>> {
+        loop {
+            if !self.leaving.next().is_empty() {
+                match Pin::new(&mut *socket).poll_write(context, self.leaving.next()) {
+                    Poll::Ready(Ok(0)) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                    Poll::Ready(Ok(count)) => self.on_accepted(count),
+                    Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
+                    Poll::Pending => return self.begin_to_wait(),
+                }
+                continue;
+            }
+            self.leaving.clear();
+            if !self.output.is_empty() {
+                std::mem::swap(&mut self.leaving, &mut self.output);
+                continue;
+            }
+            if self.is_held_back {
+                match Pin::new(&mut *socket).poll_flush(context) {
+                    Poll::Ready(flushed) => flushed?,
+                    Poll::Pending => return self.begin_to_wait(),
+                }
+            }
+            (self.is_held_back, self.is_short, self.waits) = (false, false, None);
+            self.reserved.clear();
+            return Poll::Ready(Ok(()));
+        }
+    }
+
+    fn begin_to_wait(&mut self) -> Poll<io::Result<()>> {
+        self.waits.get_or_insert_with(Waits::begin);
+        Poll::Pending
+    }
+
+    fn on_accepted(&mut self, count: usize) {
+        self.leaving.advance(count);
+        self.is_held_back = true;
+        if let Some(waits) = &mut self.waits {
+            waits.accepted += count;
+            if waits.accepted >= ACCEPTED_BYTES_MIN {
+                *waits = Waits::begin();
+            }
+        }
+    }
+
+    /// Notes that the client has sent `count` bytes of commands.
+    pub(super) fn on_received(&mut self, count: usize) {
+        if let Some(waits) = &mut self.waits {
+            waits.received += count as u64;
+            waits.received_at = Instant::now();
+        }
+    }
+
+    /// When to disconnect a client that accepts too little; `None` if no answer waits.
+    pub(super) fn deadline(&self, write_timeout: Duration) -> Option<Instant> {
+        let waits = self.waits?;
+        let at_this_pace = waits.since + write_timeout + Duration::from_secs(waits.received / BYTES_PER_SECOND_MIN);
+        Some(at_this_pace.min(waits.received_at + write_timeout))
+    }
+
+    /// Whether it waits for memory that other clients use. Nothing wakes it when they give that back.
+    pub(super) const fn is_short(&self) -> bool {
+        self.is_short
+    }
+
+    /// Whether there is memory for more answers. `total` is the memory of all downloads, and `bytes_max` its limit.
+    pub(super) fn has_room(&mut self, total: &Arc<BodyBytes>, bytes_max: usize) -> bool {
+        let steps = self.len().saturating_sub(FREE_BYTES).div_ceil(STEP_BYTES);
+        self.reserved.truncate(steps);
+        self.is_short = false;
+        while self.reserved.len() < steps {
+            if (self.reserved.len() + 1) * STEP_BYTES > bytes_max / PART_MAX {
+                return false;
+            }
+            // The other half is for values that are on their way to clients that read.
+            let Ok(reserved) = Reservation::new(total, STEP_BYTES, bytes_max / 2) else {
+                self.is_short = true;
+                return false;
+            };
+            self.reserved.push(reserved);
+        }
+        true
+    }
+}

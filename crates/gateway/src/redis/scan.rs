@@ -1,0 +1,266 @@
+//! Commands on all keys, and `COPY`.
+
+use std::time::Duration;
+
+use jumpgate_types::api::{
+    Consistency, Error, Item, Key, Match, Operation, Page, Precondition, RESERVED, Request, Response,
+};
+use jumpgate_types::base::{Blob, limits};
+use tokio::time::Instant as Moment;
+
+use super::budget::Charge;
+use super::command::StoreCommand;
+use super::edit::{Edit, Left, Record, When};
+use super::glob::{self, Pattern};
+use super::group::{Asker, run};
+use super::reply::{Failure, Reply};
+use super::task::{End, Task};
+use super::turn::Turn;
+use crate::access::{Denied, Grant, Role};
+use crate::list::hide_reserved;
+use crate::shared::{GRACE, Shared, is_degraded, no_quorum, wait};
+
+/// The default `COUNT` of `SCAN`.
+const SCANNED: u32 = 1000;
+/// Keys that are compared with a pattern between two looks at the clock.
+const MATCHED_AT_ONCE: usize = 8;
+/// The most keys that `KEYS` returns.
+const KEYS_MAX: usize = 250_000;
+/// `DBSIZE` counts up to this many keys. For more, it returns the nodes' estimate, which is a few seconds old.
+const COUNTED_MAX: usize = 100_000;
+/// The time limit for a page.
+const PAGE_TIMEOUT: Duration = Duration::from_millis(2500);
+/// `FLUSHALL` ends with an error if it has deleted nothing for this long.
+const FLUSH_PATIENCE: Duration = Duration::from_millis(2500);
+/// The pause after a failed delete.
+const FLUSH_PAUSE: Duration = Duration::from_millis(20);
+/// Keys that `FLUSHALL` deletes at once.
+const FLUSHED: u32 = 500;
+
+/// Checks the client's permissions.
+pub(super) fn may(grant: &Grant, command: &StoreCommand) -> Result<(), Denied> {
+    let below = |pattern: &[u8]| grant.may_below(Role::Read, &glob::beginning(pattern));
+    match command {
+        StoreCommand::Copy { from, to, .. } => {
+            grant.may_key(Role::Read, from.as_bytes())?;
+            grant.may_key(Role::Write, to.as_bytes())
+        }
+        StoreCommand::Scan { pattern, .. } => below(pattern.as_deref().unwrap_or_default()),
+        StoreCommand::Keys(pattern) => below(pattern),
+        StoreCommand::Count | StoreCommand::Random => below(b""),
+        StoreCommand::Flush => grant.may_below(Role::Admin, b""),
+    }
+}
+
+/// Executes a command.
+pub(super) async fn answer(shared: &Shared, asker: &mut Asker, command: StoreCommand) -> Result<Reply, Failure> {
+    match command {
+        StoreCommand::Copy { from, to, replaces } => copy(shared, asker, from, to, replaces).await,
+        StoreCommand::Scan { cursor, pattern, count, is_of_strings } => {
+            let pattern = pattern.unwrap_or_else(|| b"*".to_vec());
+            let (cursor, keys) =
+                if is_of_strings { scan(shared, asker, cursor, &pattern, count).await? } else { (0, vec![]) };
+            Ok(Reply::List(vec![Reply::text(cursor.to_string()), Reply::List(keys)]))
+        }
+        StoreCommand::Keys(pattern) => keys(shared, &pattern, &mut asker.charge).await.map(Reply::List),
+        StoreCommand::Count => count(shared).await,
+        StoreCommand::Random => {
+            let page = page(shared, b"", None, limits::PAGE_ITEMS_MAX as u32).await?;
+            let count = page.items.len() as u64;
+            Ok(if count == 0 { Reply::Null } else { name(&page.items[asker.random.below(count) as usize]) })
+        }
+        StoreCommand::Flush => flush(shared, asker).await,
+    }
+}
+
+fn name(item: &Item) -> Reply {
+    Reply::Text(Blob::from(item.key.as_bytes()))
+}
+
+/// A page of keys that begin with `prefix`, without internal ones.
+async fn page(shared: &Shared, prefix: &[u8], after: Option<Key>, limit: u32) -> Result<Page, Failure> {
+    let permit = shared.pages.reserve(limit, false, PAGE_TIMEOUT).await;
+    let _permit = permit.map_err(|_| Failure::new("UNAVAILABLE", "too many listings at once"))?;
+    let operation = Operation::List { prefix: Blob::from(prefix), after, limit, values: false };
+    match shared.submit(operation, PAGE_TIMEOUT).await {
+        Ok(Response::Page(mut page)) => {
+            if !prefix.starts_with(RESERVED.as_bytes()) {
+                hide_reserved(&mut page);
+            }
+            Ok(page)
+        }
+        Ok(_) => Err(Failure::wrong("internal error")),
+        Err(error) => Err(Failure::unread(error)),
+    }
+}
+
+async fn scan(
+    shared: &Shared,
+    asker: &mut Asker,
+    cursor: u64,
+    pattern: &[u8],
+    count: Option<u32>,
+) -> Result<(u64, Vec<Reply>), Failure> {
+    let after = match cursor {
+        0 => None,
+        known => {
+            let lost = || Failure::wrong("unknown or old cursor; begin again with 0");
+            Some(asker.common.cursors.find(known).ok_or_else(lost)?)
+        }
+    };
+    let limit = count.unwrap_or(SCANNED).min(limits::PAGE_ITEMS_MAX as u32);
+    let page = page(shared, &glob::beginning(pattern), after, limit).await?;
+    let mut keys = Vec::new();
+    add_matching(&mut keys, &page, &Pattern::new(pattern), &mut asker.charge).await?;
+    let cursors = &asker.common.cursors;
+    cursors.on_used(cursor);
+    Ok((page.next_after.map_or(0, |after| cursors.open(asker.client, after, asker.random.bits())), keys))
+}
+
+/// Adds the keys of `page` that match to `keys`.
+async fn add_matching(
+    keys: &mut Vec<Reply>,
+    page: &Page,
+    pattern: &Pattern,
+    charge: &mut Charge,
+) -> Result<(), Failure> {
+    let mut turn = Turn::begin();
+    // One long key can take a millisecond.
+    for items in page.items.chunks(MATCHED_AT_ONCE) {
+        let before = keys.len();
+        keys.extend(items.iter().filter(|item| pattern.matches(item.key.as_bytes())).map(name));
+        charge.add(keys[before..].iter().map(Reply::bytes).sum())?;
+        turn.maybe_yield().await;
+    }
+    Ok(())
+}
+
+async fn keys(shared: &Shared, pattern: &[u8], charge: &mut Charge) -> Result<Vec<Reply>, Failure> {
+    let (prefix, pattern) = (glob::beginning(pattern), Pattern::new(pattern));
+    let (mut after, mut keys) = (None, Vec::new());
+    loop {
+        let page = page(shared, &prefix, after, limits::PAGE_ITEMS_MAX as u32).await?;
+        add_matching(&mut keys, &page, &pattern, charge).await?;
+        if keys.len() > KEYS_MAX {
+            return Err(Failure::wrong(format!("more than {KEYS_MAX} keys match; use SCAN")));
+        }
+        after = page.next_after;
+        if after.is_none() {
+            return Ok(keys);
+        }
+    }
+}
+
+async fn count(shared: &Shared) -> Result<Reply, Failure> {
+    let estimate = about(&shared.core.status().await);
+    if estimate > 2 * COUNTED_MAX as u64 {
+        return Ok(Reply::number(estimate));
+    }
+    let (mut after, mut count) = (None, 0);
+    loop {
+        let page = page(shared, b"", after, limits::PAGE_ITEMS_MAX as u32).await?;
+        (after, count) = (page.next_after, count + page.items.len());
+        if after.is_none() {
+            return Ok(Reply::number(count));
+        }
+        if count >= COUNTED_MAX {
+            return Ok(Reply::number(about(&shared.core.status().await).max(count as u64)));
+        }
+    }
+}
+
+/// An estimate of the number of keys, from the status of all nodes.
+pub(super) fn about(status: &jumpgate_types::api::ClusterStatus) -> u64 {
+    let held: u64 = status.nodes.iter().filter_map(|node| node.keys).sum();
+    let copies: u64 = status.nodes.iter().map(|node| u64::from(node.in_sync)).sum();
+    // `in_sync` counts the copies of partitions on all nodes.
+    held.saturating_mul(u64::from(status.partitions.total)).checked_div(copies).unwrap_or(0)
+}
+
+/// Deletes the listed versions, so newer values stay.
+async fn flush(shared: &Shared, asker: &Asker) -> Result<Reply, Failure> {
+    let (mut after, mut moved_at, mut has_begun) = (None, Moment::now(), false);
+    loop {
+        let page = page(shared, b"", after.clone(), FLUSHED).await?;
+        match if page.degraded { Err(no_quorum()) } else { asker.arrival.check(&*shared.core) } {
+            Ok(()) => has_begun = true,
+            Err(error) if has_begun => {
+                return Err(Failure::new("UNKNOWN", format!("not all keys are deleted: {error}")));
+            }
+            Err(error) => return Err(error.into()),
+        }
+        let timeout_ms = PAGE_TIMEOUT.as_millis() as u32;
+        let delete = |item: &Item| {
+            let precondition =
+                Precondition { if_match: Some(Match::Versions(vec![item.version])), if_none_match: None };
+            Request::new(Operation::Delete { key: item.key.clone(), precondition }, timeout_ms)
+        };
+        let answers = shared.core.submit_batch(page.items.iter().map(delete).collect());
+        let until = Moment::now() + PAGE_TIMEOUT + GRACE;
+        let mut failed = None;
+        for answer in answers {
+            match wait(&*shared.core, answer, until, PAGE_TIMEOUT).await {
+                Ok(_) => moved_at = Moment::now(),
+                Err(Error::PreconditionFailed { .. }) => {}
+                Err(error) => failed = Some(error),
+            }
+        }
+        match failed {
+            Some(error) if moved_at.elapsed() >= FLUSH_PATIENCE => {
+                return Err(Failure::new("UNKNOWN", format!("not all keys are deleted: {error}")));
+            }
+            // The next listing doesn't contain the deleted keys.
+            Some(_) => {
+                tokio::time::sleep(FLUSH_PAUSE).await;
+                continue;
+            }
+            None => after = page.next_after,
+        }
+        if after.is_none() {
+            return Ok(Reply::OK);
+        }
+    }
+}
+
+/// Copies the current value with its type and expiry.
+async fn copy(shared: &Shared, asker: &mut Asker, from: Key, to: Key, replaces: bool) -> Result<Reply, Failure> {
+    let read = Operation::Get { key: from, consistency: Consistency::Linearizable };
+    let value = match shared.submit(read, PAGE_TIMEOUT / 2).await {
+        Ok(response) if is_degraded(&response) => return Err(no_quorum().into()),
+        Ok(Response::Value(value)) => value,
+        Ok(_) => return Ok(Reply::Number(0)),
+        Err(error) => return Err(Failure::unread(error)),
+    };
+    let left = value.expires_in_ms.map(Left::New);
+    let record = Record { value: value.bytes, content_type: value.content_type, left };
+    let when = if replaces { When::Always } else { When::Missing };
+    let mut tasks = [Task::new(to, [Edit::Store { record: Box::new(record), when }])];
+    run(&*shared.core, &mut tasks, asker).await;
+    let [task] = tasks;
+    match task.end() {
+        End::Replies(mut replies) => Ok(replies.pop().unwrap_or(Reply::Number(0))),
+        End::Failed(failure) => Err(failure),
+        End::Changed => Ok(Reply::Number(0)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use jumpgate_types::base::Version;
+
+    use super::*;
+    use crate::redis::budget::Budget;
+
+    #[tokio::test]
+    async fn a_slow_pattern_lets_other_tasks_run() {
+        // A quarter of a million steps for each key.
+        let pattern = Pattern::new(format!("*{}b", "a".repeat(500)).as_bytes());
+        let key = "a".repeat(1000).parse().expect("a key");
+        let item =
+            Item { key, version: Version(1), value_bytes: 0, content_type: None, expires_in_ms: None, value: None };
+        let page = Page { items: vec![item; 1000], ..Page::default() };
+        let mut charge = Charge::new(&Budget::new(usize::MAX));
+        assert!(add_matching(&mut Vec::new(), &page, &pattern, &mut charge).now_or_never().is_none());
+    }
+}

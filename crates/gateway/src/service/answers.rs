@@ -1,0 +1,196 @@
+//! Answers on their way from a core to a gateway. Requests that were submitted together share one [`Completion`].
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker};
+
+use jumpgate_types::api::{Error, Response};
+use smallvec::SmallVec;
+
+type Outcome = Result<Response, Error>;
+
+/// The answer to a request, now or later.
+#[derive(Debug)]
+pub enum Answer {
+    /// It was answered in the call.
+    Now(Result<Response, Error>),
+    /// It comes later.
+    Later(LaterAnswer),
+}
+
+impl Answer {
+    /// Turns into [`Answer::Now`] if the answer has arrived meanwhile.
+    #[must_use]
+    pub fn or_now(self) -> Self {
+        let Self::Later(mut later) = self else { return self };
+        later.try_take().map_or(Self::Later(later), Self::Now)
+    }
+
+    /// Waits for the answer.
+    ///
+    /// # Errors
+    /// The core's error, or that the node stopped.
+    pub async fn wait(self) -> Result<Response, Error> {
+        match self {
+            Self::Now(result) => result,
+            Self::Later(later) => later.await,
+        }
+    }
+}
+
+/// The core's end of some requests. If it is dropped, the node is stopping, and the outcome of unanswered ones is unknown.
+#[derive(Debug, Default)]
+pub struct Completion {
+    places: Arc<Places>,
+    unanswered: usize,
+}
+
+/// The gateway's end of one request. It gives its answer once.
+#[derive(Debug)]
+pub struct LaterAnswer {
+    places: Arc<Places>,
+    nth: usize,
+}
+
+#[derive(Debug, Default)]
+struct Places(Mutex<SmallVec<[Place; 1]>>);
+
+#[derive(Debug)]
+enum Place {
+    /// Unanswered, with the task that waits.
+    Open(Option<Waker>),
+    /// `None` once it is taken.
+    Answered(Option<Outcome>),
+}
+
+impl Places {
+    fn lock(&self) -> MutexGuard<'_, SmallVec<[Place; 1]>> {
+        // Each change is one assignment, so a panic leaves nothing half done.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Place {
+    fn answer(&mut self, outcome: impl FnOnce() -> Outcome) -> Option<Waker> {
+        let Self::Open(waker) = self else { return None };
+        let waker = waker.take();
+        *self = Self::Answered(Some(outcome()));
+        waker
+    }
+}
+
+impl Completion {
+    /// A completion with memory for `count` requests.
+    #[must_use]
+    pub fn with_capacity(count: usize) -> Self {
+        Self { places: Arc::new(Places(Mutex::new(SmallVec::with_capacity(count)))), unanswered: 0 }
+    }
+
+    /// Adds a request. They are numbered from 0.
+    #[must_use]
+    pub fn add(&mut self) -> Answer {
+        self.unanswered += 1;
+        let mut places = self.places.lock();
+        places.push(Place::Open(None));
+        Answer::Later(LaterAnswer { places: Arc::clone(&self.places), nth: places.len() - 1 })
+    }
+
+    /// Answers the `nth` request, unless it has an answer. The caller wakes the waiting task once it holds no lock.
+    ///
+    /// # Panics
+    /// If there is no such request.
+    #[must_use]
+    pub fn answer(&mut self, nth: usize, outcome: Result<Response, Error>) -> Option<Waker> {
+        self.places.lock()[nth].answer(|| {
+            self.unanswered -= 1;
+            outcome
+        })
+    }
+
+    /// Whether every request has its answer.
+    #[must_use]
+    pub const fn is_complete(&self) -> bool {
+        self.unanswered == 0
+    }
+}
+
+impl Drop for Completion {
+    fn drop(&mut self) {
+        if self.is_complete() {
+            return;
+        }
+        let wakers: Vec<Waker> =
+            self.places.lock().iter_mut().filter_map(|place| place.answer(|| Err(stopped()))).collect();
+        wakers.into_iter().for_each(Waker::wake);
+    }
+}
+
+/// The error if a core stopped with a request: its outcome is unknown.
+#[must_use]
+pub fn stopped() -> Error {
+    Error::OutcomeUnknown("this node is shutting down".to_owned())
+}
+
+impl LaterAnswer {
+    /// The answer, if it has come.
+    pub fn try_take(&mut self) -> Option<Result<Response, Error>> {
+        match &mut self.places.lock()[self.nth] {
+            Place::Open(_) => None,
+            Place::Answered(outcome) => outcome.take(),
+        }
+    }
+}
+
+impl Future for LaterAnswer {
+    type Output = Result<Response, Error>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        match &mut self.places.lock()[self.nth] {
+            Place::Open(waker) => {
+                *waker = Some(context.waker().clone());
+                Poll::Pending
+            }
+            Place::Answered(outcome) => Poll::Ready(outcome.take().expect("an answer is awaited after it was taken")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::task::Wake;
+
+    use super::*;
+
+    #[derive(Default)]
+    struct Task(AtomicUsize);
+
+    impl Wake for Task {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    fn poll(answer: &mut Answer, task: &Arc<Task>) -> Poll<Outcome> {
+        let Answer::Later(later) = answer else { panic!("{answer:?} has come already") };
+        Pin::new(later).poll(&mut Context::from_waker(&Waker::from(Arc::clone(task))))
+    }
+
+    #[test]
+    fn each_request_gets_its_own_answer_without_waiting_for_the_others() {
+        let (mut completion, tasks) = (Completion::default(), <[Arc<Task>; 2]>::default());
+        let (mut first, mut second, third) = (completion.add(), completion.add(), completion.add());
+        let woken = || tasks.each_ref().map(|task| task.0.load(Ordering::Relaxed));
+        assert_eq!((poll(&mut first, &tasks[0]), poll(&mut second, &tasks[1])), (Poll::Pending, Poll::Pending));
+        completion.answer(1, Ok(Response::NotFound)).expect("a task waits").wake();
+        assert_eq!((woken(), poll(&mut second, &tasks[1])), ([0, 1], Poll::Ready(Ok(Response::NotFound))));
+        assert!(completion.answer(2, Ok(Response::NotFoundDegraded)).is_none());
+        assert!(completion.answer(2, Ok(Response::NotFound)).is_none() && !completion.is_complete(), "it counts once");
+
+        drop(completion);
+        assert_eq!(woken(), [1, 1]);
+        assert!(matches!(poll(&mut first, &tasks[0]), Poll::Ready(Err(Error::OutcomeUnknown(_)))));
+        assert!(matches!(third.or_now(), Answer::Now(Ok(Response::NotFoundDegraded))), "a given answer stays");
+    }
+}

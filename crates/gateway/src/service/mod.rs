@@ -1,0 +1,147 @@
+//! The interface between gateways and cores.
+//!
+//! A gateway holds an `Arc<dyn Core>` and knows nothing else. [`Core::submit`] may answer at once: if this node is
+//! the primary, a read needs no other thread.
+//!
+//! Every queue of a core is bounded. A full one refuses with [`Error::Busy`], which gateways pass on as "try again
+//! later". It never waits and never drops silently. A client that reads the feed too slowly is disconnected
+//! ([`FeedEnd::TooSlow`]) and never slows down writes.
+
+mod answers;
+mod subscribers;
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub use answers::{Answer, Completion, LaterAnswer, stopped};
+use jumpgate_types::api::{
+    AdminReport, AdminRequest, ClusterStatus, Error, FeedCursor, FeedPart, KeptStatus, Key, LastCopies, Location,
+    PartitionMap, Request, SlotMap, Value,
+};
+use jumpgate_types::base::{FollowerMode, KeyHash, Level};
+pub use subscribers::{FeedEnd, FeedItem, FeedSender, FeedSubscription};
+
+/// A boxed future that can be sent between threads.
+pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// One node, as its gateways see it.
+pub trait Core: Send + Sync + 'static {
+    /// Submits a request. It is always answered by its deadline plus a short grace period.
+    fn submit(&self, request: Request) -> Answer;
+
+    /// Submits requests for different keys, in any order of execution. The answers are in the order of the requests.
+    fn submit_batch(&self, requests: Vec<Request>) -> Vec<Answer> {
+        requests.into_iter().map(|request| self.submit(request)).collect()
+    }
+
+    /// The values that this node can read at once, as for linearizable reads. `None` for a key that needs a request.
+    fn read_at_once(&self, keys: &[&Key]) -> Vec<Option<Option<Value>>> {
+        vec![None; keys.len()]
+    }
+
+    /// Answers every overdue request, as far as possible without waiting. Only the core knows whether a request had
+    /// begun. A gateway calls this before it gives up, because after a pause of the machine both wake up at the same
+    /// time.
+    fn answer_overdue(&self) {}
+
+    /// Whether this process was paused shortly before the moment `ago`, or after it. Then a request that it began to
+    /// read at that moment may have waited until its client gave up.
+    fn was_paused_around(&self, _ago: Duration) -> bool {
+        false
+    }
+
+    /// The cluster as this node sees it.
+    fn status(&self) -> BoxFuture<'_, ClusterStatus>;
+
+    /// What a founding waits for, and the kept files that are set aside. Cheap.
+    fn kept(&self) -> KeptStatus {
+        KeptStatus::default()
+    }
+
+    /// The copies of each partition, as this node knows them.
+    fn partition_map(&self) -> PartitionMap {
+        PartitionMap::default()
+    }
+
+    /// The location of `key`, as this node knows it; `None` without a cluster.
+    fn locate(&self, _key: &Key) -> Option<Location> {
+        None
+    }
+
+    /// How the cluster hashes keys; `None` while no cluster is known.
+    fn key_hash(&self) -> Option<KeyHash> {
+        None
+    }
+
+    /// The node that serves each hash slot, as this node knows it; `None` if keys have none.
+    fn slot_map(&self) -> Option<SlotMap> {
+        None
+    }
+
+    /// Runs an operation, or describes its effect.
+    fn admin(&self, request: AdminRequest) -> BoxFuture<'_, Result<AdminReport, Error>>;
+
+    /// Hands over what the node leads, and waits until the cluster doesn't need it. The caller decides how long to
+    /// wait, and ends the process in any case.
+    fn prepare_stop(&self) -> BoxFuture<'_, Result<AdminReport, Error>> {
+        Box::pin(async { Ok(AdminReport::default()) })
+    }
+
+    /// The data that would be lost if the process ended now.
+    fn last_copies(&self) -> LastCopies {
+        LastCopies::default()
+    }
+
+    /// The results of health checks. Cheap.
+    fn health(&self) -> Health;
+
+    /// Whether the node is ready and has had all its copies since it started. Then the next node may be restarted.
+    fn is_filled(&self) -> bool {
+        self.health().ready
+    }
+
+    /// Whether this node answers reads, with or without a quorum.
+    fn serves_reads(&self) -> bool {
+        self.health().ready
+    }
+
+    /// The level of the cluster, as far as this node knows. Clients can store only what nodes of this level understand.
+    fn level(&self) -> Level {
+        Level::FIRST
+    }
+
+    /// What a follower does with requests, and the leader's address.
+    fn leadership(&self) -> Leadership;
+
+    /// Subscribes to the feed. Ready once every node with partitions has confirmed that it sends its changes here.
+    /// Later changes are included.
+    fn subscribe(&self) -> BoxFuture<'_, Result<FeedSubscription, Error>>;
+
+    /// A part of the changes after `cursor`. `remaining` is empty at first, then the value from the previous part. A
+    /// subscription from before the first part continues without a gap.
+    fn feed_since(&self, cursor: &FeedCursor, remaining: Vec<u64>) -> BoxFuture<'_, Result<FeedPart, Error>>;
+}
+
+/// The results of `/healthz`, `/readyz` and `/leaderz`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Health {
+    /// The node's threads make progress.
+    pub alive: bool,
+    /// The node knows a leader and is up.
+    pub ready: bool,
+    /// The node leads, has a quorum, and has taken over all its partitions.
+    pub leader: bool,
+}
+
+/// The leader, for gateways that redirect clients.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Leadership {
+    /// What a follower does with requests.
+    pub followers: FollowerMode,
+    /// Whether this node leads.
+    pub is_leader: bool,
+    /// The leader's URL for clients, if known.
+    pub leader_url: Option<Arc<str>>,
+}

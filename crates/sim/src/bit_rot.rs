@@ -1,0 +1,135 @@
+//! Damaged copies: flipped bits and lost writes.
+
+use std::time::Duration;
+
+use jumpgate_core::placement::KeyPlaces;
+use jumpgate_core::replica::Replica;
+use jumpgate_core::store::{Record, Stored};
+use jumpgate_types::api::{Key, Response};
+use jumpgate_types::base::{Blob, KeyHash, Level, PartitionId, Rng, Slot};
+
+use super::checks::replica;
+use super::scenario::{is_whole, misplaced, put};
+use super::world::World;
+
+/// The damage to one copy of a record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Decay {
+    /// A bit of its value is flipped.
+    Rot,
+    /// The write was never applied.
+    Lost,
+    /// The record is a different one with a matching hash.
+    Forged(Record),
+}
+
+impl World {
+    /// The partition of `key`.
+    #[must_use]
+    pub fn partition_of(&self, key: &Key) -> PartitionId {
+        self.key_places().partition_of(key.as_bytes())
+    }
+
+    /// The partition of each key, by what the nodes know of their cluster, or else by the releases that would found one.
+    #[must_use]
+    pub fn key_places(&self) -> KeyPlaces {
+        let running = self.leader().into_iter().chain((0..self.options.nodes as u8).map(Slot));
+        let known = running.filter_map(|slot| self.node(slot)?.view().keys.clone()).next();
+        let are_new = self.releases.iter().all(|release| *release >= Level::SECOND);
+        let hash = if are_new { KeyHash::Crc16 } else { KeyHash::Xxh3 };
+        known.unwrap_or_else(|| KeyPlaces::new(hash, self.options.partitions))
+    }
+
+    /// The primary and the backups of `key`, by the leader's record; `None` without a primary.
+    #[must_use]
+    pub fn copies_of(&self, key: &Key) -> Option<(Slot, Vec<Slot>)> {
+        let view = self.leader().and_then(|leader| self.node(leader))?.view();
+        let record = view.record(self.partition_of(key))?;
+        let primary = record.primary?;
+        Some((primary, record.in_sync.without(primary).iter().collect()))
+    }
+
+    /// The record that the copy in `slot` has for `key`, even if clients wouldn't see it.
+    #[must_use]
+    pub fn held(&self, slot: Slot, key: &Key) -> Option<&Stored> {
+        replica(self.node(slot)?, self.partition_of(key))?.table().read(key)
+    }
+
+    /// Damages the copy of `key` in `slot`. No node is told.
+    pub fn decay(&mut self, slot: Slot, key: &Key, decay: Decay) {
+        let partition = self.partition_of(key);
+        self.note(|| format!("{key} ({partition}) at {slot} is damaged: {decay:?}"));
+        self.count("decay");
+        self.decayed.insert(partition);
+        let process = &mut self.nodes[slot.index()];
+        let local = process.clock.show(self.now);
+        let Some(node) = &mut process.node else { return };
+        node.harm(local, partition, |replica| harm(replica, key, decay));
+        self.settle(slot);
+    }
+
+    /// The differences found and repaired by all running nodes.
+    #[must_use]
+    pub fn damage(&self) -> (u64, u64) {
+        let nodes = self.running().into_iter().filter_map(|slot| self.node(slot));
+        let loads = nodes.flat_map(|node| node.shards()).map(jumpgate_core::node::ShardCore::load);
+        loads.fold((0, 0), |(found, repaired), load| (found + load.differences, repaired + load.repairs))
+    }
+
+    /// Whether all in-sync copies of `key` have this undamaged value.
+    #[must_use]
+    pub fn all_hold(&self, key: &Key, value: &[u8]) -> bool {
+        let Some((primary, backups)) = self.copies_of(key) else { return false };
+        backups.into_iter().chain([primary]).all(|slot| {
+            let copy = self.node(slot).and_then(|node| replica(node, self.partition_of(key)));
+            let is_sound = copy.is_some_and(|copy| copy.table().is_sound(key));
+            is_sound && self.held(slot, key).is_some_and(|record| record.value() == value)
+        })
+    }
+
+    /// Damages one copy in a complete and quiet cluster. It must be repaired within two intervals, even with other
+    /// writes. Returns false if that isn't possible now.
+    pub(super) fn probe_decay(&mut self, rng: &mut Rng) -> bool {
+        let nth = self.counts.get("decay").copied().unwrap_or_default();
+        let name = format!("decay {nth}");
+        let Ok(key) = name.parse::<Key>() else { return false };
+        // If the damaged backup became primary, its version would win.
+        if !self.run_until(Duration::from_secs(5), |world| is_whole(world) && misplaced(world) == 0) {
+            return false;
+        }
+        let Some(leader) = self.leader() else { return false };
+        if !matches!(self.ask(leader, put(&name, "as it should be")), Some(Ok(Response::Written { .. }))) {
+            return false;
+        }
+        // Wait until the backups have it, too.
+        self.run(Duration::from_millis(50));
+        let Some((primary, backups)) = self.copies_of(&key) else { return false };
+        if backups.is_empty() || !self.all_hold(&key, b"as it should be") {
+            return false;
+        }
+        let backup = backups[rng.below(backups.len() as u64) as usize];
+        let forged =
+            self.held(backup, &key).map(|record| Record { value: Blob::from_static(b"forged"), ..record.to_record() });
+        let (slot, decay) = match (rng.below(4), forged) {
+            (0, _) => (primary, Decay::Rot),
+            (1, _) => (backup, Decay::Rot),
+            (2, Some(forged)) => (backup, Decay::Forged(forged)),
+            _ => (backup, Decay::Lost),
+        };
+        self.decay(slot, &key, decay.clone());
+        let within = self.options.sync_interval * 2;
+        let is_good = |world: &Self| world.all_hold(&key, b"as it should be");
+        if !self.run_until(within, is_good) && !self.is_broken() {
+            self.complain(format!("{decay:?} of {key} at {slot} was not repaired within {within:?}"));
+        }
+        true
+    }
+}
+
+fn harm(replica: &mut Replica, key: &Key, decay: Decay) {
+    match decay {
+        Decay::Rot => assert!(replica.rot(key), "{key} holds something"),
+        Decay::Lost => replica.forge(key, None),
+        Decay::Forged(record) => replica.forge(key, Some(record)),
+    }
+}

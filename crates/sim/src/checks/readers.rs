@@ -1,0 +1,76 @@
+//! Checks that two nodes never answer reads of one partition at the same time.
+//!
+//! This is stronger than any history of clients: it notices a second reader at once, even if no client asks it, and by
+//! the world's time instead of the nodes' clocks.
+
+use jumpgate_types::base::{Generation, Instant, PartitionId, Slot};
+
+/// The partitions whose reads each node may answer, and until when in the world's time if it hears nothing more.
+#[derive(Debug)]
+pub(crate) struct Readers {
+    by_slot: Vec<Vec<Instant>>,
+    /// The generation of each node. Two generations that were forced independently are two clusters.
+    generations: Vec<Generation>,
+}
+
+impl Readers {
+    pub(crate) fn new(slots: usize, partitions: u16) -> Self {
+        Self {
+            by_slot: vec![vec![Instant::ZERO; usize::from(partitions)]; slots],
+            generations: vec![Generation::ZERO; slots],
+        }
+    }
+
+    /// The process of `slot` has died.
+    pub(crate) fn handle_death(&mut self, slot: Slot) {
+        self.by_slot[slot.index()].fill(Instant::ZERO);
+    }
+
+    /// Notes that the node in `slot` may answer reads of `partition` until `until`. Returns an error if another node
+    /// may, too.
+    pub(crate) fn update(
+        &mut self,
+        now: Instant,
+        (slot, generation): (Slot, Generation),
+        partition: PartitionId,
+        until: Instant,
+    ) -> Result<(), String> {
+        self.generations[slot.index()] = generation;
+        let known = &mut self.by_slot[slot.index()][partition.index()];
+        if *known == until {
+            return Ok(());
+        }
+        *known = until;
+        if until <= now {
+            return Ok(());
+        }
+        let is_beside = |other: Generation| other != generation && other.number() == generation.number();
+        let others = self.by_slot.iter().enumerate();
+        let others = others.filter(|(other, _)| *other != slot.index() && !is_beside(self.generations[*other]));
+        let second = others.map(|(other, theirs)| (other, theirs[partition.index()])).find(|(_, theirs)| now < *theirs);
+        match second {
+            Some((other, theirs)) => {
+                let other = Slot(other as u8);
+                Err(format!("at {now} {slot} answers reads of {partition} until {until}, and {other} until {theirs}"))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_second_reader_is_found_even_if_the_first_is_paused() {
+        let mut readers = Readers::new(2, 8);
+        let mut update = |now, slot, until| {
+            readers.update(Instant(now), (Slot(slot), Generation::ZERO), PartitionId(3), Instant(until))
+        };
+        assert_eq!(update(10, 0, 50), Ok(()));
+        assert_eq!(update(50, 1, 90), Ok(()));
+        assert_eq!(update(60, 0, 50), Ok(()));
+        assert!(update(89, 0, 120).is_err());
+    }
+}

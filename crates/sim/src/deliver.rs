@@ -1,0 +1,220 @@
+//! Messages that arrive damaged, twice, late or at the wrong node. They must have no effect.
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use jumpgate_core::node::message::{PeerMessage, PulseMessage};
+use jumpgate_core::node::{Node, ShardCore, View};
+use jumpgate_core::raft;
+use jumpgate_core::raft::RaftRole;
+use jumpgate_types::base::{ClusterId, Incarnation, Instant, LogIndex, NodeId, PartitionId, ShardId, Slot, Term};
+use jumpgate_types::codec::NameHash;
+use jumpgate_types::codec::frame::{self, FrameDecoder};
+
+use super::process::all_living;
+use super::world::{NAME, World};
+
+/// The part of a node's state that an invalid message must not change.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Fingerprint {
+    me: NodeId,
+    cluster: ClusterId,
+    consensus: Option<Standing>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+struct Standing {
+    role: RaftRole,
+    term: Term,
+    leader: Option<NodeId>,
+    voted_for: Option<NodeId>,
+    last: LogIndex,
+    commit: LogIndex,
+    heard_at: Option<Instant>,
+    timeout: Instant,
+}
+
+impl Fingerprint {
+    fn of(node: &Node) -> Self {
+        let consensus = node.control().raft().map(|raft| Standing {
+            role: raft.role(),
+            term: raft.term(),
+            leader: raft.leader(),
+            voted_for: raft.voted_for(),
+            last: raft.last_index(),
+            commit: raft.commit_index(),
+            heard_at: raft.leader_heard_at(),
+            timeout: raft.poll_timeout(),
+        });
+        Self { me: node.control().me(), cluster: node.view().cluster, consensus }
+    }
+}
+
+impl World {
+    pub(super) fn deliver_datagram(&mut self, slot: Slot, local: Instant, bytes: &[u8], is_damaged: bool) {
+        let digest = self.trace.bytes(bytes);
+        if let Some(speaks) = self.node(slot).map(|node| node.control().options().speaks) {
+            self.check_levels(slot, speaks, bytes);
+        }
+        let process = &mut self.nodes[slot.index()];
+        let Some(node) = &mut process.node else { return };
+        let is_known = !process.handed.insert(digest);
+        let decoded = node.control().decode(bytes);
+        let me = node.control().me();
+        let why_idle = match &decoded {
+            _ if is_damaged => Some("damaged"),
+            Err(_) => Some("undecodable"),
+            Ok(datagram) => {
+                let envelope = datagram.envelope;
+                let to_slot = envelope.cluster == ClusterId::NONE && envelope.to.incarnation == Incarnation::default();
+                let is_another_cluster = node.control().raft().is_some()
+                    && envelope.cluster != ClusterId::NONE
+                    && envelope.cluster != node.view().cluster;
+                if envelope.to.slot != slot || envelope.to != me && !to_slot {
+                    Some("meant for another node")
+                } else if is_another_cluster {
+                    Some("from another cluster")
+                } else if is_known && (!process.keyring.is_empty() || datagram.payload.iter().all(is_numbered)) {
+                    Some("doubled")
+                } else if envelope.cluster != ClusterId::NONE && envelope.generation < node.view().generation {
+                    Some("from an earlier generation")
+                } else {
+                    None
+                }
+            }
+        };
+        let Some(why_idle) = why_idle else {
+            node.handle_decoded(local, decoded);
+            return self.settle(slot);
+        };
+        // First do what is due, so that it doesn't look like an effect of the message.
+        node.handle_timeout(local);
+        self.settle(slot);
+        let Some(node) = &mut self.nodes[slot.index()].node else { return };
+        let before = Fingerprint::of(node);
+        node.handle_decoded(local, decoded);
+        let after = Fingerprint::of(node);
+        self.count(why_idle);
+        if before != after {
+            let words = format!("a datagram that was {why_idle} changed {slot} from {before:?} to {after:?}");
+            self.complain(words);
+        }
+        self.settle(slot);
+    }
+
+    pub(super) fn deliver_frame(
+        &mut self,
+        (from, slot): (Slot, Slot),
+        local: Instant,
+        bytes: Vec<u8>,
+        is_damaged: bool,
+    ) {
+        self.trace.bytes(&bytes);
+        let mut buffer = BytesMut::from(Bytes::from(bytes));
+        let decoded = FrameDecoder::new(NameHash::of(NAME)).decode(&mut buffer);
+        if is_damaged {
+            self.count("damaged frame");
+            if !matches!(decoded, Err(_) | Ok(None)) {
+                self.complain(format!("{slot} accepted a damaged frame from {from}"));
+            }
+            // The reader closes a connection with invalid bytes.
+            return self.network.break_connection(from, slot);
+        }
+        let Some(node) = &mut self.nodes[slot.index()].node else { return };
+        let frame = decoded.expect("a frame is sound").expect("a frame is whole");
+        for message in frame::messages(&frame.payload) {
+            let message: PeerMessage = frame.decode(message.expect("a message is whole")).expect("a message decodes");
+            // A real connection never delivers messages for an earlier incarnation.
+            let is_for_me = frame.envelope.to == node.control().me();
+            if is_for_me && message.level() > node.control().options().speaks {
+                return self.complain(format!("{slot} gets a message that only a later release knows: {message:?}"));
+            }
+            node.handle_message(local, &frame.envelope, message);
+        }
+        self.settle(slot);
+    }
+
+    /// Checks everything that must hold after an input of `slot`.
+    pub(super) fn check(&mut self, slot: Slot) {
+        if self.options.evicts {
+            self.note_evictions(slot);
+        }
+        if let Err(words) = self.find_wrong(slot) {
+            self.complain(words);
+        }
+        (0..self.data.take_given_back()).for_each(|_| self.count("given back"));
+        (0..self.data.take_called_back()).for_each(|_| self.note_call_back());
+    }
+
+    fn find_wrong(&mut self, slot: Slot) -> Result<(), String> {
+        let Some(node) = self.nodes[slot.index()].node.as_ref() else { return Ok(()) };
+        self.check_own_level(slot)?;
+        self.check_accounts(slot)?;
+        let has_applied = self.consensus.look(&self.nodes, node)?;
+        let decided = if has_applied { self.consensus.newest_state(node) } else { None };
+        let process = &self.nodes[slot.index()];
+        let shards = || node.shards().iter().zip(&process.acts_seen);
+        let acted_on = || shards().flat_map(|(shard, seen)| shard.acted_on_since(*seen));
+        self.data.look(&self.nodes, node, decided, acted_on())?;
+        shards().filter(|(shard, seen)| shard.acts() > **seen).for_each(|(shard, _)| shard.check_invariants());
+        // The view and lease by which a shard may answer reads.
+        let goes_by = |shard: &ShardCore| (Arc::clone(shard.view()), shard.lease_until());
+        let is_same = |(seen, until): &(Arc<View>, Instant), shard: &ShardCore| {
+            Arc::ptr_eq(seen, shard.view()) && *until == shard.lease_until()
+        };
+        let is_known =
+            |shard: &ShardCore| process.reads_by.get(shard.id().index()).is_some_and(|seen| is_same(seen, shard));
+        let (readers, now, clock, generation) = (&mut self.readers, self.now, process.clock, node.view().generation);
+        let mut note_reader = |shard: &ShardCore, partition: PartitionId| {
+            let until = match shard.serves_until(partition) {
+                Instant::ZERO => Instant::ZERO,
+                until => clock.world(until),
+            };
+            readers.update(now, (slot, generation), partition, until)
+        };
+        for (shard, seen) in shards() {
+            if is_known(shard) {
+                shard.acted_on_since(*seen).try_for_each(|replica| note_reader(shard, replica.partition()))?;
+            } else {
+                let partitions = (0..self.options.partitions).map(PartitionId);
+                let mut own = partitions.filter(|id| ShardId::of(*id, self.options.shards) == shard.id());
+                own.try_for_each(|partition| note_reader(shard, partition))?;
+            }
+        }
+        let process = &mut self.nodes[slot.index()];
+        let Some(node) = &process.node else { return Ok(()) };
+        process.acts_seen.iter_mut().zip(node.shards()).for_each(|(seen, shard)| *seen = shard.acts());
+        let is_unchanged = process.reads_by.len() == node.shards().len()
+            && process.reads_by.iter().zip(node.shards()).all(|(seen, shard)| is_same(seen, shard));
+        if !is_unchanged {
+            process.reads_by = node.shards().iter().map(goes_by).collect();
+        }
+        Ok(())
+    }
+
+    /// Whether a quorum remains without `slots`, in every membership that any node has in its log.
+    pub(super) fn has_quorum_without(&self, slots: &[Slot]) -> bool {
+        let lives =
+            |id: NodeId| !slots.contains(&id.slot) && self.node(id.slot).is_some_and(|node| node.control().me() == id);
+        let majority = |set: &std::collections::BTreeSet<NodeId>| {
+            set.is_empty() || 2 * set.iter().filter(|id| lives(**id)).count() > set.len()
+        };
+        all_living(&self.nodes).filter_map(|node| node.control().raft()).all(|raft| {
+            let members = raft.membership();
+            majority(&members.voters) && majority(&members.outgoing)
+        })
+    }
+}
+
+/// Whether the message has a number by which the receiver recognises a repetition.
+const fn is_numbered(message: &PulseMessage) -> bool {
+    match message {
+        PulseMessage::Raft(raft::PulseMessage::Heartbeat { .. } | raft::PulseMessage::HeartbeatAck { .. })
+        | PulseMessage::LeaseRequest(_)
+        | PulseMessage::LeaseGrant(_)
+        | PulseMessage::Report(_)
+        | PulseMessage::Speaks(_)
+        | PulseMessage::Folder(_) => true,
+        PulseMessage::Raft(_) | PulseMessage::Gossip(_) | PulseMessage::Announce(_) | PulseMessage::Removed => false,
+    }
+}

@@ -1,0 +1,34 @@
+//! Evicted values. Clients no longer find them, and the checks have to know that.
+
+use jumpgate_core::store::Effect;
+use jumpgate_types::api::Key;
+use jumpgate_types::base::{Slot, Version};
+
+use super::clients::is_brief;
+use super::world::World;
+
+impl World {
+    /// Tells the clients' histories what the primaries of `slot` have evicted. To be called before clients are answered.
+    pub(super) fn note_evictions(&mut self, slot: Slot) {
+        let process = &self.nodes[slot.index()];
+        let Some(node) = &process.node else { return };
+        let shards = node.shards().iter().zip(&process.acts_seen);
+        let acted_on = shards.flat_map(|(shard, seen)| shard.acted_on_since(*seen));
+        let rings = acted_on.filter(|replica| replica.is_in_office()).map(|replica| replica.ring());
+        let entries = rings.flat_map(|ring| ring.after(ring.base()).into_iter().flatten());
+        for (key, version) in entries.filter_map(|entry| evicted(&entry.effect)) {
+            if self.clients.evict(key, version) {
+                *self.counts.entry("eviction").or_default() += 1;
+            }
+        }
+    }
+}
+
+/// The key and the version of an eviction. At level 1, an eviction looks like an expiry.
+fn evicted(effect: &Effect) -> Option<(&Key, Version)> {
+    match effect {
+        Effect::Evict { key, version } => Some((key, *version)),
+        Effect::Delete { key, version, expired: true, .. } if !is_brief(key) => Some((key, *version)),
+        _ => None,
+    }
+}

@@ -1,0 +1,66 @@
+//! A simulated cluster in one thread, with a virtual clock and faults drawn from a seed.
+//!
+//! The [`World`] runs the real state machines ([`jumpgate_core::node::Node`]) and their real encoding: every datagram and frame
+//! is encoded, delivered and decoded. Only the outside is replaced: time, network, processes that die, and clients.
+//! Everything follows from the seed, so a run can be repeated exactly. Its [`World::trace`] hash shows this.
+//!
+//! | file | has |
+//! |---|---|
+//! | `world`, `process` | [`World`]: nodes, clocks, events in the order of time |
+//! | `deliver` | messages that arrive, and invalid ones that must have no effect |
+//! | `requests` | requests of clients, tests and operators |
+//! | `network`, `firewall` | delays, losses, damage, cuts, broken connections; rules that drop packets by port |
+//! | `clients`, `counters` | clients with their keys and counters |
+//! | `transactions` | their atomic batches: transfers that keep their sum, and writes that depend on a lock |
+//! | `history`, `linear` | checks of everything that clients were told about a key |
+//! | `checks` | checks after every input, which see all nodes at once |
+//! | `faults`, `probes` | faults, and definite results that some of them must have |
+//! | `planned_stop` | each slot's folder; signals, and processes that end when their core says so |
+//! | `kept_checks`, `restarts` | the rules of kept data; [`Restarts`]: stops, kills and starts at any instant |
+//! | `evictions` | values that full nodes evict |
+//! | `bit_rot`, `loss` | damaged copies; partitions that lose their last copy |
+//! | `scenario` | [`Scenario`]: faults for a while, then a quiet time, then everything must be well |
+//! | `bandwidth` | large tables and slow links |
+//! | `releases` | nodes of different releases |
+//! | `viewers` | viewers of the feed that return |
+//! | `trace` | the record of a run, as a hash and as text |
+//!
+//! After every input, the node's own invariants and the rules of `checks` are tested. At the end, without faults, there
+//! must be one leader. Every partition must be complete and usable, every acknowledged value must be there, and all
+//! copies must be equal. An order of all operations on each key must explain every answer.
+
+mod bandwidth;
+mod bit_rot;
+mod checks;
+mod clients;
+mod counters;
+mod deliver;
+mod evictions;
+mod faults;
+mod firewall;
+mod history;
+mod kept_checks;
+mod linear;
+mod loss;
+mod network;
+mod planned_stop;
+mod probes;
+mod process;
+mod releases;
+mod requests;
+mod restarts;
+mod scenario;
+mod trace;
+mod transactions;
+mod viewers;
+mod world;
+
+pub use bit_rot::Decay;
+pub use clients::Clients;
+pub use firewall::{Chain, FirewallRule, Passage, Plane, PortMatch};
+pub use network::{Cut, Network};
+pub use planned_stop::KeptFile;
+pub use restarts::Restarts;
+pub use scenario::{Outcome, Scenario, is_whole, judge_data, judge_orders, misplaced};
+pub use viewers::Viewer;
+pub use world::{NAME, World, WorldOptions};

@@ -1,0 +1,23 @@
+//! Tests of single nodes and of simulated clusters. They are one program, because linking each of them would take long.
+//!
+//! `cargo test -p jumpgate-sim simulation::` runs the tests of one file.
+
+mod anti_entropy;
+mod deadlines;
+mod eviction;
+mod expiry;
+mod feed;
+mod half_down;
+mod keep;
+mod locks;
+mod membership;
+mod memory;
+mod model;
+mod once;
+mod outcasts;
+mod simulation;
+mod stopping;
+mod support;
+mod targets;
+mod timing;
+mod upgrades;

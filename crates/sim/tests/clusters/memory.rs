@@ -1,0 +1,223 @@
+//! Nodes that are short of memory: which writes are refused, which copies are still made, and that freed memory is
+//! used.
+
+use std::time::Duration;
+
+use jumpgate_core::replica::Replica;
+use jumpgate_sim::{Cut, World, WorldOptions, is_whole};
+use jumpgate_types::api::{
+    Error, Fingerprint, IdempotencyKey, Key, Once, Operation, Precondition, PutMode, Request, Response,
+};
+use jumpgate_types::base::{Blob, PartitionId, PartitionRecord, Slot};
+
+/// The virtual time within which everything must happen.
+const PATIENCE: Duration = Duration::from_secs(15);
+const N1: Slot = Slot(0);
+const N2: Slot = Slot(1);
+
+fn formed(options: WorldOptions) -> World {
+    let mut world = World::new(WorldOptions { shards: 1, ..options }, 7);
+    assert!(world.run_until(PATIENCE, is_whole), "the cluster did not form: {:?}", world.complaints());
+    world
+}
+
+fn key(nth: usize) -> Key {
+    format!("key {nth}").parse().expect("a key")
+}
+
+fn put(nth: usize, bytes: usize) -> Request {
+    let (mode, precondition) = (PutMode::Upsert, Precondition::NONE);
+    let value = Blob::from(vec![nth as u8; bytes]);
+    Request::new(Operation::Put { key: key(nth), value, content_type: None, ttl_ms: None, mode, precondition }, 1500)
+}
+
+fn delete(nth: usize) -> Request {
+    Request::new(Operation::Delete { key: key(nth), precondition: Precondition::NONE }, 1500)
+}
+
+/// Whether the write was done. It may fail only for want of memory.
+fn is_done(world: &mut World, request: Request) -> bool {
+    match world.ask(N1, request).expect("it runs") {
+        Ok(Response::Written { .. } | Response::Deleted { .. }) => true,
+        Err(Error::MemoryFull { .. }) => false,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn held(world: &World, slot: Slot) -> u64 {
+    world.node(slot).expect("it runs").load().memory_bytes
+}
+
+fn record(world: &World, nth: usize) -> PartitionRecord {
+    let partition = world.partition_of(&key(nth));
+    *world.node(N1).expect("it runs").view().record(partition).expect("a partition of the cluster")
+}
+
+#[test]
+fn remembered_writes_are_forgotten_without_new_writes() {
+    let mut world = formed(WorldOptions { memory_bytes: Some(128 << 10), ..WorldOptions::default() });
+    let write = |nth: u64| {
+        let once = Once { key: IdempotencyKey(u128::from(nth).to_le_bytes()), request: Fingerprint(nth) };
+        Request { once: Some(once), ..put(nth as usize % 16, 16) }
+    };
+    let written = (0..10_000).take_while(|nth| is_done(&mut world, write(*nth))).count();
+    assert!(written > 100 && written < 10_000, "{written}");
+    (0..16).for_each(|nth| assert!(is_done(&mut world, delete(nth))));
+    assert!(!is_done(&mut world, put(0, 32 << 10)), "what is remembered takes the room");
+    world.run(Duration::from_secs(11 * 60));
+    assert!(is_done(&mut world, put(0, 32 << 10)), "{} bytes are held", held(&world, N1));
+    assert!(!world.is_broken(), "{:?}", world.complaints());
+}
+
+/// The numbers before the first effect in each partition's ring on a node.
+fn ring_bases(world: &World, slot: Slot) -> Vec<u64> {
+    let shard = &world.node(slot).expect("it runs").shards()[0];
+    let rings = (0..world.options.partitions).filter_map(|nth| shard.replica(PartitionId(nth))).map(Replica::ring);
+    rings.map(|ring| ring.base().0).collect()
+}
+
+#[test]
+fn refilling_a_copy_does_not_drop_later_effects_from_its_ring() {
+    let mut world = formed(WorldOptions::default());
+    world.watch(N1);
+    (0..600).for_each(|nth| assert!(is_done(&mut world, put(nth, 16))));
+    let cuts = [N1, Slot(2)].into_iter().flat_map(|other| [(N2, other), (other, N2)]);
+    world.network.cuts.extend(cuts.map(|(from, to)| Cut { from, to, pulse: true, stream: true }));
+    let is_missed = |world: &World| !world.node(N1).is_some_and(|node| node.view().up.contains(N2));
+    assert!(world.run_until(PATIENCE, is_missed));
+    world.network.cuts.clear();
+    assert!(world.run_until(PATIENCE, is_whole));
+    let before = ring_bases(&world, N2);
+    // Fewer than a shard's rings hold (1024), but more with the dropped ones.
+    (0..1000).for_each(|nth| assert!(is_done(&mut world, put(nth, 16))));
+    world.run(Duration::from_secs(1));
+    assert_eq!(ring_bases(&world, N2), before);
+}
+
+#[test]
+fn rings_keep_few_effects_until_there_are_viewers() {
+    let mut world = formed(WorldOptions::default());
+    let held = |world: &World| {
+        let shard = &world.node(N1).expect("it runs").shards()[0];
+        let replicas = (0..world.options.partitions).filter_map(|nth| shard.replica(PartitionId(nth)));
+        replicas.map(|replica| replica.ring().held()).sum::<usize>()
+    };
+    (0..600).for_each(|nth| assert!(is_done(&mut world, put(nth, 16))));
+    assert_eq!(held(&world), 256);
+    world.watch(Slot(2));
+    (0..600).for_each(|nth| assert!(is_done(&mut world, put(nth, 16))));
+    assert!(held(&world) > 512, "{}", held(&world));
+}
+
+#[test]
+fn a_write_is_refused_where_any_copy_has_no_room_for_it() {
+    let memory = 1 << 20;
+    let mut world = formed(WorldOptions { memory_bytes: Some(memory), ..WorldOptions::default() });
+    let is_copied_to_n2 = |world: &World, nth| record(world, nth).in_sync.contains(N2);
+    // It fills twice as fast as the two others, which each have a part of its data. It refuses writes to its own
+    // partitions, and other primaries refuse those that it backs up.
+    let mut refused = 0;
+    for nth in 0..4000 {
+        if is_copied_to_n2(&world, nth) && !is_done(&mut world, put(nth, 2048)) {
+            refused += 1;
+        }
+    }
+    let all = [N1, N2, Slot(2)].map(|slot| held(&world, slot));
+    assert!(refused > 0 && all[1] < memory * 11 / 10, "{refused} were refused; {all:?} bytes are held");
+    let elsewhere = (0..).find(|nth| !record(&world, *nth).in_sync.contains(N2)).expect("some have no copy there");
+    assert!(is_done(&mut world, put(elsewhere, 2048)), "{all:?}");
+    // Deletes make room, which is used.
+    for nth in (0..4000).filter(|nth| nth % 2 == 0) {
+        if is_copied_to_n2(&world, nth) {
+            world.ask(N1, delete(nth)).expect("it runs").expect("deletes need no room");
+        }
+    }
+    world.run(Duration::from_secs(1));
+    let some: Vec<usize> = (0..4000).filter(|nth| is_copied_to_n2(&world, *nth)).take(20).collect();
+    assert!(some.into_iter().all(|nth| is_done(&mut world, put(nth, 2048))));
+}
+
+#[test]
+fn one_partition_may_take_the_memory_of_all_shards() {
+    let options = WorldOptions { shards: 4, memory_bytes: Some(4 << 20), ..WorldOptions::default() };
+    let mut world = World::new(options, 7);
+    assert!(world.run_until(PATIENCE, is_whole), "the cluster did not form: {:?}", world.complaints());
+    let first = world.partition_of(&key(0));
+    let keys: Vec<usize> = (0..).filter(|nth| world.partition_of(&key(*nth)) == first).take(90).collect();
+    for nth in keys {
+        assert!(is_done(&mut world, put(nth, 32 << 10)), "{} of 4 MiB are held", held(&world, N1));
+    }
+}
+
+/// The memory of each node in the larger clusters.
+const MEMORY: u64 = 16 << 20;
+const RECORD_BYTES: usize = 32 << 10;
+
+/// With so many partitions and so much memory that copies under way (a quarter of a MiB a shard) are a small part of
+/// it.
+fn larger(nodes: usize) -> WorldOptions {
+    let sync_interval = Duration::from_secs(5);
+    WorldOptions { nodes, partitions: 256, sync_interval, memory_bytes: Some(MEMORY), ..WorldOptions::default() }
+}
+
+/// Writes records until some node has used `percent` of its memory or refuses one. Returns their number.
+fn fill(world: &mut World, percent: u64) -> usize {
+    let most = MEMORY * percent / 100;
+    let is_below = |world: &World| world.running().into_iter().all(|slot| held(world, slot) < most);
+    (0..10_000).take_while(|nth| is_below(world) && is_done(world, put(*nth, RECORD_BYTES))).count()
+}
+
+/// Kills some nodes. Returns the used memory of the others some time later, in percent.
+fn without(world: &mut World, dead: &[u8]) -> Vec<u64> {
+    dead.iter().for_each(|slot| world.kill(Slot(*slot)));
+    // Long enough to choose new owners among the remaining nodes and to make all copies.
+    world.run(Duration::from_secs(10));
+    let view = world.node(N1).expect("it runs").view();
+    let short = view.table.iter().filter(|record| record.in_sync.len() < 2 || record.primary.is_none()).count();
+    assert_eq!(short, 0, "partitions have fewer copies than a write takes");
+    let percent = |slot: Slot| held(world, slot) * 100 / MEMORY;
+    world.running().into_iter().map(percent).collect()
+}
+
+#[test]
+fn copies_of_the_dead_leave_the_survivors_room_for_writes() {
+    let mut world = formed(larger(5));
+    let count = fill(&mut world, 70);
+    let taken = without(&mut world, &[3, 4]);
+    assert!(taken.iter().all(|percent| (80..97).contains(percent)), "{taken:?} percent are taken");
+    assert!((0..20).all(|nth| is_done(&mut world, put(count + nth, 100))), "{taken:?}");
+}
+
+#[test]
+fn of_three_full_nodes_two_have_the_reserve_to_hold_everything() {
+    let mut world = formed(larger(3));
+    fill(&mut world, 100);
+    // Rings count as well, and each node keeps to its own limit.
+    let held = (0..3).map(|slot| held(&world, Slot(slot)) * 100 / MEMORY);
+    assert!(
+        held.clone().all(|percent| (80..103).contains(&percent)),
+        "{:?} percent are taken",
+        held.collect::<Vec<_>>()
+    );
+    let taken = without(&mut world, &[2]);
+    assert!(taken.iter().all(|percent| (135..160).contains(percent)), "{taken:?} percent are taken");
+}
+
+#[test]
+fn the_copies_of_dead_nodes_do_not_fill_the_survivors_beyond_their_reserve() {
+    let mut world = formed(larger(5));
+    let count = fill(&mut world, 100);
+    let taken = without(&mut world, &[3, 4]);
+    assert!(taken.iter().all(|percent| *percent < 140), "{taken:?} percent are taken");
+    assert!(!is_done(&mut world, put(0, RECORD_BYTES)));
+    for nth in (0..count).filter(|nth| nth % 4 > 0) {
+        world.ask(N1, delete(nth)).expect("it runs").expect("deletes need no room");
+    }
+    // Now there is room for all copies, and they are made without a request.
+    let has_all = |world: &World| {
+        let view = world.node(N1).expect("it runs").view();
+        view.table.iter().all(|record| record.in_sync.len() == 3)
+    };
+    assert!(world.run_until(PATIENCE, has_all));
+    assert!(is_done(&mut world, put(0, RECORD_BYTES)));
+}

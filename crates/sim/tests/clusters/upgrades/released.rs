@@ -1,0 +1,150 @@
+//! Messages, log entries and snapshots of the releases keep their meaning. Clusters are upgraded node by node, so both
+//! releases must understand the same bytes and get the same state from the same log.
+//!
+//! Each release has a folder beside this file, with bytes that its code wrote. Those of 0.1.0 come from simulations with
+//! faults. For 0.2.0, the messages were built for its encoder, one for each variant. Its logs come from simulations, and
+//! from random commands that reach rare states such as a copy that is called back.
+//!
+//! | file | a line is |
+//! |---|---|
+//! | `messages-N.txt` | the plane, a message of level N in hexadecimal, and its meaning |
+//! | `log-*.txt` | an entry's index, its command in hexadecimal or `-`, and from 0.2.0 on the XXH3 of the state after it |
+//! | | or `snapshot`, and the state at that point in hexadecimal |
+//!
+//! `tests/cli/released.rs` reads the kept files and exports in these folders.
+//!
+//! If a test fails here, a released format has changed. Add new messages, commands and fields after the old ones, with
+//! their own level: see CONTRIBUTING.md.
+
+use std::collections::BTreeSet;
+use std::fmt::Debug;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use bincode::{Decode, Encode};
+use jumpgate_core::control::{Command, ControlState};
+use jumpgate_core::node::message::{PeerMessage, PulseMessage};
+use jumpgate_types::base::{Level, LogIndex};
+use jumpgate_types::codec;
+use xxhash_rust::xxh3::xxh3_64;
+
+fn folder(release: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/upgrades").join(release)
+}
+
+fn read(release: &str, name: &str) -> String {
+    fs::read_to_string(folder(release).join(name)).expect("it is in the repository")
+}
+
+fn from_hex(digits: &str) -> Vec<u8> {
+    let byte = |at: usize| u8::from_str_radix(&digits[at..at + 2], 16).expect("hexadecimal digits");
+    (0..digits.len()).step_by(2).map(byte).collect()
+}
+
+fn encoded<T: Encode>(value: &T) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    codec::encode_into(value, &mut bytes).expect("it is small");
+    bytes
+}
+
+/// Decodes a message, compares its meaning, and encodes it again.
+fn decoded<T: Encode + Decode<()> + Debug>(digits: &str, says: &str) -> T {
+    let bytes = from_hex(digits);
+    let message: T = codec::decode(&bytes).unwrap_or_else(|error| panic!("{says} isn't understood: {error}"));
+    assert_eq!(format!("{message:?}"), says, "the bytes {digits} mean something else");
+    assert_eq!(encoded(&message), bytes, "{says} is written in another way");
+    message
+}
+
+/// Checks the messages of one level that `release` wrote. Returns the names in each: its variant and those inside it.
+fn check_messages(release: &str, level: Level) -> Vec<Vec<String>> {
+    let check = |line: &str| {
+        let mut parts = line.splitn(3, ' ');
+        let mut part = || parts.next().expect("a line has three parts");
+        let (plane, digits, says) = (part(), part(), part());
+        let found = match plane {
+            "pulse" => decoded::<PulseMessage>(digits, says).level(),
+            "stream" => decoded::<PeerMessage>(digits, says).level(),
+            other => panic!("there is no plane called {other}"),
+        };
+        assert_eq!(found, level, "{says} has another level than in {release}");
+        let names = says.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+        names.map(str::to_owned).collect()
+    };
+    read(release, &format!("messages-{level}.txt")).lines().map(check).collect()
+}
+
+#[test]
+fn messages_of_0_1_0_are_understood_and_written_as_before() {
+    let messages = check_messages("0.1.0", Level::FIRST);
+    // The outermost variants tell messages apart.
+    let kinds: BTreeSet<_> = messages.iter().map(|names| &names[..names.len().min(4)]).collect();
+    assert!(kinds.len() >= 40, "only {} kinds: {kinds:?}", kinds.len());
+}
+
+#[test]
+fn messages_of_0_2_0_are_understood_and_written_as_before() {
+    let messages = [Level::FIRST, Level::SECOND].map(|level| check_messages("0.2.0", level));
+    let names: BTreeSet<&str> = messages.iter().flatten().flatten().map(String::as_str).collect();
+    let added = "Speaks Asked AskRecovery ConfirmRecovery Kept Nothing Unusable Offer Xxh3 Crc16 AskNewer Newer \
+                 BatchStart Evict Change Ttl Add Append AddWhole Before After Batch BatchPart Changed Added \
+                 BatchRefused InstallSnapshot";
+    let missing: Vec<_> = added.split(' ').filter(|name| !names.contains(name)).collect();
+    assert!(missing.is_empty(), "no message has {missing:?}");
+}
+
+/// Applies one log and compares the states. Returns its commands.
+fn replay(release: &str, name: &str) -> Vec<Command> {
+    let (mut state, mut commands) = (ControlState::default(), Vec::new());
+    let log = read(release, name);
+    assert!(log.lines().last().is_some_and(|line| line.starts_with("snapshot ")), "{name} ends with its state");
+    for line in log.lines() {
+        let mut parts = line.split(' ');
+        let (place, digits) = (parts.next().expect("a first part"), parts.next().unwrap_or("-"));
+        if place == "snapshot" {
+            let snapshot = from_hex(digits);
+            assert!(encoded(&state) == snapshot, "{name} leads to another state: {state:?}");
+            assert_eq!(codec::decode(&snapshot), Ok(state.clone()), "{name}");
+            continue;
+        }
+        let index = LogIndex(place.parse().expect("an index"));
+        if digits == "-" {
+            state.skip_to(index);
+        } else {
+            let command: Command = codec::decode(&from_hex(digits)).expect("a command of that program");
+            assert_eq!(encoded(&command), from_hex(digits), "{command:?} is written in another way");
+            state.apply(index, &command);
+            commands.push(command);
+        }
+        if let Some(hash) = parts.next() {
+            let found = format!("{:016x}", xxh3_64(&encoded(&state)));
+            assert!(found == hash, "entry {index} of {name} leads to another state: {state:?}");
+        }
+    }
+    commands
+}
+
+/// Replays all logs of `release`. Returns the names of their commands by level, in order.
+fn replay_all(release: &str) -> Vec<String> {
+    let files = fs::read_dir(folder(release)).expect("the folder is there");
+    let names = files.map(|file| file.expect("a file").file_name().to_string_lossy().into_owned());
+    let commands = names.filter(|name| name.starts_with("log-")).flat_map(|name| replay(release, &name));
+    let named = |command: Command| {
+        let words = format!("{} {command:?}", command.level());
+        words.split([' ', '(']).take(2).collect::<Vec<_>>().join(" ")
+    };
+    commands.map(named).collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+const FIRST_COMMANDS: [&str; 8] =
+    ["1 AcceptLoss", "1 ChangeInSync", "1 Found", "1 NodeDown", "1 NodeUp", "1 Recover", "1 SetRoster", "1 Stopping"];
+
+#[test]
+fn a_log_of_0_1_0_leads_to_the_same_state() {
+    assert_eq!(replay_all("0.1.0"), FIRST_COMMANDS);
+}
+
+#[test]
+fn a_log_of_0_2_0_leads_to_the_same_state_after_every_entry() {
+    assert_eq!(replay_all("0.2.0"), [&FIRST_COMMANDS[..], &["2 RaiseLevel", "2 Resume"]].concat());
+}

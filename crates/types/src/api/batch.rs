@@ -1,0 +1,321 @@
+//! The JSON form of a batch: many operations in one request, each with its own outcome.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::time::Duration;
+
+use serde::de::{Error as _, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
+
+use super::json::{read_body, to_base64, whole_number};
+use super::{ContentType, HeadersJson, Key};
+use crate::base::{Version, limits};
+
+/// `{"ops":[…]}`: at most [`limits::BATCH_OPS_MAX`] operations.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BatchJson {
+    /// The operations, in order.
+    #[serde(deserialize_with = "bounded")]
+    pub ops: Vec<BatchOpJson>,
+}
+
+/// One operation of a batch.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BatchOpJson {
+    /// What to do.
+    pub op: BatchOpKind,
+    /// The key.
+    pub key: String,
+    /// The value in base64, of a put or create.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub value: Option<String>,
+    /// The content type to store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub content_type: Option<String>,
+    /// The other headers to store.
+    #[serde(default, skip_serializing_if = "HeadersJson::is_empty")]
+    pub headers: HeadersJson,
+    /// The required current version, for a put or delete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub if_match: Option<VersionJson>,
+    /// Milliseconds until it expires.
+    #[serde(default, deserialize_with = "whole_number", skip_serializing_if = "Option::is_none")]
+    pub ttl_ms: Option<u64>,
+    /// A write with this key happens once, however often it is sent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub idempotency_key: Option<String>,
+}
+
+impl BatchOpJson {
+    fn of(op: BatchOpKind, key: &Key) -> Self {
+        let (key, headers) = (key.as_str().to_owned(), HeadersJson::new());
+        Self { op, key, value: None, content_type: None, headers, if_match: None, ttl_ms: None, idempotency_key: None }
+    }
+
+    /// Reads the value of `key`.
+    #[must_use]
+    pub fn get(key: &Key) -> Self {
+        Self::of(BatchOpKind::Get, key)
+    }
+
+    /// Stores `value` under `key`, and replaces an existing value.
+    #[must_use]
+    pub fn put(key: &Key, value: &[u8]) -> Self {
+        Self { value: Some(to_base64(value)), ..Self::of(BatchOpKind::Put, key) }
+    }
+
+    /// Stores `value` under `key`, if the key has no value.
+    #[must_use]
+    pub fn create(key: &Key, value: &[u8]) -> Self {
+        Self { op: BatchOpKind::Create, ..Self::put(key, value) }
+    }
+
+    /// Removes the value of `key`.
+    #[must_use]
+    pub fn delete(key: &Key) -> Self {
+        Self::of(BatchOpKind::Delete, key)
+    }
+
+    /// The same, only if the key has this version.
+    #[must_use]
+    pub fn if_match(self, version: Version) -> Self {
+        Self { if_match: Some(VersionJson::Number(version.0)), ..self }
+    }
+
+    /// The same, with a content type and the headers that are kept beside it.
+    #[must_use]
+    pub fn content_type(self, content_type: &ContentType) -> Self {
+        let (content_type, headers) = ContentType::to_json(Some(content_type));
+        Self { content_type, headers, ..self }
+    }
+
+    /// The same, with a time to live.
+    #[must_use]
+    pub fn ttl(self, ttl: Duration) -> Self {
+        Self { ttl_ms: Some(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1)), ..self }
+    }
+}
+
+/// The kinds of operations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum BatchOpKind {
+    /// Creates or replaces.
+    Put,
+    /// Creates; an existing value is a failure.
+    Create,
+    /// Reads.
+    Get,
+    /// Removes.
+    Delete,
+}
+
+impl BatchOpKind {
+    /// Whether it is a write.
+    #[must_use]
+    pub const fn is_write(self) -> bool {
+        !matches!(self, Self::Get)
+    }
+}
+
+/// A version as a number, or as an ETag.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum VersionJson {
+    /// As in `"version":7`.
+    Number(u64),
+    /// As in `ETag: "7"`, with or without its quotes.
+    Text(String),
+}
+
+impl VersionJson {
+    /// The number; `None` if the text is no valid ETag.
+    #[must_use]
+    pub fn number(&self) -> Option<u64> {
+        match self {
+            Self::Number(number) => Some(*number),
+            Self::Text(text) => {
+                let digits = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(text);
+                digits.bytes().all(|byte| byte.is_ascii_digit()).then(|| digits.parse().ok())?
+            }
+        }
+    }
+}
+
+/// `{"results":[…]}`: one result for each operation, in order.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BatchResultsJson {
+    /// The results.
+    pub results: Vec<BatchResultJson>,
+}
+
+/// The result of one operation, as a single request would get it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BatchResultJson {
+    /// The HTTP status.
+    pub status: u16,
+    /// The version of the stored value, or the current one that prevented the write.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<u64>,
+    /// The value in base64, of a get.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub value: Option<String>,
+    /// The content type of the value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub content_type: Option<String>,
+    /// The headers it was stored with.
+    #[serde(default, skip_serializing_if = "HeadersJson::is_empty")]
+    pub headers: HeadersJson,
+    /// Milliseconds until it expires.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires_in_ms: Option<u64>,
+    /// The number of nodes that hold a write.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copies: Option<u8>,
+    /// The write had happened before, with the same idempotency key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replayed: bool,
+    /// It was read without a quorum.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub degraded: bool,
+    /// A failure's name, as in [`super::json::ProblemJson`].
+    #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
+    pub kind: Option<String>,
+    /// A failure's description.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub detail: Option<String>,
+    /// A failed write's outcome: `definite` (it did not happen) or `unknown`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outcome: Option<String>,
+}
+
+impl BatchResultJson {
+    /// Whether it succeeded.
+    #[must_use]
+    pub const fn is_done(&self) -> bool {
+        matches!(self.status, 200..=299)
+    }
+}
+
+/// What a client asks for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Asked {
+    /// Whether either all operations are to be done or none: `"atomic": true`.
+    pub atomic: bool,
+    /// The operations, in order. One with an invalid field value or without a key gives the reason instead.
+    pub ops: Vec<Result<BatchOpJson, String>>,
+}
+
+/// A request body. `T` is a parsed operation, or its raw JSON.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+#[serde(bound = "T: Deserialize<'de>")]
+struct Body<T> {
+    #[serde(default)]
+    atomic: bool,
+    #[serde(deserialize_with = "bounded")]
+    ops: Vec<T>,
+}
+
+/// Parses a body.
+///
+/// # Errors
+/// If the body is no list of operations or has too many, or if one has an unknown `op` or field. Ignoring that could
+/// change the meaning of a request.
+pub fn read(body: &[u8]) -> Result<Asked, String> {
+    let error = match read_body::<Body<BatchOpJson>>(body) {
+        Ok(Body { atomic, ops }) => return Ok(Asked { atomic, ops: ops.into_iter().map(Ok).collect() }),
+        Err(error) => error,
+    };
+    let unread: Body<serde_json::Value> = read_body(body).map_err(|_| error)?;
+    let read = |(nth, op): (usize, serde_json::Value)| {
+        let is_operation = op.get("op").is_some();
+        match serde_json::from_value(op).map_err(|error| error.to_string()) {
+            Err(error) if !is_operation || error.starts_with("unknown ") => {
+                Err(format!("the body: ops[{nth}]: {error}"))
+            }
+            read => Ok(read),
+        }
+    };
+    let ops = unread.ops.into_iter().enumerate().map(read).collect::<Result<_, String>>()?;
+    Ok(Asked { atomic: unread.atomic, ops })
+}
+
+/// Reads operations up to the limit, and names an invalid one. Operations beyond the limit aren't read.
+fn bounded<'de, T: Deserialize<'de>, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {
+    struct Operations<T>(PhantomData<T>);
+    impl<'de, T: Deserialize<'de>> Visitor<'de> for Operations<T> {
+        type Value = Vec<T>;
+
+        fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+            write!(formatter, "a list of at most {} operations", limits::BATCH_OPS_MAX)
+        }
+
+        fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
+            let mut ops = Vec::new();
+            loop {
+                let next =
+                    list.next_element().map_err(|error| A::Error::custom(format!("ops[{}]: {error}", ops.len())))?;
+                let Some(op) = next else { return Ok(ops) };
+                if ops.len() == limits::BATCH_OPS_MAX {
+                    let most = limits::BATCH_OPS_MAX;
+                    return Err(A::Error::custom(format!("ops[{most}]: a batch has at most {most} operations")));
+                }
+                ops.push(op);
+            }
+        }
+    }
+    deserializer.deserialize_seq(Operations(PhantomData))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_operation_that_is_wrong_is_named() {
+        let reason = |ops: &str| {
+            let parsed: Result<BatchJson, _> = serde_json::from_str(&format!("{{\"ops\":[{ops}]}}"));
+            parsed.expect_err(ops).to_string()
+        };
+        assert!(reason(r#"{"op":"get","key":"a"},{"op":"peek","key":"a"}"#).contains("ops[1]: unknown variant `peek`"));
+        assert!(reason(r#"{"op":"get"}"#).contains("ops[0]: missing field `key`"));
+        assert!(reason(r#"{"op":"get","key":"a","ifmatch":1}"#).contains("ops[0]: unknown field `ifmatch`"));
+        let many = vec![r#"{"op":"get","key":"a"}"#; limits::BATCH_OPS_MAX + 1].join(",");
+        assert!(reason(&many).contains("ops[1000]: a batch has at most 1000 operations"), "{}", reason(&many));
+    }
+
+    #[test]
+    fn a_wrong_field_refuses_its_operation_and_no_other() {
+        let body = br#"{"ops":[{"op":"get","key":"a"},{"op":"put","key":"b","value":"","ttl_ms":-1},{"op":"get"},
+            {"op":"put","key":"c","value":"","ttl_ms":6e4}]}"#;
+        let Asked { atomic, ops } = read(&[&crate::base::text::MARK[..], body].concat()).expect("they are operations");
+        assert!(!atomic);
+        let said: Vec<_> = ops.iter().map(|op| op.as_ref().map(|op| op.ttl_ms).map_err(String::as_str)).collect();
+        let negative = Err("-1 is not a whole number of at least 0");
+        assert_eq!(said, [Ok(None), negative, Err("missing field `key`"), Ok(Some(60_000))]);
+        for (body, words) in [
+            (&b"[]"[..], "the body: "),
+            (br#"{"ops":[{]}"#, "the body: ops[0]: "),
+            (br#"{"ops":[],"op":1}"#, "unknown field `op`"),
+            (br#"{"ops":[{"op":"get"},{"op":"peek","key":"a"}]}"#, "ops[1]: unknown variant `peek`"),
+            (br#"{"ops":[{"op":"get"},{"op":"get","key":"a","ttl":1}]}"#, "ops[1]: unknown field `ttl`"),
+            (br#"{"ops":[{"key":"a"}]}"#, "ops[0]: missing field `op`"),
+            (b"\x1f\x8b\x08", "gzip"),
+        ] {
+            assert!(read(body).is_err_and(|error| error.contains(words)), "{words}");
+        }
+        assert!(read(br#"{"atomic":true,"ops":[]}"#).expect("it is a batch").atomic);
+        let many = vec!["1"; limits::BATCH_OPS_MAX + 1].join(",");
+        assert!(read(format!("{{\"ops\":[{many}]}}").as_bytes()).is_err(), "more than a batch may have");
+    }
+
+    #[test]
+    fn a_version_may_be_written_as_it_was_given() {
+        let number = |json: &str| serde_json::from_str::<VersionJson>(json).expect("a version").number();
+        assert_eq!([number("7"), number("\"7\""), number("\"\\\"7\\\"\"")], [Some(7); 3]);
+        assert_eq!([number("\"*\""), number("\"W/7\""), number("\"\"")], [None; 3]);
+    }
+}

@@ -1,0 +1,50 @@
+//! Kept data, as the member `kept` of `/v1/cluster` and in `jumpgate status`.
+
+use serde::{Deserialize, Serialize};
+
+use super::ClusterStatus;
+
+/// The answer of `/v1/cluster`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct StatusWithKept {
+    /// All members but `kept`.
+    #[serde(flatten)]
+    pub status: ClusterStatus,
+    /// Left out if there is nothing to tell.
+    #[serde(default, skip_serializing_if = "KeptStatus::is_empty")]
+    pub kept: KeptStatus,
+}
+
+/// What one node knows about the files of `[cluster] keep`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct KeptStatus {
+    /// Why the cluster isn't founded, and what an operator can do; `None` unless it waits for kept data.
+    pub waiting: Option<String>,
+    /// The nodes that it waits for.
+    pub waits_for: Vec<String>,
+    /// The nodes with files that are set aside.
+    pub set_aside: Vec<SetAsideStatus>,
+}
+
+impl KeptStatus {
+    /// Whether there is nothing to tell.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// The files that one node has set aside, because the cluster may lack their data. Only an operator deletes them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SetAsideStatus {
+    /// The node's name.
+    pub node: String,
+    /// The number of files.
+    pub files: u32,
+    /// Their size.
+    pub bytes: u64,
+    /// Whether they leave no room for the next stop.
+    pub leave_no_room: bool,
+}

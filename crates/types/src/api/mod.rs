@@ -1,0 +1,55 @@
+//! The types that all gateways share: requests, answers and errors.
+//!
+//! A gateway (HTTP, WebSocket, FTP, the command line) translates its protocol into a [`Request`], and a [`Response`]
+//! or [`Error`] back. Cores know only these types. Nodes also forward operations in this form, so the types can be
+//! encoded.
+//!
+//! | file | what it holds |
+//! |---|---|
+//! | `key` | [`Key`] and [`ContentType`], validated |
+//! | `content` | the headers that are stored with a content type |
+//! | `request` | [`Request`], [`Operation`], [`Precondition`] |
+//! | `decimal` | [`Decimal`]: the value of a counter |
+//! | `once` | [`Once`]: idempotency keys |
+//! | `response` | [`Response`], [`Value`], [`Page`] |
+//! | `error` | [`Error`], with its [`Outcome`] and [`Retry`] class |
+//! | `feed`, `cursor` | [`FeedEvent`], [`FeedCursor`] |
+//! | `status` | [`ClusterStatus`]: `/v1/cluster` and `jumpgate status` |
+//! | `slot_map` | [`SlotMap`]: the nodes that serve hash slots, for clients of Redis Cluster |
+//! | `admin` | [`AdminRequest`], [`AdminReport`]: operations |
+//! | `json` | the JSON forms |
+//! | `batch`, `change` | the JSON forms of a batch and of a change |
+
+mod admin;
+pub mod batch;
+pub mod change;
+mod content;
+mod cursor;
+mod decimal;
+mod error;
+mod feed;
+pub mod json;
+mod kept;
+mod key;
+mod once;
+mod request;
+mod response;
+mod slot_map;
+mod status;
+
+pub use admin::{AdminAction, AdminReport, AdminRequest, LastCopies, Prospect, Recovered};
+pub use content::HeadersJson;
+pub use cursor::{BadCursor, FeedCursor};
+pub use decimal::Decimal;
+pub use error::{Error, Outcome, Retry};
+pub use feed::{EventKind, FeedEvent, FeedPart};
+pub use kept::{KeptStatus, SetAsideStatus, StatusWithKept};
+pub use key::{ContentType, FILES, Key, KeyError, RESERVED, UPLOADS};
+pub use once::{Done, Fingerprint, IdempotencyKey, Once};
+pub use request::{BatchPart, Change, Consistency, Match, Operation, Precondition, PutMode, Request, Returns};
+pub use response::{Item, Page, Response, Value};
+pub use slot_map::{SlotMap, SlotRange};
+pub use status::{
+    ClusterStatus, HealingStatus, HeldBackStatus, Location, NodeStatus, PartitionCounts, PartitionMap, PartitionState,
+    PeerStatus, Role, TimingStatus, TrafficStatus, UpgradeStatus, VerificationStatus,
+};

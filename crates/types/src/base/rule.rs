@@ -1,0 +1,536 @@
+//! Rules that a simulation breaks on purpose.
+//!
+//! The code names each [`Rule`] of the protocol where it enforces it:
+//!
+//! ```text
+//! if forbids(Rule::OneChangeAtATime, is_changing) { … }      true if it is changing
+//! let may_read = requires(Rule::ReadsNeedLease, has_lease);  true if it has a lease
+//! if holds(Rule::PreVoteFirst) { … } else { … }              the rule's way comes first
+//! ```
+//!
+//! A few rules are broken by additional code. It stands in a block of its own, `if !holds(Rule::…) { … }`, which a
+//! reader may skip.
+//!
+//! A check that has never failed proves nothing. So the simulator's tests break one rule after the other, and must then
+//! find an error. Without the feature `sim` all rules hold, and the compiler removes the switch.
+//!
+//! Some rules have no switch, because another rule implies them, so nothing would go wrong. They stay, in case the
+//! other rule changes.
+//!
+//! | rule | implied by |
+//! |---|---|
+//! | A lease counts only after its holder has applied the entry that gave it its roles (`NodeUp`). | A node is declared up only when its log reaches that entry. |
+//! | A lease ends with the leader's quorum contact. | A leader without contact steps down, and its successor declares no node dead before the lease has ended. `src/core/control/lease.rs` tests that a leader without recent contact grants nothing. |
+//! | The death of a slot's earlier node changes nothing for the present one. | The present one is let in only after twice the time in which the earlier one's death is proposed. |
+//! | The leader answers from its backup only by the newest record that it knows. | A primary learns of a record from the control log, and the leader's shards learn of it first. |
+//! | A leader that answers from its backup has a lease. | A leader whose lease has ended steps down before another one is elected. |
+//! | Leases and promises allow for clocks that drift by 0.1 %. | With the default times, 10 to 20 ms lie between them, which is more. |
+
+/// Declares the rules. Each doc comment says what goes wrong without the rule; `examples/mutants.rs` prints it.
+macro_rules! rules {
+    ($($(#[doc = $breach:literal])+ $rule:ident,)+) => {
+        /// A rule of the protocol. Its comment says what happens without it.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Rule {
+            $($(#[doc = $breach])+ $rule,)+
+        }
+
+        #[cfg(feature = "sim")]
+        impl Rule {
+            /// What happens without it.
+            #[must_use]
+            pub const fn breach(self) -> &'static str {
+                match self {
+                    $(Self::$rule => concat!($($breach),+).trim_ascii_start(),)+
+                }
+            }
+        }
+    };
+}
+
+rules! {
+    /// Reads are answered without a lease.
+    ReadsNeedLease,
+    /// A node still acknowledges writes while it writes its data to a file.
+    NoAcksWhileKeeping,
+    /// A kept copy lacks writes that were acked but not known to be committed.
+    KeptCopiesHaveAckedWrites,
+    /// A cluster is founded with the kept data of a minority.
+    KeptDataNeedsMajority,
+    /// A cluster is founded before every founder that is alive has said what it has kept.
+    LiveFoundersAreHeard,
+    /// The oldest kept state counts, not the newest.
+    NewestKeptStateCounts,
+    /// A kept copy counts although another one has a longer history.
+    LongestKeptCopyCounts,
+    /// Kept data counts again after it was used.
+    KeptDataCountsOnce,
+    /// Kept files count as complete although another cluster has run since.
+    LaterClustersSupersede,
+    /// Partitions count as complete although newer decisions may be missing.
+    UncertainPlansAreLossy,
+    /// A kept file is deleted although the cluster didn't continue with it.
+    UnusedFilesAreSetAside,
+    /// A kept file is deleted before enough nodes have its data.
+    UsedFilesAwaitCopies,
+    /// A cluster is founded without a silent founder, which may have the only kept file.
+    SilentFoundersAreAwaited,
+    /// Kept data is given up without an operator.
+    OnlyOperatorsGiveUpData,
+    /// A node with a kept file founds a cluster with a release that can't continue with it.
+    FoundersCanResume,
+    /// A founder that is told to stop goes on with the founding, and ends without keeping its data.
+    StoppedFoundersKeepData,
+    /// A kept file doesn't name the complete copies of the reserve.
+    KeptReserveCounts,
+    /// A node stays in a cluster whose majority has ended and kept its data.
+    StragglersStartOver,
+    /// A stopping node waits for copies that no node makes, although it could keep its data.
+    StopsEndWithoutCopying,
+    /// A node that was removed is a member again after all nodes were stopped.
+    RemovedNodesStayOutside,
+    /// A start with kept data finishes an upgrade.
+    ResumingKeepsTheLevel,
+    /// Conditional writes are refused without a lease.
+    RefusalsNeedLease,
+    /// A lease counts from the arrival of its grant, not from the request.
+    LeaseCountsFromRequest,
+    /// A node gets a lease while the entry that declares it down is under way.
+    NoLeaseForDyingNodes,
+    /// A leader that hears no majority declares nodes dead.
+    DeathNeedsMajority,
+    /// A node with a stalled stream keeps its partitions.
+    StreamsMustMove,
+    /// A node's heartbeat acks count as its answers on the stream plane.
+    StreamsAnswerForThemselves,
+    /// A node that gets too little CPU time stays in the in-sync sets.
+    StarvingNodesLeave,
+    /// A node that fails again and again returns at once each time.
+    FailingNodesReturnLater,
+    /// A primary doesn't wait for a copy that it has proposed to evict.
+    EvictedCopiesAckUntilCommitted,
+    /// A primary evicts other nodes although its own stream may be dead.
+    EvictionNeedsProof,
+    /// Unresponsive nodes replace each other without end.
+    ReplacementsGetTime,
+    /// Leadership is handed over while leases run.
+    TransferAwaitsLeases,
+    /// A node is declared dead while its lease runs.
+    DeathAwaitsLease,
+    /// A node acts on a message to an earlier incarnation.
+    MessagesNameIncarnation,
+    /// A node acts on a message from an earlier generation.
+    MessagesNameGeneration,
+    /// A repeated signed datagram counts again.
+    DatagramsCountOnce,
+    /// A restarted process keeps its old identity.
+    ProcessesHaveNewIdentities,
+    /// A majority of the processes founds a cluster.
+    FoundingNeedsAll,
+    /// A change of an in-sync set applies to a newer record than it was made for.
+    ChangesFitTheRecord,
+    /// A restarted process stays in the in-sync sets.
+    RestartLeavesInSyncSets,
+    /// A record doesn't change when a learner's process has restarted.
+    RestartChangesTheRecord,
+    /// A learner is made primary.
+    PrimaryIsInSync,
+    /// A write that was forwarded to a dead node is sent to another one.
+    WritesAreForwardedOnce,
+    /// A page of a listing is given out before all partitions are covered.
+    PagesCoverAllPartitions,
+    /// A node executes requests that waited in its sockets, however old they are.
+    LateRequestsAreDropped,
+    /// A copy from the reserve becomes primary although acknowledged writes may be missing.
+    ReserveHasAckedWrites,
+    /// A primary from the reserve serves before it has the newer writes of the other copies.
+    ReserveCatchesUp,
+    /// A primary from the reserve applies uncommitted writes key by key, also those that a later primary has dropped.
+    ReserveKeepsOneHistory,
+    /// A primary from the reserve goes by its own history, without asking the other copies for theirs.
+    ReserveComparesHistories,
+    /// A copy that is called back and declared down at once forgets its uncommitted writes.
+    CalledBackCopiesStayInReserve,
+    /// A late copy replaces its records by a scan before it has the new primary's uncommitted writes.
+    ScansFollowTheStream,
+    /// A new primary commits writes of earlier epochs before its own first effect.
+    LeftoversCommitWithEpochStart,
+    /// A late copy is emptied when it becomes a learner.
+    LateCopiesAreKept,
+    /// A node votes twice in a term.
+    OneVoteATerm,
+    /// A node votes despite its promise.
+    PromisesHold,
+    /// A vote goes to a candidate whose log is behind.
+    VotesNeedNewestLog,
+    /// A candidate raises its term without a pre-vote.
+    PreVoteFirst,
+    /// A leader that has lost its quorum doesn't step down.
+    LeaderNeedsQuorum,
+    /// A leader with a dead stream plane doesn't step down.
+    LeaderNeedsStreams,
+    /// A leader that gets no answers on the stream plane goes on, because heartbeat acks commit its entries.
+    LeaderNeedsStreamAnswers,
+    /// Half of the voters count as a quorum.
+    QuorumIsMajority,
+    /// Learners count when an entry is committed.
+    OnlyVotersCommit,
+    /// During a joint change, the new voters decide alone.
+    JointNeedsBothMajorities,
+    /// A change of members begins before the previous one is committed.
+    OneChangeAtATime,
+    /// A leader changes members before it has committed an entry of its own term.
+    ChangesNeedOwnEntry,
+    /// An entry of an earlier term is committed by counting its copies.
+    CommitsCountOwnTerm,
+    /// A follower takes over the commit index beyond the entries that it shares with the leader.
+    CommitsEndAtMatch,
+    /// Entries are appended although the entry before them differs.
+    AppendsMatchTheLog,
+    /// Entries that differ from the leader's are kept.
+    ConflictingEntriesGo,
+    /// An old heartbeat counts again.
+    HeartbeatsCountOnce,
+    /// Heartbeat numbers start again when a peer returns in the same term.
+    HeartbeatNumbersRise,
+    /// A write is acknowledged before the copies have it.
+    AckAfterCopies,
+    /// A write is acknowledged with fewer copies than configured.
+    WritesNeedMinCopies,
+    /// A write is acknowledged before all counting learners have it.
+    CountingLearnersAck,
+    /// A new primary serves before its epoch has begun.
+    ServeAfterEpochStart,
+    /// A primary doesn't wait for learners that it has proposed for the in-sync set.
+    ProposedCopiesAck,
+    /// A learner is proposed for the in-sync set before its scan has ended.
+    LearnersFinishTheirScan,
+    /// A new primary compares histories by number alone, not by epoch.
+    HistoriesMatchByEpoch,
+    /// A backup appends effects although the one before them differs.
+    EffectsMatchTheHistory,
+    /// A copy follows the primary of an earlier epoch.
+    NewestEpochCounts,
+    /// A version follows the clock although a higher one exists.
+    VersionsRise,
+    /// A stale read shows an uncommitted write.
+    StaleReadsAreCommitted,
+    /// Backups keep no ring of committed effects.
+    EveryCopyHasRing,
+    /// A node with viewers doesn't notice missing changes.
+    FeedGapsAreNoticed,
+    /// A node with viewers doesn't ask again for a stream whose beginning it has missed.
+    FeedStreamsHaveHeads,
+    /// A lost partition that starts over numbers its effects from 1.
+    NumbersRiseAfterLoss,
+    /// A primary closes versions up to its clock although earlier writes are uncommitted.
+    VersionsCloseAfterCommit,
+    /// A new primary doesn't know the idempotency keys of earlier writes.
+    PrimaryKnowsIdempotencyKeys,
+    /// A learner doesn't get the idempotency keys of earlier writes.
+    LearnersGetIdempotencyKeys,
+    /// A scanned record replaces a newer one from the live stream.
+    NewerRecordsStay,
+    /// Deletes during a scan are forgotten at once.
+    ScansRememberDeletes,
+    /// A former primary is evicted while its old lease runs.
+    FormerLeaseEndsFirst,
+    /// A former primary gets a valid lease before it knows that it was replaced.
+    FormerPrimaryKnowsFirst,
+    /// A former primary leaves the in-sync set before its successor serves.
+    SuccessorServesFirst,
+    /// A primary accepts writes while it gives the partition back.
+    NoWritesWhileGivingBack,
+    /// Keys are hashed anew when the cluster's level rises.
+    KeysStayInPlace,
+    /// A member may get a part of an atomic batch, and keep that as the next primary.
+    BatchesTravelWhole,
+    /// A batch is ordered whose effects fit into no frame.
+    EffectsFitIntoFrames,
+    /// A process that doesn't know the cluster's level is let in.
+    MembersKnowTheLevel,
+    /// A node that was paused acts at once on an old request for a forced recovery.
+    WokenNodesWait,
+    /// A message of a new level shares a datagram with one that older nodes need.
+    MessagesAwaitTheLevel,
+    /// A rule counts before all nodes know it.
+    RulesAwaitTheLevel,
+    /// A partition is given to a target primary that isn't in sync.
+    GiveBackToInSync,
+    /// A stopping node is let go while it still leads partitions.
+    StoppingNodesLeadNothing,
+    /// A stopping node is let go although the others are no majority.
+    StopsLeaveMajority,
+    /// A node that was let go gets its roles back.
+    StoppedNodesStayAway,
+    /// A stopping node ends because it was found silent, without being let go.
+    StopsNeedPermission,
+    /// A vote is removed although the quorum then depends on stopping nodes.
+    QuorumWithoutStoppingNodes,
+    /// A stopping node takes a vote along without which the others have no majority.
+    StoppingNodesYieldVotes,
+    /// Partitions count as complete although the lost nodes may have gone on without the survivors.
+    CompleteNeedsEveryQuorum,
+    /// Survivors go on by themselves although the lost voters may still run.
+    LostVotersHaveEnded,
+    /// A silent node loses its vote although the majority doesn't get smaller.
+    LostVotesShrinkQuorum,
+    /// A value is evicted although a write of its key isn't committed.
+    PendingValuesStay,
+    /// A partition loses values although another one of its shard has older ones.
+    OldestPartitionEvicts,
+    /// A shard evicts its values although another one of its node has older ones.
+    OtherShardsEvict,
+    /// A node evicts the values that it leads although it backs up older ones.
+    OtherNodesEvict,
+    /// A sample for an eviction has only neighbouring keys.
+    SamplesAreSpread,
+    /// A write is refused although values can be evicted in a moment.
+    WritesAwaitRoom,
+    /// A digest still contains deleted records.
+    DigestsDropDeleted,
+    /// Copies are compared although they have applied different writes.
+    CompareEqualHistories,
+    /// A damaged record is sent to a learner.
+    ScansSendSoundRecords,
+    /// A primary repairs a backup without checking its own record.
+    RepairsAreVerified,
+    /// A repair is applied on arrival, not in its order among the writes.
+    RepairsKeepOrder,
+    /// A read returns a record that is known to be damaged.
+    DamagedRecordsAreHidden,
+    /// A node that doesn't lead answers reads from its copy of a partition that another node leads.
+    OnlyLeaderReadsBackups,
+    /// A leader answers reads from a copy that isn't in sync.
+    LeaderReadsInSync,
+    /// A leader answers reads from its backup although a write to the key may be uncommitted.
+    LeaderReadsCommitted,
+    /// A leader decides from its backup whether a value has expired.
+    PrimaryDecidesExpiry,
+    /// A primary reports by its clock that a value has expired.
+    ExpiryIsCommitted,
+    /// A leader sends a decision to other nodes before its own shards know it.
+    OwnShardsKnowFirst,
+}
+
+#[cfg(feature = "sim")]
+mod switch {
+    use std::cell::Cell;
+
+    use super::Rule;
+
+    thread_local! {
+        static BROKEN: Cell<Option<Rule>> = const { Cell::new(None) };
+    }
+
+    impl Rule {
+        /// All rules except those below, each with its heading in `docs/protocol.md`.
+        pub const ALL: [(Self, &'static str); 75] = [
+            (Self::RulesAwaitTheLevel, "Levels"),
+            (Self::LateCopiesAreKept, "Late copies"),
+            (Self::ReserveHasAckedWrites, "Late copies"),
+            (Self::ReserveCatchesUp, "Late copies"),
+            (Self::ReserveKeepsOneHistory, "Late copies"),
+            (Self::ReserveComparesHistories, "Late copies"),
+            (Self::KeysStayInPlace, "Levels"),
+            (Self::MembersKnowTheLevel, "Levels"),
+            (Self::MessagesAwaitTheLevel, "Levels"),
+            (Self::EvictedCopiesAckUntilCommitted, "In-sync sets"),
+            (Self::EvictionNeedsProof, "In-sync sets"),
+            (Self::ReplacementsGetTime, "In-sync sets"),
+            (Self::DeathNeedsMajority, "Failed nodes"),
+            (Self::StreamsMustMove, "Failed nodes"),
+            (Self::StreamsAnswerForThemselves, "Failed nodes"),
+            (Self::TransferAwaitsLeases, "Leadership transfer"),
+            (Self::ReadsNeedLease, "Reads"),
+            (Self::OnlyLeaderReadsBackups, "Reads at the leader"),
+            (Self::LeaderReadsInSync, "Reads at the leader"),
+            (Self::LeaderReadsCommitted, "Reads at the leader"),
+            (Self::RefusalsNeedLease, "Reads"),
+            (Self::LeaseCountsFromRequest, "Leases"),
+            (Self::NoLeaseForDyingNodes, "Leases"),
+            (Self::DeathAwaitsLease, "Failed nodes"),
+            (Self::MessagesNameIncarnation, "Identity"),
+            (Self::DatagramsCountOnce, "Secrets and certificates"),
+            (Self::ProcessesHaveNewIdentities, "Identity"),
+            (Self::FoundingNeedsAll, "Founding"),
+            (Self::ChangesFitTheRecord, "In-sync sets"),
+            (Self::RestartLeavesInSyncSets, "Identity"),
+            (Self::PrimaryIsInSync, "New copies"),
+            (Self::WritesAreForwardedOnce, "Requests"),
+            (Self::PagesCoverAllPartitions, "Reads"),
+            (Self::OneVoteATerm, "Elections"),
+            (Self::PromisesHold, "Elections"),
+            (Self::VotesNeedNewestLog, "Elections"),
+            (Self::PreVoteFirst, "Elections"),
+            (Self::LeaderNeedsQuorum, "Elections"),
+            (Self::LeaderNeedsStreams, "Elections"),
+            (Self::QuorumIsMajority, "Elections"),
+            (Self::LostVotesShrinkQuorum, "Votes"),
+            (Self::OnlyVotersCommit, "Entries"),
+            (Self::JointNeedsBothMajorities, "Votes"),
+            (Self::OneChangeAtATime, "Votes"),
+            (Self::ChangesNeedOwnEntry, "Votes"),
+            (Self::CommitsCountOwnTerm, "Entries"),
+            (Self::CommitsEndAtMatch, "Entries"),
+            (Self::AppendsMatchTheLog, "Entries"),
+            (Self::ConflictingEntriesGo, "Entries"),
+            (Self::HeartbeatsCountOnce, "Elections"),
+            (Self::HeartbeatNumbersRise, "Elections"),
+            (Self::AckAfterCopies, "Writes"),
+            (Self::WritesNeedMinCopies, "Writes"),
+            (Self::CountingLearnersAck, "Writes"),
+            (Self::ServeAfterEpochStart, "New primary"),
+            (Self::ProposedCopiesAck, "In-sync sets"),
+            (Self::LearnersFinishTheirScan, "New copies"),
+            (Self::HistoriesMatchByEpoch, "New primary"),
+            (Self::EffectsMatchTheHistory, "New primary"),
+            (Self::NewestEpochCounts, "New primary"),
+            (Self::VersionsRise, "Writes"),
+            (Self::PrimaryKnowsIdempotencyKeys, "Idempotency keys"),
+            (Self::LearnersGetIdempotencyKeys, "Idempotency keys"),
+            (Self::NewerRecordsStay, "New copies"),
+            (Self::ScansRememberDeletes, "New copies"),
+            (Self::StaleReadsAreCommitted, "Reads"),
+            (Self::FormerPrimaryKnowsFirst, "Giving partitions back"),
+            (Self::GiveBackToInSync, "Giving partitions back"),
+            (Self::StoppingNodesLeadNothing, "Planned stops"),
+            (Self::DigestsDropDeleted, "Anti-entropy"),
+            (Self::CompareEqualHistories, "Anti-entropy"),
+            (Self::EveryCopyHasRing, "Feed"),
+            (Self::FeedGapsAreNoticed, "Feed"),
+            (Self::FeedStreamsHaveHeads, "Feed"),
+            (Self::VersionsCloseAfterCommit, "Feed"),
+        ];
+
+        /// Only `tests/targets.rs` notices these. Two need a lease longer than the time after which a copy is evicted,
+        /// or a change of the roster at the right moment. With the third, clients get `unknown`, which most seeds of
+        /// the simulator cause anyway.
+        pub const OF_TARGETS: [Self; 3] =
+            [Self::FormerLeaseEndsFirst, Self::SuccessorServesFirst, Self::NoWritesWhileGivingBack];
+
+        /// Rules of reads at the leader that the simulator can't notice. The first needs two clocks that are read at
+        /// the same moment, and `src/core/replica/tests/reads.rs` notices it. The second has no effect if a node's
+        /// parts are told one after the other in no time, and `tests/authentication/cores.rs` notices it.
+        pub const OF_LEADER_READS: [Self; 2] = [Self::PrimaryDecidesExpiry, Self::OwnShardsKnowFirst];
+
+        /// `tests/timing.rs` notices these. Nothing goes wrong, but everything is slow.
+        pub const OF_TIMING: [Self; 2] = [Self::StarvingNodesLeave, Self::FailingNodesReturnLater];
+
+        /// Rules of stopping nodes that only `tests/stopping.rs` notices. All data is right afterwards, but there is
+        /// no leader, or a stopped process causes another failover.
+        pub const OF_STOPPING: [Self; 4] = [
+            Self::StopsLeaveMajority,
+            Self::StoppedNodesStayAway,
+            Self::StopsNeedPermission,
+            Self::QuorumWithoutStoppingNodes,
+        ];
+
+        /// `tests/authentication/pulses.rs` notices this. It needs a majority that seemed lost, is alive, and has gone
+        /// through more terms than the survivors. Then two nodes may serve one partition, which the simulator's seeds
+        /// must avoid.
+        pub const OF_RECOVERY: [Self; 1] = [Self::MessagesNameGeneration];
+
+        /// `tests/membership/firewalls.rs` notices this. No data is wrong, but none can be written.
+        pub const OF_FIREWALLS: [Self; 1] = [Self::LeaderNeedsStreamAnswers];
+
+        /// `tests/membership/lost_majority.rs` notices these. They need more failures than the simulator's seeds allow.
+        pub const OF_LOST_MAJORITY: [Self; 3] =
+            [Self::StoppingNodesYieldVotes, Self::CompleteNeedsEveryQuorum, Self::LostVotersHaveEnded];
+
+        /// `src/core/control/state/tests.rs` notices this. It needs a process that ends while the proposal to count it
+        /// is under way, and a successor that registers before the first one is declared down.
+        pub const OF_LIVES: [Self; 1] = [Self::RestartChangesTheRecord];
+
+        /// `tests/simulation.rs` notices this. It needs two clocks that drift for minutes, and a primary that dies just
+        /// after a client was told that a value has expired.
+        pub const OF_EXPIRY: [Self; 1] = [Self::ExpiryIsCommitted];
+
+        /// `tests/simulation.rs` notices this. It needs a process that is paused for longer than idempotency keys are
+        /// remembered.
+        pub const OF_WAITING: [Self; 1] = [Self::LateRequestsAreDropped];
+
+        /// `src/core/replica/tests/batch.rs` notices these. They need batches of megabytes.
+        pub const OF_BATCHES: [Self; 2] = [Self::BatchesTravelWhole, Self::EffectsFitIntoFrames];
+
+        /// `src/core/replica/tests/reserve.rs` notices these. Each needs a second failure within a round trip.
+        pub const OF_RESERVE: [Self; 3] =
+            [Self::CalledBackCopiesStayInReserve, Self::ScansFollowTheStream, Self::LeftoversCommitWithEpochStart];
+
+        /// Rules of the feed. `tests/feed.rs` breaks them, too, because all its clusters have returning viewers. Only that
+        /// test notices a breach of `NumbersRiseAfterLoss`, because an operator has to run `accept-loss` first.
+        pub const OF_FEED: [Self; 5] = [
+            Self::EveryCopyHasRing,
+            Self::FeedGapsAreNoticed,
+            Self::FeedStreamsHaveHeads,
+            Self::NumbersRiseAfterLoss,
+            Self::VersionsCloseAfterCommit,
+        ];
+
+        /// The rule that `src/core/replica/tests/eviction.rs` breaks. To clients it looks as if the written value had been
+        /// evicted.
+        pub const OF_EVICTION: [Self; 1] = [Self::PendingValuesStay];
+
+        /// `tests/eviction.rs` notices these. They need a cache that is full.
+        pub const OF_FULL_CACHES: [Self; 5] = [
+            Self::OldestPartitionEvicts,
+            Self::OtherShardsEvict,
+            Self::OtherNodesEvict,
+            Self::SamplesAreSpread,
+            Self::WritesAwaitRoom,
+        ];
+
+        /// More rules of anti-entropy, which `src/core/replica/tests/verify.rs` breaks. Each needs damage at a
+        /// particular moment.
+        pub const OF_ANTI_ENTROPY: [Self; 4] = [
+            Self::ScansSendSoundRecords,
+            Self::RepairsAreVerified,
+            Self::RepairsKeepOrder,
+            Self::DamagedRecordsAreHidden,
+        ];
+    }
+
+    /// Runs `act` with one rule broken, on this thread only.
+    pub fn with_broken<T>(rule: Rule, act: impl FnOnce() -> T) -> T {
+        /// Restores the rule, even after a panic.
+        struct Mend;
+        impl Drop for Mend {
+            fn drop(&mut self) {
+                BROKEN.set(None);
+            }
+        }
+        let _mend = Mend;
+        BROKEN.set(Some(rule));
+        act()
+    }
+
+    /// Whether this rule holds. Only tests can break it.
+    #[must_use]
+    pub fn holds(rule: Rule) -> bool {
+        BROKEN.get() != Some(rule)
+    }
+}
+
+#[cfg(feature = "sim")]
+pub use switch::{holds, with_broken};
+
+/// Whether this rule holds: always, in this build.
+#[cfg(not(feature = "sim"))]
+#[must_use]
+pub const fn holds(_: Rule) -> bool {
+    true
+}
+
+/// Whether `condition` is true, as `rule` requires. Always true if a test has broken the rule.
+#[must_use]
+#[inline]
+pub fn requires(rule: Rule, condition: bool) -> bool {
+    condition || !holds(rule)
+}
+
+/// Whether `condition` is true, which `rule` forbids. Always false if a test has broken the rule.
+#[must_use]
+#[inline]
+pub fn forbids(rule: Rule, condition: bool) -> bool {
+    condition && holds(rule)
+}

@@ -1,0 +1,50 @@
+//! The stream plane: ordered frames of messages between every two nodes, independent of the transport.
+//!
+//! ```text
+//!  cores ──push──▶ Outbox ──take──▶ writer ═══ one connection ═══▶ reader ──handle_frame──▶ cores of the peer
+//!                  (one a peer)     (one a peer)                   (one a connection)
+//! ```
+//!
+//! A connection carries frames in one direction: the node that dials writes, the node that accepts reads. So two
+//! nodes have two connections, and needn't agree which of them dials.
+//!
+//! The transports are [`crate::net::tcp`] and [`crate::net::quic`]. They differ in how two ends connect and
+//! authenticate each other.
+//!
+//! | file | what it holds |
+//! |---|---|
+//! | `outbox` | [`Outbox`]: the bounded queue of messages for one peer |
+//! | `writer` | [`Link`]: connects, writes, and reconnects |
+//! | `reader` | reads frames from one connection; why a connection ends |
+//! | `connection_limits` | [`ListenerOptions`], [`FrameSink`]: limits for incoming connections, and the receiver of frames |
+//!
+//! There are three priorities ([`Priority`](jumpgate_types::base::Priority)): the cluster's log, other urgent messages, and bulk data
+//! such as tables. Over TCP they share a connection in turns. Over QUIC bulk data has its own stream, so neither
+//! waits for the other's lost packets or full window.
+//!
+//! Messages on one connection and priority arrive in order, complete and unchanged, or the connection breaks. When it
+//! breaks, messages that were being written are lost. Data in the buffers of an old connection may arrive after the
+//! first messages of the new one.
+//!
+//! A message gets its [`jumpgate_types::codec::Envelope`] when it is queued. So a message for one process of a peer never
+//! reaches a later one, however long it waits.
+//!
+//! Invariant: an unauthenticated connection costs a few kilobytes and its socket over TCP, some tens of kilobytes
+//! over QUIC. It never takes the place of an authenticated one.
+
+mod connection_limits;
+mod outbox;
+mod reader;
+mod writer;
+
+#[cfg(test)]
+pub(in crate::net) mod testing;
+#[cfg(test)]
+mod tests;
+
+pub(in crate::net) use connection_limits::{ConnectionLimits, Entry, Unauthenticated, read_until_shutdown};
+pub use connection_limits::{FrameSink, ListenerOptions};
+pub use outbox::{Chunk, Outbox, PushError};
+pub(in crate::net) use reader::{End, drive_reader};
+pub(in crate::net) use writer::{Carrier, DialError, Dialed, FrameWriter, LAST_WORDS, run};
+pub use writer::{Link, LinkEvent, LinkOptions};

@@ -1,0 +1,440 @@
+//! The queue of messages for one peer.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use bincode::Encode;
+use jumpgate_types::base::Priority;
+use jumpgate_types::codec::{CodecError, Envelope, Payload, frame};
+use thiserror::Error;
+use tokio::sync::Notify;
+use tracing::error;
+
+use crate::net::Counters;
+
+/// The length at which a chunk is closed. A frame of this length has little overhead and doesn't delay the next one
+/// much.
+const CHUNK_BYTES: usize = 128 << 10;
+/// How much of the live priority is taken at once. The control priority waits for no more than that.
+const TAKEN_BYTES_MAX: usize = 2 << 20;
+/// Buffers kept for reuse, about as many as a busy link uses.
+const SPARES_MAX: usize = 16;
+/// Larger buffers are freed, because a rare large message shouldn't occupy memory forever.
+const SPARE_BYTES_MAX: usize = 2 * CHUNK_BYTES;
+
+/// The priorities that a writer takes messages from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::net) enum Priorities {
+    /// All, on one connection.
+    All,
+    /// The urgent ones.
+    Hurried,
+    /// The bulk priority.
+    Bulk,
+}
+
+/// Why a message was not queued.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum PushError {
+    /// The queue is full.
+    #[error("more than {bytes_max} bytes wait for this peer")]
+    Full {
+        /// Its limit.
+        bytes_max: usize,
+    },
+    /// The message can't be encoded.
+    #[error(transparent)]
+    Codec(#[from] CodecError),
+}
+
+/// Messages for one receiver, which form the payload of a frame.
+#[derive(Debug)]
+pub struct Chunk {
+    /// The sender and the receiver.
+    pub envelope: Envelope,
+    /// The messages, each with its length.
+    pub payload: Payload,
+    /// The number of messages.
+    pub messages: u64,
+}
+
+/// The queue between the cores, which push from any thread without waiting, and one peer's writer.
+///
+/// Messages with the same envelope are collected in a chunk until the writer takes it, or it is long enough. So a
+/// busy writer sends large frames, and an idle one sends a message at once.
+///
+/// The limit in bytes covers all priorities, including messages that are being written. A full queue refuses messages
+/// ([`PushError::Full`]). The sender repeats them later, like lost messages.
+///
+/// Invariant: `bytes` is the sum over the chunks of all priorities and over what was taken and not yet released.
+#[derive(Debug)]
+pub struct Outbox {
+    queue: Mutex<Queue>,
+    /// Notified when an empty priority gets a message: the urgent ones, and the bulk priority.
+    filled: [Notify; 2],
+    reachable: Notify,
+    bytes_max: usize,
+    counters: Arc<Counters>,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    /// The chunks of each priority.
+    chunks: [VecDeque<Chunk>; 3],
+    bytes: usize,
+    spares: Vec<Payload>,
+}
+
+impl Outbox {
+    /// A queue for at most `bytes_max` bytes. An empty one accepts any single message.
+    #[must_use]
+    pub fn new(bytes_max: usize, counters: Arc<Counters>) -> Self {
+        Self { queue: Mutex::default(), filled: Default::default(), reachable: Notify::new(), bytes_max, counters }
+    }
+
+    /// Appends `message` to a priority, for a frame with `envelope`.
+    ///
+    /// # Errors
+    /// If the queue is full (counted), or the message is too large for a frame (logged).
+    pub fn push<T: Encode>(&self, priority: Priority, envelope: &Envelope, message: &T) -> Result<(), PushError> {
+        let was_empty = {
+            let mut queue = self.lock();
+            let was_empty = queue.chunks[priority as usize].is_empty();
+            if let Err(error) = queue.append(priority, envelope, message, self.bytes_max) {
+                drop(queue);
+                match error {
+                    PushError::Full { .. } => self.counters.messages_refused.add(1),
+                    // The limits of requests and effects are meant to rule this out.
+                    PushError::Codec(error) => {
+                        error!(peer = %envelope.to.slot, "a message can't be sent, which is a bug: {error}");
+                    }
+                }
+                return Err(error);
+            }
+            was_empty
+        };
+        // A writer that isn't waiting checks the queue by itself.
+        if was_empty {
+            self.filled[usize::from(priority == Priority::Bulk)].notify_one();
+        }
+        Ok(())
+    }
+
+    /// Moves queued chunks into `batch`, which must be empty. Of the urgent priorities it takes all of the control priority
+    /// and [`TAKEN_BYTES_MAX`] of the live one. Then it takes one chunk of the bulk priority, or all if that priority has its
+    /// own writer. The bytes count until [`Outbox::release`].
+    pub(in crate::net) fn take(&self, priorities: Priorities, batch: &mut VecDeque<Chunk>) {
+        assert!(batch.is_empty(), "{} chunks are still to be written", batch.len());
+        let mut queue = self.lock();
+        let [control, live, bulk] = &mut queue.chunks;
+        if priorities == Priorities::Bulk {
+            return std::mem::swap(bulk, batch);
+        }
+        batch.append(control);
+        let mut bytes = 0;
+        while bytes < TAKEN_BYTES_MAX
+            && let Some(chunk) = live.pop_front()
+        {
+            bytes += chunk.payload.len();
+            batch.push_back(chunk);
+        }
+        if priorities == Priorities::All {
+            batch.extend(bulk.pop_front());
+        }
+    }
+
+    /// Releases a chunk that was written or abandoned, and reuses its buffer.
+    pub fn release(&self, chunk: Chunk) {
+        self.lock().release(chunk);
+    }
+
+    /// Discards messages unless `keep` accepts their envelope, for example after a peer has restarted. Returns their
+    /// number.
+    pub fn discard(&self, keep: impl Fn(&Envelope) -> bool) -> u64 {
+        let mut queue = self.lock();
+        let mut messages = 0;
+        for priority in Priority::ALL {
+            let chunks = std::mem::take(&mut queue.chunks[priority as usize]);
+            let (kept, dropped): (VecDeque<_>, VecDeque<_>) =
+                chunks.into_iter().partition(|chunk| keep(&chunk.envelope));
+            queue.chunks[priority as usize] = kept;
+            messages += dropped.iter().map(|chunk| chunk.messages).sum::<u64>();
+            dropped.into_iter().for_each(|chunk| queue.release(chunk));
+        }
+        self.counters.messages_discarded.add(messages);
+        messages
+    }
+
+    /// Bytes that are queued or being written.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.lock().bytes
+    }
+
+    /// Whether at most one message is waiting.
+    pub(in crate::net) fn is_single(&self) -> bool {
+        let [control, live, _] = &self.lock().chunks;
+        control.iter().chain(live).take(2).map(|chunk| chunk.messages).sum::<u64>() <= 1
+    }
+
+    /// Wakes a writer that pauses before it reconnects, because the peer was just heard. For the return of a peer,
+    /// not for each datagram.
+    pub fn hint_reachable(&self) {
+        self.reachable.notify_one();
+    }
+
+    /// Waits for a message in an empty priority.
+    pub(in crate::net) async fn filled(&self, priorities: Priorities) {
+        let [hurried, bulk] = &self.filled;
+        match priorities {
+            Priorities::Hurried => hurried.notified().await,
+            Priorities::Bulk => bulk.notified().await,
+            Priorities::All => {
+                tokio::select! {
+                    () = hurried.notified() => {}
+                    () = bulk.notified() => {}
+                }
+            }
+        }
+    }
+
+    /// Waits for [`Outbox::hint_reachable`].
+    pub(in crate::net) async fn reachable(&self) {
+        self.reachable.notified().await;
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().expect("an encoder panicked and left half a message in the queue")
+    }
+}
+
+impl Queue {
+    fn append<T: Encode>(
+        &mut self,
+        priority: Priority,
+        envelope: &Envelope,
+        message: &T,
+        bytes_max: usize,
+    ) -> Result<(), PushError> {
+        // Bulk data leaves room for urgent messages, and values leave room for the control priority.
+        let bytes_max = match priority {
+            Priority::Control => bytes_max + bytes_max / 4,
+            Priority::Live => bytes_max,
+            Priority::Bulk => bytes_max / 2,
+        };
+        if self.bytes >= bytes_max {
+            return Err(PushError::Full { bytes_max });
+        }
+        let tail = self.chunks[priority as usize].back();
+        let open = tail.is_some_and(|tail| tail.envelope == *envelope && tail.payload.len() < CHUNK_BYTES);
+        if !open {
+            self.open_chunk(priority, envelope);
+        }
+        let result = self.append_to_tail(priority, message, bytes_max);
+        if self.chunks[priority as usize].back().is_some_and(|tail| tail.messages == 0) {
+            // The message was refused, so its new chunk is empty.
+            self.close_empty_tail(priority);
+        }
+        result
+    }
+
+    /// Appends to the last chunk of a priority, or leaves it unchanged.
+    fn append_to_tail<T: Encode>(
+        &mut self,
+        priority: Priority,
+        message: &T,
+        bytes_max: usize,
+    ) -> Result<(), PushError> {
+        let chunks = &mut self.chunks[priority as usize];
+        let tail = chunks.back_mut().expect("a chunk was opened");
+        let (mark, start) = (tail.payload.mark(), tail.payload.len());
+        tail.payload.append(message)?;
+        let added = tail.payload.len() - start;
+        // An empty queue accepts one message of any size; otherwise it could never be sent.
+        if self.bytes > 0 && self.bytes + added > bytes_max {
+            tail.payload.truncate(mark);
+            return Err(PushError::Full { bytes_max });
+        }
+        self.bytes += added;
+        if start > 0 && tail.payload.len() > frame::PAYLOAD_BYTES_MAX {
+            // Together they exceed a frame, so the message gets its own.
+            let chunk = Chunk { envelope: tail.envelope, payload: tail.payload.split_off(mark), messages: 1 };
+            chunks.push_back(chunk);
+        } else {
+            tail.messages += 1;
+        }
+        Ok(())
+    }
+
+    fn open_chunk(&mut self, priority: Priority, envelope: &Envelope) {
+        let payload = self.spares.pop().unwrap_or_default();
+        self.chunks[priority as usize].push_back(Chunk { envelope: *envelope, payload, messages: 0 });
+    }
+
+    fn close_empty_tail(&mut self, priority: Priority) {
+        if let Some(tail) = self.chunks[priority as usize].pop_back() {
+            self.release(tail);
+        }
+    }
+
+    fn release(&mut self, chunk: Chunk) {
+        let mut payload = chunk.payload;
+        self.bytes = self.bytes.checked_sub(payload.len()).expect("a chunk was released that was never counted");
+        payload.clear();
+        if self.spares.len() < SPARES_MAX && (1..=SPARE_BYTES_MAX).contains(&payload.capacity()) {
+            self.spares.push(payload);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jumpgate_types::base::{ClusterId, Generation, Incarnation, NodeId, Slot};
+
+    use super::*;
+
+    fn envelope(incarnation: u128) -> Envelope {
+        Envelope {
+            cluster: ClusterId(1),
+            generation: Generation(0),
+            from: NodeId::new(Slot(0), Incarnation(10)),
+            to: NodeId::new(Slot(1), Incarnation(incarnation)),
+        }
+    }
+
+    fn outbox(bytes_max: usize) -> Outbox {
+        Outbox::new(bytes_max, Arc::new(Counters::default()))
+    }
+
+    fn take(outbox: &Outbox) -> VecDeque<Chunk> {
+        let mut batch = VecDeque::new();
+        outbox.take(Priorities::All, &mut batch);
+        batch
+    }
+
+    fn push<T: Encode>(outbox: &Outbox, incarnation: u128, message: &T) -> Result<(), PushError> {
+        outbox.push(Priority::Live, &envelope(incarnation), message)
+    }
+
+    /// For each chunk: its receiver and its actual number of messages.
+    fn shape(batch: &VecDeque<Chunk>) -> Vec<(u128, usize)> {
+        let messages = |chunk: &Chunk| frame::messages(&chunk.payload.to_vec()).filter(Result::is_ok).count();
+        for chunk in batch {
+            assert_eq!(chunk.messages as usize, messages(chunk), "the count is wrong");
+        }
+        batch.iter().map(|chunk| (chunk.envelope.to.incarnation.0, messages(chunk))).collect()
+    }
+
+    #[test]
+    fn messages_to_one_addressee_share_a_chunk_until_it_is_long() {
+        let outbox = outbox(64 << 20);
+        for _ in 0..3 {
+            push(&outbox, 1, &7_u8).expect("there is room");
+        }
+        push(&outbox, 1, &vec![0_u8; CHUNK_BYTES]).expect("there is room");
+        push(&outbox, 1, &7_u8).expect("there is room");
+        push(&outbox, 2, &7_u8).expect("there is room");
+        push(&outbox, 1, &7_u8).expect("there is room");
+        assert_eq!(shape(&take(&outbox)), [(1, 4), (1, 1), (2, 1), (1, 1)]);
+    }
+
+    #[test]
+    fn a_message_that_would_burst_the_frame_gets_its_own() {
+        let outbox = outbox(64 << 20);
+        push(&outbox, 1, &7_u8).expect("there is room");
+        let large = vec![1_u8; frame::MESSAGE_BYTES_MAX - 5];
+        push(&outbox, 1, &large).expect("it fits a frame alone");
+        push(&outbox, 1, &7_u8).expect("there is room");
+        let batch = take(&outbox);
+        assert_eq!((shape(&batch), shape(&take(&outbox))), (vec![(1, 1), (1, 1)], vec![(1, 1)]));
+        assert_eq!(batch[1].payload.len(), frame::PAYLOAD_BYTES_MAX);
+        let larger = vec![1_u8; frame::MESSAGE_BYTES_MAX - 4];
+        let refused = push(&outbox, 1, &larger);
+        assert_eq!(refused, Err(PushError::Codec(CodecError::TooLarge { bytes_max: frame::MESSAGE_BYTES_MAX })));
+        assert!(take(&outbox).is_empty());
+    }
+
+    #[test]
+    fn a_full_queue_refuses_until_what_was_taken_is_released() {
+        let outbox = outbox(100);
+        push(&outbox, 1, &[0_u8; 60]).expect("there is room");
+        let full = Err(PushError::Full { bytes_max: 100 });
+        assert_eq!(push(&outbox, 1, &[0_u8; 60]), full);
+        assert_eq!(push(&outbox, 2, &[0_u8; 60]), full);
+        assert_eq!(outbox.counters.messages_refused.value(), 2);
+        let mut batch = take(&outbox);
+        assert_eq!((shape(&batch), outbox.bytes()), (vec![(1, 1)], 64));
+        assert_eq!(push(&outbox, 1, &[0_u8; 60]), full, "it is still being written");
+        batch.drain(..).for_each(|chunk| outbox.release(chunk));
+        assert_eq!(outbox.bytes(), 0);
+        push(&outbox, 1, &[0_u8; 200]).expect("an empty queue takes any one message");
+    }
+
+    #[test]
+    fn what_an_earlier_life_was_to_be_told_is_discarded() {
+        let outbox = outbox(1 << 20);
+        for incarnation in [1, 1, 2, 1] {
+            push(&outbox, incarnation, &7_u32).expect("there is room");
+        }
+        assert_eq!(outbox.discard(|envelope| envelope.to.incarnation == Incarnation(2)), 3);
+        assert_eq!(outbox.counters.messages_discarded.value(), 3);
+        let batch = take(&outbox);
+        assert_eq!(shape(&batch), [(2, 1)]);
+        assert_eq!(outbox.bytes(), batch[0].payload.len());
+    }
+
+    #[test]
+    fn buffers_are_used_again_unless_they_have_grown_large() {
+        let outbox = outbox(64 << 20);
+        let start = |chunk: &Chunk| chunk.payload.pieces().next().map(<[u8]>::as_ptr);
+        push(&outbox, 1, &[0_u8; 1000]).expect("there is room");
+        let chunk = take(&outbox).pop_front().expect("one was pushed");
+        let buffer = start(&chunk);
+        outbox.release(chunk);
+        push(&outbox, 1, &7_u8).expect("there is room");
+        let chunk = take(&outbox).pop_front().expect("one was pushed");
+        assert_eq!(start(&chunk), buffer);
+        outbox.release(chunk);
+        push(&outbox, 1, &vec![0_u8; SPARE_BYTES_MAX]).expect("there is room");
+        outbox.release(take(&outbox).pop_front().expect("one was pushed"));
+        assert_eq!(outbox.lock().spares.len(), 0);
+    }
+
+    #[test]
+    fn what_is_live_goes_first_and_the_rest_goes_too() {
+        let outbox = outbox(64 << 20);
+        let long = vec![0_u8; CHUNK_BYTES];
+        for number in 0..3_u8 {
+            outbox.push(Priority::Bulk, &envelope(1), &long).expect("there is room");
+            push(&outbox, 1, &number).expect("there is room");
+        }
+        let lengths = |batch: &VecDeque<Chunk>| -> Vec<bool> {
+            batch.iter().map(|chunk| chunk.payload.len() > CHUNK_BYTES).collect()
+        };
+        assert_eq!(lengths(&take(&outbox)), [false, true], "all that is live, and one that isn't");
+        push(&outbox, 1, &3_u8).expect("there is room");
+        assert_eq!(lengths(&take(&outbox)), [false, true]);
+        let mut batch = VecDeque::new();
+        outbox.take(Priorities::Hurried, &mut batch);
+        assert!(batch.is_empty());
+        outbox.take(Priorities::Bulk, &mut batch);
+        assert_eq!(lengths(&batch), [true]);
+        outbox.push(Priority::Bulk, &envelope(1), &long).expect("there is room");
+        assert_eq!(outbox.discard(|_| false), 1, "of either priority");
+    }
+
+    /// Behind 64 MiB of values an entry would wait half a second at 1 Gbit/s, and the leader would be considered
+    /// dead.
+    #[test]
+    fn what_the_cluster_says_waits_behind_no_values_and_has_room_where_they_have_none() {
+        let outbox = outbox(64 << 20);
+        while push(&outbox, 1, &vec![0_u8; 8 << 20]).is_ok() {}
+        outbox.push(Priority::Control, &envelope(1), &7_u8).expect("it has room of its own");
+        let mut batch = take(&outbox);
+        let bytes: usize = batch.iter().map(|chunk| chunk.payload.len()).sum();
+        assert!(batch[0].payload.len() < 100 && batch.len() == 2 && bytes < 9 << 20, "{} chunks", batch.len());
+        batch.drain(..).for_each(|chunk| outbox.release(chunk));
+        outbox.push(Priority::Control, &envelope(1), &8_u8).expect("there is room");
+        assert!(take(&outbox)[0].payload.len() < 100, "it overtakes what was taken later");
+    }
+}

@@ -1,0 +1,159 @@
+//! Reads frames from one incoming connection.
+
+use std::io;
+
+use bytes::{BufMut as _, BytesMut};
+use jumpgate_types::codec::frame::SHORT_PAYLOAD_BYTES_MAX;
+use jumpgate_types::codec::{CodecError, FrameDecoder};
+use thiserror::Error;
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::time::{Instant, timeout_at};
+
+use super::connection_limits::{FrameSink, ListenerOptions};
+use crate::net::Counters;
+
+/// The size of reads, except within long frames. A long frame never fits into the read with its header, so it gets
+/// its own buffer.
+const READ_BYTES: usize = SHORT_PAYLOAD_BYTES_MAX;
+/// The largest read at the beginning of a long frame: two full chunks.
+const READ_BYTES_MAX: usize = 256 << 10;
+/// A long frame gets its buffer once this fraction of it has arrived: for a value of 1 MiB, after the first read.
+/// Untouched memory costs nothing.
+const OWN_BUFFER_PART: usize = 32;
+
+/// Why a connection ended.
+#[derive(Debug, Error)]
+pub(in crate::net) enum End {
+    /// The peer closed it between two frames.
+    #[error("the peer closed it")]
+    Closed,
+    /// The peer closed it within a frame: it died or gave up.
+    #[error("the peer closed it within a frame")]
+    CutOff,
+    /// The connection broke.
+    #[error("it broke: {0}")]
+    Broken(io::Error),
+    /// The peer sent an invalid frame.
+    #[error("refused: {0}")]
+    Refused(CodecError),
+    /// The first header didn't arrive in time.
+    #[error("no frame came in time")]
+    NoFirstFrame,
+    /// The peer didn't authenticate in time.
+    #[error("the peer did not authenticate in time")]
+    NoProof,
+    /// It was unauthenticated, and another connection needed its place.
+    #[error("it was unauthenticated, and another connection needed its place")]
+    Displaced,
+    /// The peer's credentials aren't valid, or no longer.
+    #[error("{words}")]
+    Untrusted {
+        /// The reason as a label of metrics.
+        reason: &'static str,
+        /// The reason in a sentence.
+        words: String,
+    },
+    /// The peer refused this node's credentials.
+    #[error("the peer refused it: {0}")]
+    RefusedByPeer(String),
+    /// The connection's secret was removed.
+    #[error("its secret is no longer valid")]
+    SecretRemoved,
+    /// Too many peers are connected.
+    #[error("too many connections are open already")]
+    OverCap,
+    /// An incomplete frame made no progress.
+    #[error("a frame stood still for too long")]
+    HalfFrame,
+}
+
+impl End {
+    /// The reason as a label of metrics, if the peer is responsible.
+    pub(in crate::net) const fn rejection(&self) -> Option<&'static str> {
+        match self {
+            Self::Closed | Self::CutOff | Self::Broken(_) | Self::RefusedByPeer(_) | Self::OverCap => None,
+            Self::Refused(error) => Some(error.reason()),
+            Self::Untrusted { reason, .. } => Some(reason),
+            Self::NoFirstFrame => Some("no_first_frame"),
+            Self::NoProof => Some("no_proof"),
+            Self::Displaced => Some("displaced"),
+            Self::SecretRemoved => Some("secret_removed"),
+            Self::HalfFrame => Some("half_frame"),
+        }
+    }
+}
+
+/// Reads frames from `stream` with `decoder`, and passes them to `sink` until the connection ends. A peer that
+/// `is_proven` may stay idle.
+pub(in crate::net) async fn drive_reader<S: FrameSink>(
+    mut stream: impl AsyncRead + Unpin,
+    mut decoder: FrameDecoder,
+    is_proven: bool,
+    sink: &S,
+    counters: &Counters,
+    options: &ListenerOptions,
+) -> End {
+    let mut is_known = is_proven;
+    let mut buffer = BytesMut::new();
+    let first_deadline = Instant::now() + options.first_frame;
+    loop {
+        let room = make_room(&mut buffer, &decoder);
+        let deadline = match (is_known, decoder.is_within_frame(buffer.len())) {
+            (false, _) => Some((first_deadline, End::NoFirstFrame)),
+            (true, true) => Some((Instant::now() + options.half_frame, End::HalfFrame)),
+            (true, false) => None,
+        };
+        let mut place = (&mut buffer).limit(room);
+        let reading = stream.read_buf(&mut place);
+        let read = match deadline {
+            None => reading.await,
+            Some((at, end)) => match timeout_at(at, reading).await {
+                Ok(read) => read,
+                Err(_) => return end,
+            },
+        };
+        match read {
+            Ok(0) if decoder.is_within_frame(buffer.len()) => return End::CutOff,
+            Ok(0) => return End::Closed,
+            Ok(bytes) => counters.stream_bytes_received.add(bytes as u64),
+            Err(error) => return End::Broken(error),
+        }
+        loop {
+            match decoder.decode(&mut buffer) {
+                Ok(Some(frame)) => {
+                    counters.frames_received.add(1);
+                    sink.handle_frame(frame);
+                    is_known = true;
+                }
+                Ok(None) => break,
+                Err(error) => return End::Refused(error),
+            }
+        }
+        // A valid header of this cluster suffices: a large first frame may take longer.
+        is_known |= decoder.has_header();
+    }
+}
+
+/// Makes room for the next read, and returns how much of it to use.
+///
+/// A buffer grows with the received bytes, not with the announced length: at most to twice of what has arrived, until
+/// a long frame gets its own buffer.
+fn make_room(buffer: &mut BytesMut, decoder: &FrameDecoder) -> usize {
+    if !decoder.is_long() {
+        buffer.reserve(READ_BYTES);
+        return READ_BYTES;
+    }
+    let wanted = decoder.bytes_wanted(buffer.len());
+    let whole = buffer.len() + wanted;
+    if buffer.len() < whole / OWN_BUFFER_PART {
+        let room = wanted.clamp(READ_BYTES, READ_BYTES_MAX.max(buffer.len()));
+        buffer.reserve(room);
+        return room;
+    }
+    if buffer.capacity() != whole {
+        let mut own = BytesMut::with_capacity(whole);
+        own.extend_from_slice(buffer);
+        *buffer = own;
+    }
+    wanted
+}

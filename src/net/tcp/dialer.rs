@@ -1,0 +1,194 @@
+//! Connects over TCP and writes frames.
+
+use std::collections::VecDeque;
+use std::io::{self, IoSlice};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use jumpgate_types::codec::handshake::Session;
+use jumpgate_types::codec::{CODE_BYTES, CodecError, HeaderWriter, Keyring, NameHash, StreamKey, frame};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::net::tcp::OwnedWriteHalf;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::proof::{self, Secrets};
+use super::tune;
+use crate::net::addresses::Dials;
+use crate::net::stream::{self, Carrier, Chunk, DialError, Dialed, FrameWriter, LAST_WORDS, Link};
+
+/// Shorter frames are joined before they are written. The kernel takes one piece faster than several.
+const JOINED_BYTES_MAX: usize = 16 << 10;
+
+/// Writes to one peer over TCP until `shutdown` is cancelled, then writes what is left. With `secrets`, both ends
+/// prove that they hold one.
+///
+/// Messages without a connection wait, within the limit of their [`stream::Outbox`].
+pub async fn run_writer(link: Link, secrets: Secrets, shutdown: CancellationToken) {
+    stream::run(link, Dialer { secrets, dials: Dials::default() }, shutdown).await;
+}
+
+struct Dialer {
+    /// The secrets for the handshake. Without any there is none.
+    secrets: Secrets,
+    dials: Dials,
+}
+
+impl Carrier for Dialer {
+    type Writer = Writer;
+
+    async fn dial(&mut self, link: &Link) -> Result<Dialed<Writer>, DialError> {
+        let (addresses, share) = self.dials.next(&link.address, link.options.dial_timeout).await?;
+        let nowhere = io::Error::new(io::ErrorKind::NotFound, "the name resolves to no address");
+        let mut result = Err(DialError::System(nowhere));
+        for address in addresses {
+            let connected = timeout(share, self.connect(link, address)).await;
+            let connected = connected.unwrap_or_else(|elapsed| Err(DialError::System(elapsed.into())));
+            if connected.is_ok() {
+                self.dials.note_success(address);
+                return connected;
+            }
+            // Keep a failed authentication: it says more than another address that doesn't answer.
+            if !matches!(result, Err(DialError::Unproven(_))) {
+                result = connected;
+            }
+        }
+        result
+    }
+}
+
+impl Dialer {
+    /// Connects to one address. Another process may listen there, so the peer proves itself first.
+    async fn connect(&self, link: &Link, address: SocketAddr) -> Result<Dialed<Writer>, DialError> {
+        let mut stream = not_to_itself(TcpStream::connect(address).await?)?;
+        tune(&stream)?;
+        let session = proof::dial(&mut stream, &self.secrets, link.name, link.me, link.slot).await;
+        Ok(dialed(stream, session.map_err(DialError::Unproven)?, &self.secrets))
+    }
+}
+
+/// A connection with its session for signing frames.
+fn dialed(stream: TcpStream, session: Option<Session>, secrets: &Secrets) -> Dialed<Writer> {
+    let proven_by = session.as_ref().map(Session::proven_by);
+    let (mut from_peer, to_peer) = stream.into_split();
+    // The peer never writes here. Reading lets an idle writer notice a closed connection at once; otherwise it would
+    // lose the next frame.
+    let reading = async move {
+        match from_peer.read(&mut [0]).await {
+            Ok(0) => io::Error::new(io::ErrorKind::ConnectionReset, "the peer closed it"),
+            Ok(_) => io::Error::new(io::ErrorKind::InvalidData, "the peer wrote where it only reads"),
+            Err(error) => error,
+        }
+    };
+    let removable = secrets.clone();
+    let secret_removed = async move {
+        proof::until(removable, |keyring| !is_valid(proven_by, keyring)).await;
+        sleep(LAST_WORDS).await;
+        io::Error::new(io::ErrorKind::PermissionDenied, "its secret is no longer valid")
+    };
+    let replaceable = secrets.clone();
+    let renewal = async move { proof::until(replaceable, |keyring| !is_current(proven_by, keyring)).await };
+    let mut asked = secrets.clone();
+    // Checking for changes costs one atomic read.
+    let is_outdated =
+        move || asked.has_changed().unwrap_or(false) && !is_current(proven_by, &asked.borrow_and_update());
+    Dialed {
+        writer: Writer { to_peer, headers: HeaderWriter::default(), session, joined: Vec::new() },
+        bulk: None,
+        ends: vec![Box::pin(reading), Box::pin(secret_removed)],
+        renewal: Box::pin(renewal),
+        is_outdated: Box::new(is_outdated),
+    }
+}
+
+/// The writing half of a connection.
+struct Writer {
+    to_peer: OwnedWriteHalf,
+    headers: HeaderWriter,
+    session: Option<Session>,
+    /// Short frames on their way to the kernel.
+    joined: Vec<u8>,
+}
+
+impl FrameWriter for Writer {
+    async fn write_frames(&mut self, name: NameHash, chunks: &VecDeque<Chunk>, count: usize) -> io::Result<u64> {
+        let mut seals = Vec::with_capacity(count);
+        for chunk in chunks.iter().take(count) {
+            seals.push(self.seal(name, chunk).map_err(io::Error::other)?);
+        }
+        // Most payloads are one piece.
+        let mut parts = Vec::with_capacity(3 * count);
+        for ((header, code), chunk) in seals.iter().zip(chunks) {
+            parts.push(IoSlice::new(header));
+            parts.extend(chunk.payload.pieces().map(IoSlice::new));
+            parts.extend(code.as_ref().map(|code| IoSlice::new(code)));
+        }
+        let length: usize = parts.iter().map(|part| part.len()).sum();
+        if length > JOINED_BYTES_MAX {
+            return write_all(&mut self.to_peer, &mut parts).await;
+        }
+        self.joined.clear();
+        parts.iter().for_each(|part| self.joined.extend_from_slice(part));
+        self.to_peer.write_all(&self.joined).await?;
+        Ok(length as u64)
+    }
+
+    /// The system sends buffered data even after the socket is dropped.
+    async fn finish(&mut self) {
+        let _ = self.to_peer.shutdown().await;
+    }
+}
+
+impl Writer {
+    /// The header of a chunk, and its code if the connection has a session.
+    fn seal(&mut self, name: NameHash, chunk: &Chunk) -> Result<Seal, CodecError> {
+        let Chunk { envelope, payload, .. } = chunk;
+        match &mut self.session {
+            Some(session) => {
+                let (header, code) = self.headers.seal_with(session, envelope, name, payload)?;
+                Ok((header, Some(code)))
+            }
+            None => Ok((self.headers.seal(envelope, name, payload)?, None)),
+        }
+    }
+}
+
+type Seal = ([u8; frame::HEADER_BYTES], Option<[u8; CODE_BYTES]>);
+
+/// Whether the connection's secret is still valid.
+fn is_valid(proven_by: Option<StreamKey>, keyring: &Keyring) -> bool {
+    proven_by.map_or(keyring.is_empty(), |secret| keyring.holds(&secret))
+}
+
+/// Whether the connection's secret still signs. Otherwise the connection should be replaced.
+fn is_current(proven_by: Option<StreamKey>, keyring: &Keyring) -> bool {
+    proven_by.map_or(keyring.is_empty(), |secret| keyring.signs_with(&secret))
+}
+
+/// Writes all `parts` in as few calls as possible. Returns the number of bytes.
+async fn write_all(to_peer: &mut OwnedWriteHalf, mut parts: &mut [IoSlice<'_>]) -> io::Result<u64> {
+    let mut total = 0;
+    // Skips empty parts. Then a call that writes nothing means that the connection is broken.
+    IoSlice::advance_slices(&mut parts, 0);
+    while !parts.is_empty() {
+        let written = to_peer.write_vectored(parts).await?;
+        if written == 0 {
+            return Err(io::ErrorKind::WriteZero.into());
+        }
+        total += written as u64;
+        IoSlice::advance_slices(&mut parts, written);
+    }
+    Ok(total)
+}
+
+/// Refuses a connection with itself. If no process listens on a local port, the dialing socket may by chance get that
+/// port, and TCP connects it with itself. It would then occupy the peer's port.
+fn not_to_itself(stream: TcpStream) -> io::Result<TcpStream> {
+    if stream.local_addr()? != stream.peer_addr()? {
+        return Ok(stream);
+    }
+    // Closing without the usual wait frees the port at once.
+    socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO))?;
+    Err(io::Error::new(io::ErrorKind::ConnectionRefused, "the port is not in use"))
+}

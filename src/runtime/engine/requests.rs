@@ -1,0 +1,249 @@
+//! The gateways' interface to a node.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use jumpgate_core::node::Destination;
+use jumpgate_gateway::service::{Answer, BoxFuture, Core, FeedSubscription, Health, Leadership, stopped};
+use jumpgate_types::api::{
+    AdminAction, AdminReport, AdminRequest, ClusterStatus, Error, FeedCursor, FeedPart, KeptStatus, Key, LastCopies,
+    Location, PartitionMap, Request, SlotMap, Value,
+};
+use jumpgate_types::base::{Instant, KeyHash, Level, PartitionId, ShardId};
+use tokio::sync::oneshot;
+
+use super::{Engine, FEED_SHARD};
+use crate::runtime::pulse::ControlInput;
+
+/// The time-out until every node sends its changes here.
+const FEED_LIVE_WITHIN: Duration = Duration::from_secs(5);
+/// The time-out for one part of the missed changes.
+const FEED_PART_WITHIN: Duration = Duration::from_secs(10);
+/// A control core that hasn't run for this long hangs.
+const PULSE_ALIVE_FOR: Duration = Duration::from_secs(2);
+
+impl Core for Engine {
+    fn submit(&self, request: Request) -> Answer {
+        let shard = self.shard_of(&request);
+        let mut answer = None;
+        self.with_shard(shard, |state, now| state.submit(now, [request].into_iter(), |given| answer = Some(given)));
+        answer.expect("the request was handed to its shard")
+    }
+
+    /// Locks each shard once, and combines its messages to each peer.
+    fn submit_batch(&self, requests: Vec<Request>) -> Vec<Answer> {
+        let shards: Vec<ShardId> = requests.iter().map(|request| self.shard_of(request)).collect();
+        // The requests of a pipeline often have one tag.
+        if let Some(&shard) = shards.first().filter(|first| shards.iter().all(|shard| shard == *first)) {
+            return self.submit_to(shard, requests);
+        }
+        let mut by_shard: Vec<Vec<Request>> = self.shards.iter().map(|_| Vec::new()).collect();
+        for (request, shard) in requests.into_iter().zip(&shards) {
+            by_shard[shard.index()].push(request);
+        }
+        let submit = |(shard, requests)| self.submit_to(ShardId(shard), requests).into_iter();
+        let mut answers: Vec<_> = (0..).zip(by_shard).map(submit).collect();
+        shards.iter().map(|shard| answers[shard.index()].next().expect("each request has an answer")).collect()
+    }
+
+    fn read_at_once(&self, keys: &[&Key]) -> Vec<Option<Option<Value>>> {
+        if let [key] = keys {
+            return vec![self.with_shard(self.shard_of_key(key), |state, now| state.shard.read_at_once(now, key))];
+        }
+        let shards: Vec<ShardId> = keys.iter().map(|key| self.shard_of_key(key)).collect();
+        let mut found = vec![None; keys.len()];
+        for shard in (0..self.options.shards).map(ShardId).filter(|shard| shards.contains(shard)) {
+            let nths = (0..shards.len()).filter(|nth| shards[*nth] == shard);
+            self.with_shard(shard, |state, now| state.shard.read_all_at_once(now, keys, nths, &mut found));
+        }
+        found
+    }
+
+    fn answer_overdue(&self) {
+        for (shard, locked) in (0..).map(ShardId).zip(&self.shards) {
+            // If the lock is taken, its holder runs overdue timers, or hangs.
+            if locked.try_lock().is_some() {
+                self.with_shard(shard, |state, now| state.shard.handle_timeout(now));
+            }
+        }
+    }
+
+    fn was_paused_around(&self, ago: Duration) -> bool {
+        let (now, view) = (self.now(), self.view.load());
+        view.clocks.has_just_woken(now) || view.clocks.has_just_woken(now - ago)
+    }
+
+    fn status(&self) -> BoxFuture<'_, ClusterStatus> {
+        Box::pin(async move {
+            let (sender, receiver) = oneshot::channel();
+            if self.control.send(ControlInput::Status(sender)).await.is_err() {
+                return ClusterStatus::default();
+            }
+            receiver.await.unwrap_or_default()
+        })
+    }
+
+    fn kept(&self) -> KeptStatus {
+        KeptStatus::clone(&self.kept.load())
+    }
+
+    fn partition_map(&self) -> PartitionMap {
+        self.view.load().partition_map(&self.options.names)
+    }
+
+    fn locate(&self, key: &Key) -> Option<Location> {
+        self.view.load().locate(key, &self.options.names)
+    }
+
+    fn key_hash(&self) -> Option<KeyHash> {
+        self.view.load().key_hash()
+    }
+
+    fn slot_map(&self) -> Option<SlotMap> {
+        self.view.load().slot_map()
+    }
+
+    fn admin(&self, request: AdminRequest) -> BoxFuture<'_, Result<AdminReport, Error>> {
+        Box::pin(async move {
+            if let Some(host) = self.host.get().filter(|_| request.action == AdminAction::DeleteSetAside).cloned() {
+                let deleted = tokio::task::spawn_blocking(move || host.delete_set_aside(request.dry_run));
+                return deleted.await.unwrap_or_else(|_| Err(stopped()));
+            }
+            let (sender, receiver) = oneshot::channel();
+            self.control.send(ControlInput::Admin(request, sender)).await.map_err(|_| stopped())?;
+            receiver.await.unwrap_or_else(|_| Err(stopped()))
+        })
+    }
+
+    fn prepare_stop(&self) -> BoxFuture<'_, Result<AdminReport, Error>> {
+        Box::pin(async move {
+            let (sender, receiver) = oneshot::channel();
+            self.control.send(ControlInput::PrepareStop(sender)).await.map_err(|_| stopped())?;
+            receiver.await.unwrap_or_else(|_| Err(stopped()))
+        })
+    }
+
+    fn last_copies(&self) -> LastCopies {
+        let view = self.view.load();
+        let partitions: Vec<PartitionId> = view.last_copies().collect();
+        let count = partitions.len() as u32;
+        let mut last = LastCopies { partitions: count, prospect: view.prospect(), ..LastCopies::default() };
+        for shard in (0..self.options.shards).map(ShardId) {
+            self.with_shard(shard, |state, _| {
+                for replica in partitions.iter().filter_map(|partition| state.shard.replica(*partition)) {
+                    let status = replica.status();
+                    last.keys += status.records as u64;
+                    last.bytes += status.bytes as u64;
+                }
+            });
+        }
+        last
+    }
+
+    fn is_filled(&self) -> bool {
+        self.health().ready && self.view.load().filled
+    }
+
+    fn health(&self) -> Health {
+        let now = self.now();
+        let alive = now.since(Instant(self.pulse_at.load(Ordering::Acquire))) < PULSE_ALIVE_FOR;
+        let ready = alive && self.is_ready(now);
+        let leads = ready && self.view.load().is_leader() && self.has_quorum.load(Ordering::Acquire);
+        // This call gives a shard the current lease. An idle shard may have an expired one.
+        let mut shards = (0..self.options.shards).map(ShardId);
+        let leader = leads && shards.all(|shard| self.with_shard(shard, |state, now| state.shard.is_serving_all(now)));
+        Health { alive, ready, leader }
+    }
+
+    fn serves_reads(&self) -> bool {
+        let alive = self.now().since(Instant(self.pulse_at.load(Ordering::Acquire))) < PULSE_ALIVE_FOR;
+        let view = self.view.load();
+        let is_member = view.settings.is_some() && view.registered(view.me.slot) == Some(view.me);
+        // Without a leader, no node declares this one down.
+        let counts = view.leader.is_none() || view.up.contains(view.me.slot) && self.had_lease_lately(self.now());
+        alive && is_member && counts && !view.stopping.contains(view.me.slot)
+    }
+
+    fn level(&self) -> Level {
+        self.view.load().level
+    }
+
+    fn leadership(&self) -> Leadership {
+        let view = self.view.load();
+        let url = view.leader.and_then(|leader| self.advertised.get(leader.slot.index()));
+        Leadership { followers: self.options.followers, is_leader: view.is_leader(), leader_url: url.map(Arc::clone) }
+    }
+
+    fn subscribe(&self) -> BoxFuture<'_, Result<FeedSubscription, Error>> {
+        Box::pin(async move {
+            // The feed also ends under this lock. So a counted client either finds it active or starts it.
+            let viewer = self.with_shard(FEED_SHARD, |state, now| {
+                if self.viewers.fetch_add(1, Ordering::AcqRel) == 0 {
+                    self.feed_live.send_replace(false);
+                    state.shard.handle_feed_wanted(now, true);
+                }
+                Viewer(Arc::clone(&self.viewers))
+            });
+            let mut live = self.feed_live.subscribe();
+            let (ends, mut viewer) = (tokio::time::Instant::now() + FEED_LIVE_WITHIN, Some(viewer));
+            // The awaited result holds a lock that the shard needs to end the feed. It is dropped before the shard is locked.
+            while matches!(tokio::time::timeout_at(ends, live.wait_for(|live| *live)).await, Ok(Ok(_))) {
+                // Events are sent under the same lock: all before the cursor are sent, none after it.
+                let subscribed = self.with_shard(FEED_SHARD, |state, _| {
+                    // The feed may have ended while this waited for the lock. A subscription would miss changes then.
+                    let viewer = viewer.take_if(|_| *self.feed_live.borrow())?;
+                    Some(self.feed.subscribe(state.shard.feed_cursor(), viewer))
+                });
+                if let Some(subscription) = subscribed {
+                    return Ok(subscription);
+                }
+            }
+            Err(Error::NoQuorum("not every node has confirmed that it sends its changes".to_owned()))
+        })
+    }
+
+    fn feed_since(&self, cursor: &FeedCursor, remaining: Vec<u64>) -> BoxFuture<'_, Result<FeedPart, Error>> {
+        let (sender, receiver) = oneshot::channel();
+        self.with_shard(FEED_SHARD, |state, now| {
+            let id = state.shard.handle_feed_since(now, cursor, remaining, FEED_PART_WITHIN);
+            state.resuming.insert(id, sender);
+        });
+        Box::pin(async move {
+            receiver.await.unwrap_or_else(|_| Err(Error::DeadlineBefore("this node is shutting down".to_owned())))
+        })
+    }
+}
+
+impl Engine {
+    /// Submits requests of one shard.
+    fn submit_to(&self, shard: ShardId, requests: Vec<Request>) -> Vec<Answer> {
+        let mut answers = Vec::with_capacity(requests.len());
+        if !requests.is_empty() {
+            self.with_shard(shard, |state, now| {
+                state.shard.prefetch_keys(requests.iter().filter_map(|request| request.operation.key()));
+                state.submit(now, requests.into_iter(), |answer| answers.push(answer));
+            });
+        }
+        answers
+    }
+
+    /// The shard that has `key`.
+    fn shard_of_key(&self, key: &Key) -> ShardId {
+        Destination::of_key(key, &self.view.load(), self.options.shards)
+    }
+
+    /// The shard that handles `request`.
+    fn shard_of(&self, request: &Request) -> ShardId {
+        Destination::of_request(request, &self.view.load(), self.options.shards)
+    }
+}
+
+/// One client of the feed, dropped with its subscription.
+struct Viewer(Arc<AtomicUsize>);
+
+impl Drop for Viewer {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::AcqRel);
+    }
+}

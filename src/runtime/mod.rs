@@ -1,0 +1,39 @@
+//! Runs a node's state machines: threads, locks, clocks and queues.
+//!
+//! ```text
+//! thread "pulse"   its own runtime with only the control core: datagrams, timers, control messages
+//! worker threads   everything else: gateways, streams, shards
+//!
+//!   gateway ─submit─▶ lock shard ─▶ answered at once, or noted in a batch ─▶ unlock
+//!   stream  ─frame──▶ decode, group by shard, lock each shard once ─▶ outputs into the peers' queues ─▶ unlock
+//! ```
+//!
+//! Shards are behind locks, not tasks. So a read from a local primary is answered in the gateway's own task. A lock
+//! is held for one input, or for the messages of one frame, and never across an await. Messages to a peer are queued
+//! under the shard's lock, to keep their order. The peer's queue has its own lock, which is taken last.
+//!
+//! The pulse has its own thread, so a vote or a heartbeat never waits for large data or for a client.
+//!
+//! So heartbeats would go on even if all other threads hung. A task on the worker threads therefore reports every 40 ms
+//! that they run and that each shard's lock becomes free. The pulse passes on how long ago that was, and the other nodes
+//! treat a node with hung workers as down.
+//!
+//! Full queues: the control core's inbox and a peer's queue drop messages and count them; consensus and replication
+//! send them again. The feed disconnects its slowest client, with a reason.
+//!
+//! | file | what it holds |
+//! |---|---|
+//! | `clock` | [`Clock`]: a monotonic clock that includes suspend |
+//! | `engine` | [`Engine`]: the shards behind their locks; implements [`jumpgate_gateway::service::Core`] |
+//! | `pulse` | the control core's thread |
+//! | `transport` | [`StreamTransport`], [`PulseTransport`]: the network as the runtime needs it |
+
+mod clock;
+mod engine;
+mod pulse;
+mod transport;
+
+pub use clock::Clock;
+pub use engine::{Engine, EventSink, Host};
+pub use pulse::{ControlCounts, ControlInput, PulseThread};
+pub use transport::{PulseTransport, StreamTransport};

@@ -1,0 +1,281 @@
+//! The control core's thread.
+
+use std::collections::{BTreeMap, HashMap};
+use std::io;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use jumpgate_core::keep::{Folder, Offer};
+use jumpgate_core::node::message::{ControlMessage, PeerMessage, SetAside};
+use jumpgate_core::node::{ControlCore, ControlOutput};
+use jumpgate_types::api::{AdminReport, AdminRequest, ClusterStatus, Error};
+use jumpgate_types::base::{InSyncChange, Instant, Term, limits};
+use jumpgate_types::codec::{Envelope, Keyring};
+use tokio::sync::{mpsc, oneshot};
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use super::engine::Engine;
+use super::transport::PulseTransport;
+
+/// The size of the control core's inbox. An input takes microseconds, so a full inbox means that the thread hangs.
+/// Further messages are dropped; consensus sends them again.
+const INBOX_MAX: usize = 4096;
+/// Datagrams handled before timers and messages get a turn.
+const DATAGRAMS_PER_TURN: usize = 64;
+/// How often the core gets the current load.
+const LOAD_EVERY: Duration = Duration::from_millis(200);
+
+/// An input for the control core from another thread.
+#[derive(Debug)]
+pub enum ControlInput {
+    /// A message of the stream plane.
+    Message(Box<(Envelope, ControlMessage)>),
+    /// Changes that this node's primaries propose.
+    Proposals(Vec<InSyncChange>),
+    /// The new secrets.
+    Keyring(Arc<Keyring>),
+    /// A request for the cluster's state.
+    Status(oneshot::Sender<ClusterStatus>),
+    /// A request for counters.
+    Counts(oneshot::Sender<ControlCounts>),
+    /// An operation.
+    Admin(AdminRequest, oneshot::Sender<Result<AdminReport, Error>>),
+    /// A request to hand over what the node leads, and to report when it may stop.
+    PrepareStop(oneshot::Sender<Result<AdminReport, Error>>),
+    /// The node ends and keeps its data. The answer is what it knew of the cluster, if it has data worth keeping.
+    End(oneshot::Sender<Option<Offer>>),
+    /// The node stops.
+    Stop,
+    /// The process was told to stop.
+    Signal,
+    /// What the process has found in its folder, after the core has asked for that.
+    Folder(Box<Folder>),
+    /// The files that are set aside.
+    SetAside(SetAside),
+}
+
+/// The control core's counters.
+#[derive(Clone, Debug, Default)]
+pub struct ControlCounts {
+    /// Elections in which this node was a candidate since its process started.
+    pub elections: u64,
+    /// Rejected datagrams and messages in them, by reason.
+    pub pulse: BTreeMap<&'static str, u64>,
+    /// Rejected control messages of the stream plane, by reason.
+    pub stream: BTreeMap<&'static str, u64>,
+}
+
+/// The running thread.
+#[derive(Debug)]
+pub struct PulseThread {
+    inbox: mpsc::Sender<ControlInput>,
+    thread: Option<JoinHandle<()>>,
+    ended: CancellationToken,
+}
+
+impl PulseThread {
+    /// The inbox of a thread that will be started.
+    #[must_use]
+    pub fn inbox() -> (mpsc::Sender<ControlInput>, mpsc::Receiver<ControlInput>) {
+        mpsc::channel(INBOX_MAX)
+    }
+
+    /// Starts the thread. `link` creates the network link inside the thread's runtime.
+    ///
+    /// # Errors
+    /// If the thread, its runtime or the link can't be created.
+    pub fn start<L: PulseTransport>(
+        core: ControlCore,
+        engine: Arc<Engine>,
+        inbox: (mpsc::Sender<ControlInput>, mpsc::Receiver<ControlInput>),
+        link: impl FnOnce() -> io::Result<L> + Send + 'static,
+    ) -> io::Result<Self> {
+        let (sender, receiver) = inbox;
+        let (ready, is_ready) = std::sync::mpsc::channel();
+        let ended = CancellationToken::new();
+        let guard = ended.clone().drop_guard();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let thread = std::thread::Builder::new().name("pulse".to_owned()).spawn(move || {
+            let _guard = guard;
+            runtime.block_on(async move {
+                match link() {
+                    Ok(link) => {
+                        let _ = ready.send(Ok(()));
+                        Pulse::new(core, engine, link, receiver).drive().await;
+                    }
+                    Err(error) => {
+                        let _ = ready.send(Err(error));
+                    }
+                }
+            });
+        })?;
+        is_ready.recv().unwrap_or_else(|_| Err(io::Error::other("the pulse thread ended at once")))?;
+        Ok(Self { inbox: sender, thread: Some(thread), ended })
+    }
+
+    /// Waits until the thread has ended. Unless it was asked to stop, it found the core or a shard in an invalid state;
+    /// it checks them several times a second.
+    pub async fn ended(&self) {
+        self.ended.cancelled().await;
+    }
+
+    /// Stops the thread and waits for it.
+    pub async fn stop(mut self) {
+        let _ = self.inbox.send(ControlInput::Stop).await;
+        if let Some(thread) = self.thread.take() {
+            let _ = tokio::task::spawn_blocking(move || thread.join()).await;
+        }
+    }
+}
+
+/// The thread's state.
+struct Pulse<L> {
+    core: ControlCore,
+    engine: Arc<Engine>,
+    link: L,
+    inbox: mpsc::Receiver<ControlInput>,
+    /// Operations that wait for a report, and the next number.
+    admins: HashMap<u64, oneshot::Sender<Result<AdminReport, Error>>>,
+    next_ticket: u64,
+    /// The number of elections as a candidate, and the term of the last one.
+    elections: (u64, Term),
+}
+
+impl<L: PulseTransport> Pulse<L> {
+    fn new(core: ControlCore, engine: Arc<Engine>, link: L, inbox: mpsc::Receiver<ControlInput>) -> Self {
+        let elections = (0, Term::ZERO);
+        Self { core, engine, link, inbox, admins: HashMap::new(), next_ticket: 0, elections }
+    }
+
+    async fn drive(mut self) {
+        let mut buffer = [0; limits::DATAGRAM_BYTES_MAX + 1];
+        let mut load_at = Instant::ZERO;
+        self.carry();
+        loop {
+            let now = self.engine.now();
+            if let Some(at) = self.engine.progress_at() {
+                self.core.handle_progress(now, at);
+            }
+            if now >= load_at {
+                load_at = now + LOAD_EVERY;
+                self.core.handle_load(now, self.engine.load());
+                self.engine.handle_kept_status(self.core.kept_status(now));
+                self.carry();
+            }
+            let due = self.core.poll_timeout().min(load_at);
+            tokio::select! {
+                biased;
+                received = self.link.recv(&mut buffer) => match received {
+                    Ok(length) => self.on_datagrams(length, &mut buffer),
+                    Err(error) => {
+                        warn!("can't receive datagrams: {error}");
+                        tokio::time::sleep(Duration::from_millis(10)).await;
+                    }
+                },
+                input = self.inbox.recv() => match input {
+                    None | Some(ControlInput::Stop) => return,
+                    Some(input) => self.on_input(input),
+                },
+                () = tokio::time::sleep(due.since(now)) => {}
+            }
+            // Datagrams may arrive without a pause, so timers run here too.
+            let now = self.engine.now();
+            if self.core.poll_timeout() <= now {
+                self.core.handle_timeout(now);
+            }
+            while let Ok(input) = self.inbox.try_recv() {
+                if matches!(input, ControlInput::Stop) {
+                    return;
+                }
+                self.on_input(input);
+            }
+            self.carry();
+        }
+    }
+
+    fn on_datagrams(&mut self, length: usize, buffer: &mut [u8]) {
+        self.core.handle_datagram(self.engine.now(), &buffer[..length]);
+        for _ in 1..DATAGRAMS_PER_TURN {
+            let Some(length) = self.link.try_recv(buffer) else { return };
+            self.core.handle_datagram(self.engine.now(), &buffer[..length]);
+        }
+    }
+
+    fn on_input(&mut self, input: ControlInput) {
+        let now = self.engine.now();
+        match input {
+            ControlInput::Message(message) => self.core.handle_message(now, &message.0, message.1),
+            ControlInput::Proposals(changes) => self.core.handle_proposals(now, changes),
+            ControlInput::Keyring(keyring) => self.core.handle_keyring(keyring),
+            ControlInput::Status(reply) => {
+                let _ = reply.send(self.core.status(now));
+            }
+            ControlInput::Counts(reply) => {
+                let (pulse, stream) = (self.core.rejected().clone(), self.core.rejected_messages().clone());
+                let _ = reply.send(ControlCounts { elections: self.elections.0, pulse, stream });
+            }
+            ControlInput::Admin(request, reply) => {
+                let ticket = self.ticket(reply);
+                self.core.handle_admin(now, ticket, &request);
+            }
+            ControlInput::PrepareStop(reply) => {
+                let ticket = self.ticket(reply);
+                self.core.handle_stop(now, ticket);
+            }
+            ControlInput::End(reply) => {
+                let offer = self.core.handle_end(now);
+                // The shards have to learn this before their data is read.
+                self.carry();
+                let _ = reply.send(offer);
+            }
+            ControlInput::Signal => self.core.handle_signal(now),
+            ControlInput::Folder(folder) => self.core.handle_folder(now, *folder),
+            ControlInput::SetAside(set_aside) => self.core.handle_set_aside(set_aside),
+            ControlInput::Stop => {}
+        }
+    }
+
+    /// A number for an operation whose report goes to `reply`.
+    fn ticket(&mut self, reply: oneshot::Sender<Result<AdminReport, Error>>) -> u64 {
+        // Removes waiters that have given up.
+        self.admins.retain(|_, waiter| !waiter.is_closed());
+        self.next_ticket += 1;
+        self.admins.insert(self.next_ticket, reply);
+        self.next_ticket
+    }
+
+    /// Passes on the core's outputs.
+    fn carry(&mut self) {
+        while let Some(action) = self.core.poll_action() {
+            self.engine.handle_action(action);
+        }
+        while let Some(output) = self.core.poll_output() {
+            match output {
+                ControlOutput::Datagram { to, bytes } => self.link.send(to, &bytes),
+                ControlOutput::Stream { to, message } => {
+                    let view = self.core.view();
+                    let (cluster, generation) = (view.cluster, view.generation);
+                    let envelope = Envelope { cluster, generation, from: self.core.me(), to };
+                    self.engine.send(&envelope, &PeerMessage::Control(Box::new(message)));
+                }
+                ControlOutput::View(view) => self.engine.handle_view(view),
+                ControlOutput::Lease(until) => self.engine.handle_lease(until),
+                ControlOutput::Reachable(slot) => self.engine.handle_reachable(slot),
+                ControlOutput::Event(event) => self.engine.handle_event(&event),
+                ControlOutput::Admin { ticket, result } => {
+                    if let Some(waiter) = self.admins.remove(&ticket) {
+                        let _ = waiter.send(result);
+                    }
+                }
+            }
+        }
+        // The core may be elected within one input. So a candidacy is recognized by its term.
+        if let Some(term) = self.core.candidacy().filter(|term| *term != self.elections.1) {
+            self.elections = (self.elections.0 + 1, term);
+        }
+        let now = self.engine.now();
+        self.engine.handle_pulse(now, self.core.has_quorum(now));
+    }
+}

@@ -1,0 +1,34 @@
+//! The network as the runtime needs it. The server implements it with sockets.
+
+use std::future::Future;
+use std::io;
+
+use jumpgate_core::node::message::PeerMessage;
+use jumpgate_types::base::Slot;
+use jumpgate_types::codec::Envelope;
+
+/// The stream plane: a queue for each peer.
+pub trait StreamTransport: Send + Sync + 'static {
+    /// Queues `message` for the receiver in `envelope`. Returns false if the queue is full and the message is
+    /// dropped.
+    fn send(&self, envelope: &Envelope, message: &PeerMessage) -> bool;
+
+    /// The node in `slot` has changed. Drops messages for its predecessor and ends a pause before reconnecting.
+    fn peer_changed(&self, slot: Slot, envelope: Option<&Envelope>);
+
+    /// The node in `slot` was heard after a silence. An attempt to connect may have begun before it was up, so it is
+    /// repeated, and a pause before the next one ends.
+    fn peer_reachable(&self, slot: Slot);
+}
+
+/// The pulse plane: datagrams to and from slots.
+pub trait PulseTransport: Send + 'static {
+    /// Waits for a datagram and writes it into `buffer`. Returns its length.
+    fn recv(&self, buffer: &mut [u8]) -> impl Future<Output = io::Result<usize>> + Send;
+
+    /// A datagram that has already arrived.
+    fn try_recv(&self, buffer: &mut [u8]) -> Option<usize>;
+
+    /// Sends a datagram, or drops it: pulses repeat.
+    fn send(&self, to: Slot, bytes: &[u8]);
+}

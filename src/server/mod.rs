@@ -1,0 +1,598 @@
+//! The composition root: builds a node from its configuration. It alone wires up `net` and `runtime`.
+//!
+//! ```text
+//! Config ─▶ Options ─▶ ControlCore on its thread ◀──▶ PulseSocket
+//!                  └─▶ Engine (shards)           ◀──▶ an Outbox and a writer for each peer, one listener
+//!                          ▲
+//!                          └── Gateway (HTTP, HTTPS, WebSocket) ◀── Guard (tokens), Tls (certificate)
+//! ```
+//!
+//! Sockets are bound before anything else. So a busy port is reported at once, and a cluster on free ports knows them
+//! before it starts.
+
+mod certificates;
+mod files;
+mod ftp;
+mod gateway_tls;
+mod hand_over;
+mod host;
+mod keep;
+mod keep_space;
+mod metrics;
+mod open_files;
+mod openness;
+mod printed;
+mod renewal;
+mod secrets;
+mod sockets;
+mod streams;
+mod tokens;
+mod waiting;
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use certificates::Source;
+use jumpgate_core::node::{ControlCore, Ending};
+use jumpgate_gateway::service::Core;
+use jumpgate_gateway::{Gateway, GatewayOptions, Guard, PeerGateway, RedisAddress};
+use jumpgate_types::base::{self, Incarnation, NodeId, Options, ShardId, Slot, limits};
+use jumpgate_types::codec::frame::Frame;
+use jumpgate_types::codec::{Keyring, NameHash};
+use keep::Keeper;
+use metrics::Numbers;
+use printed::{LeaderLines, introduction};
+pub use sockets::Sockets;
+use streams::{PeerStreams, Plane, StreamSocket, Trust};
+use thiserror::Error;
+use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tracing::{Level, debug, info};
+
+use crate::config::{Address, Config, NodeConfig, Ports, Replicas, Transport};
+pub use crate::logging::LogFormat;
+use crate::logging::{self, Lines};
+use crate::net::listen::BindError;
+use crate::net::stream::FrameSink;
+use crate::net::udp::PulseSocket;
+use crate::net::{Addresses, Counters};
+use crate::runtime::{Clock, ControlInput, Engine, EventSink, PulseThread, PulseTransport};
+
+/// The most waiting requests of one shard.
+const REQUESTS_MAX: usize = 16 << 10;
+/// The most uncommitted effects of one partition.
+const TAIL_EFFECTS_MAX: usize = 4096;
+/// Bytes under way from one shard to the nodes that it sends copies to. A live write may have to wait behind them: a
+/// millisecond at 1 GB/s.
+const FILLING_BYTES_MAX: u64 = 1 << 20;
+/// The rate for copies that aren't urgent, because none is missing. A shard can send several times that.
+const MOVING_BYTES_PER_SECOND: u64 = 64 << 20;
+/// Repeated signals within this time count as one. Terminals and `timeout` signal both a process and its group.
+const SIGNALLED_ONCE_WITHIN: Duration = Duration::from_millis(250);
+/// The name of a `dev` cluster.
+const DEV_NAME: &str = "dev";
+
+/// Why a node could not start, or had to stop.
+#[derive(Debug, Error)]
+pub enum ServerError {
+    /// The configuration asks for something that this node can't or won't do.
+    #[error("{0}")]
+    Refused(String),
+    /// The node's state is inconsistent. The log has the details.
+    #[error("a bug: this node's state is inconsistent, and it ends so that it can be restarted")]
+    Broken,
+    /// The node has ended, but could not write its data to its file.
+    #[error("this node's data could not be written to its file; the log says why")]
+    Unwritten,
+    /// A socket could not be bound.
+    #[error(transparent)]
+    Bind(#[from] BindError),
+    /// Another system call failed.
+    #[error("{what}: {source}")]
+    System {
+        /// What was attempted.
+        what: &'static str,
+        /// The system's error.
+        source: io::Error,
+    },
+}
+
+impl ServerError {
+    /// Whether the configuration is to blame.
+    #[must_use]
+    pub const fn is_usage(&self) -> bool {
+        matches!(self, Self::Refused(_))
+    }
+
+    fn system(what: &'static str) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::System { what, source }
+    }
+}
+
+/// A running node.
+pub struct Server {
+    engine: Arc<Engine>,
+    pulse: PulseThread,
+    counters: Arc<Counters>,
+    /// Whether clients are asked to connect to other nodes.
+    leaving: Arc<AtomicBool>,
+    gateway_shutdown: CancellationToken,
+    gateway: TaskTracker,
+    shutdown: CancellationToken,
+    tasks: TaskTracker,
+    keeper: Option<Arc<Keeper>>,
+    /// How the process ends, once the control core has decided that.
+    ending: watch::Receiver<Option<Ending>>,
+}
+
+impl Server {
+    /// Starts the node in `slot` on its sockets, inside a runtime. `events` receives what the node reports to
+    /// operators.
+    ///
+    /// # Errors
+    /// If the configuration or the system prevents it.
+    pub fn start(config: &Config, slot: Slot, sockets: Sockets, events: EventSink) -> Result<Self, ServerError> {
+        Self::start_with(options(config, slot), config, sockets, events)
+    }
+
+    /// For tests: like [`Self::start`], but the node knows no level above `speaks`, like one of an earlier release.
+    ///
+    /// # Errors
+    /// If the configuration or the system prevents it.
+    #[doc(hidden)]
+    pub fn start_at_level(
+        speaks: base::Level,
+        config: &Config,
+        slot: Slot,
+        sockets: Sockets,
+    ) -> Result<Self, ServerError> {
+        Self::start_with(Options { speaks, ..options(config, slot) }, config, sockets, Arc::new(|_, _| {}))
+    }
+
+    fn start_with(options: Options, config: &Config, sockets: Sockets, events: EventSink) -> Result<Self, ServerError> {
+        let slot = options.me.slot;
+        let counters = Arc::new(Counters::default());
+        let (shutdown, tasks) = (CancellationToken::new(), TaskTracker::new());
+
+        let secret_file = config.security.secret_file.as_deref();
+        let keyring = Arc::new(secrets::load(secret_file)?);
+        let (streams, secrets) = watch::channel(Arc::clone(&keyring));
+        let guard = Arc::new(Guard::new(tokens::load(config.security.tokens_file.as_deref())?));
+        let tls = gateway_tls::start(config, slot, &counters, &shutdown, &tasks)?;
+        let trust = trust(config, slot, &sockets.stream, secrets, &counters, &shutdown, &tasks)?;
+        let plane = Plane {
+            name: NameHash::of(&options.cluster_name),
+            me: slot,
+            trust,
+            counters: Arc::clone(&counters),
+            shutdown: shutdown.clone(),
+            tasks: tasks.clone(),
+        };
+        let links = Arc::new(plane.start_links(config));
+        let clock = Clock::start();
+        let inbox = PulseThread::inbox();
+        let tally = Arc::new(metrics::Tally::default());
+        let keeper = Keeper::of(config, slot)?;
+        let events = tally.counting(events);
+        let engine = Engine::new(options.clone(), clock, Arc::<PeerStreams>::clone(&links), inbox.0.clone(), events);
+        for shard in 0..options.shards {
+            tasks.spawn(Arc::clone(&engine).drive_shard(ShardId(shard), shutdown.clone()));
+        }
+        tasks.spawn(Arc::clone(&engine).drive_progress(shutdown.clone()));
+        let sink = Arc::new(Sink { engine: Arc::clone(&engine) });
+        watch_files(config, streams, &inbox.0, &counters, &guard, &shutdown, &tasks);
+        plane.start_listener(sockets.stream, sink);
+
+        let pulses = config.nodes.iter().map(|node| node.pulse.to_string()).collect();
+        let addresses = Arc::new(Addresses::new(pulses, sockets.pulse.local_addr().is_ok_and(|local| local.is_ipv4())));
+        tasks.spawn(Arc::clone(&addresses).resolve(shutdown.clone()));
+        let (socket, pulse_counters) = (sockets.pulse, Arc::clone(&counters));
+        let names = options.names.clone();
+        let mut core = ControlCore::new(options, engine.now());
+        core.handle_keyring(keyring);
+        if let Some(keeper) = &keeper {
+            let folder = keeper.load(&engine);
+            core.handle_folder(engine.now(), folder);
+        }
+        let ending = host::start(config.nodes[slot.index()].id.clone(), keeper.clone(), &engine, &shutdown, &tasks);
+        let link = move || Ok(UdpLink { socket: PulseSocket::new(socket, pulse_counters)?, addresses });
+        let pulse = PulseThread::start(core, Arc::clone(&engine), inbox, link)
+            .map_err(ServerError::system("starting the pulse thread"))?;
+
+        let gateway_shutdown = CancellationToken::new();
+        let gateway = TaskTracker::new();
+        let listener = tokio::net::TcpListener::from_std(sockets.gateway)
+            .map_err(ServerError::system("watching the gateway's listener"))?;
+        let core: Arc<dyn Core> = Arc::<Engine>::clone(&engine);
+        let mut gateway_options = GatewayOptions { guard: Arc::clone(&guard), tls, ..gateway_options(config) };
+        let (traffic, counted) = (Arc::clone(&gateway_options.traffic), Arc::clone(&counters));
+        let numbers = Numbers { engine: Arc::clone(&engine), counters: counted, traffic, guard, tally, links, names };
+        gateway_options.metrics = numbers.source();
+        if let Some(listener) = sockets.ftp {
+            let (core, options) = (Arc::clone(&core), gateway_options.clone());
+            ftp::start(listener, config, core, options, gateway_shutdown.clone(), &gateway)?;
+        }
+        let leaving = Arc::clone(&gateway_options.leaving);
+        let redis = sockets.redis.map(tokio::net::TcpListener::from_std).transpose();
+        let redis = redis.map_err(ServerError::system("watching the listener for Redis clients"))?;
+        gateway.spawn(Gateway::serve_with_redis(listener, redis, core, gateway_options, gateway_shutdown.clone()));
+        Ok(Self { engine, pulse, counters, leaving, gateway_shutdown, gateway, shutdown, tasks, keeper, ending })
+    }
+
+    /// The node as gateways see it.
+    #[must_use]
+    pub fn core(&self) -> Arc<dyn Core> {
+        Arc::<Engine>::clone(&self.engine)
+    }
+
+    /// The counters of the node's sockets.
+    #[must_use]
+    pub const fn counters(&self) -> &Arc<Counters> {
+        &self.counters
+    }
+
+    /// Waits until the node finds its state inconsistent and stops serving.
+    pub async fn broken(&self) {
+        self.pulse.ended().await;
+    }
+
+    /// Answers clients first, then stops the node.
+    pub async fn stop(self) {
+        self.gateway_shutdown.cancel();
+        self.gateway.close();
+        self.gateway.wait().await;
+        self.pulse.stop().await;
+        self.shutdown.cancel();
+        self.tasks.close();
+        self.tasks.wait().await;
+    }
+}
+
+/// Checks the certificate that the configuration names for the node in `slot`.
+///
+/// # Errors
+/// If the node couldn't start with it, or no files are named.
+pub fn check_certificates(config: &Config, slot: Slot) -> Result<(), ServerError> {
+    let source = Source::of(config, slot);
+    source.ok_or_else(|| ServerError::Refused("[stream] names no certificate".to_owned()))?.load().map(|_| ())
+}
+
+/// Checks the gateway's certificate that the configuration names for the node in `slot`.
+///
+/// # Errors
+/// If the node couldn't start with it, or no files are named.
+pub fn check_gateway(config: &Config, slot: Slot) -> Result<(), ServerError> {
+    let source = gateway_tls::Source::of(config, slot);
+    source.ok_or_else(|| ServerError::Refused("[security] names no certificate".to_owned()))?.load().map(|_| ())
+}
+
+/// Runs one node until SIGINT or SIGTERM.
+///
+/// # Errors
+/// If it can't start.
+pub fn serve(config: Config, slot: Slot, insecure: bool, format: LogFormat) -> Result<(), ServerError> {
+    refuse_open_network(&config, slot, insecure)?;
+    let _log = logging::start_logging(format, Level::INFO);
+    open_files::warn_where_short(open_files::raise(), config.limits.connections);
+    let (out, _printed) = Lines::to_stdout();
+    let sockets = Sockets::bind(&config, slot)?;
+    run(async move {
+        let leaders = LeaderLines::to(out, format);
+        let events: EventSink = Arc::new(move |event, options| leaders.tell(event, options));
+        let server = Server::start(&config, slot, sockets, events)?;
+        let node = &config.nodes[slot.index()];
+        info!("{} answers at {}; {}", node.id, node.advertise, guarantee(&config));
+        openness::log_access(&config, slot);
+        let looks_around = async {
+            waiting::complain_until_ready(&server, node).await;
+            waiting::tell_ignored(&server, &config).await;
+        };
+        let stopped = tokio::select! {
+            stopped = until_told_to_stop_beside(looks_around) => stopped,
+            () = server.broken() => return Err(ServerError::Broken),
+        };
+        stopped.map_err(ServerError::system("waiting for signals"))?;
+        info!("{} stops", node.id);
+        let (core, keeper) = (server.core(), server.keeper.clone());
+        let ends_in_order = async {
+            let left = server.leave(&node.id).await;
+            server.stop().await;
+            left
+        };
+        tokio::select! {
+            left = ends_in_order => left?,
+            told = until_told_again() => {
+                told.map_err(ServerError::system("waiting for signals"))?;
+                if !keep::tell_unwritten(keeper.as_ref()) {
+                    hand_over::tell_cost(&*core, &node.id);
+                }
+            }
+        }
+        Ok(())
+    })
+}
+
+/// The distance between the ports of a `dev` node's gateway and its FTP server.
+const DEV_FTP_ABOVE: u16 = 20;
+
+/// Adds FTP to a loopback cluster whose gateways are above `port`.
+pub fn add_ftp(config: &mut Config, port: u16) {
+    config.gateway.ftp = Some(loopback(port + DEV_FTP_ABOVE + 1));
+}
+
+/// How far the ports for Redis clients are above the gateways of such a cluster.
+const DEV_REDIS_ABOVE: u16 = 40;
+
+/// Lets a loopback cluster whose gateways are above `port` serve Redis clients.
+pub fn add_redis(config: &mut Config, port: u16) {
+    (1..).zip(&mut config.nodes).for_each(|(nth, node)| node.redis = Some(loopback(port + DEV_REDIS_ABOVE + nth)));
+}
+
+fn loopback(port: u16) -> Address {
+    Address { host: "127.0.0.1".to_owned(), port }
+}
+
+/// Runs a cluster on loopback until SIGINT or SIGTERM. Node i has its gateway at `port` + i, its optional FTP server 20
+/// ports above, and its port for Redis clients 40 above if that is free. `change` may alter the default settings.
+///
+/// # Errors
+/// If it can't start.
+pub fn dev(
+    nodes: u16,
+    port: u16,
+    ftp: bool,
+    format: LogFormat,
+    change: impl FnOnce(&mut Config) -> Result<(), ServerError>,
+) -> Result<(), ServerError> {
+    // All nodes share this process, so their messages about each other would only hide the introduction.
+    let _log = logging::start_logging(format, Level::WARN);
+    open_files::raise();
+    let (out, _printed) = Lines::to_stdout();
+    let bind = |node| {
+        let sockets = Sockets::bind_loopback(port + node)?.with_redis_if_free(port + DEV_REDIS_ABOVE + node);
+        if ftp { sockets.with_ftp(port + DEV_FTP_ABOVE + node) } else { Ok(sockets) }
+    };
+    let sockets = (1..=nodes).map(bind).collect::<Result<Vec<Sockets>, BindError>>()?;
+    let ports = sockets.iter().map(Sockets::ports).collect::<Result<Vec<Ports>, ServerError>>()?;
+    let mut config = Config::loopback(DEV_NAME, &ports);
+    if ftp {
+        add_ftp(&mut config, port);
+    }
+    let redis = sockets.iter().map(Sockets::redis_port);
+    config.nodes.iter_mut().zip(redis).for_each(|(node, port)| node.redis = port.map(loopback));
+    change(&mut config)?;
+    run(async move {
+        let leaders = Arc::new(LeaderLines::to(out.clone(), format));
+        let mut servers = Vec::new();
+        for (slot, sockets) in sockets.into_iter().enumerate() {
+            let leaders = Arc::clone(&leaders);
+            let events: EventSink = Arc::new(move |event, options| leaders.tell(event, options));
+            servers.push(Server::start(&config, Slot(slot as u8), sockets, events)?);
+        }
+        let told = async {
+            until_ready(&servers).await;
+            out.print(&format.printed(&introduction(&config)));
+        };
+        until_told_to_stop_beside(told).await.map_err(ServerError::system("waiting for signals"))?;
+        futures_util::future::join_all(servers.into_iter().map(Server::stop)).await;
+        Ok(())
+    })
+}
+
+/// How nodes authenticate each other on streams. Also starts the reloading of certificates.
+fn trust(
+    config: &Config,
+    slot: Slot,
+    socket: &StreamSocket,
+    secrets: watch::Receiver<Arc<Keyring>>,
+    counters: &Arc<Counters>,
+    shutdown: &CancellationToken,
+    tasks: &TaskTracker,
+) -> Result<Trust, ServerError> {
+    let refuse = |what: &str| Err(ServerError::Refused(format!("[stream] transport: {what}")));
+    match (config.stream.transport, socket) {
+        (Transport::Tcp, StreamSocket::Tcp(_)) => Ok(Trust::Secrets(secrets)),
+        (Transport::Quic, StreamSocket::Quic(_)) => {
+            let Some(source) = Source::of(config, slot) else {
+                return refuse("quic needs certificate, key and authority beside it");
+            };
+            let (streams, identities) = watch::channel(Arc::new(source.load()?));
+            let current = certificates::Current { source, streams };
+            tasks.spawn(renewal::run(current, Arc::clone(counters), shutdown.clone()));
+            Ok(Trust::Certificates(identities))
+        }
+        _ => refuse("the socket for streams was bound for another transport"),
+    }
+}
+
+/// The core's options from the configuration.
+fn options(config: &Config, slot: Slot) -> Options {
+    let shards = std::thread::available_parallelism().map_or(1, std::num::NonZero::get).min(64) as u16;
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    Options {
+        cluster_name: config.cluster.name.clone(),
+        me: NodeId::new(slot, Incarnation(rand::random())),
+        speaks: base::Level::NEWEST,
+        slots: config.nodes.len(),
+        names: config.nodes.iter().map(|node| node.id.clone()).collect(),
+        advertised: config.nodes.iter().map(|node| node.advertise.clone()).collect(),
+        partitions: config.cluster.partitions,
+        replicas: config.replicas(),
+        min_copies: config.cluster.min_copies,
+        replicas_auto: config.cluster.replicas == Replicas::Auto,
+        keeps: config.cluster.keep.is_some(),
+        sync_interval: config.cluster.sync_interval,
+        replace_after: config.cluster.replace_after,
+        demote_after: config.cluster.demote_after,
+        timing: config.timing.timing(),
+        timing_adapts: !config.timing.is_fixed(),
+        followers: config.gateway.followers,
+        shards: shards.min(config.cluster.partitions),
+        value_bytes_max: config.limits.value_bytes.min(limits::VALUE_BYTES_MAX),
+        key_bytes_max: config.limits.key_bytes.min(limits::KEY_BYTES_MAX),
+        memory_bytes_max: config.limits.memory_bytes,
+        when_full: config.limits.when_full,
+        requests_max: REQUESTS_MAX,
+        tail_effects_max: TAIL_EFFECTS_MAX,
+        filling_bytes_max: FILLING_BYTES_MAX,
+        moving_bytes_per_second: MOVING_BYTES_PER_SECOND,
+        feed_effects_max: limits::FEED_EFFECTS_MAX,
+        unix_micros_at_zero: since_epoch.as_micros() as u64,
+        seed: rand::random(),
+    }
+}
+
+fn gateway_options(config: &Config) -> GatewayOptions {
+    // Other containers and monitoring use the names in `gateway`.
+    let names = config.nodes.iter().flat_map(|node| [node.advertise.clone(), node.gateway.to_string()]);
+    let peer =
+        |node: &NodeConfig| PeerGateway { advertised: node.advertise.clone(), address: node.gateway.to_string() };
+    let redis = |node: &NodeConfig| {
+        let Address { host, port } = node.redis_address()?;
+        Some(RedisAddress { host, port })
+    };
+    GatewayOptions {
+        redis_addresses: config.nodes.iter().map(redis).collect(),
+        peers: config.nodes.iter().map(peer).collect(),
+        value_bytes_max: config.limits.value_bytes,
+        key_bytes_max: config.limits.key_bytes,
+        connections_max: config.limits.connections,
+        when_full: config.limits.when_full,
+        http: config.speaks_http(),
+        slow_request: config.gateway.slow_request,
+        idle_timeout: config.gateway.idle_timeout,
+        hosts: names.chain(config.gateway.hosts.iter().cloned()).collect(),
+        ..GatewayOptions::default()
+    }
+}
+
+/// Refuses to start without a secret beyond loopback, because any process that reaches the ports could act as a node.
+fn refuse_open_network(config: &Config, slot: Slot, insecure: bool) -> Result<(), ServerError> {
+    let node = &config.nodes[slot.index()];
+    let open = [("pulse", &node.bind_pulse), ("stream", &node.bind_stream)].into_iter().find(|(_, a)| !a.is_loopback());
+    match open {
+        Some((plane, address)) if !insecure && config.security.secret_file.is_none() => {
+            Err(ServerError::Refused(format!(
+                "node {} would listen on {address} ({plane}) without a secret: any process that reaches it could act as a \
+                 node; set [security] secret_file, or start with --insecure where the network is trusted, and nowhere \
+                 else",
+                node.id
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// How many nodes may fail, in words.
+fn guarantee(config: &Config) -> String {
+    let (copies, nodes) = (usize::from(config.replicas()), config.nodes.len());
+    match copies - 1 {
+        0 => format!("1 copy of each value on {nodes} node(s): no node may be lost"),
+        survived => format!("{copies} copies of each value on {nodes} nodes: any {survived} may vanish at once"),
+    }
+}
+
+/// Runs a server on its runtime. Huge pages are switched off: the kernel clears 2 MiB when one is first touched,
+/// which can take milliseconds while a shard's lock is held.
+fn run(server: impl Future<Output = Result<(), ServerError>>) -> Result<(), ServerError> {
+    #[cfg(target_os = "linux")]
+    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
+        debug!("huge pages stay on: {error}");
+    }
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    let runtime = runtime.map_err(ServerError::system("starting the runtime"))?;
+    let result = runtime.block_on(server);
+    // An unresponsive name server may block a thread for longer than a container has to stop.
+    runtime.shutdown_background();
+    result
+}
+
+async fn until_told_to_stop() -> io::Result<()> {
+    let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
+    tokio::select! {
+        interrupted = tokio::signal::ctrl_c() => interrupted,
+        _ = terminate.recv() => Ok(()),
+    }
+}
+
+/// Waits for another signal.
+async fn until_told_again() -> io::Result<()> {
+    tokio::time::sleep(SIGNALLED_ONCE_WITHIN).await;
+    until_told_to_stop().await
+}
+
+/// Waits for a signal, and runs `beside` meanwhile.
+async fn until_told_to_stop_beside(beside: impl Future<Output = ()>) -> io::Result<()> {
+    let mut told = std::pin::pin!(until_told_to_stop());
+    tokio::select! {
+        stopped = &mut told => return stopped,
+        () = beside => {}
+    }
+    told.await
+}
+
+/// Waits until every node is ready and one leads.
+async fn until_ready(servers: &[Server]) {
+    let health = |server: &Server| server.engine.health();
+    while !servers.iter().all(|server| health(server).ready) || !servers.iter().any(|server| health(server).leader) {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// The pulse plane over UDP.
+struct UdpLink {
+    socket: PulseSocket,
+    addresses: Arc<Addresses>,
+}
+
+impl PulseTransport for UdpLink {
+    async fn recv(&self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.socket.recv(buffer).await.map(|(length, _)| length)
+    }
+
+    fn try_recv(&self, buffer: &mut [u8]) -> Option<usize> {
+        self.socket.try_recv(buffer).map(|(length, _)| length)
+    }
+
+    fn send(&self, to: Slot, bytes: &[u8]) {
+        if let Some(address) = self.addresses.at(to.index()) {
+            self.socket.send_to(bytes, address);
+        }
+    }
+}
+
+/// Passes frames of all peers to the engine.
+struct Sink {
+    engine: Arc<Engine>,
+}
+
+impl FrameSink for Sink {
+    fn handle_frame(&self, frame: Frame) {
+        self.engine.handle_frame(&frame);
+    }
+
+    /// The listener has counted it.
+    fn handle_rejected(&self, _reason: &'static str) {}
+}
+
+/// Reads the secrets and the tokens again whenever their files change.
+fn watch_files(
+    config: &Config,
+    streams: watch::Sender<Arc<Keyring>>,
+    pulse: &mpsc::Sender<ControlInput>,
+    counters: &Arc<Counters>,
+    guard: &Arc<Guard>,
+    shutdown: &CancellationToken,
+    tasks: &TaskTracker,
+) {
+    if let Some(path) = config.security.secret_file.clone() {
+        let (pulse, counters) = (pulse.clone(), Arc::clone(counters));
+        tasks.spawn(secrets::Watcher { path, streams, pulse, counters }.run(shutdown.clone()));
+    }
+    if let Some(path) = config.security.tokens_file.clone() {
+        tasks.spawn(tokens::Watcher { path, guard: Arc::clone(guard) }.run(shutdown.clone()));
+    }
+}

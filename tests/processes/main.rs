@@ -1,0 +1,38 @@
+//! Clusters of real processes with real sockets and signals.
+//!
+//! | file | tests |
+//! |---|---|
+//! | `access` | HTTPS and tokens from files, with `jumpgate cert` and `jumpgate token`, up to a revoked token |
+//! | `start` | starting, and refusing to start |
+//! | `bench` | `jumpgate bench` reports what it did |
+//! | `service` | a healthy cluster: relayed requests, listings, the feed, expiry |
+//! | `failures` | the data after processes were killed and have returned |
+//! | `traffic` | acknowledged writes while processes are killed under load |
+//! | `hostile` | attacks and mistakes that must do no harm |
+//! | `faults` | a bad network, and a paused leader, as clients see them |
+//! | `operations` | operators' requests: a command returns when it is done |
+//! | `pauses` | writes that have waited for a paused node, in every gateway |
+//! | `secrets` | secrets that are replaced under load, and many connections without a secret |
+//! | `keep` | a planned stop of all nodes, which loses nothing |
+//! | `stops` | stopping nodes that have the last copies |
+//! | `viewers` | a viewer of the feed that reads too slowly |
+//!
+//! `weather`, `relay`, `load`, `history` and `statistics` are shared with `examples/faults`, which measures the same.
+//! Their own tests run here.
+//!
+//! No test asserts how long something takes. Each waits until it has happened.
+
+mod access;
+mod bench;
+mod failures;
+mod faults;
+mod hostile;
+mod keep;
+mod operations;
+mod pauses;
+mod secrets;
+mod service;
+mod start;
+mod stops;
+mod traffic;
+mod viewers;

@@ -1,0 +1,99 @@
+//! What clients of Redis Cluster are told, and commands on several keys with one tag.
+
+use jumpgate_types::base::{HASH_SLOTS, Level, Slot};
+
+use super::nodes::{at_levels_from, until};
+use super::{Served, talk};
+
+#[tokio::test]
+async fn clients_are_told_which_node_serves_which_slots() {
+    // Clients can't reach the third node, so the node that they ask claims its slots.
+    let served = Served::cluster(3, Level::NEWEST, |config| config.nodes[2].redis = None).await;
+    let map = || served.core(0).slot_map().expect("there are hash slots");
+    until(async || (0..3).all(|node| map().by_hash_slot().any(|slot| slot == Slot(node)))).await;
+    let (mut client, mut other) = (served.connect().await, served.connect_to(1).await);
+    let ids = [client.ask("CLUSTER MYID").await, other.ask("CLUSTER MYID").await];
+    assert!(ids[0] != ids[1] && ids.iter().all(|id| id.trim_matches('"').len() == 40), "{ids:?}");
+    let port = |node: usize| served.config.nodes[node].redis.as_ref().expect("it has one").port;
+    let expected = || {
+        let nodes: Vec<usize> = map().by_hash_slot().map(|slot| slot.index() % 2).collect();
+        let mut next = 0;
+        let ranges = nodes.chunk_by(|one, other| one == other).map(|range| {
+            let (first, node) = (next, range[0]);
+            next += range.len();
+            format!("[:{first}, :{}, [\"127.0.0.1\", :{}, {}, []]]", next - 1, port(node), ids[node])
+        });
+        let ranges = ranges.collect::<Vec<_>>().join(", ");
+        assert_eq!(next, usize::from(HASH_SLOTS));
+        format!("[{ranges}]")
+    };
+    // Partitions may still move.
+    until(async || client.ask("CLUSTER SLOTS").await == expected()).await;
+    let lines = [
+        ("CLUSTER KEYSLOT {user7}.name", ":16236"),
+        ("READONLY", "OK"),
+        (
+            "CLUSTER FAILOVER",
+            "!ERR unknown subcommand or wrong number of arguments; there are INFO, KEYSLOT, MYID, NODES, SHARDS and SLOTS",
+        ),
+    ];
+    talk(&mut client, &lines).await;
+    let nodes = client.ask("CLUSTER NODES").await;
+    let mine = format!("{} 127.0.0.1:{}@0 myself,master - 0 0 1 connected ", ids[0].trim_matches('"'), port(0));
+    assert!(nodes.contains(&mine), "{nodes}");
+    assert!(client.ask("CLUSTER SHARDS").await.contains(&ids[1]));
+    assert!(client.ask("CLUSTER INFO").await.contains("cluster_state:ok"));
+    assert!(client.ask("INFO cluster").await.contains("cluster_enabled:1"));
+    // The map is new, so no client is redirected.
+    talk(&mut client, &[("SET b 1", "OK"), ("SET a 1", "OK"), ("MGET a b", "[\"1\", \"1\"]")]).await;
+}
+
+#[test]
+fn keys_with_one_tag_change_together() {
+    at_levels_from(Level::SECOND, async |served| {
+        let (mut client, mut other) = (served.connect().await, served.connect_to(1).await);
+        let lines = [
+            ("MSETNX {t}a 1 {t}b 2", ":1"),
+            ("MSETNX {t}b 3 {t}c 3", ":0"),
+            ("GET {t}c", "nil"),
+            ("RENAME {t}a {t}c", "OK"),
+            ("RENAMENX {t}b {t}c", ":0"),
+            ("MGET {t}a {t}b {t}c", "[nil, \"2\", \"1\"]"),
+            ("RENAME {t}a {t}b", "!ERR no such key"),
+            ("MULTI", "OK"),
+            ("INCR {t}b", "QUEUED"),
+            ("MGET {t}b {t}c", "QUEUED"),
+            ("DEL {t}c", "QUEUED"),
+            ("EXEC", "[:3, [\"3\", \"1\"], :1]"),
+            ("WATCH {t}b {t}c", "OK"),
+        ];
+        talk(&mut client, &lines).await;
+        assert_eq!(other.ask("SET {t}c 9").await, "OK");
+        talk(&mut client, &[("MULTI", "OK"), ("SET {t}b lost", "QUEUED"), ("EXEC", "nil"), ("GET {t}b", "\"3\"")])
+            .await;
+        // An error leaves the watch as it is.
+        talk(&mut client, &[("WATCH {t}b", "OK"), ("DISCARD", "!ERR DISCARD without MULTI")]).await;
+        assert_eq!(other.ask("SET {t}b 4").await, "OK");
+        talk(&mut client, &[("MULTI", "OK"), ("SET {t}b lost", "QUEUED"), ("EXEC", "nil")]).await;
+        // What tells nothing of a key doesn't divide the commands on it.
+        let lines = [("MULTI", "OK"), ("INCR {t}b", "QUEUED"), ("ECHO e", "QUEUED"), ("INCR {t}b", "QUEUED")];
+        talk(&mut client, &lines).await;
+        assert_eq!(client.ask("EXEC").await, "[:5, \"e\", :6]");
+        for command in ["MSETNX a 1 b 1", "RENAME {t}b b", "WATCH a b"] {
+            assert!(client.ask(command).await.starts_with("!CROSSSLOT "), "{command}");
+        }
+        assert_eq!(client.ask("WATCH {t}b").await, "OK");
+        assert_eq!(client.ask("MULTI").await, "OK");
+        assert!(client.ask("SET a 1").await.starts_with("!CROSSSLOT "));
+        // Without WATCH keys may be from anywhere.
+        let lines = [
+            ("DISCARD", "OK"),
+            ("MULTI", "OK"),
+            ("SET a 1", "QUEUED"),
+            ("INCR b", "QUEUED"),
+            ("RENAME {t}b {t}d", "QUEUED"),
+            ("EXEC", "[OK, :1, OK]"),
+        ];
+        talk(&mut client, &lines).await;
+    });
+}

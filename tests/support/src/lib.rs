@@ -1,0 +1,16 @@
+//! What the test programs and `tools/faults` share: clients, clusters of real processes, and bad networks.
+
+#![allow(missing_docs, reason = "only tests use it, and its names say enough")]
+
+pub mod feed;
+pub mod history;
+pub mod http;
+pub mod load;
+pub mod mock_core;
+pub mod processes;
+pub mod raw_http;
+pub mod relay;
+pub mod resp;
+pub mod scratch;
+pub mod statistics;
+pub mod weather;
