@@ -15,7 +15,7 @@ use tokio_util::either::Either;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::command::Reply;
-use crate::tls::Socket;
+use crate::shared::tls::Socket;
 
 /// How long a client may take to connect.
 const WAIT: Duration = Duration::from_secs(15);

@@ -40,10 +40,10 @@ use tokio_util::task::TaskTracker;
 use self::command::Reply;
 use self::replacements::Replacements;
 use self::session::Session;
-use super::GatewayOptions;
-use super::http_files::CoreStore;
-use super::tls::{TlsIdentity, TlsPems};
+use crate::GatewayOptions;
 use crate::service::{BoxFuture, Core};
+use crate::shared::file_store::CoreStore;
+use crate::shared::tls::{TlsIdentity, TlsPems};
 
 /// Simultaneous sessions.
 const SESSIONS_MAX: usize = 500;

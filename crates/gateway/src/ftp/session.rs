@@ -21,13 +21,13 @@ use super::data::{Data, Passive, secure};
 use super::listing::{self, FACTS, USUAL_FACTS, digits, from_digits};
 use crate::Refused;
 use crate::access::{Denied, Grant, Role};
-use crate::clock::{millis_now, now};
 use crate::files::{
     self, Asker, Conditions, Download, FileError, FilePath, FolderPath, Found, Manifest, Placement, Replacing, Stat,
     Tags, TreePath,
 };
-use crate::http_files::{CoreStore, Uploading};
-use crate::tls::Socket;
+use crate::shared::clock::{millis_now, now};
+use crate::shared::file_store::{CoreStore, Uploading};
+use crate::shared::tls::Socket;
 
 /// The longest line, several times the longest path.
 const LINE_BYTES_MAX: usize = 16 << 10;

@@ -37,12 +37,11 @@ use super::scan;
 use super::session::{Judged, Session, no_token};
 use super::together::Joint;
 use super::turn::Turn;
-use crate::body::{Reservation, on_its_way};
-use crate::connection::Connection;
-use crate::local::STATUS_TIMEOUT;
-use crate::shared::{Arrival, Shared};
+use crate::shared::connection::Connection;
+use crate::shared::memory::{Reservation, on_its_way};
+use crate::shared::tls::Socket;
+use crate::shared::{Arrival, STATUS_TIMEOUT, Shared};
 use crate::telemetry::traffic::{Route, Verb};
-use crate::tls::Socket;
 
 /// The buffer of an idle connection.
 const IDLE_BYTES: usize = 4 << 10;

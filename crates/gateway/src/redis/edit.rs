@@ -7,7 +7,7 @@ use jumpgate_types::base::Blob;
 
 use super::reply::{Failure, Reply};
 use super::strings;
-use crate::call::TTL_MS_MAX;
+use crate::shared::TTL_MS_MAX;
 
 /// The content of a key, and whether it has changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

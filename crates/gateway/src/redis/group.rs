@@ -22,8 +22,8 @@ use super::command::{Command, Fold};
 use super::edit::{Context, Edit};
 use super::reply::{Failure, Reply};
 use super::task::{End, Next, Task, World};
-use crate::clock::now;
 use crate::service::{Answer, Core};
+use crate::shared::clock::now;
 use crate::shared::{Arrival, GRACE, wait};
 
 /// The time limit of a command. With [`GRACE`], each answer comes within two seconds, before libraries give up and resend

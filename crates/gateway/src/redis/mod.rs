@@ -73,8 +73,8 @@ use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFuture};
 
 use self::client::Client;
-use super::connection::Connection;
-use super::tls::{self, Speaks};
+use crate::shared::connection::Connection;
+use crate::shared::tls::{self, Speaks};
 
 /// Libraries compare this text.
 pub(super) const REFUSAL: &[u8] = b"-ERR max number of clients reached\r\n";

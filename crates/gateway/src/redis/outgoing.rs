@@ -13,7 +13,7 @@ use tokio::io::AsyncWrite;
 use tokio::time::Instant;
 
 use super::reply::Output;
-use crate::body::{BodyBytes, Reservation};
+use crate::shared::memory::{BodyBytes, Reservation};
 
 /// So many bytes may wait without a reservation.
 const FREE_BYTES: usize = 256 << 10;

@@ -17,7 +17,7 @@ use super::reply::{Failure, Reply};
 use super::task::{End, Task};
 use super::turn::Turn;
 use crate::access::{Denied, Grant, Role};
-use crate::list::hide_reserved;
+use crate::shared::pages::hide_reserved;
 use crate::shared::{GRACE, Shared, is_degraded, no_quorum, wait};
 
 /// The default `COUNT` of `SCAN`.

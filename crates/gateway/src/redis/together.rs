@@ -25,7 +25,7 @@ use super::parse::Parser;
 use super::reply::{Failure, Reply};
 use super::script::Script;
 use super::session::Watched;
-use crate::clock::now;
+use crate::shared::clock::now;
 use crate::shared::{GRACE, Shared, is_degraded, no_quorum, wait};
 
 /// What an effect takes in a frame at most, besides its key, value and content type.

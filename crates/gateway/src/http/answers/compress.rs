@@ -1,0 +1,123 @@
+//! Compresses long answers that the gateway generates: listings, cluster state, the partition map, metrics.
+//!
+//! Stored content is sent as it was stored: it has an entity tag, and clients may request ranges of it.
+
+use std::io::Write as _;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use warp::http::HeaderMap;
+use warp::http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE, HeaderValue, VARY};
+use warp::reply::Response;
+
+use crate::shared::pages::{PagePermit, keep};
+
+/// Shorter answers fit into a few packets anyway.
+const COMPRESSED_FROM_BYTES: usize = 4 << 10;
+/// Longer answers are compressed on a separate thread, to keep this one free for other requests.
+const AT_ONCE_BYTES_MAX: usize = 64 << 10;
+
+/// The uncompressed body, kept beside the answer, and the memory reservation of a listing.
+#[derive(Clone)]
+struct Plain(Bytes, Option<Arc<PagePermit>>);
+
+/// A generated answer with this content type.
+pub(crate) fn answer(content_type: &'static str, body: impl Into<Bytes>) -> Response {
+    make(content_type, body.into(), None)
+}
+
+/// The same for a page of a listing, which keeps its reservation until it is sent.
+pub(crate) fn page(content_type: &'static str, body: Vec<u8>, permit: PagePermit) -> Response {
+    let permit = Arc::new(permit);
+    make(content_type, keep(body.into(), &permit), Some(permit))
+}
+
+fn make(content_type: &'static str, body: Bytes, permit: Option<Arc<PagePermit>>) -> Response {
+    let plain = (body.len() >= COMPRESSED_FROM_BYTES).then(|| Plain(body.clone(), permit));
+    let mut response = Response::new(body.into());
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    if let Some(plain) = plain {
+        response.extensions_mut().insert(plain);
+    }
+    response
+}
+
+/// Compresses the answer if it is generated, long enough, and the client accepts gzip.
+pub(crate) async fn for_client(headers: &HeaderMap, mut response: Response) -> Response {
+    let Some(Plain(plain, permit)) = response.extensions_mut().remove::<Plain>() else { return response };
+    response.headers_mut().append(VARY, HeaderValue::from_static("accept-encoding"));
+    if !takes_gzip(headers) {
+        return response;
+    }
+    let compressed = if plain.len() <= AT_ONCE_BYTES_MAX {
+        gzip(&plain)
+    } else {
+        tokio::task::spawn_blocking(move || gzip(&plain)).await.unwrap_or_default()
+    };
+    if let Some(compressed) = compressed {
+        let compressed = Bytes::from(compressed);
+        *response.body_mut() =
+            permit.map_or_else(|| compressed.clone(), |permit| keep(compressed.clone(), &permit)).into();
+        response.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    }
+    response
+}
+
+fn gzip(plain: &[u8]) -> Option<Vec<u8>> {
+    let mut encoder = GzEncoder::new(Vec::with_capacity(plain.len() / 4), Compression::fast());
+    encoder.write_all(plain).ok()?;
+    encoder.finish().ok()
+}
+
+/// Whether `Accept-Encoding` (RFC 9110, 12.5.3) names gzip, or otherwise `*`, with a weight above 0. Without the
+/// header nothing is compressed.
+fn takes_gzip(headers: &HeaderMap) -> bool {
+    let lines = headers.get_all(ACCEPT_ENCODING).iter().filter_map(|line| line.to_str().ok());
+    let mut all = false;
+    for coding in lines.flat_map(|line| line.split(',')) {
+        let mut parts = coding.split(';').map(str::trim);
+        let name = parts.next().unwrap_or_default();
+        let weight = parts.find_map(|part| part.strip_prefix("q=").or_else(|| part.strip_prefix("Q=")));
+        let is_taken = weight.is_none_or(|weight| weight.parse::<f32>().is_ok_and(|weight| weight > 0.0));
+        if name.eq_ignore_ascii_case("gzip") {
+            return is_taken;
+        }
+        all |= name == "*" && is_taken;
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_say_whether_they_take_gzip() {
+        for (said, expected) in [
+            ("gzip", true),
+            ("deflate, GZIP;q=0.5, br", true),
+            ("gzip;q=0", false),
+            ("gzip; q=0.000", false),
+            ("gzip ; Q=0.001", true),
+            ("gzip;q=x", false),
+            ("*", true),
+            ("*;q=0", false),
+            ("gzip;q=0, *", false),
+            ("*, gzip;q=0", false),
+            ("br, deflate", false),
+            ("identity", false),
+            ("x-gzip", false),
+            ("", false),
+        ] {
+            let headers = HeaderMap::from_iter([(ACCEPT_ENCODING, HeaderValue::from_static(said))]);
+            assert_eq!(takes_gzip(&headers), expected, "{said:?}");
+        }
+        assert!(!takes_gzip(&HeaderMap::new()));
+        let lines = ["br", "gzip"].map(|line| (ACCEPT_ENCODING, HeaderValue::from_static(line)));
+        let mut headers = HeaderMap::new();
+        lines.into_iter().for_each(|(name, line)| _ = headers.append(name, line));
+        assert!(takes_gzip(&headers), "on lines of their own");
+    }
+}

@@ -1,0 +1,162 @@
+//! Answers to writes of one value. On request they include a value (RFC 7240): the new one after a PATCH with
+//! `Prefer: return=representation`, the old one after a PUT or DELETE with `Prefer: old-value`.
+
+use jumpgate_types::api::{self, Done, Precondition, Returns, Value};
+use jumpgate_types::base::Version;
+use warp::http::header::{ACCEPT_RANGES, ETAG, HeaderName, HeaderValue};
+use warp::http::{HeaderMap, Method, StatusCode};
+use warp::reply::Response;
+
+use super::Reply;
+use super::compress;
+use super::value::{unexpected, value_response};
+use crate::http::entity_tags::entity_tag;
+use crate::http::headers::{COPIES, TRUE};
+use crate::http::problem::Problem;
+use crate::shared::Shared;
+use crate::shared::memory::{Reservation, on_its_way};
+
+const PREFER: HeaderName = HeaderName::from_static("prefer");
+const PREFERENCE_APPLIED: HeaderName = HeaderName::from_static("preference-applied");
+/// The entity tag of the old value in the body. `ETag` is that of the new value.
+const OLD_ETAG: HeaderName = HeaderName::from_static("jumpgate-old-etag");
+/// The write had happened before.
+const REPLAYED: HeaderName = HeaderName::from_static("idempotency-replayed");
+
+/// Returns `value` if the client's `Prefer` header asks for it, otherwise [`Returns::Nothing`].
+///
+/// # Errors
+/// If values that are being sent take too much memory. After the write it would be too late to refuse.
+pub(crate) fn returns(shared: &Shared, headers: &HeaderMap, value: Returns) -> Result<Returns, Problem> {
+    if !prefers(headers, value) {
+        return Ok(Returns::Nothing);
+    }
+    Reservation::new(&shared.download_bytes, 0, shared.options.bodies_bytes_max)?;
+    Ok(value)
+}
+
+/// The preference that asks for a value. `return=representation` means the current state, so an old value has another
+/// name: a program could take it for the new one and write it back.
+const fn preference(value: Returns) -> &'static str {
+    match value {
+        Returns::Before => "old-value",
+        Returns::After | Returns::Nothing => "return=representation",
+    }
+}
+
+/// Whether the first preference of that name is this one. Unknown preferences are ignored, as the RFC requires.
+fn prefers(headers: &HeaderMap, value: Returns) -> bool {
+    let (wanted, expected) = preference(value).split_once('=').unwrap_or((preference(value), ""));
+    let lines = headers.get_all(PREFER).iter().filter_map(|line| line.to_str().ok());
+    let mut preferences = lines.flat_map(|line| line.split(',')).filter_map(|preference| {
+        let preference = preference.split(';').next()?;
+        let (name, value) = preference.split_once('=').unwrap_or((preference, ""));
+        name.trim().eq_ignore_ascii_case(wanted).then(|| value.trim().trim_matches('"'))
+    });
+    preferences.next() == Some(expected)
+}
+
+/// The answer to a write that was asked to return `returns`.
+pub(crate) fn answer(shared: &Shared, answer: api::Response, returns: Returns) -> Reply {
+    match answer {
+        api::Response::Written { version, created, copies } => {
+            let status = if created { StatusCode::CREATED } else { StatusCode::NO_CONTENT };
+            Ok(written(status, Some(version), copies))
+        }
+        api::Response::Deleted { copies, .. } => Ok(written(StatusCode::NO_CONTENT, None, copies)),
+        api::Response::Changed { version, done, copies, value: None } => Ok(without_value(version, done, copies)),
+        api::Response::Changed { version, done, copies, value: Some(value) } => {
+            with_value(shared, value, returns, (version, done, copies))
+        }
+        api::Response::Replayed { version, done, copies } => Ok(replayed(without_value(version, done, copies))),
+        api::Response::NotFound => Err(Problem::no_such_key()),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// Marks the answer to a repeated write.
+pub(crate) fn replayed(mut response: Response) -> Response {
+    response.headers_mut().insert(REPLAYED, TRUE);
+    response
+}
+
+fn without_value(version: Version, done: Done, copies: u8) -> Response {
+    let (status, version) = match done {
+        Done::Created => (StatusCode::CREATED, Some(version)),
+        Done::Replaced => (StatusCode::NO_CONTENT, Some(version)),
+        Done::Deleted => (StatusCode::NO_CONTENT, None),
+        Done::Added(number) => {
+            let mut response = compress::answer("application/json", number.to_string());
+            insert_result(response.headers_mut(), Some(version), copies);
+            return response;
+        }
+    };
+    written(status, version, copies)
+}
+
+fn with_value(
+    shared: &Shared,
+    mut value: Value,
+    returns: Returns,
+    (version, done, copies): (Version, Done, u8),
+) -> Reply {
+    let old = (returns == Returns::Before).then(|| entity_tag(value.version));
+    // The write happened, so its answer ignores the memory limit.
+    value.bytes = on_its_way(value.bytes, &shared.download_bytes, usize::MAX)?;
+    let mut response = value_response(value, &Method::GET, &HeaderMap::new(), &Precondition::NONE)?;
+    if done == Done::Created {
+        *response.status_mut() = StatusCode::CREATED;
+    }
+    let headers = response.headers_mut();
+    headers.remove(ACCEPT_RANGES);
+    headers.remove(ETAG);
+    headers.extend(old.map(|old| (OLD_ETAG, old)));
+    insert_result(headers, Some(version).filter(|_| done != Done::Deleted), copies);
+    headers.insert(PREFERENCE_APPLIED, HeaderValue::from_static(preference(returns)));
+    Ok(response)
+}
+
+fn written(status: StatusCode, version: Option<Version>, copies: u8) -> Response {
+    let mut response = Response::default();
+    *response.status_mut() = status;
+    response.headers_mut().reserve(2);
+    insert_result(response.headers_mut(), version, copies);
+    response
+}
+
+/// Adds the version of the new value, if there is one, and the number of nodes that hold the write.
+fn insert_result(headers: &mut HeaderMap, version: Option<Version>, copies: u8) {
+    if let Some(version) = version {
+        headers.insert(ETAG, entity_tag(version));
+    }
+    headers.insert(COPIES, HeaderValue::from(u16::from(copies)));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_old_value_has_a_preference_of_its_own() {
+        let headers = HeaderMap::from_iter([(PREFER, HeaderValue::from_static("wait=5, Old-Value"))]);
+        assert!(prefers(&headers, Returns::Before) && !prefers(&headers, Returns::After));
+    }
+
+    #[test]
+    fn the_first_return_preference_counts() {
+        for (lines, expected) in [
+            (&["return=representation"][..], true),
+            (&["respond-async, RETURN = \"representation\"; x=1, wait=5"], true),
+            (&["wait=5", "return=representation"], true),
+            (&["return=minimal, return=representation"], false),
+            (&["return=Representation"], false),
+            (&["return"], false),
+            (&["x=\"return=representation\""], false),
+            (&[], false),
+        ] {
+            let headers = HeaderMap::from_iter(lines.iter().map(|line| (PREFER, HeaderValue::from_static(line))));
+            assert_eq!(prefers(&headers, Returns::After), expected, "{lines:?}");
+            assert!(!prefers(&headers, Returns::Before), "{lines:?}");
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! The host names of a gateway, and the pages whose requests it accepts.
+//!
+//! A web page can make a visitor's browser send requests to a gateway that only the browser reaches. Two headers that
+//! a page can't forge prevent that. `Host` still names the attacker's domain after DNS rebinding (421). `Origin`
+//! names the page that writes or watches (403). Programs send no `Origin`.
+//!
+//! Health checks and metrics answer under any name, because monitoring uses addresses, container names, or no name.
+//!
+//! A proxy may replace `Host`, and then no page's origin matches it. For an `https` origin the browser itself says
+//! whether the page has the same origin, in `Sec-Fetch-Site`, which pages can't set. A rebound domain has no
+//! certificate, so it can't use this path.
+
+use std::net::{Ipv4Addr, Ipv6Addr};
+
+use warp::http::header::{HOST, HeaderName, ORIGIN, UPGRADE};
+use warp::http::{Method, Request, Version};
+
+use crate::http::paths::{EVENTS_PATH, is_told_to_all};
+use crate::http::problem::Problem;
+
+/// The browser's statement about the page that sends a request.
+const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+
+/// Accepted host names besides IP literals and `localhost`, in lower case.
+#[derive(Debug)]
+pub(crate) struct Hosts(Vec<String>);
+
+impl Hosts {
+    /// The names in `entries`, each a name, a name with a port, or a URL.
+    pub(crate) fn new(entries: &[String]) -> Self {
+        let name = |entry: &String| {
+            let authority = entry.split_once("://").map_or(entry.as_str(), |(_, rest)| rest);
+            let authority = authority.split('/').next().unwrap_or_default();
+            host_of(authority).map(str::to_ascii_lowercase)
+        };
+        Self(entries.iter().filter_map(name).collect())
+    }
+
+    fn is_named(&self, host: &str) -> bool {
+        self.0.iter().any(|name| name.eq_ignore_ascii_case(host))
+    }
+
+    fn is_ours(&self, host: &str) -> bool {
+        host.parse::<Ipv4Addr>().is_ok()
+            || host.strip_prefix('[').is_some_and(|rest| rest.ends_with(']'))
+            || host.eq_ignore_ascii_case("localhost")
+            || self.is_named(host)
+    }
+
+    /// Checks target, `Host` and `Origin`.
+    pub(crate) fn check<B>(&self, request: &Request<B>) -> Result<(), Problem> {
+        // `CONNECT host:port` has a target without a path. No route serves it, and warp's path filter panics on it.
+        if request.uri().path_and_query().is_none() {
+            return Err(Problem::bad_request("the request's target is not a path"));
+        }
+        let mut lines = request.headers().get_all(HOST).iter();
+        let line = lines.next();
+        if lines.next().is_some() {
+            return Err(Problem::bad_request("the request has more than one Host header"));
+        }
+        let is_told_to_all = is_told_to_all(request.uri().path());
+        // HTTP/2 and the absolute form of HTTP/1.1 name the host in the target. If both are present, both must be
+        // accepted.
+        let mut host = None;
+        if let Some(authority) = request.uri().authority() {
+            host = Some(self.check_authority(authority.as_str(), is_told_to_all)?);
+        }
+        if let Some(line) = line {
+            let authority = line.to_str().map_err(|_| Problem::bad_request("the Host header is not text"))?;
+            host = Some(self.check_authority(authority, is_told_to_all)?);
+        } else if request.version() == Version::HTTP_11 || (host.is_none() && request.version() > Version::HTTP_11) {
+            return Err(Problem::bad_request("the request has no Host header"));
+        }
+        let Some(origin) = request.headers().get(ORIGIN) else {
+            return Ok(());
+        };
+        let may_change = !matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
+        let watches = request.headers().contains_key(UPGRADE) || request.uri().path() == EVENTS_PATH;
+        if !may_change && !watches {
+            return Ok(());
+        }
+        let is_secure = origin.as_bytes().starts_with(b"https://");
+        if is_secure && request.headers().get(FETCH_SITE).is_some_and(|site| site == "same-origin") {
+            return Ok(());
+        }
+        let origin =
+            origin.to_str().ok().and_then(|origin| origin.split_once("://")).and_then(|(_, rest)| host_of(rest));
+        let is_same =
+            |origin: &str| host.is_some_and(|host| origin.eq_ignore_ascii_case(host)) || self.is_named(origin);
+        if origin.is_some_and(is_same) { Ok(()) } else { Err(Problem::foreign_origin()) }
+    }
+
+    /// The host in `authority`. Refuses an unknown name unless `is_told_to_all`.
+    fn check_authority<'a>(&self, authority: &'a str, is_told_to_all: bool) -> Result<&'a str, Problem> {
+        match host_of(authority) {
+            None => Err(Problem::bad_request("the Host header is not a host with an optional port")),
+            Some(host) if is_told_to_all || self.is_ours(host) => Ok(host),
+            Some(host) => Err(Problem::foreign_host(host)),
+        }
+    }
+}
+
+/// The host of `host[:port]`, an IPv6 literal with its brackets. `None` if the text has another form.
+fn host_of(authority: &str) -> Option<&str> {
+    let is_port = |port: &str| port.bytes().all(|byte| byte.is_ascii_digit());
+    if authority.starts_with('[') {
+        let end = authority.find(']')?;
+        authority[1..end].parse::<Ipv6Addr>().ok()?;
+        let rest = &authority[end + 1..];
+        let is_clean = rest.is_empty() || rest.strip_prefix(':').is_some_and(is_port);
+        return is_clean.then(|| &authority[..=end]);
+    }
+    let (host, port) = authority.split_once(':').unwrap_or((authority, ""));
+    // A trailing dot marks a complete name; it makes no difference here.
+    let host = host.strip_suffix('.').unwrap_or(host);
+    let is_name = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_');
+    (!host.is_empty() && host.bytes().all(is_name) && is_port(port)).then_some(host)
+}
+
+#[cfg(test)]
+mod tests {
+    use warp::http::HeaderName;
+
+    use super::*;
+
+    fn status(method: &Method, version: Version, uri: &str, headers: &[(HeaderName, &str)]) -> u16 {
+        let hosts = Hosts::new(&["http://Store.example:7501".to_owned(), "other".to_owned()]);
+        let mut request = Request::builder().method(method).version(version).uri(uri);
+        for (name, value) in headers {
+            request = request.header(name, *value);
+        }
+        match hosts.check(&request.body(()).expect("a request")) {
+            Ok(()) => 200,
+            Err(problem) => problem.into_response(method).status().as_u16(),
+        }
+    }
+
+    #[test]
+    fn only_our_own_names_are_answered_to() {
+        let cases = [
+            ("127.0.0.1:7401", 200),
+            ("10.1.2.3", 200),
+            ("[::1]:7401", 200),
+            ("[::1]", 200),
+            ("localhost", 200),
+            ("LocalHost:1", 200),
+            ("store.example", 200),
+            ("STORE.example.:99", 200),
+            ("other:5", 200),
+            ("evil.example", 421),
+            ("localhost.evil.example", 421),
+            ("127.0.0.1.evil.example", 421),
+            ("another", 421),
+            ("user@localhost", 400),
+            ("localhost:80:80", 400),
+            ("localhost:x", 400),
+            ("[::1", 400),
+            ("[evil]", 400),
+            ("", 400),
+        ];
+        for (host, expected) in cases {
+            assert_eq!(status(&Method::GET, Version::HTTP_11, "/", &[(HOST, host)]), expected, "{host:?}");
+        }
+        assert_eq!(status(&Method::GET, Version::HTTP_11, "/", &[]), 400);
+        assert_eq!(status(&Method::GET, Version::HTTP_10, "/", &[]), 200);
+        assert_eq!(status(&Method::GET, Version::HTTP_11, "/", &[(HOST, "other"), (HOST, "other")]), 400);
+        assert_eq!(status(&Method::GET, Version::HTTP_2, "http://other/", &[]), 200);
+        assert_eq!(status(&Method::GET, Version::HTTP_2, "http://evil/", &[]), 421);
+        assert_eq!(status(&Method::GET, Version::HTTP_11, "http://evil/", &[(HOST, "other")]), 421);
+    }
+
+    #[test]
+    fn whether_a_node_is_well_is_told_under_any_name() {
+        for path in ["/healthz", "/readyz", "/leaderz", "/servez", "/metrics"] {
+            assert_eq!(status(&Method::GET, Version::HTTP_11, path, &[(HOST, "n1.elsewhere.example")]), 200, "{path}");
+            assert_eq!(status(&Method::GET, Version::HTTP_11, path, &[(HOST, "user@localhost")]), 400, "{path}");
+        }
+        assert_eq!(status(&Method::GET, Version::HTTP_11, "/v1/kv/healthz", &[(HOST, "evil.example")]), 421);
+    }
+
+    #[test]
+    fn behind_a_proxy_the_browser_says_whose_page_it_is() {
+        for (origin, site, expected) in [
+            ("https://shop.example", "same-origin", 200),
+            ("https://shop.example", "same-site", 403),
+            ("https://shop.example", "cross-site", 403),
+            // Browsers never send this for a page without TLS, whose name may have been rebound.
+            ("http://shop.example", "same-origin", 403),
+        ] {
+            let headers = [(HOST, "127.0.0.1:7401"), (ORIGIN, origin), (FETCH_SITE, site)];
+            assert_eq!(status(&Method::POST, Version::HTTP_11, "/v1/kv/a", &headers), expected, "{origin} {site}");
+        }
+    }
+
+    #[test]
+    fn foreign_pages_neither_write_nor_watch() {
+        let check = |method: &Method, host, origin, upgrade: bool| {
+            let mut headers = vec![(HOST, host), (ORIGIN, origin)];
+            if upgrade {
+                headers.push((UPGRADE, "websocket"));
+            }
+            status(method, Version::HTTP_11, "/", &headers)
+        };
+        for (origin, expected) in [
+            ("http://127.0.0.1:7401", 200),
+            ("https://127.0.0.1", 200),
+            ("http://store.example", 200),
+            ("http://127.0.0.2", 403),
+            ("http://evil.example", 403),
+            ("null", 403),
+        ] {
+            assert_eq!(check(&Method::POST, "127.0.0.1:7401", origin, false), expected, "POST from {origin}");
+            assert_eq!(check(&Method::GET, "127.0.0.1:7401", origin, true), expected, "watched from {origin}");
+            assert_eq!(check(&Method::GET, "127.0.0.1:7401", origin, false), 200, "read from {origin}");
+        }
+    }
+}

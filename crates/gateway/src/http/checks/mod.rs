@@ -1,0 +1,36 @@
+//! Checks before any route: the transfer coding, `Host` and `Origin` (`hosts`), and the token (`token`).
+//!
+//! The token is checked for all but the open paths (401, 403, 429). The resulting grant travels with the request;
+//! handlers check it against keys.
+
+pub(super) mod hosts;
+pub(super) mod token;
+
+use warp::http::Request;
+
+use self::hosts::Hosts;
+use super::connection::HttpConnection;
+use super::headers::CODED_MARK;
+use super::paths;
+use super::problem::Problem;
+use crate::access::Grant;
+
+/// The client's permissions, or why the request is refused.
+pub(super) fn admit<B>(connection: &HttpConnection, hosts: &Hosts, request: &Request<B>) -> Result<Grant, Problem> {
+    if request.headers().contains_key(CODED_MARK) {
+        return Err(Problem::unknown_coding());
+    }
+    hosts.check(request)?;
+    let (options, path) = (&connection.shared.options, request.uri().path());
+    if connection.is_spare && !paths::is_told_to_all(path) {
+        options.traffic.connections_refused.add();
+        return Err(Problem::full());
+    }
+    if paths::is_open(path) {
+        return Ok(Grant::none());
+    }
+    let token = token::token_of(request.headers(), path)?;
+    let grant = connection.judge(token).map_err(Problem::refused)?;
+    options.guard.require(grant.may(token::role_of(request.method(), path))).map_err(Problem::forbidden)?;
+    Ok(grant)
+}

@@ -1,0 +1,79 @@
+//! The state of one HTTP connection.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use super::cors::Origins;
+use crate::access::{Grant, Refused};
+use crate::shared::Shared;
+use crate::shared::connection::Connection;
+
+/// Its requests and feeds share it, so it stays within the connection limit until the last of them ends.
+pub(crate) struct HttpConnection {
+    pub(crate) shared: Arc<Shared>,
+    /// The origins of the cluster's nodes.
+    pub(crate) origins: Arc<Origins>,
+    /// The connection exceeds the limit, and serves only health checks and metrics.
+    pub(crate) is_spare: bool,
+    /// Whether the connection has shown a valid token.
+    is_proven: AtomicBool,
+    is_upgraded: AtomicBool,
+    /// The number of server-sent event streams on it.
+    streams: AtomicUsize,
+    connection: Connection,
+}
+
+impl HttpConnection {
+    pub(crate) fn new(connection: Connection, origins: Arc<Origins>, is_spare: bool) -> Self {
+        Self {
+            shared: Arc::clone(&connection.shared),
+            origins,
+            is_spare,
+            is_proven: AtomicBool::new(false),
+            is_upgraded: AtomicBool::new(false),
+            streams: AtomicUsize::new(0),
+            connection,
+        }
+    }
+
+    /// The permissions of a request that shows `token`.
+    pub(crate) fn judge(&self, token: Option<&[u8]>) -> Result<Grant, Refused> {
+        let judged =
+            self.shared.options.guard.judge(self.connection.peer, token, self.is_proven.load(Ordering::Relaxed));
+        if token.is_some() && judged.is_ok() {
+            // A proxy may send requests of many clients here, so one with a wrong token doesn't change this.
+            self.is_proven.store(true, Ordering::Relaxed);
+        }
+        judged
+    }
+
+    /// The connection becomes a WebSocket.
+    pub(crate) fn on_upgrade(&self) {
+        self.is_upgraded.store(true, Ordering::Release);
+    }
+
+    /// Marks the connection as streaming until the result is dropped.
+    pub(crate) fn on_stream(self: &Arc<Self>) -> Streaming {
+        self.streams.fetch_add(1, Ordering::AcqRel);
+        Streaming(Arc::clone(self))
+    }
+
+    /// Whether it carries server-sent events.
+    pub(crate) fn is_streaming(&self) -> bool {
+        self.streams.load(Ordering::Acquire) > 0
+    }
+
+    /// Whether it became a WebSocket.
+    pub(crate) fn is_upgraded(&self) -> bool {
+        self.is_upgraded.load(Ordering::Acquire)
+    }
+}
+
+/// A stream of server-sent events on a connection.
+pub(crate) struct Streaming(pub(crate) Arc<HttpConnection>);
+
+impl Drop for Streaming {
+    fn drop(&mut self) {
+        self.0.streams.fetch_sub(1, Ordering::AcqRel);
+    }
+}

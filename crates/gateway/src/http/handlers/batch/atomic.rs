@@ -1,0 +1,74 @@
+//! `/v1/batch` with `"atomic": true`: all changes are done, or none.
+//!
+//! The primary of the keys' partition does all of them in one step. So any problem refuses the whole request, and names
+//! the operation.
+
+use std::time::Duration;
+
+use jumpgate_types::api::batch::{BatchOpJson, BatchResultJson, BatchResultsJson};
+use jumpgate_types::api::{BatchPart, Change, Done, Operation, Response};
+use jumpgate_types::base::Version;
+
+use super::operation::{Op, judge};
+use crate::access::Role;
+use crate::http::answers::value::unexpected;
+use crate::http::answers::{Reply, json};
+use crate::http::problem::Problem;
+use crate::http::request::call::{Call, once_of};
+use crate::shared::Shared;
+
+/// Runs the batch.
+pub(crate) async fn execute(
+    shared: &Shared,
+    call: &Call,
+    ops: Vec<Result<BatchOpJson, String>>,
+    timeout: Duration,
+) -> Reply {
+    let count = ops.len();
+    let parts = ops.into_iter().enumerate().map(|(index, op)| {
+        let wrong = |detail: &str| Problem::bad_request(format!("ops[{index}]: {detail}"));
+        let named = |problem: Problem| problem.of_operation(index);
+        let op = judge(shared, op.map_err(|reason| wrong(&reason))?).map_err(named)?;
+        if op.once.is_some() {
+            return Err(wrong("an atomic batch has one idempotency key, in the header Idempotency-Key"));
+        }
+        let part = part(op).ok_or_else(|| wrong("an atomic batch has no get"))?;
+        call.may_key(shared, Role::Write, part.key.as_bytes()).map_err(named)?;
+        Ok(part)
+    });
+    let operation = Operation::Batch(parts.collect::<Result<_, Problem>>()?);
+    call.confirm(shared)?;
+    let once = once_of(&call.headers, &operation)?;
+    let results = match shared.submit_once(operation, once, call.arrival, timeout).await? {
+        Response::Batch { parts, copies } => parts.into_iter().map(|done| result(done, copies)).collect(),
+        // The versions of the single changes aren't remembered.
+        Response::Replayed { copies, .. } => {
+            let known = BatchResultJson { status: 204, copies: Some(copies), replayed: true, ..Default::default() };
+            vec![known; count]
+        }
+        other => return Err(unexpected(&other)),
+    };
+    json(&BatchResultsJson { results })
+}
+
+fn part(op: Op) -> Option<BatchPart> {
+    let (key, change, precondition) = match op.operation? {
+        Operation::Put { key, value, content_type, ttl_ms, mode, precondition } => {
+            (key, Change::Put { value, content_type, ttl_ms, mode }, precondition)
+        }
+        Operation::Delete { key, precondition } => (key, Change::Delete, precondition),
+        _ => return None,
+    };
+    Some(BatchPart { key, change: Some(change), precondition })
+}
+
+/// The result of one operation. `None`: there was nothing to delete.
+fn result(done: Option<(Version, Done)>, copies: u8) -> BatchResultJson {
+    let Some((version, done)) = done else { return Problem::no_such_key().into_result(true) };
+    BatchResultJson {
+        status: if done == Done::Created { 201 } else { 204 },
+        version: Some(version.0).filter(|_| done != Done::Deleted),
+        copies: Some(copies),
+        ..BatchResultJson::default()
+    }
+}

@@ -1,0 +1,234 @@
+//! `/v1/batch`: many operations in one request.
+//!
+//! Each operation has its own outcome. An invalid, too large or forbidden operation fails by itself. A body that
+//! isn't a list of operations fails as a whole, and nothing is done.
+//!
+//! Up to [`OPS_AT_ONCE`] operations on different keys run side by side. Operations on the same key run in order:
+//!
+//! ```text
+//! put a, get b, put a, delete c ─▶ first wave: put a, get b, delete c ─▶ second wave: put a
+//! ```
+//!
+//! If the outcome of a write is unknown, it may still happen later. So no later operation on that key begins.
+//!
+//! `batch_operation` validates operations. `atomic_batch` runs batches with `"atomic": true`.
+
+mod atomic;
+mod operation;
+
+use std::collections::{HashMap, HashSet};
+use std::time::Duration;
+
+use bytes::Buf;
+use futures_util::Stream;
+use jumpgate_types::api::batch::{self, BatchResultJson, BatchResultsJson};
+use jumpgate_types::api::json::to_base64;
+use jumpgate_types::api::{ContentType, Done, Error, Key, Outcome, Request, Response};
+use jumpgate_types::base::{Version, limits};
+use tokio::time::Instant;
+use warp::http::Method;
+use warp::http::header::ORIGIN;
+
+use self::operation::{Op, judge};
+use super::admin::refuse_forms;
+use crate::access::Role;
+use crate::http::answers::value::unexpected;
+use crate::http::answers::{Reply, json, options};
+use crate::http::problem::Problem;
+use crate::http::request::body::{Body, Most};
+use crate::http::request::call::Call;
+use crate::shared::{GRACE, Shared, wait};
+
+const ALLOWED: &str = "POST, OPTIONS";
+
+/// Operations under way at once.
+const OPS_AT_ONCE: usize = 250;
+/// How many reads run at once at first; their values are in memory together. Later the number follows from the largest
+/// value so far and the size limit of the answer.
+const READS_AT_FIRST: usize = 32;
+/// The largest body, as a multiple of the largest value: base64 adds a third, and keys need room. At least
+/// [`limits::BATCH_BYTES_MIN`].
+const BODY_VALUES: usize = 2;
+
+pub(crate) async fn handle<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>) -> Reply
+where
+    S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
+    B: Buf,
+{
+    match call.method {
+        Method::POST => {}
+        Method::OPTIONS => return Ok(options(ALLOWED)),
+        _ => return Err(Problem::method_not_allowed(ALLOWED)),
+    }
+    let timeout = call.timeout(&shared.options)?;
+    // Forms of web pages can't send JSON. Only browsers send `Origin`.
+    if call.headers.contains_key(ORIGIN) {
+        refuse_forms(call)?;
+    }
+    call.redirect(shared)?;
+    let bytes_max = body_bytes_max(shared);
+    let (bytes, _charge) = body.read_within(Most::Batch(bytes_max), &shared.options, &shared.body_bytes).await?;
+    let asked = batch::read(&bytes).map_err(Problem::bad_request)?;
+    drop(bytes);
+    if asked.atomic {
+        return atomic::execute(shared, call, asked.ops, timeout).await;
+    }
+    let mut results = vec![BatchResultJson::default(); asked.ops.len()];
+    let mut ops = Vec::with_capacity(asked.ops.len());
+    for (index, op) in asked.ops.into_iter().enumerate() {
+        let is_write = op.as_ref().map_or(true, |op| op.op.is_write());
+        match op.map_err(Problem::bad_request).and_then(|op| judge(shared, op)) {
+            Ok(op) => ops.push(Op { index, ..op }),
+            Err(problem) => results[index] = problem.into_result(is_write),
+        }
+    }
+    call.confirm(shared)?;
+    execute(shared, call, ops, timeout, &mut results).await;
+    json(&BatchResultsJson { results })
+}
+
+/// The largest JSON body for values of the largest size.
+pub(crate) fn body_bytes_max(shared: &Shared) -> usize {
+    shared.options.value_bytes_max.saturating_mul(BODY_VALUES).max(limits::BATCH_BYTES_MIN)
+}
+
+/// Runs all operations and stores their results.
+async fn execute(shared: &Shared, call: &Call, mut ops: Vec<Op>, timeout: Duration, results: &mut [BatchResultJson]) {
+    let begun = Instant::now();
+    let ends = begun + timeout + GRACE.min(timeout);
+    let mut stopped: HashSet<Key> = HashSet::new();
+    let mut bytes_left = body_bytes_max(shared);
+    let (mut reads_at_once, mut largest) = (READS_AT_FIRST, 0);
+    for wave in waves(&ops) {
+        let mut rest = &wave[..];
+        while !rest.is_empty() {
+            let part;
+            (part, rest) = rest.split_at(fitting(&ops, rest, reads_at_once));
+            let left = timeout.saturating_sub(begun.elapsed());
+            let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
+            let mut begun_now = Vec::with_capacity(part.len());
+            let mut requests = Vec::with_capacity(part.len());
+            for &nth in part {
+                let op = &mut ops[nth];
+                if let Err(problem) = may(shared, call, op) {
+                    results[op.index] = problem.into_result(op.is_write);
+                } else if stopped.contains(&op.key) {
+                    results[op.index] = Problem::from(after_unknown()).into_result(op.is_write);
+                } else if !op.is_write && bytes_left == 0 {
+                    results[op.index] = answer_full().into_result(false);
+                } else {
+                    let operation = op.operation.take().expect("each operation is in one wave");
+                    begun_now.push((nth, op.once.map(|once| (operation.clone(), once))));
+                    requests.push(Request { operation, once: op.once, timeout_ms });
+                }
+            }
+            for ((nth, again), answer) in begun_now.into_iter().zip(shared.core.submit_batch(requests)) {
+                let op = &ops[nth];
+                let mut answer = wait(&*shared.core, answer, ends, timeout).await;
+                if let Some((operation, once)) = again {
+                    answer = shared.submit_again(operation, once, (begun, timeout), answer).await;
+                }
+                if let Ok(Response::Value(value)) = &answer {
+                    largest = value.bytes.len().max(largest);
+                }
+                if op.is_write && answer.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown) {
+                    stopped.insert(op.key.clone());
+                }
+                results[op.index] = result(answer, op.is_write, &mut bytes_left);
+            }
+            if part.iter().any(|&nth| !ops[nth].is_write) {
+                reads_at_once = (body_bytes_max(shared) / largest.max(1)).clamp(1, OPS_AT_ONCE);
+            }
+        }
+    }
+}
+
+/// How many of the operations at `places` may begin together.
+fn fitting(ops: &[Op], places: &[usize], reads_at_once: usize) -> usize {
+    let mut reads = 0;
+    let fits = places.iter().take(OPS_AT_ONCE).take_while(|&&nth| {
+        reads += usize::from(!ops[nth].is_write);
+        reads <= reads_at_once
+    });
+    fits.count()
+}
+
+/// Checks the client's permissions, and a write's arrival, when the operation is about to begin.
+fn may(shared: &Shared, call: &Call, op: &Op) -> Result<(), Problem> {
+    let needed = if op.is_write { Role::Write } else { Role::Read };
+    call.may_key(shared, needed, op.key.as_bytes())?;
+    if op.is_write {
+        call.arrival.check(&*shared.core)?;
+    }
+    call.confirm(shared)
+}
+
+/// Groups operations into waves: the first on each key, then the second, and so on.
+fn waves(ops: &[Op]) -> Vec<Vec<usize>> {
+    let mut seen: HashMap<&Key, usize> = HashMap::with_capacity(ops.len());
+    let mut waves: Vec<Vec<usize>> = Vec::new();
+    for (index, op) in ops.iter().enumerate() {
+        let nth = seen.entry(&op.key).or_default();
+        if waves.len() == *nth {
+            waves.push(Vec::new());
+        }
+        waves[*nth].push(index);
+        *nth += 1;
+    }
+    waves
+}
+
+fn after_unknown() -> Error {
+    Error::DeadlineBefore("an earlier operation on the same key may still happen".to_owned())
+}
+
+fn answer_full() -> Problem {
+    Problem::batch_too_large("earlier values fill the answer; read this key in another batch")
+}
+
+/// The result of one operation. Values are included while they fit into `bytes_left`.
+fn result(answer: Result<Response, Error>, is_write: bool, bytes_left: &mut usize) -> BatchResultJson {
+    let version = |version: Version| Some(version.0);
+    match answer {
+        Ok(Response::Written { version: stored, created, copies }) => BatchResultJson {
+            status: if created { 201 } else { 204 },
+            version: version(stored),
+            copies: Some(copies),
+            ..BatchResultJson::default()
+        },
+        Ok(Response::Deleted { copies, .. }) => {
+            BatchResultJson { status: 204, copies: Some(copies), ..BatchResultJson::default() }
+        }
+        Ok(Response::Replayed { version: given, done, copies }) => BatchResultJson {
+            status: if done == Done::Created { 201 } else { 204 },
+            version: version(given).filter(|_| done != Done::Deleted),
+            copies: Some(copies),
+            replayed: true,
+            ..BatchResultJson::default()
+        },
+        Ok(Response::Value(value)) if value.bytes.len() > *bytes_left => {
+            *bytes_left = 0;
+            answer_full().into_result(is_write)
+        }
+        Ok(Response::Value(value)) => {
+            *bytes_left -= value.bytes.len();
+            let (content_type, headers) = ContentType::to_json(value.content_type.as_ref());
+            BatchResultJson {
+                status: 200,
+                version: version(value.version),
+                value: Some(to_base64(&value.bytes)),
+                content_type,
+                headers,
+                expires_in_ms: value.expires_in_ms,
+                degraded: value.degraded,
+                ..BatchResultJson::default()
+            }
+        }
+        Ok(Response::NotFound) => Problem::no_such_key().into_result(is_write),
+        Ok(Response::NotFoundDegraded) => Problem::no_such_key_degraded().into_result(is_write),
+        Ok(other @ (Response::Page(_) | Response::Changed { .. } | Response::Batch { .. })) => {
+            unexpected(&other).into_result(is_write)
+        }
+        Err(error) => Problem::from(error).into_result(is_write),
+    }
+}

@@ -1,0 +1,81 @@
+//! One operation of a batch, from its JSON.
+
+use jumpgate_types::api::batch::{BatchOpJson, BatchOpKind};
+use jumpgate_types::api::json::from_base64;
+use jumpgate_types::api::{Consistency, Error, Key, Match, Once, Operation, Precondition, PutMode};
+use jumpgate_types::base::{Blob, Version};
+
+use crate::http::answers::content::kept_of_json;
+use crate::http::problem::Problem;
+use crate::shared::{Shared, TTL_MS_MAX};
+
+/// A validated operation.
+pub(crate) struct Op {
+    /// Its index in the request and in the results.
+    pub(crate) index: usize,
+    pub(crate) key: Key,
+    /// `None` once it has begun.
+    pub(crate) operation: Option<Operation>,
+    pub(crate) once: Option<Once>,
+    pub(crate) is_write: bool,
+}
+
+/// Validates an operation.
+pub(crate) fn judge(shared: &Shared, op: BatchOpJson) -> Result<Op, Problem> {
+    let BatchOpJson { op: kind, key, value, content_type, headers, if_match, ttl_ms, idempotency_key } = op;
+    let key_bytes_max = shared.options.key_bytes_max;
+    if key.len() > key_bytes_max {
+        return Err(jumpgate_types::api::KeyError::TooLong { bytes: key.len(), bytes_max: key_bytes_max }.into());
+    }
+    let key = Key::new(key)?;
+    let is_put = matches!(kind, BatchOpKind::Put | BatchOpKind::Create);
+    let names = [
+        ("value", value.is_some()),
+        ("content_type", content_type.is_some()),
+        ("headers", !headers.is_empty()),
+        ("ttl_ms", ttl_ms.is_some()),
+    ];
+    if let Some((name, _)) = names.iter().find(|(_, is_there)| *is_there && !is_put) {
+        return Err(Problem::bad_request(format!("{name} is for put and create")));
+    }
+    if if_match.is_some() && !matches!(kind, BatchOpKind::Put | BatchOpKind::Delete) {
+        return Err(Problem::bad_request("if_match is for put and delete"));
+    }
+    let if_match = match if_match.map(|version| version.number()) {
+        None => None,
+        Some(Some(version)) => Some(Match::Versions(vec![Version(version)])),
+        Some(None) => return Err(Problem::bad_request("if_match is neither a version nor an ETag")),
+    };
+    let precondition = Precondition { if_match, if_none_match: None };
+    let for_waves = key.clone();
+    let operation = match kind {
+        BatchOpKind::Get => Operation::Get { key, consistency: Consistency::Linearizable },
+        BatchOpKind::Delete => Operation::Delete { key, precondition },
+        BatchOpKind::Put | BatchOpKind::Create => {
+            let value = value.ok_or_else(|| Problem::bad_request("a put or create has a value, in base64"))?;
+            let value = from_base64(&value).map_err(|reason| Problem::bad_request(format!("value is {reason}")))?;
+            let bytes_max = shared.options.value_bytes_max;
+            if value.len() > bytes_max {
+                return Err(Error::ValueTooLarge { bytes: value.len() as u64, bytes_max: bytes_max as u64 }.into());
+            }
+            if ttl_ms.is_some_and(|ttl_ms| !(1..=TTL_MS_MAX).contains(&ttl_ms)) {
+                return Err(Problem::bad_request(
+                    "ttl_ms is from 1 to 100 years; leave it out to keep a value for ever",
+                ));
+            }
+            let content_type = kept_of_json(shared, content_type.as_deref(), &headers)?;
+            let mode = if kind == BatchOpKind::Create { PutMode::Create } else { PutMode::Upsert };
+            let value = Blob::from(value);
+            Operation::Put { key, value, content_type, ttl_ms, mode, precondition }
+        }
+    };
+    let is_write = kind.is_write();
+    let once = match idempotency_key {
+        Some(_) if !is_write => return Err(Problem::bad_request("idempotency_key is for writes")),
+        Some(text) => {
+            Some(Once::new(&text, &operation).ok_or_else(|| Problem::bad_idempotency_key("idempotency_key"))?)
+        }
+        None => None,
+    };
+    Ok(Op { index: 0, key: for_waves, operation: Some(operation), once, is_write })
+}

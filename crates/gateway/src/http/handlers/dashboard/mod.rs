@@ -1,0 +1,108 @@
+//! The dashboard at `/`.
+//!
+//! Markup, style and script are part of the program and are joined into one page. It uses the public routes
+//! (`/v1/cluster`, `/v1/cluster/map`, `/v1/kv`, `/v1/feed`) of its own node, and what `cors` allows on the others.
+//!
+//! # Protection
+//!
+//! Users store values of any content type, and the gateway serves them from the page's own origin. So the content
+//! security policy allows only the page's own script and style, by their hashes. Stored values are served in a
+//! sandbox (`content`). The page may connect only to the cluster's nodes, can't be framed, and submits no forms.
+
+use std::sync::LazyLock;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use bytes::Bytes;
+use ring::digest::{SHA256, digest};
+use warp::http::header::{
+    CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
+    X_FRAME_OPTIONS,
+};
+use warp::reply::Response;
+
+use crate::http::answers::Reply;
+use crate::http::cors::Origins;
+use crate::http::problem::Problem;
+
+const MARKUP: &str = include_str!("page.html");
+const STYLE: &str = include_str!("page.css");
+/// The parts of the script, in order of their dependencies.
+const SCRIPT: &str = concat!(
+    include_str!("base.js"),
+    include_str!("cluster.js"),
+    include_str!("map.js"),
+    include_str!("charts.js"),
+    include_str!("nodes.js"),
+    include_str!("feed.js"),
+    include_str!("keys.js"),
+    include_str!("start.js"),
+);
+/// Placeholders in the markup.
+const STYLE_HERE: &str = "/*style*/";
+const SCRIPT_HERE: &str = "/*script*/";
+
+struct Page {
+    html: Bytes,
+    /// The policy without the list of nodes.
+    policy: String,
+}
+
+static PAGE: LazyLock<Page> = LazyLock::new(|| {
+    let hash = |part: &str| format!("'sha256-{}'", BASE64.encode(digest(&SHA256, part.as_bytes())));
+    let html = MARKUP.replacen(STYLE_HERE, STYLE, 1).replacen(SCRIPT_HERE, SCRIPT, 1);
+    let policy = format!(
+        "default-src 'none'; script-src {}; style-src {}; img-src data:; base-uri 'none'; form-action 'none'; \
+         frame-ancestors 'none'; connect-src 'self'",
+        hash(SCRIPT),
+        hash(STYLE)
+    );
+    Page { html: html.into(), policy }
+});
+
+/// The page. `origins` are the nodes that it may read.
+pub(crate) fn page(origins: &Origins) -> Reply {
+    let mut response = Response::new(PAGE.html.clone().into());
+    let policy = HeaderValue::try_from(format!("{} {}", PAGE.policy, origins.list()));
+    let policy = policy.map_err(|_| Problem::internal())?;
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
+    headers.insert(CONTENT_SECURITY_POLICY, policy);
+    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    headers.insert(X_FRAME_OPTIONS, HeaderValue::from_static("DENY"));
+    headers.insert(REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
+    headers.insert("cross-origin-opener-policy", HeaderValue::from_static("same-origin"));
+    headers.insert("cross-origin-resource-policy", HeaderValue::from_static("same-origin"));
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
+    Ok(response)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_page_is_whole_and_asks_for_nothing_from_elsewhere() {
+        let html = std::str::from_utf8(&PAGE.html).expect("it is text");
+        assert!(!html.contains(STYLE_HERE) && !html.contains(SCRIPT_HERE), "a part is missing");
+        assert!(
+            html.contains(&format!("<style>{STYLE}</style>")) && html.contains(&format!("<script>{SCRIPT}</script>"))
+        );
+        assert_eq!((html.matches("<script").count(), html.matches("<style").count()), (1, 1));
+        // The policy would block these, or they load from other machines.
+        for forbidden in [" style=\"", " onclick=", " onload=", " src=\"http", "//cdn", "@import", "innerHTML", "eval("]
+        {
+            assert!(!html.contains(forbidden), "the page has {forbidden:?}");
+        }
+    }
+
+    #[test]
+    fn the_policy_lets_the_page_run_and_nothing_else() {
+        let origins = Origins::new(["http://127.0.0.1:1", "http://127.0.0.1:2"].into_iter());
+        let response = page(&origins).expect("it is made of text");
+        let policy = response.headers()[CONTENT_SECURITY_POLICY].to_str().expect("it is ASCII");
+        assert!(policy.starts_with("default-src 'none'; script-src 'sha256-"), "{policy}");
+        assert!(policy.ends_with("connect-src 'self' http://127.0.0.1:1 http://127.0.0.1:2"), "{policy}");
+        assert!(!policy.contains("unsafe"), "{policy}");
+    }
+}

@@ -1,0 +1,133 @@
+//! `DELETE /v1/kv?prefix=…`: deletes the keys with a prefix, a page at a time.
+//!
+//! Each request lists one page and deletes exactly the listed versions. It answers how many that were, and a cursor for
+//! the next request. After a failure the cursor points before the first key that failed. If there was no progress, the
+//! answer is that failure.
+
+use std::time::Duration;
+
+use jumpgate_types::api::json::{DeletedJson, to_base64};
+use jumpgate_types::api::{Error, Item, Key, Match, Operation, Outcome, Precondition, Request, Response};
+use tokio::time::Instant;
+
+use super::list::{listed, prefix_of};
+use crate::access::Role;
+use crate::http::answers::value::unexpected;
+use crate::http::answers::{Reply, json};
+use crate::http::problem::Problem;
+use crate::http::request::call::Call;
+use crate::shared::{Arrival, GRACE, Shared, no_quorum, wait};
+
+/// The allowed parameters. Ignoring a misspelled one could delete more than was meant.
+const PARAMETERS: [&str; 4] = ["prefix", "limit", "cursor", "timeout"];
+/// Deletes under way at once.
+const DELETES_AT_ONCE: usize = 250;
+
+pub(crate) async fn handle(shared: &Shared, call: &Call) -> Reply {
+    let query = call.query();
+    query.only(&PARAMETERS)?;
+    let prefix = prefix_of(query)?;
+    if prefix.is_empty() {
+        return Err(Problem::bad_request("a DELETE without a key needs a prefix: ?prefix=sessions/"));
+    }
+    call.refuse_conditions("If-Match and If-None-Match are for a single key, not for a prefix")?;
+    call.may_below(shared, Role::Write, &prefix)?;
+    let limit = query.limit()?;
+    let after = query.cursor(|bytes| Key::new(bytes).ok())?;
+    let timeout = call.timeout(&shared.options)?;
+    call.redirect(shared)?;
+    let begun = Instant::now();
+    let _permit = shared.pages.reserve(limit, false, timeout).await?;
+    let left = timeout.saturating_sub(begun.elapsed()).max(Duration::from_millis(1));
+    let page = listed(shared, &prefix, after.clone(), (limit, false), left).await?;
+    call.confirm(shared)?;
+    if page.degraded {
+        return Err(no_quorum().into());
+    }
+    let done = delete(shared, &page.items, call.arrival, (begun, timeout)).await;
+    let resume = match done.complete {
+        complete if complete == page.items.len() => page.next_after,
+        0 => match done.failure {
+            Some(failure) if done.deleted == 0 => return Err(failure.into()),
+            _ => after,
+        },
+        complete => Some(page.items[complete - 1].key.clone()),
+    };
+    let is_over = done.complete == page.items.len() && resume.is_none();
+    // The cursor for "from the start". Many languages treat an empty string as no cursor, so it is NUL, which sorts
+    // before every key with the prefix unless the prefix begins with NUL.
+    let beginning = if prefix.starts_with(b"\0") { &b""[..] } else { b"\0" };
+    let cursor = to_base64(resume.as_ref().map_or(beginning, Key::as_bytes));
+    json(&DeletedJson { deleted: done.deleted, changed: done.changed, cursor: Some(cursor).filter(|_| !is_over) })
+}
+
+/// The result of deleting a page.
+#[derive(Default)]
+struct Done {
+    deleted: u64,
+    /// Keys with a newer value.
+    changed: u64,
+    /// How many keys from the beginning need no other attempt.
+    complete: usize,
+    failure: Option<Error>,
+}
+
+/// Deletes the listed versions until the first failure, or until the time is up.
+async fn delete(shared: &Shared, items: &[Item], arrival: Arrival, (begun, timeout): (Instant, Duration)) -> Done {
+    let ends = begun + timeout + GRACE.min(timeout);
+    let mut done = Done::default();
+    for part in items.chunks(DELETES_AT_ONCE) {
+        let left = timeout.saturating_sub(begun.elapsed());
+        if left.is_zero() && done.complete > 0 {
+            break;
+        }
+        if let Err(error) = arrival.check(&*shared.core) {
+            done.failure = Some(error);
+            break;
+        }
+        let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
+        let requests = part.iter().map(|item| Request::new(only(item), timeout_ms)).collect();
+        for answer in shared.core.submit_batch(requests) {
+            done.count(wait(&*shared.core, answer, ends, timeout).await);
+        }
+        if done.failure.is_some() {
+            break;
+        }
+    }
+    done
+}
+
+fn only(item: &Item) -> Operation {
+    let if_match = Some(Match::Versions(vec![item.version]));
+    Operation::Delete { key: item.key.clone(), precondition: Precondition { if_match, if_none_match: None } }
+}
+
+impl Done {
+    /// Adds the answer for the next key.
+    fn count(&mut self, answer: Result<Response, Error>) {
+        let is_before_failure = self.failure.is_none();
+        let failure = match answer {
+            Ok(Response::Deleted { .. }) => {
+                self.deleted += 1;
+                None
+            }
+            // Another client deleted it, or it expired.
+            Ok(Response::NotFound) | Err(Error::PreconditionFailed { current: None }) => None,
+            // After a failure the next request lists it again.
+            Err(Error::PreconditionFailed { .. }) => {
+                self.changed += u64::from(is_before_failure);
+                None
+            }
+            Ok(other) => {
+                let _ = unexpected(&other);
+                Some(Error::OutcomeUnknown("the answer doesn't fit the request".to_owned()))
+            }
+            Err(error) => Some(error),
+        };
+        match failure {
+            None => self.complete += usize::from(is_before_failure),
+            Some(failure) if is_before_failure || failure.outcome() == Outcome::Unknown => self.failure = Some(failure),
+            Some(_) => {}
+        }
+    }
+}

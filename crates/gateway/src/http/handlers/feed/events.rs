@@ -1,0 +1,279 @@
+//! The events for one client of the feed, for both WebSockets and server-sent events.
+//!
+//! ```text
+//! no cursor ──────────────────────────────────────────────────────────────────────────▶ live ─▶ changes
+//! a cursor ─▶ missed changes, a part at a time ─┬─ all are kept ──────────────────────▶ live ─▶ changes
+//!                                               └─ some are gone ─▶ gap ─▶ snapshot ──▶ live ─▶ changes
+//! ```
+//!
+//! The subscription begins first, so it collects what is committed meanwhile. Each part or page is fetched after the
+//! client has taken the previous one, which limits the memory.
+//!
+//! Events before `live` have the client's old cursor. If the connection breaks there, the client starts again.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use jumpgate_types::api::json::EventJson;
+use jumpgate_types::api::{self, Error, FeedCursor, FeedEvent, Item, Key, Operation, RESERVED};
+use jumpgate_types::base::{Blob, PartitionId, Version, limits};
+
+use crate::http::problem::Problem;
+use crate::http::request::target::Query;
+use crate::service::{FeedEnd, FeedItem, FeedSubscription};
+use crate::shared::Shared;
+use crate::shared::pages::PagePermit;
+use crate::telemetry::traffic::CutOff;
+
+/// Keys on one page of a snapshot.
+const SNAPSHOT_LIMIT: u32 = 1000;
+/// The most changes sent between two pages of a snapshot: as many as a subscription can hold.
+const PASSED_MAX: usize = 1 << 14;
+/// The time-out for one page or part.
+const PART_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The client's parameters.
+pub(crate) struct Parameters {
+    pub(crate) prefix: Vec<u8>,
+    pub(crate) values: bool,
+    since: Option<Since>,
+}
+
+#[derive(Clone)]
+struct Since {
+    text: String,
+    cursor: FeedCursor,
+}
+
+impl Parameters {
+    /// Reads the parameters. `last`, a cursor from a header, takes precedence over `since=`.
+    pub(crate) fn read(query: Query<'_>, last: Option<&str>) -> Result<Self, Problem> {
+        let prefix = query.bytes("prefix")?.unwrap_or_default().into_owned();
+        if prefix.len() > limits::KEY_BYTES_MAX {
+            return Err(Problem::bad_request("the prefix is longer than any key can be".to_owned()));
+        }
+        let given = query.text("since")?;
+        let text = last.or(given.as_deref()).filter(|text| !text.is_empty());
+        let since = text.map(|text| {
+            let cursor = FeedCursor::from_text(text).map_err(|error| Problem::bad_request(error.to_string()))?;
+            Ok::<_, Problem>(Since { text: text.to_owned(), cursor })
+        });
+        Ok(Self { prefix, values: query.switch("values")?, since: since.transpose()? })
+    }
+}
+
+/// Why the feed ends.
+#[derive(Debug)]
+pub(crate) enum End {
+    /// The subscription ended.
+    Feed(FeedEnd),
+    /// The missed changes aren't available now.
+    Later(String),
+    /// The token was removed.
+    Revoked,
+}
+
+impl std::fmt::Display for End {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Feed(end) => end.fmt(f),
+            Self::Revoked => f.write_str("the token that opened this feed is not valid any more"),
+            Self::Later(why) => write!(f, "try again: {why}"),
+        }
+    }
+}
+
+enum Stage {
+    Missed { remaining: Vec<u64> },
+    Snapshot { after: Option<Key> },
+    Live,
+}
+
+/// One client of the feed.
+pub(crate) struct Viewing {
+    shared: Arc<Shared>,
+    subscription: FeedSubscription,
+    parameters: Parameters,
+    stage: Stage,
+    ready: VecDeque<EventJson>,
+    /// The reservation of the snapshot page in `ready`.
+    permit: Option<PagePermit>,
+    /// How many waiting changes are passed on before the next page of a snapshot.
+    passes: usize,
+    /// The last change of each partition that was sent before `live`.
+    told: HashMap<PartitionId, Version>,
+}
+
+impl Drop for Viewing {
+    fn drop(&mut self) {
+        self.shared.options.traffic.viewers.remove();
+    }
+}
+
+impl Viewing {
+    pub(crate) fn new(shared: &Arc<Shared>, subscription: FeedSubscription, parameters: Parameters) -> Self {
+        shared.options.traffic.viewers.add();
+        shared.options.traffic.viewers_begun.add();
+        let mut viewing = Self {
+            shared: Arc::clone(shared),
+            subscription,
+            stage: Stage::Missed { remaining: Vec::new() },
+            ready: VecDeque::new(),
+            permit: None,
+            passes: 0,
+            told: HashMap::new(),
+            parameters,
+        };
+        if viewing.parameters.since.is_none() {
+            viewing.go_live();
+        }
+        viewing
+    }
+
+    /// The next event. Dropping the future loses nothing.
+    pub(crate) async fn next(&mut self) -> Result<EventJson, End> {
+        self.find_next().await.map_err(|end| self.cut_off(end))
+    }
+
+    /// Counts that the feed ends for this reason, and returns it.
+    pub(crate) fn cut_off(&self, end: End) -> End {
+        self.shared.options.traffic.on_cut_off(match end {
+            End::Feed(FeedEnd::TooSlow { .. }) => CutOff::TooSlow,
+            End::Feed(FeedEnd::Interrupted) => CutOff::Interrupted,
+            End::Feed(FeedEnd::Closed) => CutOff::ShuttingDown,
+            End::Later(_) => CutOff::CatchUp,
+            End::Revoked => CutOff::Revoked,
+        });
+        end
+    }
+
+    /// The next event if it is available at once.
+    pub(crate) fn next_ready(&mut self) -> Option<Result<EventJson, End>> {
+        let is_there = !self.ready.is_empty() || matches!(self.stage, Stage::Live);
+        if is_there { self.next().now_or_never() } else { None }
+    }
+
+    async fn find_next(&mut self) -> Result<EventJson, End> {
+        loop {
+            if let Some(event) = self.ready.pop_front() {
+                return Ok(event);
+            }
+            match &self.stage {
+                Stage::Live => {
+                    self.permit = None;
+                    let item = self.subscription.next().await.map_err(End::Feed)?;
+                    if let Some(event) = self.on_item(&item) {
+                        return Ok(event);
+                    }
+                }
+                Stage::Missed { remaining } => {
+                    let remaining = remaining.clone();
+                    self.ask_for_missed(remaining).await?;
+                }
+                Stage::Snapshot { after } => {
+                    let after = after.clone();
+                    // The client has taken the previous page.
+                    self.permit = None;
+                    // Send waiting changes between pages, or the subscription would overflow during a long snapshot.
+                    // They are older than the next page.
+                    if self.passes > 0
+                        && let Some(item) = self.subscription.next().now_or_never()
+                    {
+                        self.passes -= 1;
+                        let item = item.map_err(End::Feed)?;
+                        let event = self.on_item(&item);
+                        let cursor = self.parameters.since.as_ref().map(|since| since.text.clone()).unwrap_or_default();
+                        self.ready.extend(event.map(|event| event.with_cursor(cursor)));
+                        continue;
+                    }
+                    self.passes = PASSED_MAX;
+                    self.ask_for_page(after).await?;
+                }
+            }
+        }
+    }
+
+    fn on_item(&mut self, item: &FeedItem) -> Option<EventJson> {
+        let event = &item.event;
+        let is_told = self.told.get(&event.partition).is_some_and(|told| event.version <= *told);
+        (!is_told && self.wants(event))
+            .then(|| EventJson::of(event, self.parameters.values).with_cursor(item.cursor.as_ref().to_owned()))
+    }
+
+    fn wants(&self, event: &FeedEvent) -> bool {
+        self.wants_key(&event.key)
+    }
+
+    /// Internal keys are sent only if the prefix asks for them.
+    fn wants_key(&self, key: &Key) -> bool {
+        let prefix = self.parameters.prefix.as_slice();
+        key.as_bytes().starts_with(prefix) && (!key.is_reserved() || prefix.starts_with(RESERVED.as_bytes()))
+    }
+
+    async fn ask_for_missed(&mut self, remaining: Vec<u64>) -> Result<(), End> {
+        let Some(since) = self.parameters.since.clone() else {
+            self.go_live();
+            return Ok(());
+        };
+        let asked = tokio::time::timeout(PART_TIMEOUT, self.shared.core.feed_since(&since.cursor, remaining));
+        let part = asked.await.map_err(|_| later())?.map_err(|error| End::Later(error.to_string()))?;
+        if part.gap {
+            let detail = "some changes since the cursor are no longer kept; a snapshot follows".to_owned();
+            self.ready.push_back(EventJson::notice("gap", Some(detail)));
+            self.stage = Stage::Snapshot { after: None };
+            // These changes are older than the snapshot, and must not hide later ones.
+            self.told.clear();
+            return Ok(());
+        }
+        for event in part.events {
+            let told = self.told.entry(event.partition).or_default();
+            *told = event.version.max(*told);
+            if self.wants(&event) {
+                self.ready.push_back(EventJson::of(&event, self.parameters.values).with_cursor(since.text.clone()));
+            }
+        }
+        if part.remaining.is_empty() {
+            self.go_live();
+        } else {
+            self.stage = Stage::Missed { remaining: part.remaining };
+        }
+        Ok(())
+    }
+
+    async fn ask_for_page(&mut self, after: Option<Key>) -> Result<(), End> {
+        let prefix = Blob::from(self.parameters.prefix.as_slice());
+        let values = self.parameters.values;
+        let pages = &self.shared.snapshots;
+        let mut permit = pages.reserve(SNAPSHOT_LIMIT, values, PART_TIMEOUT).await.map_err(|_| later())?;
+        let operation = Operation::List { prefix, after, limit: SNAPSHOT_LIMIT, values };
+        let page = match self.shared.submit(operation, PART_TIMEOUT).await {
+            Ok(api::Response::Page(page)) => page,
+            Ok(_) => return Err(later()),
+            Err(error) => return Err(End::Later(error.to_string())),
+        };
+        pages.settle(&mut permit, values, page.items.iter().map(Item::bytes).sum::<usize>() / 3 * 4);
+        self.permit = Some(permit);
+        let wanted: Vec<_> =
+            page.items.iter().filter(|item| self.wants_key(&item.key)).map(EventJson::snapshot).collect();
+        self.ready.extend(wanted);
+        // Internal keys, with the chunks of all files, sort last.
+        let wants_rest = |after: &Key| !after.is_reserved() || self.wants_key(after);
+        match page.next_after.filter(wants_rest) {
+            Some(after) => self.stage = Stage::Snapshot { after: Some(after) },
+            None => self.go_live(),
+        }
+        Ok(())
+    }
+
+    fn go_live(&mut self) {
+        let cursor = self.subscription.cursor().as_ref().to_owned();
+        self.ready.push_back(EventJson::notice("live", None).with_cursor(cursor));
+        self.stage = Stage::Live;
+    }
+}
+
+fn later() -> End {
+    End::Later(Error::DeadlineBefore("the missed changes could not be collected in time".to_owned()).to_string())
+}

@@ -1,0 +1,5 @@
+//! The feed of changes: the same `events` over a `websocket` or as server-sent events (`sse`).
+
+mod events;
+pub(crate) mod sse;
+pub(crate) mod websocket;

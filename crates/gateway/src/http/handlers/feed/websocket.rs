@@ -1,0 +1,223 @@
+//! `/v1/feed`: every committed change, over a WebSocket.
+//!
+//! ```text
+//! client: GET /v1/feed?prefix=&since=&values=   ─▶ subscribe, and wait until every node sends its changes here
+//! client ◀─ 101                             from here on every change is sent
+//! client ◀─ what came after `since`, or {"type":"gap"} and a snapshot (`feed_events`)
+//! client ◀─ {"type":"live","cursor":…}
+//! client ◀─ {"type":"put","key":…,"version":…,"cursor":…}   one message for each event with the prefix
+//! client ◀─ close 1013 (too slow), 1001 (node stops), 1008 (token removed), or 1002, 1007, 1009 (invalid input)
+//! ```
+//!
+//! Every client gets every event. What clients send is ignored, but they must answer pings. A client that reads too
+//! slowly is disconnected with a reason, and never slows down writes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{SinkExt as _, StreamExt as _};
+use jumpgate_types::api::Error;
+use jumpgate_types::api::json::EventJson;
+use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
+use tokio_tungstenite::tungstenite::{self, error::ProtocolError};
+use warp::http::Method;
+use warp::http::header::{HeaderValue, SEC_WEBSOCKET_PROTOCOL};
+use warp::reply::Reply as _;
+use warp::ws::{Message, WebSocket, Ws};
+
+use super::events::{End, Parameters, Viewing};
+use crate::access::{Grant, Role};
+use crate::http::answers::{Reply, options};
+use crate::http::checks::token;
+use crate::http::connection::HttpConnection;
+use crate::http::problem::Problem;
+use crate::http::request::call::Call;
+use crate::service::FeedEnd;
+
+const ALLOWED: &str = "GET, OPTIONS";
+
+/// Clients send only pongs and closes.
+const INCOMING_BYTES_MAX: usize = 4 << 10;
+/// Events that are written before a flush.
+const BATCH_EVENTS_MAX: usize = 64;
+/// Bytes that are written before a flush.
+const BATCH_BYTES_MAX: usize = 64 << 10;
+/// How long a client may take to answer a close.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Close codes (RFC 6455, section 7.4.1; the last one from the IANA registry).
+const GOING_AWAY: u16 = 1001;
+const PROTOCOL_ERROR: u16 = 1002;
+const NOT_TEXT: u16 = 1007;
+const POLICY_VIOLATION: u16 = 1008;
+const TOO_LARGE: u16 = 1009;
+const TRY_AGAIN_LATER: u16 = 1013;
+/// The space for a reason in a close frame.
+const REASON_BYTES_MAX: usize = 123;
+
+/// Answers a request. After a WebSocket handshake the client is served in its own task.
+pub(crate) async fn handle(connection: &Arc<HttpConnection>, call: &Call, handshake: Option<Ws>) -> Reply {
+    match call.method {
+        Method::GET => {}
+        Method::OPTIONS => return Ok(options(ALLOWED)),
+        _ => return Err(Problem::method_not_allowed(ALLOWED)),
+    }
+    let shared = &connection.shared;
+    let parameters = Parameters::read(call.query(), None)?;
+    call.may_below(shared, Role::Read, &parameters.prefix)?;
+    let wait = call.timeout(&shared.options)?;
+    call.redirect(shared)?;
+    let handshake = handshake.ok_or_else(Problem::upgrade_required)?;
+    let subscription = timeout(wait, shared.core.subscribe())
+        .await
+        .map_err(|_| Error::DeadlineBefore("not every node has confirmed that it sends its changes".to_owned()))??;
+    connection.on_upgrade();
+    let connection = Arc::clone(connection);
+    let grant = call.grant().clone();
+    let answer = handshake.max_message_size(INCOMING_BYTES_MAX).max_frame_size(INCOMING_BYTES_MAX).on_upgrade(
+        move |socket| async move {
+            let viewing = Viewing::new(&connection.shared, subscription, parameters);
+            let viewer = Viewer { socket, viewing, grant };
+            // The connection is held until here, with its permit. A shutdown waits for it.
+            tokio::select! {
+                () = viewer.serve(&connection) => {}
+                () = connection.shared.abort.cancelled() => {}
+            }
+        },
+    );
+    let mut response = answer.into_response();
+    // A page that offers subprotocols, to send its token, rejects an answer that accepts none.
+    if token::subprotocols(&call.headers).any(|offered| offered == token::SUBPROTOCOL) {
+        response.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(token::SUBPROTOCOL));
+    }
+    Ok(response)
+}
+
+/// One client of the feed.
+struct Viewer {
+    socket: WebSocket,
+    viewing: Viewing,
+    grant: Grant,
+}
+
+/// The client has disconnected.
+struct Gone;
+
+impl From<warp::Error> for Gone {
+    fn from(_: warp::Error) -> Self {
+        Self
+    }
+}
+
+impl Viewer {
+    async fn serve(mut self, connection: &HttpConnection) {
+        if let Ok((code, reason)) = self.watch(connection).await {
+            self.close(code, reason).await;
+        }
+    }
+
+    /// Sends events until the feed ends. Returns the close code and the reason.
+    async fn watch(&mut self, connection: &HttpConnection) -> Result<(u16, String), Gone> {
+        let interval = connection.shared.options.ping_interval;
+        let mut pings = interval_at(Instant::now() + interval, interval);
+        pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut heard = Instant::now();
+        let (guard, grant) = (&connection.shared.options.guard, self.grant.clone());
+        let mut revoked = std::pin::pin!(guard.revoked(&grant));
+        loop {
+            tokio::select! {
+                event = self.viewing.next() => match event {
+                    Ok(event) => {
+                        if let Some(end) = self.on_event(event).await? {
+                            return Ok(closing(&end));
+                        }
+                    }
+                    Err(end) => return Ok(closing(&end)),
+                },
+                incoming = self.socket.next() => match incoming {
+                    Some(Ok(message)) if !message.is_close() => heard = Instant::now(),
+                    // The answer to the close is already written and needs a flush.
+                    Some(Ok(_)) => return Err(self.socket.flush().await.map_or_else(Gone::from, |()| Gone)),
+                    Some(Err(error)) => return fault(&error).ok_or(Gone),
+                    None => return Err(Gone),
+                },
+                now = pings.tick() => {
+                    if now.saturating_duration_since(heard) > 2 * interval {
+                        return Err(Gone);
+                    }
+                    self.socket.send(Message::ping("")).await?;
+                }
+                () = &mut revoked => return Ok(closing(&self.viewing.cut_off(End::Revoked))),
+                () = connection.shared.shutdown.cancelled() => {
+                    return Ok(closing(&self.viewing.cut_off(End::Feed(FeedEnd::Closed))));
+                }
+            }
+        }
+    }
+
+    /// Sends one event and all others that are ready, in one write.
+    async fn on_event(&mut self, event: EventJson) -> Result<Option<End>, Gone> {
+        let mut next = Some(Ok(event));
+        let (mut events, mut bytes) = (0, 0);
+        let mut end = None;
+        while let Some(event) = next.take() {
+            match event {
+                Ok(event) => bytes += self.feed_json(&event).await?,
+                Err(reason) => {
+                    end = Some(reason);
+                    break;
+                }
+            }
+            events += 1;
+            if events < BATCH_EVENTS_MAX && bytes < BATCH_BYTES_MAX {
+                next = self.viewing.next_ready();
+            }
+        }
+        if bytes > 0 {
+            self.socket.flush().await?;
+        }
+        Ok(end)
+    }
+
+    /// Writes an event and returns its size.
+    async fn feed_json(&mut self, event: &EventJson) -> Result<usize, Gone> {
+        let text = serde_json::to_string(event).expect("an event of strings and numbers is always JSON");
+        let bytes = text.len();
+        self.socket.feed(Message::text(text)).await?;
+        Ok(bytes)
+    }
+
+    /// Sends the reason, and waits briefly until the client has read it.
+    async fn close(mut self, code: u16, reason: String) {
+        let farewell = async {
+            if self.socket.send(Message::close_with(code, reason)).await.is_ok() {
+                while let Some(Ok(_)) = self.socket.next().await {}
+            }
+        };
+        let _ = timeout(CLOSE_TIMEOUT, farewell).await;
+    }
+}
+
+/// The close code for invalid input. `None` if the connection failed instead.
+fn fault(error: &warp::Error) -> Option<(u16, String)> {
+    let (code, reason) = match std::error::Error::source(error)?.downcast_ref()? {
+        tungstenite::Error::Protocol(ProtocolError::ResetWithoutClosingHandshake) => return None,
+        tungstenite::Error::Protocol(_) => (PROTOCOL_ERROR, "an invalid frame"),
+        tungstenite::Error::Utf8(_) => (NOT_TEXT, "text that is not UTF-8"),
+        tungstenite::Error::Capacity(_) => (TOO_LARGE, "a message over the size limit"),
+        _ => return None,
+    };
+    Some((code, reason.to_owned()))
+}
+
+fn closing(end: &End) -> (u16, String) {
+    let code = match end {
+        End::Feed(FeedEnd::TooSlow { .. } | FeedEnd::Interrupted) | End::Later(_) => TRY_AGAIN_LATER,
+        End::Feed(FeedEnd::Closed) => GOING_AWAY,
+        End::Revoked => POLICY_VIOLATION,
+    };
+    let mut reason = end.to_string();
+    let end = (0..=REASON_BYTES_MAX.min(reason.len())).rev().find(|end| reason.is_char_boundary(*end));
+    reason.truncate(end.unwrap_or(0));
+    (code, reason)
+}

@@ -1,0 +1,122 @@
+//! `/v1/kv/{key}`: one value.
+
+use bytes::Buf;
+use futures_util::Stream;
+use jumpgate_types::api::{self, Change, Consistency, Operation, PutMode, Returns};
+use warp::http::Method;
+
+use super::patch;
+use crate::access::Role;
+use crate::http::answers::content::kept_of;
+use crate::http::answers::value::{unexpected, value_response};
+use crate::http::answers::write::{self, returns};
+use crate::http::answers::{Reply, options};
+use crate::http::problem;
+use crate::http::problem::Problem;
+use crate::http::request::body::Body;
+use crate::http::request::call::{Call, key_of, once_of, ttl_too_long};
+use crate::http::request::conditional::{preconditions, refuse_part};
+use crate::shared::memory::on_its_way;
+use crate::shared::{Shared, TTL_MS_MAX};
+
+const ALLOWED: &str = "GET, HEAD, PUT, POST, PATCH, DELETE, OPTIONS";
+
+pub(crate) async fn handle<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>) -> Reply
+where
+    S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
+    B: Buf,
+{
+    match call.method {
+        Method::GET | Method::HEAD => read(shared, call).await,
+        Method::PUT => put(shared, call, body, PutMode::Upsert).await,
+        Method::POST => put(shared, call, body, PutMode::Create).await,
+        // Boxed to keep the future of reads and writes small.
+        Method::PATCH => Box::pin(patch::patch(shared, call, body)).await,
+        Method::DELETE => delete(shared, call).await,
+        Method::OPTIONS => {
+            let mut response = options(ALLOWED);
+            response.headers_mut().insert(problem::ACCEPT_PATCH, problem::CHANGE_TYPE);
+            Ok(response)
+        }
+        _ => Err(Problem::method_not_allowed(ALLOWED)),
+    }
+}
+
+pub(crate) async fn read(shared: &Shared, call: &Call) -> Reply {
+    let key = key_of(call.path(), shared.options.key_bytes_max)?;
+    call.may_key(shared, Role::Read, key.as_bytes())?;
+    let consistency = match call.query().text("consistency")?.as_deref() {
+        None | Some("linearizable") => Consistency::Linearizable,
+        Some("stale") => Consistency::Stale,
+        Some(other) => {
+            return Err(Problem::bad_request(format!("consistency={other} is neither stale nor linearizable")));
+        }
+    };
+    let timeout = call.timeout(&shared.options)?;
+    let condition = preconditions(&call.headers)?;
+    call.redirect(shared)?;
+    let answer = shared.submit(Operation::Get { key, consistency }, timeout).await?;
+    call.confirm(shared)?;
+    match answer {
+        api::Response::Value(mut value) => {
+            // The client can't tell which copy answered, so every answer to a stale read has the mark.
+            value.stale |= consistency == Consistency::Stale;
+            value.bytes = on_its_way(value.bytes, &shared.download_bytes, shared.options.bodies_bytes_max)?;
+            value_response(value, &call.method, &call.headers, &condition)
+        }
+        api::Response::NotFound if consistency == Consistency::Stale => Err(Problem::no_such_key_stale()),
+        api::Response::NotFound => Err(Problem::no_such_key()),
+        api::Response::NotFoundDegraded => Err(Problem::no_such_key_degraded()),
+        other => Err(unexpected(&other)),
+    }
+}
+
+async fn put<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>, mode: PutMode) -> Reply
+where
+    S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
+    B: Buf,
+{
+    let key = key_of(call.path(), shared.options.key_bytes_max)?;
+    call.may_key(shared, Role::Write, key.as_bytes())?;
+    refuse_part(&call.headers)?;
+    let ttl_ms = match call.query().duration("ttl")? {
+        None => None,
+        Some(ttl) => match u64::try_from(ttl.as_millis()) {
+            Ok(ttl_ms) if ttl_ms <= TTL_MS_MAX => Some(ttl_ms),
+            _ => return Err(ttl_too_long()),
+        },
+    };
+    let timeout = call.timeout(&shared.options)?;
+    let precondition = preconditions(&call.headers)?;
+    let content_type = kept_of(shared, &call.headers)?;
+    call.redirect(shared)?;
+    let (value, _charge) = body.read(&shared.options, &shared.body_bytes).await?;
+    call.confirm(shared)?;
+    // A POST replaces nothing.
+    let returns =
+        if mode == PutMode::Create { Returns::Nothing } else { returns(shared, &call.headers, Returns::Before)? };
+    let operation = if returns == Returns::Nothing {
+        Operation::Put { key, value, content_type, ttl_ms, mode, precondition }
+    } else {
+        let change = Change::Put { value, content_type, ttl_ms, mode };
+        Operation::Change { key, change, precondition, returns }
+    };
+    let once = once_of(&call.headers, &operation)?;
+    write::answer(shared, shared.submit_once(operation, once, call.arrival, timeout).await?, returns)
+}
+
+async fn delete(shared: &Shared, call: &Call) -> Reply {
+    let key = key_of(call.path(), shared.options.key_bytes_max)?;
+    call.may_key(shared, Role::Write, key.as_bytes())?;
+    let timeout = call.timeout(&shared.options)?;
+    let precondition = preconditions(&call.headers)?;
+    call.redirect(shared)?;
+    let returns = returns(shared, &call.headers, Returns::Before)?;
+    let operation = if returns == Returns::Nothing {
+        Operation::Delete { key, precondition }
+    } else {
+        Operation::Change { key, change: Change::Delete, precondition, returns }
+    };
+    let once = once_of(&call.headers, &operation)?;
+    write::answer(shared, shared.submit_once(operation, once, call.arrival, timeout).await?, returns)
+}

@@ -1,0 +1,132 @@
+//! GET of `/v1/kv`: lists keys in pages.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use jumpgate_types::api::json::{ItemJson, to_base64};
+use jumpgate_types::api::{self, Key, Operation, Page, RESERVED};
+use jumpgate_types::base::{Blob, limits};
+use tokio::time::Instant;
+use warp::http::Method;
+
+use crate::access::Role;
+use crate::http::answers::compress;
+use crate::http::answers::value::unexpected;
+use crate::http::answers::{Reply, options};
+use crate::http::headers::{DEGRADED, TRUE};
+use crate::http::problem::Problem;
+use crate::http::request::call::Call;
+use crate::http::request::target::Query;
+use crate::shared::Shared;
+use crate::shared::pages::hide_reserved;
+
+const ALLOWED: &str = "GET, HEAD, DELETE, OPTIONS";
+
+pub(crate) async fn handle(shared: &Shared, call: &Call) -> Reply {
+    match call.method {
+        Method::GET | Method::HEAD => {}
+        Method::OPTIONS => return Ok(options(ALLOWED)),
+        _ => return Err(Problem::method_not_allowed(ALLOWED)),
+    }
+    let query = call.query();
+    let prefix = prefix_of(query)?;
+    call.may_below(shared, Role::Read, &prefix)?;
+    let limit = query.limit()?;
+    let after = query.cursor(|bytes| Key::new(bytes).ok())?;
+    let values = query.switch("values")?;
+    let timeout = call.timeout(&shared.options)?;
+    call.redirect(shared)?;
+    let begun = Instant::now();
+    let mut permit = shared.pages.reserve(limit, values, timeout).await?;
+    let timeout = timeout.saturating_sub(begun.elapsed()).max(Duration::from_millis(1));
+    let page = listed(shared, &prefix, after, (limit, values), timeout).await?;
+    call.confirm(shared)?;
+    let degraded = page.degraded;
+    let body = page_json(page);
+    shared.pages.settle(&mut permit, values, body.len());
+    let mut response = compress::page("application/json", body, permit);
+    if degraded {
+        response.headers_mut().insert(DEGRADED, TRUE);
+    }
+    Ok(response)
+}
+
+/// The parameter `prefix`; empty by default.
+pub(crate) fn prefix_of(query: Query<'_>) -> Result<Cow<'_, [u8]>, Problem> {
+    let prefix = query.bytes("prefix")?.unwrap_or_default();
+    if prefix.len() > limits::KEY_BYTES_MAX {
+        let bytes_max = limits::KEY_BYTES_MAX;
+        return Err(Problem::bad_request(format!("the prefix is longer than any key can be ({bytes_max} bytes)")));
+    }
+    Ok(prefix)
+}
+
+/// One page of the keys with `prefix`. Internal keys are included only if the prefix begins as they do.
+pub(crate) async fn listed(
+    shared: &Shared,
+    prefix: &[u8],
+    after: Option<Key>,
+    (limit, values): (u32, bool),
+    timeout: Duration,
+) -> Result<Page, Problem> {
+    let list = Operation::List { prefix: Blob::from(prefix), after, limit, values };
+    let mut page = match shared.submit(list, timeout).await? {
+        api::Response::Page(page) => page,
+        other => return Err(unexpected(&other)),
+    };
+    if !prefix.starts_with(RESERVED.as_bytes()) {
+        hide_reserved(&mut page);
+    }
+    Ok(page)
+}
+
+/// Serializes a page as [`jumpgate_types::api::json::PageJson`]. Each value is dropped once it is written, to limit the
+/// memory.
+fn page_json(page: Page) -> Vec<u8> {
+    let bytes = page.items.iter().map(|item| item.bytes() + item.value.as_ref().map_or(0, |value| value.len() / 3 + 4));
+    let mut json = Vec::with_capacity(bytes.sum::<usize>() + 64);
+    json.extend_from_slice(b"{\"items\":[");
+    for (nth, item) in page.items.into_iter().enumerate() {
+        if nth > 0 {
+            json.push(b',');
+        }
+        write_json(&mut json, &ItemJson::from(&item));
+    }
+    json.extend_from_slice(b"],\"cursor\":");
+    write_json(&mut json, &page.next_after.map(|key| to_base64(key.as_bytes())));
+    json.push(b'}');
+    json
+}
+
+fn write_json(json: &mut Vec<u8>, value: &impl serde::Serialize) {
+    serde_json::to_writer(json, value).expect("strings and numbers are always JSON");
+}
+
+#[cfg(test)]
+mod tests {
+    use jumpgate_types::api::json::PageJson;
+    use jumpgate_types::api::{ContentType, Item};
+    use jumpgate_types::base::Version;
+
+    use super::*;
+
+    #[test]
+    fn a_page_is_written_as_its_description_says() {
+        let item = |key: &str, value: Option<&[u8]>| Item {
+            key: key.parse().expect("a key"),
+            version: Version(7),
+            value_bytes: 3,
+            content_type: ContentType::new("text/plain"),
+            expires_in_ms: value.map(|_| 5),
+            value: value.map(Blob::from),
+        };
+        let items = vec![item("a\"\\", None), item("b", Some(b"one")), item("c", Some(&[0; 5000]))];
+        for items in [items, Vec::new()] {
+            for next_after in [None, items.last().map(|item| item.key.clone())] {
+                let page = Page { items: items.clone(), next_after, degraded: false };
+                let expected = serde_json::to_vec(&PageJson::from(&page)).expect("it is JSON");
+                assert_eq!(page_json(page), expected);
+            }
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! What every node answers itself, leader or not: the dashboard, the cluster's state, metrics, health checks, and 404
+//! for unknown paths.
+
+use std::sync::LazyLock;
+
+use jumpgate_types::api::{ClusterStatus, StatusWithKept, TrafficStatus};
+use warp::http::Method;
+use warp::http::header::{ALLOW, HeaderValue};
+use warp::reply::Response;
+
+use super::dashboard;
+use crate::access::Role;
+use crate::http::answers::compress;
+use crate::http::answers::{Reply, json, options};
+use crate::http::cors::Origins;
+use crate::http::problem::Problem;
+use crate::http::request::call::{Call, key_below};
+use crate::shared::{STATUS_TIMEOUT, Shared};
+use crate::telemetry::traffic::LATENCY_BOUNDS_US;
+
+const TEXT: &str = "text/plain; charset=utf-8";
+const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+const ALLOWED: &str = "GET, HEAD, OPTIONS";
+
+const HEALTH: [&str; 5] = ["/healthz", "/readyz", FILLED, "/leaderz", "/servez"];
+
+const OPENAPI: &str = "/openapi.json";
+
+const MAP: &str = "/v1/cluster/map";
+
+/// Whether this node has all its copies. A rolling restart waits for this before the next node.
+const FILLED: &str = "/readyz/copies";
+
+const LOCATE: &str = "/v1/locate/";
+
+pub(crate) async fn handle(shared: &Shared, origins: &Origins, call: &Call) -> Reply {
+    let path = call.path();
+    if path.starts_with(LOCATE) {
+        return locate(shared, call);
+    }
+    let is_known = matches!(path, "/" | "/v1/cluster" | MAP | "/metrics" | OPENAPI);
+    if !is_known && !HEALTH.contains(&path) {
+        return Err(Problem::no_such_path());
+    }
+    match call.method {
+        Method::GET | Method::HEAD => {}
+        // HAProxy checks with this method by default.
+        Method::OPTIONS if !is_known => {
+            let mut response = check(shared, path).unwrap_or_else(|problem| problem.into_response(&call.method));
+            response.headers_mut().insert(ALLOW, HeaderValue::from_static(ALLOWED));
+            return Ok(response);
+        }
+        Method::OPTIONS => return Ok(options(ALLOWED)),
+        _ => return Err(Problem::method_not_allowed(ALLOWED)),
+    }
+    match path {
+        "/" => dashboard::page(origins),
+        "/v1/cluster" => match tokio::time::timeout(STATUS_TIMEOUT, shared.core.status()).await {
+            Ok(status) => json(&StatusWithKept { status: with_traffic(shared, status), kept: shared.core.kept() }),
+            Err(_) => Err(Problem::not_ready("this node's state was not available in time")),
+        },
+        MAP => json(&shared.core.partition_map()),
+        "/metrics" => match tokio::time::timeout(STATUS_TIMEOUT, shared.options.metrics.text()).await {
+            Ok(text) => Ok(compress::answer(PROMETHEUS_TEXT, text)),
+            Err(_) => Err(Problem::not_ready("this node's metrics were not available in time")),
+        },
+        OPENAPI => Ok(openapi()),
+        _ => check(shared, path),
+    }
+}
+
+fn check(shared: &Shared, path: &str) -> Reply {
+    match path {
+        "/healthz" => verdict(shared.core.health().alive, "this node makes no progress"),
+        "/readyz" => verdict(shared.core.health().ready, "this node can't serve yet")
+            .map_err(|problem| shared.core.kept().waiting.map_or(problem, Problem::not_ready_because)),
+        FILLED => verdict(shared.core.is_filled(), "this node doesn't have all of its copies yet"),
+        "/servez" => verdict(shared.core.serves_reads(), "this node can't answer reads yet"),
+        _ => verdict(shared.core.health().leader, "this node doesn't lead, or has no quorum, or is still taking over"),
+    }
+}
+
+/// Adds the traffic of this node's gateway. Other nodes don't report theirs.
+fn with_traffic(shared: &Shared, mut status: ClusterStatus) -> ClusterStatus {
+    let traffic = &shared.options.traffic;
+    let myself = status.nodes.iter_mut().find(|node| node.name == status.node);
+    if let Some(myself) = myself {
+        let [reads, writes] = [false, true].map(|writes| traffic.data_latencies(writes));
+        myself.traffic = Some(TrafficStatus {
+            bounds_us: LATENCY_BOUNDS_US.to_vec(),
+            reads: reads.counts.to_vec(),
+            writes: writes.counts.to_vec(),
+            failed: traffic.failed(),
+            in_flight: traffic.in_flight(),
+            connections: traffic.connections.value(),
+            viewers: traffic.viewers.value(),
+        });
+    }
+    status
+}
+
+/// The location of a key, whether or not it exists.
+fn locate(shared: &Shared, call: &Call) -> Reply {
+    match call.method {
+        Method::GET | Method::HEAD => {}
+        Method::OPTIONS => return Ok(options(ALLOWED)),
+        _ => return Err(Problem::method_not_allowed(ALLOWED)),
+    }
+    let key = key_below(LOCATE, call.path(), shared.options.key_bytes_max)?;
+    call.may_key(shared, Role::Read, key.as_bytes())?;
+    let located = shared.core.locate(&key);
+    located.map_or_else(|| Err(Problem::not_ready("this node knows no cluster yet")), |location| json(&location))
+}
+
+/// The answer to a health check.
+fn verdict(is_so: bool, otherwise: &'static str) -> Reply {
+    if is_so { Ok(compress::answer(TEXT, "ok\n")) } else { Err(Problem::not_ready(otherwise)) }
+}
+
+/// The OpenAPI 3.1 description.
+fn openapi() -> Response {
+    static DESCRIPTION: LazyLock<String> =
+        LazyLock::new(|| include_str!("openapi.json").replacen("VERSION", env!("CARGO_PKG_VERSION"), 1));
+    compress::answer("application/json", DESCRIPTION.as_str())
+}

@@ -1,0 +1,24 @@
+//! The handlers. Each translates the requests of a route for [`crate::service::Core`], and translates the answers back.
+//!
+//! | route | handler |
+//! |---|---|
+//! | `/v1/kv/{key}` | `kv`, and `patch` for PATCH |
+//! | `/v1/kv` | `list`, and `delete_prefix` for DELETE |
+//! | `/v1/batch` | `batch` |
+//! | `/v1/files/{path}` | `files` |
+//! | `/v1/feed`, `/v1/feed/sse` | `feed` |
+//! | `/v1/admin/…` | `admin`; `relay` passes a request to the leader's gateway |
+//! | the cluster's state, health checks, metrics, `/openapi.json` | `local` |
+//! | `/` | `dashboard`, through `local` |
+
+pub(super) mod admin;
+pub(super) mod batch;
+mod dashboard;
+pub(super) mod delete_prefix;
+pub(super) mod feed;
+pub(super) mod files;
+pub(super) mod kv;
+pub(super) mod list;
+pub(super) mod local;
+mod patch;
+mod relay;

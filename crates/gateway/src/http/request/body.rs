@@ -1,0 +1,343 @@
+//! Reads request bodies within limits on their size, on the memory of all bodies together, and on time.
+//!
+//! The time limit grows with the received bytes. So a large value passes over a slow line, and one byte every nine
+//! seconds doesn't.
+
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use futures_util::{Stream, StreamExt as _};
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use jumpgate_types::api::Error;
+use jumpgate_types::base::Blob;
+use tokio::time::{Instant, timeout_at};
+use warp::http::header::{CONTENT_LENGTH, EXPECT, TRANSFER_ENCODING};
+use warp::http::{HeaderMap, Request};
+
+use crate::GatewayOptions;
+use crate::http::problem::Problem;
+use crate::shared::memory::{BodyBytes, Charge};
+
+/// The minimum average speed of a body.
+const BYTES_PER_SECOND_MIN: u64 = 16 << 10;
+/// The largest buffer that is allocated before more than one chunk has arrived. `Content-Length` may lie.
+const PREALLOCATED_BYTES_MAX: usize = 1 << 20;
+/// Smaller single chunks are copied. A chunk is a slice of the parser's read buffer of up to 64 KiB and keeps all of
+/// it alive; without the copy a value of ten bytes would take the memory of thousands.
+const SHARED_CHUNK_BYTES_MIN: usize = 32 << 10;
+/// How much of a body is discarded after an early answer.
+const LINGER_BYTES_MAX: usize = 64 << 20;
+/// How long that may take.
+const LINGER: Duration = Duration::from_secs(5);
+
+/// An unread request body.
+pub(crate) struct Body<S> {
+    stream: S,
+    /// Whether there may be bytes left to read.
+    unread: bool,
+    /// `Content-Length`.
+    announced: Option<u64>,
+    /// The client sends the body only after "100 Continue".
+    expects_continue: bool,
+}
+
+impl<S, B, E> Body<S>
+where
+    S: Stream<Item = Result<B, E>> + Send + Unpin + 'static,
+    B: Buf,
+{
+    /// The body in `stream`, with its `headers`.
+    pub(crate) fn new(stream: S, headers: &HeaderMap) -> Self {
+        let announced = headers
+            .get(CONTENT_LENGTH)
+            .and_then(|length| length.to_str().ok())
+            .and_then(|length| length.parse::<u64>().ok());
+        let unread = announced.is_some_and(|length| length > 0) || headers.contains_key(TRANSFER_ENCODING);
+        Self { stream, unread, announced, expects_continue: unread && headers.contains_key(EXPECT) }
+    }
+
+    /// Reads a value. Keep the charge as long as the bytes.
+    pub(crate) async fn read<'a>(
+        &mut self,
+        options: &GatewayOptions,
+        total: &'a BodyBytes,
+    ) -> Result<(Blob, Charge<'a>), Problem> {
+        self.read_within(Most::Value(options.value_bytes_max), options, total).await
+    }
+
+    /// Reads the whole body.
+    pub(crate) async fn read_within<'a>(
+        &mut self,
+        most: Most,
+        options: &GatewayOptions,
+        total: &'a BodyBytes,
+    ) -> Result<(Blob, Charge<'a>), Problem> {
+        if let Some(announced) = self.announced.filter(|&announced| announced > most.bytes() as u64) {
+            return Err(most.exceeded_by(announced));
+        }
+        let mut charge = Charge::new(total);
+        let mut clock = Clock::new(options.body_timeout);
+        let Some(first) = self.chunk(most, options, &mut clock, &mut charge).await? else {
+            return Ok((Blob::default(), charge));
+        };
+        let Some(second) = self.chunk(most, options, &mut clock, &mut charge).await? else {
+            let shared = first.len() >= SHARED_CHUNK_BYTES_MIN;
+            return Ok((Blob(if shared { first } else { Bytes::copy_from_slice(&first) }), charge));
+        };
+        let expected = self.announced.map_or(0, |announced| announced as usize);
+        let mut collected =
+            Vec::with_capacity(expected.clamp(charge.bytes(), charge.bytes().max(PREALLOCATED_BYTES_MAX)));
+        collected.extend_from_slice(&first);
+        collected.extend_from_slice(&second);
+        while let Some(chunk) = self.chunk(most, options, &mut clock, &mut charge).await? {
+            if collected.capacity() - collected.len() < chunk.len() && expected > collected.len() {
+                // One MiB has arrived, so the announced length is credible. Allocating it now avoids further copies.
+                collected.reserve_exact(expected - collected.len());
+            }
+            collected.extend_from_slice(&chunk);
+        }
+        // Spare capacity would stay allocated as long as the value.
+        collected.shrink_to_fit();
+        Ok((Blob::from(collected), charge))
+    }
+
+    /// The next chunk, counted and charged.
+    async fn chunk(
+        &mut self,
+        most: Most,
+        options: &GatewayOptions,
+        clock: &mut Clock,
+        charge: &mut Charge<'_>,
+    ) -> Result<Option<Bytes>, Problem> {
+        loop {
+            // Reading the body sends "100 Continue".
+            self.expects_continue = false;
+            let Ok(next) = timeout_at(clock.deadline(), self.stream.next()).await else {
+                return Err(Problem::body_too_slow());
+            };
+            match next {
+                None => return self.end(charge.bytes() as u64).map(|()| None),
+                Some(Err(_)) => {
+                    self.unread = false;
+                    return Err(Problem::bad_request("the body broke off or is framed wrongly"));
+                }
+                Some(Ok(mut chunk)) => {
+                    let chunk = chunk.copy_to_bytes(chunk.remaining());
+                    let arrived = charge.bytes() + chunk.len();
+                    if arrived > most.bytes() {
+                        return Err(most.exceeded_by(arrived as u64));
+                    }
+                    charge.add(chunk.len(), options.bodies_bytes_max)?;
+                    clock.on_arrival(arrived as u64);
+                    if !chunk.is_empty() {
+                        return Ok(Some(chunk));
+                    }
+                }
+            }
+        }
+    }
+
+    /// The next bytes of a body that is processed while it arrives; `None` at its end. Only the client's time counts.
+    pub(crate) async fn next(&mut self, pace: &mut Pace) -> Result<Option<Bytes>, Problem> {
+        loop {
+            let begun = Instant::now();
+            self.expects_continue = false;
+            let Ok(next) = timeout_at(begun + pace.left(), self.stream.next()).await else {
+                return Err(Problem::body_too_slow());
+            };
+            pace.waited += begun.elapsed();
+            match next {
+                None => return self.end(pace.bytes).map(|()| None),
+                Some(Err(_)) => {
+                    self.unread = false;
+                    return Err(Problem::bad_request("the body broke off or is framed wrongly"));
+                }
+                Some(Ok(mut chunk)) if chunk.has_remaining() => {
+                    let chunk = chunk.copy_to_bytes(chunk.remaining());
+                    pace.bytes += chunk.len() as u64;
+                    return Ok(Some(chunk));
+                }
+                Some(Ok(_)) => {}
+            }
+        }
+    }
+
+    /// Checks the length at the end of the body.
+    fn end(&mut self, arrived: u64) -> Result<(), Problem> {
+        self.unread = false;
+        match self.announced {
+            Some(announced) if announced != arrived => {
+                Err(Problem::bad_request(format!("the body broke off: {arrived} of {announced} bytes came")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) const fn announced(&self) -> Option<u64> {
+        self.announced
+    }
+
+    /// Refuses a request that has a body. Its length needn't be announced.
+    pub(crate) async fn refuse_content(&mut self, why: &'static str, options: &GatewayOptions) -> Result<(), Problem> {
+        let is_announced = self.announced.is_some_and(|bytes| bytes > 0);
+        let has_content = is_announced || self.next(&mut Pace::new(options.body_timeout)).await?.is_some();
+        if has_content { Err(Problem::bad_request(why)) } else { Ok(()) }
+    }
+
+    /// Discards the rest of the body after an early answer. Closing the connection with unread bytes would reset it,
+    /// and the client would never see the answer. A client that waits for "100 Continue" sends nothing.
+    pub(crate) fn let_go(self) {
+        if !self.unread || self.expects_continue {
+            return;
+        }
+        let mut stream = self.stream;
+        tokio::spawn(async move {
+            let deadline = Instant::now() + LINGER;
+            let mut thrown_away = 0;
+            while let Ok(Some(Ok(chunk))) = timeout_at(deadline, stream.next()).await {
+                thrown_away += chunk.remaining();
+                if thrown_away > LINGER_BYTES_MAX {
+                    break;
+                }
+            }
+        });
+    }
+}
+
+/// The same as [`Body::let_go`], for a request that no route has seen.
+pub(crate) fn let_go(request: Request<Incoming>) {
+    let (head, body) = request.into_parts();
+    Body::new(body.into_data_stream(), &head.headers).let_go();
+}
+
+/// The kind of a body, and its maximum size.
+#[derive(Clone, Copy)]
+pub(crate) enum Most {
+    Value(usize),
+    Batch(usize),
+}
+
+impl Most {
+    const fn bytes(self) -> usize {
+        match self {
+            Self::Value(bytes) | Self::Batch(bytes) => bytes,
+        }
+    }
+
+    fn exceeded_by(self, bytes: u64) -> Problem {
+        match self {
+            Self::Value(most) => Problem::from(Error::ValueTooLarge { bytes, bytes_max: most as u64 }),
+            Self::Batch(most) => {
+                Problem::batch_too_large(format!("the batch has {bytes} bytes of JSON; at most {most} are allowed"))
+            }
+        }
+    }
+}
+
+/// The deadline of the next chunk.
+struct Clock {
+    begin: Instant,
+    pause_max: Duration,
+    deadline: Instant,
+}
+
+impl Clock {
+    fn new(pause_max: Duration) -> Self {
+        let begin = Instant::now();
+        Self { begin, pause_max, deadline: begin + pause_max }
+    }
+
+    const fn deadline(&self) -> Instant {
+        self.deadline
+    }
+
+    /// Limits the pause after this chunk and the average speed of all.
+    fn on_arrival(&mut self, bytes: u64) {
+        let at_this_pace = self.begin + self.pause_max + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
+        self.deadline = at_this_pace.min(Instant::now() + self.pause_max);
+    }
+}
+
+/// Time limits for a long body.
+pub(crate) struct Pace {
+    pause_max: Duration,
+    /// The time spent waiting for the client.
+    waited: Duration,
+    /// The received bytes.
+    bytes: u64,
+}
+
+impl Pace {
+    pub(crate) const fn new(pause_max: Duration) -> Self {
+        Self { pause_max, waited: Duration::ZERO, bytes: 0 }
+    }
+
+    /// How long the next bytes may take. Limits each pause and the average speed.
+    fn left(&self) -> Duration {
+        let at_this_pace = self.pause_max + Duration::from_secs(self.bytes / BYTES_PER_SECOND_MIN);
+        at_this_pace.saturating_sub(self.waited).min(self.pause_max)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::stream;
+    use warp::http::HeaderValue;
+    use warp::http::Method;
+
+    use super::*;
+
+    /// Reads a body of these chunks. Gives the value, or the problem's status.
+    async fn read(chunks: Vec<Vec<u8>>, announced: Option<u64>, options: &GatewayOptions) -> Result<Blob, u16> {
+        let mut headers = HeaderMap::new();
+        if let Some(announced) = announced {
+            headers.insert(CONTENT_LENGTH, HeaderValue::from(announced));
+        }
+        let stream = stream::iter(chunks.into_iter().map(|chunk| Ok::<_, warp::Error>(Bytes::from(chunk))));
+        let total = BodyBytes::default();
+        let result = match Body::new(stream, &headers).read(options, &total).await {
+            Ok((blob, _charge)) => Ok(blob),
+            Err(problem) => Err(problem.into_response(&Method::PUT).status().as_u16()),
+        };
+        assert_eq!(total.used(), 0, "a charge was not given back");
+        result
+    }
+
+    #[tokio::test]
+    async fn bodies_are_collected_whole_and_refused_over_the_limits() {
+        let options = GatewayOptions { value_bytes_max: 100_000, bodies_bytes_max: 90_000, ..Default::default() };
+        let piece = |bytes: usize| (0..bytes).map(|at| at as u8).collect::<Vec<u8>>();
+        for chunks in [vec![], vec![10], vec![40_000], vec![10, 0, 20], vec![30_000, 30_000, 20_000]] {
+            let chunks: Vec<Vec<u8>> = chunks.into_iter().map(piece).collect();
+            let whole = chunks.concat();
+            let announced = [None, Some(whole.len() as u64)];
+            for announced in announced {
+                let read = read(chunks.clone(), announced, &options).await;
+                assert_eq!(read.as_deref(), Ok(whole.as_slice()), "{} chunks", chunks.len());
+            }
+        }
+        assert_eq!(read(vec![], Some(100_001), &options).await, Err(413), "the announced length is not believed");
+        let large = GatewayOptions { bodies_bytes_max: usize::MAX, ..options.clone() };
+        assert_eq!(read(vec![piece(60_000), piece(40_001)], None, &large).await, Err(413));
+        assert_eq!(read(vec![piece(60_000), piece(30_001)], None, &options).await, Err(429));
+    }
+
+    #[test]
+    fn a_trickle_has_no_more_time_than_its_bytes_give_it() {
+        let mut clock = Clock::new(Duration::from_secs(10));
+        clock.begin = clock.begin.checked_sub(Duration::from_secs(60)).expect("the machine runs for a minute");
+        clock.on_arrival(1000);
+        assert!(clock.deadline() < Instant::now(), "a kilobyte in a minute was enough");
+        clock.on_arrival(60 * BYTES_PER_SECOND_MIN);
+        assert!(clock.deadline() > Instant::now(), "a steady pace was not");
+    }
+
+    #[tokio::test]
+    async fn a_stored_value_keeps_no_spare_memory() {
+        let chunks = vec![vec![1; 50_000], vec![2; 50_000], vec![3; 1]];
+        let blob = read(chunks, None, &GatewayOptions::default()).await.expect("within the limits");
+        let bytes: Vec<u8> = blob.0.into();
+        assert_eq!(bytes.capacity(), bytes.len());
+    }
+}

@@ -1,0 +1,163 @@
+//! A request without its body, and what handlers read from it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Buf;
+use futures_util::Stream;
+use jumpgate_types::api::{Error, Key, KeyError, Once, Operation};
+use jumpgate_types::base::FollowerMode;
+use warp::Filter;
+use warp::http::header::{HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH, UPGRADE};
+use warp::http::uri::PathAndQuery;
+use warp::http::{HeaderMap, Method, Request, Uri};
+
+use super::body::Body;
+use super::target::{Plus, Query, percent_decode};
+use crate::GatewayOptions;
+use crate::access::{Grant, Role};
+use crate::http::paths::FEED_PATH;
+use crate::http::problem::Problem;
+use crate::shared::{Arrival, Shared};
+
+/// A request without its body.
+pub(crate) struct Call {
+    pub(crate) method: Method,
+    uri: Uri,
+    pub(crate) headers: HeaderMap,
+    pub(crate) arrival: Arrival,
+    grant: Grant,
+}
+
+impl Call {
+    /// Takes the headers of `request`, and the `grant` of its client.
+    pub(crate) fn take<B>(request: &mut Request<B>, grant: Grant) -> Self {
+        let headers = if request.headers().contains_key(UPGRADE) {
+            // warp reads them, too.
+            request.headers().clone()
+        } else {
+            std::mem::take(request.headers_mut())
+        };
+        Self { method: request.method().clone(), uri: request.uri().clone(), headers, arrival: Arrival::now(), grant }
+    }
+
+    pub(crate) fn path(&self) -> &str {
+        self.uri.path()
+    }
+
+    /// The path and the query exactly as they came.
+    pub(crate) fn target(&self) -> &str {
+        self.uri.path_and_query().map_or("/", PathAndQuery::as_str)
+    }
+
+    pub(crate) fn query(&self) -> Query<'_> {
+        Query(self.uri.query().unwrap_or_default())
+    }
+
+    /// Refuses the request unless the client has the role `needed` for `key`.
+    pub(crate) fn may_key(&self, shared: &Shared, needed: Role, key: &[u8]) -> Result<(), Problem> {
+        shared.options.guard.require(self.grant.may_key(needed, key)).map_err(Problem::forbidden)
+    }
+
+    /// Refuses the request unless the client has the role `needed` for every key with `prefix`.
+    pub(crate) fn may_below(&self, shared: &Shared, needed: Role, prefix: &[u8]) -> Result<(), Problem> {
+        shared.options.guard.require(self.grant.may_below(needed, prefix)).map_err(Problem::forbidden)
+    }
+
+    /// Refuses the request if the client's token was removed meanwhile.
+    pub(crate) fn confirm(&self, shared: &Shared) -> Result<(), Problem> {
+        shared.options.guard.confirm(&self.grant).map_err(Problem::refused)
+    }
+
+    /// Refuses preconditions on what has no ETag, with the reason `why`.
+    pub(crate) fn refuse_conditions(&self, why: &'static str) -> Result<(), Problem> {
+        let has_condition = [IF_MATCH, IF_NONE_MATCH].iter().any(|name| self.headers.contains_key(name));
+        if has_condition { Err(Problem::bad_request(why)) } else { Ok(()) }
+    }
+
+    /// The client's permissions.
+    pub(crate) const fn grant(&self) -> &Grant {
+        &self.grant
+    }
+
+    /// How long the client waits: `?timeout=`, or the default.
+    pub(crate) fn timeout(&self, options: &GatewayOptions) -> Result<Duration, Problem> {
+        self.timeout_or(options.timeout_default, options)
+    }
+
+    /// The same with another default.
+    pub(crate) fn timeout_or(&self, default: Duration, options: &GatewayOptions) -> Result<Duration, Problem> {
+        Ok(self.query().duration("timeout")?.unwrap_or(default).min(options.timeout_max))
+    }
+
+    /// Refuses the request with a redirect if this node is a follower in redirect mode.
+    ///
+    /// Without a known leader it refuses only writes and the feed: every node answers reads without a quorum.
+    pub(crate) fn redirect(&self, shared: &Shared) -> Result<(), Problem> {
+        let leadership = shared.core.leadership();
+        if leadership.followers != FollowerMode::Redirect || leadership.is_leader {
+            return Ok(());
+        }
+        let Some(leader_url) = leadership.leader_url else {
+            let is_read = matches!(self.method, Method::GET | Method::HEAD) && !self.path().starts_with(FEED_PATH);
+            let no_leader = || Error::NoQuorum("this node sends clients to the leader and knows none".to_owned());
+            return if is_read { Ok(()) } else { Err(no_leader().into()) };
+        };
+        Err(self.elsewhere(&leader_url))
+    }
+
+    /// Redirects to the leader if one is known.
+    pub(crate) fn send_to_leader(&self, shared: &Shared) -> Result<(), Problem> {
+        let leader_url = shared.core.leadership().leader_url;
+        leader_url.map_or(Ok(()), |leader_url| Err(self.elsewhere(&leader_url)))
+    }
+
+    fn elsewhere(&self, leader_url: &str) -> Problem {
+        let location = format!("{}{}", leader_url.trim_end_matches('/'), self.target());
+        HeaderValue::try_from(location).map_or_else(|_| Problem::internal(), Problem::elsewhere)
+    }
+}
+
+/// The request, which `request_checks` has taken apart, and its body.
+pub(crate) fn call() -> impl Filter<
+    Extract = (Arc<Call>, Body<impl Stream<Item = Result<impl Buf, warp::Error>> + Send + Unpin + 'static>),
+    Error = warp::Rejection,
+> + Clone {
+    let split = |call: Arc<Call>, stream| {
+        let body = Body::new(stream, &call.headers);
+        (call, body)
+    };
+    warp::ext::get::<Arc<Call>>().and(warp::body::stream()).map(split).untuple_one()
+}
+
+/// A write with this key happens once, however often it is sent.
+const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+
+/// The key in a path: everything after `/v1/kv/`, decoded once.
+pub(crate) fn key_of(path: &str, key_bytes_max: usize) -> Result<Key, Problem> {
+    key_below("/v1/kv/", path, key_bytes_max)
+}
+
+/// The key in a path below `root`.
+pub(crate) fn key_below(root: &str, path: &str, key_bytes_max: usize) -> Result<Key, Problem> {
+    let raw = path.strip_prefix(root).ok_or_else(Problem::no_such_path)?;
+    let decoded = percent_decode(raw, Plus::Itself).map_err(|at| {
+        Problem::bad_key(format!("the % at {at} of the key is not followed by two hexadecimal digits"))
+    })?;
+    if decoded.len() > key_bytes_max {
+        return Err(KeyError::TooLong { bytes: decoded.len(), bytes_max: key_bytes_max }.into());
+    }
+    Ok(Key::new(&decoded)?)
+}
+
+pub(crate) fn ttl_too_long() -> Problem {
+    Problem::bad_request("ttl is longer than 100 years; leave it out to keep a value for ever")
+}
+
+/// The idempotency key of a request.
+pub(crate) fn once_of(headers: &HeaderMap, operation: &Operation) -> Result<Option<Once>, Problem> {
+    let mut lines = headers.get_all(IDEMPOTENCY_KEY).iter();
+    let Some(line) = lines.next() else { return Ok(None) };
+    let once = line.to_str().ok().filter(|_| lines.next().is_none()).and_then(|text| Once::new(text, operation));
+    once.map(Some).ok_or_else(|| Problem::bad_idempotency_key("Idempotency-Key"))
+}

@@ -1,0 +1,133 @@
+//! The warp filters: which handler answers which path.
+//!
+//! The most frequent request, a GET of a value, needs no filter ([`read_value`]). Other requests for values have their
+//! own filter, which comes first. A route's future is as large as that of its largest handler, and is moved several
+//! times. So the futures of all other routes are boxed, to keep reads and writes of values fast.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Buf;
+use futures_util::Stream;
+use warp::Filter;
+use warp::http::Method;
+use warp::http::header::{CONNECTION, HeaderValue};
+use warp::reply::Response;
+use warp::ws::Ws;
+
+use super::answers::Reply;
+use super::answers::compress;
+use super::connection::HttpConnection;
+use super::handlers::feed::{sse, websocket};
+use super::handlers::{admin, batch, delete_prefix, files, kv, list, local};
+use super::headers::fit;
+use super::problem::Problem;
+use super::request::body::Body;
+use super::request::call::{Call, call};
+use super::request::target::is_below;
+use crate::shared::Shared;
+
+/// All routes for one connection.
+pub(crate) fn routes(
+    connection: &Arc<HttpConnection>,
+) -> impl Filter<Extract = (impl warp::Reply,), Error = Infallible> + Clone + Send + Sync + 'static {
+    let (for_values, for_others) = (Arc::clone(connection), Arc::clone(connection));
+    let values = warp::path("v1").and(warp::path("kv")).and(call()).then(move |call: Arc<Call>, mut body: Body<_>| {
+        let connection = Arc::clone(&for_values);
+        async move {
+            let reply = store(&connection.shared, &call, &mut body).await;
+            finish(&call, body, reply).await
+        }
+    });
+    let others = call().and(handshake()).then(move |call: Arc<Call>, mut body: Body<_>, handshake| {
+        let connection = Arc::clone(&for_others);
+        Box::pin(async move {
+            let reply = other(&connection, &call, &mut body, handshake).await;
+            finish(&call, body, reply).await
+        })
+    });
+    let connection = Arc::clone(connection);
+    // No filter rejects a request on purpose. A rejection's text is for developers, so it goes to the log.
+    let answered = values.or(others).unify().recover(async |rejection: warp::Rejection| {
+        tracing::error!(?rejection, "a route rejected a request that it should have answered");
+        Ok::<_, Infallible>(Problem::internal().into_response(&Method::GET))
+    });
+    answered.unify().map(move |response| closing_if_last(&connection, response))
+}
+
+/// Whether [`read_value`] answers a request without a body.
+pub(crate) fn is_read_of_value(call: &Call) -> bool {
+    call.method == Method::GET && call.path().starts_with("/v1/kv/")
+}
+
+/// Answers as [`routes`] would. The filters would add 6 % to the processor time.
+pub(crate) async fn read_value(connection: Arc<HttpConnection>, call: Call) -> Response {
+    let reply = kv::read(&connection.shared, &call).await;
+    closing_if_last(&connection, response_of(&call, reply).await)
+}
+
+/// Everything but `/v1/kv`. `local` answers 404 to unknown paths.
+async fn other<S, B>(connection: &Arc<HttpConnection>, call: &Call, body: &mut Body<S>, handshake: Option<Ws>) -> Reply
+where
+    S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
+    B: Buf,
+{
+    let shared = &connection.shared;
+    let path = call.path();
+    match path.strip_suffix('/').unwrap_or(path) {
+        "/v1/batch" => batch::handle(shared, call, body).await,
+        "/v1/feed" => websocket::handle(connection, call, handshake).await,
+        "/v1/feed/sse" => sse::handle(connection, call).await,
+        _ if is_below("/v1/files", path) => files::handle(shared, call, body).await,
+        _ if is_below("/v1/admin", path) => admin::handle(shared, call, body).await,
+        _ => local::handle(shared, &connection.origins, call).await,
+    }
+}
+
+/// Adds `Connection: close` if the node is about to stop or the connection exceeds the limit. A WebSocket handshake
+/// has set the header already.
+fn closing_if_last(connection: &HttpConnection, mut response: Response) -> Response {
+    if connection.is_spare || connection.shared.options.leaving.load(Ordering::Relaxed) {
+        response.headers_mut().entry(CONNECTION).or_insert(HeaderValue::from_static("close"));
+    }
+    response
+}
+
+/// `/v1/kv/{key}` and `/v1/kv`.
+async fn store<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>) -> Reply
+where
+    S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
+    B: Buf,
+{
+    match call.path().strip_prefix("/v1/kv") {
+        // Boxed to keep the future of reads and writes small.
+        Some("") if call.method == Method::DELETE => Box::pin(delete_prefix::handle(shared, call)).await,
+        Some("") => list::handle(shared, call).await,
+        _ => kv::handle(shared, call, body).await,
+    }
+}
+
+/// The WebSocket handshake, if the request is one.
+fn handshake() -> impl Filter<Extract = (Option<warp::ws::Ws>,), Error = Infallible> + Clone {
+    warp::ws().map(Some).or(warp::any().map(|| None)).unify()
+}
+
+/// Completes an answer, and discards the rest of the request's body.
+async fn finish<S, B>(call: &Call, body: Body<S>, reply: Reply) -> Response
+where
+    S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
+    B: Buf,
+{
+    let response = response_of(call, reply).await;
+    body.let_go();
+    response
+}
+
+/// The response with compression, caching headers, and no body for HEAD.
+async fn response_of(call: &Call, reply: Reply) -> Response {
+    let response = reply.unwrap_or_else(|problem| problem.explained_to(&call.headers).into_response(&call.method));
+    let mut response = compress::for_client(&call.headers, response).await;
+    fit(&call.method, &mut response);
+    response
+}

@@ -1,0 +1,71 @@
+//! Passes a request through the checks, and then to its route.
+
+use std::future::ready;
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use futures_util::future::Either;
+use hyper::body::{Body as _, Incoming};
+use warp::http::header::{CONNECTION, HeaderValue, UPGRADE};
+use warp::http::{Request, Version};
+use warp::reply::Response;
+
+use super::whole_body::WholeBody;
+use crate::http::checks;
+use crate::http::checks::hosts::Hosts;
+use crate::http::connection::HttpConnection;
+use crate::http::headers::fit;
+use crate::http::request::body;
+use crate::http::request::call::Call;
+use crate::http::routes::{is_read_of_value, read_value};
+use crate::service::BoxFuture;
+
+/// The service of one connection: the checks, then the routes.
+pub(crate) struct Dispatch<S> {
+    connection: Arc<HttpConnection>,
+    hosts: Arc<Hosts>,
+    routes: S,
+}
+
+impl<S> Dispatch<S> {
+    pub(crate) const fn new(connection: Arc<HttpConnection>, hosts: Arc<Hosts>, routes: S) -> Self {
+        Self { connection, hosts, routes }
+    }
+}
+
+impl<S> hyper::service::Service<Request<Incoming>> for Dispatch<S>
+where
+    S: hyper::service::Service<Request<WholeBody>, Response = Response, Error: Send + 'static>,
+{
+    type Response = Response;
+    type Error = S::Error;
+    type Future = Either<BoxFuture<'static, Result<Response, S::Error>>, S::Future>;
+
+    fn call(&self, mut request: Request<Incoming>) -> Self::Future {
+        // Only HTTP/1.1 connections can become WebSockets. warp doesn't check the version, so it must not see the
+        // header on others.
+        if request.version() != Version::HTTP_11 {
+            request.headers_mut().remove(UPGRADE);
+        }
+        match checks::admit(&self.connection, &self.hosts, &request) {
+            Ok(grant) => {
+                let call = Call::take(&mut request, grant);
+                if is_read_of_value(&call) && request.body().is_end_stream() {
+                    return Either::Left(Box::pin(read_value(Arc::clone(&self.connection), call).map(Ok)));
+                }
+                request.extensions_mut().insert(Arc::new(call));
+                let is_http2 = request.version() == Version::HTTP_2;
+                Either::Right(self.routes.call(request.map(|body| WholeBody::new(body, is_http2))))
+            }
+            Err(problem) => {
+                let mut response = problem.into_response(request.method());
+                fit(request.method(), &mut response);
+                if self.connection.is_spare {
+                    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                }
+                body::let_go(request);
+                Either::Left(Box::pin(ready(Ok(response))))
+            }
+        }
+    }
+}

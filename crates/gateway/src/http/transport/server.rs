@@ -1,0 +1,164 @@
+//! Serves an accepted connection: TLS, then HTTP/1.1 or HTTP/2, until it ends or the gateway stops.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use hyper_util::service::TowerToHyperService;
+use tokio::net::TcpStream;
+use tokio::time::sleep;
+
+use super::byte_stream::Wire;
+use super::dispatch::Dispatch;
+use super::observe::Observed;
+use super::unread_answers::{Sliced, Streams};
+use crate::GatewayOptions;
+use crate::http::checks::hosts::Hosts;
+use crate::http::connection::HttpConnection;
+use crate::http::cors::Origins;
+use crate::http::routes::routes;
+use crate::shared::connection::Connection;
+use crate::shared::tls;
+
+/// The parser's smallest buffer.
+pub(crate) const HEAD_BYTES_MIN: usize = 8 << 10;
+
+/// Simultaneous requests on one HTTP/2 connection.
+const STREAMS_MAX: u32 = 256;
+
+/// How long a spare connection takes requests. Over HTTP/2 no header can end it.
+const SPARE_FOR: Duration = Duration::from_secs(2);
+
+/// The answer to a connection beyond the limit.
+pub(crate) const REFUSAL: &[u8] =
+    b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/problem+json\r\nretry-after: 1\r\n\
+    connection: close\r\ncontent-length: 133\r\n\r\n{\"type\":\"urn:jumpgate:problem:busy\",\"title\":\"Busy\",\
+    \"status\":503,\"detail\":\"this node is at its connection limit\",\"outcome\":\"definite\"}";
+
+/// The answer to plain HTTP if only HTTPS is allowed. It is no redirect: a client that sends a token unencrypted should
+/// fail, not repeat it with every request.
+const PLAIN_REFUSAL: &[u8] =
+    b"HTTP/1.1 400 Bad Request\r\ncontent-type: application/problem+json\r\nconnection: close\r\ncontent-length: 158\r\n\r\n\
+    {\"type\":\"urn:jumpgate:problem:https-required\",\"title\":\"HTTPS required\",\"status\":400,\"detail\":\"this port speaks \
+    HTTPS only: use https://\",\"outcome\":\"definite\"}";
+
+/// A command to a connection.
+enum Told {
+    /// Answer the current request, then close.
+    Finish,
+    /// Close at once.
+    Stop,
+}
+
+/// What all HTTP connections of a gateway share.
+pub(crate) struct Server {
+    builder: auto::Builder<Streams>,
+    hosts: Arc<Hosts>,
+    origins: Arc<Origins>,
+}
+
+impl Server {
+    pub(crate) fn new(options: &GatewayOptions) -> Self {
+        let mut builder = auto::Builder::new(Streams { write_timeout: options.write_timeout });
+        builder
+            .http1()
+            .timer(TokioTimer::new())
+            // `Wire` has its own time-out. The parser's would also close idle connections.
+            .header_read_timeout(None)
+            .max_buf_size(options.head_bytes_max)
+            // A client may close its half and wait for the answer.
+            .half_close(true);
+        builder
+            .http2()
+            .timer(TokioTimer::new())
+            .max_concurrent_streams(STREAMS_MAX)
+            .max_header_list_size(u32::try_from(options.head_bytes_max).unwrap_or(u32::MAX))
+            .keep_alive_interval(options.ping_interval)
+            .keep_alive_timeout(options.ping_interval);
+        let origins = Origins::new(options.peers.iter().map(|peer| peer.advertised.as_str()));
+        Self { builder, hosts: Arc::new(Hosts::new(&options.hosts)), origins: Arc::new(origins) }
+    }
+
+    /// Serves one connection. A spare one exceeds the limit, and serves only health checks and metrics.
+    pub(crate) async fn serve(
+        self: Arc<Self>,
+        stream: TcpStream,
+        peer: SocketAddr,
+        connection: Connection,
+        is_spare: bool,
+    ) {
+        let shared = Arc::clone(&connection.shared);
+        let connection = Arc::new(HttpConnection::new(connection, Arc::clone(&self.origins), is_spare));
+        let speaks = tls::Speaks {
+            begins_within: shared.options.header_timeout.min(tls::HANDSHAKE_TIMEOUT),
+            has_alpn: true,
+            refusal: (!shared.options.http).then_some(PLAIN_REFUSAL),
+        };
+        let socket = tokio::select! {
+            accepted = tls::accept(stream, peer.ip(), shared.options.tls.as_deref(), &speaks) => accepted,
+            () = shared.shutdown.cancelled() => None,
+        };
+        let Some(socket) = socket else { return };
+        let service = TowerToHyperService::new(warp::service(routes(&connection)));
+        let service = Observed::new(
+            Arc::clone(&connection),
+            peer,
+            Dispatch::new(Arc::clone(&connection), Arc::clone(&self.hosts), service),
+        );
+        let service = Sliced(service);
+        let wire = TokioIo::new(Wire::new(socket, connection));
+        let served = self.builder.serve_connection_with_upgrades(wire, service);
+        tokio::pin!(served);
+        let tokens = [(&shared.shutdown, Told::Finish), (&shared.abort, Told::Stop)];
+        // Polling a cancellation token takes a lock that all connections share. This set polls one only after it was
+        // cancelled.
+        let mut told: FuturesUnordered<_> = tokens
+            .map(|(token, told)| async move {
+                token.cancelled().await;
+                told
+            })
+            .into_iter()
+            .collect();
+        let (spare_time, mut is_ending) = (sleep(SPARE_FOR), false);
+        tokio::pin!(spare_time);
+        let result = loop {
+            tokio::select! {
+                result = served.as_mut() => break result,
+                () = spare_time.as_mut(), if is_spare && !is_ending => {
+                    is_ending = true;
+                    served.as_mut().graceful_shutdown();
+                }
+                Some(told) = told.next() => match told {
+                    Told::Finish => served.as_mut().graceful_shutdown(),
+                    Told::Stop => return,
+                },
+            }
+        };
+        if let Err(error) = result {
+            // Clients disconnect and send garbage all the time. That isn't this node's problem.
+            tracing::debug!(%peer, error, "a connection ended in an error");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jumpgate_types::api::json::ProblemJson;
+
+    use super::*;
+
+    #[test]
+    fn the_refusals_say_their_own_length() {
+        for (refusal, status) in [(REFUSAL, 503), (PLAIN_REFUSAL, 400)] {
+            let text = std::str::from_utf8(refusal).expect("it is ASCII");
+            let (head, body) = text.split_once("\r\n\r\n").expect("it has a head and a body");
+            assert!(head.contains(&format!("content-length: {}", body.len())), "the body has {} bytes", body.len());
+            let problem: ProblemJson = serde_json::from_str(body).expect("it is a problem");
+            assert_eq!(problem.status, status);
+        }
+    }
+}

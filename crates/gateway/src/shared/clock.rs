@@ -1,0 +1,19 @@
+//! The clocks of the gateway.
+
+use std::sync::LazyLock;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use jumpgate_types::base::Instant;
+use tokio::time::Instant as Moment;
+
+/// The monotonic clock of this process.
+pub(crate) fn now() -> Instant {
+    static BEGUN: LazyLock<Moment> = LazyLock::new(Moment::now);
+    Instant::ZERO + BEGUN.elapsed()
+}
+
+/// The time of day in milliseconds since 1970, for display only.
+pub(crate) fn millis_now() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,119 @@
+//! The core as a [`Store`] for the files of HTTP and FTP, and uploads that clean up after themselves.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use jumpgate_types::api::{Error, Once, Operation, Outcome, Request, Response, Retry, UPLOADS};
+use tokio::time::{Instant as Moment, sleep};
+
+use super::clock::now;
+use super::{Arrival, GRACE, wait};
+use crate::GatewayOptions;
+use crate::files::{Asker, CHUNK_BYTES, Conditions, FileError, FilePath, Placement, Store, Upload, UploadId};
+use crate::service::Core;
+
+/// Pause before a retry. A failover takes a few of them.
+const PAUSE: Duration = Duration::from_millis(25);
+/// How many chunks may wait in the buffers between a client and a paused node: 32 MiB. A client that sends more after the
+/// pause hasn't given up.
+const CHUNKS_BUFFERED_MAX: usize = (32 << 20) / CHUNK_BYTES;
+
+/// Submits requests to the core, and retries transient failures until the time-out. A file takes many requests and
+/// shouldn't fail because one node dies.
+#[derive(Clone)]
+pub(crate) struct CoreStore {
+    core: Arc<dyn Core>,
+    timeout: Duration,
+    /// For the operation that an asker was made for: when its last chunks arrived, after the request itself if they are few.
+    arrivals: Option<Arc<Mutex<VecDeque<Arrival>>>>,
+}
+
+impl CoreStore {
+    pub(crate) const fn new(core: Arc<dyn Core>, timeout: Duration) -> Self {
+        Self { core, timeout, arrivals: None }
+    }
+
+    /// An asker for one operation, whose request has just arrived.
+    pub(crate) fn asker(&self, options: &GatewayOptions) -> Asker<Self> {
+        let arrivals = Some(Arc::new(Mutex::new([Arrival::now()].into())));
+        Asker::new(Self { arrivals, ..self.clone() }, options.key_bytes_max, rand::random())
+    }
+
+    /// Notes a chunk. For a write that clients can see, returns since when a pause would refuse it.
+    fn arrival_of(&self, operation: &Operation) -> Option<Arrival> {
+        let mut arrivals = self.arrivals.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
+        if matches!(operation, Operation::Put { key, .. } if key.is_reserved() && !key.as_str().starts_with(UPLOADS)) {
+            arrivals.push_back(Arrival::now());
+            if arrivals.len() > CHUNKS_BUFFERED_MAX {
+                arrivals.pop_front();
+            }
+        }
+        let is_seen = operation.is_write() && operation.key().is_some_and(|key| !key.is_reserved());
+        arrivals.front().copied().filter(|_| is_seen)
+    }
+}
+
+impl Store for CoreStore {
+    async fn ask(&self, operation: Operation, once: Option<Once>) -> Result<Response, Error> {
+        let ends = Moment::now() + self.timeout;
+        // If a later attempt never began, the first one's outcome is still unknown.
+        let mut unknown = None;
+        let arrival = self.arrival_of(&operation);
+        loop {
+            if let Some(Err(error)) = arrival.map(|arrival| arrival.check(&*self.core)) {
+                return Err(unknown.unwrap_or(error));
+            }
+            let left = ends.saturating_duration_since(Moment::now()).max(Duration::from_millis(1));
+            let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
+            let request = Request { operation: operation.clone(), once, timeout_ms };
+            let answer = wait(&*self.core, self.core.submit(request), ends + GRACE.min(self.timeout), left).await;
+            match answer {
+                Err(error) if may_go_better(&error) && Moment::now() + PAUSE < ends => {
+                    unknown = unknown.or_else(|| (error.outcome() == Outcome::Unknown).then_some(error));
+                    sleep(PAUSE).await;
+                }
+                Err(error) if error.retry() == Retry::Safe => return Err(unknown.unwrap_or(error)),
+                answer => return answer,
+            }
+        }
+    }
+}
+
+/// Whether a retry may help. Every request of files may be repeated: see [`Store::ask`].
+fn may_go_better(error: &Error) -> bool {
+    match error {
+        // Memory becomes free only if other data is deleted. The client should know now.
+        Error::MemoryFull { .. } => false,
+        error => error.retry() != Retry::Never,
+    }
+}
+
+/// An upload. Its chunks are deleted on drop, unless it was finished.
+pub(crate) struct Uploading(pub(crate) Option<Upload<CoreStore>>);
+
+impl Uploading {
+    pub(crate) async fn begin(
+        asker: Asker<CoreStore>,
+        path: FilePath,
+        placement: Placement,
+        conditions: Conditions,
+        value_bytes_max: usize,
+    ) -> Result<Self, FileError> {
+        let id = UploadId(rand::random());
+        let upload = Upload::begin(asker, id, path, placement, conditions, value_bytes_max, now()).await?;
+        Ok(Self(Some(upload)))
+    }
+
+    pub(crate) fn upload(&mut self) -> &mut Upload<CoreStore> {
+        self.0.as_mut().expect("it is taken only when it is done")
+    }
+}
+
+impl Drop for Uploading {
+    fn drop(&mut self) {
+        if let Some(upload) = self.0.take() {
+            tokio::spawn(upload.abandon());
+        }
+    }
+}

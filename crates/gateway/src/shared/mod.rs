@@ -1,0 +1,75 @@
+//! What the protocols share. Nothing here knows HTTP, Redis' protocol or FTP.
+//!
+//! | file | what it holds |
+//! |---|---|
+//! | `options` | [`GatewayOptions`]: limits and time-outs |
+//! | `submit` | how a request reaches the core |
+//! | `connection` | an accepted connection, and its place within the connection limit |
+//! | `tls` | the gateway's certificate, and TLS beside a plain protocol on one port |
+//! | `guard` | the valid tokens, and the rate limit for unknown ones |
+//! | `memory`, `pages` | memory limits: for bytes in transit, and for pages of listings |
+//! | `file_store`, `collector` | run [`crate::files`] on the core; delete chunks that no file uses |
+//! | `clock` | the gateway's clocks |
+
+pub(crate) mod clock;
+pub(crate) mod collector;
+pub(crate) mod connection;
+pub(crate) mod file_store;
+pub(crate) mod guard;
+pub(crate) mod memory;
+pub(crate) mod options;
+pub(crate) mod pages;
+mod submit;
+pub(crate) mod tls;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio_util::sync::CancellationToken;
+
+use self::memory::BodyBytes;
+use self::options::GatewayOptions;
+use self::pages::Pages;
+pub(crate) use self::submit::{Arrival, GRACE, is_degraded, no_quorum, wait};
+use crate::service::Core;
+use crate::telemetry::traffic::LogBudget;
+
+/// The longest time to live, 100 years. The sum with any clock can't overflow.
+pub(crate) const TTL_MS_MAX: u64 = 100 * 366 * 24 * 60 * 60 * 1000;
+
+/// The time-out for the core's status, which needs no other node.
+pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Shared by all connections of a gateway.
+pub(crate) struct Shared {
+    pub(crate) core: Arc<dyn Core>,
+    pub(crate) options: GatewayOptions,
+    pub(crate) log_budget: LogBudget,
+    pub(crate) body_bytes: Arc<BodyBytes>,
+    /// Memory of files and large values that are being sent. It has its own limit, so that slow readers can't block
+    /// writes.
+    pub(crate) download_bytes: Arc<BodyBytes>,
+    pub(crate) pages: Pages,
+    /// Memory of snapshots for clients of the feed that missed changes.
+    pub(crate) snapshots: Pages,
+    /// Finish current requests.
+    pub(crate) shutdown: CancellationToken,
+    /// Stop at once.
+    pub(crate) abort: CancellationToken,
+}
+
+impl Shared {
+    pub(crate) fn new(core: Arc<dyn Core>, options: GatewayOptions) -> Self {
+        Self {
+            core,
+            options,
+            log_budget: LogBudget::default(),
+            body_bytes: Arc::default(),
+            download_bytes: Arc::default(),
+            pages: Pages::default(),
+            snapshots: Pages::default(),
+            shutdown: CancellationToken::new(),
+            abort: CancellationToken::new(),
+        }
+    }
+}

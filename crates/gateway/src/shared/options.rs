@@ -1,0 +1,121 @@
+//! The settings of a gateway.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use jumpgate_types::base::{WhenFull, limits};
+
+use super::guard::Guard;
+use super::tls::Tls;
+use crate::access::Access;
+use crate::telemetry::metrics::MetricsSource;
+use crate::telemetry::traffic::Traffic;
+
+/// The limits of one gateway. They keep a client from taking more than its share.
+#[derive(Clone, Debug)]
+pub struct GatewayOptions {
+    /// The largest value; at most [`limits::VALUE_BYTES_MAX`].
+    pub value_bytes_max: usize,
+    /// The largest key; at most [`limits::KEY_BYTES_MAX`].
+    pub key_bytes_max: usize,
+    /// Memory for the request bodies of all connections; beyond it a body is refused with 429. Downloads of files
+    /// have a second limit of the same size, and what commands of Redis clients build has a third.
+    pub bodies_bytes_max: usize,
+    /// The largest request line and headers together; at least 8 KiB, which the parser requires.
+    pub head_bytes_max: usize,
+    /// Simultaneous connections, WebSockets included; further ones get 503.
+    pub connections_max: usize,
+    /// What the node does when memory runs short, for Redis clients that ask.
+    pub when_full: WhenFull,
+    /// Accepted host names besides IP literals and `localhost`. `name`, `name:port` and `http://name:port` all mean
+    /// the name.
+    pub hosts: Vec<String>,
+    /// The gateways of all nodes, to pass operators' requests to the leader.
+    pub peers: Vec<PeerGateway>,
+    /// Where clients reach the nodes with Redis' protocol, in the order of `cluster.toml`.
+    pub redis_addresses: Vec<Option<RedisAddress>>,
+    /// Time for a request's headers, from their first byte, or from the start of a new connection.
+    pub header_timeout: Duration,
+    /// How long a connection may be idle between two requests. Longer than the longest request.
+    pub idle_timeout: Duration,
+    /// The longest pause within a body. It is also the initial allowance for the average speed.
+    pub body_timeout: Duration,
+    /// How long a client may leave an answer unread.
+    pub write_timeout: Duration,
+    /// The default of `?timeout=`.
+    pub timeout_default: Duration,
+    /// The same for operators' requests, which move data.
+    pub admin_timeout_default: Duration,
+    /// The maximum of `?timeout=`; longer ones are shortened.
+    pub timeout_max: Duration,
+    /// How often a WebSocket is pinged. A client that is silent for two intervals is disconnected.
+    pub ping_interval: Duration,
+    /// How long a shutdown waits for requests and feeds before it closes their connections.
+    pub drain_timeout: Duration,
+    /// The certificate for TLS; without it only plain HTTP is served.
+    pub tls: Option<Arc<Tls>>,
+    /// Whether plain HTTP is served beside TLS.
+    pub http: bool,
+    /// The valid tokens.
+    pub guard: Arc<Guard>,
+    /// Slower requests are logged.
+    pub slow_request: Duration,
+    /// The node is about to stop. Every answer closes its connection, so that clients don't send requests to a closed
+    /// one.
+    pub leaving: Arc<AtomicBool>,
+    /// The source of `/metrics`.
+    pub metrics: MetricsSource,
+    /// Counts requests.
+    pub traffic: Arc<Traffic>,
+}
+
+/// The address of a node's gateway.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PeerGateway {
+    /// The advertised URL, which identifies the node.
+    pub advertised: String,
+    /// The address for other nodes (`host:port`).
+    pub address: String,
+}
+
+/// Where clients reach a node with Redis' protocol.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RedisAddress {
+    /// A name or an address.
+    pub host: String,
+    /// Its port.
+    pub port: u16,
+}
+
+impl Default for GatewayOptions {
+    fn default() -> Self {
+        Self {
+            value_bytes_max: 8 << 20,
+            key_bytes_max: limits::KEY_BYTES_MAX,
+            bodies_bytes_max: 256 << 20,
+            head_bytes_max: 64 << 10,
+            connections_max: 10_000,
+            when_full: WhenFull::default(),
+            hosts: Vec::new(),
+            peers: Vec::new(),
+            redis_addresses: Vec::new(),
+            header_timeout: Duration::from_secs(5),
+            idle_timeout: Duration::from_secs(75),
+            body_timeout: Duration::from_secs(10),
+            write_timeout: Duration::from_secs(30),
+            timeout_default: Duration::from_secs(5),
+            admin_timeout_default: Duration::from_secs(60),
+            timeout_max: Duration::from_secs(60),
+            ping_interval: Duration::from_secs(20),
+            drain_timeout: Duration::from_secs(10),
+            tls: None,
+            http: true,
+            guard: Arc::new(Guard::new(Access::open())),
+            slow_request: Duration::from_secs(1),
+            leaving: Arc::default(),
+            metrics: MetricsSource::default(),
+            traffic: Arc::default(),
+        }
+    }
+}

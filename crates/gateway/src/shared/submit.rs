@@ -1,0 +1,140 @@
+//! How a request reaches the core, and how long the gateway waits for its answer.
+
+use std::time::Duration;
+
+use jumpgate_types::api::{self, Error, Once, Operation, Outcome};
+use tokio::time::Instant;
+
+use super::Shared;
+use crate::service::{Answer, Core};
+
+/// How long the gateway waits beyond the request's deadline. The core answers at the deadline itself, and its answer
+/// has more detail.
+pub(crate) const GRACE: Duration = Duration::from_millis(250);
+
+/// Pause before a write with an unknown outcome is repeated. Electing a new primary takes longer; the core waits for
+/// it.
+const AGAIN_AFTER: Duration = Duration::from_millis(20);
+
+/// Limit for repeating a write: a busy partition may forget idempotency keys after 30 s.
+const AGAIN_FOR: Duration = Duration::from_secs(20);
+
+/// When a gateway began to read a request.
+///
+/// The core refuses writes for a moment after a pause of its process. That is not enough for a request that is retried,
+/// has several steps or a long body, or follows others in a pipeline:
+///
+/// 1. The request waits in the socket of a paused node.
+/// 2. Its client gives up, and writes newer values through another node.
+/// 3. The node goes on, and reaches the request's write when the core takes writes again.
+///
+/// So a gateway checks the arrival before each attempt to write.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Arrival(Instant);
+
+impl Arrival {
+    pub(crate) fn now() -> Self {
+        Self(Instant::now())
+    }
+
+    /// Refuses a write of a request that may have waited during a pause. Once it has, it always will.
+    pub(crate) fn check(self, core: &dyn Core) -> Result<(), Error> {
+        if core.was_paused_around(self.0.elapsed()) {
+            return Err(Error::Busy("it was paused, and the request may have waited".to_owned()));
+        }
+        Ok(())
+    }
+}
+
+/// The error for a write whose answer would come from a degraded read. Without a quorum the copy may be old, so not even
+/// "nothing to change" is known.
+pub(crate) fn no_quorum() -> Error {
+    Error::NoQuorum("nothing can be written until there is one again".to_owned())
+}
+
+/// Whether a read was answered without a quorum.
+pub(crate) const fn is_degraded(response: &api::Response) -> bool {
+    matches!(response, api::Response::NotFoundDegraded | api::Response::Value(api::Value { degraded: true, .. }))
+}
+
+impl Shared {
+    /// Submits a read and waits for the answer, at most for `timeout` and a grace period.
+    pub(crate) async fn submit(&self, operation: Operation, timeout: Duration) -> Result<api::Response, Error> {
+        self.attempt(operation, None, timeout).await
+    }
+
+    /// Submits a write with an optional idempotency key. With a key, a write with an unknown outcome is repeated
+    /// while there is time: it happens only once, and the client learns its result. If later attempts fail, the first
+    /// result stands, because they say nothing about it.
+    pub(crate) async fn submit_once(
+        &self,
+        operation: Operation,
+        once: Option<Once>,
+        arrival: Arrival,
+        timeout: Duration,
+    ) -> Result<api::Response, Error> {
+        arrival.check(&*self.core)?;
+        let Some(key) = once else { return self.attempt(operation, once, timeout).await };
+        let begun = Instant::now();
+        let first = self.attempt(operation.clone(), once, timeout).await;
+        self.submit_again(operation, key, (begun, timeout), first).await
+    }
+
+    /// Repeats a write whose first attempt ended with `first`. `begun` and `timeout` are those of the first attempt.
+    pub(crate) async fn submit_again(
+        &self,
+        operation: Operation,
+        once: Once,
+        (begun, timeout): (Instant, Duration),
+        first: Result<api::Response, Error>,
+    ) -> Result<api::Response, Error> {
+        if !first.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown) {
+            return first;
+        }
+        let ends = begun + timeout.min(AGAIN_FOR);
+        while Instant::now() + AGAIN_AFTER < ends {
+            tokio::time::sleep(AGAIN_AFTER).await;
+            if Arrival(begun).check(&*self.core).is_err() {
+                break;
+            }
+            let left = ends.saturating_duration_since(Instant::now());
+            if let Ok(done) = self.attempt(operation.clone(), Some(once), left).await {
+                return Ok(done);
+            }
+        }
+        first
+    }
+
+    async fn attempt(
+        &self,
+        operation: Operation,
+        once: Option<Once>,
+        timeout: Duration,
+    ) -> Result<api::Response, Error> {
+        let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
+        let ends = Instant::now() + timeout + GRACE.min(timeout);
+        wait(&*self.core, self.core.submit(api::Request { operation, once, timeout_ms }), ends, timeout).await
+    }
+}
+
+/// Waits for the core's answer until `ends`. Then it asks the core once more, because an operation that never began
+/// has a definite outcome.
+pub(crate) async fn wait(
+    core: &dyn Core,
+    answer: Answer,
+    ends: Instant,
+    timeout: Duration,
+) -> Result<api::Response, Error> {
+    let mut later = match answer {
+        Answer::Now(result) => return result,
+        Answer::Later(later) => later,
+    };
+    if let Ok(result) = tokio::time::timeout_at(ends, &mut later).await {
+        return result;
+    }
+    core.answer_overdue();
+    later.try_take().unwrap_or_else(|| {
+        let waited = humantime::format_duration(timeout);
+        Err(Error::OutcomeUnknown(format!("no answer came within {waited}")))
+    })
+}
