@@ -5,7 +5,8 @@
 #   benches/instructions.sh            compare; fails if an operation takes over 5 % more than the baseline
 #   benches/instructions.sh --update   write a new baseline, for a commit that says why
 #
-# Needs valgrind (Debian: valgrind). The baseline is for one version of rustc. With another version nothing is compared.
+# Needs valgrind (Debian: valgrind). The baseline is for one version of rustc. With another version nothing is compared,
+# and the exit code is 3.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -15,13 +16,12 @@ few=1000 many=11000 worse=5
 command -v valgrind >/dev/null || { echo "valgrind is missing" >&2; exit 2; }
 rustc=$(rustc --version)
 if [ "${1:-}" != --update ] && ! grep -qxF "# $rustc" "$baseline"; then
-    echo "skipped: instructions were not compared, because the baseline is of$(grep -m 1 '^# rustc' "$baseline" | tr -d '#'), and this is $rustc"
-    exit 0
+    echo "instructions were not compared, because the baseline is of$(grep -m 1 '^# rustc' "$baseline" | tr -d '#'), and this is $rustc"
+    exit 3
 fi
 
-# The dependencies as the tests have them built already, and the core optimized as one unit, with the switches of its rules.
-program=$(cargo rustc --locked --profile test --bench instructions --message-format=json-render-diagnostics -- \
-    --cfg own_core -C opt-level=3 -C codegen-units=1 -C debug-assertions=off -C overflow-checks=off </dev/null |
+# Optimized like the installed program.
+program=$(cargo build --locked --profile dist -p jumpgate-workloads --bench instructions --message-format=json-render-diagnostics </dev/null |
     sed -n 's/.*"name":"instructions".*"executable":"\([^"]*\)".*/\1/p' | tail -n 1)
 [ -x "$program" ] || { echo "the program was not built" >&2; exit 1; }
 

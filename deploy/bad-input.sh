@@ -4,8 +4,8 @@
 # ends with 1 if a case failed.
 #
 # It founds its own cluster of three containers on its own network, and removes all of it at the end. It needs bash
-# and a Docker engine. The case with wrong clocks also needs Debian's libfaketime (or LIBFAKETIME=path), and is
-# skipped without it. It takes about a minute.
+# and a Docker engine. The case with wrong clocks also needs Debian's libfaketime (or LIBFAKETIME=path). It
+# takes about a minute.
 set -euo pipefail
 
 case "${1:-}" in
@@ -226,7 +226,7 @@ if [ -f "$faketime" ]; then
     [ "$(client get clocks)" = one ] || verdict="no read"
     row "clocks an hour ahead and an hour behind" "$verdict" n2 'n2 answers at' "both nodes join and serve: a node goes by its own time alone"
 else
-    say "skipped: clocks that are apart, because $faketime isn't there (Debian's package libfaketime)"
+    die "clocks that are apart were not tried, because $faketime isn't there (Debian's package libfaketime)"
 fi
 
 printf '| given | verdict | what the log says | and then |\n|---|---|---|---|\n%s' "$table"

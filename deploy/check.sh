@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks the files of this folder, the Compose file and the example for nginx: `deploy/check.sh [--install]`. Each tool first
-# has to refuse a broken copy. A missing tool is skipped, with a line that says so.
+# has to refuse a broken copy. A missing tool is a failure.
 #
 # | what | tool | where it comes from |
 # |---|---|---|
@@ -19,11 +19,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 case "${1:-}" in
     "") ;;
     --install)
-        if ! python3 -m venv target/kubernetes-validate || ! target/kubernetes-validate/bin/pip install -q \
-            --disable-pip-version-check kubernetes-validate==1.37.0; then
-            rm -rf target/kubernetes-validate
-            echo "kubernetes-validate could not be installed" >&2
-        fi
+        python3 -m venv target/kubernetes-validate
+        target/kubernetes-validate/bin/pip install -q --disable-pip-version-check kubernetes-validate==1.37.0
         ;;
     --help) sed -n '2,/^set/{/^set/d;s/^# \{0,1\}//p}' "${BASH_SOURCE[0]}"; exit ;;
     *) echo "usage: deploy/check.sh [--install]" >&2; exit 2 ;;
@@ -34,7 +31,10 @@ export PATH="$PWD/target/kubernetes-validate/bin:$PATH"
 program=${JUMPGATE:-$(command -v jumpgate || true)}
 failed=0
 
-skip() { echo "skipped: $1"; }
+missing() {
+    echo "NOT CHECKED: $1"
+    failed=1
+}
 
 # good WHAT COMMAND...: the command has to succeed.
 good() {
@@ -75,9 +75,9 @@ scripts() { shellcheck --severity=warning --external-sources --source-path=deplo
 if command -v shellcheck >/dev/null; then
     copy=$(broken deploy/base-images.sh 's/^tag=/tug=/')
     refuses "a script" scripts "$copy"
-    good "scripts, by shellcheck" scripts deploy/*.sh .ci/run tests/*.sh benches/*.sh
+    good "scripts, by shellcheck" scripts deploy/*.sh .ci/* tests/*.sh benches/*.sh
 else
-    skip "scripts, because shellcheck isn't there"
+    missing "scripts, because shellcheck isn't there"
 fi
 
 for compose in "docker compose" docker-compose; do
@@ -86,10 +86,10 @@ for compose in "docker compose" docker-compose; do
         copy=$(broken docker-compose.yml 's/depends_on:/depend_on:/')
         refuses "a Compose file" "${compose[@]}" -f "$copy" config -q
         good "docker-compose.yml, by ${compose[*]} $("${compose[@]}" version --short)" "${compose[@]}" config -q
-    else
-        skip "docker-compose.yml by ${compose[*]}, because that isn't there"
+        has_compose=yes
     fi
 done
+[ -n "${has_compose:-}" ] || missing "docker-compose.yml, because Compose isn't there"
 
 if command -v kubernetes-validate >/dev/null; then
     copy=$(broken deploy/kubernetes.yaml 's/replicas: 5/replicas: five/')
@@ -98,7 +98,7 @@ if command -v kubernetes-validate >/dev/null; then
     refuses "manifests" kubernetes-validate --strict "$copy"
     good "kubernetes.yaml, by kubernetes-validate" kubernetes-validate --strict deploy/kubernetes.yaml
 else
-    skip "kubernetes.yaml, because kubernetes-validate isn't there (--install gets it)"
+    missing "kubernetes.yaml, because kubernetes-validate isn't there (--install gets it)"
 fi
 
 alerts() { promtool test rules "$1/alerts.test.yaml"; }
@@ -108,7 +108,7 @@ if command -v promtool >/dev/null; then
     refuses "alarms" alerts "${copy%/*}"
     good "alerts.yaml, by promtool" alerts deploy
 else
-    skip "alerts.yaml, because promtool isn't there"
+    missing "alerts.yaml, because promtool isn't there"
 fi
 
 # nginx -t resolves hosts, reads certificates and binds ports, so the example gets local ones. It starts no server.
@@ -130,7 +130,7 @@ if command -v nginx >/dev/null && command -v openssl >/dev/null; then
     refuses "an example for nginx" nginx_example "$copy"
     good "the example in docs/proxies.md, by nginx" nginx_example docs/proxies.md
 else
-    skip "the example for nginx, because nginx or openssl isn't there"
+    missing "the example for nginx, because nginx or openssl isn't there"
 fi
 
 # A configuration that can be read is refused for the node's id alone.
@@ -146,7 +146,7 @@ if [ -n "$program" ]; then
     refuses "a configuration" configuration "$copy"
     good "the cluster.toml in kubernetes.yaml, by jumpgate" configuration "$work/cluster.toml"
 else
-    skip "the cluster.toml in kubernetes.yaml, because jumpgate isn't there"
+    missing "the cluster.toml in kubernetes.yaml, because jumpgate isn't there"
 fi
 
 # Some of what it finds it only says, so that it must say nothing. The program needn't be installed here.
@@ -163,7 +163,7 @@ if command -v systemd-analyze >/dev/null; then
     refuses "a unit" unit "$copy"
     good "jumpgate.service, by systemd-analyze" unit deploy/jumpgate.service
 else
-    skip "jumpgate.service, because systemd-analyze isn't there"
+    missing "jumpgate.service, because systemd-analyze isn't there"
 fi
 
 exit "$failed"

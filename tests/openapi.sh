@@ -8,7 +8,7 @@
 # The same seed gives the same requests.
 #
 # The script starts `jumpgate dev` on free ports and sends its requests to the leader. schemathesis generates them. It is installed
-# from PyPI into a temporary folder; if that fails, the test is skipped with a message. Administrative requests come last, because
+# from PyPI into a temporary folder. Administrative requests come last, because
 # they may remove nodes. Server-sent events are left out, because their response never ends.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -28,10 +28,8 @@ clean_up() {
 trap clean_up EXIT
 trap 'exit 130' INT TERM
 
-if ! { python3 -m venv "$work/venv" && "$work/venv/bin/pip" install -q "schemathesis==$version"; } >"$work/pip.log" 2>&1; then
-    echo "skipped: schemathesis $version could not be installed, so /openapi.json was not tried"
-    exit 0
-fi
+python3 -m venv "$work/venv"
+"$work/venv/bin/pip" install -q --disable-pip-version-check "schemathesis==$version"
 
 # The first of four free ports in a row. The nodes take the other three.
 port=$(python3 - <<'PYTHON'

@@ -10,8 +10,7 @@
 #   kill -9 of the leader, export
 #   restart of that node, wait until its copies are complete, kill -9 of another node, export
 #
-# Every export has to equal the input. The script ends with a table of times and sizes. Without a word list it is skipped with a
-# message.
+# Every export has to equal the input. The script ends with a table of times and sizes.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 export LC_ALL=C # sorts by bytes, as an export does
@@ -92,7 +91,7 @@ flatten() {
 program=""
 for candidate in "${JUMPGATE:-}" target/release/jumpgate target/debug/jumpgate; do
     # A program that is older than the source would test other code.
-    if [ -n "$candidate" ] && [ -x "$candidate" ] && [ -z "$(find src Cargo.lock -newer "$candidate" -print -quit)" ]; then
+    if [ -n "$candidate" ] && [ -x "$candidate" ] && [ -z "$(find src crates clients Cargo.lock -newer "$candidate" -print -quit)" ]; then
         program=$candidate
         break
     fi
@@ -103,8 +102,8 @@ if [ -z "$program" ]; then
 fi
 
 words=$(find_words "$@") || { install_words && words=$(find_words); } || {
-    say "skipped: there is no word list (package wamerican) and it can't be installed here"
-    exit 0
+    say "there is no word list (package wamerican), and it can't be installed here"
+    exit 1
 }
 
 # Each word becomes a record. Its value is the word's line with its number, in base64.

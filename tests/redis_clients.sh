@@ -3,9 +3,8 @@
 #
 #     bash tests/redis_clients.sh [JUMPGATE]        (target/debug/jumpgate)
 #
-# It installs redis-py, Django and cachelib from PyPI into a temporary folder. It also uses redis-cli, redis-benchmark and
-# redis-server if they are installed (Debian package redis-tools), and compares the server's answers with the cluster's.
-# Missing programs are skipped with a message.
+# It installs redis-py, Django and cachelib from PyPI into a temporary folder. It also needs redis-cli, redis-benchmark and
+# redis-server (Debian package redis-tools), and compares the server's answers with the cluster's.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -14,8 +13,6 @@ packages=(redis==8.2.1 Django==5.2.20 cachelib==0.17.2)
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-if ! { python3 -m venv "$work/venv" && "$work/venv/bin/pip" install -q "${packages[@]}"; } >"$work/pip.log" 2>&1; then
-    echo "skipped: ${packages[*]} could not be installed, so Redis clients were not tried"
-    exit 0
-fi
-"$work/venv/bin/python" tests/redis/clients.py "$jumpgate" "$work"
+python3 -m venv "$work/venv"
+"$work/venv/bin/pip" install -q --disable-pip-version-check "${packages[@]}"
+"$work/venv/bin/python" tests/redis_clients/clients.py "$jumpgate" "$work"

@@ -14,7 +14,7 @@ Five nodes run under light load. A headless Chromium opens the page of one of th
     moved     the page's own node is killed: the page moves to another node and keeps its list of events
 
 With --pictures it writes dashboard-light.png, -dark.png and -phone.png to that folder. Pillow makes them smaller, if it is
-installed. Without Chromium the test is skipped with a message and exit code 0.
+installed.
 """
 
 import argparse
@@ -328,8 +328,7 @@ def main():
     arguments = parser.parse_args()
     path = chromium.find()
     if path is None:
-        print("skipped: Chromium is not installed, so the dashboard was not tested")
-        return 0
+        raise SystemExit("Chromium is not installed")
     began = time.monotonic()
     cluster = Cluster(arguments.jumpgate)
     traffic = browser = None

@@ -288,8 +288,7 @@ def with_tools(cluster):
     """Runs redis-cli and redis-benchmark as their manuals show."""
     port = str(cluster.redis_port(1))
     if not shutil.which("redis-benchmark"):
-        print("skipped: redis-cli and redis-benchmark aren't installed (Debian package redis-tools)")
-        return
+        raise SystemExit("redis-cli and redis-benchmark aren't installed (Debian package redis-tools)")
 
     def cli(*words):
         return subprocess.run(["redis-cli", "-p", port, *words], check=True, capture_output=True, text=True).stdout

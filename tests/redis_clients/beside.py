@@ -72,8 +72,7 @@ def compare(port, work):
     # Debian's package redis-tools has the server under another name.
     program = shutil.which("redis-server") or shutil.which("redis-check-rdb")
     if not program:
-        print("skipped: redis-server isn't installed (Debian package redis-tools), so answers were not compared")
-        return
+        raise SystemExit("redis-server isn't installed (Debian package redis-tools)")
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
         real_port = free.getsockname()[1]
