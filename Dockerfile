@@ -13,18 +13,8 @@ ARG PROFILE=dist
 ENV CARGO_INCREMENTAL=0 CARGO_TERM_COLOR=never
 WORKDIR /build
 
-# The dependencies are a separate layer, which changes only with Cargo.toml and Cargo.lock. Benchmarks, examples and
-# tests are removed, so their sources aren't needed.
-COPY Cargo.toml Cargo.lock ./
-RUN awk '/^\[/ { skip = /^\[\[(bench|example|test)\]\]/ } !skip' Cargo.toml >without && mv without Cargo.toml \
-    && mkdir -p src && touch src/lib.rs && echo 'fn main() {}' >src/main.rs \
-    && cargo build --locked --profile "$PROFILE" --bin jumpgate
-
-COPY src src
-COPY LICENSE LICENSE-APACHE LICENSE-MIT ./
-COPY deploy/image-root.sh deploy/image-root.sh
-RUN touch src/lib.rs src/main.rs \
-    && cargo build --locked --profile "$PROFILE" --bin jumpgate \
+COPY . .
+RUN cargo build --locked --profile "$PROFILE" \
     && case "$PROFILE" in dev) folder=debug ;; *) folder=$PROFILE ;; esac \
     && bash deploy/image-root.sh "target/$folder/jumpgate" /image
 
