@@ -36,6 +36,8 @@ pub(super) struct Ledger {
     owed: BTreeMap<String, PartitionId>,
     /// The markers of processes when they ended.
     last_held: BTreeMap<(ClusterId, NodeId), BTreeSet<String>>,
+    /// The ended processes that lacked the setting, and so never read their files.
+    without_setting: BTreeSet<NodeId>,
     founded: BTreeSet<ClusterId>,
     /// Whether an operator has agreed to a loss since the last founding.
     pub(super) is_loss_accepted: bool,
@@ -94,6 +96,8 @@ impl World {
 
     /// Remembers the markers of a process that ends.
     pub(super) fn note_last_copies(&mut self, slot: Slot) {
+        let without_setting = self.node(slot).filter(|node| !node.control().options().keeps).map(|node| node.view().me);
+        self.ledger.without_setting.extend(without_setting);
         if let Some(node) = self.node(slot).filter(|node| self.ledger.written > 0 && node.view().settings.is_some()) {
             let (process, held) = ((node.view().cluster, node.view().me), held_by(node));
             self.ledger.last_held.insert(process, held);
@@ -135,7 +139,10 @@ impl World {
             return self.ledger.owed.retain(|_, partition| !is_lost(*partition));
         }
         let found = node.control().state().and_then(|state| state.recovery()).cloned();
-        let files: Vec<BTreeSet<String>> = (0..self.nodes.len()).map(|slot| self.loadable(Slot(slot as u8))).collect();
+        // A founder without the setting has said that it has no file. Its successor may come too late to say otherwise.
+        let is_unread = |slot: Slot| view.registered(slot).is_some_and(|it| self.ledger.without_setting.contains(&it));
+        let offered = |slot: Slot| if is_unread(slot) { BTreeSet::new() } else { self.loadable(slot) };
+        let files: Vec<BTreeSet<String>> = (0..self.nodes.len()).map(|slot| offered(Slot(slot as u8))).collect();
         let is_accepted = std::mem::take(&mut self.ledger.is_loss_accepted);
         let mut complaint = None;
         self.ledger.owed.retain(|marker, partition| {
