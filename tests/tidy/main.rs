@@ -1,9 +1,8 @@
-//! Rules of this project that no compiler checks: which modules may use which, what pure modules must not use, and how
-//! files look.
+//! Rules of this project that no compiler checks: what pure code must not use, and how files look.
 //!
-//! The rules read src/ as text, without comments, quoted text and everything under `#[cfg(test)]`, unless a rule is
-//! about whole files. Each rule is a function that returns complaints. Each has a test here that breaks it on purpose,
-//! because a rule that can't fail protects nothing.
+//! The rules read the sources as text, without comments, quoted text and everything under `#[cfg(test)]`, unless a rule
+//! is about whole files. Each rule is a function that returns complaints. Each has a test here that breaks it on
+//! purpose, because a rule that can't fail protects nothing.
 
 use std::fs;
 use std::path::Path;
@@ -16,72 +15,30 @@ mod packages;
 mod rolling_restart;
 mod source;
 
-/// A row of the layout table: a module, whether it is pure, and the modules that it may use.
-struct Module {
-    name: &'static str,
-    pure: bool,
-    may_name: &'static [&'static str],
-}
-
-const fn pure(name: &'static str, may_name: &'static [&'static str]) -> Module {
-    Module { name, pure: true, may_name }
-}
-
-const fn adapter(name: &'static str, may_name: &'static [&'static str]) -> Module {
-    Module { name, pure: false, may_name }
-}
-
-/// The layout. A module may use only modules above it, and of those only its own list.
-const LAYOUT: &[Module] = &[
-    pure("base", &[]),
-    pure("codec", &["base"]),
-    pure("config", &["base"]),
-    pure("api", &["base", "codec"]),
-    pure("access", &["base"]),
-    pure("raft", &["base", "codec"]),
-    pure("placement", &["base", "codec"]),
-    pure("store", &["base", "codec", "api"]),
-    pure("control", &["base", "codec", "placement"]),
-    pure("replica", &["base", "codec", "api", "store"]),
-    pure("keep", &["base", "codec", "api", "raft", "store", "replica"]),
-    pure("node", &["base", "codec", "api", "raft", "placement", "store", "control", "replica", "keep"]),
-    pure("sim", &["base", "codec", "api", "raft", "placement", "store", "control", "replica", "keep", "node"]),
-    adapter("allocator", &[]),
-    adapter("telemetry", &["base"]),
-    adapter("service", &["base", "codec", "api"]),
-    adapter("runtime", &["base", "codec", "api", "replica", "keep", "node", "service", "telemetry"]),
-    adapter("net", &["base", "codec", "service", "telemetry"]),
-    pure("files", &["base", "api"]),
-    adapter("gateway", &["base", "api", "access", "service", "files", "telemetry"]),
-    adapter("client", &["base", "api"]),
-    adapter(
-        "server",
-        &[
-            "base",
-            "codec",
-            "config",
-            "api",
-            "access",
-            "raft",
-            "placement",
-            "store",
-            "control",
-            "replica",
-            "keep",
-            "node",
-            "allocator",
-            "telemetry",
-            "service",
-            "runtime",
-            "net",
-            "files",
-            "gateway",
-            "client",
-        ],
-    ),
-    adapter("cli", &["base", "api", "access", "placement", "files", "server", "client", "config"]),
-    adapter("main", &["base", "api", "allocator", "server", "client", "config", "cli"]),
+/// The sources of the product.
+const FOLDERS: [&str; 7] = [
+    "src",
+    "clients/rust/src",
+    "crates/commands/src",
+    "crates/core/src",
+    "crates/gateway/src",
+    "crates/sim/src",
+    "crates/types/src",
 ];
+
+/// The folders whose code decides the same for the same input.
+const PURE: [&str; 6] = [
+    "crates/commands/",
+    "crates/core/",
+    "crates/gateway/src/access/grant.rs",
+    "crates/sim/",
+    "crates/types/",
+    "src/config/",
+];
+
+/// The gateway's folders that know nothing of HTTP.
+const WITHOUT_HTTP: [&str; 5] = ["access", "files", "ftp", "redis", "shared"];
+const HTTP: [&str; 5] = ["crate::http", "http_body_util", "hyper", "hyper_util", "warp"];
 
 /// What a pure module must not use: sockets, clocks, threads, locks.
 const IMPURE: [&str; 11] = [
@@ -100,7 +57,7 @@ const IMPURE: [&str; 11] = [
 
 /// File, word, and why nothing depends on the time or machine because of it. An entry that isn't needed any more fails.
 const IMPURE_ALLOWED: &[(&str, &str, &str)] = &[(
-    "src/core/base/zero_copy.rs",
+    "crates/types/src/base/zero_copy.rs",
     "std::thread",
     "a word of the thread that one call sets and takes back; without it bytes are copied",
 )];
@@ -124,13 +81,20 @@ const LONG_FUNCTIONS: &[&str] = &[];
 const UNFINISHED: [&str; 3] = ["todo!", "unimplemented!", "dbg!"];
 
 #[test]
-fn modules_name_only_what_the_layout_allows() {
-    tidy(|sources| each(sources, check_layers));
+fn modules_import_each_other_in_one_direction() {
+    for folder in ["src/", "crates/types/src/", "crates/core/src/", "crates/gateway/src/", "crates/gateway/src/http/"] {
+        tidy(|sources| circles::check_circles(sources, folder));
+    }
 }
 
 #[test]
-fn files_of_the_gateway_import_each_other_in_one_direction() {
-    tidy(circles::check_circles);
+fn only_the_gateway_of_http_knows_http() {
+    tidy(|sources| each(sources, check_without_http));
+}
+
+#[test]
+fn our_own_code_uses_no_released_path() {
+    tidy(|sources| each(sources, check_released_paths));
 }
 
 #[test]
@@ -183,12 +147,11 @@ fn every_claim_of_the_raft_paper_has_the_tests_that_its_table_names() {
     tidy(check_claims);
 }
 
-/// Applies a rule to src/ and fails with all its complaints.
+/// Applies a rule to all sources, and fails with all its complaints.
 fn tidy(rule: impl Fn(&[Source]) -> Vec<String>) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut sources = Vec::new();
-    collect(root, &root.join("src"), &mut sources);
-    assert!(sources.len() > LAYOUT.len(), "only {} files were found below src", sources.len());
+    FOLDERS.iter().for_each(|folder| collect(root, &root.join(folder), &mut sources));
     let complaints = rule(&sources);
     assert!(complaints.is_empty(), "\n  {}\n", complaints.join("\n  "));
 }
@@ -214,26 +177,26 @@ fn each(sources: &[Source], rule: impl Fn(&Source) -> Vec<String>) -> Vec<String
 // ---------------------------------------------------------------------------------------------------------- the rules
 
 fn is_pure(source: &Source) -> bool {
-    LAYOUT.iter().any(|row| row.name == source.module() && row.pure)
+    PURE.iter().any(|folder| source.path.starts_with(folder))
 }
 
-fn check_layers(source: &Source) -> Vec<String> {
-    let module = source.module();
-    // These files only list modules.
-    if matches!(module, "lib" | "core" | "adapters") {
+fn check_without_http(source: &Source) -> Vec<String> {
+    if !WITHOUT_HTTP.iter().any(|folder| source.path.starts_with(&format!("crates/gateway/src/{folder}/"))) {
         return Vec::new();
     }
-    let Some(row) = LAYOUT.iter().find(|row| row.name == module) else {
-        return vec![format!("{}: the module {module} isn't in the layout", source.path)];
-    };
-    let mut complaints = Vec::new();
-    let rows: Vec<&str> = LAYOUT.iter().map(|row| row.name).collect();
-    for (line, named) in source.names_of_modules(&rows) {
-        if named != module && !row.may_name.contains(&named.as_str()) {
-            complaints.push(format!("{}:{line}: {module} may not name {named}", source.path));
-        }
+    let found = HTTP.iter().flat_map(|word| source.lines_that_name(word).map(move |line| (line, word)));
+    found.map(|(line, word)| format!("{}:{line}: {word} outside of http", source.path)).collect()
+}
+
+/// The program names its own modules through `crate`, and everything else through the crate that has it.
+fn check_released_paths(source: &Source) -> Vec<String> {
+    const OWN: [&str; 7] = ["allocator", "cli", "config", "logging", "net", "runtime", "server"];
+    if !source.path.starts_with("src/") || source.path.starts_with("src/released") {
+        return Vec::new();
     }
-    complaints
+    let named = ["crate", "jumpgate"].into_iter().flat_map(|root| source.paths_below(root));
+    let foreign = named.filter(|(_, module)| !OWN.contains(&module.as_str()));
+    foreign.map(|(line, module)| format!("{}:{line}: name {module} through its own crate", source.path)).collect()
 }
 
 /// Pure modules must not use any of `words` without an entry in `allowed`.
@@ -258,7 +221,7 @@ fn check_purity(sources: &[Source], words: &[&'static str], allowed: &[(&str, &s
 }
 
 fn check_bincode(source: &Source) -> Vec<String> {
-    if source.module() == "codec" {
+    if source.path.starts_with("crates/types/src/codec/") {
         return Vec::new();
     }
     let named = source.paths_below("bincode").into_iter();
@@ -338,7 +301,7 @@ fn check_white_space(source: &Source) -> Vec<String> {
 }
 
 /// The file with the table of claims: `| section | claim | tests |`.
-const CLAIMS: &str = "src/core/raft/tests/mod.rs";
+const CLAIMS: &str = "crates/core/src/raft/tests/mod.rs";
 
 /// Complains about claims without a test, and about tests in the table that don't exist.
 fn check_claims(sources: &[Source]) -> Vec<String> {
@@ -364,7 +327,7 @@ fn check_claims(sources: &[Source]) -> Vec<String> {
 fn has_test(source: &Source, name: &str) -> bool {
     let Some((module, function)) = name.rsplit_once("::") else { return false };
     let module = module.replace("::", "/");
-    let paths = [format!("src/core/raft/tests/{module}.rs"), format!("src/core/{module}.rs")];
+    let paths = [format!("crates/core/src/raft/tests/{module}.rs"), format!("crates/core/src/{module}.rs")];
     let Some((before, _)) = source.text.split_once(&format!("fn {function}()")) else { return false };
     let mut attributes = before.trim_end().lines().rev().map(str::trim).take_while(|line| line.starts_with("#["));
     paths.contains(&source.path) && attributes.any(|line| line == "#[test]")
@@ -382,128 +345,94 @@ fn fine(rule: impl Fn(&Source) -> Vec<String>, path: &str, text: &str) {
 }
 
 #[test]
-fn the_layout_names_rows_above_only() {
-    for (nth, row) in LAYOUT.iter().enumerate() {
-        for name in row.may_name {
-            assert!(
-                LAYOUT[..nth].iter().any(|above| above.name == *name),
-                "{} names {name}, which isn't above",
-                row.name
-            );
-        }
-    }
-    // A pure module that could use an adapter wouldn't be pure.
-    for row in LAYOUT.iter().filter(|row| row.pure) {
-        let is_pure = |name: &&&str| LAYOUT.iter().any(|other| other.name == **name && other.pure);
-        assert_eq!(row.may_name.iter().filter(is_pure).count(), row.may_name.len(), "{}", row.name);
-    }
+fn http_outside_of_its_folder_is_found() {
+    let path = "crates/gateway/src/shared/mod.rs";
+    breach(check_without_http, path, "use hyper::StatusCode;", "1: hyper outside of http");
+    breach(check_without_http, path, "use crate::{files, http::Problem};", "1: crate::http outside of http");
+    fine(check_without_http, "crates/gateway/src/http/mod.rs", "use hyper::StatusCode;");
 }
 
 #[test]
-fn a_name_beyond_the_layout_is_found() {
-    let rule = check_layers;
-    breach(rule, "src/core/raft/log.rs", "//! x\nuse crate::store::Table;", "2: raft may not name store");
-    breach(rule, "src/core/raft/log.rs", "use crate::{base::Term, net};", "1: raft may not name net");
-    breach(
-        rule,
-        "src/core/raft/log.rs",
-        "use crate::{\n    base::{Term, Slot},\n    api::Key,\n};",
-        "3: raft may not name api",
-    );
-    breach(rule, "src/core/raft/log.rs", "fn f() -> crate::net::Peer {}", "1: raft may not name net");
-    breach(rule, "src/core/raft/log.rs", "use super::super::net::Peer;", "1: raft may not name net");
-    breach(rule, "src/core/raft/mod.rs", "use super::net::Peer;", "1: raft may not name net");
-    breach(rule, "src/core/raft/mod.rs", "use crate::adapters::net::Peer;", "1: raft may not name net");
-    fine(rule, "src/core/raft/mod.rs", "pub(in crate::core::raft) fn f() {}");
-    breach(rule, "src/core/raft/mod.rs", "use crate::*;", "1: raft may not name *");
-    breach(rule, "src/core/base/mod.rs", "use crate::codec::Frame;", "1: base may not name codec");
-    breach(rule, "src/main.rs", "fn main() { jumpgate::raft::start() }", "1: main may not name raft");
-    let stranger = check_layers(&Source::new("src/misc/mod.rs", "//! x"));
-    assert_eq!(stranger, ["src/misc/mod.rs: the module misc isn't in the layout"]);
-
-    fine(
-        rule,
-        "src/core/raft/log.rs",
-        "use crate::{base::{Term, Slot}, codec::Door};\nuse crate::raft::Message;\nuse super::Message;",
-    );
-    fine(
-        rule,
-        "src/core/raft/log.rs",
-        "// crate::net\n/* use crate::net; */ /// [`crate::net`]\nconst S: &str = \"crate::net\";",
-    );
-    fine(rule, "src/core/raft/log.rs", "#[cfg(test)]\nmod tests { use crate::net::Peer; }");
-    fine(rule, "src/core/raft/log/tests.rs", "use crate::net::Peer;");
-    fine(rule, "src/core/raft/cluster_tests.rs", "use crate::net::Peer;");
-    fine(rule, "src/main.rs", "fn main() { jumpgate::cli::run() }");
-    breach(
-        rule,
-        "src/core/raft/log.rs",
-        "#[cfg(test)]\nmod tests { fn f() {} }\nuse crate::net;",
-        "3: raft may not name net",
-    );
+fn a_released_path_is_found() {
+    let (rule, complaint) = (check_released_paths, "1: name base through its own crate");
+    breach(rule, "src/net/mod.rs", "use crate::{base::Term, net::Peer};", complaint);
+    breach(rule, "src/main.rs", "fn main() { jumpgate::base::start() }", complaint);
+    fine(rule, "src/net/mod.rs", "// crate::base\nuse jumpgate_types::base::Term;\nuse crate::config::Config;");
 }
 
 #[test]
 fn an_impurity_is_found() {
     let rule = |source: &Source| check_purity(std::slice::from_ref(source), &IMPURE, &[]);
-    breach(rule, "src/core/raft/log.rs", "use tokio::sync::mpsc;", "1: tokio in a pure module, without a reason");
     breach(
         rule,
-        "src/core/raft/log.rs",
+        "crates/core/src/raft/log.rs",
+        "use tokio::sync::mpsc;",
+        "1: tokio in a pure module, without a reason",
+    );
+    breach(
+        rule,
+        "crates/core/src/raft/log.rs",
         "use std::time::{Duration, Instant};",
         "1: std::time::Instant in a pure module, without a reason",
     );
     breach(
         rule,
-        "src/core/raft/log.rs",
+        "crates/core/src/raft/log.rs",
         "use std::{fmt, time::Instant};",
         "1: std::time::Instant in a pure module, without a reason",
     );
     breach(
         rule,
-        "src/core/raft/log.rs",
+        "crates/core/src/raft/log.rs",
         "\nlet now = std::time::Instant::now();",
         "2: std::time::Instant in a pure module, without a reason",
     );
     breach(
         rule,
-        "src/core/raft/log.rs",
+        "crates/core/src/raft/log.rs",
         "use std::{net::IpAddr, fmt};",
         "1: std::net in a pure module, without a reason",
     );
-    breach(rule, "src/config.rs", "let lock = Mutex::new(());", "1: Mutex in a pure module, without a reason");
-    breach(rule, "src/core/node/mod.rs", "fn f(at: SystemTime) {}", "1: SystemTime in a pure module, without a reason");
+    breach(rule, "src/config/mod.rs", "let lock = Mutex::new(());", "1: Mutex in a pure module, without a reason");
+    breach(
+        rule,
+        "crates/core/src/node/mod.rs",
+        "fn f(at: SystemTime) {}",
+        "1: SystemTime in a pure module, without a reason",
+    );
 
     fine(
         rule,
-        "src/core/raft/log.rs",
+        "crates/core/src/raft/log.rs",
         "use std::time::Duration;\nuse crate::base::Instant; // not tokio's\nstruct MutexLike;",
     );
-    fine(rule, "src/adapters/net/tcp.rs", "use tokio::net::TcpStream;");
+    fine(rule, "src/net/tcp.rs", "use tokio::net::TcpStream;");
     fine(
         rule,
-        "src/core/raft/log.rs",
+        "crates/core/src/raft/log.rs",
         "const S: &str = r#\"tokio \"std::net\" \"#;\nconst Q: char = '\"'; // tokio\nfn f<'a>() {}",
     );
 }
 
 #[test]
 fn an_order_without_a_reason_and_a_reason_without_an_order_are_found() {
-    let sources = [Source::new("src/core/store/table.rs", "use std::collections::HashMap;")];
-    let complaints = ["src/core/store/table.rs:1: HashMap in a pure module, without a reason"];
+    let sources = [Source::new("crates/core/src/store/table.rs", "use std::collections::HashMap;")];
+    let complaints = ["crates/core/src/store/table.rs:1: HashMap in a pure module, without a reason"];
     assert_eq!(check_purity(&sources, &UNORDERED, &[]), complaints);
     assert_eq!(
-        check_purity(&sources, &UNORDERED, &[("src/core/store/table.rs", "HashMap", "looked up only")]),
+        check_purity(&sources, &UNORDERED, &[("crates/core/src/store/table.rs", "HashMap", "looked up only")]),
         Vec::<String>::new()
     );
-    let stale =
-        [("src/core/store/table.rs", "HashMap", "looked up only"), ("src/core/store/old.rs", "HashSet", "gone")];
+    let stale = [
+        ("crates/core/src/store/table.rs", "HashMap", "looked up only"),
+        ("crates/core/src/store/old.rs", "HashSet", "gone"),
+    ];
     assert_eq!(
         check_purity(&sources, &UNORDERED, &stale),
-        ["src/core/store/old.rs: HashSet is allowed but not there; take it off the list"]
+        ["crates/core/src/store/old.rs: HashSet is allowed but not there; take it off the list"]
     );
     assert_eq!(
-        check_purity(&[Source::new("src/adapters/net/tcp.rs", "use std::collections::HashMap;")], &UNORDERED, &[]),
+        check_purity(&[Source::new("src/net/tcp.rs", "use std::collections::HashMap;")], &UNORDERED, &[]),
         Vec::<String>::new()
     );
 }
@@ -512,26 +441,26 @@ fn an_order_without_a_reason_and_a_reason_without_an_order_are_found() {
 fn bincode_outside_of_its_door_is_found() {
     let rule = check_bincode;
     let outside = "1: bincode::decode_from_slice outside of codec";
-    breach(rule, "src/core/raft/log.rs", "let x = bincode::decode_from_slice(bytes, c);", outside);
+    breach(rule, "crates/core/src/raft/log.rs", "let x = bincode::decode_from_slice(bytes, c);", outside);
     breach(
         rule,
-        "src/core/raft/log.rs",
+        "crates/core/src/raft/log.rs",
         "use bincode::{Encode, config::standard};",
         "1: bincode::config outside of codec",
     );
-    fine(rule, "src/core/raft/log.rs", "use bincode::{Decode, Encode};\nuse bincode::de::Decoder;");
-    fine(rule, "src/core/codec/bounded.rs", "let x = bincode::decode_from_slice(bytes, c);");
+    fine(rule, "crates/core/src/raft/log.rs", "use bincode::{Decode, Encode};\nuse bincode::de::Decoder;");
+    fine(rule, "crates/types/src/codec/bounded.rs", "let x = bincode::decode_from_slice(bytes, c);");
 }
 
 #[test]
 fn a_missing_page_is_found() {
-    breach(check_opening, "src/adapters/net/tcp.rs", "use std::fmt;\n//! x", "1: doesn't open with a //! page");
-    breach(check_opening, "src/adapters/net/tcp.rs", "", "1: doesn't open with a //! page");
-    fine(check_opening, "src/adapters/net/tcp.rs", "//! Frames over TCP.\n");
+    breach(check_opening, "src/net/tcp.rs", "use std::fmt;\n//! x", "1: doesn't open with a //! page");
+    breach(check_opening, "src/net/tcp.rs", "", "1: doesn't open with a //! page");
+    fine(check_opening, "src/net/tcp.rs", "//! Frames over TCP.\n");
     let table =
         |file| format!("//! Frames.\n//!\n//! | file | contents |\n//! |---|---|\n//! | `{file}` | x |\n\nmod tcp;\n");
-    breach(check_tables, "src/adapters/net/mod.rs", &table("udp"), "5: there is no module udp");
-    fine(check_tables, "src/adapters/net/mod.rs", &table("tcp"));
+    breach(check_tables, "src/net/mod.rs", &table("udp"), "5: there is no module udp");
+    fine(check_tables, "src/net/mod.rs", &table("tcp"));
 }
 
 #[test]
@@ -542,27 +471,27 @@ fn long_functions_are_found_and_so_are_needless_exceptions() {
             "        ();\n".repeat(lines - 2)
         )
     };
-    let long = [Source::new("src/adapters/net/tcp.rs", &function(71))];
-    assert_eq!(check_function_lengths(&long, &[]), ["src/adapters/net/tcp.rs long: 71 lines, more than 70"]);
-    assert_eq!(check_function_lengths(&long, &["src/adapters/net/tcp.rs long"]), Vec::<String>::new());
-    let short = [Source::new("src/adapters/net/tcp.rs", &function(70))];
+    let long = [Source::new("src/net/tcp.rs", &function(71))];
+    assert_eq!(check_function_lengths(&long, &[]), ["src/net/tcp.rs long: 71 lines, more than 70"]);
+    assert_eq!(check_function_lengths(&long, &["src/net/tcp.rs long"]), Vec::<String>::new());
+    let short = [Source::new("src/net/tcp.rs", &function(70))];
     assert_eq!(check_function_lengths(&short, &[]), Vec::<String>::new());
-    let needless = ["src/adapters/net/tcp.rs long: no longer past 70 lines; take it off the list"];
-    assert_eq!(check_function_lengths(&short, &["src/adapters/net/tcp.rs long"]), needless);
+    let needless = ["src/net/tcp.rs long: no longer past 70 lines; take it off the list"];
+    assert_eq!(check_function_lengths(&short, &["src/net/tcp.rs long"]), needless);
     let table = format!("#[cfg(test)]\nmod tests {{ {} }}", function(200));
-    assert_eq!(check_function_lengths(&[Source::new("src/adapters/net/tcp.rs", &table)], &[]), Vec::<String>::new());
+    assert_eq!(check_function_lengths(&[Source::new("src/net/tcp.rs", &table)], &[]), Vec::<String>::new());
 }
 
 #[test]
 fn unfinished_work_is_found() {
-    breach(check_finished, "src/adapters/net/tcp.rs", "fn f() {\n    todo!()\n}", "2: todo!");
-    breach(check_finished, "src/adapters/net/tcp.rs", "let x = dbg!(y);", "1: dbg!");
-    fine(check_finished, "src/adapters/net/tcp.rs", "// todo!() is refused\nmy_todo!();");
+    breach(check_finished, "src/net/tcp.rs", "fn f() {\n    todo!()\n}", "2: todo!");
+    breach(check_finished, "src/net/tcp.rs", "let x = dbg!(y);", "1: dbg!");
+    fine(check_finished, "src/net/tcp.rs", "// todo!() is refused\nmy_todo!();");
 }
 
 #[test]
 fn a_broken_rule_inside_a_condition_is_found() {
-    let path = "src/core/raft/mod.rs";
+    let path = "crates/core/src/raft/mod.rs";
     for text in ["if is_due || !holds(Rule::A) {", "if !holds(Rule::A) && (is_due) {", "let due = !holds(Rule::A);"] {
         breach(check_rules_are_positive, path, text, "1: name the rule with requires or forbids");
     }
@@ -572,9 +501,9 @@ fn a_broken_rule_inside_a_condition_is_found() {
 #[test]
 fn untidy_white_space_is_found() {
     for text in ["a\nb \nc", "a\n\tb\n", "a\nb\r\n"] {
-        breach(check_white_space, "src/adapters/net/tcp.rs", text, "2: a tab, or space at the end");
+        breach(check_white_space, "src/net/tcp.rs", text, "2: a tab, or space at the end");
     }
-    fine(check_white_space, "src/adapters/net/tcp.rs", "a\n    b\n");
+    fine(check_white_space, "src/net/tcp.rs", "a\n    b\n");
 }
 
 #[test]
@@ -583,17 +512,17 @@ fn a_claim_without_its_test_is_found() {
         "//! | section | claim | test |\n//! |---|---|---|\n//! | 5.1 | so | `paper::so` |\n//! | 6 | not | |\n";
     let complaints = |tests: &str| {
         let mut sources = vec![Source::new(CLAIMS, table)];
-        sources.push(Source::new("src/core/raft/tests/paper.rs", tests));
+        sources.push(Source::new("crates/core/src/raft/tests/paper.rs", tests));
         check_claims(&sources)
     };
-    let untested = "src/core/raft/tests/mod.rs:4: a claim without a test";
+    let untested = "crates/core/src/raft/tests/mod.rs:4: a claim without a test";
     assert_eq!(complaints("#[test]\nfn so() {}\n"), [untested]);
     for tests in ["#[test]\nfn so_not() {}\n", "fn so() {}\n"] {
         assert_eq!(
             complaints(tests),
-            ["src/core/raft/tests/mod.rs:3: there is no test paper::so", untested],
+            ["crates/core/src/raft/tests/mod.rs:3: there is no test paper::so", untested],
             "{tests}"
         );
     }
-    assert_eq!(check_claims(&[]), ["src/core/raft/tests/mod.rs: the table of claims is missing"]);
+    assert_eq!(check_claims(&[]), ["crates/core/src/raft/tests/mod.rs: the table of claims is missing"]);
 }

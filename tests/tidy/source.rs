@@ -5,7 +5,7 @@
 
 /// One file.
 pub struct Source {
-    /// From the repository's root: `src/core/raft/log.rs`.
+    /// From the repository's root: `crates/core/src/raft/log.rs`.
     pub path: String,
     /// The whole text.
     pub text: String,
@@ -13,9 +13,6 @@ pub struct Source {
     /// the same.
     code: Vec<char>,
 }
-
-/// Folders of modules. The crate's root exports their modules as its own.
-const FOLDERS: [&str; 2] = ["core", "adapters"];
 
 impl Source {
     pub fn new(path: &str, text: &str) -> Self {
@@ -26,26 +23,6 @@ impl Source {
         }
         blank_tests(&mut code);
         Self { path: path.to_owned(), text: text.to_owned(), code }
-    }
-
-    /// Its module in the crate, such as `raft` for `src/core/raft/log.rs`.
-    pub fn module(&self) -> &str {
-        let below = self.below();
-        below.split('/').next().unwrap_or(below).trim_end_matches(".rs")
-    }
-
-    /// Its path below the crate's root or below its folder of modules.
-    fn below(&self) -> &str {
-        let below = self.path.strip_prefix("src/").unwrap_or(&self.path);
-        match below.split_once('/') {
-            Some((folder, inside)) if FOLDERS.contains(&folder) && inside != "mod.rs" => inside,
-            _ => below,
-        }
-    }
-
-    /// How deep it is in the crate: 1 for `src/core/raft/mod.rs`, 2 for `src/core/raft/log.rs`.
-    fn depth(&self) -> usize {
-        self.below().split('/').filter(|part| *part != "mod.rs").count()
     }
 
     fn line_of(&self, at: usize) -> usize {
@@ -122,24 +99,6 @@ impl Source {
             }
         }
         entries
-    }
-
-    /// The crate's modules that are used with `crate::`, `jumpgate::` or enough `super::`, with line numbers. `rows`
-    /// are all modules.
-    pub fn names_of_modules(&self, rows: &[&str]) -> Vec<(usize, String)> {
-        // In a module inside the file, `super::` leads less far up. What it finds there has no module's name.
-        let mut found = self.paths_below(&vec!["super"; self.depth()].join("::"));
-        found.retain(|(_, name)| rows.contains(&name.as_str()));
-        for root in ["crate", "jumpgate"] {
-            found.extend(self.paths_below(root));
-            for folder in FOLDERS {
-                found.retain(|(_, name)| name != folder);
-                found.extend(self.paths_below(&format!("{root}::{folder}")));
-            }
-        }
-        found.sort();
-        found.dedup();
-        found
     }
 
     /// All functions with a body: their names and numbers of lines, from `fn` to the closing brace.
