@@ -101,7 +101,7 @@ struct Acceptor {
     permits: Arc<Semaphore>,
     spares: Arc<Semaphore>,
     refusals: Arc<Semaphore>,
-    redis: Arc<redis::Common>,
+    redis: Arc<redis::ServerState>,
     tracker: TaskTracker,
 }
 
@@ -111,7 +111,7 @@ impl Acceptor {
         options.key_bytes_max = options.key_bytes_max.min(limits::KEY_BYTES_MAX);
         options.head_bytes_max = options.head_bytes_max.max(http::HEAD_BYTES_MIN);
         let permits = Arc::new(Semaphore::new(options.connections_max.min(Semaphore::MAX_PERMITS)));
-        let redis = Arc::new(redis::Common::new(options.bodies_bytes_max));
+        let redis = Arc::new(redis::ServerState::new(options.bodies_bytes_max));
         Self {
             http: Arc::new(http::Server::new(&options)),
             shared: Arc::new(Shared::new(core, options)),

@@ -15,6 +15,8 @@ pub const BATCH_EFFECTS_BYTES_MAX: usize = FRAME_BYTES_MAX - 4096;
 pub const KEY_BYTES_MAX: usize = 1024;
 /// A value, whatever the configuration allows, because a value travels in one frame.
 pub const VALUE_BYTES_MAX: usize = 16 << 20;
+/// A time to live in milliseconds: a hundred years.
+pub const TTL_MS_MAX: u64 = 100 * 366 * 24 * 60 * 60 * 1000;
 /// A content type.
 pub const CONTENT_TYPE_BYTES_MAX: usize = 255;
 /// The headers stored with a content type. A file name of 255 bytes fits, in both of HTTP's encodings.

@@ -14,12 +14,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
+use jumpgate_commands::command::Command;
+use jumpgate_commands::reply::{ErrorCode, Failure, Reply};
 use jumpgate_types::api::{Key, SlotMap};
 use jumpgate_types::base::{HASH_SLOTS, KeyHash, NodeId, Slot, hash_slot};
 use tokio::time::Instant;
 
-use super::command::Command;
-use super::reply::{Failure, Reply};
 use crate::service::Core;
 use crate::{GatewayOptions, RedisAddress};
 
@@ -46,32 +46,32 @@ pub(super) async fn awaited_hash_slots(core: &dyn Core) -> Option<bool> {
     has_hash_slots(core)
 }
 
-/// The error of this `kind` for a command that depends on whether there are hash slots.
-pub(super) fn loading(kind: &'static str) -> Failure {
-    Failure::new(kind, "this node is loading, and knows no cluster yet")
+/// The error with this `code` for a command that depends on whether there are hash slots.
+pub(crate) fn loading(code: ErrorCode) -> Failure {
+    Failure::new(code, "this node is loading, and knows no cluster yet")
 }
 
-/// Executes `CLUSTER` with the arguments `words`.
-pub(super) fn answer(core: &dyn Core, options: &GatewayOptions, words: &[Vec<u8>]) -> Result<Reply, Failure> {
-    let subcommand = words.first().map(|word| word.to_ascii_lowercase()).unwrap_or_default();
+/// Executes `CLUSTER` with the arguments after its name.
+pub(super) fn answer(core: &dyn Core, options: &GatewayOptions, args: &[Vec<u8>]) -> Result<Reply, Failure> {
+    let subcommand = args.first().map(|word| word.to_ascii_lowercase()).unwrap_or_default();
     let nodes = match core.key_hash() {
         Some(KeyHash::Crc16) => Nodes::of(core, options),
         Some(KeyHash::Xxh3) => None,
-        None => return Err(loading("CLUSTERDOWN")),
+        None => return Err(loading(ErrorCode::ClusterDown)),
     };
     // Libraries compare this text.
-    let nodes = nodes.ok_or_else(|| Failure::wrong("This instance has cluster support disabled"))?;
-    match (subcommand.as_slice(), words.len()) {
+    let nodes = nodes.ok_or_else(|| Failure::generic("This instance has cluster support disabled"))?;
+    match (subcommand.as_slice(), args.len()) {
         (b"slots", 1) => Ok(nodes.slots()),
         (b"shards", 1) => Ok(nodes.shards(options)),
         (b"nodes", 1) => Ok(nodes.lines()),
         (b"info", 1) => Ok(nodes.info(core.health().ready)),
         (b"myid" | b"myshardid", 1) => Ok(Reply::text(id(nodes.map.me))),
-        (b"keyslot", 2) => Ok(Reply::number(hash_slot(&words[1]))),
+        (b"keyslot", 2) => Ok(Reply::number(hash_slot(&args[1]))),
         (b"countkeysinslot" | b"getkeysinslot", _) => {
-            Err(Failure::wrong("keys are not listed by hash slot; SCAN with MATCH *{tag}* finds those of one tag"))
+            Err(Failure::generic("keys are not listed by hash slot; SCAN with MATCH *{tag}* finds those of one tag"))
         }
-        _ => Err(Failure::wrong(
+        _ => Err(Failure::generic(
             "unknown subcommand or wrong number of arguments; there are INFO, KEYSLOT, MYID, NODES, SHARDS and SLOTS",
         )),
     }
@@ -223,7 +223,7 @@ impl Redirects {
         }
         let node = seen?.elsewhere(slot, now)?;
         let address = options.redis_addresses.get(node.index())?.as_ref()?;
-        Some(Failure::new("MOVED", format!("{slot} {}:{}", address.host, address.port)))
+        Some(Failure::new(ErrorCode::Moved, format!("{slot} {}:{}", address.host, address.port)))
     }
 }
 
@@ -236,8 +236,8 @@ fn the_only_slot(command: &Command) -> Option<u16> {
             let first = slot(&parts.first()?.0);
             parts.iter().all(|(key, _)| slot(key) == first).then_some(first)
         }
-        Command::Joint(joint) => {
-            let slots: BTreeSet<u16> = joint.keys().iter().map(|key| slot(key)).collect();
+        Command::Transaction(transaction) => {
+            let slots: BTreeSet<u16> = transaction.keys().iter().map(|key| slot(key)).collect();
             slots.first().copied().filter(|_| slots.len() == 1)
         }
         _ => None,

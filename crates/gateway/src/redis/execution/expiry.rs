@@ -13,10 +13,9 @@
 
 use std::time::Duration;
 
+use jumpgate_commands::edit::{Record, State, Ttl};
 use jumpgate_types::api::{Change, Decimal, Key, PutMode};
 use jumpgate_types::base::{Blob, Instant, Level};
-
-use super::edit::{Left, Record, State};
 
 /// More than twice the error of one estimate in a local network.
 const STEP_MS: u64 = 10;
@@ -25,14 +24,14 @@ const QUICK_READ: Duration = Duration::from_millis(STEP_MS / 2);
 
 /// The times of the reads before a write.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Reads {
+pub(super) struct ReadTimes {
     sent_at: Instant,
     answered_at: Instant,
     shortest: Duration,
     count: u32,
 }
 
-impl Reads {
+impl ReadTimes {
     pub(super) const fn on_sent(&mut self, now: Instant) {
         self.sent_at = now;
     }
@@ -62,16 +61,16 @@ impl Reads {
 
 /// What a write depends on besides the key's state.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Writing {
+pub(super) struct WriteContext {
     /// The highest level that the write may need.
     pub(super) level: Level,
-    pub(super) reads: Reads,
+    pub(super) reads: ReadTimes,
     pub(super) now: Instant,
     /// The time of day in milliseconds since 1970.
     pub(super) now_ms: u64,
 }
 
-impl Writing {
+impl WriteContext {
     /// The change that stores `state`, and whether its time to live is an estimate. The write must require the versions
     /// that were read. At the first level it is a put or a delete.
     pub(super) fn change(&self, key: &Key, state: State) -> (Change, bool) {
@@ -83,8 +82,8 @@ impl Writing {
             mode: PutMode::Upsert,
         };
         let has_changes = self.level >= Level::SECOND;
-        let Some(Left::Read(left_ms)) = record.left else {
-            let ttl_ms = record.left.map(Left::ms);
+        let Some(Ttl::Read(left_ms)) = record.ttl else {
+            let ttl_ms = record.ttl.map(Ttl::ms);
             // A new expiry needs no memory for a second copy of the value, which a full node lacks.
             return (
                 if has_changes && !state.has_new_value { Change::Ttl(ttl_ms) } else { put(record, ttl_ms) },
@@ -124,19 +123,21 @@ mod tests {
         text.parse().expect("a key")
     }
 
-    fn record(value: &'static str, left: Left) -> Record {
-        Record { value: Blob::from_static(value.as_bytes()), content_type: None, left: Some(left) }
+    fn record(value: &'static str, ttl: Ttl) -> Record {
+        Record { value: Blob::from_static(value.as_bytes()), content_type: None, ttl: Some(ttl) }
     }
 
     #[test]
     fn the_primary_keeps_the_end_wherever_the_level_lets_it() {
         let change = |level, after: Record, expiry_of: Option<&str>| {
-            let mut state = State::of(Some(record("9", Left::Read(501))));
+            let mut state = State::of(Some(record("9", Ttl::Read(501))));
             state.put(Some(after));
             state.expiry_of = expiry_of.map(key);
-            Writing { level, reads: Reads::default(), now: Instant::ZERO, now_ms: 1000 }.change(&key("a"), state).0
+            WriteContext { level, reads: ReadTimes::default(), now: Instant::ZERO, now_ms: 1000 }
+                .change(&key("a"), state)
+                .0
         };
-        let kept = |value| record(value, Left::Read(501));
+        let kept = |value| record(value, Ttl::Read(501));
         let is_estimated = |change| matches!(change, Change::Put { ttl_ms: Some(500), .. });
         for (expiry_of, expected) in [(None, "a"), (Some("b"), "b")] {
             let change = change(Level::THIRD, kept("x"), expiry_of);
@@ -152,6 +153,6 @@ mod tests {
         assert!(is_estimated(change(Level::SECOND, typed, None)));
         assert!(is_estimated(change(Level::SECOND, kept("10"), Some("b"))));
         assert!(is_estimated(change(Level::FIRST, kept("10"), None)));
-        assert!(matches!(change(Level::THIRD, record("10", Left::New(7)), None), Change::Put { ttl_ms: Some(7), .. }));
+        assert!(matches!(change(Level::THIRD, record("10", Ttl::New(7)), None), Change::Put { ttl_ms: Some(7), .. }));
     }
 }

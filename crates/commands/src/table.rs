@@ -1,54 +1,59 @@
 //! The table of commands, for `COMMAND` and to check arguments and keys.
 
-/// A command.
+/// What `COMMAND` says about a command.
 #[derive(Debug)]
-pub(super) struct Entry {
+pub struct Entry {
     /// In lower case.
-    pub(super) name: &'static str,
-    /// The number of words, with the name. A negative number is a minimum.
-    pub(super) arity: i8,
-    pub(super) flags: &'static str,
+    pub name: &'static str,
+    /// The number of arguments, with the name. A negative number is a minimum.
+    pub arity: i8,
+    /// Redis' flags, separated by spaces. `write` comes first, and `movablekeys` last.
+    pub flags: &'static str,
     /// The position of the first key, that of the last one (from the end if negative), and the step. Zeros without keys.
-    pub(super) keys: [i8; 3],
-    pub(super) categories: &'static str,
-    pub(super) group: &'static str,
+    pub keys: [i8; 3],
+    /// Redis' ACL categories, separated by spaces.
+    pub categories: &'static str,
+    /// The group in Redis' documentation. It selects the parser.
+    pub group: &'static str,
     /// The first release of Redis with this command.
-    pub(super) since: &'static str,
-    pub(super) summary: &'static str,
+    pub since: &'static str,
+    /// For `COMMAND DOCS`.
+    pub summary: &'static str,
 }
 
 impl Entry {
-    /// Whether the command may have this many words.
-    pub(super) const fn takes(&self, words: usize) -> bool {
+    /// Whether the command may have this many arguments.
+    pub const fn takes(&self, args: usize) -> bool {
         let arity = self.arity.unsigned_abs() as usize;
-        if self.arity < 0 { words >= arity } else { words == arity }
+        if self.arity < 0 { args >= arity } else { args == arity }
     }
 
-    pub(super) fn is_write(&self) -> bool {
+    /// Whether it may change a key.
+    pub fn is_write(&self) -> bool {
         self.flags.starts_with("write")
     }
 
     /// Whether scripts are forbidden to call it.
-    pub(super) fn is_of_clients(&self) -> bool {
+    pub fn is_noscript(&self) -> bool {
         self.flags.split(' ').any(|flag| flag == "noscript")
     }
 
-    /// Whether its third word is the number of keys, which follow it.
-    pub(super) fn counts_keys(&self) -> bool {
+    /// Whether its third argument is the number of keys, which follow it.
+    pub fn counts_keys(&self) -> bool {
         self.flags.ends_with("movablekeys")
     }
 
-    /// The positions of the keys in a command of this many words.
-    pub(super) fn key_places(&self, words: usize) -> impl Iterator<Item = usize> {
+    /// The positions of the keys in a command of this many arguments.
+    pub fn key_positions(&self, args: usize) -> impl Iterator<Item = usize> {
         let [first, last, step] = self.keys.map(isize::from);
-        let last = if last < 0 { words as isize + last } else { last };
-        let places = (first > 0).then_some(first..=last).into_iter().flatten();
-        places.step_by(step.max(1) as usize).map(|place| place as usize)
+        let last = if last < 0 { args as isize + last } else { last };
+        let positions = (first > 0).then_some(first..=last).into_iter().flatten();
+        positions.step_by(step.max(1) as usize).map(|position| position as usize)
     }
 }
 
 /// Finds a command, ignoring case.
-pub(super) fn find(name: &[u8]) -> Option<&'static Entry> {
+pub fn find(name: &[u8]) -> Option<&'static Entry> {
     if let Some(frequent) = FREQUENT.iter().find(|entry| entry.name.as_bytes().eq_ignore_ascii_case(name)) {
         return Some(frequent);
     }
@@ -56,7 +61,7 @@ pub(super) fn find(name: &[u8]) -> Option<&'static Entry> {
         let letters = name.iter().map(u8::to_ascii_lowercase);
         entry.name.bytes().cmp(letters)
     };
-    COMMANDS.binary_search_by(by_name).ok().map(|place| &COMMANDS[place])
+    COMMANDS.binary_search_by(by_name).ok().map(|position| &COMMANDS[position])
 }
 
 #[allow(clippy::too_many_arguments, reason = "one line for each command is a table")]
@@ -98,9 +103,9 @@ const SET: Entry = entry("set", -3, FILL, ONE, "write string slow", "string", "1
 /// Found without a search.
 static FREQUENT: [Entry; 2] = [GET, SET];
 
-/// Sorted by name.
+/// All commands, sorted by name.
 #[rustfmt::skip]
-pub(super) static COMMANDS: &[Entry] = &[
+pub static COMMANDS: &[Entry] = &[
     entry("append", 3, GROW, ONE, TEXT_WRITE, "string", "2.0.0", "Adds to the end of a value"),
     entry("asking", 1, "fast", NO_KEYS, "fast connection", "cluster", "3.0.0", "Changes nothing: every node executes any command"),
     entry("auth", -2, ANYTIME, NO_KEYS, "fast connection", "connection", "1.0.0", "Authenticates by a token"),
@@ -179,7 +184,7 @@ pub(super) static COMMANDS: &[Entry] = &[
 
 /// Alternatives to commands of Redis that don't exist here.
 #[rustfmt::skip]
-const INSTEAD: &[(&str, &str)] = &[
+const ALTERNATIVES: &[(&str, &str)] = &[
     ("hdel hexists hget hgetall hincrby hincrbyfloat hkeys hlen hmget hmset hrandfield hscan hset hsetnx hstrlen hvals hexpire hpexpire httl hgetdel hgetex hsetex",
      "there are no hashes; store each field under its own key, or all of them as one string"),
     ("blmove blmpop blpop brpop brpoplpush lindex linsert llen lmove lmpop lpop lpos lpush lpushx lrange lrem lset ltrim rpop rpoplpush rpush rpushx",
@@ -207,9 +212,9 @@ const INSTEAD: &[(&str, &str)] = &[
 ];
 
 /// The alternative to a missing command of Redis.
-pub(super) fn instead(name: &[u8]) -> Option<&'static str> {
+pub fn alternative(name: &[u8]) -> Option<&'static str> {
     let name = std::str::from_utf8(name).ok()?.to_ascii_lowercase();
-    INSTEAD.iter().find(|(names, _)| names.split(' ').any(|known| known == name)).map(|(_, instead)| *instead)
+    ALTERNATIVES.iter().find(|(names, _)| names.split(' ').any(|known| known == name)).map(|(_, instead)| *instead)
 }
 
 #[cfg(test)]
@@ -221,11 +226,13 @@ mod tests {
         assert!(COMMANDS.is_sorted_by(|left, right| left.name < right.name), "they are searched");
         for entry in COMMANDS {
             assert_eq!(find(entry.name.to_uppercase().as_bytes()).map(|found| found.name), Some(entry.name));
-            assert!(instead(entry.name.as_bytes()).is_none(), "{} is there", entry.name);
+            assert!(alternative(entry.name.as_bytes()).is_none(), "{} is there", entry.name);
         }
         assert!(find(b"lpush").is_none() && find(b"").is_none());
-        assert!(instead(b"LPUSH").is_some_and(|instead| instead.contains("no lists")) && instead(b"foo").is_none());
-        let keys = |name: &[u8], words| find(name).expect("a command").key_places(words).collect::<Vec<_>>();
+        assert!(
+            alternative(b"LPUSH").is_some_and(|instead| instead.contains("no lists")) && alternative(b"foo").is_none()
+        );
+        let keys = |name: &[u8], args| find(name).expect("a command").key_positions(args).collect::<Vec<_>>();
         assert_eq!(keys(b"mset", 5), [1, 3]);
         assert_eq!((keys(b"del", 3), keys(b"copy", 4), keys(b"ping", 2)), (vec![1, 2], vec![1, 2], vec![]));
         let get = find(b"get").expect("a command");

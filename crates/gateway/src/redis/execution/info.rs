@@ -2,29 +2,32 @@
 
 use std::fmt::Write as _;
 
+use jumpgate_commands::glob::Pattern;
+use jumpgate_commands::number;
+use jumpgate_commands::reply::{Failure, Reply};
+use jumpgate_commands::table::{self, COMMANDS, Entry};
 use jumpgate_types::api::ClusterStatus;
 use jumpgate_types::base::WhenFull;
 
-use super::glob::Pattern;
-use super::number;
-use super::reply::{Failure, Reply};
-use super::scan::about;
-use super::table::{self, COMMANDS, Entry};
+use super::scan::estimated_keys;
 use crate::GatewayOptions;
 use crate::telemetry::traffic::Route;
 
 /// The release of Redis that has these commands. Libraries use it to select features.
-pub(super) const REDIS_VERSION: &str = "7.4.0";
+pub(crate) const REDIS_VERSION: &str = "7.4.0";
 /// The most names or patterns that `COMMAND` and `CONFIG GET` take. Each adds much more to the work than to the command.
 const NAMES_MAX: usize = 1000;
 
+/// What `INFO` says beyond the cluster's status and the options.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct NodeFacts {
+    pub(super) uptime_s: u64,
+    /// While this isn't known, the node is loading.
+    pub(super) has_hash_slots: Option<bool>,
+}
+
 /// The given sections of `INFO`, or all of them.
-pub(super) fn info(
-    status: &ClusterStatus,
-    options: &GatewayOptions,
-    node: (u64, Option<bool>),
-    sections: &[String],
-) -> Reply {
+pub(super) fn info(status: &ClusterStatus, options: &GatewayOptions, node: NodeFacts, sections: &[String]) -> Reply {
     let is_asked_for = |name: &str| {
         let all = ["all", "default", "everything", name];
         sections.is_empty()
@@ -42,12 +45,8 @@ pub(super) fn info(
 /// The names and values of a section.
 type Facts = Vec<(&'static str, String)>;
 
-/// `node` is the uptime in seconds, and whether keys have hash slots. While that isn't known, the node is loading.
-fn facts(
-    status: &ClusterStatus,
-    options: &GatewayOptions,
-    (uptime_s, is_cluster): (u64, Option<bool>),
-) -> [(&'static str, Facts); 8] {
+fn facts(status: &ClusterStatus, options: &GatewayOptions, node: NodeFacts) -> [(&'static str, Facts); 8] {
+    let NodeFacts { uptime_s, has_hash_slots: is_cluster } = node;
     let me = status.nodes.iter().find(|node| node.name == status.node);
     let traffic = &options.traffic;
     let commands: u64 = [false, true].iter().map(|writes| traffic.latencies(Route::Redis, *writes).count()).sum();
@@ -80,7 +79,7 @@ fn facts(
     ];
     let backups = status.replicas.saturating_sub(1).to_string();
     let replication = vec![("role", "master".to_owned()), ("connected_slaves", backups)];
-    let keys = match about(status) {
+    let keys = match estimated_keys(status) {
         0 => Vec::new(),
         keys => vec![("db0", format!("keys={keys},expires=0,avg_ttl=0"))],
     };
@@ -106,12 +105,12 @@ const fn policy(options: &GatewayOptions) -> &'static str {
 
 /// The settings that libraries and tools read.
 pub(super) fn config(words: &[String], options: &GatewayOptions) -> Result<Reply, Failure> {
-    let Some((subcommand, patterns)) = words.split_first() else { return Err(Failure::arguments("config")) };
+    let Some((subcommand, patterns)) = words.split_first() else { return Err(Failure::wrong_arity("config")) };
     if !subcommand.eq_ignore_ascii_case("get") {
-        return Err(Failure::wrong("settings are in cluster.toml; there is CONFIG GET"));
+        return Err(Failure::generic("settings are in cluster.toml; there is CONFIG GET"));
     }
     if patterns.is_empty() {
-        return Err(Failure::arguments("config|get"));
+        return Err(Failure::wrong_arity("config|get"));
     }
     let settings = [
         ("appendonly", "no".to_owned()),
@@ -133,7 +132,7 @@ pub(super) fn config(words: &[String], options: &GatewayOptions) -> Result<Reply
 }
 
 fn check_count(names: usize) -> Result<(), Failure> {
-    if names > NAMES_MAX { Err(Failure::wrong(format!("ask for at most {NAMES_MAX} names at once"))) } else { Ok(()) }
+    if names > NAMES_MAX { Err(Failure::generic(format!("ask for at most {NAMES_MAX} names at once"))) } else { Ok(()) }
 }
 
 /// `COMMAND` and its subcommands.
@@ -151,25 +150,25 @@ pub(super) fn describe(words: &[Vec<u8>]) -> Result<Reply, Failure> {
         b"docs" => Ok(Reply::Map(found()?.flatten().map(documentation).collect())),
         b"getkeys" => {
             let entry = names.first().and_then(|name| table::find(name));
-            let entry = entry.ok_or_else(|| Failure::wrong("invalid command specified"))?;
+            let entry = entry.ok_or_else(|| Failure::generic("invalid command specified"))?;
             if !entry.takes(names.len()) {
-                return Err(Failure::wrong("invalid number of arguments specified for command"));
+                return Err(Failure::generic("invalid number of arguments specified for command"));
             }
             if entry.counts_keys() {
-                let count = number::whole(&names[2]).and_then(|count| usize::try_from(count).ok());
+                let count = number::integer(&names[2]).and_then(|count| usize::try_from(count).ok());
                 // As in Redis, a wrong number means no keys.
                 let keys = count.and_then(|count| names[3..].get(..count)).unwrap_or_default();
                 return Ok(Reply::List(keys.iter().map(|key| Reply::Text(key.as_slice().into())).collect()));
             }
-            let keys = entry.key_places(names.len()).filter_map(|place| names.get(place));
+            let keys = entry.key_positions(names.len()).filter_map(|place| names.get(place));
             let keys: Vec<Reply> = keys.map(|key| Reply::Text(key.as_slice().into())).collect();
             if keys.is_empty() {
-                Err(Failure::wrong("the command has no key arguments"))
+                Err(Failure::generic("the command has no key arguments"))
             } else {
                 Ok(Reply::List(keys))
             }
         }
-        _ => Err(Failure::wrong("unknown subcommand; there are COUNT, DOCS, GETKEYS, INFO and LIST")),
+        _ => Err(Failure::generic("unknown subcommand; there are COUNT, DOCS, GETKEYS, INFO and LIST")),
     }
 }
 
@@ -183,7 +182,7 @@ fn list(filter: &[Vec<u8>]) -> Result<Reply, Failure> {
     let (kind, argument) = match filter {
         [] => return names(&|_| true),
         [by, kind, argument] if by.eq_ignore_ascii_case(b"filterby") => (kind, argument.to_ascii_lowercase()),
-        _ => return Err(Failure::wrong("syntax error")),
+        _ => return Err(Failure::generic("syntax error")),
     };
     match kind.to_ascii_lowercase().as_slice() {
         b"module" => names(&|_| false),
@@ -192,7 +191,7 @@ fn list(filter: &[Vec<u8>]) -> Result<Reply, Failure> {
             let pattern = Pattern::new(&argument);
             names(&|entry| pattern.matches(entry.name.as_bytes()))
         }
-        _ => Err(Failure::wrong("syntax error")),
+        _ => Err(Failure::generic("syntax error")),
     }
 }
 
@@ -206,7 +205,7 @@ fn details(entry: &Entry) -> Reply {
     Reply::List(vec![
         Reply::fixed(entry.name),
         Reply::Number(i64::from(entry.arity)),
-        Reply::Set(words(entry.flags).map(Reply::Word).collect()),
+        Reply::Set(words(entry.flags).map(Reply::Status).collect()),
         first,
         last,
         step,
@@ -237,7 +236,7 @@ fn key_specification(entry: &Entry) -> Reply {
     let way = |kind, specification| Reply::Map(vec![named("type", Reply::fixed(kind)), named("spec", specification)]);
     let flags = if entry.is_write() { "RW" } else { "RO" };
     Reply::Map(vec![
-        named("flags", Reply::Set(vec![Reply::Word(flags)])),
+        named("flags", Reply::Set(vec![Reply::Status(flags)])),
         named("begin_search", way("index", Reply::Map(place))),
         named("find_keys", way(kind, Reply::Map(range.to_vec()))),
     ])
@@ -279,13 +278,17 @@ mod tests {
         assert!(matches!(ask(&["get", "*"]), Ok(Reply::Map(all)) if all.len() == 8));
         let cache = GatewayOptions { when_full: WhenFull::Evict, ..GatewayOptions::default() };
         for (options, policy) in [(GatewayOptions::default(), "noeviction"), (cache, "allkeys-lru")] {
-            let told = config(&["get".to_owned(), "maxmemory-policy".to_owned()], &options);
-            assert_eq!(told, Ok(Reply::Map(vec![(Reply::fixed("maxmemory-policy"), Reply::fixed(policy))])));
-            let Reply::Text(told) = info(&ClusterStatus::default(), &options, (7, Some(false)), &["memory".to_owned()])
-            else {
+            let reply = config(&["get".to_owned(), "maxmemory-policy".to_owned()], &options);
+            assert_eq!(reply, Ok(Reply::Map(vec![(Reply::fixed("maxmemory-policy"), Reply::fixed(policy))])));
+            let Reply::Text(reply) = info(
+                &ClusterStatus::default(),
+                &options,
+                NodeFacts { uptime_s: 7, has_hash_slots: Some(false) },
+                &["memory".to_owned()],
+            ) else {
                 panic!("no text")
             };
-            assert!(String::from_utf8_lossy(&told).contains(&format!("maxmemory_policy:{policy}\r\n")));
+            assert!(String::from_utf8_lossy(&reply).contains(&format!("maxmemory_policy:{policy}\r\n")));
         }
         assert!(ask(&["set", "save", ""]).is_err() && ask(&["get"]).is_err());
     }
@@ -299,9 +302,16 @@ mod tests {
             partitions: PartitionCounts { total: 96, ..PartitionCounts::default() },
             ..ClusterStatus::default()
         };
-        let told = info(&status, &GatewayOptions::default(), (7, Some(true)), &["keyspace".to_owned()]);
-        assert_eq!(told, Reply::fixed("# Keyspace\r\ndb0:keys=30,expires=0,avg_ttl=0\r\n"));
-        let Reply::Text(all) = info(&status, &GatewayOptions::default(), (7, Some(true)), &[]) else {
+        let reply = info(
+            &status,
+            &GatewayOptions::default(),
+            NodeFacts { uptime_s: 7, has_hash_slots: Some(true) },
+            &["keyspace".to_owned()],
+        );
+        assert_eq!(reply, Reply::fixed("# Keyspace\r\ndb0:keys=30,expires=0,avg_ttl=0\r\n"));
+        let Reply::Text(all) =
+            info(&status, &GatewayOptions::default(), NodeFacts { uptime_s: 7, has_hash_slots: Some(true) }, &[])
+        else {
             panic!("no text")
         };
         let all = String::from_utf8_lossy(&all).into_owned();

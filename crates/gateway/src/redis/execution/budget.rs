@@ -10,11 +10,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use jumpgate_commands::edit::{Context, Edit, State};
+use jumpgate_commands::reply::{ErrorCode, Failure, Reply};
 use jumpgate_types::base::Blob;
 use tokio::time::Instant;
-
-use super::edit::{Context, Edit, State};
-use super::reply::{Failure, Reply};
 
 /// Smaller charges aren't counted, so that counters and short values never touch the shared number.
 const FREE_BYTES: usize = 1 << 10;
@@ -32,7 +31,7 @@ pub(super) struct Budget {
 
 /// A part of the budget, released on drop.
 #[derive(Debug)]
-pub(super) struct Charge {
+pub(crate) struct Charge {
     budget: Arc<Budget>,
     bytes: usize,
     /// After a refusal it grants nothing more.
@@ -41,7 +40,7 @@ pub(super) struct Charge {
 
 /// Why commands get no more memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Refusal {
+pub(crate) enum Refusal {
     /// They need more than the whole budget.
     TooLarge { bytes_max: usize },
     /// They need at least `bytes`, and other commands use those.
@@ -89,12 +88,12 @@ impl Charge {
     }
 
     /// The refusal, if there was one.
-    pub(super) fn check(&self) -> Result<(), Refusal> {
+    pub(crate) fn check(&self) -> Result<(), Refusal> {
         self.refusal.map_or(Ok(()), Err)
     }
 
     /// Asks for `more` bytes.
-    pub(super) fn add(&mut self, more: usize) -> Result<(), Refusal> {
+    pub(crate) fn add(&mut self, more: usize) -> Result<(), Refusal> {
         let bytes = self.bytes.saturating_add(more);
         if self.refusal.is_some() || more == 0 {
             return self.check();
@@ -125,7 +124,7 @@ impl Charge {
     }
 
     /// Releases everything, and forgets a refusal.
-    pub(super) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.set(0);
         self.refusal = None;
     }
@@ -137,7 +136,7 @@ impl Charge {
     }
 
     /// Releases what `replies` can't hold. A part of a value may hold twice its size.
-    pub(super) fn keep_for(&mut self, replies: &[Reply]) {
+    pub(crate) fn keep_for(&mut self, replies: &[Reply]) {
         if self.bytes > FREE_BYTES {
             self.set(self.bytes.min(2 * replies.iter().map(Reply::bytes).sum::<usize>()));
         }
@@ -171,10 +170,10 @@ const fn counted(bytes: usize) -> usize {
 impl From<Refusal> for Failure {
     fn from(refusal: Refusal) -> Self {
         match refusal {
-            Refusal::TooLarge { bytes_max } => Self::wrong(format!(
+            Refusal::TooLarge { bytes_max } => Self::generic(format!(
                 "this would build more than {bytes_max} bytes of values and answers; do less at once"
             )),
-            Refusal::InUse { .. } => Self::new("UNAVAILABLE", "the memory for large commands is in use"),
+            Refusal::InUse { .. } => Self::new(ErrorCode::Unavailable, "the memory for large commands is in use"),
         }
     }
 }

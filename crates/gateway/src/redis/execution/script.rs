@@ -1,7 +1,7 @@
 //! Lua scripts: `EVAL`, `EVALSHA` and `SCRIPT`.
 //!
 //! The locks and rate limits of many libraries are scripts. A script uses only the keys that it names, and is done like other
-//! commands on several keys ([`together`](super::together)): its keys are read, it runs here, and its changes are written at
+//! commands on several keys ([`transaction`](super::transaction)): its keys are read, it runs here, and its changes are written at
 //! once. If a key has changed meanwhile, it runs again. If it fails, nothing is written.
 //!
 //! Each run has a Lua state of its own, without files, other programs, or compiled chunks, and with limits for time and
@@ -14,6 +14,8 @@ use std::fmt::Write as _;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use jumpgate_commands::reply::{ErrorCode, Failure, Reply};
+use jumpgate_commands::transaction::{Script, Source};
 use jumpgate_types::api::Key;
 use jumpgate_types::base::Blob;
 use mlua::chunk::ChunkMode;
@@ -22,7 +24,6 @@ use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::budget::Charge;
-use super::reply::{Failure, Reply};
 
 /// The longest run. With the reads and the write, a command has one and a half seconds.
 const TIME_MAX: Duration = Duration::from_millis(500);
@@ -62,23 +63,6 @@ const REMOVED: [&str; 12] = [
     "newproxy",
 ];
 
-/// A script with its keys and arguments.
-#[derive(Clone, Debug, PartialEq)]
-pub(super) struct Script {
-    pub(super) source: Source,
-    pub(super) keys: Vec<Key>,
-    pub(super) arguments: Vec<Blob>,
-    /// Whether it may only read.
-    pub(super) is_read: bool,
-}
-
-#[derive(Clone, Debug, PartialEq)]
-pub(super) enum Source {
-    Text(Blob),
-    /// The SHA-1 digest of a known script, in hexadecimal digits.
-    Digest(String),
-}
-
 /// The scripts of a node: those that clients may name by their digests, and those that run.
 #[derive(Debug)]
 pub(super) struct Scripts {
@@ -115,7 +99,10 @@ impl Scripts {
     /// Waits until another script may run, at most until it could no longer end before `deadline`.
     pub(super) async fn admit(&self, deadline: tokio::time::Instant) -> Result<SemaphorePermit<'_>, Failure> {
         let permit = tokio::time::timeout_at(deadline - TIME_MAX, self.running.acquire()).await;
-        permit.ok().and_then(Result::ok).ok_or_else(|| Failure::new("UNAVAILABLE", "too many scripts run at once"))
+        permit
+            .ok()
+            .and_then(Result::ok)
+            .ok_or_else(|| Failure::new(ErrorCode::Unavailable, "too many scripts run at once"))
     }
 
     /// Remembers a script and returns its digest; `None` if it is too long for that.
@@ -135,26 +122,26 @@ impl Scripts {
     }
 
     /// The answer to `SCRIPT`.
-    pub(super) fn answer(&self, words: &[Blob], may_write: bool) -> Result<Reply, Failure> {
-        let subcommand = words.first().map(|word| word.to_ascii_uppercase()).unwrap_or_default();
-        match (subcommand.as_slice(), words.len()) {
+    pub(super) fn answer(&self, args: &[Blob], may_write: bool) -> Result<Reply, Failure> {
+        let subcommand = args.first().map(|word| word.to_ascii_uppercase()).unwrap_or_default();
+        match (subcommand.as_slice(), args.len()) {
             (b"LOAD", 2) => {
-                let name = self.add(&words[1], if may_write { Origin::Loaded } else { Origin::LoadedByReader });
-                let too_long = || Failure::wrong(format!("a script may have {} MiB", KNOWN_BYTES_MAX >> 20));
+                let name = self.add(&args[1], if may_write { Origin::Loaded } else { Origin::LoadedByReader });
+                let too_long = || Failure::generic(format!("a script may have {} MiB", KNOWN_BYTES_MAX >> 20));
                 name.map(Reply::text).ok_or_else(too_long)
             }
             (b"EXISTS", 2..) => {
                 let is_known = |name: &Blob| self.find(&String::from_utf8_lossy(name)).is_some();
-                Ok(Reply::List(words[1..].iter().map(|name| Reply::Number(i64::from(is_known(name)))).collect()))
+                Ok(Reply::List(args[1..].iter().map(|name| Reply::Number(i64::from(is_known(name)))).collect()))
             }
             (b"FLUSH", 1 | 2) => {
                 *self.known.lock().unwrap_or_else(PoisonError::into_inner) = Default::default();
                 Ok(Reply::OK)
             }
-            (b"KILL", 1) => Err(Failure::new("NOTBUSY", "No scripts in execution right now.")),
-            _ => {
-                Err(Failure::wrong("unknown subcommand or wrong number of arguments; there are EXISTS, FLUSH and LOAD"))
-            }
+            (b"KILL", 1) => Err(Failure::new(ErrorCode::NotBusy, "No scripts in execution right now.")),
+            _ => Err(Failure::generic(
+                "unknown subcommand or wrong number of arguments; there are EXISTS, FLUSH and LOAD",
+            )),
         }
     }
 
@@ -166,9 +153,9 @@ impl Scripts {
                 return Ok(script);
             }
             // Libraries send the text after this error.
-            Source::Digest(name) => {
-                self.find(name).ok_or_else(|| Failure::new("NOSCRIPT", "No matching script. Please use EVAL."))?
-            }
+            Source::Digest(name) => self
+                .find(name)
+                .ok_or_else(|| Failure::new(ErrorCode::NoScript, "No matching script. Please use EVAL."))?,
         };
         Ok(Script { source: Source::Text(text), ..script })
     }
@@ -188,88 +175,86 @@ fn digest_of(text: &[u8]) -> String {
     })
 }
 
-impl Script {
-    /// Runs it on a copy of `keys`, and returns that with the result. `call` executes a command, which it gets as an array in
-    /// Redis' protocol.
-    pub(super) fn run<K: Clone>(
-        &self,
-        keys: &K,
-        charge: &mut Charge,
-        call: impl Fn(&[u8], &mut K, &mut Charge) -> Reply,
-    ) -> Result<(K, Reply), Failure> {
-        let (before, mut memory_bytes) = (charge.bytes(), MEMORY_BYTES_MIN);
-        loop {
-            charge.add(memory_bytes)?;
-            let changed = RefCell::new(keys.clone());
-            let call = |command: &[u8], charge: &mut Charge| call(command, &mut changed.borrow_mut(), charge);
-            let lua = Lua::new_with(StdLib::MATH | StdLib::STRING | StdLib::TABLE, LuaOptions::default());
-            let lua = lua.map_err(|error| failure_of(&error))?;
-            let result = self.evaluate(&lua, memory_bytes, &RefCell::new(&mut *charge), &call);
-            // Some functions of Lua's library report a lack of memory in their own words.
-            let is_nearly_full = lua.used_memory() > memory_bytes / 2;
-            drop(lua);
-            charge.check()?;
-            match result {
-                Ok(reply) => {
-                    charge.set(charge.bytes() - memory_bytes);
-                    return Ok((changed.into_inner(), reply));
-                }
-                Err(error) if memory_bytes < MEMORY_BYTES_MAX && may_lack_memory(&error, is_nearly_full) => {}
-                Err(error) => return Err(failure_of(&error)),
+/// Runs a script on a copy of `keys`, and returns that with the result. `call` executes a command, which it gets as an array in
+/// Redis' protocol.
+pub(super) fn run<K: Clone>(
+    script: &Script,
+    keys: &K,
+    charge: &mut Charge,
+    call: impl Fn(&[u8], &mut K, &mut Charge) -> Reply,
+) -> Result<(K, Reply), Failure> {
+    let (before, mut memory_bytes) = (charge.bytes(), MEMORY_BYTES_MIN);
+    loop {
+        charge.add(memory_bytes)?;
+        let changed = RefCell::new(keys.clone());
+        let call = |command: &[u8], charge: &mut Charge| call(command, &mut changed.borrow_mut(), charge);
+        let lua = Lua::new_with(StdLib::MATH | StdLib::STRING | StdLib::TABLE, LuaOptions::default());
+        let lua = lua.map_err(|error| failure_of(&error))?;
+        let result = evaluate(script, &lua, memory_bytes, &RefCell::new(&mut *charge), &call);
+        // Some functions of Lua's library report a lack of memory in their own words.
+        let is_nearly_full = lua.used_memory() > memory_bytes / 2;
+        drop(lua);
+        charge.check()?;
+        match result {
+            Ok(reply) => {
+                charge.set(charge.bytes() - memory_bytes);
+                return Ok((changed.into_inner(), reply));
             }
-            charge.set(before);
-            memory_bytes = MEMORY_BYTES_MAX.min(memory_bytes * MEMORY_GROWTH);
+            Err(error) if memory_bytes < MEMORY_BYTES_MAX && may_lack_memory(&error, is_nearly_full) => {}
+            Err(error) => return Err(failure_of(&error)),
         }
+        charge.set(before);
+        memory_bytes = MEMORY_BYTES_MAX.min(memory_bytes * MEMORY_GROWTH);
     }
+}
 
-    fn evaluate(
-        &self,
-        lua: &Lua,
-        memory_bytes: usize,
-        charge: &RefCell<&mut Charge>,
-        call: &dyn Fn(&[u8], &mut Charge) -> Reply,
-    ) -> mlua::Result<Reply> {
-        let Source::Text(text) = &self.source else { return Err(mlua::Error::runtime("the script is unknown")) };
-        lua.set_memory_limit(memory_bytes)?;
-        let ends = Instant::now() + TIME_MAX;
-        lua.set_hook(HookTriggers::new().every_nth_instruction(LOOK_EVERY), move |_, _| {
-            let is_over = Instant::now() >= ends;
-            let error = || mlua::Error::runtime(format!("it took longer than {} ms", TIME_MAX.as_millis()));
-            if is_over { Err(error()) } else { Ok(VmState::Continue) }
-        })?;
-        lua.load(GUARDS).set_name("=library").exec()?;
-        let globals = lua.globals();
-        REMOVED.iter().try_for_each(|name| globals.raw_remove(*name))?;
-        globals.raw_set("KEYS", strings(lua, self.keys.iter().map(Key::as_bytes))?)?;
-        globals.raw_set("ARGV", strings(lua, self.arguments.iter().map(|argument| &argument[..]))?)?;
-        let redis = library(lua)?;
-        lua.scope(|scope| {
-            let ask = |lua: &Lua, words: MultiValue, raises: bool| {
-                let reply = {
-                    let charge = &mut **charge.borrow_mut();
-                    let reply = call(&command_of(words, charge)?, charge);
-                    charge.check().map_err(|_| refused())?;
-                    reply
-                };
-                match reply {
-                    Reply::Error(failure) if raises => Err(mlua::Error::runtime(told(&failure))),
-                    reply => to_lua(lua, reply),
-                }
+fn evaluate(
+    script: &Script,
+    lua: &Lua,
+    memory_bytes: usize,
+    charge: &RefCell<&mut Charge>,
+    call: &dyn Fn(&[u8], &mut Charge) -> Reply,
+) -> mlua::Result<Reply> {
+    let Source::Text(text) = &script.source else { return Err(mlua::Error::runtime("the script is unknown")) };
+    lua.set_memory_limit(memory_bytes)?;
+    let ends = Instant::now() + TIME_MAX;
+    lua.set_hook(HookTriggers::new().every_nth_instruction(LOOK_EVERY), move |_, _| {
+        let is_over = Instant::now() >= ends;
+        let error = || mlua::Error::runtime(format!("it took longer than {} ms", TIME_MAX.as_millis()));
+        if is_over { Err(error()) } else { Ok(VmState::Continue) }
+    })?;
+    lua.load(GUARDS).set_name("=library").exec()?;
+    let globals = lua.globals();
+    REMOVED.iter().try_for_each(|name| globals.raw_remove(*name))?;
+    globals.raw_set("KEYS", strings(lua, script.keys.iter().map(Key::as_bytes))?)?;
+    globals.raw_set("ARGV", strings(lua, script.arguments.iter().map(|argument| &argument[..]))?)?;
+    let redis = library(lua)?;
+    lua.scope(|scope| {
+        let call_command = |lua: &Lua, args: MultiValue, raises: bool| {
+            let reply = {
+                let charge = &mut **charge.borrow_mut();
+                let reply = call(&command_of(args, charge)?, charge);
+                charge.check().map_err(|_| refused())?;
+                reply
             };
-            redis.raw_set("call", scope.create_function(move |lua, words| ask(lua, words, true))?)?;
-            redis.raw_set("pcall", scope.create_function(move |lua, words| ask(lua, words, false))?)?;
-            globals.raw_set("redis", &redis)?;
-            let chunk = lua.load(&text[..]).set_name("=script").set_mode(ChunkMode::Text);
-            let result = chunk.into_function()?.call(())?;
-            of_lua(result, 0, &mut 0, &mut charge.borrow_mut())
-        })
-    }
+            match reply {
+                Reply::Error(failure) if raises => Err(mlua::Error::runtime(failure.to_string())),
+                reply => to_lua(lua, reply),
+            }
+        };
+        redis.raw_set("call", scope.create_function(move |lua, args| call_command(lua, args, true))?)?;
+        redis.raw_set("pcall", scope.create_function(move |lua, args| call_command(lua, args, false))?)?;
+        globals.raw_set("redis", &redis)?;
+        let chunk = lua.load(&text[..]).set_name("=script").set_mode(ChunkMode::Text);
+        let result = chunk.into_function()?.call(())?;
+        of_lua(result, 0, &mut 0, &mut charge.borrow_mut())
+    })
 }
 
 fn failure_of(error: &mlua::Error) -> Failure {
     let cause = error.chain().last().map_or_else(|| error.to_string(), ToString::to_string);
     let line = cause.lines().next().unwrap_or_default().trim_start_matches("runtime error: ").to_owned();
-    Failure::wrong(format!("Error running script: {line}"))
+    Failure::generic(format!("Error running script: {line}"))
 }
 
 /// Whether a run with more memory could avoid `error`.
@@ -288,9 +273,9 @@ fn refused() -> mlua::Error {
     mlua::Error::runtime("refused")
 }
 
-fn strings<'a>(lua: &Lua, words: impl Iterator<Item = &'a [u8]>) -> mlua::Result<Table> {
+fn strings<'a>(lua: &Lua, args: impl Iterator<Item = &'a [u8]>) -> mlua::Result<Table> {
     let table = lua.create_table()?;
-    for word in words {
+    for word in args {
         table.raw_push(lua.create_string(word)?)?;
     }
     Ok(table)
@@ -299,13 +284,13 @@ fn strings<'a>(lua: &Lua, words: impl Iterator<Item = &'a [u8]>) -> mlua::Result
 /// The functions that need no keys.
 fn library(lua: &Lua) -> mlua::Result<Table> {
     let redis = lua.create_table()?;
-    let status = |lua: &Lua, (name, text): (&str, mlua::LuaString)| {
+    let status = |lua: &Lua, name: &str, text: mlua::LuaString| {
         let table = lua.create_table()?;
         table.raw_set(name, text)?;
         Ok(table)
     };
-    redis.raw_set("status_reply", lua.create_function(move |lua, text| status(lua, ("ok", text)))?)?;
-    redis.raw_set("error_reply", lua.create_function(move |lua, text| status(lua, ("err", text)))?)?;
+    redis.raw_set("status_reply", lua.create_function(move |lua, text| status(lua, "ok", text))?)?;
+    redis.raw_set("error_reply", lua.create_function(move |lua, text| status(lua, "err", text))?)?;
     redis.raw_set("sha1hex", lua.create_function(|_, text: mlua::LuaString| Ok(digest_of(&text.as_bytes())))?)?;
     // Both do nothing: only a script's effects are replicated anyway, and clients can't read the node's log.
     redis.raw_set("replicate_commands", lua.create_function(|_, ()| Ok(true))?)?;
@@ -317,9 +302,9 @@ fn library(lua: &Lua) -> mlua::Result<Table> {
 }
 
 /// The command as an array in Redis' protocol. Its words are charged, because they may become values.
-fn command_of(words: MultiValue, charge: &mut Charge) -> mlua::Result<Vec<u8>> {
-    let mut command = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
+fn command_of(args: MultiValue, charge: &mut Charge) -> mlua::Result<Vec<u8>> {
+    let mut command = format!("*{}\r\n", args.len()).into_bytes();
+    for word in args {
         let word = match word {
             Value::String(text) => text.as_bytes().to_vec(),
             Value::Integer(number) => number.to_string().into_bytes(),
@@ -342,10 +327,6 @@ fn check_size(what: &str, bytes: usize) -> mlua::Result<()> {
     Ok(())
 }
 
-fn told(failure: &Failure) -> String {
-    format!("{} {}", failure.kind, failure.detail)
-}
-
 fn to_lua(lua: &Lua, reply: Reply) -> mlua::Result<Value> {
     let named = |name: &str, text: &str| {
         let table = lua.create_table()?;
@@ -358,9 +339,9 @@ fn to_lua(lua: &Lua, reply: Reply) -> mlua::Result<Value> {
         Ok(Value::Table(table))
     };
     match reply {
-        Reply::Word(word) => named("ok", word),
-        Reply::Status(text) => named("ok", &text),
-        Reply::Error(failure) => named("err", &told(&failure)),
+        Reply::Status(word) => named("ok", word),
+        Reply::ScriptStatus(text) => named("ok", &text),
+        Reply::Error(failure) => named("err", &failure.to_string()),
         Reply::Number(number) => Ok(Value::Integer(number)),
         Reply::Text(text) => lua.create_string(&text[..]).map(Value::String),
         Reply::Null | Reply::NullList => Ok(Value::Boolean(false)),
@@ -392,11 +373,11 @@ fn of_lua(value: Value, depth: usize, bytes: &mut usize, charge: &mut Charge) ->
         Value::Table(table) => {
             if let Value::String(error) = table.raw_get("err")? {
                 count(error.as_bytes().len())?;
-                return Ok(Failure::new("", error.to_string_lossy()).into());
+                return Ok(Failure::new(ErrorCode::Custom, error.to_string_lossy()).into());
             }
             if let Value::String(status) = table.raw_get("ok")? {
                 count(status.as_bytes().len())?;
-                return Ok(Reply::Status(status.to_string_lossy()));
+                return Ok(Reply::ScriptStatus(status.to_string_lossy()));
             }
             // Up to the first missing item.
             let items = table.sequence_values::<Value>().map(|item| of_lua(item?, depth + 1, bytes, charge));
@@ -409,7 +390,7 @@ fn of_lua(value: Value, depth: usize, bytes: &mut usize, charge: &mut Charge) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::redis::budget::Budget;
+    use crate::redis::execution::budget::Budget;
 
     fn script(text: &str) -> Script {
         let keys = vec!["a".parse().expect("a key")];
@@ -420,17 +401,17 @@ mod tests {
     /// Runs a script against a fake store that echoes most commands.
     fn run(text: &str) -> Result<Reply, Failure> {
         let call = |command: &[u8], (): &mut (), _: &mut Charge| match command {
-            b"*1\r\n$4\r\nFAIL\r\n" => Failure::wrong("it failed").into(),
+            b"*1\r\n$4\r\nFAIL\r\n" => Failure::generic("it failed").into(),
             b"*1\r\n$2\r\nOK\r\n" => Reply::OK,
             b"*1\r\n$4\r\nNONE\r\n" => Reply::Null,
             _ => Reply::Text(Blob::from(command)),
         };
-        script(text).run(&(), &mut Charge::new(&Budget::new(256 << 20)), call).map(|((), reply)| reply)
+        super::run(&script(text), &(), &mut Charge::new(&Budget::new(256 << 20)), call).map(|((), reply)| reply)
     }
 
     fn refused(text: &str, why: &str) {
         let failure = run(text).expect_err(text);
-        assert!(failure.kind == "ERR" && failure.detail.contains(why), "{text}: {failure:?}");
+        assert!(failure.code == ErrorCode::Generic && failure.detail.contains(why), "{text}: {failure:?}");
     }
 
     #[test]
@@ -443,8 +424,11 @@ mod tests {
         assert_eq!(run("return {1, 'b', true, false, nil, 3}"), {
             Ok(Reply::List(vec![Reply::Number(1), Reply::text("b"), Reply::Number(1), Reply::Null]))
         });
-        assert_eq!((run("return redis.call('OK')"), run("")), (Ok(Reply::Status("OK".to_owned())), Ok(Reply::Null)));
-        let failed = |text: &'static str| Ok(Failure::new("", text).into());
+        assert_eq!(
+            (run("return redis.call('OK')"), run("")),
+            (Ok(Reply::ScriptStatus("OK".to_owned())), Ok(Reply::Null))
+        );
+        let failed = |text: &'static str| Ok(Failure::new(ErrorCode::Custom, text).into());
         assert_eq!(run("return redis.pcall('FAIL')"), failed("ERR it failed"));
         assert_eq!(run("return redis.error_reply('MINE no')"), failed("MINE no"));
         assert_eq!(run("return redis.sha1hex('')"), text("da39a3ee5e6b4b0d3255bfef95601890afd80709"));
@@ -519,6 +503,6 @@ mod tests {
         let name = scripts.add(&text, Origin::Evaluated).expect("it is short");
         assert_eq!(scripts.resolve(by_digest(&name.to_uppercase())).map(|found| found.source), Ok(Source::Text(text)));
         (0..KNOWN_MAX).for_each(|nth| drop(scripts.add(&Blob::from(nth.to_string().into_bytes()), Origin::Evaluated)));
-        assert_eq!(scripts.resolve(by_digest(&name)).expect_err("it was forgotten").kind, "NOSCRIPT");
+        assert_eq!(scripts.resolve(by_digest(&name)).expect_err("it was forgotten").code, ErrorCode::NoScript);
     }
 }

@@ -3,20 +3,22 @@
 use jumpgate_types::base::limits;
 
 /// A parsed pattern. However long its text is, it has at most twice as many elements as a key has bytes.
-pub(super) struct Pattern(Vec<Element>);
+#[derive(Debug)]
+pub struct Pattern(Vec<Element>);
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Element {
     Star,
     One(ByteSet),
 }
 
 /// One bit for each byte.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct ByteSet([u128; 2]);
 
 impl Pattern {
-    pub(super) fn new(mut rest: &[u8]) -> Self {
+    /// Parses a pattern. Every text is one.
+    pub fn new(mut rest: &[u8]) -> Self {
         let (mut elements, mut bytes) = (Vec::new(), 0);
         // What needs more bytes than a key has matches no key, whatever follows.
         while bytes <= limits::KEY_BYTES_MAX {
@@ -37,7 +39,7 @@ impl Pattern {
     }
 
     /// Whether it matches `text`, which is no longer than a key. The time is at most proportional to the square of that length.
-    pub(super) fn matches(&self, text: &[u8]) -> bool {
+    pub fn matches(&self, text: &[u8]) -> bool {
         let (mut rest, mut left) = (self.0.as_slice(), text);
         // The pattern after the last star, and the text where it was tried last.
         let mut star: Option<(&[Element], &[u8])> = None;
@@ -77,15 +79,15 @@ impl ByteSet {
 }
 
 /// The common prefix of all matching keys, up to the length of a key.
-pub(super) fn beginning(pattern: &[u8]) -> Vec<u8> {
-    let mut beginning = Vec::new();
+pub fn literal_prefix(pattern: &[u8]) -> Vec<u8> {
+    let mut prefix = Vec::new();
     let mut rest = pattern;
     loop {
         rest = match rest {
-            _ if beginning.len() == limits::KEY_BYTES_MAX => return beginning,
-            [] | [b'*' | b'?' | b'[', ..] | [b'\\'] => return beginning,
+            _ if prefix.len() == limits::KEY_BYTES_MAX => return prefix,
+            [] | [b'*' | b'?' | b'[', ..] | [b'\\'] => return prefix,
             [b'\\', byte, after @ ..] | [byte, after @ ..] => {
-                beginning.push(*byte);
+                prefix.push(*byte);
                 after
             }
         };
@@ -159,7 +161,7 @@ mod tests {
 
         #[test]
         fn whatever_fits_begins_with_the_beginning(pattern in "[ab*?\\\\]{0,6}", text in "[ab]{0,8}") {
-            let begins = text.as_bytes().starts_with(&beginning(pattern.as_bytes()));
+            let begins = text.as_bytes().starts_with(&literal_prefix(pattern.as_bytes()));
             prop_assert!(begins || !fits(pattern.as_bytes(), text.as_bytes()));
         }
     }
@@ -183,6 +185,6 @@ mod tests {
             assert_eq!(fits(pattern.as_bytes(), text.as_bytes()), is_fitting, "{pattern} {text}");
         }
         assert!(!fits("a*".repeat(50).as_bytes(), "a".repeat(1000).as_bytes()[..49].as_ref()));
-        assert_eq!(beginning(b"user:\\*x*y"), b"user:*x");
+        assert_eq!(literal_prefix(b"user:\\*x*y"), b"user:*x");
     }
 }

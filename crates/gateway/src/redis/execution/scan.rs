@@ -2,6 +2,12 @@
 
 use std::time::Duration;
 
+use jumpgate_commands::command::{Scan, StoreCommand};
+use jumpgate_commands::edit::{Condition, Edit, Record, Ttl};
+use jumpgate_commands::glob::{self, Pattern};
+use jumpgate_commands::reply::{ErrorCode, Failure, Reply};
+use jumpgate_commands::retry;
+use jumpgate_commands::transaction::Transfer;
 use jumpgate_types::api::{
     Consistency, Error, Item, Key, Match, Operation, Page, Precondition, RESERVED, Request, Response,
 };
@@ -9,14 +15,10 @@ use jumpgate_types::base::{Blob, limits};
 use tokio::time::Instant as Moment;
 
 use super::budget::Charge;
-use super::command::StoreCommand;
-use super::edit::{Edit, Left, Record, When};
-use super::glob::{self, Pattern};
-use super::group::{Asker, run};
-use super::reply::{Failure, Reply};
-use super::task::{End, Task};
-use super::turn::Turn;
-use crate::access::{Denied, Grant, Role};
+use super::executor::Executor;
+use super::group::run;
+use super::task::{Task, TaskResult};
+use super::time_slice::TimeSlice;
 use crate::shared::pages::hide_reserved;
 use crate::shared::{GRACE, Shared, is_degraded, no_quorum, wait};
 
@@ -32,44 +34,27 @@ const COUNTED_MAX: usize = 100_000;
 const PAGE_TIMEOUT: Duration = Duration::from_millis(2500);
 /// `FLUSHALL` ends with an error if it has deleted nothing for this long.
 const FLUSH_PATIENCE: Duration = Duration::from_millis(2500);
-/// The pause after a failed delete.
-const FLUSH_PAUSE: Duration = Duration::from_millis(20);
 /// Keys that `FLUSHALL` deletes at once.
 const FLUSHED: u32 = 500;
 
-/// Checks the client's permissions.
-pub(super) fn may(grant: &Grant, command: &StoreCommand) -> Result<(), Denied> {
-    let below = |pattern: &[u8]| grant.may_below(Role::Read, &glob::beginning(pattern));
-    match command {
-        StoreCommand::Copy { from, to, .. } => {
-            grant.may_key(Role::Read, from.as_bytes())?;
-            grant.may_key(Role::Write, to.as_bytes())
-        }
-        StoreCommand::Scan { pattern, .. } => below(pattern.as_deref().unwrap_or_default()),
-        StoreCommand::Keys(pattern) => below(pattern),
-        StoreCommand::Count | StoreCommand::Random => below(b""),
-        StoreCommand::Flush => grant.may_below(Role::Admin, b""),
-    }
-}
-
 /// Executes a command.
-pub(super) async fn answer(shared: &Shared, asker: &mut Asker, command: StoreCommand) -> Result<Reply, Failure> {
+pub(super) async fn answer(shared: &Shared, executor: &mut Executor, command: StoreCommand) -> Result<Reply, Failure> {
     match command {
-        StoreCommand::Copy { from, to, replaces } => copy(shared, asker, from, to, replaces).await,
-        StoreCommand::Scan { cursor, pattern, count, is_of_strings } => {
+        StoreCommand::Copy(transfer) => copy(shared, executor, transfer).await,
+        StoreCommand::Scan(Scan { cursor, pattern, count, lists_strings }) => {
             let pattern = pattern.unwrap_or_else(|| b"*".to_vec());
             let (cursor, keys) =
-                if is_of_strings { scan(shared, asker, cursor, &pattern, count).await? } else { (0, vec![]) };
+                if lists_strings { scan(shared, executor, cursor, &pattern, count).await? } else { (0, vec![]) };
             Ok(Reply::List(vec![Reply::text(cursor.to_string()), Reply::List(keys)]))
         }
-        StoreCommand::Keys(pattern) => keys(shared, &pattern, &mut asker.charge).await.map(Reply::List),
+        StoreCommand::Keys(pattern) => keys(shared, &pattern, &mut executor.charge).await.map(Reply::List),
         StoreCommand::Count => count(shared).await,
         StoreCommand::Random => {
             let page = page(shared, b"", None, limits::PAGE_ITEMS_MAX as u32).await?;
             let count = page.items.len() as u64;
-            Ok(if count == 0 { Reply::Null } else { name(&page.items[asker.random.below(count) as usize]) })
+            Ok(if count == 0 { Reply::Null } else { name(&page.items[executor.random.below(count) as usize]) })
         }
-        StoreCommand::Flush => flush(shared, asker).await,
+        StoreCommand::Flush => flush(shared, executor).await,
     }
 }
 
@@ -80,7 +65,7 @@ fn name(item: &Item) -> Reply {
 /// A page of keys that begin with `prefix`, without internal ones.
 async fn page(shared: &Shared, prefix: &[u8], after: Option<Key>, limit: u32) -> Result<Page, Failure> {
     let permit = shared.pages.reserve(limit, false, PAGE_TIMEOUT).await;
-    let _permit = permit.map_err(|_| Failure::new("UNAVAILABLE", "too many listings at once"))?;
+    let _permit = permit.map_err(|_| Failure::new(ErrorCode::Unavailable, "too many listings at once"))?;
     let operation = Operation::List { prefix: Blob::from(prefix), after, limit, values: false };
     match shared.submit(operation, PAGE_TIMEOUT).await {
         Ok(Response::Page(mut page)) => {
@@ -89,14 +74,14 @@ async fn page(shared: &Shared, prefix: &[u8], after: Option<Key>, limit: u32) ->
             }
             Ok(page)
         }
-        Ok(_) => Err(Failure::wrong("internal error")),
-        Err(error) => Err(Failure::unread(error)),
+        Ok(_) => Err(Failure::generic("internal error")),
+        Err(error) => Err(Failure::of_read(error)),
     }
 }
 
 async fn scan(
     shared: &Shared,
-    asker: &mut Asker,
+    executor: &mut Executor,
     cursor: u64,
     pattern: &[u8],
     count: Option<u32>,
@@ -104,17 +89,17 @@ async fn scan(
     let after = match cursor {
         0 => None,
         known => {
-            let lost = || Failure::wrong("unknown or old cursor; begin again with 0");
-            Some(asker.common.cursors.find(known).ok_or_else(lost)?)
+            let lost = || Failure::generic("unknown or old cursor; begin again with 0");
+            Some(executor.server.cursors.find(known).ok_or_else(lost)?)
         }
     };
     let limit = count.unwrap_or(SCANNED).min(limits::PAGE_ITEMS_MAX as u32);
-    let page = page(shared, &glob::beginning(pattern), after, limit).await?;
+    let page = page(shared, &glob::literal_prefix(pattern), after, limit).await?;
     let mut keys = Vec::new();
-    add_matching(&mut keys, &page, &Pattern::new(pattern), &mut asker.charge).await?;
-    let cursors = &asker.common.cursors;
+    add_matching(&mut keys, &page, &Pattern::new(pattern), &mut executor.charge).await?;
+    let cursors = &executor.server.cursors;
     cursors.on_used(cursor);
-    Ok((page.next_after.map_or(0, |after| cursors.open(asker.client, after, asker.random.bits())), keys))
+    Ok((page.next_after.map_or(0, |after| cursors.open(executor.client, after, executor.random.bits())), keys))
 }
 
 /// Adds the keys of `page` that match to `keys`.
@@ -124,25 +109,25 @@ async fn add_matching(
     pattern: &Pattern,
     charge: &mut Charge,
 ) -> Result<(), Failure> {
-    let mut turn = Turn::begin();
+    let mut slice = TimeSlice::begin();
     // One long key can take a millisecond.
     for items in page.items.chunks(MATCHED_AT_ONCE) {
         let before = keys.len();
         keys.extend(items.iter().filter(|item| pattern.matches(item.key.as_bytes())).map(name));
         charge.add(keys[before..].iter().map(Reply::bytes).sum())?;
-        turn.maybe_yield().await;
+        slice.maybe_yield().await;
     }
     Ok(())
 }
 
 async fn keys(shared: &Shared, pattern: &[u8], charge: &mut Charge) -> Result<Vec<Reply>, Failure> {
-    let (prefix, pattern) = (glob::beginning(pattern), Pattern::new(pattern));
+    let (prefix, pattern) = (glob::literal_prefix(pattern), Pattern::new(pattern));
     let (mut after, mut keys) = (None, Vec::new());
     loop {
         let page = page(shared, &prefix, after, limits::PAGE_ITEMS_MAX as u32).await?;
         add_matching(&mut keys, &page, &pattern, charge).await?;
         if keys.len() > KEYS_MAX {
-            return Err(Failure::wrong(format!("more than {KEYS_MAX} keys match; use SCAN")));
+            return Err(Failure::generic(format!("more than {KEYS_MAX} keys match; use SCAN")));
         }
         after = page.next_after;
         if after.is_none() {
@@ -152,7 +137,7 @@ async fn keys(shared: &Shared, pattern: &[u8], charge: &mut Charge) -> Result<Ve
 }
 
 async fn count(shared: &Shared) -> Result<Reply, Failure> {
-    let estimate = about(&shared.core.status().await);
+    let estimate = estimated_keys(&shared.core.status().await);
     if estimate > 2 * COUNTED_MAX as u64 {
         return Ok(Reply::number(estimate));
     }
@@ -164,13 +149,13 @@ async fn count(shared: &Shared) -> Result<Reply, Failure> {
             return Ok(Reply::number(count));
         }
         if count >= COUNTED_MAX {
-            return Ok(Reply::number(about(&shared.core.status().await).max(count as u64)));
+            return Ok(Reply::number(estimated_keys(&shared.core.status().await).max(count as u64)));
         }
     }
 }
 
 /// An estimate of the number of keys, from the status of all nodes.
-pub(super) fn about(status: &jumpgate_types::api::ClusterStatus) -> u64 {
+pub(super) fn estimated_keys(status: &jumpgate_types::api::ClusterStatus) -> u64 {
     let held: u64 = status.nodes.iter().filter_map(|node| node.keys).sum();
     let copies: u64 = status.nodes.iter().map(|node| u64::from(node.in_sync)).sum();
     // `in_sync` counts the copies of partitions on all nodes.
@@ -178,14 +163,14 @@ pub(super) fn about(status: &jumpgate_types::api::ClusterStatus) -> u64 {
 }
 
 /// Deletes the listed versions, so newer values stay.
-async fn flush(shared: &Shared, asker: &Asker) -> Result<Reply, Failure> {
+async fn flush(shared: &Shared, executor: &Executor) -> Result<Reply, Failure> {
     let (mut after, mut moved_at, mut has_begun) = (None, Moment::now(), false);
     loop {
         let page = page(shared, b"", after.clone(), FLUSHED).await?;
-        match if page.degraded { Err(no_quorum()) } else { asker.arrival.check(&*shared.core) } {
+        match if page.degraded { Err(no_quorum()) } else { executor.arrival.check(&*shared.core) } {
             Ok(()) => has_begun = true,
             Err(error) if has_begun => {
-                return Err(Failure::new("UNKNOWN", format!("not all keys are deleted: {error}")));
+                return Err(Failure::new(ErrorCode::Unknown, format!("not all keys are deleted: {error}")));
             }
             Err(error) => return Err(error.into()),
         }
@@ -207,11 +192,11 @@ async fn flush(shared: &Shared, asker: &Asker) -> Result<Reply, Failure> {
         }
         match failed {
             Some(error) if moved_at.elapsed() >= FLUSH_PATIENCE => {
-                return Err(Failure::new("UNKNOWN", format!("not all keys are deleted: {error}")));
+                return Err(Failure::new(ErrorCode::Unknown, format!("not all keys are deleted: {error}")));
             }
             // The next listing doesn't contain the deleted keys.
             Some(_) => {
-                tokio::time::sleep(FLUSH_PAUSE).await;
+                tokio::time::sleep(retry::PAUSE).await;
                 continue;
             }
             None => after = page.next_after,
@@ -223,24 +208,25 @@ async fn flush(shared: &Shared, asker: &Asker) -> Result<Reply, Failure> {
 }
 
 /// Copies the current value with its type and expiry.
-async fn copy(shared: &Shared, asker: &mut Asker, from: Key, to: Key, replaces: bool) -> Result<Reply, Failure> {
+async fn copy(shared: &Shared, executor: &mut Executor, transfer: Transfer) -> Result<Reply, Failure> {
+    let Transfer { from, to, replaces } = transfer;
     let read = Operation::Get { key: from, consistency: Consistency::Linearizable };
     let value = match shared.submit(read, PAGE_TIMEOUT / 2).await {
         Ok(response) if is_degraded(&response) => return Err(no_quorum().into()),
         Ok(Response::Value(value)) => value,
         Ok(_) => return Ok(Reply::Number(0)),
-        Err(error) => return Err(Failure::unread(error)),
+        Err(error) => return Err(Failure::of_read(error)),
     };
-    let left = value.expires_in_ms.map(Left::New);
-    let record = Record { value: value.bytes, content_type: value.content_type, left };
-    let when = if replaces { When::Always } else { When::Missing };
-    let mut tasks = [Task::new(to, [Edit::Store { record: Box::new(record), when }])];
-    run(&*shared.core, &mut tasks, asker).await;
+    let ttl = value.expires_in_ms.map(Ttl::New);
+    let record = Record { value: value.bytes, content_type: value.content_type, ttl };
+    let condition = if replaces { Condition::Always } else { Condition::Missing };
+    let mut tasks = [Task::new(to, [Edit::Store { record: Box::new(record), condition }])];
+    run(&*shared.core, &mut tasks, executor).await;
     let [task] = tasks;
     match task.end() {
-        End::Replies(mut replies) => Ok(replies.pop().unwrap_or(Reply::Number(0))),
-        End::Failed(failure) => Err(failure),
-        End::Changed => Ok(Reply::Number(0)),
+        TaskResult::Replies(mut replies) => Ok(replies.pop().unwrap_or(Reply::Number(0))),
+        TaskResult::Failed(failure) => Err(failure),
+        TaskResult::Changed => Ok(Reply::Number(0)),
     }
 }
 
@@ -250,7 +236,7 @@ mod tests {
     use jumpgate_types::base::Version;
 
     use super::*;
-    use crate::redis::budget::Budget;
+    use crate::redis::execution::budget::Budget;
 
     #[tokio::test]
     async fn a_slow_pattern_lets_other_tasks_run() {

@@ -10,31 +10,31 @@ const ONE: i128 = 10_i128.pow(DIGITS);
 /// Smaller numbers are exact.
 const EXACT_BELOW: i128 = 10_i128.pow(20) * ONE;
 /// Longer texts are no numbers, as in Redis. So no command reads a large value to find that out.
-pub(super) const TEXT_BYTES_MAX: usize = (5 << 10) - 1;
+pub const TEXT_BYTES_MAX: usize = (5 << 10) - 1;
 
 /// Parses an integer in its shortest form, as nodes do when they count.
-pub(super) fn whole(text: &[u8]) -> Option<i64> {
+pub fn integer(text: &[u8]) -> Option<i64> {
     if text.len() > TEXT_BYTES_MAX { None } else { Decimal::parse_whole(text) }
 }
 
 /// The sum of two decimal numbers. `None` if one of them or the sum isn't finite.
-pub(super) fn add(left: &str, right: &str) -> Option<String> {
+pub fn add(left: &str, right: &str) -> Option<String> {
     if let (Some(left), Some(right)) = (exact(left), exact(right)) {
         return Some(show(left + right));
     }
-    let sum = decimal(left)? + decimal(right)?;
+    let sum = float(left)? + float(right)?;
     sum.is_finite().then(|| sum.to_string())
 }
 
 /// Parses a decimal number such as `3`, `-0.5` or `5.0e3`.
-pub(super) fn decimal(text: &str) -> Option<f64> {
+pub fn float(text: &str) -> Option<f64> {
     let is_number = text.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b'.' | b'-' | b'+' | b'e' | b'E'));
     text.parse().ok().filter(|number: &f64| is_number && number.is_finite())
 }
 
 /// The number in units of 10⁻¹⁷. `None` if it is too large or has more digits.
 fn exact(text: &str) -> Option<i128> {
-    decimal(text)?;
+    float(text)?;
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let exponent: i32 = exponent.parse().ok()?;
     let (sign, digits) = match mantissa.strip_prefix('-') {
@@ -67,11 +67,11 @@ mod tests {
     fn a_whole_number_is_written_in_one_way() {
         let numbers = ["0", "-1", "9223372036854775807", "-9223372036854775808"];
         assert_eq!(
-            numbers.map(|text| whole(text.as_bytes()).map(|number| number.to_string())),
+            numbers.map(|text| integer(text.as_bytes()).map(|number| number.to_string())),
             numbers.map(|text| Some(text.to_owned()))
         );
         for text in ["", " 1", "1 ", "+1", "01", "-0", "1.0", "9223372036854775808", "a", "-"] {
-            assert_eq!(whole(text.as_bytes()), None, "{text}");
+            assert_eq!(integer(text.as_bytes()), None, "{text}");
         }
     }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::io::AsyncWrite;
 use tokio::time::Instant;
 
-use super::reply::Output;
+use crate::redis::protocol::Output;
 use crate::shared::memory::{BodyBytes, Reservation};
 
 /// So many bytes may wait without a reservation.

@@ -10,10 +10,12 @@
 
 use std::ops::Range;
 
+use bytes::Bytes;
+use jumpgate_commands::args::Args;
 use thiserror::Error;
 
 /// The most arguments of a command.
-pub(super) const ARGUMENTS_MAX: usize = 1 << 20;
+const ARGUMENTS_MAX: usize = 1 << 20;
 /// A connection keeps the memory for this many.
 const ARGUMENTS_KEPT: usize = 64;
 /// The longest inline command.
@@ -24,7 +26,7 @@ const LINE_END: &[u8] = b"\r\n";
 
 /// Why a stream is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub(super) enum ProtocolError {
+pub(crate) enum ProtocolError {
     /// A length isn't a number.
     #[error("a length is no number")]
     Length,
@@ -50,7 +52,7 @@ pub(super) enum ProtocolError {
 
 /// The parser of one connection.
 #[derive(Debug)]
-pub(super) struct Parser {
+pub(crate) struct Parser {
     command_bytes_max: usize,
     /// The position in the buffer.
     at: usize,
@@ -58,7 +60,7 @@ pub(super) struct Parser {
     left: Option<usize>,
     /// The length of the current argument.
     length: Option<usize>,
-    arguments: Vec<(u32, u32)>,
+    arguments: Vec<Range<u32>>,
     /// The arguments of an inline command, without quotes.
     inline: Vec<u8>,
     is_inline: bool,
@@ -67,7 +69,7 @@ pub(super) struct Parser {
 
 impl Parser {
     /// A parser for commands of at most this many bytes.
-    pub(super) fn new(command_bytes_max: usize) -> Self {
+    pub(crate) fn new(command_bytes_max: usize) -> Self {
         Self {
             command_bytes_max: command_bytes_max.min(u32::MAX as usize),
             at: 0,
@@ -85,7 +87,7 @@ impl Parser {
     ///
     /// # Errors
     /// If the stream is invalid.
-    pub(super) fn next(&mut self, buffer: &[u8]) -> Result<Option<usize>, ProtocolError> {
+    pub(crate) fn next(&mut self, buffer: &[u8]) -> Result<Option<usize>, ProtocolError> {
         if std::mem::take(&mut self.is_complete) {
             (self.at, self.left, self.is_inline) = (0, None, false);
             self.arguments.clear();
@@ -108,28 +110,23 @@ impl Parser {
     }
 
     /// The number of arguments, with the command's name. An empty line has none.
-    pub(super) const fn count(&self) -> usize {
+    pub(crate) const fn count(&self) -> usize {
         self.arguments.len()
     }
 
-    /// An argument, empty if it is missing.
-    pub(super) fn argument<'a>(&'a self, buffer: &'a [u8], nth: usize) -> &'a [u8] {
-        let source = if self.is_inline { &self.inline } else { buffer };
-        self.place(nth).and_then(|place| source.get(place)).unwrap_or_default()
+    /// The arguments of the complete command at the start of `buffer`.
+    pub(crate) fn args<'a>(&'a self, buffer: &'a [u8]) -> Args<'a> {
+        Args::new(if self.is_inline { &self.inline } else { buffer }, &self.arguments)
     }
 
-    /// The range of an argument in the buffer. `None` for inline commands.
-    pub(super) fn place_in_buffer(&self, nth: usize) -> Option<Range<usize>> {
-        self.place(nth).filter(|_| !self.is_inline)
+    /// Like [`Self::args`], but a long value may keep the memory of `command`.
+    pub(crate) fn shared_args<'a>(&'a self, command: &'a Bytes) -> Args<'a> {
+        if self.is_inline { self.args(command) } else { Args::shared(command, &self.arguments) }
     }
 
     /// The buffer's length once the current argument is complete.
-    pub(super) fn awaited(&self) -> usize {
+    pub(crate) fn awaited(&self) -> usize {
         self.length.map_or(0, |length| self.at + length + LINE_END.len())
-    }
-
-    fn place(&self, nth: usize) -> Option<Range<usize>> {
-        self.arguments.get(nth).map(|(start, end)| *start as usize..*end as usize)
     }
 
     fn read_strings(&mut self, buffer: &[u8]) -> Result<bool, ProtocolError> {
@@ -157,7 +154,7 @@ impl Parser {
                 Some(_) => return Err(ProtocolError::StringEnd),
             }
             // Both are at most `command_bytes_max`, which fits.
-            self.arguments.push((self.at as u32, end as u32));
+            self.arguments.push(self.at as u32..end as u32);
             (self.at, self.left, self.length) = (end + LINE_END.len(), Some(left - 1), None);
         }
         Ok(true)
@@ -207,7 +204,7 @@ impl Parser {
         while !rest.is_empty() {
             let start = self.inline.len();
             rest = unquote(rest, &mut self.inline)?.trim_ascii_start();
-            self.arguments.push((start as u32, self.inline.len() as u32));
+            self.arguments.push(start as u32..self.inline.len() as u32);
         }
         Ok(true)
     }
@@ -273,14 +270,14 @@ mod tests {
     use super::*;
 
     /// Parses a stream in pieces of `piece` bytes. Returns the commands and the error.
-    pub(super) fn read(stream: &[u8], piece: usize) -> (Vec<Vec<Vec<u8>>>, Option<ProtocolError>) {
+    fn read(stream: &[u8], piece: usize) -> (Vec<Vec<Vec<u8>>>, Option<ProtocolError>) {
         let (mut parser, mut buffer, mut commands) = (Parser::new(1 << 20), Vec::new(), Vec::new());
         for part in stream.chunks(piece.max(1)) {
             buffer.extend_from_slice(part);
             loop {
                 match parser.next(&buffer) {
                     Ok(Some(length)) => {
-                        let arguments = (0..parser.count()).map(|nth| parser.argument(&buffer, nth).to_vec());
+                        let arguments = parser.args(&buffer).iter_from(0).map(<[u8]>::to_vec);
                         commands.push(arguments.collect());
                         buffer.drain(..length);
                     }

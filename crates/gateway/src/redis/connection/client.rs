@@ -1,14 +1,12 @@
-//! One connection: reads commands, executes them, and writes the answers in order. `transaction` has `WATCH` and `EXEC`.
+//! The loop of one connection: reads commands, has them executed, and writes the answers in order.
 //!
 //! ```text
-//! read ─▶ parse ─▶ Session::judge ─┬─ a command on keys ─▶ Group, with the others of the same read ─┐
-//!   ▲                              └─ any other ─▶ the group before it, then the command ─────────┤
+//! read ─▶ parse ─▶ Session::admit ─┬─ a command on keys ─▶ Group, with the others of the same read ─┐
+//!   ▲                              └─ any other ─▶ the group before it, then the command ───────────┤
 //!   └───────────────── write ◀── answers, as soon as they are ready ◀───────────────────────────────┘
 //! ```
 //!
 //! While answers wait for a slow reader, further commands are executed if there is memory for their answers ([`Outgoing`]).
-
-mod transaction;
 
 use std::future::poll_fn;
 use std::io;
@@ -16,31 +14,26 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
 use futures_util::FutureExt as _;
-use jumpgate_types::base::Rng;
+use futures_util::stream::FuturesUnordered;
+use jumpgate_commands::command::{Command, SessionCommand, StoreCommand};
+use jumpgate_commands::reply::{ErrorCode, Failure, Reply};
+use jumpgate_types::api::Key;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout, timeout_at};
+use tokio_util::sync::{CancellationToken, WaitForCancellationFuture};
 
-use super::Common;
-use super::budget::{Charge, Refusal};
-use super::cluster;
-use super::command::{Command, LocalCommand, SessionCommand, Words};
-use super::group::{Asker, Group, not_tried};
-use super::info;
 use super::outgoing::{BYTES_PER_SECOND_MIN, Outgoing};
-use super::parse::{Parser, ProtocolError};
-use super::reply::{Failure, Reply};
-use super::scan;
-use super::session::{Judged, Session, no_token};
-use super::together::Joint;
-use super::turn::Turn;
+use super::session::{Admission, Session, no_token};
+use crate::redis::execution::{Charge, Executor, Group, Refusal, ServerState, TimeSlice, Watched, loading, not_tried};
+use crate::redis::protocol::{Parser, ProtocolError};
 use crate::shared::connection::Connection;
 use crate::shared::memory::{Reservation, on_its_way};
 use crate::shared::tls::Socket;
-use crate::shared::{Arrival, STATUS_TIMEOUT, Shared};
+use crate::shared::{Arrival, Shared};
 use crate::telemetry::traffic::{Route, Verb};
 
 /// The buffer of an idle connection.
@@ -53,7 +46,7 @@ const UNPROVEN_BYTES_MAX: usize = 1 << 20;
 const COMMAND_VALUES: usize = 4;
 const COMMAND_BYTES_MIN: usize = 16 << 20;
 /// The longest command that a client without a token may begin. Its buffer then needs no reservation.
-const STRANGER_BYTES_MAX: usize = 16 << 10;
+const UNAUTHENTICATED_BYTES_MAX: usize = 16 << 10;
 /// The memory of a parsed command, or of one of its keys, with its answer.
 const PART_BYTES: usize = 192;
 /// Limits of a group: parts, bytes of commands, and bytes that they announce to build.
@@ -63,7 +56,7 @@ const GROUP_ANNOUNCED_BYTES_MAX: usize = 16 << 20;
 /// Answers of this length are sent before the following ones are ready.
 const OUTPUT_BYTES: usize = 256 << 10;
 /// How long a client may take to close after its last answer.
-const PARTING: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between attempts to reserve memory.
 const MEMORY_PAUSE: Duration = Duration::from_millis(10);
 
@@ -72,7 +65,7 @@ pub(super) struct Client {
     shared: Arc<Shared>,
     socket: Socket,
     session: Session,
-    asker: Asker,
+    executor: Executor,
     parser: Parser,
     buffer: BytesMut,
     /// The memory reserved for a long `buffer`.
@@ -80,16 +73,13 @@ pub(super) struct Client {
     /// The memory reserved for the commands of a transaction.
     queued: Vec<Reservation>,
     outgoing: Outgoing,
-    command_bytes_max: usize,
     /// Since when a command is incomplete.
     begun: Option<Instant>,
     /// An empty group, kept for its memory.
     group: Group,
-    /// A command got no answer in time. Those that arrived with it aren't tried.
-    gave_up: bool,
     /// All commands that the client has sent are read.
     is_idle: bool,
-    turn: Turn,
+    time_slice: TimeSlice,
 }
 
 /// What a client's task waits for.
@@ -105,43 +95,31 @@ enum Goal {
 
 /// Whether the connection stays open.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Stay {
+enum KeepOpen {
     Yes,
     No,
 }
 
 impl Client {
-    pub(super) fn new(connection: &Connection, common: Arc<Common>, socket: Socket, peer: SocketAddr) -> Self {
+    pub(super) fn new(connection: &Connection, server: Arc<ServerState>, socket: Socket, peer: SocketAddr) -> Self {
         let shared = Arc::clone(&connection.shared);
         let options = &shared.options;
-        let client = common.next_client();
-        let session = Session::new(Arc::clone(&options.guard), peer, client);
-        let value_bytes_max = options.value_bytes_max;
-        let command_bytes_max = value_bytes_max.saturating_mul(COMMAND_VALUES).max(COMMAND_BYTES_MIN);
-        let charge = Charge::new(&common.budget);
-        let asker = Asker {
-            common,
-            client,
-            charge,
-            random: Rng::new(rand::random()),
-            arrival: Arrival::now(),
-            value_bytes_max,
-        };
+        let command_bytes_max = options.value_bytes_max.saturating_mul(COMMAND_VALUES).max(COMMAND_BYTES_MIN);
+        let executor = Executor::new(server, options.value_bytes_max);
+        let session = Session::new(Arc::clone(&options.guard), peer, executor.client, command_bytes_max);
         Self {
             socket,
             session,
-            asker,
+            executor,
             parser: Parser::new(command_bytes_max),
             buffer: BytesMut::new(),
             reserved: None,
             queued: Vec::new(),
             outgoing: Outgoing::default(),
-            command_bytes_max,
             begun: None,
             group: Group::default(),
-            gave_up: false,
             is_idle: true,
-            turn: Turn::begin(),
+            time_slice: TimeSlice::begin(),
             shared,
         }
     }
@@ -149,12 +127,12 @@ impl Client {
     /// Serves the client until the connection ends.
     pub(super) async fn serve(mut self) -> io::Result<()> {
         let shared = Arc::clone(&self.shared);
-        let mut told = super::cancelled(&shared.shutdown);
+        let mut shutdown_signal = cancelled(&shared.shutdown);
         loop {
             let read = tokio::select! {
                 biased;
                 read = self.read() => read?,
-                _ = futures_util::StreamExt::next(&mut told) => {
+                _ = futures_util::StreamExt::next(&mut shutdown_signal) => {
                     // Commands that have already arrived are still answered.
                     match self.read().now_or_never() {
                         Some(read) => read?,
@@ -169,15 +147,15 @@ impl Client {
                 return self.wait(Goal::Sent).await.map(|_| ());
             }
             match self.take_commands().await {
-                Ok(Stay::Yes) => {}
-                Ok(Stay::No) => return self.part().await,
-                Err(Broken::Connection(error)) => return Err(error),
+                Ok(KeepOpen::Yes) => {}
+                Ok(KeepOpen::No) => return self.close().await,
+                Err(Disconnect::Connection(error)) => return Err(error),
                 // HTTP here comes from a web page, which gets no answer.
-                Err(Broken::Protocol(ProtocolError::Http)) => return self.wait(Goal::Sent).await.map(|_| ()),
-                Err(Broken::Protocol(error)) => {
-                    let failure = Failure::wrong(format!("Protocol error: {error}"));
+                Err(Disconnect::Protocol(ProtocolError::Http)) => return self.wait(Goal::Sent).await.map(|_| ()),
+                Err(Disconnect::Protocol(error)) => {
+                    let failure = Failure::generic(format!("Protocol error: {error}"));
                     self.outgoing.output.write(self.session.protocol, &failure.into());
-                    return self.part().await;
+                    return self.close().await;
                 }
             }
         }
@@ -188,7 +166,7 @@ impl Client {
     fn deadline(&mut self) -> Option<Instant> {
         let options = &self.shared.options;
         if self.buffer.is_empty() {
-            return (!self.session.is_known()).then(|| Instant::now() + options.idle_timeout);
+            return (!self.session.is_authenticated()).then(|| Instant::now() + options.idle_timeout);
         }
         let begun = *self.begun.get_or_insert_with(Instant::now);
         let at_this_pace = Duration::from_secs(self.buffer.len() as u64 / BYTES_PER_SECOND_MIN);
@@ -246,7 +224,7 @@ impl Client {
             sent => sent.is_ready(),
         };
         let shared = &self.shared;
-        let bytes_max = if self.session.is_known() { shared.options.bodies_bytes_max } else { 0 };
+        let bytes_max = if self.session.is_authenticated() { shared.options.bodies_bytes_max } else { 0 };
         if !is_sent && (goal == Goal::Sent || !self.outgoing.has_room(&shared.download_bytes, bytes_max)) {
             return Poll::Pending;
         }
@@ -263,7 +241,7 @@ impl Client {
             // A task that has used up its turn reads nothing, even if more has arrived.
             self.is_idle |= self.buffer.is_empty() && tokio::task::coop::has_budget_remaining();
         } else if std::mem::take(&mut self.is_idle) {
-            self.asker.arrival = Arrival::now();
+            self.executor.arrival = Arrival::now();
         }
         read
     }
@@ -330,59 +308,63 @@ impl Client {
         match Reservation::new(&shared.body_bytes, bytes, shared.options.bodies_bytes_max) {
             Ok(reservation) => {
                 self.queued.push(reservation);
-                Reply::Word("QUEUED")
+                Reply::Status("QUEUED")
             }
-            Err(_) => self.session.refuse(Failure::new("UNAVAILABLE", "the memory for transactions is in use")),
+            Err(_) => {
+                self.session.refuse(Failure::new(ErrorCode::Unavailable, "the memory for transactions is in use"))
+            }
         }
     }
 
     /// Executes all complete commands and sends the answers.
-    async fn take_commands(&mut self) -> Result<Stay, Broken> {
+    async fn take_commands(&mut self) -> Result<KeepOpen, Disconnect> {
         let (mut group, mut bytes) = (std::mem::take(&mut self.group), 0);
-        (self.gave_up, self.turn) = (false, Turn::begin());
+        (self.executor.gave_up, self.time_slice) = (false, TimeSlice::begin());
         loop {
             let length = match self.parser.next(&self.buffer) {
                 Ok(Some(length)) => length,
                 Ok(None) => break,
                 Err(error) => {
-                    self.settle(&mut group).await?;
-                    return Err(Broken::Protocol(error));
+                    self.run_group(&mut group).await?;
+                    return Err(Disconnect::Protocol(error));
                 }
             };
             self.begun = None;
             bytes += length;
             let parts = self.charge_parts();
             let refusal = parts.as_ref().and_then(|parts| parts.check().err());
-            match self.next_command(length, refusal).map(|judged| self.redirected(judged)) {
+            match self.next_command(length, refusal).map(|admission| self.redirected(admission)) {
                 None => {}
-                Some(Judged::Queued(parts)) => group.add_known(self.reserve_queued(length + parts * PART_BYTES)),
-                Some(Judged::Known(reply)) => group.add_known(reply),
-                Some(Judged::Do(command)) if self.gave_up && command.asks_nodes() => {
-                    group.add_known(not_tried().into())
+                Some(Admission::Queued(parts)) => group.add_reply(self.reserve_queued(length + parts * PART_BYTES)),
+                Some(Admission::Reply(reply)) => group.add_reply(reply),
+                Some(Admission::Execute(command)) if self.executor.gave_up && command.asks_nodes() => {
+                    group.add_reply(not_tried().into())
                 }
-                Some(Judged::Do(Command::One(key, edit))) => group.add_one(key, edit),
-                Some(Judged::Do(Command::Many(parts, fold))) => group.add_many(parts, fold),
-                Some(Judged::Do(command)) => {
-                    self.settle(&mut group).await?;
-                    if self.carry_out(command).await? == Stay::No {
-                        return Ok(Stay::No);
+                Some(Admission::Execute(Command::One(key, edit))) => group.add_one(key, edit),
+                Some(Admission::Execute(Command::Many(parts, fold))) => group.add_many(parts, fold),
+                Some(Admission::Execute(command)) => {
+                    self.run_group(&mut group).await?;
+                    if self.run_command(command).await? == KeepOpen::No {
+                        return Ok(KeepOpen::No);
                     }
                 }
             }
             let builds_much = group.announced_bytes() >= GROUP_ANNOUNCED_BYTES_MAX;
             if group.len() >= GROUP_PARTS_MAX || bytes >= GROUP_BYTES_MAX || builds_much {
-                self.settle(&mut group).await?;
+                self.run_group(&mut group).await?;
                 bytes = 0;
             }
         }
-        self.settle(&mut group).await?;
+        self.run_group(&mut group).await?;
         self.group = group;
-        if self.parser.awaited().max(self.buffer.len()) > STRANGER_BYTES_MAX && !self.session.is_still_known() {
-            self.tell(no_token().into(), Verb::Other, Duration::ZERO).await?;
-            return Ok(Stay::No);
+        if self.parser.awaited().max(self.buffer.len()) > UNAUTHENTICATED_BYTES_MAX
+            && !self.session.is_still_authenticated()
+        {
+            self.write_counted(no_token().into(), Verb::Other, Duration::ZERO).await?;
+            return Ok(KeepOpen::No);
         }
         self.wait(Goal::Room).await?;
-        Ok(Stay::Yes)
+        Ok(KeepOpen::Yes)
     }
 
     /// Sends long answers before more are written.
@@ -393,10 +375,10 @@ impl Client {
         Ok(())
     }
 
-    /// The charge for parsing the next command, if that has many words. They take much more memory then than as bytes.
+    /// The charge for parsing the next command, if that has many arguments. They take much more memory then than as bytes.
     fn charge_parts(&self) -> Option<Charge> {
-        (self.parser.count() > GROUP_PARTS_MAX && self.session.is_known()).then(|| {
-            let mut charge = Charge::new(&self.asker.common.budget);
+        (self.parser.count() > GROUP_PARTS_MAX && self.session.is_authenticated()).then(|| {
+            let mut charge = self.executor.new_charge();
             // The charge keeps a refusal.
             let _ = charge.add(self.parser.count() * PART_BYTES);
             charge
@@ -404,53 +386,50 @@ impl Client {
     }
 
     /// The command in the first `length` bytes of the buffer. `None` for an empty line.
-    fn next_command(&mut self, length: usize, refusal: Option<Refusal>) -> Option<Judged> {
+    fn next_command(&mut self, length: usize, refusal: Option<Refusal>) -> Option<Admission> {
         if let Some(refusal) = refusal {
             self.buffer = BytesMut::from(&self.buffer[length..]);
-            return Some(Judged::Known(self.session.refuse(refusal.into())));
+            return Some(Admission::Reply(self.session.refuse(refusal.into())));
         }
         let is_empty = self.parser.count() == 0;
         // A long value keeps this buffer. The rest moves to a new one.
         if length >= READ_BYTES {
             let whole = self.buffer.split_to(length).freeze();
             self.buffer = BytesMut::from(&self.buffer[..]);
-            let words = Words { parser: &self.parser, bytes: &whole, whole: Some(&whole) };
-            return (!is_empty).then(|| self.session.judge(words, self.command_bytes_max));
+            return (!is_empty).then(|| self.session.admit(self.parser.shared_args(&whole), length));
         }
-        let words = Words { parser: &self.parser, bytes: &self.buffer[..length], whole: None };
-        let judged = (!is_empty).then(|| self.session.judge(words, self.command_bytes_max));
+        let admission = (!is_empty).then(|| self.session.admit(self.parser.args(&self.buffer), length));
         self.buffer.advance(length);
-        judged
+        admission
     }
 
     /// Redirects a client of Redis Cluster whose map is outdated.
-    fn redirected(&self, judged: Judged) -> Judged {
-        let Judged::Do(command) = &judged else { return judged };
-        let (shared, is_asked) = (&self.shared, self.session.understands_redirects);
-        let redirect = || self.asker.common.redirects.of(&*shared.core, &shared.options, command);
-        is_asked.then(redirect).flatten().map_or(judged, |moved| Judged::Known(moved.into()))
+    fn redirected(&self, admission: Admission) -> Admission {
+        let Admission::Execute(command) = &admission else { return admission };
+        let moved = self.session.understands_redirects.then(|| self.executor.redirect(&self.shared, command));
+        moved.flatten().map_or(admission, |moved| Admission::Reply(moved.into()))
     }
 
     /// Executes a group and writes its answers as they become ready. The group is empty then.
-    async fn settle(&mut self, group: &mut Group) -> io::Result<()> {
+    async fn run_group(&mut self, group: &mut Group) -> io::Result<()> {
         if group.is_empty() {
             return Ok(());
         }
-        let (shared, begun) = (Arc::clone(&self.shared), Instant::now());
+        let begun = Instant::now();
         loop {
             // Answers that are alike are counted together.
-            let (mut took, mut alike) = (begun.elapsed(), None::<(Verb, u16, u64)>);
+            let (mut took, mut alike) = (begun.elapsed(), None::<Tally>);
             while let Some((reply, is_write)) = group.next_reply() {
                 let verb = if is_write { Verb::Put } else { Verb::Get };
                 let reply = if is_write { reply } else { self.reserved_answer(reply) };
-                let status = reply.status();
+                let status = http_status(&reply);
                 match reply {
                     Reply::List(_) => self.write(reply).await?,
                     _ => self.outgoing.output.write(self.session.protocol, &reply),
                 }
                 match &mut alike {
-                    Some((of_verb, of_status, count)) if (*of_verb, *of_status) == (verb, status) => *count += 1,
-                    _ => self.count(alike.replace((verb, status, 1)), took),
+                    Some(tally) if (tally.verb, tally.status) == (verb, status) => tally.count += 1,
+                    _ => self.count(alike.replace(Tally { verb, status, count: 1 }), took),
                 }
                 if self.outgoing.len() >= OUTPUT_BYTES {
                     self.count(alike.take(), took);
@@ -460,25 +439,23 @@ impl Client {
             }
             self.count(alike, took);
             if group.len() > 2 {
-                self.turn.maybe_yield().await;
+                self.time_slice.maybe_yield().await;
             }
             if group.is_done() {
-                self.session.copies = group.copies().or(self.session.copies);
-                self.gave_up |= group.gave_up();
-                group.clear();
+                group.finish(&mut self.executor);
                 return Ok(());
             }
-            group.proceed(&*shared.core, &mut self.asker).await;
+            group.proceed(&*self.shared.core, &mut self.executor).await;
         }
     }
 
     /// Writes and counts the answer to a command outside of a group, and releases what that has built.
-    async fn tell(&mut self, reply: Reply, verb: Verb, took: Duration) -> io::Result<()> {
-        self.count(Some((verb, reply.status(), 1)), took);
-        self.asker.charge.keep_for(std::slice::from_ref(&reply));
+    async fn write_counted(&mut self, reply: Reply, verb: Verb, took: Duration) -> io::Result<()> {
+        self.count(Some(Tally::one(verb, &reply)), took);
+        self.executor.charge.keep_for(std::slice::from_ref(&reply));
         self.write(reply).await?;
-        self.asker.charge.clear();
-        self.turn.maybe_yield().await;
+        self.executor.charge.clear();
+        self.time_slice.maybe_yield().await;
         Ok(())
     }
 
@@ -502,9 +479,9 @@ impl Client {
         }
     }
 
-    /// Counts answers with the same verb and status.
-    fn count(&self, alike: Option<(Verb, u16, u64)>, took: Duration) {
-        let Some((verb, status, count)) = alike else { return };
+    /// Adds answers to the metrics.
+    fn count(&self, alike: Option<Tally>, took: Duration) {
+        let Some(Tally { verb, status, count }) = alike else { return };
         let route = if verb == Verb::Other { Route::RedisOther } else { Route::Redis };
         self.shared.options.traffic.on_answers(route, verb, Some(status), took, count);
     }
@@ -513,7 +490,7 @@ impl Client {
     fn reserved_answer(&self, reply: Reply) -> Reply {
         let reserve = |text| {
             let text = on_its_way(text, &self.shared.download_bytes, self.shared.options.bodies_bytes_max);
-            text.map_err(|_| Failure::new("UNAVAILABLE", "the memory for long answers is in use"))
+            text.map_err(|_| Failure::new(ErrorCode::Unavailable, "the memory for long answers is in use"))
         };
         match reply {
             Reply::Text(text) => reserve(text).map(Reply::Text).into(),
@@ -529,109 +506,169 @@ impl Client {
     }
 
     /// Executes a command that can't join a group, and writes the answer.
-    async fn carry_out(&mut self, command: Command) -> io::Result<Stay> {
+    async fn run_command(&mut self, command: Command) -> io::Result<KeepOpen> {
         let begun = Instant::now();
         if let Command::Session(SessionCommand::Discard | SessionCommand::Reset) = command {
             self.queued.clear();
         }
         let reply = match command {
             Command::Session(SessionCommand::Quit) => {
-                self.tell(Reply::OK, Verb::Other, begun.elapsed()).await?;
-                return Ok(Stay::No);
+                self.write_counted(Reply::OK, Verb::Other, begun.elapsed()).await?;
+                return Ok(KeepOpen::No);
             }
             Command::Session(SessionCommand::Exec) => {
-                let executed = self.execute().await;
+                let executed = self.exec().await;
                 self.queued.clear();
-                return executed.map(|()| Stay::Yes);
+                return executed.map(|()| KeepOpen::Yes);
             }
             command => self.answer(command).await,
         };
-        self.tell(reply, Verb::Other, begun.elapsed()).await?;
-        Ok(Stay::Yes)
+        self.write_counted(reply, Verb::Other, begun.elapsed()).await?;
+        Ok(KeepOpen::Yes)
     }
 
+    /// Passes a command that can't join a group to the session or the executor.
     async fn answer(&mut self, command: Command) -> Reply {
-        let shared = Arc::clone(&self.shared);
+        let Command::Session(command) = command else {
+            return self.executor.execute(&self.shared, command, self.session.may_write()).await.into();
+        };
         match command {
-            Command::Joint(joint) => {
-                let joint = match joint {
-                    Joint::Script(script) => match self.asker.common.scripts.resolve(script) {
-                        Ok(script) => Joint::Script(script),
-                        Err(failure) => return failure.into(),
-                    },
-                    joint => joint,
-                };
-                let replies = self.do_together(&[], &joint).await;
-                replies.map(|replies| replies.into_iter().flatten().next().unwrap_or(Reply::Null)).into()
+            SessionCommand::Watch(keys) => return self.watch(keys).await.into(),
+            // Libraries choose their mode by its answer.
+            SessionCommand::Hello { .. } => match self.executor.has_hash_slots(&*self.shared.core).await {
+                Some(has_hash_slots) => self.session.has_hash_slots = has_hash_slots,
+                None => return loading(ErrorCode::Loading).into(),
+            },
+            SessionCommand::Reset => self.executor.reset(),
+            _ => {}
+        }
+        self.session.change(command).into()
+    }
+
+    async fn watch(&mut self, keys: Vec<Key>) -> Result<Reply, Failure> {
+        self.session.has_hash_slots = self.executor.require_cluster(&*self.shared.core).await?;
+        for key in self.session.may_watch(keys)? {
+            self.session.watched.push(Watched::read(&self.shared, key).await?);
+        }
+        Ok(Reply::OK)
+    }
+
+    /// Has the queued commands executed, and writes the answer to `EXEC`.
+    async fn exec(&mut self) -> io::Result<()> {
+        let begun = Instant::now();
+        let commands = match self.session.take_transaction() {
+            Ok(commands) => commands,
+            Err(failure) => return self.write_counted(failure.into(), Verb::Other, begun.elapsed()).await,
+        };
+        let watched = std::mem::take(&mut self.session.watched);
+        let steps = match self.executor.atomic_steps(&self.shared, &commands, &watched).await {
+            Ok(Some(steps)) => steps,
+            Ok(None) => return self.exec_one_by_one(commands, begun).await,
+            Err(failure) => return self.write_counted(failure.into(), Verb::Other, begun.elapsed()).await,
+        };
+        match self.executor.exec(&self.shared, &watched, steps).await {
+            Ok(Some(done)) => self.write_exec_reply(commands, done, begun).await,
+            Ok(None) => self.write_counted(Reply::NullList, Verb::Put, begun.elapsed()).await,
+            Err(failure) => self.write_counted(failure.into(), Verb::Put, begun.elapsed()).await,
+        }
+    }
+
+    /// An `EXEC` that isn't atomic. Its answers are written as they become ready.
+    async fn exec_one_by_one(&mut self, commands: Vec<Command>, begun: Instant) -> io::Result<()> {
+        self.outgoing.output.begin_list(commands.len());
+        let mut group = Group::default();
+        for command in commands {
+            if !group.may_go_with(&command) {
+                self.run_group(&mut group).await?;
+                self.time_slice.maybe_yield().await;
             }
-            Command::Store(command) => scan::answer(&shared, &mut self.asker, command).await.into(),
-            Command::Local(command) => self.tell_locally(command).await.into(),
-            Command::Session(SessionCommand::Watch(keys)) => self.watch(keys).await.into(),
-            Command::Session(SessionCommand::Wait) => {
-                let copies = match self.session.copies {
-                    Some(copies) => copies,
-                    None => self.status().await.replicas,
-                };
-                Reply::Number(i64::from(copies.saturating_sub(1)))
-            }
-            Command::Session(command) => {
-                // Libraries choose their mode by its answer.
-                if matches!(command, SessionCommand::Hello { .. }) && self.has_hash_slots().await.is_none() {
-                    return cluster::loading("LOADING").into();
+            match command {
+                command if self.executor.gave_up && command.asks_nodes() => group.add_reply(not_tried().into()),
+                Command::One(key, edit) => group.add_one(key, edit),
+                Command::Many(parts, fold) => group.add_many(parts, fold),
+                command => {
+                    self.run_group(&mut group).await?;
+                    let reply = self.answer(command).await;
+                    self.write_counted(reply, Verb::Other, begun.elapsed()).await?;
                 }
-                self.session.change(command).into()
             }
-            Command::One(..) | Command::Many(..) => Failure::wrong("internal error").into(),
         }
+        self.run_group(&mut group).await
     }
 
-    async fn status(&self) -> jumpgate_types::api::ClusterStatus {
-        timeout(STATUS_TIMEOUT, self.shared.core.status()).await.unwrap_or_default()
-    }
-
-    async fn tell_locally(&mut self, command: LocalCommand) -> Result<Reply, Failure> {
-        match command {
-            LocalCommand::Ping(None) => Ok(Reply::Word("PONG")),
-            LocalCommand::Ping(Some(text)) | LocalCommand::Echo(text) => Ok(Reply::Text(text)),
-            LocalCommand::Script(words) => self.asker.common.scripts.answer(&words, self.session.may_write()),
-            LocalCommand::Role => {
-                Ok(Reply::List(vec![Reply::fixed("master"), Reply::Number(0), Reply::List(Vec::new())]))
-            }
-            LocalCommand::Time => {
-                let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-                let parts = [since.as_secs().to_string(), since.subsec_micros().to_string()];
-                Ok(Reply::List(parts.map(Reply::text).to_vec()))
-            }
-            LocalCommand::Info(sections) => {
-                let uptime_s = self.asker.common.begun.elapsed().as_secs();
-                let is_cluster = self.has_hash_slots().await;
-                Ok(info::info(&self.status().await, &self.shared.options, (uptime_s, is_cluster), &sections))
-            }
-            LocalCommand::Config(words) => info::config(&words, &self.shared.options),
-            LocalCommand::Describe(words) => info::describe(&words),
-            LocalCommand::Cluster(words) => cluster::answer(&*self.shared.core, &self.shared.options, &words),
+    /// Writes the answer to an atomic `EXEC`. `done` has the answers of the steps. Commands without keys are executed one by
+    /// one as the client reads.
+    async fn write_exec_reply(&mut self, commands: Vec<Command>, done: Vec<Reply>, begun: Instant) -> io::Result<()> {
+        self.count(Some(Tally::one(Verb::Put, &Reply::OK)), begun.elapsed());
+        self.executor.charge.keep_for(&done);
+        self.outgoing.output.begin_list(commands.len());
+        let mut done = done.into_iter();
+        for command in commands {
+            let reply = match command {
+                Command::One(..) | Command::Transaction(_) | Command::Store(StoreCommand::Copy(_)) => {
+                    done.next().unwrap_or(Reply::Null)
+                }
+                Command::Many(parts, fold) => fold.combine(done.by_ref().take(parts.len()).collect(), true),
+                command => self.answer(command).await,
+            };
+            self.write(reply).await?;
+            self.time_slice.maybe_yield().await;
         }
+        self.executor.charge.clear();
+        Ok(())
     }
 
     /// Sends the last answers and waits for the client to close. Closing with unread bytes would reset the connection before
     /// the client has read the last answer.
-    async fn part(mut self) -> io::Result<()> {
+    async fn close(mut self) -> io::Result<()> {
         self.wait(Goal::Sent).await?;
         self.socket.shutdown().await?;
         let mut thrown_away = [0; 1024];
         let gone = async { while self.socket.read(&mut thrown_away).await.is_ok_and(|count| count > 0) {} };
-        let _ = timeout(PARTING, gone).await;
+        let _ = timeout(CLOSE_TIMEOUT, gone).await;
         Ok(())
     }
 }
 
+/// Returns an item once `token` is cancelled. Polling the token itself would take a lock that all connections share. This set
+/// polls it only after a wake-up.
+pub(super) fn cancelled(token: &CancellationToken) -> FuturesUnordered<WaitForCancellationFuture<'_>> {
+    [token.cancelled()].into_iter().collect()
+}
+
+/// Answers that count alike in the metrics.
+#[derive(Clone, Copy)]
+struct Tally {
+    verb: Verb,
+    status: u16,
+    count: u64,
+}
+
+impl Tally {
+    const fn one(verb: Verb, reply: &Reply) -> Self {
+        Self { verb, status: http_status(reply), count: 1 }
+    }
+}
+
+/// The status under which the metrics count an answer.
+const fn http_status(reply: &Reply) -> u16 {
+    let Reply::Error(failure) = reply else { return 200 };
+    match failure.code {
+        ErrorCode::NoAuth | ErrorCode::WrongPass => 401,
+        ErrorCode::NoPerm => 403,
+        ErrorCode::Unavailable | ErrorCode::Unknown => 503,
+        ErrorCode::OutOfMemory => 507,
+        _ => 400,
+    }
+}
+
 /// Why the connection ends.
-enum Broken {
+enum Disconnect {
     Connection(io::Error),
     Protocol(ProtocolError),
 }
 
-impl From<io::Error> for Broken {
+impl From<io::Error> for Disconnect {
     fn from(error: io::Error) -> Self {
         Self::Connection(error)
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use jumpgate_commands::strings::Set;
 use jumpgate_types::api::{Decimal, IdempotencyKey, Value};
 use jumpgate_types::base::Blob;
 
@@ -11,17 +12,17 @@ use super::*;
 const NOW: Instant = Instant(1_000_000_000);
 const CONTEXT: Context = Context { now_ms: 1_000_000, value_bytes_max: 100 };
 
-/// One partition, as its primary judges writes.
+/// One partition, whose primary checks and executes writes.
 #[derive(Default)]
 struct Store {
     values: BTreeMap<Key, Value>,
-    marks: BTreeMap<IdempotencyKey, (Version, Done)>,
+    results: BTreeMap<IdempotencyKey, (Version, Done)>,
     version: u64,
 }
 
 impl Store {
     fn execute(&mut self, operation: Operation, once: Option<Once>) -> Result<Response, Error> {
-        let known = once.and_then(|once| self.marks.get(&once.key));
+        let known = once.and_then(|once| self.results.get(&once.key));
         if let Some(&(version, done)) = known {
             return Ok(Response::Replayed { version, done, copies: 2 });
         }
@@ -72,7 +73,7 @@ impl Store {
             }
         };
         if let Some(once) = once {
-            self.marks.insert(once.key, (version, done));
+            self.results.insert(once.key, (version, done));
         }
         Ok(response)
     }
@@ -86,31 +87,31 @@ fn key(text: &str) -> Key {
     text.parse().expect("a key")
 }
 
-fn world(random: &mut Rng, client: u64) -> World<'_> {
-    static MARKS: Marks = Marks::new(1);
+fn env(random: &mut Rng, client: u64) -> Environment<'_> {
+    static KEYS: IdempotencyKeys = IdempotencyKeys::new(1);
     static BUDGET: LazyLock<Arc<Budget>> = LazyLock::new(|| Budget::new(usize::MAX));
     // Half of the clients use nodes without changes, which read before they write.
     let level = if client.is_multiple_of(2) { Level::NEWEST } else { Level::FIRST };
-    World { now: NOW, context: CONTEXT, random, marks: &MARKS, budget: &BUDGET, level }
+    Environment { now: NOW, context: CONTEXT, random, idempotency_keys: &KEYS, budget: &BUDGET, level }
 }
 
-fn set(value: &'static str, when: When, told: Told) -> Edit {
+fn set(value: &'static str, condition: Condition, reply: SetReply) -> Edit {
     let value = Blob::from_static(value.as_bytes());
-    Edit::String(strings::Edit::Set(strings::Set { value, when, life: Life::Forever, told }))
+    Edit::String(StringEdit::Set(Set { value, condition, expiry: Expiry::Forever, reply }))
 }
 
-const ADD: Edit = Edit::String(strings::Edit::Add(1));
+const ADD: Edit = Edit::String(StringEdit::IncrBy(1));
 
 /// Runs a task on a store that answers; gives how many requests that took.
-fn run(store: &mut Store, task: Task) -> (End, usize) {
+fn run(store: &mut Store, task: Task) -> (TaskResult, usize) {
     run_for(7, store, task)
 }
 
-fn run_for(client: u64, store: &mut Store, mut task: Task) -> (End, usize) {
+fn run_for(client: u64, store: &mut Store, mut task: Task) -> (TaskResult, usize) {
     let (mut random, mut requests) = (Rng::new(store.version + 1), 0);
-    while let Next::Ask(operation, once) = task.next(&mut world(&mut random, client)) {
+    while let Next::Send(operation, once) = task.next(&mut env(&mut random, client)) {
         requests += 1;
-        task.on_answer(store.execute(operation, once), &mut world(&mut random, client));
+        task.on_answer(store.execute(operation, once), &mut env(&mut random, client));
     }
     (task.end(), requests)
 }
@@ -124,51 +125,51 @@ fn simple_commands_are_one_request_and_others_two_however_many_they_are() {
     let store = &mut Store::default();
     let mut one = |edit| run(store, Task::new(key("a"), vec![edit]));
     let (ok, null) = (vec![Reply::OK], vec![Reply::Null]);
-    assert_eq!(one(set("1", When::Present, Told::Word)), (End::Replies(null.clone().into()), 1));
-    assert_eq!(one(set("1", When::Missing, Told::Word)), (End::Replies(ok.clone().into()), 1));
-    assert_eq!(one(set("1", When::Missing, Told::Word)), (End::Replies(null.into()), 1));
-    assert_eq!(one(set("2", When::Always, Told::Word)), (End::Replies(ok.into()), 1));
-    assert_eq!(one(ADD), (End::Replies(vec![Reply::Number(3)].into()), 2));
-    let delete = || Edit::Delete { when: When::Always };
-    assert_eq!(one(delete()), (End::Replies(vec![Reply::Number(1)].into()), 1));
-    assert_eq!(one(delete()), (End::Replies(vec![Reply::Number(0)].into()), 1));
-    let many = vec![set("5", When::Always, Told::Word), ADD, ADD, Edit::Exists];
+    assert_eq!(one(set("1", Condition::Present, SetReply::Ok)), (TaskResult::Replies(null.clone().into()), 1));
+    assert_eq!(one(set("1", Condition::Missing, SetReply::Ok)), (TaskResult::Replies(ok.clone().into()), 1));
+    assert_eq!(one(set("1", Condition::Missing, SetReply::Ok)), (TaskResult::Replies(null.into()), 1));
+    assert_eq!(one(set("2", Condition::Always, SetReply::Ok)), (TaskResult::Replies(ok.into()), 1));
+    assert_eq!(one(ADD), (TaskResult::Replies(vec![Reply::Number(3)].into()), 2));
+    let delete = || Edit::Delete { condition: Condition::Always };
+    assert_eq!(one(delete()), (TaskResult::Replies(vec![Reply::Number(1)].into()), 1));
+    assert_eq!(one(delete()), (TaskResult::Replies(vec![Reply::Number(0)].into()), 1));
+    let many = vec![set("5", Condition::Always, SetReply::Ok), ADD, ADD, Edit::Exists];
     let replies = vec![Reply::OK, Reply::Number(6), Reply::Number(7), Reply::Number(1)];
-    assert_eq!(run(store, Task::new(key("b"), many)), (End::Replies(replies.into()), 1));
+    assert_eq!(run(store, Task::new(key("b"), many)), (TaskResult::Replies(replies.into()), 1));
     assert_eq!(store.text("b").as_deref(), Some("7"));
     let gone = vec![ADD, delete()];
     let replies = vec![Reply::Number(1), Reply::Number(1)];
-    assert_eq!(run(store, Task::new(key("c"), gone)), (End::Replies(replies.into()), 1));
+    assert_eq!(run(store, Task::new(key("c"), gone)), (TaskResult::Replies(replies.into()), 1));
 }
 
 #[test]
 fn where_all_nodes_know_changes_a_counter_and_an_expiry_take_one_request() {
     let store = &mut Store::default();
     let mut one = |name, edit| run_for(8, store, Task::new(key(name), vec![edit]));
-    let expire = |ms| Edit::Expire { life: Life::For(ms), only: Only::default() };
-    let number = |number, requests| (End::Replies(vec![Reply::Number(number)].into()), requests);
+    let expire = |ms| Edit::Expire { expiry: Expiry::For(ms), condition: ExpireCondition::default() };
+    let number = |number, requests| (TaskResult::Replies(vec![Reply::Number(number)].into()), requests);
     assert_eq!(one("a", expire(5000)), number(0, 1));
     assert_eq!(one("a", ADD), number(1, 1));
     assert_eq!(one("a", ADD), number(2, 1));
     assert_eq!(one("a", expire(5000)), number(1, 1));
     assert_eq!(one("a", expire(0)), number(1, 2), "its time is over, so it is deleted");
-    one("b", set("x", When::Always, Told::Word));
+    one("b", set("x", Condition::Always, SetReply::Ok));
     let (end, requests) = one("b", ADD);
-    let refused = Failure::wrong("value is not an integer or out of range");
-    assert_eq!((end, requests), (End::Replies(vec![refused.into()].into()), 2));
+    let refused = Failure::generic("value is not an integer or out of range");
+    assert_eq!((end, requests), (TaskResult::Replies(vec![refused.into()].into()), 2));
     assert_eq!(store.text("b").as_deref(), Some("x"));
 }
 
 #[test]
 fn a_watched_key_that_was_changed_stops_everything() {
     let store = &mut Store::default();
-    run(store, Task::new(key("a"), vec![set("1", When::Always, Told::Word)]));
+    run(store, Task::new(key("a"), vec![set("1", Condition::Always, SetReply::Ok)]));
     let version = store.values[&key("a")].version;
-    assert_eq!(run(store, Task::watching(key("a"), vec![ADD], None)).0, End::Changed);
-    assert_eq!(run(store, Task::watching(key("a"), vec![], Some(version))).0, End::Replies(vec![].into()));
+    assert_eq!(run(store, Task::watching(key("a"), vec![ADD], None)).0, TaskResult::Changed);
+    assert_eq!(run(store, Task::watching(key("a"), vec![], Some(version))).0, TaskResult::Replies(vec![].into()));
     let done = run(store, Task::watching(key("a"), vec![ADD, ADD], Some(version))).0;
-    assert_eq!(done, End::Replies(vec![Reply::Number(2), Reply::Number(3)].into()));
-    assert_eq!(run(store, Task::watching(key("a"), vec![ADD], Some(version))).0, End::Changed);
+    assert_eq!(done, TaskResult::Replies(vec![Reply::Number(2), Reply::Number(3)].into()));
+    assert_eq!(run(store, Task::watching(key("a"), vec![ADD], Some(version))).0, TaskResult::Changed);
     assert_eq!(store.text("a").as_deref(), Some("3"));
 }
 
@@ -187,7 +188,7 @@ fn every_increment_is_executed_once_whatever_is_lost() {
             let client = random.below(4);
             let (task, tries) = &mut clients[client as usize];
             *tries += 1;
-            if let Next::Ask(operation, once) = task.next(&mut world(&mut random, client))
+            if let Next::Send(operation, once) = task.next(&mut env(&mut random, client))
                 && *tries < 12
             {
                 let answer = match random.below(10) {
@@ -202,14 +203,14 @@ fn every_increment_is_executed_once_whatever_is_lost() {
                     2 => Err(Error::Busy("too much to do".to_owned())),
                     _ => store.execute(operation, once),
                 };
-                task.on_answer(answer, &mut world(&mut random, client));
+                task.on_answer(answer, &mut env(&mut random, client));
             } else {
                 let next = (Task::new(key("n"), vec![ADD]), 0);
                 let (task, _) = std::mem::replace(&mut clients[client as usize], next);
                 match task.end() {
-                    End::Replies(_) => acknowledged += 1,
-                    End::Failed(failure) if failure.kind == "UNKNOWN" => unknown_count += 1,
-                    other => assert!(matches!(other, End::Failed(_)), "{other:?}"),
+                    TaskResult::Replies(_) => acknowledged += 1,
+                    TaskResult::Failed(failure) if failure.code == ErrorCode::Unknown => unknown_count += 1,
+                    other => assert!(matches!(other, TaskResult::Failed(_)), "{other:?}"),
                 }
             }
             if random.below(5) == 0 && !late.is_empty() {
@@ -233,17 +234,20 @@ fn every_increment_is_executed_once_whatever_is_lost() {
 fn a_lost_creation_that_meets_another_is_unknown_and_a_lost_change_is_not() {
     let mut random = Rng::new(3);
     let exists = || Error::Exists { current: Version(5) };
-    for edit in [set("1", When::Missing, Told::Word), ADD] {
+    for edit in [set("1", Condition::Missing, SetReply::Ok), ADD] {
         let mut task = Task::new(key("a"), vec![edit.clone()]);
         if edit == ADD {
-            task.next(&mut world(&mut random, 1));
-            task.on_answer(Ok(Response::NotFound), &mut world(&mut random, 1));
+            task.next(&mut env(&mut random, 1));
+            task.on_answer(Ok(Response::NotFound), &mut env(&mut random, 1));
         }
         for answer in [unknown(), exists()] {
-            assert!(matches!(task.next(&mut world(&mut random, 1)), Next::Ask(_, Some(_))));
-            task.on_answer(Err(answer), &mut world(&mut random, 1));
+            assert!(matches!(task.next(&mut env(&mut random, 1)), Next::Send(_, Some(_))));
+            task.on_answer(Err(answer), &mut env(&mut random, 1));
         }
-        assert!(matches!(task.end(), End::Failed(failure) if failure.kind == "UNKNOWN"), "it may still be made");
+        assert!(
+            matches!(task.end(), TaskResult::Failed(failure) if failure.code == ErrorCode::Unknown),
+            "it may still be made"
+        );
     }
     let mut task = Task::new(key("a"), vec![ADD]);
     let value = Value {
@@ -256,25 +260,25 @@ fn a_lost_creation_that_meets_another_is_unknown_and_a_lost_change_is_not() {
     };
     let other = Error::PreconditionFailed { current: Some(Version(5)) };
     for answer in [Ok(Response::Value(value)), Err(unknown()), Err(other)] {
-        task.next(&mut world(&mut random, 1));
-        task.on_answer(answer, &mut world(&mut random, 1));
+        task.next(&mut env(&mut random, 1));
+        task.on_answer(answer, &mut env(&mut random, 1));
     }
-    let next = task.next(&mut world(&mut random, 1));
-    assert!(matches!(next, Next::Ask(Operation::Get { .. }, None)), "a version never comes back: {next:?}");
+    let next = task.next(&mut env(&mut random, 1));
+    assert!(matches!(next, Next::Send(Operation::Get { .. }, None)), "a version never comes back: {next:?}");
 }
 
 /// The first attempt may still be on its way, and would delete what is stored next.
 #[test]
 fn a_delete_with_a_lost_answer_that_finds_nothing_then_is_unknown() {
-    let (mut random, delete) = (Rng::new(4), Edit::Delete { when: When::Always });
-    for edits in [vec![delete.clone()], vec![set("1", When::Always, Told::Word), delete]] {
+    let (mut random, delete) = (Rng::new(4), Edit::Delete { condition: Condition::Always });
+    for edits in [vec![delete.clone()], vec![set("1", Condition::Always, SetReply::Ok), delete]] {
         let mut task = Task::new(key("a"), edits);
         for answer in [Err(unknown()), Ok(Response::NotFound)] {
-            let next = task.next(&mut world(&mut random, 1));
-            assert!(matches!(next, Next::Ask(Operation::Delete { .. }, Some(_))), "{next:?}");
-            task.on_answer(answer, &mut world(&mut random, 1));
+            let next = task.next(&mut env(&mut random, 1));
+            assert!(matches!(next, Next::Send(Operation::Delete { .. }, Some(_))), "{next:?}");
+            task.on_answer(answer, &mut env(&mut random, 1));
         }
-        assert!(matches!(task.end(), End::Failed(failure) if failure.kind == "UNKNOWN"));
+        assert!(matches!(task.end(), TaskResult::Failed(failure) if failure.code == ErrorCode::Unknown));
     }
 }
 
@@ -282,10 +286,11 @@ fn a_delete_with_a_lost_answer_that_finds_nothing_then_is_unknown() {
 #[test]
 fn a_refusal_counts_once_the_time_of_lost_attempts_is_over() {
     let held = || Err(Error::Exists { current: Version(5) });
-    let lock = set("me", When::Missing, Told::Word);
-    let delete = Edit::Delete { when: When::Always };
-    let expire = Edit::Expire { life: Life::For(5000), only: Only::default() };
+    let lock = set("me", Condition::Missing, SetReply::Ok);
+    let delete = Edit::Delete { condition: Condition::Always };
+    let expire = Edit::Expire { expiry: Expiry::For(5000), condition: ExpireCondition::default() };
     let missing = || Ok(Response::NotFound);
+    let limit = Duration::from_millis(400);
     type Refusal = fn() -> Result<Response, Error>;
     let cases: [(Edit, Refusal, Reply); 3] =
         [(lock, held, Reply::Null), (delete, missing, Reply::Number(0)), (expire, missing, Reply::Number(0))];
@@ -294,15 +299,15 @@ fn a_refusal_counts_once_the_time_of_lost_attempts_is_over() {
         let mut task = Task::new(key("a"), vec![edit]);
         let mut pauses = Vec::new();
         for answer in [Err(unknown()), refusal(), refusal()] {
-            let mut world = World { now, ..world(&mut random, 2) };
-            assert!(matches!(task.next(&mut world), Next::Ask(_, Some(_))));
-            assert_eq!(task.time_limit(), Some(REFUSABLE_FOR));
-            let pause = task.on_answer(answer, &mut world);
+            let mut env = Environment { now, ..env(&mut random, 2) };
+            assert!(matches!(task.next(&mut env), Next::Send(_, Some(_))));
+            assert_eq!(task.time_limit(), Some(limit));
+            let pause = task.on_answer(answer, &mut env);
             now = now + pause;
             pauses.push(pause);
         }
-        assert_eq!(pauses, [PAUSE, REFUSABLE_FOR, Duration::ZERO]);
-        assert_eq!(task.end(), End::Replies([reply].into()));
+        assert_eq!(pauses, [PAUSE, limit, Duration::ZERO]);
+        assert_eq!(task.end(), TaskResult::Replies([reply].into()));
     }
 }
 
@@ -310,20 +315,20 @@ fn a_refusal_counts_once_the_time_of_lost_attempts_is_over() {
 #[test]
 fn a_new_expiry_sends_no_value() {
     let store = &mut Store::default();
-    run(store, Task::new(key("a"), vec![set("1", When::Always, Told::Word)]));
-    let only = Only { endless: true, ..Only::default() };
-    let expire = Edit::Expire { life: Life::For(5000), only };
+    run(store, Task::new(key("a"), vec![set("1", Condition::Always, SetReply::Ok)]));
+    let condition = ExpireCondition { nx: true, ..ExpireCondition::default() };
+    let expire = Edit::Expire { expiry: Expiry::For(5000), condition };
     for (edits, sends_value) in [(vec![expire.clone()], false), (vec![expire, ADD], true)] {
         let (mut random, mut task) = (Rng::new(4), Task::new(key("a"), edits));
-        let Next::Ask(read, None) = task.next(&mut world(&mut random, 2)) else { panic!("it reads first") };
-        task.on_answer(store.execute(read, None), &mut world(&mut random, 2));
-        let Next::Ask(write, Some(_)) = task.next(&mut world(&mut random, 2)) else { panic!("it changes the key") };
+        let Next::Send(read, None) = task.next(&mut env(&mut random, 2)) else { panic!("it reads first") };
+        task.on_answer(store.execute(read, None), &mut env(&mut random, 2));
+        let Next::Send(write, Some(_)) = task.next(&mut env(&mut random, 2)) else { panic!("it changes the key") };
         assert_eq!(matches!(write, Operation::Put { .. }), sends_value, "{write:?}");
         assert!(matches!(write, Operation::Put { .. } | Operation::Change { change: Change::Ttl(Some(5000)), .. }));
     }
 }
 
-const OVERWRITE: Edit = Edit::String(strings::Edit::Overwrite(0, Blob::from_static(b"x")));
+const OVERWRITE: Edit = Edit::String(StringEdit::SetRange(0, Blob::from_static(b"x")));
 
 fn expiring(left_ms: u64) -> Result<Response, Error> {
     let (bytes, version, expires_in_ms) = (Blob::from_static(b"1"), Version(1), Some(left_ms));
@@ -341,16 +346,16 @@ struct Timeline {
 }
 
 impl Timeline {
-    fn world(&mut self) -> World<'_> {
+    fn env(&mut self) -> Environment<'_> {
         let context = Context { now_ms: self.now / 1000, ..CONTEXT };
-        World { now: Instant(self.now * 1000), context, ..world(&mut self.random, 1) }
+        Environment { now: Instant(self.now * 1000), context, ..env(&mut self.random, 1) }
     }
 
     /// Changes the value. The first read waits for a primary for `failover`, and the write is sent after `held_up`.
     /// Returns false if the key has ended.
     fn change(&mut self, mut failover: u64, held_up: u64) -> bool {
         let mut task = Task::new(key("a"), vec![OVERWRITE]);
-        while let Next::Ask(operation, _) = task.next(&mut self.world()) {
+        while let Next::Send(operation, _) = task.next(&mut self.env()) {
             self.now += self.way + std::mem::take(&mut failover);
             if self.now >= self.end {
                 return false;
@@ -363,7 +368,7 @@ impl Timeline {
                 _ => expiring((self.end - self.now).div_ceil(1000)),
             };
             self.now += self.way;
-            task.on_answer(answer, &mut self.world());
+            task.on_answer(answer, &mut self.env());
             self.now += if matches!(task.stage, Stage::Write(..)) { held_up } else { 0 };
         }
         true
@@ -398,21 +403,21 @@ fn a_rewrite_is_repeated_as_it_was_and_replaced_only_if_no_attempt_is_open() {
     let refusal = || Err(Error::BadRequest("this works only after the cluster's upgrade is finished".to_owned()));
     let (mut random, mut task) = (Rng::new(4), Task::new(key("a"), vec![OVERWRITE]));
     let mut answer = |task: &mut Task, client, answer| {
-        let asked = task.next(&mut world(&mut random, client));
-        task.on_answer(answer, &mut world(&mut random, client));
-        asked
+        let request = task.next(&mut env(&mut random, client));
+        task.on_answer(answer, &mut env(&mut random, client));
+        request
     };
     answer(&mut task, 2, expiring(501));
     let first = answer(&mut task, 2, Err(unknown()));
-    assert!(matches!(first, Next::Ask(Operation::Change { change: Change::Rewrite { .. }, .. }, Some(_))));
+    assert!(matches!(first, Next::Send(Operation::Change { change: Change::Rewrite { .. }, .. }, Some(_))));
     assert_eq!(answer(&mut task, 1, refusal()), first);
-    assert!(matches!(task.end(), End::Failed(failure) if failure.kind == "UNKNOWN"));
+    assert!(matches!(task.end(), TaskResult::Failed(failure) if failure.code == ErrorCode::Unknown));
 
     let mut task = Task::new(key("a"), vec![OVERWRITE]);
     for given in [expiring(501), refusal(), expiring(501)] {
         answer(&mut task, 2, given);
     }
     let second = answer(&mut task, 2, Err(unknown()));
-    assert!(matches!(second, Next::Ask(Operation::Put { ttl_ms: Some(500), .. }, Some(_))), "{second:?}");
+    assert!(matches!(second, Next::Send(Operation::Put { ttl_ms: Some(500), .. }, Some(_))), "{second:?}");
     assert_eq!(answer(&mut task, 2, Err(unknown())), second);
 }

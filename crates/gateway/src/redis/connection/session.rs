@@ -3,8 +3,8 @@
 //! A session parses and checks each command. It executes only commands that change the session itself.
 //!
 //! ```text
-//! words ─▶ parse ─▶ allowed? ─┬─ in a transaction ─▶ QUEUED
-//!                             └─ otherwise ─▶ executed by the caller
+//! arguments ─▶ parse ─▶ authorize ─┬─ in a transaction ─▶ QUEUED
+//!                                  └─ otherwise ─▶ executed by the caller
 //! ```
 //!
 //! A transaction after `WATCH` is one compare-and-set. So it may only use keys that can change together.
@@ -13,17 +13,18 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use jumpgate_commands::args::Args;
+use jumpgate_commands::command::{Command, LocalCommand, SessionCommand, StoreCommand, parse};
+use jumpgate_commands::edit::Edit;
+use jumpgate_commands::glob;
+use jumpgate_commands::reply::{ErrorCode, Failure, Protocol, Reply};
+use jumpgate_commands::table::Entry;
+use jumpgate_commands::transaction::{Transaction, Transfer, check_slots};
 use jumpgate_types::api::Key;
-use jumpgate_types::base::{Blob, Version, limits};
+use jumpgate_types::base::{Blob, limits};
 
-use super::command::{Command, LocalCommand, SessionCommand, StoreCommand, Words, crossing, read};
-use super::edit::Edit;
-use super::info::REDIS_VERSION;
-use super::reply::{Failure, Protocol, Reply};
-use super::scan;
-use super::table::Entry;
-use super::together::{Joint, check_slots};
 use crate::access::{Denied, Grant, Role};
+use crate::redis::execution::{REDIS_VERSION, Watched};
 use crate::{Guard, Refused};
 
 /// The longest client name, in bytes.
@@ -40,28 +41,21 @@ pub(super) struct Session {
     name: String,
     /// The name and release of its library.
     library: [String; 2],
-    transaction: Option<Transaction>,
+    multi: Option<MultiState>,
+    /// The most bytes of commands between `MULTI` and `EXEC`.
+    multi_bytes_max: usize,
     /// Whether its last `SELECT` was refused. Some libraries ignore that, and believe that they use another database.
     has_other_database: bool,
     pub(super) watched: Vec<Watched>,
     /// Whether it has asked for the nodes of hash slots, as only clients of Redis Cluster do.
     pub(super) understands_redirects: bool,
-    /// Whether the node belongs to a cluster with hash slots, for `HELLO`.
-    pub(super) is_in_cluster: bool,
-    /// The number of nodes that have its last write.
-    pub(super) copies: Option<u8>,
-}
-
-/// A watched key and its version.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Watched {
-    pub(super) key: Key,
-    pub(super) version: Option<Version>,
+    /// Whether keys have hash slots, as of its last `HELLO` or `WATCH`.
+    pub(super) has_hash_slots: bool,
 }
 
 /// The commands between `MULTI` and `EXEC`.
 #[derive(Debug, Default)]
-struct Transaction {
+struct MultiState {
     commands: Vec<Command>,
     bytes: usize,
     /// Whether a command was refused.
@@ -72,17 +66,17 @@ struct Transaction {
 
 /// What to do with a command.
 #[derive(Debug)]
-pub(super) enum Judged {
+pub(super) enum Admission {
     /// Send this answer.
-    Known(Reply),
+    Reply(Reply),
     /// The command was queued in the transaction. It has this many parts.
     Queued(usize),
     /// Execute the command.
-    Do(Command),
+    Execute(Command),
 }
 
 impl Session {
-    pub(super) fn new(guard: Arc<Guard>, peer: SocketAddr, number: u64) -> Self {
+    pub(super) fn new(guard: Arc<Guard>, peer: SocketAddr, number: u64, multi_bytes_max: usize) -> Self {
         // Without a tokens file, every client has full access.
         let grant = guard.access().judge(None).ok();
         Self {
@@ -93,75 +87,81 @@ impl Session {
             protocol: Protocol::default(),
             name: String::new(),
             library: Default::default(),
-            transaction: None,
+            multi: None,
+            multi_bytes_max,
             has_other_database: false,
             watched: Vec::new(),
             understands_redirects: false,
-            is_in_cluster: false,
-            copies: None,
+            has_hash_slots: false,
         }
     }
 
     /// Whether the client has any permission.
-    pub(super) const fn is_known(&self) -> bool {
+    pub(super) const fn is_authenticated(&self) -> bool {
         self.grant.is_some()
     }
 
     /// Whether the client has any permission by the tokens that are valid now.
-    pub(super) fn is_still_known(&self) -> bool {
+    pub(super) fn is_still_authenticated(&self) -> bool {
         self.grant.as_ref().is_some_and(|grant| self.guard.confirm(grant).is_ok()) || self.guard.access().is_open()
     }
 
-    /// Parses and checks a command. A transaction may have `bytes_max` bytes.
-    pub(super) fn judge(&mut self, words: Words<'_>, bytes_max: usize) -> Judged {
-        let judged = read(words).and_then(|(entry, command)| {
-            self.may(entry, &command).and_then(|()| self.check_database(entry)).map(|()| command)
+    /// Parses and checks a command that has arrived as `length` bytes, and queues it after `MULTI`.
+    pub(super) fn admit(&mut self, args: Args<'_>, length: usize) -> Admission {
+        let checked = parse(args).and_then(|(entry, command)| {
+            self.authorize(entry, &command).and_then(|()| self.check_database(entry)).map(|()| command)
         });
-        let command = match judged {
+        let command = match checked {
             Ok(command) => command,
             Err(failure) => {
-                self.has_other_database |= words.word(0).eq_ignore_ascii_case(b"select") && words.word(1) != b"0";
-                return Judged::Known(self.refuse(failure));
+                self.has_other_database |= args.get(0).eq_ignore_ascii_case(b"select") && args.get(1) != b"0";
+                return Admission::Reply(self.refuse(failure));
             }
         };
         self.understands_redirects |= asks_for_map(&command);
         use SessionCommand::{Discard, Exec, Multi, Quit, Reset, Watch};
-        let Some(transaction) = &mut self.transaction else { return Judged::Do(command) };
+        let Some(transaction) = &mut self.multi else { return Admission::Execute(command) };
         match command {
-            Command::Session(Multi) => Judged::Known(Failure::wrong("MULTI calls can not be nested").into()),
-            Command::Session(Watch(_)) => Judged::Known(Failure::wrong("WATCH inside MULTI is not allowed").into()),
-            Command::Joint(Joint::Script(_)) => {
-                transaction.is_broken = true;
-                Judged::Known(Failure::wrong("a script can't be part of MULTI; it is a transaction by itself").into())
+            Command::Session(Multi) => Admission::Reply(Failure::generic("MULTI calls can not be nested").into()),
+            Command::Session(Watch(_)) => {
+                Admission::Reply(Failure::generic("WATCH inside MULTI is not allowed").into())
             }
-            Command::Session(Exec | Discard | Quit | Reset) => Judged::Do(command),
+            Command::Transaction(Transaction::Script(_)) => {
+                transaction.is_broken = true;
+                Admission::Reply(
+                    Failure::generic("a script can't be part of MULTI; it is a transaction by itself").into(),
+                )
+            }
+            Command::Session(Exec | Discard | Quit | Reset) => Admission::Execute(command),
             _ => {
-                transaction.bytes += words.bytes.len();
-                let failure = match goes_with(&command, &self.watched, self.is_in_cluster) {
+                transaction.bytes += length;
+                let failure = match goes_with(&command, &self.watched, self.has_hash_slots) {
                     Err(failure) => Some(failure),
-                    Ok(()) if transaction.bytes > bytes_max => Some(Failure::wrong("the transaction is too long")),
+                    Ok(()) if transaction.bytes > self.multi_bytes_max => {
+                        Some(Failure::generic("the transaction is too long"))
+                    }
                     Ok(()) => None,
                 };
                 if let Some(failure) = failure {
                     transaction.is_broken = true;
                     transaction.commands.clear();
-                    return Judged::Known(failure.into());
+                    return Admission::Reply(failure.into());
                 }
                 transaction.selects |= matches!(command, Command::Session(SessionCommand::Select));
-                let parts = if matches!(command, Command::One(..)) { 1 } else { words.count() };
+                let parts = if matches!(command, Command::One(..)) { 1 } else { args.count() };
                 if !transaction.is_broken {
                     transaction.commands.push(command);
                 }
-                Judged::Queued(parts)
+                Admission::Queued(parts)
             }
         }
     }
 
     /// Refuses a `FLUSHDB` that is meant for another database. `FLUSHALL` means database 0, too.
     fn check_database(&self, entry: &Entry) -> Result<(), Failure> {
-        let selects = self.transaction.as_ref().is_some_and(|transaction| transaction.selects);
+        let selects = self.multi.as_ref().is_some_and(|transaction| transaction.selects);
         if self.has_other_database && entry.name == "flushdb" && !selects {
-            return Err(Failure::wrong(
+            return Err(Failure::generic(
                 "this connection's SELECT was refused, so FLUSHDB would empty database 0; send SELECT 0 if you mean that",
             ));
         }
@@ -169,7 +169,7 @@ impl Session {
     }
 
     /// Checks that the client's token is still valid and allows the command.
-    fn may(&mut self, entry: &Entry, command: &Command) -> Result<(), Failure> {
+    fn authorize(&mut self, entry: &Entry, command: &Command) -> Result<(), Failure> {
         if let Command::Session(
             SessionCommand::Auth(_) | SessionCommand::Hello { .. } | SessionCommand::Quit | SessionCommand::Reset,
         ) = command
@@ -184,9 +184,9 @@ impl Session {
         let Some(grant) = grant else {
             return Err(no_token());
         };
-        let asked = allowed(grant, entry, command);
-        match (guard.require(asked), asked) {
-            (Err(_), Err(denied)) => Err(Failure::new("NOPERM", denied.to_string())),
+        let permission = allowed(grant, entry, command);
+        match (guard.require(permission), permission) {
+            (Err(_), Err(denied)) => Err(Failure::new(ErrorCode::NoPerm, denied.to_string())),
             _ => Ok(()),
         }
     }
@@ -198,9 +198,9 @@ impl Session {
                 self.grant = Some(grant);
                 Ok(())
             }
-            Err(Refused::Token(_)) => Err(Failure::new("WRONGPASS", "unknown token")),
+            Err(Refused::Token(_)) => Err(Failure::new(ErrorCode::WrongPass, "unknown token")),
             Err(Refused::Throttled(_)) => {
-                Err(Failure::new("WRONGPASS", "too many unknown tokens from this address; wait a minute"))
+                Err(Failure::new(ErrorCode::WrongPass, "too many unknown tokens from this address; wait a minute"))
             }
         }
     }
@@ -214,7 +214,7 @@ impl Session {
                     self.log_in(&token)?;
                 }
                 if self.grant.is_none() {
-                    return Err(Failure::new("NOAUTH", "HELLO needs a token: HELLO 3 AUTH default TOKEN"));
+                    return Err(Failure::new(ErrorCode::NoAuth, "HELLO needs a token: HELLO 3 AUTH default TOKEN"));
                 }
                 if let Some(name) = name {
                     self.name = checked_name(&name)?;
@@ -222,17 +222,17 @@ impl Session {
                 self.protocol = protocol.unwrap_or(self.protocol);
                 Ok(self.hello())
             }
-            SessionCommand::Client(words) => self.client(&words),
+            SessionCommand::Client(args) => self.client(&args),
             SessionCommand::Select => {
                 self.has_other_database = false;
                 Ok(Reply::OK)
             }
             SessionCommand::Multi => {
-                self.transaction = Some(Transaction::default());
+                self.multi = Some(MultiState::default());
                 Ok(Reply::OK)
             }
             SessionCommand::Discard => {
-                self.transaction.take().ok_or_else(|| Failure::wrong("DISCARD without MULTI"))?;
+                self.multi.take().ok_or_else(|| Failure::generic("DISCARD without MULTI"))?;
                 self.watched.clear();
                 Ok(Reply::OK)
             }
@@ -241,8 +241,8 @@ impl Session {
                 Ok(Reply::OK)
             }
             SessionCommand::Reset => {
-                *self = Self::new(Arc::clone(&self.guard), self.peer, self.number);
-                Ok(Reply::Word("RESET"))
+                *self = Self::new(Arc::clone(&self.guard), self.peer, self.number, self.multi_bytes_max);
+                Ok(Reply::Status("RESET"))
             }
             _ => Ok(Reply::OK),
         }
@@ -250,7 +250,7 @@ impl Session {
 
     /// Refuses a command, and with it the transaction.
     pub(super) fn refuse(&mut self, failure: Failure) -> Reply {
-        if let Some(transaction) = &mut self.transaction {
+        if let Some(transaction) = &mut self.multi {
             transaction.is_broken = true;
             transaction.commands.clear();
         }
@@ -264,10 +264,10 @@ impl Session {
 
     /// Ends the transaction and returns its commands.
     pub(super) fn take_transaction(&mut self) -> Result<Vec<Command>, Failure> {
-        let transaction = self.transaction.take().ok_or_else(|| Failure::wrong("EXEC without MULTI"))?;
+        let transaction = self.multi.take().ok_or_else(|| Failure::generic("EXEC without MULTI"))?;
         if transaction.is_broken {
             self.watched.clear();
-            return Err(Failure::new("EXECABORT", "Transaction discarded because of previous errors."));
+            return Err(Failure::new(ErrorCode::ExecAbort, "Transaction discarded because of previous errors."));
         }
         Ok(transaction.commands)
     }
@@ -275,7 +275,7 @@ impl Session {
     /// Those of `keys` that aren't watched yet. All watched keys must be able to change together.
     pub(super) fn may_watch(&self, keys: Vec<Key>) -> Result<BTreeSet<Key>, Failure> {
         let known: BTreeSet<&Key> = self.watched.iter().map(|watched| &watched.key).collect();
-        check_slots(self.is_in_cluster, &keys.iter().chain(known.iter().copied()).collect())?;
+        check_slots(self.has_hash_slots, &keys.iter().chain(known.iter().copied()).collect())?;
         let new: BTreeSet<&Key> = keys.iter().filter(|key| !known.contains(key)).collect();
         // One key too many makes `EXEC` fail, so further ones needn't be kept.
         Ok(new.into_iter().take((limits::BATCH_OPS_MAX + 1).saturating_sub(known.len())).cloned().collect())
@@ -288,7 +288,7 @@ impl Session {
             ("version", Reply::fixed(REDIS_VERSION)),
             ("proto", Reply::Number(version)),
             ("id", Reply::number(self.number)),
-            ("mode", Reply::fixed(if self.is_in_cluster { "cluster" } else { "standalone" })),
+            ("mode", Reply::fixed(if self.has_hash_slots { "cluster" } else { "standalone" })),
             ("role", Reply::fixed("master")),
             ("modules", Reply::List(Vec::new())),
         ];
@@ -296,11 +296,11 @@ impl Session {
     }
 
     /// The parts of `CLIENT` that libraries use when they connect.
-    fn client(&mut self, words: &[Blob]) -> Result<Reply, Failure> {
+    fn client(&mut self, args: &[Blob]) -> Result<Reply, Failure> {
         let text =
-            |nth: usize| words.get(nth).map(|word| String::from_utf8_lossy(word).into_owned()).unwrap_or_default();
+            |nth: usize| args.get(nth).map(|word| String::from_utf8_lossy(word).into_owned()).unwrap_or_default();
         let subcommand = text(0).to_ascii_uppercase();
-        match (subcommand.as_str(), words.len()) {
+        match (subcommand.as_str(), args.len()) {
             ("ID", 1) => Ok(Reply::number(self.number)),
             ("GETNAME", 1) if self.name.is_empty() => Ok(Reply::Null),
             ("GETNAME", 1) => Ok(Reply::text(self.name.clone())),
@@ -312,7 +312,7 @@ impl Session {
                 let place = match text(1).to_ascii_uppercase().as_str() {
                     "LIB-NAME" => 0,
                     "LIB-VER" => 1,
-                    other => return Err(Failure::wrong(format!("unrecognized option '{other}'"))),
+                    other => return Err(Failure::generic(format!("unrecognized option '{other}'"))),
                 };
                 self.library[place] = checked_name(&text(2))?;
                 Ok(Reply::OK)
@@ -321,8 +321,8 @@ impl Session {
             // These features don't exist, so there is nothing to switch.
             ("NO-EVICT" | "NO-TOUCH", 2) => Ok(Reply::OK),
             ("TRACKING", _) if text(1).eq_ignore_ascii_case("off") => Ok(Reply::OK),
-            ("TRACKING", _) => Err(Failure::wrong("there is no tracking; /v1/feed sends every change of a key")),
-            _ => Err(Failure::wrong(
+            ("TRACKING", _) => Err(Failure::generic("there is no tracking; /v1/feed sends every change of a key")),
+            _ => Err(Failure::generic(
                 "unknown subcommand or wrong number of arguments; there are GETNAME, ID, INFO, LIST, SETINFO and SETNAME",
             )),
         }
@@ -343,7 +343,7 @@ impl Session {
 
 /// The answer to a client that has shown no valid token.
 pub(super) fn no_token() -> Failure {
-    Failure::new("NOAUTH", "Authentication required: send AUTH with a token")
+    Failure::new(ErrorCode::NoAuth, "Authentication required: send AUTH with a token")
 }
 
 /// `CLIENT LIST` separates names by spaces.
@@ -352,40 +352,42 @@ fn checked_name(name: &str) -> Result<String, Failure> {
     if is_word {
         Ok(name.to_owned())
     } else {
-        Err(Failure::wrong("names have no spaces, newlines or special characters"))
+        Err(Failure::generic("names have no spaces, newlines or special characters"))
     }
 }
 
 fn asks_for_map(command: &Command) -> bool {
     match command {
         Command::Session(SessionCommand::Redirect) => true,
-        Command::Local(LocalCommand::Cluster(words)) => {
+        Command::Local(LocalCommand::Cluster(args)) => {
             let asks = |word: &Vec<u8>| {
                 [&b"slots"[..], b"shards", b"nodes"].iter().any(|known| word.eq_ignore_ascii_case(known))
             };
-            words.first().is_some_and(asks)
+            args.first().is_some_and(asks)
         }
         _ => false,
     }
 }
 
 /// Whether the command can be done together with a check of the watched keys.
-fn goes_with(command: &Command, watched: &[Watched], is_in_cluster: bool) -> Result<(), Failure> {
+fn goes_with(command: &Command, watched: &[Watched], has_hash_slots: bool) -> Result<(), Failure> {
     if watched.is_empty() {
         return Ok(());
     }
     // They can all change together, so the first stands for the others.
     let watched = watched.iter().take(1).map(|watched| &watched.key);
     match command {
-        Command::One(key, _) => check_slots(is_in_cluster, &watched.chain([key]).collect()),
+        Command::One(key, _) => check_slots(has_hash_slots, &watched.chain([key]).collect()),
         Command::Many(parts, _) => {
-            check_slots(is_in_cluster, &watched.chain(parts.iter().map(|(key, _)| key)).collect())
+            check_slots(has_hash_slots, &watched.chain(parts.iter().map(|(key, _)| key)).collect())
         }
-        Command::Joint(joint) => check_slots(is_in_cluster, &watched.chain(joint.keys()).collect()),
-        Command::Store(StoreCommand::Copy { from, to, .. }) => {
-            check_slots(is_in_cluster, &watched.chain([from, to]).collect())
+        Command::Transaction(transaction) => check_slots(has_hash_slots, &watched.chain(transaction.keys()).collect()),
+        Command::Store(StoreCommand::Copy(Transfer { from, to, .. })) => {
+            check_slots(has_hash_slots, &watched.chain([from, to]).collect())
         }
-        Command::Store(_) => Err(crossing("after WATCH, a transaction can't have commands on all keys")),
+        Command::Store(_) => {
+            Err(Failure::new(ErrorCode::CrossSlot, "after WATCH, a transaction can't have commands on all keys"))
+        }
         Command::Local(_) | Command::Session(_) => Ok(()),
     }
 }
@@ -398,13 +400,15 @@ fn allowed(grant: &Grant, entry: &Entry, command: &Command) -> Result<(), Denied
     match command {
         Command::One(key, it) => edit(key, it),
         Command::Many(parts, _) => parts.iter().try_for_each(|(key, it)| edit(key, it)),
-        Command::Joint(joint) => joint.keys().iter().try_for_each(|key| grant.may_key(Role::Write, key.as_bytes())),
-        Command::Store(command) => scan::may(grant, command),
+        Command::Transaction(transaction) => {
+            transaction.keys().iter().try_for_each(|key| grant.may_key(Role::Write, key.as_bytes()))
+        }
+        Command::Store(command) => allowed_in_store(grant, command),
         Command::Session(SessionCommand::Watch(keys)) => {
             keys.iter().try_for_each(|key| grant.may_key(Role::Read, key.as_bytes()))
         }
-        Command::Local(LocalCommand::Script(words))
-            if words.first().is_some_and(|word| word.eq_ignore_ascii_case(b"flush")) =>
+        Command::Local(LocalCommand::Script(args))
+            if args.first().is_some_and(|word| word.eq_ignore_ascii_case(b"flush")) =>
         {
             grant.may(Role::Write)
         }
@@ -412,5 +416,19 @@ fn allowed(grant: &Grant, entry: &Entry, command: &Command) -> Result<(), Denied
             debug_assert!(entry.keys == [0; 3], "the keys of {} are not checked", entry.name);
             Ok(())
         }
+    }
+}
+
+fn allowed_in_store(grant: &Grant, command: &StoreCommand) -> Result<(), Denied> {
+    let below = |pattern: &[u8]| grant.may_below(Role::Read, &glob::literal_prefix(pattern));
+    match command {
+        StoreCommand::Copy(Transfer { from, to, .. }) => {
+            grant.may_key(Role::Read, from.as_bytes())?;
+            grant.may_key(Role::Write, to.as_bytes())
+        }
+        StoreCommand::Scan(scan) => below(scan.pattern.as_deref().unwrap_or_default()),
+        StoreCommand::Keys(pattern) => below(pattern),
+        StoreCommand::Count | StoreCommand::Random => below(b""),
+        StoreCommand::Flush => grant.may_below(Role::Admin, b""),
     }
 }

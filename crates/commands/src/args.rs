@@ -1,0 +1,85 @@
+//! The arguments of a command, as ranges of the buffer in which it has arrived.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use jumpgate_types::api::Key;
+use jumpgate_types::base::Blob;
+
+use crate::number;
+use crate::reply::Failure;
+
+/// Values of at least this size may share the buffer.
+const SHARED_BYTES_MIN: usize = 32 << 10;
+/// They do if they leave at most this fraction of it unused.
+const UNUSED_PART_MAX: usize = 8;
+
+/// The arguments of a command. The first is its name.
+#[derive(Clone, Copy, Debug)]
+pub struct Args<'a> {
+    bytes: &'a [u8],
+    ranges: &'a [Range<u32>],
+    /// The same bytes, if a value may share their memory.
+    shared: Option<&'a Bytes>,
+}
+
+impl<'a> Args<'a> {
+    /// These ranges of `bytes`. Parsing copies the values.
+    #[must_use]
+    pub const fn new(bytes: &'a [u8], ranges: &'a [Range<u32>]) -> Self {
+        Self { bytes, ranges, shared: None }
+    }
+
+    /// These ranges of `bytes`. A value that fills most of them keeps their memory instead of a copy.
+    #[must_use]
+    pub fn shared(bytes: &'a Bytes, ranges: &'a [Range<u32>]) -> Self {
+        Self { bytes, ranges, shared: Some(bytes) }
+    }
+
+    /// The number of arguments, with the name.
+    #[must_use]
+    pub const fn count(self) -> usize {
+        self.ranges.len()
+    }
+
+    /// An argument; empty if it is missing.
+    #[must_use]
+    #[inline]
+    pub fn get(self, nth: usize) -> &'a [u8] {
+        self.bytes.get(self.range(nth)).unwrap_or_default()
+    }
+
+    /// The arguments from `nth` on.
+    pub fn iter_from(self, nth: usize) -> impl Iterator<Item = &'a [u8]> {
+        (nth..self.count()).map(move |nth| self.get(nth))
+    }
+
+    #[inline]
+    fn range(self, nth: usize) -> Range<usize> {
+        self.ranges.get(nth).map_or(0..0, |range| range.start as usize..range.end as usize)
+    }
+
+    pub(crate) fn upper(self, nth: usize) -> Vec<u8> {
+        self.get(nth).to_ascii_uppercase()
+    }
+
+    pub(crate) fn key(self, nth: usize) -> Result<Key, Failure> {
+        Key::new(self.get(nth)).map_err(|error| Failure::generic(error.to_string()))
+    }
+
+    pub(crate) fn value(self, nth: usize) -> Blob {
+        let value = self.get(nth);
+        match self.shared.filter(|_| value.len() >= SHARED_BYTES_MIN) {
+            Some(all) if all.len() - value.len() <= all.len() / UNUSED_PART_MAX => Blob(all.slice(self.range(nth))),
+            _ => Blob::from(value),
+        }
+    }
+
+    pub(crate) fn integer(self, nth: usize) -> Result<i64, Failure> {
+        number::integer(self.get(nth)).ok_or_else(|| Failure::generic("value is not an integer or out of range"))
+    }
+
+    pub(crate) fn text(self, nth: usize) -> String {
+        String::from_utf8_lossy(self.get(nth)).into_owned()
+    }
+}

@@ -1,0 +1,388 @@
+//! The effect of commands on one key, for values of any type.
+//!
+//! An [`Edit`] changes a [`State`] and returns the answer. The caller reads and writes the record.
+
+use jumpgate_types::api::{ContentType, Key, Value};
+use jumpgate_types::base::Blob;
+use jumpgate_types::base::limits::TTL_MS_MAX;
+
+use crate::reply::{Failure, Reply};
+use crate::strings::StringEdit;
+
+/// The content of a key, and whether it has changed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct State {
+    /// `None` if the key is missing.
+    pub record: Option<Record>,
+    /// Whether there is anything to write.
+    pub is_changed: bool,
+    /// Whether the value has changed, not just its time to live.
+    pub has_new_value: bool,
+    /// What the key held when it was read, if that expires.
+    pub before: Option<Record>,
+    /// The key that a [`Ttl::Read`] was read from, if the record was renamed or copied.
+    pub expiry_of: Option<Key>,
+}
+
+/// A value. Its content type stays until it is replaced.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Record {
+    /// The string.
+    pub value: Blob,
+    /// Only HTTP and FTP set one.
+    pub content_type: Option<ContentType>,
+    /// `None` if it never expires.
+    pub ttl: Option<Ttl>,
+}
+
+/// The remaining time to live, in milliseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ttl {
+    /// As of the last read.
+    Read(u64),
+    /// As of the next write.
+    New(u64),
+}
+
+/// What edits depend on besides their key.
+#[derive(Clone, Copy, Debug)]
+pub struct Context {
+    /// The time of day in milliseconds since 1970.
+    pub now_ms: u64,
+    /// The largest value that an edit may build.
+    pub value_bytes_max: usize,
+}
+
+/// The expiry that a command asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Expiry {
+    /// No expiry.
+    Forever,
+    /// Unchanged.
+    Keep,
+    /// In milliseconds.
+    For(u64),
+    /// Until this time of day.
+    Until(u64),
+}
+
+/// The options of `EXPIRE`. All that are set must hold.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ExpireCondition {
+    /// The key doesn't expire yet.
+    pub nx: bool,
+    /// The key already expires.
+    pub xx: bool,
+    /// The new expiry is later.
+    pub gt: bool,
+    /// The new expiry is earlier.
+    pub lt: bool,
+}
+
+/// `TTL`, `PTTL`, `EXPIRETIME` or `PEXPIRETIME`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TtlQuery {
+    /// Otherwise in milliseconds.
+    pub in_seconds: bool,
+    /// Whether to return the time of day, not the remaining time.
+    pub as_date: bool,
+}
+
+/// The effect of a command on one key.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Edit {
+    /// A command for strings.
+    String(StringEdit),
+    /// `EXISTS` and `TOUCH`
+    Exists,
+    /// Returns this answer if the key exists, else an error.
+    Find(Reply),
+    /// `TYPE`
+    Type,
+    /// Returns the expiry: -1 without one, and -2 for a missing key.
+    Ttl(TtlQuery),
+    /// `EXPIRE` and its variants. A time in the past deletes the key.
+    Expire {
+        /// The new expiry.
+        expiry: Expiry,
+        /// Compares it with the current one.
+        condition: ExpireCondition,
+    },
+    /// `PERSIST`
+    Persist,
+    /// `DEL`, `DELEX` and `DELIFEQ`
+    Delete {
+        /// Only `DELEX` and `DELIFEQ` have one.
+        condition: Condition,
+    },
+    /// Stores a whole record. Returns 1, or 0 if the condition fails.
+    Store {
+        /// With its content type and expiry.
+        record: Box<Record>,
+        /// On the record that it would replace.
+        condition: Condition,
+    },
+}
+
+/// A condition on the current value.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Condition {
+    /// No condition.
+    #[default]
+    Always,
+    /// `NX`
+    Missing,
+    /// `XX`
+    Present,
+    /// The key has this value.
+    Equal(Box<Blob>),
+    /// The key is missing or has another value.
+    Other(Box<Blob>),
+}
+
+impl From<Value> for Record {
+    fn from(value: Value) -> Self {
+        Self { value: value.bytes, content_type: value.content_type, ttl: value.expires_in_ms.map(Ttl::Read) }
+    }
+}
+
+impl Ttl {
+    /// The milliseconds, as of whichever moment.
+    pub const fn ms(self) -> u64 {
+        match self {
+            Self::Read(ms) | Self::New(ms) => ms,
+        }
+    }
+}
+
+impl State {
+    /// What a key holds, before any change.
+    pub fn of(record: Option<Record>) -> Self {
+        let before = record.as_ref().filter(|record| record.ttl.is_some()).cloned();
+        Self { record, before, ..Self::default() }
+    }
+
+    /// Replaces the record, or deletes it.
+    pub fn put(&mut self, record: Option<Record>) {
+        (self.record, self.is_changed, self.has_new_value) = (record, true, true);
+    }
+
+    /// Changes the time to live of an existing value.
+    pub fn set_ttl(&mut self, ttl: Option<Ttl>) {
+        if let Some(record) = &mut self.record {
+            (record.ttl, self.is_changed) = (ttl, true);
+        }
+    }
+}
+
+impl Condition {
+    /// Whether it holds for a key with this content.
+    pub fn holds(&self, record: Option<&Record>) -> bool {
+        match (self, record) {
+            (Self::Always, _) | (Self::Missing | Self::Other(_), None) | (Self::Present, Some(_)) => true,
+            (Self::Missing, Some(_)) | (Self::Present | Self::Equal(_), None) => false,
+            (Self::Equal(value), Some(record)) => record.value == **value,
+            (Self::Other(value), Some(record)) => record.value != **value,
+        }
+    }
+}
+
+impl Expiry {
+    /// The new time to live, given the one `before`.
+    ///
+    /// # Errors
+    /// If it is already over.
+    pub fn ttl(self, before: Option<Ttl>, now_ms: u64) -> Result<Option<Ttl>, Expired> {
+        let ms = match self {
+            Self::Forever => return Ok(None),
+            Self::Keep => return Ok(before),
+            Self::For(ms) => ms,
+            Self::Until(at) => at.saturating_sub(now_ms),
+        };
+        if ms == 0 { Err(Expired) } else { Ok(Some(Ttl::New(ms.min(TTL_MS_MAX)))) }
+    }
+}
+
+/// The value would expire before it is stored.
+#[derive(Clone, Copy, Debug)]
+pub struct Expired;
+
+impl Edit {
+    /// Whether it can't change the key.
+    #[inline]
+    pub const fn is_read(&self) -> bool {
+        match self {
+            Self::String(edit) => edit.is_read(),
+            Self::Exists | Self::Find(_) | Self::Type | Self::Ttl(_) => true,
+            Self::Expire { .. } | Self::Persist | Self::Delete { .. } | Self::Store { .. } => false,
+        }
+    }
+
+    /// Whether effect and answer are independent of the current value.
+    #[inline]
+    pub const fn is_blind(&self) -> bool {
+        match self {
+            Self::String(edit) => edit.is_blind(),
+            Self::Store { condition, .. } => matches!(condition, Condition::Always),
+            _ => false,
+        }
+    }
+
+    /// Changes the state and returns the answer.
+    pub fn apply(&self, state: &mut State, context: Context) -> Reply {
+        let record = state.record.as_ref();
+        match self {
+            Self::String(edit) => edit.apply(state, context).into(),
+            Self::Exists => Reply::Number(i64::from(record.is_some())),
+            Self::Find(reply) if record.is_some() => reply.clone(),
+            Self::Find(_) => Failure::generic("no such key").into(),
+            Self::Type => Reply::Status(if record.is_some() { "string" } else { "none" }),
+            Self::Ttl(query) => Reply::Number(record.map_or(-2, |record| query.answer(record.ttl, context.now_ms))),
+            Self::Delete { condition } => {
+                let deletes = record.is_some() && condition.holds(record);
+                if deletes {
+                    state.put(None);
+                }
+                Reply::Number(i64::from(deletes))
+            }
+            Self::Store { record: new, condition } => {
+                let stores = condition.holds(record);
+                if stores {
+                    state.put(Some(Record::clone(new)));
+                }
+                Reply::Number(i64::from(stores))
+            }
+            Self::Persist => {
+                let has_end = record.is_some_and(|record| record.ttl.is_some());
+                if has_end {
+                    state.set_ttl(None);
+                }
+                Reply::Number(i64::from(has_end))
+            }
+            Self::Expire { expiry, condition } => {
+                let Some(record) = record else { return Reply::Number(0) };
+                let ttl = expiry.ttl(record.ttl, context.now_ms);
+                let (new, old) = (ttl.as_ref().map_or(Some(0), ms), ms(&record.ttl));
+                if !condition.holds(old, new) {
+                    return Reply::Number(0);
+                }
+                match ttl {
+                    Ok(ttl) => state.set_ttl(ttl),
+                    Err(Expired) => state.put(None),
+                }
+                Reply::Number(1)
+            }
+        }
+    }
+}
+
+fn ms(ttl: &Option<Ttl>) -> Option<u64> {
+    ttl.map(Ttl::ms)
+}
+
+impl ExpireCondition {
+    /// Parses the options of `EXPIRE`.
+    pub(crate) fn parse(options: &[&[u8]]) -> Result<Self, Failure> {
+        let mut condition = Self::default();
+        for option in options {
+            match option.to_ascii_uppercase().as_slice() {
+                b"NX" => condition.nx = true,
+                b"XX" => condition.xx = true,
+                b"GT" => condition.gt = true,
+                b"LT" => condition.lt = true,
+                _ => return Err(Failure::generic("the options are NX, XX, GT and LT")),
+            }
+        }
+        let excludes = condition.nx && (condition.xx || condition.gt || condition.lt) || condition.gt && condition.lt;
+        if excludes { Err(Failure::generic("NX goes with no other option, and GT not with LT")) } else { Ok(condition) }
+    }
+
+    /// Whether the condition allows to change the remaining time from `old` to `new`. `None` is never.
+    fn holds(self, old: Option<u64>, new: Option<u64>) -> bool {
+        let [old_or_never, new_or_never] = [old, new].map(|ms| ms.unwrap_or(u64::MAX));
+        !(self.nx && old.is_some()
+            || self.xx && old.is_none()
+            || self.gt && new_or_never <= old_or_never
+            || self.lt && new_or_never >= old_or_never)
+    }
+}
+
+impl TtlQuery {
+    fn answer(self, ttl: Option<Ttl>, now_ms: u64) -> i64 {
+        let Some(ttl) = ttl else { return -1 };
+        let ms = if self.as_date { now_ms.saturating_add(ttl.ms()) } else { ttl.ms() };
+        // Rounds to the nearest second, as Redis does.
+        i64::try_from(if self.in_seconds { ms.saturating_add(500) / 1000 } else { ms }).unwrap_or(i64::MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CONTEXT: Context = Context { now_ms: 1_000_000, value_bytes_max: 100 };
+
+    fn state(ttl: Option<u64>) -> State {
+        let record = Record { value: Blob::from_static(b"v"), content_type: None, ttl: ttl.map(Ttl::Read) };
+        State::of(Some(record))
+    }
+
+    fn expire(ttl: Option<u64>, ms: u64, condition: ExpireCondition) -> (Reply, Option<Option<u64>>) {
+        let mut state = state(ttl);
+        let reply = Edit::Expire { expiry: Expiry::For(ms), condition }.apply(&mut state, CONTEXT);
+        assert_eq!(state.is_changed, reply == Reply::Number(1));
+        (reply, state.record.map(|record| ms_of(record.ttl)))
+    }
+
+    fn ms_of(ttl: Option<Ttl>) -> Option<u64> {
+        ttl.map(Ttl::ms)
+    }
+
+    #[test]
+    fn an_end_is_set_where_its_condition_holds() {
+        let (done, not) = (Reply::Number(1), Reply::Number(0));
+        for (options, if_persistent, if_earlier, if_later) in [
+            (&[][..], &done, &done, &done),
+            (&[&b"nx"[..]], &done, &not, &not),
+            (&[b"XX"], &not, &done, &done),
+            (&[b"GT"], &not, &not, &done),
+            (&[b"LT"], &done, &done, &not),
+            (&[b"XX", b"LT"], &not, &done, &not),
+        ] {
+            let condition = ExpireCondition::parse(options).expect("options");
+            let replies =
+                [expire(None, 5, condition).0, expire(Some(9), 5, condition).0, expire(Some(9), 50, condition).0];
+            assert_eq!(replies.each_ref(), [if_persistent, if_earlier, if_later], "{condition:?}");
+        }
+        for options in [&[&b"NX"[..], b"XX"][..], &[b"GT", b"LT"], &[b"NX", b"GT"], &[b"later"]] {
+            assert!(ExpireCondition::parse(options).is_err());
+        }
+        assert_eq!(expire(None, 0, ExpireCondition::default()), (done, None), "an end that is over deletes the key");
+        assert_eq!(expire(Some(9), u64::MAX, ExpireCondition::default()).1, Some(Some(TTL_MS_MAX)));
+    }
+
+    #[test]
+    fn seconds_are_rounded_to_the_nearest() {
+        let query = |in_seconds, as_date, ttl| TtlQuery { in_seconds, as_date }.answer(ttl, 1_000_000);
+        assert_eq!(query(true, false, Some(Ttl::Read(9_600))), 10);
+        assert_eq!(query(false, false, Some(Ttl::Read(9_600))), 9_600);
+        assert_eq!(query(true, true, Some(Ttl::Read(9_600))), 1010);
+        assert_eq!(query(true, true, None), -1);
+        let missing = Edit::Ttl(TtlQuery { in_seconds: true, as_date: false }).apply(&mut State::default(), CONTEXT);
+        assert_eq!(missing, Reply::Number(-2));
+    }
+
+    #[test]
+    fn a_key_is_deleted_only_if() {
+        let delete = |condition| {
+            let mut state = state(None);
+            (Edit::Delete { condition }.apply(&mut state, CONTEXT), state.record.is_some())
+        };
+        assert_eq!(delete(Condition::Always), (Reply::Number(1), false));
+        assert_eq!(delete(Condition::Equal(Box::new(Blob::from_static(b"v")))), (Reply::Number(1), false));
+        assert_eq!(delete(Condition::Other(Box::new(Blob::from_static(b"v")))), (Reply::Number(0), true));
+        let missing =
+            Edit::Delete { condition: Condition::Other(Box::default()) }.apply(&mut State::default(), CONTEXT);
+        assert_eq!(missing, Reply::Number(0));
+    }
+}

@@ -1,0 +1,60 @@
+//! A client's connection: its socket and its session. It passes commands to [`execution`](super::execution).
+//!
+//! | file | job |
+//! |---|---|
+//! | `client` | the loop that reads commands and writes their answers in order |
+//! | `session` | the client's token, names, watched keys and queued commands |
+//! | `outgoing` | answers that wait until the client reads them |
+
+mod client;
+mod outgoing;
+mod session;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+
+use self::client::{Client, cancelled};
+use super::execution::ServerState;
+use crate::shared::connection::Connection;
+use crate::shared::tls::{self, Speaks};
+
+/// The answer to a connection beyond the limit. Libraries compare this text.
+pub(crate) const REFUSAL: &[u8] = b"-ERR max number of clients reached\r\n";
+/// The answer to a plain connection if only TLS is allowed.
+const PLAIN_REFUSAL: &[u8] = b"-ERR this port speaks TLS only: use rediss://\r\n";
+/// The idle time before the kernel checks the connection.
+const KEEP_ALIVE: Duration = Duration::from_secs(300);
+
+/// Serves one connection.
+pub(crate) async fn serve(stream: TcpStream, peer: SocketAddr, connection: Arc<Connection>, server: Arc<ServerState>) {
+    let keep_alive = socket2::TcpKeepalive::new().with_time(KEEP_ALIVE);
+    if let Err(error) = socket2::SockRef::from(&stream).set_tcp_keepalive(&keep_alive) {
+        tracing::debug!(%peer, %error, "a connection's socket can't be tuned");
+    }
+    let shared = Arc::clone(&connection.shared);
+    let served = async {
+        // Connection pools connect long before their first command.
+        let refusal = (!shared.options.http).then_some(PLAIN_REFUSAL);
+        let speaks = Speaks { begins_within: shared.options.idle_timeout, has_alpn: false, refusal };
+        let accepted = tokio::select! {
+            accepted = tls::accept(stream, connection.peer, shared.options.tls.as_deref(), &speaks) => accepted,
+            () = shared.shutdown.cancelled() => None,
+        };
+        match accepted {
+            Some(socket) => Client::new(&connection, server, socket, peer).serve().await,
+            None => Ok(()),
+        }
+    };
+    let mut aborted = cancelled(&shared.abort);
+    let result = tokio::select! {
+        biased;
+        result = served => result,
+        _ = futures_util::StreamExt::next(&mut aborted) => return,
+    };
+    if let Err(error) = result {
+        tracing::debug!(%peer, %error, "a connection of a Redis client ended in an error");
+    }
+}

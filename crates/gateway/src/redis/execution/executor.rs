@@ -1,0 +1,121 @@
+//! What the commands of one client share, and what those of all clients do.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use jumpgate_commands::command::Command;
+use jumpgate_commands::edit::Context;
+use jumpgate_commands::reply::{ErrorCode, Failure};
+use jumpgate_types::base::Rng;
+use tokio::time::Instant;
+
+use super::budget::{Budget, Charge};
+use super::cluster::{self, Redirects};
+use super::cursors::Cursors;
+use super::script::Scripts;
+use super::task::{Environment, IdempotencyKeys};
+use crate::service::Core;
+use crate::shared::clock::now;
+use crate::shared::{Arrival, Shared};
+
+/// State that all Redis clients of a node share.
+#[derive(Debug)]
+pub(crate) struct ServerState {
+    pub(super) budget: Arc<Budget>,
+    pub(super) cursors: Cursors,
+    pub(super) scripts: Scripts,
+    redirects: Redirects,
+    idempotency_keys: IdempotencyKeys,
+    clients: AtomicU64,
+    begun: Instant,
+}
+
+impl ServerState {
+    /// `bytes_max` is the memory for what commands build.
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        Self {
+            budget: Budget::new(bytes_max),
+            cursors: Cursors::default(),
+            scripts: Scripts::default(),
+            redirects: Redirects::default(),
+            idempotency_keys: IdempotencyKeys::new(rand::random()),
+            clients: AtomicU64::new(0),
+            begun: Instant::now(),
+        }
+    }
+
+    pub(super) fn uptime(&self) -> Duration {
+        self.begun.elapsed()
+    }
+}
+
+/// Runs the commands of one client.
+pub(crate) struct Executor {
+    pub(super) server: Arc<ServerState>,
+    /// The client's number on this node.
+    pub(crate) client: u64,
+    /// What the current command has built, unless it belongs to a group.
+    pub(crate) charge: Charge,
+    pub(super) random: Rng,
+    pub(super) value_bytes_max: usize,
+    /// When the connection last had nothing to read, and then got more. All commands since may have been sent together.
+    pub(crate) arrival: Arrival,
+    /// A command got no answer in time. Those that arrived with it aren't tried.
+    pub(crate) gave_up: bool,
+    /// The number of nodes that have the client's last write, for `WAIT`.
+    pub(super) copies: Option<u8>,
+}
+
+impl Executor {
+    /// For a new client.
+    pub(crate) fn new(server: Arc<ServerState>, value_bytes_max: usize) -> Self {
+        Self {
+            client: server.clients.fetch_add(1, Ordering::Relaxed) + 1,
+            charge: Charge::new(&server.budget),
+            random: Rng::new(rand::random()),
+            value_bytes_max,
+            arrival: Arrival::now(),
+            gave_up: false,
+            copies: None,
+            server,
+        }
+    }
+
+    /// Forgets the client's last write, for `RESET`.
+    pub(crate) const fn reset(&mut self) {
+        self.copies = None;
+    }
+
+    /// An empty charge against the node's budget.
+    pub(crate) fn new_charge(&self) -> Charge {
+        Charge::new(&self.server.budget)
+    }
+
+    /// The `MOVED` for a client of Redis Cluster whose map is outdated.
+    pub(crate) fn redirect(&self, shared: &Shared, command: &Command) -> Option<Failure> {
+        self.server.redirects.of(&*shared.core, &shared.options, command)
+    }
+
+    /// Whether keys have hash slots; `None` if this node knows no cluster yet. Commands that have arrived together wait
+    /// for one only once.
+    pub(crate) async fn has_hash_slots(&mut self, core: &dyn Core) -> Option<bool> {
+        let known = if self.gave_up { cluster::has_hash_slots(core) } else { cluster::awaited_hash_slots(core).await };
+        self.gave_up |= known.is_none();
+        known
+    }
+
+    /// Like [`Self::has_hash_slots`], for a command on keys.
+    pub(crate) async fn require_cluster(&mut self, core: &dyn Core) -> Result<bool, Failure> {
+        // Not `LOADING`, after which some libraries resend a whole pipeline.
+        self.has_hash_slots(core).await.ok_or_else(|| cluster::loading(ErrorCode::Unavailable))
+    }
+
+    pub(super) fn env(&mut self, core: &dyn Core) -> Environment<'_> {
+        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let now_ms = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
+        let context = Context { now_ms, value_bytes_max: self.value_bytes_max };
+        let ServerState { idempotency_keys, budget, .. } = &*self.server;
+        Environment { now: now(), context, random: &mut self.random, idempotency_keys, budget, level: core.level() }
+    }
+}

@@ -1,0 +1,170 @@
+//! Writes replies in RESP2 and RESP3, without copying large values.
+
+use std::collections::VecDeque;
+use std::io::Write as _;
+
+use bytes::{Buf as _, Bytes};
+use jumpgate_commands::reply::{Protocol, Reply};
+use jumpgate_types::base::Blob;
+
+/// Values of at least this size are not copied.
+const LARGE_BYTES_MIN: usize = 16 << 10;
+
+/// Serialized answers, and how much of them has been sent.
+#[derive(Debug, Default)]
+pub(crate) struct Output {
+    bytes: Vec<u8>,
+    /// How many of `bytes` have been sent.
+    sent: usize,
+    /// Large values that are still to be sent, each with its position in `bytes`. The first may be partly sent.
+    large: VecDeque<(usize, Bytes)>,
+    large_bytes: usize,
+}
+
+impl Output {
+    /// The number of bytes in memory.
+    pub(crate) fn len(&self) -> usize {
+        self.bytes.len() + self.large_bytes
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.bytes.is_empty()
+    }
+
+    /// The next bytes to be sent; empty at the end.
+    pub(crate) fn next(&self) -> &[u8] {
+        match self.large.front() {
+            Some((at, value)) if *at == self.sent => value,
+            Some((at, _)) => &self.bytes[self.sent..*at],
+            None => &self.bytes[self.sent..],
+        }
+    }
+
+    /// IdempotencyKeys the next `count` bytes as sent.
+    pub(crate) fn advance(&mut self, count: usize) {
+        match self.large.front_mut() {
+            Some((at, value)) if *at == self.sent => {
+                self.large_bytes -= count;
+                value.advance(count);
+                if value.is_empty() {
+                    self.large.pop_front();
+                }
+            }
+            _ => self.sent += count,
+        }
+    }
+
+    /// Removes the answers and frees most of the memory.
+    pub(crate) fn clear(&mut self) {
+        self.bytes.clear();
+        self.bytes.shrink_to(LARGE_BYTES_MIN);
+        self.sent = 0;
+        self.large.clear();
+        self.large_bytes = 0;
+    }
+
+    /// Begins a list. The caller writes its items.
+    pub(crate) fn begin_list(&mut self, count: usize) {
+        self.head(b'*', count as i64);
+    }
+
+    pub(crate) fn write(&mut self, protocol: Protocol, reply: &Reply) {
+        let is_resp3 = protocol == Protocol::Resp3;
+        match reply {
+            Reply::Status(word) => self.line(b'+', word.as_bytes()),
+            Reply::ScriptStatus(text) => self.line(b'+', text.replace(['\r', '\n'], " ").as_bytes()),
+            Reply::Number(number) => self.head(b':', *number),
+            Reply::Text(text) => self.text(text),
+            Reply::Null | Reply::NullList if is_resp3 => self.bytes.extend_from_slice(b"_\r\n"),
+            Reply::Null => self.bytes.extend_from_slice(b"$-1\r\n"),
+            Reply::NullList => self.bytes.extend_from_slice(b"*-1\r\n"),
+            Reply::List(items) => {
+                self.begin_list(items.len());
+                items.iter().for_each(|item| self.write(protocol, item));
+            }
+            Reply::Set(items) => {
+                self.head(if is_resp3 { b'~' } else { b'*' }, items.len() as i64);
+                items.iter().for_each(|item| self.write(protocol, item));
+            }
+            Reply::Map(pairs) => {
+                let (kind, count) = if is_resp3 { (b'%', pairs.len()) } else { (b'*', 2 * pairs.len()) };
+                self.head(kind, count as i64);
+                for (name, value) in pairs {
+                    self.write(protocol, name);
+                    self.write(protocol, value);
+                }
+            }
+            Reply::Error(failure) => {
+                // A line break would end the answer.
+                let text = failure.to_string().replace(['\r', '\n'], " ");
+                self.line(b'-', text.trim_start().as_bytes());
+            }
+        }
+    }
+
+    fn head(&mut self, kind: u8, number: i64) {
+        self.bytes.push(kind);
+        write!(self.bytes, "{number}\r\n").expect("a vector takes everything");
+    }
+
+    fn line(&mut self, kind: u8, text: &[u8]) {
+        self.bytes.push(kind);
+        self.bytes.extend_from_slice(text);
+        self.bytes.extend_from_slice(b"\r\n");
+    }
+
+    fn text(&mut self, text: &Blob) {
+        self.head(b'$', text.len() as i64);
+        if text.len() < LARGE_BYTES_MIN {
+            self.bytes.extend_from_slice(text);
+        } else {
+            self.large.push_back((self.bytes.len(), text.0.clone()));
+            self.large_bytes += text.len();
+        }
+        self.bytes.extend_from_slice(b"\r\n");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jumpgate_commands::reply::Failure;
+
+    use super::*;
+
+    fn written(protocol: Protocol, reply: &Reply) -> String {
+        let mut output = Output::default();
+        output.write(protocol, reply);
+        let (mut bytes, length) = (Vec::new(), output.len());
+        while !output.next().is_empty() {
+            // A socket takes what it has room for.
+            let part = output.next()[..output.next().len().min(10_000)].to_vec();
+            output.advance(part.len());
+            bytes.extend(part);
+        }
+        assert_eq!(bytes.len(), length);
+        String::from_utf8(bytes).expect("text")
+    }
+
+    #[test]
+    fn each_version_has_its_own_words_for_what_is_new_in_the_third() {
+        let map = Reply::Map(vec![(Reply::fixed("a"), Reply::Number(-1)), (Reply::OK, Reply::Null)]);
+        let list = Reply::List(vec![map, Reply::Set(vec![Reply::OK]), Reply::NullList]);
+        assert_eq!(written(Protocol::Resp2, &list), "*3\r\n*4\r\n$1\r\na\r\n:-1\r\n+OK\r\n$-1\r\n*1\r\n+OK\r\n*-1\r\n");
+        assert_eq!(written(Protocol::Resp3, &list), "*3\r\n%2\r\n$1\r\na\r\n:-1\r\n+OK\r\n_\r\n~1\r\n+OK\r\n_\r\n");
+    }
+
+    #[test]
+    fn nothing_in_an_error_is_another_answer() {
+        let failure = Failure::generic("no command 'a\r\n+OK\r\n'");
+        assert_eq!(written(Protocol::Resp2, &Reply::Error(failure)), "-ERR no command 'a  +OK  '\r\n");
+    }
+
+    #[test]
+    fn large_values_keep_their_place() {
+        let value = |byte: u8, count| Reply::Text(Blob::from(vec![byte; count]));
+        let values = [value(b'a', LARGE_BYTES_MIN), value(b'b', 1), value(b'c', LARGE_BYTES_MIN), value(b'd', 40_000)];
+        let (a, c, d) = ("a".repeat(LARGE_BYTES_MIN), "c".repeat(LARGE_BYTES_MIN), "d".repeat(40_000));
+        let expected = format!("*4\r\n$16384\r\n{a}\r\n$1\r\nb\r\n$16384\r\n{c}\r\n$40000\r\n{d}\r\n");
+        assert!(written(Protocol::Resp2, &Reply::List(values.to_vec())) == expected);
+    }
+}
