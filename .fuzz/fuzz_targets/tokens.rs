@@ -9,6 +9,6 @@ fuzz_target!(|text: &[u8]| {
     if let Ok(access) = Access::parse(text) {
         access.check_invariants();
         // With a tokens file, even an empty one, a request without a token is refused.
-        assert!(!access.is_open() && access.judge(None).is_err());
+        assert!(!access.is_open() && access.authenticate(None).is_err());
     }
 });

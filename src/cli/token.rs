@@ -132,7 +132,7 @@ mod tests {
             .expect("ours");
         add(&path, &line("b", 2)).expect("another line");
         let access = Access::parse(&std::fs::read(&path).expect("readable")).expect("a good file");
-        assert!([1, 2].iter().all(|seed| access.judge(Some(token(*seed).as_bytes())).is_ok()));
+        assert!([1, 2].iter().all(|seed| access.authenticate(Some(token(*seed).as_bytes())).is_ok()));
         assert!(add(&path, &line("c", 1)).is_err(), "the same token twice");
         std::fs::write(&path, "rubbish\n").expect("ours");
         assert!(add(&path, &line("d", 4)).is_err(), "a file that is none");

@@ -21,6 +21,7 @@
 //! | [`files`] | files of any size, as values of the store |
 //! | [`service`] | the interface to the core |
 //! | [`telemetry`] | counters of requests, and Prometheus' text format |
+//! | `released` | earlier names of public methods |
 //!
 //! # Invariants
 //!
@@ -36,6 +37,7 @@ mod ftp;
 mod http;
 mod listen;
 mod redis;
+mod released;
 pub mod service;
 mod shared;
 pub mod telemetry;

@@ -136,7 +136,7 @@ impl Acceptor {
                     back_off = BACK_OFF_MIN;
                     self.on_stream(stream, peer, protocol);
                 }
-                Err(error) if is_of_one_connection(&error) => {}
+                Err(error) if is_connection_error(&error) => {}
                 Err(error) => {
                     tracing::warn!(%error, "connections can't be accepted at the moment");
                     tokio::select! {
@@ -154,7 +154,7 @@ impl Acceptor {
     }
 
     fn on_stream(&self, stream: TcpStream, peer: SocketAddr, protocol: Protocol) {
-        if let Err(error) = tune(&stream) {
+        if let Err(error) = set_socket_options(&stream) {
             tracing::debug!(%peer, %error, "a connection's socket can't be tuned");
         }
         let permit = Arc::clone(&self.permits).try_acquire_owned();
@@ -199,8 +199,7 @@ impl Acceptor {
     }
 }
 
-/// Sets the socket options.
-fn tune(stream: &TcpStream) -> io::Result<()> {
+fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
     // An answer is one write. It must not wait for the acknowledgement of an earlier one.
     stream.set_nodelay(true)?;
     #[cfg(target_os = "linux")]
@@ -209,7 +208,7 @@ fn tune(stream: &TcpStream) -> io::Result<()> {
 }
 
 /// Whether a failed accept affects only that one connection.
-fn is_of_one_connection(error: &io::Error) -> bool {
+fn is_connection_error(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted)
 }

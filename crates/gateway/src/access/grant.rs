@@ -70,10 +70,10 @@ impl fmt::Debug for Token {
 
 /// The permissions of one client: those of its token, or all if there are no tokens. Cloning is cheap.
 #[derive(Clone, Debug)]
-pub struct Grant(pub(super) Held);
+pub struct Grant(pub(super) Permissions);
 
 #[derive(Clone, Debug)]
-pub(super) enum Held {
+pub(super) enum Permissions {
     Nothing,
     Everything,
     Token(Arc<Token>),
@@ -102,7 +102,7 @@ impl Grant {
     /// No permissions, for routes that need no token.
     #[must_use]
     pub fn none() -> Self {
-        Self(Held::Nothing)
+        Self(Permissions::Nothing)
     }
 
     /// Checks the role. For requests about keys use [`Grant::may_key`] or [`Grant::may_below`].
@@ -111,10 +111,10 @@ impl Grant {
     /// If the role is too small.
     pub fn may(&self, needed: Role) -> Result<(), Denied> {
         match &self.0 {
-            Held::Everything => Ok(()),
-            Held::Token(token) if token.role >= needed => Ok(()),
-            Held::Token(token) => Err(Denied::Role { needed, held: token.role }),
-            Held::Nothing => Err(Denied::NoToken),
+            Permissions::Everything => Ok(()),
+            Permissions::Token(token) if token.role >= needed => Ok(()),
+            Permissions::Token(token) => Err(Denied::Role { needed, held: token.role }),
+            Permissions::Nothing => Err(Denied::NoToken),
         }
     }
 
@@ -125,7 +125,7 @@ impl Grant {
     pub fn may_key(&self, needed: Role, key: &[u8]) -> Result<(), Denied> {
         self.may(needed)?;
         match &self.0 {
-            Held::Token(token) if !token.reaches(key) => Err(Denied::Prefix),
+            Permissions::Token(token) if !token.reaches(key) => Err(Denied::Prefix),
             _ => Ok(()),
         }
     }
@@ -147,7 +147,9 @@ impl Grant {
     /// If the token doesn't allow it.
     pub fn may_some_below(&self, needed: Role, prefix: &[u8]) -> Result<(), Denied> {
         match &self.0 {
-            Held::Token(token) if token.prefixes.iter().any(|reached| reached.starts_with(prefix)) => self.may(needed),
+            Permissions::Token(token) if token.prefixes.iter().any(|reached| reached.starts_with(prefix)) => {
+                self.may(needed)
+            }
             _ => self.may_below(needed, prefix),
         }
     }
@@ -156,7 +158,7 @@ impl Grant {
     #[must_use]
     pub fn name(&self) -> Option<&str> {
         match &self.0 {
-            Held::Token(token) => Some(&token.name),
+            Permissions::Token(token) => Some(&token.name),
             _ => None,
         }
     }

@@ -10,9 +10,9 @@
 //! | `admin` | yes | yes | yes |
 //!
 //! ```text
-//! token ─▶ Access::judge ─┬─▶ Grant ─▶ may(role), may_key(role, key), may_below(role, prefix) ─┬─▶ allowed
-//!                         │                                                                    └─▶ Denied
-//!                         └─▶ Refusal: missing or unknown ─▶ Throttle counts it
+//! token ─▶ Access::authenticate ─┬─▶ Grant ─▶ may(role), may_key(role, key), may_below(role, prefix) ─┬─▶ allowed
+//!                                │                                                                    └─▶ Denied
+//!                                └─▶ Refusal: missing or unknown ─▶ Throttle counts it
 //! ```
 //!
 //! | file | what it holds |
@@ -32,7 +32,7 @@
 //!
 //! # Not included
 //!
-//! Files, clocks and addresses come from the server and the gateways. Tokens don't expire; an operator removes their
+//! Files, clocks and addresses come from the server and from [`crate::Guard`]. Tokens don't expire; an operator removes their
 //! line.
 
 mod grant;

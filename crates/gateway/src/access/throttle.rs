@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_tenth_failure_is_the_last_that_is_judged() {
+    fn the_tenth_failure_blocks_the_address() {
         let mut throttle = Throttle::default();
         let (guesser, neighbour) = (Peer(1), Peer(2));
         let second = |second: u64| Instant::ZERO + Duration::from_secs(second);

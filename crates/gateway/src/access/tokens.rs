@@ -16,7 +16,7 @@ use std::sync::Arc;
 use jumpgate_types::base::text;
 use thiserror::Error;
 
-use super::grant::{Grant, Held, Role, Token};
+use super::grant::{Grant, Permissions, Role, Token};
 
 /// The largest tokens file, for over a hundred thousand tokens. A node reads it four times a second.
 pub const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -75,7 +75,7 @@ impl Access {
             let at = |problem: String| TokensError { line: nth + 1, problem };
             let line = std::str::from_utf8(line).map_err(|_| at("it is not UTF-8".to_owned()))?.trim();
             if !line.is_empty() && !line.starts_with('#') {
-                tokens.push((nth + 1, Arc::new(token(line).map_err(at)?)));
+                tokens.push((nth + 1, Arc::new(parse_line(line).map_err(at)?)));
             }
         }
         tokens.sort_by(|(_, one), (_, other)| one.hash.as_bytes().cmp(other.hash.as_bytes()));
@@ -111,13 +111,15 @@ impl Access {
     ///
     /// # Errors
     /// If the token is required and missing, or unknown.
-    pub fn judge(&self, token: Option<&[u8]>) -> Result<Grant, Refusal> {
-        let Some(tokens) = &self.0 else { return Ok(Grant(Held::Everything)) };
+    pub fn authenticate(&self, token: Option<&[u8]>) -> Result<Grant, Refusal> {
+        let Some(tokens) = &self.0 else { return Ok(Grant(Permissions::Everything)) };
         let token = token.ok_or(Refusal::Missing)?;
         if token.len() > TOKEN_BYTES_MAX {
             return Err(Refusal::Unknown);
         }
-        find(tokens, &blake3::hash(token)).map(|found| Grant(Held::Token(Arc::clone(found)))).ok_or(Refusal::Unknown)
+        find(tokens, &blake3::hash(token))
+            .map(|found| Grant(Permissions::Token(Arc::clone(found))))
+            .ok_or(Refusal::Unknown)
     }
 
     /// Whether `grant` is still valid: its token exists with the same role and prefixes.
@@ -125,8 +127,8 @@ impl Access {
     pub fn confirms(&self, grant: &Grant) -> bool {
         match (&self.0, &grant.0) {
             (None, _) => true,
-            (Some(_), Held::Nothing | Held::Everything) => false,
-            (Some(tokens), Held::Token(held)) => {
+            (Some(_), Permissions::Nothing | Permissions::Everything) => false,
+            (Some(tokens), Permissions::Token(held)) => {
                 find(tokens, &held.hash).is_some_and(|now| now.role == held.role && now.prefixes == held.prefixes)
             }
         }
@@ -153,8 +155,7 @@ fn find<'a>(tokens: &'a [Arc<Token>], hash: &blake3::Hash) -> Option<&'a Arc<Tok
     tokens[from..].iter().take_while(|token| start(&token.hash) == wanted).find(|token| token.hash == *hash)
 }
 
-/// Parses a line.
-fn token(line: &str) -> Result<Token, String> {
+fn parse_line(line: &str) -> Result<Token, String> {
     const FORM: &str = "write `name role blake3:… prefix …`, as `jumpgate token` prints it";
     let mut words = line.split_ascii_whitespace();
     let (Some(name), Some(role), Some(hash)) = (words.next(), words.next(), words.next()) else {
@@ -231,7 +232,7 @@ pub fn line(name: &str, role: Role, prefixes: &[String], token: &str) -> Result<
         line.push(' ');
         encode(prefix, &mut line);
     }
-    let read = self::token(&line)?;
+    let read = parse_line(&line)?;
     let wanted: Vec<&[u8]> = prefixes.iter().map(String::as_bytes).collect();
     if read.name == name && read.prefixes == wanted {
         Ok(line)
@@ -294,23 +295,23 @@ mod tests {
         let (access, tokens) = file();
         assert_eq!((access.tokens(), access.is_open()), (3, false));
         let roles = tokens.each_ref().map(|token| {
-            let grant = access.judge(Some(token.as_bytes())).expect("it is in the file");
+            let grant = access.authenticate(Some(token.as_bytes())).expect("it is in the file");
             Role::ALL.map(|role| grant.may(role).is_ok())
         });
         assert_eq!(roles, [[true, false, false], [true, true, false], [true, true, true]]);
-        assert_eq!(access.judge(None).err(), Some(Refusal::Missing));
+        assert_eq!(access.authenticate(None).err(), Some(Refusal::Missing));
         let mut near = tokens[0].clone();
         near.pop();
         let hash = blake3::hash(tokens[0].as_bytes()).to_hex();
         for wrong in ["", "x", &near, &format!("{}0", tokens[0]), hash.as_str(), &"x".repeat(5000)] {
-            assert_eq!(access.judge(Some(wrong.as_bytes())).err(), Some(Refusal::Unknown), "{wrong}");
+            assert_eq!(access.authenticate(Some(wrong.as_bytes())).err(), Some(Refusal::Unknown), "{wrong}");
         }
     }
 
     #[test]
     fn prefixes_limit_keys_and_listings() {
         let (access, tokens) = file();
-        let app = access.judge(Some(tokens[1].as_bytes())).expect("it is in the file");
+        let app = access.authenticate(Some(tokens[1].as_bytes())).expect("it is in the file");
         for (key, within) in [
             ("app/", true),
             ("app/x", true),
@@ -328,7 +329,7 @@ mod tests {
         }
         let denied = Err(Denied::Role { needed: Role::Admin, held: Role::Write });
         assert_eq!(app.may_key(Role::Admin, b"app/x"), denied);
-        let everywhere = access.judge(Some(tokens[0].as_bytes())).expect("it is in the file");
+        let everywhere = access.authenticate(Some(tokens[0].as_bytes())).expect("it is in the file");
         assert_eq!(everywhere.may_below(Role::Read, b""), Ok(()));
     }
 
@@ -338,7 +339,7 @@ mod tests {
         let prefixes = |behind: &str| {
             let access =
                 Access::parse(format!("\u{feff}# ours\r\na write {hash} {behind}\r\n").as_bytes()).expect(behind);
-            let grant = access.judge(Some(b"x")).expect("it is in the file");
+            let grant = access.authenticate(Some(b"x")).expect("it is in the file");
             ["app/", "web", "shop", "#a", "#", ""].map(|key| grant.may_key(Role::Write, key.as_bytes()).is_ok())
         };
         let [app, everything] = [[true, false, false, false, false, false], [true; 6]];
@@ -353,7 +354,7 @@ mod tests {
         assert_eq!(prefixes("#"), [false, false, false, true, true, false]);
         let written = line("a", Role::Write, &["app/".to_owned(), "#a".to_owned(), "web".to_owned()], "x");
         let access = Access::parse(written.expect("a line").as_bytes()).expect("a good file");
-        assert!(access.judge(Some(b"x")).is_ok_and(|grant| grant.may_key(Role::Write, b"#a").is_ok()));
+        assert!(access.authenticate(Some(b"x")).is_ok_and(|grant| grant.may_key(Role::Write, b"#a").is_ok()));
     }
 
     #[test]
@@ -370,7 +371,7 @@ mod tests {
     #[test]
     fn a_grant_lasts_as_long_as_its_line() {
         let (access, tokens) = file();
-        let grant = access.judge(Some(tokens[1].as_bytes())).expect("it is in the file");
+        let grant = access.authenticate(Some(tokens[1].as_bytes())).expect("it is in the file");
         assert!(access.confirms(&grant) && Access::open().confirms(&grant));
         let with = |role, prefixes: &[&str], name: &str| {
             let prefixes: Vec<String> = prefixes.iter().map(|prefix| (*prefix).to_owned()).collect();
@@ -383,15 +384,15 @@ mod tests {
         assert!(!with(Role::Read, &prefixes, "app"), "a smaller role");
         assert!(!with(Role::Write, &["app/"], "app"), "fewer prefixes");
         assert!(!Access::parse(b"").expect("an empty file is one").confirms(&grant));
-        let open = Access::open().judge(None).expect("it is open");
+        let open = Access::open().authenticate(None).expect("it is open");
         assert!(open.may_key(Role::Admin, b"x").is_ok() && !access.confirms(&open));
     }
 
     #[test]
     fn an_empty_file_refuses_every_client() {
         let access = Access::parse(b"# no tokens\n").expect("it is a file of tokens");
-        assert_eq!(access.judge(None).err(), Some(Refusal::Missing));
-        assert_eq!(access.judge(Some(b"")).err(), Some(Refusal::Unknown));
+        assert_eq!(access.authenticate(None).err(), Some(Refusal::Missing));
+        assert_eq!(access.authenticate(Some(b"")).err(), Some(Refusal::Unknown));
     }
 
     #[test]
@@ -415,7 +416,7 @@ mod tests {
         }
         assert!(Access::parse(b"\xff").is_err());
         let (access, tokens) = file();
-        let grant = access.judge(Some(tokens[1].as_bytes())).expect("it is in the file");
+        let grant = access.authenticate(Some(tokens[1].as_bytes())).expect("it is in the file");
         let printed = format!("{access:?} {grant:?}");
         assert!(printed.contains("app") && !printed.contains(blake3::hash(tokens[1].as_bytes()).to_hex().as_str()));
     }

@@ -23,7 +23,7 @@ fn bytes_are_appended_where_the_file_ends() {
     assert_eq!(check_tidy(&store)["log"], b"one two two three");
     for placement in [Placement::Append, Placement::AppendAt(0)] {
         let begun = Upload::begin(
-            store.asker(),
+            store.store_client(),
             store.id(),
             path("new"),
             placement,
@@ -41,7 +41,7 @@ fn bytes_are_appended_where_the_file_ends() {
             assert!(matches!(finished, Err(FileError::Conflict(_))), "{finished:?}");
             run(slow.abandon());
         }
-        run(delete(&mut store.asker(), &path("new"), &Conditions::default())).expect("it is there");
+        run(delete(&mut store.store_client(), &path("new"), &Conditions::default())).expect("it is there");
     }
     run(put(&store, "log", b"anew")).expect("it is replaced");
     assert_eq!(check_tidy(&store)["log"], b"anew");
@@ -62,34 +62,34 @@ fn a_file_is_appended_to_a_bounded_number_of_times() {
 fn dates_are_set_and_nothing_else() {
     let store = MapStore::default();
     run(put(&store, "a/b", b"content")).expect("it is stored");
-    run(create_folder(&mut store.asker(), &folder("made"), 5)).expect("it is made");
-    let date = |name| match run(stat(&mut store.asker(), &tree_path(name))) {
+    run(create_folder(&mut store.store_client(), &folder("made"), 5)).expect("it is made");
+    let date = |name| match run(stat(&mut store.store_client(), &tree_path(name))) {
         Ok(Stat::File(entry)) => Some(entry.manifest.modified_ms),
         Ok(Stat::Folder(date)) => date,
         Err(error) => panic!("{name}: {error}"),
     };
     assert_eq!([date("a/b"), date("a"), date("made"), date("")], [Some(7), None, Some(5), None]);
     for name in ["a/b", "a", "made"] {
-        run(set_modified(&mut store.asker(), &tree_path(name), 11)).expect(name);
+        run(set_modified(&mut store.store_client(), &tree_path(name), 11)).expect(name);
         assert_eq!(date(name), Some(11), "{name}");
     }
-    let listed = run(list(&mut store.asker(), &FolderPath::root(), None, 9)).expect("the root");
+    let listed = run(list(&mut store.store_client(), &FolderPath::root(), None, 9)).expect("the root");
     assert_eq!(listed.entries.iter().map(|it| it.folder_ms).collect::<Vec<_>>(), [Some(11), Some(11)]);
     assert_eq!(check_tidy(&store)["a/b"], b"content");
-    assert_eq!(run(set_modified(&mut store.asker(), &tree_path("x"), 1)), Err(FileError::NotFound));
-    assert!(matches!(run(set_modified(&mut store.asker(), &tree_path(""), 1)), Err(FileError::Conflict(_))));
+    assert_eq!(run(set_modified(&mut store.store_client(), &tree_path("x"), 1)), Err(FileError::NotFound));
+    assert!(matches!(run(set_modified(&mut store.store_client(), &tree_path(""), 1)), Err(FileError::Conflict(_))));
 }
 
 #[test]
 fn no_rename_keeps_an_upload_whose_chunks_are_being_deleted() {
     let store = MapStore::default();
     let upload = run(put(&store, "a", b"content")).expect("it is stored").manifest.segments[0].upload;
-    let mut asker = store.asker();
+    let mut store_client = store.store_client();
     // A collector claims it, and another client is about to replace the file.
     let claim = |record: Option<&record::Record>| Ok(record.map(|it| it.become_state(record::State::Deleting)));
-    run(record::change(&mut asker, upload, claim)).expect("it is claimed");
-    run(record::retire(&mut asker, upload, &path("a"))).expect("it is marked");
-    assert_eq!(run(rename(&mut asker, &path("a"), &path("b"))), Err(FileError::Busy));
+    run(record::change(&mut store_client, upload, claim)).expect("it is claimed");
+    run(record::retire(&mut store_client, upload, &path("a"))).expect("it is marked");
+    assert_eq!(run(rename(&mut store_client, &path("a"), &path("b"))), Err(FileError::Busy));
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn an_imported_record_knows_where_the_file_is_now() {
     let upload = run(put(&store, "a", b"content")).expect("it is stored").manifest.segments[0].upload;
     let record = || store.map().values[&upload.key()].0.clone();
     let exported = record();
-    run(rename(&mut store.asker(), &path("a"), &path("b"))).expect("it is there");
+    run(rename(&mut store.store_client(), &path("a"), &path("b"))).expect("it is there");
     let imported = imported_record(&exported, Some(&record())).expect("a record");
     store.map().values.get_mut(&upload.key()).expect("it is there").0 = imported;
     assert_eq!(check_tidy(&store)["b"], b"content");

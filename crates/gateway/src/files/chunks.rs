@@ -77,7 +77,7 @@ impl Chunker {
 /// A part of one chunk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Piece {
-    /// The upload.
+    /// The upload that wrote the chunk.
     pub upload: UploadId,
     /// The number of the chunk, from 0.
     pub index: u64,

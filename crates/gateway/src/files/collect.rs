@@ -13,7 +13,7 @@ use jumpgate_types::base::{Instant, Version};
 use super::manifest::Manifest;
 use super::path::{FilePath, PREFIX};
 use super::record::{self, Record, State, UploadId};
-use super::store::{Asker, Set, Store, delete_chunk};
+use super::store::{CasResult, Store, StoreClient, delete_chunk};
 use super::upload::RENEW_AFTER;
 use super::{FileError, IN_FLIGHT_MAX};
 
@@ -36,8 +36,12 @@ const WATCHED_MAX: usize = 100_000;
 
 const _: () = assert!(RENEW_AFTER.as_secs() * 4 < UPLOAD_GRACE.as_secs());
 
-/// An upload with its record and the record's version.
-type Found = (UploadId, Version, Record);
+/// An upload's record, as a listing found it.
+struct StoredRecord {
+    upload: UploadId,
+    version: Version,
+    record: Record,
+}
 
 /// Watches records that aren't settled.
 #[derive(Debug)]
@@ -61,42 +65,46 @@ impl Collector {
     ///
     /// # Errors
     /// If the store refuses. A later round continues.
-    pub async fn round<S: Store>(&mut self, asker: &mut Asker<S>, now: Instant) -> Result<usize, FileError> {
-        let (due, settled) = self.look(asker, now).await?;
+    pub async fn round<S: Store>(
+        &mut self,
+        store_client: &mut StoreClient<S>,
+        now: Instant,
+    ) -> Result<usize, FileError> {
+        let (due, settled) = self.scan(store_client, now).await?;
         let mut unnamed = BTreeMap::new();
-        for (upload, version, record) in settled {
-            if naming(asker, upload, &record).await?.is_empty() {
+        for StoredRecord { upload, version, record } in settled {
+            if naming(store_client, upload, &record).await?.is_empty() {
                 unnamed.insert(upload, (version, record));
             }
         }
         self.checks = if unnamed.is_empty() { SETTLED_CHECKED } else { (10 * self.checks).min(SETTLED_CHECKED_MAX) };
         if !unnamed.is_empty() {
-            find_again(asker, unnamed).await?;
+            find_again(store_client, unnamed).await?;
         }
         let mut removed = 0;
-        for (upload, version, record) in due {
+        for StoredRecord { upload, version, record } in due {
             self.watched.remove(&upload);
-            removed += usize::from(remove(asker, upload, version, &record).await?);
+            removed += usize::from(remove(store_client, upload, version, &record).await?);
         }
         Ok(removed)
     }
 
     /// The records that have not changed for long enough, and the next settled ones.
-    async fn look<S: Store>(
+    async fn scan<S: Store>(
         &mut self,
-        asker: &mut Asker<S>,
+        store_client: &mut StoreClient<S>,
         now: Instant,
-    ) -> Result<(Vec<Found>, Vec<Found>), FileError> {
+    ) -> Result<(Vec<StoredRecord>, Vec<StoredRecord>), FileError> {
         let (mut seen, mut due, mut settled, mut after) = (BTreeMap::new(), Vec::new(), Vec::new(), None::<Key>);
         loop {
-            let page = asker.page(UPLOADS.as_bytes(), after, PAGE_KEYS, true).await?;
+            let page = store_client.page(UPLOADS.as_bytes(), after, PAGE_KEYS, true).await?;
             for item in page.items {
                 let record = item.value.as_deref().and_then(Record::read);
                 let (Some(upload), Some(record)) = (UploadId::of_record(item.key.as_str()), record) else { continue };
                 let grace = match record.state {
                     State::Settled => {
                         if settled.len() < self.checks && Some(upload) > self.checked {
-                            settled.push((upload, item.version, record));
+                            settled.push(StoredRecord { upload, version: item.version, record });
                         }
                         continue;
                     }
@@ -106,7 +114,7 @@ impl Collector {
                 let known = self.watched.get(&upload).filter(|(version, _)| *version == item.version);
                 let since = known.map_or(now, |(_, since)| *since);
                 if now.since(since) >= grace && due.len() < UPLOADS_MAX {
-                    due.push((upload, item.version, record));
+                    due.push(StoredRecord { upload, version: item.version, record });
                 }
                 if seen.len() < WATCHED_MAX {
                     seen.insert(upload, (item.version, since));
@@ -119,7 +127,7 @@ impl Collector {
         }
         self.watched = seen;
         // After the last one, begin again.
-        self.checked = settled.last().filter(|_| settled.len() == self.checks).map(|(upload, ..)| *upload);
+        self.checked = settled.last().filter(|_| settled.len() == self.checks).map(|last| last.upload);
         Ok((due, settled))
     }
 }
@@ -127,12 +135,12 @@ impl Collector {
 /// Searches all manifests for uploads that aren't at the paths in their records. A client may have moved a manifest by
 /// its key, or an export may be older than a rename. An upload that is found nowhere is retired.
 async fn find_again<S: Store>(
-    asker: &mut Asker<S>,
+    store_client: &mut StoreClient<S>,
     unnamed: BTreeMap<UploadId, (Version, Record)>,
 ) -> Result<(), FileError> {
     let (mut paths, mut after) = (BTreeMap::<UploadId, Vec<String>>::new(), None);
     loop {
-        let page = asker.page(PREFIX.as_bytes(), after, PAGE_KEYS, true).await?;
+        let page = store_client.page(PREFIX.as_bytes(), after, PAGE_KEYS, true).await?;
         if page.degraded {
             return Ok(());
         }
@@ -157,16 +165,20 @@ async fn find_again<S: Store>(
         };
         let (bytes, kind) = next.to_value();
         // If another operation has changed the record, that is newer.
-        asker.set(upload.key(), bytes, kind, Some(version)).await?;
+        store_client.set(upload.key(), bytes, kind, Some(version)).await?;
     }
     Ok(())
 }
 
 /// The paths in `record` whose manifests name the upload.
-async fn naming<S: Store>(asker: &mut Asker<S>, upload: UploadId, record: &Record) -> Result<Vec<FilePath>, FileError> {
+async fn naming<S: Store>(
+    store_client: &mut StoreClient<S>,
+    upload: UploadId,
+    record: &Record,
+) -> Result<Vec<FilePath>, FileError> {
     let mut naming = Vec::new();
-    for path in record::paths(record, asker.key_bytes_max()) {
-        match asker.entry(&path).await {
+    for path in record::paths(record, store_client.key_bytes_max()) {
+        match store_client.entry(&path).await {
             Ok(Some(entry)) if entry.manifest.names(upload) => naming.push(path),
             Ok(_) | Err(FileError::Foreign(_)) => {}
             Err(error) => return Err(error),
@@ -177,37 +189,38 @@ async fn naming<S: Store>(asker: &mut Asker<S>, upload: UploadId, record: &Recor
 
 /// Claims an upload, and deletes it unless a manifest names it. Returns whether it was deleted.
 async fn remove<S: Store>(
-    asker: &mut Asker<S>,
+    store_client: &mut StoreClient<S>,
     upload: UploadId,
     version: Version,
     record: &Record,
 ) -> Result<bool, FileError> {
     let claim = record.become_state(State::Deleting);
     let (bytes, kind) = claim.to_value();
-    if asker.set(upload.key(), bytes, kind, Some(version)).await? == Set::Lost {
+    if store_client.set(upload.key(), bytes, kind, Some(version)).await? == CasResult::Conflict {
         return Ok(false);
     }
     // Only what is read after the claim counts: from now on no rename adds another path.
-    let Some((claimed, version)) = record::read(asker, upload).await?.filter(|(record, _)| *record == claim) else {
+    let Some((claimed, version)) = record::read(store_client, upload).await?.filter(|(record, _)| *record == claim)
+    else {
         return Ok(false);
     };
-    let naming = naming(asker, upload, &claimed).await?;
+    let naming = naming(store_client, upload, &claimed).await?;
     if naming.is_empty() {
-        delete_all_chunks(asker, upload).await?;
-        return Ok(asker.unset(upload.key(), version).await? != Set::Lost);
+        delete_all_chunks(store_client, upload).await?;
+        return Ok(store_client.unset(upload.key(), version).await? != CasResult::Conflict);
     }
     let paths = naming.iter().map(FilePath::as_str).map(str::to_owned).collect();
     let (bytes, kind) = Record { paths, ..claimed.become_state(State::Settled) }.to_value();
-    asker.set(upload.key(), bytes, kind, Some(version)).await.map(|_| false)
+    store_client.set(upload.key(), bytes, kind, Some(version)).await.map(|_| false)
 }
 
 /// Deletes all existing chunks.
-async fn delete_all_chunks<S: Store>(asker: &mut Asker<S>, upload: UploadId) -> Result<(), FileError> {
+async fn delete_all_chunks<S: Store>(store_client: &mut StoreClient<S>, upload: UploadId) -> Result<(), FileError> {
     let prefix = upload.chunks();
     let mut after = None;
     loop {
-        let page = asker.page(prefix.as_bytes(), after, PAGE_KEYS, false).await?;
-        let store = asker.store();
+        let page = store_client.page(prefix.as_bytes(), after, PAGE_KEYS, false).await?;
+        let store = store_client.store();
         let deletes = page.items.into_iter().map(|item| delete_chunk(store.clone(), item.key));
         let mut deletes = futures_util::stream::iter(deletes).buffer_unordered(IN_FLIGHT_MAX);
         while let Some(deleted) = deletes.next().await {

@@ -11,15 +11,15 @@ use jumpgate_types::api::{Consistency, Operation, Response};
 use super::chunks::{Piece, pieces};
 use super::manifest::{Entry, Manifest};
 use super::path::FilePath;
-use super::store::{Asker, Store};
+use super::store::{Store, StoreClient};
 use super::{FileError, IN_FLIGHT_MAX};
 
 /// The file at `path`.
 ///
 /// # Errors
 /// If there is none, or the store refuses.
-pub async fn open<S: Store>(asker: &mut Asker<S>, path: &FilePath) -> Result<Entry, FileError> {
-    asker.entry(path).await?.ok_or(FileError::NotFound)
+pub async fn open<S: Store>(store_client: &mut StoreClient<S>, path: &FilePath) -> Result<Entry, FileError> {
+    store_client.entry(path).await?.ok_or(FileError::NotFound)
 }
 
 type Getting = Pin<Box<dyn Future<Output = Result<Bytes, FileError>> + Send>>;

@@ -9,16 +9,16 @@ use jumpgate_types::base::limits::KEY_BYTES_MAX;
 use super::FileError;
 use super::manifest::{Manifest, Marker};
 use super::path::{FolderPath, PREFIX, TreePath};
-use super::store::{self, Asker, Store};
+use super::store::{self, Store, StoreClient};
 
 /// Keys in one request; their values have a few hundred bytes each. A listing begins with small pages and lets them
 /// grow, because one key is enough to show a subfolder.
 const PAGE_KEYS_MIN: usize = 16;
 const PAGE_KEYS_MAX: usize = 1000;
 
-/// One entry.
+/// A file or subfolder in a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Found {
+pub struct FolderEntry {
     /// Its name in the folder. Folders have no slash here.
     pub name: String,
     /// The file; none for a folder.
@@ -31,8 +31,8 @@ pub struct Found {
 /// A page of entries, sorted by the bytes of their names. Folders sort as if they ended with a slash.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Listing {
-    /// The entries.
-    pub entries: Vec<Found>,
+    /// At most as many as the limit.
+    pub entries: Vec<FolderEntry>,
     /// Where the next page starts; none after the last page.
     pub next: Option<String>,
     /// It was read without a quorum.
@@ -44,7 +44,7 @@ pub struct Listing {
 /// # Errors
 /// If there is no such folder, or the store refuses.
 pub async fn list<S: Store>(
-    asker: &mut Asker<S>,
+    store_client: &mut StoreClient<S>,
     folder: &FolderPath,
     after: Option<&str>,
     limit: usize,
@@ -56,7 +56,7 @@ pub async fn list<S: Store>(
     let (mut was_made, mut keys_max) = (false, PAGE_KEYS_MIN);
     loop {
         let keys = (limit - listing.entries.len() + 1).min(keys_max);
-        let page = asker.page(prefix.as_bytes(), behind, keys as u32, true).await?;
+        let page = store_client.page(prefix.as_bytes(), behind, keys as u32, true).await?;
         exists |= !page.items.is_empty();
         listing.degraded |= page.degraded;
         for item in &page.items {
@@ -98,7 +98,7 @@ pub async fn list<S: Store>(
 }
 
 /// The entry for a key: the file itself, or the folder that it is in.
-fn found(prefix: &Key, item: &Item) -> Option<Found> {
+fn found(prefix: &Key, item: &Item) -> Option<FolderEntry> {
     let name = item.key.as_str().strip_prefix(prefix.as_str())?;
     match name.split_once('/') {
         Some((folder, rest)) => {
@@ -108,11 +108,11 @@ fn found(prefix: &Key, item: &Item) -> Option<Found> {
                 "" => Marker::date(bytes, kind),
                 _ => Manifest::read(bytes, kind).map(|manifest| manifest.modified_ms),
             });
-            Some(Found { name: folder.to_owned(), file: None, folder_ms })
+            Some(FolderEntry { name: folder.to_owned(), file: None, folder_ms })
         }
         None => {
             let manifest = Manifest::read(item.value.as_deref()?, item.content_type.as_ref())?;
-            Some(Found { name: name.to_owned(), file: Some(manifest), folder_ms: None })
+            Some(FolderEntry { name: name.to_owned(), file: Some(manifest), folder_ms: None })
         }
     }
     // The folder's own marker has no name. Skip names that no path can have, which were not stored through this tree: a
@@ -131,7 +131,7 @@ impl Listing {
 }
 
 /// All keys of a folder follow each other.
-fn is_same_folder(last: &Found, found: &Found) -> bool {
+fn is_same_folder(last: &FolderEntry, found: &FolderEntry) -> bool {
     last.file.is_none() && found.file.is_none() && last.name == found.name
 }
 
@@ -141,7 +141,7 @@ fn inside<'a>(prefix: &Key, key: &'a Key) -> Option<&'a str> {
     Some(folder)
 }
 
-fn cursor(found: &Found) -> String {
+fn cursor(found: &FolderEntry) -> String {
     let slash = if found.file.is_some() { "" } else { "/" };
     format!("{}{slash}", found.name)
 }

@@ -39,7 +39,7 @@ pub struct Manifest {
 /// The part of a file that one upload wrote.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Segment {
-    /// The upload.
+    /// Names its chunks and its record.
     pub upload: UploadId,
     /// The size in bytes, never zero.
     pub size: u64,
@@ -59,7 +59,7 @@ pub(super) struct Marker {
 /// An existing file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its manifest.
+    /// Its size, tag and segments.
     pub manifest: Manifest,
     /// The version of the manifest.
     pub version: Version,

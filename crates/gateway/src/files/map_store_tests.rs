@@ -11,9 +11,8 @@ use jumpgate_types::base::limits::KEY_BYTES_MAX;
 use jumpgate_types::base::{Blob, Version};
 
 use super::UploadId;
-use super::store::{Asker, Store};
+use super::store::{Store, StoreClient};
 
-/// The map.
 #[derive(Clone, Default)]
 pub(super) struct MapStore(Arc<Mutex<Map>>);
 
@@ -23,7 +22,7 @@ pub(super) struct Map {
     version: u64,
     nonce: u128,
     /// The requests so far.
-    pub(super) asked: Vec<Operation>,
+    pub(super) requests: Vec<Operation>,
     /// After so many more requests all fail. The flag says whether the first one that fails is done nevertheless.
     pub(super) fails_after: Option<(usize, bool)>,
     /// The error for them; by default as if the client were gone.
@@ -40,10 +39,10 @@ impl MapStore {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn asker(&self) -> Asker<Self> {
+    pub(super) fn store_client(&self) -> StoreClient<Self> {
         let mut map = self.map();
         map.nonce += 1;
-        Asker::new(self.clone(), KEY_BYTES_MAX, map.nonce)
+        StoreClient::new(self.clone(), KEY_BYTES_MAX, map.nonce)
     }
 
     /// A new id for an upload.
@@ -85,7 +84,7 @@ impl Drop for Leaving {
 
 impl Map {
     fn execute(&mut self, operation: Operation) -> Result<Response, Error> {
-        self.asked.push(operation.clone());
+        self.requests.push(operation.clone());
         let failure = self.failure.clone().unwrap_or_else(|| Error::OutcomeUnknown("the asker is gone".to_owned()));
         match &mut self.fails_after {
             Some((0, is_done)) => {

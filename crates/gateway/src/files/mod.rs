@@ -48,7 +48,7 @@
 //! # How it runs
 //!
 //! The logic is pure: it has no socket, clock or thread, and takes time and random numbers as arguments. An operation
-//! is an `async fn` over a [`Store`], and waits only for the store's answers. A gateway runs it with the real store.
+//! is an `async fn` over a [`Store`], and waits only for the store's answers. A gateway runs it with the core (`shared::file_store`).
 //! Tests run it with a map, let any request fail, and drop the operation after any step.
 //!
 //! | file | what it holds |
@@ -57,7 +57,7 @@
 //! | `manifest` | [`Manifest`], [`Entry`]: the values under a name |
 //! | `chunks` | [`Chunker`] cuts bytes into chunks; [`pieces`] finds the chunks of a range |
 //! | `record` | an upload's record, and its changes |
-//! | `store` | [`Store`], and how to ask it |
+//! | `store` | [`Store`], and [`StoreClient`] for the requests of one operation |
 //! | `upload`, `download` | writing and reading one file |
 //! | `replacing` | the note that keeps a broken upload from being resumed on the old file |
 //! | `tree` | deleting, renaming, folders |
@@ -96,14 +96,17 @@ pub use chunks::{Chunker, Piece, pieces};
 pub use collect::Collector;
 pub use download::{Download, open};
 pub use error::FileError;
-pub use list::{Found, Listing, list};
+pub use list::{FolderEntry, Listing, list};
 pub use manifest::{Conditions, Entry, Manifest, Segment, Tags};
 pub use path::{FilePath, FolderPath, PathError, TreePath};
 pub use record::{Replacing, UploadId, imported_record};
 pub use replacing::{note_replacing, replacing};
-pub use store::{Asker, Store};
+pub use store::{Store, StoreClient};
 pub use tree::{Stat, create_folder, delete, keep_folder, remove_folder, rename, set_modified, stat};
 pub use upload::{Placement, Upload, Written};
+// The names of releases 0.1.0 and 0.2.0.
+#[doc(hidden)]
+pub use {FolderEntry as Found, StoreClient as Asker};
 
 /// Chunks under way at once in one upload or download. That keeps the connections to the primaries busy, and a hundred
 /// clients still need only a few hundred MiB.

@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::manifest::json;
 use super::path::FilePath;
-use super::store::{Asker, Set, Store};
+use super::store::{CasResult, Store, StoreClient};
 use super::{FileError, PathError};
 
 /// The id of an upload: 128 random bits.
@@ -164,10 +164,10 @@ pub(super) struct Move {
 
 /// The record of `upload` and its version.
 pub(super) async fn read<S: Store>(
-    asker: &mut Asker<S>,
+    store_client: &mut StoreClient<S>,
     upload: UploadId,
 ) -> Result<Option<(Record, Version)>, FileError> {
-    let Some(value) = asker.value(upload.key()).await? else { return Ok(None) };
+    let Some(value) = store_client.value(upload.key()).await? else { return Ok(None) };
     // If the value is not a record, a client has written it under this key. Treat it as missing.
     Ok(Record::read(&value.bytes).map(|record| (record, value.version)))
 }
@@ -175,18 +175,18 @@ pub(super) async fn read<S: Store>(
 /// Changes the record of `upload`. `change` returns the new record, or none to keep it. Repeats this if another change
 /// came first.
 pub(super) async fn change<S: Store>(
-    asker: &mut Asker<S>,
+    store_client: &mut StoreClient<S>,
     upload: UploadId,
     change: impl Fn(Option<&Record>) -> Result<Option<Record>, FileError> + Send + Sync,
 ) -> Result<(), FileError> {
     for _ in 0..ATTEMPTS_MAX {
-        let current = read(asker, upload).await?;
+        let current = read(store_client, upload).await?;
         let Some(next) = change(current.as_ref().map(|(record, _)| record))? else { return Ok(()) };
         let (bytes, kind) = next.to_value();
         let version = current.map(|(_, version)| version);
-        match asker.set(upload.key(), bytes, kind, version).await? {
-            Set::Done { .. } => return Ok(()),
-            Set::Lost => {}
+        match store_client.set(upload.key(), bytes, kind, version).await? {
+            CasResult::Done { .. } => return Ok(()),
+            CasResult::Conflict => {}
         }
     }
     Err(FileError::Busy)
@@ -194,13 +194,13 @@ pub(super) async fn change<S: Store>(
 
 /// The file at `from` will move to `to`: the record of `upload` names both from now on.
 pub(super) async fn begin_move<S: Store>(
-    asker: &mut Asker<S>,
+    store_client: &mut StoreClient<S>,
     upload: UploadId,
     from: &FilePath,
     to: &FilePath,
 ) -> Result<Move, FileError> {
     for _ in 0..ATTEMPTS_MAX {
-        let current = read(asker, upload).await?;
+        let current = read(store_client, upload).await?;
         let (next, is_alone) = match &current {
             Some((record, _)) if record.state == State::Deleting => return Err(FileError::Busy),
             Some((record, _)) => {
@@ -211,7 +211,7 @@ pub(super) async fn begin_move<S: Store>(
         };
         let (bytes, kind) = next.to_value();
         let version = current.map(|(_, version)| version);
-        if let Set::Done { version, .. } = asker.set(upload.key(), bytes, kind, version).await? {
+        if let CasResult::Done { version, .. } = store_client.set(upload.key(), bytes, kind, version).await? {
             return Ok(Move { upload, version, is_alone });
         }
     }
@@ -231,7 +231,7 @@ pub(super) async fn begin_move<S: Store>(
 ///
 /// In all other cases a collector checks every path once nothing changes the record any more.
 pub(super) async fn end_move<S: Store>(
-    asker: &mut Asker<S>,
+    store_client: &mut StoreClient<S>,
     moving: Move,
     to: &FilePath,
     is_moved: bool,
@@ -239,11 +239,11 @@ pub(super) async fn end_move<S: Store>(
     let Move { upload, version, is_alone } = moving;
     if is_alone && is_moved {
         let (bytes, kind) = Record { beat: 2, ..Record::new(State::Settled, to) }.to_value();
-        if asker.set(upload.key(), bytes, kind, Some(version)).await? != Set::Lost {
+        if store_client.set(upload.key(), bytes, kind, Some(version)).await? != CasResult::Conflict {
             return Ok(());
         }
     }
-    change(asker, upload, |record| match record {
+    change(store_client, upload, |record| match record {
         Some(record) if matches!(record.state, State::Settled | State::Uploading) => {
             Ok(Some(record.become_state(State::Retired)))
         }
@@ -253,8 +253,12 @@ pub(super) async fn end_move<S: Store>(
 }
 
 /// After this, the file at `path` may no longer name `upload`.
-pub(super) async fn retire<S: Store>(asker: &mut Asker<S>, upload: UploadId, path: &FilePath) -> Result<(), FileError> {
-    change(asker, upload, |record| match record {
+pub(super) async fn retire<S: Store>(
+    store_client: &mut StoreClient<S>,
+    upload: UploadId,
+    path: &FilePath,
+) -> Result<(), FileError> {
+    change(store_client, upload, |record| match record {
         // The collector that deletes it has checked its paths before this change, and must check again. Until then no
         // rename may use the upload, because its chunks may disappear.
         Some(record) if record.state == State::Deleting => record.with_path(path).map(Some),
@@ -265,8 +269,12 @@ pub(super) async fn retire<S: Store>(asker: &mut Asker<S>, upload: UploadId, pat
 }
 
 /// The file at `path` names `upload` now. [`FileError::Changed`] if its chunks are gone or will be.
-pub(super) async fn settle<S: Store>(asker: &mut Asker<S>, upload: UploadId, path: &FilePath) -> Result<(), FileError> {
-    change(asker, upload, |record| match record {
+pub(super) async fn settle<S: Store>(
+    store_client: &mut StoreClient<S>,
+    upload: UploadId,
+    path: &FilePath,
+) -> Result<(), FileError> {
+    change(store_client, upload, |record| match record {
         None => Err(FileError::Changed),
         Some(record) if record.state == State::Deleting => Err(FileError::Changed),
         // Another operation has changed or moved the file meanwhile, and its record is newer.

@@ -11,7 +11,7 @@
 //! no record and needs none. Earlier releases ignore the note.
 
 use super::record::{self, Record, Replacing, State};
-use super::store::{Asker, Store};
+use super::store::{Store, StoreClient};
 use super::{FileError, FilePath, Manifest};
 
 /// Uploads that begin within this time share one note, so that many writers of one file don't compete for its record.
@@ -22,13 +22,13 @@ const TOGETHER_WITHIN_MS: u64 = 1000;
 /// # Errors
 /// If the store refuses.
 pub async fn note_replacing<S: Store>(
-    asker: &mut Asker<S>,
+    store_client: &mut StoreClient<S>,
     path: &FilePath,
     replacing: Replacing,
 ) -> Result<(), FileError> {
-    let entry = asker.entry(path).await?;
+    let entry = store_client.entry(path).await?;
     let Some(first) = entry.as_ref().and_then(|entry| entry.manifest.segments.first()) else { return Ok(()) };
-    record::change(asker, first.upload, |record| {
+    record::change(store_client, first.upload, |record| {
         let record = record.cloned().unwrap_or_else(|| Record::new(State::Settled, path));
         let is_known = matches!(
             (&record.replacing, &replacing),
@@ -44,7 +44,10 @@ pub async fn note_replacing<S: Store>(
 ///
 /// # Errors
 /// If the store refuses.
-pub async fn replacing<S: Store>(asker: &mut Asker<S>, file: &Manifest) -> Result<Option<Replacing>, FileError> {
+pub async fn replacing<S: Store>(
+    store_client: &mut StoreClient<S>,
+    file: &Manifest,
+) -> Result<Option<Replacing>, FileError> {
     let Some(first) = file.segments.first() else { return Ok(None) };
-    Ok(record::read(asker, first.upload).await?.and_then(|(record, _)| record.replacing))
+    Ok(record::read(store_client, first.upload).await?.and_then(|(record, _)| record.replacing))
 }

@@ -19,17 +19,17 @@ pub trait Store: Clone + Send + Sync + 'static {
 /// The requests of one operation. It gives each conditional write an idempotency key, so that a repeated one is done
 /// once.
 #[derive(Debug)]
-pub struct Asker<S> {
+pub struct StoreClient<S> {
     store: S,
     /// Keys longer than this are refused.
     key_bytes_max: usize,
     nonce: u128,
-    asked: u64,
+    writes: u64,
 }
 
-/// The result of a compare-and-set.
+/// How a compare-and-set ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Set {
+pub(super) enum CasResult {
     Done {
         /// The version of the new value, or of the delete.
         version: Version,
@@ -37,14 +37,14 @@ pub(super) enum Set {
         copies: u8,
     },
     /// The present value is not the expected one.
-    Lost,
+    Conflict,
 }
 
-impl<S: Store> Asker<S> {
+impl<S: Store> StoreClient<S> {
     /// For one operation. `nonce` is random and used for nothing else.
     #[must_use]
     pub const fn new(store: S, key_bytes_max: usize, nonce: u128) -> Self {
-        Self { store, key_bytes_max, nonce, asked: 0 }
+        Self { store, key_bytes_max, nonce, writes: 0 }
     }
 
     pub(super) const fn store(&self) -> &S {
@@ -87,7 +87,7 @@ impl<S: Store> Asker<S> {
     }
 
     /// Whether a folder has keys. If only survivors without a quorum could answer, no keys are an error.
-    pub(super) async fn is_there(&mut self, folder: &FolderPath) -> Result<bool, FileError> {
+    pub(super) async fn has_keys(&mut self, folder: &FolderPath) -> Result<bool, FileError> {
         let page = self.page(folder.key().as_bytes(), None, 1, false).await?;
         if page.items.is_empty() && page.degraded { Err(unknown()) } else { Ok(!page.items.is_empty()) }
     }
@@ -99,39 +99,39 @@ impl<S: Store> Asker<S> {
         value: Blob,
         content_type: ContentType,
         current: Option<Version>,
-    ) -> Result<Set, FileError> {
+    ) -> Result<CasResult, FileError> {
         let precondition = precondition(current);
         let (content_type, ttl_ms, mode) = (Some(content_type), None, PutMode::Upsert);
         let operation = Operation::Put { key, value, content_type, ttl_ms, mode, precondition };
         let once = self.once(&operation);
         match self.store.ask(operation, once).await {
-            Ok(Response::Written { version, created, copies }) => Ok(Set::Done { version, created, copies }),
+            Ok(Response::Written { version, created, copies }) => Ok(CasResult::Done { version, created, copies }),
             Ok(Response::Replayed { version, done, copies }) => {
-                Ok(Set::Done { version, created: done == Done::Created, copies })
+                Ok(CasResult::Done { version, created: done == Done::Created, copies })
             }
-            Err(Error::PreconditionFailed { .. }) => Ok(Set::Lost),
+            Err(Error::PreconditionFailed { .. }) => Ok(CasResult::Conflict),
             Ok(_) => Err(FileError::Unexpected),
             Err(error) => Err(error.into()),
         }
     }
 
     /// Deletes the value with this version.
-    pub(super) async fn unset(&mut self, key: Key, current: Version) -> Result<Set, FileError> {
+    pub(super) async fn unset(&mut self, key: Key, current: Version) -> Result<CasResult, FileError> {
         let operation = Operation::Delete { key, precondition: precondition(Some(current)) };
         let once = self.once(&operation);
         match self.store.ask(operation, once).await {
             Ok(Response::Deleted { version, copies } | Response::Replayed { version, copies, .. }) => {
-                Ok(Set::Done { version, created: false, copies })
+                Ok(CasResult::Done { version, created: false, copies })
             }
-            Ok(Response::NotFound) | Err(Error::PreconditionFailed { .. }) => Ok(Set::Lost),
+            Ok(Response::NotFound) | Err(Error::PreconditionFailed { .. }) => Ok(CasResult::Conflict),
             Ok(_) => Err(FileError::Unexpected),
             Err(error) => Err(error.into()),
         }
     }
 
     fn once(&mut self, operation: &Operation) -> Option<Once> {
-        self.asked += 1;
-        Once::new(&format!("{:032x}-{}", self.nonce, self.asked), operation)
+        self.writes += 1;
+        Once::new(&format!("{:032x}-{}", self.nonce, self.writes), operation)
     }
 }
 

@@ -36,8 +36,8 @@ pub(super) async fn put_as(
     placement: Placement,
     conditions: Conditions,
 ) -> Result<Written, FileError> {
-    let (asker, id) = (store.asker(), store.id());
-    let mut upload = Upload::begin(asker, id, path(name), placement, conditions, CHUNK, Instant::ZERO).await?;
+    let (store_client, id) = (store.store_client(), store.id());
+    let mut upload = Upload::begin(store_client, id, path(name), placement, conditions, CHUNK, Instant::ZERO).await?;
     let written = async {
         upload.write(bytes, Instant::ZERO).await?;
         upload.finish(ContentType::new("text/x").as_ref(), 7, Instant::ZERO).await
@@ -56,7 +56,7 @@ pub(super) async fn put(store: &MapStore, name: &str, bytes: &[u8]) -> Result<Wr
 }
 
 pub(super) async fn read(store: &MapStore, name: &str) -> Result<Vec<u8>, FileError> {
-    let entry = open(&mut store.asker(), &path(name)).await?;
+    let entry = open(&mut store.store_client(), &path(name)).await?;
     let mut download = Download::new(store.clone(), &entry.manifest, 0..entry.manifest.size);
     let mut bytes = Vec::new();
     while let Some(piece) = download.next().await {
@@ -66,8 +66,8 @@ pub(super) async fn read(store: &MapStore, name: &str) -> Result<Vec<u8>, FileEr
 }
 
 fn names(store: &MapStore, name: &str) -> Vec<String> {
-    let listing = run(list(&mut store.asker(), &folder(name), None, 100)).expect("a folder");
-    let slash = |found: &Found| if found.file.is_some() { "" } else { "/" };
+    let listing = run(list(&mut store.store_client(), &folder(name), None, 100)).expect("a folder");
+    let slash = |found: &FolderEntry| if found.file.is_some() { "" } else { "/" };
     listing.entries.iter().map(|found| format!("{}{}", found.name, slash(found))).collect()
 }
 
@@ -77,13 +77,13 @@ pub(super) fn check_tidy(store: &MapStore) -> BTreeMap<String, Vec<u8>> {
     let mut collector = Collector::default();
     let mut now = Instant::ZERO;
     for _ in 0..6 {
-        run(collector.round(&mut store.asker(), now)).expect("the map answers");
+        run(collector.round(&mut store.store_client(), now)).expect("the map answers");
         now = now + Duration::from_secs(601);
     }
     let (mut files, mut chunks, mut records) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
     for key in store.keys("files/") {
         let Some(name) = key.strip_prefix("files/").filter(|name| !name.ends_with('/')) else { continue };
-        let entry = run(open(&mut store.asker(), &path(name))).expect("it is there");
+        let entry = run(open(&mut store.store_client(), &path(name))).expect("it is there");
         let bytes = run(read(store, name)).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert_eq!(bytes.len() as u64, entry.manifest.size, "{name}");
         chunks.extend(pieces(&entry.manifest, 0..u64::MAX).map(|it| it.upload.chunk_key(it.index).to_string()));
@@ -112,8 +112,8 @@ fn a_file_is_written_read_replaced_and_deleted() {
     let written = run(put(&store, "docs/a.txt", b"")).expect("an empty file is a file");
     assert!(!written.created && written.manifest.segments.is_empty());
     assert_eq!(run(read(&store, "docs/a.txt")).as_deref(), Ok(&b""[..]));
-    assert_eq!(run(delete(&mut store.asker(), &path("docs/a.txt"), &Conditions::default())), Ok(2));
-    let again = run(delete(&mut store.asker(), &path("docs/a.txt"), &Conditions::default()));
+    assert_eq!(run(delete(&mut store.store_client(), &path("docs/a.txt"), &Conditions::default())), Ok(2));
+    let again = run(delete(&mut store.store_client(), &path("docs/a.txt"), &Conditions::default()));
     assert_eq!(again, Err(FileError::NotFound));
     assert_eq!(check_tidy(&store), BTreeMap::new());
     assert!(store.map().values.is_empty(), "{:?}", store.keys(""));
@@ -123,9 +123,9 @@ fn a_file_is_written_read_replaced_and_deleted() {
 fn the_manifest_is_the_last_that_a_reader_can_see() {
     let store = MapStore::default();
     run(put(&store, "a", b"0123456789")).expect("it is stored");
-    let asked = store.map().asked.clone();
+    let requests = store.map().requests.clone();
     let writes: Vec<String> =
-        asked.iter().filter(|it| it.is_write()).filter_map(|it| it.key()).map(ToString::to_string).collect();
+        requests.iter().filter(|it| it.is_write()).filter_map(|it| it.key()).map(ToString::to_string).collect();
     let manifest = writes.iter().position(|key| key == "files/a").expect("it was written");
     let chunks =
         writes.iter().rposition(|key| key.starts_with(&format!("{RESERVED}files/"))).expect("they were written");
@@ -138,7 +138,7 @@ fn a_reader_in_the_middle_goes_on_with_the_old_file_or_is_told() {
     let store = MapStore::default();
     let old = vec![b'o'; 100];
     run(put(&store, "a", &old)).expect("it is stored");
-    let entry = run(open(&mut store.asker(), &path("a"))).expect("it is there");
+    let entry = run(open(&mut store.store_client(), &path("a"))).expect("it is there");
     let mut patient = Download::new(store.clone(), &entry.manifest, 0..100);
     let mut slow = Download::new(store.clone(), &entry.manifest, 0..100);
     run(slow.next()).expect("a first piece").expect("as it was");
@@ -172,14 +172,14 @@ fn conditions_compare_tags_at_the_moment_of_the_change() {
     assert_eq!(put(b"two", none), Err(FileError::PreconditionFailed { etag: Some(first.clone()) }));
     let second = put(b"two", only(&first)).expect("it is the first").manifest.etag;
     assert!(matches!(put(b"three", only(&first)), Err(FileError::PreconditionFailed { .. })));
-    let refused = run(delete(&mut store.asker(), &path("a"), &only(&first)));
+    let refused = run(delete(&mut store.store_client(), &path("a"), &only(&first)));
     assert_eq!(refused, Err(FileError::PreconditionFailed { etag: Some(second.clone()) }));
-    assert_eq!(run(delete(&mut store.asker(), &path("a"), &only(&second))), Ok(2));
+    assert_eq!(run(delete(&mut store.store_client(), &path("a"), &only(&second))), Ok(2));
 
     // A condition is checked again at the end of the upload.
-    let (asker, id) = (store.asker(), store.id());
+    let (store_client, id) = (store.store_client(), store.id());
     let conditions = Conditions { if_none_match: Some(Tags::Any), ..Conditions::default() };
-    let begun = Upload::begin(asker, id, path("a"), Placement::Replace, conditions, CHUNK, Instant::ZERO);
+    let begun = Upload::begin(store_client, id, path("a"), Placement::Replace, conditions, CHUNK, Instant::ZERO);
     let mut late = run(begun).expect("there is none");
     run(put_as(&store, "a", b"first", Placement::Replace, Conditions::default())).expect("it is stored");
     assert!(matches!(run(late.finish(None, 0, Instant::ZERO)), Err(FileError::PreconditionFailed { .. })));
@@ -195,23 +195,23 @@ fn names_are_files_or_folders_and_never_both() {
     conflict(run(put(&store, "a/b", b"x")).map(|_| ()));
     conflict(run(put(&store, "a", b"x")).map(|_| ()));
     conflict(run(put(&store, "a/b/c/d", b"x")).map(|_| ()));
-    conflict(run(create_folder(&mut store.asker(), &folder("a/b"), 0)).map(|_| ()));
-    conflict(run(create_folder(&mut store.asker(), &folder("a/b/c"), 0)).map(|_| ()));
-    conflict(run(create_folder(&mut store.asker(), &folder("a/b/c/d/e"), 0)).map(|_| ()));
-    assert_eq!(run(create_folder(&mut store.asker(), &folder("a/empty"), 0)), Ok(2));
+    conflict(run(create_folder(&mut store.store_client(), &folder("a/b"), 0)).map(|_| ()));
+    conflict(run(create_folder(&mut store.store_client(), &folder("a/b/c"), 0)).map(|_| ()));
+    conflict(run(create_folder(&mut store.store_client(), &folder("a/b/c/d/e"), 0)).map(|_| ()));
+    assert_eq!(run(create_folder(&mut store.store_client(), &folder("a/empty"), 0)), Ok(2));
     assert_eq!(names(&store, "a"), ["b/", "empty/"]);
     assert_eq!(names(&store, "a/empty"), [""; 0]);
-    assert!(matches!(run(stat(&mut store.asker(), &tree_path("a/b"))), Ok(Stat::Folder(None))));
-    assert!(matches!(run(stat(&mut store.asker(), &tree_path("a/b/c"))), Ok(Stat::File(_))));
-    assert_eq!(run(stat(&mut store.asker(), &tree_path("a/x"))), Err(FileError::NotFound));
-    assert_eq!(run(stat(&mut store.asker(), &tree_path("a/b/c/"))), Err(FileError::NotFound));
-    let remove = |name| run(remove_folder(&mut store.asker(), &folder(name)));
+    assert!(matches!(run(stat(&mut store.store_client(), &tree_path("a/b"))), Ok(Stat::Folder(None))));
+    assert!(matches!(run(stat(&mut store.store_client(), &tree_path("a/b/c"))), Ok(Stat::File(_))));
+    assert_eq!(run(stat(&mut store.store_client(), &tree_path("a/x"))), Err(FileError::NotFound));
+    assert_eq!(run(stat(&mut store.store_client(), &tree_path("a/b/c/"))), Err(FileError::NotFound));
+    let remove = |name| run(remove_folder(&mut store.store_client(), &folder(name)));
     assert_eq!(remove("a"), Err(FileError::NotEmpty));
     assert_eq!(remove("a/b"), Err(FileError::NotEmpty));
     assert_eq!(remove("a/empty"), Ok(2));
     assert_eq!(remove("a/empty"), Err(FileError::NotFound));
     conflict(remove("").map(|_| ()));
-    assert_eq!(run(list(&mut store.asker(), &folder("nowhere"), None, 5)), Err(FileError::NotFound));
+    assert_eq!(run(list(&mut store.store_client(), &folder("nowhere"), None, 5)), Err(FileError::NotFound));
 }
 
 #[test]
@@ -220,14 +220,15 @@ fn a_listing_comes_in_pages_and_passes_over_what_lies_deeper() {
     for name in ["b", "a/1", "a/2", "a/3/4", "a.txt", "a0", "c/d/e/f", "é", "z/1"] {
         run(put(&store, name, b"x")).expect("it is stored");
     }
-    run(create_folder(&mut store.asker(), &folder("c"), 0)).expect_err("it is there by what is in it");
-    run(create_folder(&mut store.asker(), &folder("m"), 0)).expect("it is made");
+    run(create_folder(&mut store.store_client(), &folder("c"), 0)).expect_err("it is there by what is in it");
+    run(create_folder(&mut store.store_client(), &folder("m"), 0)).expect("it is made");
     let expected = ["a.txt", "a/", "a0", "b", "c/", "m/", "z/", "é"];
     assert_eq!(names(&store, ""), expected);
     for limit in 1..=expected.len() + 1 {
         let (mut all, mut after) = (Vec::new(), None::<String>);
         loop {
-            let page = run(list(&mut store.asker(), &FolderPath::root(), after.as_deref(), limit)).expect("the root");
+            let page =
+                run(list(&mut store.store_client(), &FolderPath::root(), after.as_deref(), limit)).expect("the root");
             assert!(page.entries.len() <= limit && (page.next.is_none() || page.entries.len() == limit));
             all.extend(page.entries.iter().map(|it| it.name.clone() + if it.file.is_some() { "" } else { "/" }));
             match page.next {
@@ -245,11 +246,11 @@ fn a_folder_has_the_date_of_its_newest_file_unless_it_was_made() {
     let store = MapStore::default();
     for (name, date) in [("a/1", 5), ("a/2/3", 9), ("a/4", 7), ("b/1", 3), ("made/1", 9)] {
         run(put(&store, name, b"x")).expect("it is stored");
-        run(set_modified(&mut store.asker(), &tree_path(name), date)).expect("it is dated");
+        run(set_modified(&mut store.store_client(), &tree_path(name), date)).expect("it is dated");
     }
-    run(set_modified(&mut store.asker(), &tree_path("made"), 4)).expect("it is made for that");
+    run(set_modified(&mut store.store_client(), &tree_path("made"), 4)).expect("it is made for that");
     for limit in 1..5 {
-        let page = run(list(&mut store.asker(), &FolderPath::root(), None, limit)).expect("the root");
+        let page = run(list(&mut store.store_client(), &FolderPath::root(), None, limit)).expect("the root");
         let dates: Vec<_> = page.entries.iter().map(|found| found.folder_ms).collect();
         assert_eq!(dates, [Some(9), Some(3), Some(4)][..limit.min(3)], "{limit} at a time");
     }
@@ -266,7 +267,7 @@ fn a_listing_ends_whatever_keys_there_are() {
     }
     let (mut all, mut after) = (Vec::new(), None::<String>);
     for _ in 0..10 {
-        let page = run(list(&mut store.asker(), &FolderPath::root(), after.as_deref(), 1)).expect("the root");
+        let page = run(list(&mut store.store_client(), &FolderPath::root(), after.as_deref(), 1)).expect("the root");
         all.extend(page.entries.into_iter().map(|it| it.name));
         after = page.next;
         if after.is_none() {
@@ -297,12 +298,12 @@ fn what_the_survivors_of_a_quorum_do_not_know_may_be_somewhere() {
     assert_eq!(names(&store, "a"), ["b"]);
     assert_eq!(run(read(&store, "a/b")).as_deref(), Ok(&b"x"[..]));
     let refused = [
-        run(stat(&mut store.asker(), &tree_path("c"))).map(|_| ()),
-        run(stat(&mut store.asker(), &tree_path("c/"))).map(|_| ()),
-        run(list(&mut store.asker(), &folder("c"), None, 5)).map(|_| ()),
-        run(remove_folder(&mut store.asker(), &folder("c"))).map(|_| ()),
-        run(delete(&mut store.asker(), &path("c"), &Conditions::default())).map(|_| ()),
-        run(rename(&mut store.asker(), &path("c"), &path("d"))),
+        run(stat(&mut store.store_client(), &tree_path("c"))).map(|_| ()),
+        run(stat(&mut store.store_client(), &tree_path("c/"))).map(|_| ()),
+        run(list(&mut store.store_client(), &folder("c"), None, 5)).map(|_| ()),
+        run(remove_folder(&mut store.store_client(), &folder("c"))).map(|_| ()),
+        run(delete(&mut store.store_client(), &path("c"), &Conditions::default())).map(|_| ()),
+        run(rename(&mut store.store_client(), &path("c"), &path("d"))),
     ];
     for refused in refused {
         assert!(matches!(refused, Err(FileError::Store(Error::NoQuorum(_)))), "{refused:?}");
@@ -315,19 +316,19 @@ fn a_rename_moves_a_name_and_no_chunk() {
     run(put(&store, "a", b"0123456789")).expect("it is stored");
     run(put(&store, "b", b"old")).expect("it is stored");
     let chunks = store.keys(&format!("{RESERVED}files/"));
-    store.map().asked.clear();
-    run(rename(&mut store.asker(), &path("a"), &path("b"))).expect("it is renamed");
-    let asked = store.map().asked.clone();
+    store.map().requests.clear();
+    run(rename(&mut store.store_client(), &path("a"), &path("b"))).expect("it is renamed");
+    let requests = store.map().requests.clone();
     let touched = |it: &&Operation| it.key().is_some_and(|key| chunks.contains(&key.to_string()));
-    assert_eq!(asked.iter().find(touched), None);
-    assert_eq!(run(rename(&mut store.asker(), &path("a"), &path("c"))), Err(FileError::NotFound));
+    assert_eq!(requests.iter().find(touched), None);
+    assert_eq!(run(rename(&mut store.store_client(), &path("a"), &path("c"))), Err(FileError::NotFound));
     assert_eq!(check_tidy(&store), BTreeMap::from([("b".to_owned(), b"0123456789".to_vec())]));
     run(put(&store, "d/e/f", b"x")).expect("it is stored");
-    run(create_folder(&mut store.asker(), &folder("d/m"), 0)).expect("it is made");
-    assert!(matches!(run(rename(&mut store.asker(), &path("d"), &path("d/in"))), Err(FileError::Conflict(_))));
-    assert!(matches!(run(rename(&mut store.asker(), &path("d"), &path("b"))), Err(FileError::Conflict(_))));
-    assert!(matches!(run(rename(&mut store.asker(), &path("b"), &path("d"))), Err(FileError::Conflict(_))));
-    run(rename(&mut store.asker(), &path("d"), &path("g/h"))).expect("a folder is moved");
+    run(create_folder(&mut store.store_client(), &folder("d/m"), 0)).expect("it is made");
+    assert!(matches!(run(rename(&mut store.store_client(), &path("d"), &path("d/in"))), Err(FileError::Conflict(_))));
+    assert!(matches!(run(rename(&mut store.store_client(), &path("d"), &path("b"))), Err(FileError::Conflict(_))));
+    assert!(matches!(run(rename(&mut store.store_client(), &path("b"), &path("d"))), Err(FileError::Conflict(_))));
+    run(rename(&mut store.store_client(), &path("d"), &path("g/h"))).expect("a folder is moved");
     assert_eq!(names(&store, "g/h"), ["e/", "m/"]);
     assert_eq!(check_tidy(&store).keys().collect::<Vec<_>>(), ["b", "g/h/e/f"]);
 }
@@ -336,13 +337,13 @@ fn a_rename_moves_a_name_and_no_chunk() {
 fn two_renames_of_one_file_leave_no_file_without_chunks() {
     let store = MapStore::default();
     run(put(&store, "b", b"0123456789")).expect("it is stored");
-    let mut asker = store.asker();
+    let mut store_client = store.store_client();
     let (from, to) = (path("b"), path("c"));
-    let mut slow = Box::pin(rename(&mut asker, &from, &to));
+    let mut slow = Box::pin(rename(&mut store_client, &from, &to));
     while store.keys("files/c").is_empty() {
         assert!(step(slow.as_mut()).is_pending(), "it writes the new manifest and goes on from there");
     }
-    run(rename(&mut store.asker(), &path("b"), &path("a"))).expect("the old name is still there");
+    run(rename(&mut store.store_client(), &path("b"), &path("a"))).expect("the old name is still there");
     run(slow).expect("the old name went, and the new one is there");
     run(put(&store, "a", b"new")).expect("it is replaced");
     let files = check_tidy(&store);
@@ -358,9 +359,9 @@ fn a_refused_upload_takes_its_chunks_along_at_once() {
     for fails_after in 4..9 {
         store.map().fails_after = Some((fails_after, false));
         store.map().failure = Some(Error::MemoryFull { bytes_max: 1 });
-        let (asker, id) = (store.asker(), store.id());
+        let (store_client, id) = (store.store_client(), store.id());
         let (placement, conditions) = (Placement::Replace, Conditions::default());
-        let upload = Upload::begin(asker, id, path("a"), placement, conditions, CHUNK, Instant::ZERO);
+        let upload = Upload::begin(store_client, id, path("a"), placement, conditions, CHUNK, Instant::ZERO);
         let mut upload = run(upload).expect("it has begun");
         let written = run(upload.write(&[7; 40], Instant::ZERO));
         let finished = written.and_then(|()| run(upload.finish(None, 0, Instant::ZERO)).map(|_| ()));
@@ -375,7 +376,7 @@ fn a_refused_upload_takes_its_chunks_along_at_once() {
 fn a_collector_takes_only_what_has_stood_still_while_it_watched() {
     let store = MapStore::default();
     let begun = Upload::begin(
-        store.asker(),
+        store.store_client(),
         store.id(),
         path("slow"),
         Placement::Replace,
@@ -390,7 +391,7 @@ fn a_collector_takes_only_what_has_stood_still_while_it_watched() {
     for _ in 0..30 {
         now = now + RENEW_AFTER;
         run(upload.write(b"x", now)).expect("it lives");
-        assert_eq!(run(collector.round(&mut store.asker(), now)), Ok(0));
+        assert_eq!(run(collector.round(&mut store.store_client(), now)), Ok(0));
     }
     run(upload.finish(None, 0, now)).expect("it was never taken for dead");
     assert_eq!(run(read(&store, "slow")).map(|bytes| bytes.len()), Ok(30));
@@ -398,7 +399,7 @@ fn a_collector_takes_only_what_has_stood_still_while_it_watched() {
     // An abandoned upload is deleted, but only after a collector has watched it for long enough, whatever the clocks
     // say.
     let begun = Upload::begin(
-        store.asker(),
+        store.store_client(),
         store.id(),
         path("dropped"),
         Placement::Replace,
@@ -409,10 +410,10 @@ fn a_collector_takes_only_what_has_stood_still_while_it_watched() {
     let mut upload = run(begun).expect("it has begun");
     run(upload.write(&[1; 20], Instant::ZERO)).expect("it is stored");
     let mut fresh = Collector::default();
-    assert_eq!(run(fresh.round(&mut store.asker(), now + Duration::from_secs(1 << 30))), Ok(0));
-    assert_eq!(run(collector.round(&mut store.asker(), now)), Ok(0));
-    assert_eq!(run(collector.round(&mut store.asker(), now + Duration::from_secs(599))), Ok(0));
-    assert_eq!(run(collector.round(&mut store.asker(), now + Duration::from_secs(600))), Ok(1));
+    assert_eq!(run(fresh.round(&mut store.store_client(), now + Duration::from_secs(1 << 30))), Ok(0));
+    assert_eq!(run(collector.round(&mut store.store_client(), now)), Ok(0));
+    assert_eq!(run(collector.round(&mut store.store_client(), now + Duration::from_secs(599))), Ok(0));
+    assert_eq!(run(collector.round(&mut store.store_client(), now + Duration::from_secs(600))), Ok(1));
     drop(upload);
     check_tidy(&store);
 }
@@ -422,16 +423,17 @@ fn an_upload_that_was_taken_for_dead_is_never_acknowledged() {
     for claimed_only in [false, true] {
         let store = MapStore::default();
         let (placement, conditions) = (Placement::Replace, Conditions::default());
-        let begun = Upload::begin(store.asker(), store.id(), path("a"), placement, conditions, CHUNK, Instant::ZERO);
+        let begun =
+            Upload::begin(store.store_client(), store.id(), path("a"), placement, conditions, CHUNK, Instant::ZERO);
         let mut upload = run(begun).expect("it has begun");
         run(upload.write(&[1; 20], Instant::ZERO)).expect("it is stored");
         let mut collector = Collector::default();
-        run(collector.round(&mut store.asker(), Instant::ZERO)).expect("the map answers");
+        run(collector.round(&mut store.store_client(), Instant::ZERO)).expect("the map answers");
         if claimed_only {
             store.map().fails_after = Some((3, false));
         }
         let late = Instant::ZERO + Duration::from_secs(700);
-        assert_eq!(run(collector.round(&mut store.asker(), late)).is_err(), claimed_only);
+        assert_eq!(run(collector.round(&mut store.store_client(), late)).is_err(), claimed_only);
         store.map().fails_after = None;
         let finished = if claimed_only {
             // Its process stood still, so it doesn't know how late it is.
@@ -473,7 +475,7 @@ async fn perform(store: MapStore, act: Act, fill: u8) -> Result<(), FileError> {
     match act {
         Act::Put(name, size) => put(&store, NAMES[name], &vec![fill; usize::from(size)]).await.map(|_| ()),
         Act::Append(name, size) => {
-            let at = match stat(&mut store.asker(), &tree_path(NAMES[name])).await {
+            let at = match stat(&mut store.store_client(), &tree_path(NAMES[name])).await {
                 Ok(Stat::File(entry)) => entry.manifest.size,
                 _ => 0,
             };
@@ -481,9 +483,11 @@ async fn perform(store: MapStore, act: Act, fill: u8) -> Result<(), FileError> {
             let bytes = vec![fill; usize::from(size)];
             put_as(&store, NAMES[name], &bytes, placement, Conditions::default()).await.map(|_| ())
         }
-        Act::Delete(name) => delete(&mut store.asker(), &path(NAMES[name]), &Conditions::default()).await.map(|_| ()),
-        Act::Rename(from, to) => rename(&mut store.asker(), &path(NAMES[from]), &path(NAMES[to])).await,
-        Act::Date(name) => set_modified(&mut store.asker(), &tree_path(NAMES[name]), u64::from(fill)).await,
+        Act::Delete(name) => {
+            delete(&mut store.store_client(), &path(NAMES[name]), &Conditions::default()).await.map(|_| ())
+        }
+        Act::Rename(from, to) => rename(&mut store.store_client(), &path(NAMES[from]), &path(NAMES[to])).await,
+        Act::Date(name) => set_modified(&mut store.store_client(), &tree_path(NAMES[name]), u64::from(fill)).await,
     }
 }
 
@@ -552,7 +556,7 @@ proptest! {
         while !waiting.is_empty() {
             // Nothing is under way, so any amount of time may pass. Then several operations run at once, with the
             // collector.
-            run(collector.round(&mut store.asker(), now)).expect("the map answers");
+            run(collector.round(&mut store.store_client(), now)).expect("the map answers");
             now = now + Duration::from_secs(601);
             let together = waiting.len().min(1 + (rng.below(3)) as usize);
             type Act = Pin<Box<dyn Future<Output = ()>>>;
@@ -562,8 +566,8 @@ proptest! {
                 under_way.push((Box::pin(async move { drop(operation.await) }), steps));
             }
             {
-                let mut asker = store.asker();
-                let round = async { collector.round(&mut asker, now).await.map(drop).expect("the map answers") };
+                let mut store_client = store.store_client();
+                let round = async { collector.round(&mut store_client, now).await.map(drop).expect("the map answers") };
                 let mut round = Box::pin(round);
                 let mut is_collecting = true;
                 while is_collecting || !under_way.is_empty() {

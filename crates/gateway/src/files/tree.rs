@@ -7,7 +7,7 @@ use super::list::list;
 use super::manifest::{Conditions, Entry, Manifest, Marker};
 use super::path::{FilePath, FolderPath, TreePath};
 use super::record::{self, ATTEMPTS_MAX, State};
-use super::store::{self, Asker, Set, Store};
+use super::store::{self, CasResult, Store, StoreClient};
 
 /// The most entries in a folder that can be renamed, including subfolders. Each is a rename of its own.
 const RENAMED_MAX: usize = 1000;
@@ -15,7 +15,7 @@ const RENAMED_MAX: usize = 1000;
 /// The thing that a path names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stat {
-    /// A file.
+    /// A file, as it is stored now.
     File(Box<Entry>),
     /// A folder, and when it was made, in milliseconds since 1970; none if it exists only through its files.
     Folder(Option<u64>),
@@ -25,9 +25,9 @@ pub enum Stat {
 ///
 /// # Errors
 /// If there is nothing, or the store refuses.
-pub async fn stat<S: Store>(asker: &mut Asker<S>, path: &TreePath) -> Result<Stat, FileError> {
+pub async fn stat<S: Store>(store_client: &mut StoreClient<S>, path: &TreePath) -> Result<Stat, FileError> {
     if let TreePath::File(file) = path
-        && let Some(entry) = asker.entry(file).await?
+        && let Some(entry) = store_client.entry(file).await?
     {
         return Ok(Stat::File(Box::new(entry)));
     }
@@ -35,7 +35,7 @@ pub async fn stat<S: Store>(asker: &mut Asker<S>, path: &TreePath) -> Result<Sta
     if folder.is_root() {
         return Ok(Stat::Folder(None));
     }
-    let page = asker.page(folder.key().as_bytes(), None, 1, true).await?;
+    let page = store_client.page(folder.key().as_bytes(), None, 1, true).await?;
     let Some(first) = page.items.first() else {
         return match page.next_after {
             // The first file was deleted while it was read, and there are others.
@@ -52,20 +52,24 @@ pub async fn stat<S: Store>(asker: &mut Asker<S>, path: &TreePath) -> Result<Sta
 ///
 /// # Errors
 /// If there is nothing, or the store refuses.
-pub async fn set_modified<S: Store>(asker: &mut Asker<S>, path: &TreePath, modified_ms: u64) -> Result<(), FileError> {
+pub async fn set_modified<S: Store>(
+    store_client: &mut StoreClient<S>,
+    path: &TreePath,
+    modified_ms: u64,
+) -> Result<(), FileError> {
     for _ in 0..ATTEMPTS_MAX {
-        let (key, (bytes, kind), version) = match (stat(asker, path).await?, path) {
+        let (key, (bytes, kind), version) = match (stat(store_client, path).await?, path) {
             (Stat::File(entry), TreePath::File(file)) => {
                 (file.key(), Manifest { modified_ms, ..entry.manifest }.to_value(), Some(entry.version))
             }
             _ => {
                 let folder = path.clone().folder();
                 folder.as_file().ok_or_else(|| FileError::Conflict("the root has no date".to_owned()))?;
-                let marker = asker.value(folder.key()).await?;
+                let marker = store_client.value(folder.key()).await?;
                 (folder.key(), Marker { modified_ms }.to_value(), marker.map(|marker| marker.version))
             }
         };
-        if asker.set(key, bytes, kind, version).await? != Set::Lost {
+        if store_client.set(key, bytes, kind, version).await? != CasResult::Conflict {
             return Ok(());
         }
     }
@@ -76,16 +80,20 @@ pub async fn set_modified<S: Store>(asker: &mut Asker<S>, path: &TreePath, modif
 ///
 /// # Errors
 /// If there is none, the conditions don't hold, or the store refuses.
-pub async fn delete<S: Store>(asker: &mut Asker<S>, path: &FilePath, conditions: &Conditions) -> Result<u8, FileError> {
+pub async fn delete<S: Store>(
+    store_client: &mut StoreClient<S>,
+    path: &FilePath,
+    conditions: &Conditions,
+) -> Result<u8, FileError> {
     for _ in 0..ATTEMPTS_MAX {
-        let Some(entry) = asker.entry(path).await? else {
+        let Some(entry) = store_client.entry(path).await? else {
             return Err(conditions.check(None).err().unwrap_or(FileError::NotFound));
         };
         conditions.check(Some(&entry))?;
         for segment in &entry.manifest.segments {
-            record::retire(asker, segment.upload, path).await?;
+            record::retire(store_client, segment.upload, path).await?;
         }
-        if let Set::Done { copies, .. } = asker.unset(path.key(), entry.version).await? {
+        if let CasResult::Done { copies, .. } = store_client.unset(path.key(), entry.version).await? {
             return Ok(copies);
         }
     }
@@ -97,23 +105,23 @@ pub async fn delete<S: Store>(asker: &mut Asker<S>, path: &FilePath, conditions:
 /// # Errors
 /// If it exists, a file has its name, or the store refuses.
 pub async fn create_folder<S: Store>(
-    asker: &mut Asker<S>,
+    store_client: &mut StoreClient<S>,
     folder: &FolderPath,
     modified_ms: u64,
 ) -> Result<u8, FileError> {
     let exists = || FileError::Conflict("the folder exists already".to_owned());
     let file = folder.as_file().ok_or_else(exists)?;
-    check_above(asker, &file).await?;
-    if asker.entry(&file).await?.is_some() {
+    check_above(store_client, &file).await?;
+    if store_client.entry(&file).await?.is_some() {
         return Err(FileError::Conflict("a file has this name".to_owned()));
     }
-    if asker.is_there(folder).await? {
+    if store_client.has_keys(folder).await? {
         return Err(exists());
     }
     let (bytes, kind) = Marker { modified_ms }.to_value();
-    match asker.set(folder.key(), bytes, kind, None).await? {
-        Set::Done { copies, .. } => Ok(copies),
-        Set::Lost => Err(exists()),
+    match store_client.set(folder.key(), bytes, kind, None).await? {
+        CasResult::Done { copies, .. } => Ok(copies),
+        CasResult::Conflict => Err(exists()),
     }
 }
 
@@ -121,11 +129,15 @@ pub async fn create_folder<S: Store>(
 ///
 /// # Errors
 /// If the store refuses.
-pub async fn keep_folder<S: Store>(asker: &mut Asker<S>, path: &FilePath, modified_ms: u64) -> Result<(), FileError> {
+pub async fn keep_folder<S: Store>(
+    store_client: &mut StoreClient<S>,
+    path: &FilePath,
+    modified_ms: u64,
+) -> Result<(), FileError> {
     let Some(folder) = path.ancestors().next().map(|above| above.as_folder()) else { return Ok(()) };
-    if !asker.is_there(&folder).await? {
+    if !store_client.has_keys(&folder).await? {
         let (bytes, kind) = Marker { modified_ms }.to_value();
-        asker.set(folder.key(), bytes, kind, None).await?;
+        store_client.set(folder.key(), bytes, kind, None).await?;
     }
     Ok(())
 }
@@ -134,21 +146,21 @@ pub async fn keep_folder<S: Store>(asker: &mut Asker<S>, path: &FilePath, modifi
 ///
 /// # Errors
 /// If there is none, it isn't empty, it is the root, or the store refuses.
-pub async fn remove_folder<S: Store>(asker: &mut Asker<S>, folder: &FolderPath) -> Result<u8, FileError> {
+pub async fn remove_folder<S: Store>(store_client: &mut StoreClient<S>, folder: &FolderPath) -> Result<u8, FileError> {
     if folder.is_root() {
         return Err(FileError::Conflict("the root can't be removed".to_owned()));
     }
     let key = folder.key();
-    let page = asker.page(key.as_bytes(), None, 2, false).await?;
+    let page = store_client.page(key.as_bytes(), None, 2, false).await?;
     let Some(marker) = page.items.first() else {
         return Err(if page.degraded { store::unknown() } else { FileError::NotFound });
     };
     if marker.key != key || page.items.len() > 1 {
         return Err(FileError::NotEmpty);
     }
-    match asker.unset(key, marker.version).await? {
-        Set::Done { copies, .. } => Ok(copies),
-        Set::Lost => Err(FileError::Busy),
+    match store_client.unset(key, marker.version).await? {
+        CasResult::Done { copies, .. } => Ok(copies),
+        CasResult::Conflict => Err(FileError::Busy),
     }
 }
 
@@ -157,16 +169,20 @@ pub async fn remove_folder<S: Store>(asker: &mut Asker<S>, folder: &FolderPath) 
 ///
 /// # Errors
 /// If there is nothing, the new name isn't possible, or the store refuses.
-pub async fn rename<S: Store>(asker: &mut Asker<S>, from: &FilePath, to: &FilePath) -> Result<(), FileError> {
-    if let Some(entry) = asker.entry(from).await? {
+pub async fn rename<S: Store>(
+    store_client: &mut StoreClient<S>,
+    from: &FilePath,
+    to: &FilePath,
+) -> Result<(), FileError> {
+    if let Some(entry) = store_client.entry(from).await? {
         if from == to {
             return Ok(());
         }
-        check_path_is_free(asker, to).await?;
-        return rename_file(asker, from, to, entry).await;
+        check_path_is_free(store_client, to).await?;
+        return rename_file(store_client, from, to, entry).await;
     }
     let (from_folder, to_folder) = (from.as_folder(), to.as_folder());
-    if !asker.is_there(&from_folder).await? {
+    if !store_client.has_keys(&from_folder).await? {
         return Err(FileError::NotFound);
     }
     if to_folder.as_str().starts_with(from_folder.as_str()) {
@@ -176,19 +192,23 @@ pub async fn rename<S: Store>(asker: &mut Asker<S>, from: &FilePath, to: &FilePa
             Err(FileError::Conflict("a folder can't move into itself".to_owned()))
         };
     }
-    if asker.entry(to).await?.is_some() {
+    if store_client.entry(to).await?.is_some() {
         return Err(FileError::Conflict("a file has the new name".to_owned()));
     }
-    check_above(asker, to).await?;
-    if asker.is_there(&to_folder).await? && !list(asker, &to_folder, None, 1).await?.entries.is_empty() {
+    check_above(store_client, to).await?;
+    if store_client.has_keys(&to_folder).await? && !list(store_client, &to_folder, None, 1).await?.entries.is_empty() {
         let why = "the folder of the new name isn't empty; if an earlier rename broke off, rename the remaining files";
         return Err(FileError::Conflict(why.to_owned()));
     }
-    rename_folder(asker, &from_folder, &to_folder).await
+    rename_folder(store_client, &from_folder, &to_folder).await
 }
 
-async fn rename_folder<S: Store>(asker: &mut Asker<S>, from: &FolderPath, to: &FolderPath) -> Result<(), FileError> {
-    let page = asker.page(from.key().as_bytes(), None, RENAMED_MAX as u32 + 1, false).await?;
+async fn rename_folder<S: Store>(
+    store_client: &mut StoreClient<S>,
+    from: &FolderPath,
+    to: &FolderPath,
+) -> Result<(), FileError> {
+    let page = store_client.page(from.key().as_bytes(), None, RENAMED_MAX as u32 + 1, false).await?;
     if page.next_after.is_some() || page.items.len() > RENAMED_MAX {
         return Err(FileError::TooLarge(format!("a folder of more than {RENAMED_MAX} entries can't be renamed")));
     }
@@ -197,22 +217,22 @@ async fn rename_folder<S: Store>(asker: &mut Asker<S>, from: &FolderPath, to: &F
         .items
         .into_iter()
         .filter_map(|item| {
-            let old = path_of(&item.key, asker.key_bytes_max())?;
+            let old = path_of(&item.key, store_client.key_bytes_max())?;
             let new = match &old {
                 TreePath::File(file) => moved_text(file.as_str(), from, to)?,
                 TreePath::Folder(folder) => moved_text(folder.as_str(), from, to)?,
             };
-            Some(TreePath::new(new.as_bytes(), asker.key_bytes_max()).map(|new| (item, old, new)))
+            Some(TreePath::new(new.as_bytes(), store_client.key_bytes_max()).map(|new| (item, old, new)))
         })
         .collect::<Result<_, _>>()?;
     for (item, old, new) in moves {
         match (old, new) {
             (TreePath::File(old), TreePath::File(new)) => {
-                if let Some(entry) = asker.entry(&old).await? {
-                    rename_file(asker, &old, &new, entry).await?;
+                if let Some(entry) = store_client.entry(&old).await? {
+                    rename_file(store_client, &old, &new, entry).await?;
                 }
             }
-            (TreePath::Folder(old), TreePath::Folder(new)) => move_marker(asker, &old, &new, &item).await?,
+            (TreePath::Folder(old), TreePath::Folder(new)) => move_marker(store_client, &old, &new, &item).await?,
             _ => return Err(FileError::Unexpected),
         }
     }
@@ -220,17 +240,17 @@ async fn rename_folder<S: Store>(asker: &mut Asker<S>, from: &FolderPath, to: &F
 }
 
 async fn move_marker<S: Store>(
-    asker: &mut Asker<S>,
+    store_client: &mut StoreClient<S>,
     old: &FolderPath,
     new: &FolderPath,
     item: &Item,
 ) -> Result<(), FileError> {
-    let Some(value) = asker.value(item.key.clone()).await? else { return Ok(()) };
+    let Some(value) = store_client.value(item.key.clone()).await? else { return Ok(()) };
     if let Some(kind) = value.content_type.clone() {
         // If the marker exists already, that is fine.
-        asker.set(new.key(), value.bytes.clone(), kind, None).await?;
+        store_client.set(new.key(), value.bytes.clone(), kind, None).await?;
     }
-    asker.unset(old.key(), value.version).await.map(|_| ())
+    store_client.unset(old.key(), value.version).await.map(|_| ())
 }
 
 /// Moves a manifest. The order makes sure that after a crash the file has its old name, or both, and that its chunks always
@@ -245,54 +265,57 @@ async fn move_marker<S: Store>(
 ///    new names of both.
 /// 6. The old path is removed from the records ([`record::end_move`]), unless something else has changed them.
 async fn rename_file<S: Store>(
-    asker: &mut Asker<S>,
+    store_client: &mut StoreClient<S>,
     from: &FilePath,
     to: &FilePath,
     entry: Entry,
 ) -> Result<(), FileError> {
     let mut moves = Vec::new();
     for segment in &entry.manifest.segments {
-        moves.push(record::begin_move(asker, segment.upload, from, to).await?);
+        moves.push(record::begin_move(store_client, segment.upload, from, to).await?);
     }
-    let current = asker.entry(from).await?;
+    let current = store_client.entry(from).await?;
     if current.is_none_or(|current| current.version != entry.version) {
         return Err(FileError::Busy);
     }
-    let standing = asker.entry(to).await?;
+    let standing = store_client.entry(to).await?;
     let old = standing.iter().flat_map(|entry| &entry.manifest.segments);
     for segment in old.filter(|segment| !entry.manifest.names(segment.upload)) {
-        record::retire(asker, segment.upload, to).await?;
+        record::retire(store_client, segment.upload, to).await?;
     }
     let (bytes, kind) = entry.manifest.to_value();
-    let set = asker.set(to.key(), bytes, kind, standing.map(|standing| standing.version)).await?;
-    let Set::Done { version, .. } = set else { return Err(FileError::Busy) };
+    let set = store_client.set(to.key(), bytes, kind, standing.map(|standing| standing.version)).await?;
+    let CasResult::Done { version, .. } = set else { return Err(FileError::Busy) };
     for segment in &entry.manifest.segments {
-        let record = record::read(asker, segment.upload).await?;
+        let record = record::read(store_client, segment.upload).await?;
         if record.is_none_or(|(record, _)| record.state == State::Deleting || !record.names(to)) {
-            asker.unset(to.key(), version).await?;
+            store_client.unset(to.key(), version).await?;
             return Err(FileError::Busy);
         }
     }
-    let is_moved = asker.unset(from.key(), entry.version).await? != Set::Lost;
+    let is_moved = store_client.unset(from.key(), entry.version).await? != CasResult::Conflict;
     for moving in moves {
         // A tidier record saves a collector some work; nothing depends on it.
-        let _ = record::end_move(asker, moving, to, is_moved).await;
+        let _ = record::end_move(store_client, moving, to, is_moved).await;
     }
     Ok(())
 }
 
 /// Fails if no file can have this path: because something above it is a file, or because it is a folder.
-pub(super) async fn check_path_is_free<S: Store>(asker: &mut Asker<S>, path: &FilePath) -> Result<(), FileError> {
-    check_above(asker, path).await?;
-    if asker.is_there(&path.as_folder()).await? {
+pub(super) async fn check_path_is_free<S: Store>(
+    store_client: &mut StoreClient<S>,
+    path: &FilePath,
+) -> Result<(), FileError> {
+    check_above(store_client, path).await?;
+    if store_client.has_keys(&path.as_folder()).await? {
         return Err(FileError::Conflict("a folder has this name".to_owned()));
     }
     Ok(())
 }
 
-async fn check_above<S: Store>(asker: &mut Asker<S>, path: &FilePath) -> Result<(), FileError> {
+async fn check_above<S: Store>(store_client: &mut StoreClient<S>, path: &FilePath) -> Result<(), FileError> {
     for above in path.ancestors() {
-        if asker.entry(&above).await?.is_some() {
+        if store_client.entry(&above).await?.is_some() {
             return Err(FileError::Conflict(format!("{:?} is a file, so nothing can be in it", above.as_str())));
         }
     }

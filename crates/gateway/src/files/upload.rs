@@ -13,7 +13,7 @@ use super::chunks::Chunker;
 use super::manifest::{Conditions, Entry, Manifest, Segment};
 use super::path::FilePath;
 use super::record::{self, ATTEMPTS_MAX, Record, State, UploadId};
-use super::store::{Asker, Set, Store, delete_chunk, put_chunk};
+use super::store::{CasResult, Store, StoreClient, delete_chunk, put_chunk};
 use super::{CHUNK_BYTES, FILE_BYTES_MAX, FileError, IN_FLIGHT_MAX, SEGMENTS_MAX};
 
 /// How often the record of a long upload is changed, so that no collector takes it for abandoned.
@@ -30,7 +30,7 @@ pub enum Placement {
     AppendAt(u64),
 }
 
-/// The result of an upload.
+/// The file after an upload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Written {
     /// The new manifest.
@@ -47,7 +47,7 @@ type Putting = Pin<Box<dyn Future<Output = Result<(), FileError>> + Send>>;
 ///
 /// End it with [`Upload::finish`] or [`Upload::abandon`]. If it is dropped, a collector cleans up.
 pub struct Upload<S: Store> {
-    asker: Asker<S>,
+    store_client: StoreClient<S>,
     id: UploadId,
     path: FilePath,
     placement: Placement,
@@ -67,7 +67,7 @@ impl<S: Store> Upload<S> {
     /// # Errors
     /// If the path isn't possible, the conditions don't hold, or the store refuses.
     pub async fn begin(
-        mut asker: Asker<S>,
+        mut store_client: StoreClient<S>,
         id: UploadId,
         path: FilePath,
         placement: Placement,
@@ -75,21 +75,21 @@ impl<S: Store> Upload<S> {
         value_bytes_max: usize,
         now: Instant,
     ) -> Result<Self, FileError> {
-        let entry = asker.entry(&path).await?;
+        let entry = store_client.entry(&path).await?;
         conditions.check(entry.as_ref())?;
         base(placement, entry.as_ref())?;
         if entry.is_none() {
-            super::tree::check_path_is_free(&mut asker, &path).await?;
+            super::tree::check_path_is_free(&mut store_client, &path).await?;
         }
         let (bytes, kind) = Record::new(State::Uploading, &path).to_value();
-        if asker.set(id.key(), bytes, kind, None).await? == Set::Lost {
+        if store_client.set(id.key(), bytes, kind, None).await? == CasResult::Conflict {
             return Err(FileError::Busy);
         }
         let chunk_bytes = CHUNK_BYTES.min(value_bytes_max);
         let (chunker, in_flight) = (Chunker::new(chunk_bytes), FuturesUnordered::new());
         let (chunks, renewed, may_be_named) = (0, now, false);
         Ok(Self {
-            asker,
+            store_client,
             id,
             path,
             placement,
@@ -162,11 +162,11 @@ impl<S: Store> Upload<S> {
     ) -> Result<Written, FileError> {
         self.store_rest().await?;
         self.maybe_renew(now).await?;
-        let written = self.name(content_type, modified_ms).await?;
+        let written = self.write_manifest(content_type, modified_ms).await?;
         // The upload has succeeded. If the record can't be updated, a collector will do it.
         if self.chunker.size() == 0 {
             let _ = self.forget().await;
-        } else if record::settle(&mut self.asker, self.id, &self.path).await == Err(FileError::Changed) {
+        } else if record::settle(&mut self.store_client, self.id, &self.path).await == Err(FileError::Changed) {
             // This process stood still for minutes, and a collector took the upload for abandoned. So this is an error.
             return Err(FileError::Changed);
         }
@@ -194,7 +194,7 @@ impl<S: Store> Upload<S> {
         }
         // Chunks under way must arrive before they can be deleted.
         while self.in_flight.next().await.is_some() {}
-        if delete_chunks(self.asker.store(), self.id, self.chunks).await.is_ok() {
+        if delete_chunks(self.store_client.store(), self.id, self.chunks).await.is_ok() {
             let _ = self.forget().await;
         }
     }
@@ -210,7 +210,7 @@ impl<S: Store> Upload<S> {
         if self.chunks > u64::from(u32::MAX) {
             return Err(FileError::TooLarge("the file would have more chunks than can be counted".to_owned()));
         }
-        self.in_flight.push(Box::pin(put_chunk(self.asker.store().clone(), key, chunk)));
+        self.in_flight.push(Box::pin(put_chunk(self.store_client.store().clone(), key, chunk)));
         // Start the request now, and remove finished ones to make room.
         while let Some(Some(put)) = self.in_flight.next().now_or_never() {
             put?;
@@ -223,7 +223,7 @@ impl<S: Store> Upload<S> {
         if now.since(self.renewed) < RENEW_AFTER {
             return Ok(());
         }
-        record::change(&mut self.asker, self.id, |record| match record {
+        record::change(&mut self.store_client, self.id, |record| match record {
             Some(record) if record.state == State::Uploading => Ok(Some(record.become_state(State::Uploading))),
             // A collector took it for abandoned, so its chunks may be gone.
             _ => Err(FileError::Busy),
@@ -233,10 +233,13 @@ impl<S: Store> Upload<S> {
         Ok(())
     }
 
-    /// Writes the manifest.
-    async fn name(&mut self, content_type: Option<&ContentType>, modified_ms: u64) -> Result<Written, FileError> {
+    async fn write_manifest(
+        &mut self,
+        content_type: Option<&ContentType>,
+        modified_ms: u64,
+    ) -> Result<Written, FileError> {
         for _ in 0..ATTEMPTS_MAX {
-            let entry = self.asker.entry(&self.path).await?;
+            let entry = self.store_client.entry(&self.path).await?;
             self.conditions.check(entry.as_ref())?;
             let mut segments = base(self.placement, entry.as_ref())?;
             let kept = segments.len();
@@ -249,15 +252,15 @@ impl<S: Store> Upload<S> {
             }
             if let Some(entry) = entry.as_ref().filter(|_| kept == 0) {
                 for segment in &entry.manifest.segments {
-                    record::retire(&mut self.asker, segment.upload, &self.path).await?;
+                    record::retire(&mut self.store_client, segment.upload, &self.path).await?;
                 }
             }
             let (bytes, kind) = manifest.to_value();
             self.may_be_named = true;
             let version = entry.map(|entry| entry.version);
-            match self.asker.set(self.path.key(), bytes, kind, version).await {
-                Ok(Set::Done { created, copies, .. }) => return Ok(Written { manifest, created, copies }),
-                Ok(Set::Lost) => self.may_be_named = false,
+            match self.store_client.set(self.path.key(), bytes, kind, version).await {
+                Ok(CasResult::Done { created, copies, .. }) => return Ok(Written { manifest, created, copies }),
+                Ok(CasResult::Conflict) => self.may_be_named = false,
                 Err(error) => {
                     self.may_be_named = is_unknown(&error);
                     return Err(error);
@@ -274,9 +277,9 @@ impl<S: Store> Upload<S> {
 
     /// Deletes the record of an upload without chunks.
     async fn forget(&mut self) -> Result<(), FileError> {
-        match record::read(&mut self.asker, self.id).await? {
+        match record::read(&mut self.store_client, self.id).await? {
             Some((record, version)) if record.state == State::Uploading => {
-                self.asker.unset(self.id.key(), version).await.map(|_| ())
+                self.store_client.unset(self.id.key(), version).await.map(|_| ())
             }
             _ => Ok(()),
         }

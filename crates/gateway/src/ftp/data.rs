@@ -76,15 +76,15 @@ pub(super) async fn secure(stream: TcpStream, config: &Arc<ServerConfig>, time: 
     Ok(Either::Right(Box::new(TlsStream::Server(accepted))))
 }
 
-/// An open data connection. A drop before [`Data::end`] resets it, because the client must not take the received part
+/// An open data connection. A drop before [`DataConnection::end`] resets it, because the client must not take the received part
 /// for the whole file.
-pub(super) struct Data {
+pub(super) struct DataConnection {
     socket: Socket,
     pause_max: Duration,
     has_ended: bool,
 }
 
-impl Data {
+impl DataConnection {
     pub(super) const fn new(socket: Socket, pause_max: Duration) -> Self {
         Self { socket, pause_max, has_ended: false }
     }
@@ -110,7 +110,7 @@ impl Data {
     }
 }
 
-impl Drop for Data {
+impl Drop for DataConnection {
     fn drop(&mut self) {
         if !self.has_ended {
             let stream = match &self.socket {

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use crate::files::{DATE_MS_MAX, Found};
+use crate::files::{DATE_MS_MAX, FolderEntry};
 
 /// The supported facts of `MLSD` and `MLST` (RFC 3659, section 7.5).
 pub(super) const FACTS: [&str; 4] = ["type", "size", "modify", "perm"];
-/// The default facts.
+/// The facts until a client chooses others.
 pub(super) const USUAL_FACTS: &[&str] = &["type", "size", "modify"];
 
 const MONTHS: [&str; 12] = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
@@ -14,7 +14,7 @@ const MONTHS: [&str; 12] = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Au
 const HALF_A_YEAR_MS: u64 = 182 * 24 * 3600 * 1000;
 
 /// A line of `LIST`, in the format of `ls -l`.
-pub(super) fn line(found: &Found, may_write: bool, now_ms: u64) -> String {
+pub(super) fn line(found: &FolderEntry, may_write: bool, now_ms: u64) -> String {
     let (modified_ms, file) = (date(found).unwrap_or_default(), found.file.as_ref());
     let date = digits(modified_ms);
     let month = date[4..6].parse().ok().and_then(|month: usize| MONTHS.get(month - 1)).unwrap_or(&MONTHS[0]);
@@ -31,7 +31,7 @@ pub(super) fn line(found: &Found, may_write: bool, now_ms: u64) -> String {
 }
 
 /// A line of `MLSD` with these facts.
-pub(super) fn facts(found: &Found, facts: &[&str], may_write: bool) -> String {
+pub(super) fn facts(found: &FolderEntry, facts: &[&str], may_write: bool) -> String {
     let is_file = found.file.is_some();
     let value = |fact: &str| match fact {
         "type" => if is_file { "file" } else { "dir" }.to_owned(),
@@ -46,7 +46,7 @@ pub(super) fn facts(found: &Found, facts: &[&str], may_write: bool) -> String {
 }
 
 /// The date of the last change, if it is known.
-pub(super) fn date(found: &Found) -> Option<u64> {
+pub(super) fn date(found: &FolderEntry) -> Option<u64> {
     found.file.as_ref().map(|file| file.modified_ms).or(found.folder_ms)
 }
 
@@ -125,11 +125,11 @@ mod tests {
         let date = from_digits("20020707210715").expect("a date");
         let (etag, headers) = (String::new(), Default::default());
         let manifest = Manifest { size: 5, etag, content_type: None, headers, modified_ms: date, segments: vec![] };
-        let file = Found { name: "a b".to_owned(), file: Some(manifest), folder_ms: None };
+        let file = FolderEntry { name: "a b".to_owned(), file: Some(manifest), folder_ms: None };
         assert_eq!(line(&file, true, date + 1), "-rw-r--r-- 1 ftp ftp            5 Jul  7 21:07 a b");
         assert_eq!(line(&file, false, 1 << 41), "-r--r--r-- 1 ftp ftp            5 Jul  7  2002 a b");
         assert_eq!(facts(&file, &FACTS, false), "type=file;size=5;modify=20020707210715;perm=r; a b");
-        let folder = Found { name: "d".to_owned(), file: None, folder_ms: None };
+        let folder = FolderEntry { name: "d".to_owned(), file: None, folder_ms: None };
         assert_eq!(line(&folder, true, 1 << 41), "drwxr-xr-x 1 ftp ftp            0 Jan  1  1970 d");
         assert_eq!(facts(&folder, USUAL_FACTS, true), "type=dir;size=0; d", "what isn't known isn't told");
         assert_eq!(facts(&folder, &[], true), " d");

@@ -1,7 +1,7 @@
 //! FTP on every node, for the tree of [`crate::files`].
 //!
 //! This module accepts connections. `session` runs commands, `command` and `listing` parse and format (both pure),
-//! and `data` transfers files.
+//! `data` transfers files, and `replacements` knows which files are being replaced.
 //!
 //! ```text
 //! accept ─▶ within the limit ─▶ silent until the greeting ─▶ session: one command after the other ─▶ closed
@@ -85,8 +85,8 @@ impl FtpOptions {
 #[derive(Debug)]
 pub struct Ftp;
 
-/// Shared by all sessions.
-struct Shared {
+/// What all sessions share.
+struct Server {
     store: CoreStore,
     options: FtpOptions,
     transfers: Arc<Semaphore>,
@@ -95,7 +95,7 @@ struct Shared {
     shutdown: CancellationToken,
 }
 
-impl Shared {
+impl Server {
     fn has_tls(&self) -> bool {
         self.options.gateway.tls.is_some() || self.options.tls.is_some()
     }
@@ -135,7 +135,7 @@ impl Ftp {
     /// Serves `core` on `listener` until `shutdown` is cancelled, then until all transfers are done or the drain
     /// time-out has passed.
     ///
-    /// The future is boxed for the same reason as that of [`super::Gateway::serve`].
+    /// The future is boxed for the same reason as that of [`crate::Gateway::serve`].
     #[must_use]
     pub fn serve(
         listener: TcpListener,
@@ -150,16 +150,16 @@ impl Ftp {
         let sessions = Arc::new(Semaphore::new(SESSIONS_MAX.min(options.gateway.connections_max)));
         let (transfers, drain_timeout) = (Arc::new(Semaphore::new(TRANSFERS_MAX)), options.gateway.drain_timeout);
         let (store, replacements) = (CoreStore::new(core, TIMEOUT), Replacements::default());
-        let shared = Arc::new(Shared { store, options, transfers, replacements, shutdown });
+        let server = Arc::new(Server { store, options, transfers, replacements, shutdown });
         let (tracker, abort) = (TaskTracker::new(), CancellationToken::new());
         loop {
             let accepted = tokio::select! {
                 accepted = listener.accept() => accepted,
-                () = shared.shutdown.cancelled() => break,
+                () = server.shutdown.cancelled() => break,
             };
             match (accepted, Arc::clone(&sessions).try_acquire_owned()) {
                 (Ok((stream, peer)), Ok(permit)) => {
-                    let (serving, abort) = (serve(Arc::clone(&shared), stream, peer), abort.clone());
+                    let (serving, abort) = (serve(Arc::clone(&server), stream, peer), abort.clone());
                     tracker.spawn(async move {
                         abort.run_until_cancelled(serving).await;
                         drop(permit);
@@ -182,12 +182,12 @@ impl Ftp {
 }
 
 /// Serves one control connection.
-async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAddr) {
+async fn serve(server: Arc<Server>, stream: TcpStream, peer: SocketAddr) {
     if timeout(SILENCE, stream.peek(&mut [0])).await.is_ok() {
         tracing::debug!(%peer, "disconnected a client that didn't wait for the greeting");
         return;
     }
-    let served = async { Session::new(shared, stream, peer)?.serve().await };
+    let served = async { Session::new(server, stream, peer)?.serve().await };
     if let Err(error) = served.await {
         tracing::debug!(%peer, %error, "an FTP session ended in an error");
     }

@@ -15,15 +15,15 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 use tokio_util::either::Either;
 
-use super::Shared;
+use super::Server;
 use super::command::{Reply, absolute, parse, quoted, resolve};
-use super::data::{Data, Passive, secure};
+use super::data::{DataConnection, Passive, secure};
 use super::listing::{self, FACTS, USUAL_FACTS, digits, from_digits};
 use crate::Refused;
 use crate::access::{Denied, Grant, Role};
 use crate::files::{
-    self, Asker, Conditions, Download, FileError, FilePath, FolderPath, Found, Manifest, Placement, Replacing, Stat,
-    Tags, TreePath,
+    self, Conditions, Download, FileError, FilePath, FolderEntry, FolderPath, Manifest, Placement, Replacing, Stat,
+    StoreClient, Tags, TreePath,
 };
 use crate::shared::clock::{millis_now, now};
 use crate::shared::file_store::{CoreStore, Uploading};
@@ -49,7 +49,7 @@ const OPEN: &str = "USER PASS AUTH PBSZ PROT QUIT NOOP SYST FEAT OPTS HELP ABOR 
 /// Commands after the login that need an argument.
 const WITH_ARGUMENT: &str =
     "TYPE MODE STRU REST CWD XCWD SIZE MDTM MFMT RETR STOR APPE DELE RNFR RNTO MKD XMKD RMD XRMD";
-const WITHOUT: &str = "STAT PASV EPSV CDUP XCUP PWD XPWD LIST NLST MLSD MLST STOU";
+const WITHOUT_ARGUMENT: &str = "STAT PASV EPSV CDUP XCUP PWD XPWD LIST NLST MLSD MLST STOU";
 
 /// Accepted modes. None has an effect.
 const SETTINGS: [&str; 6] = ["TYPE I", "TYPE A", "TYPE A N", "TYPE L 8", "MODE S", "STRU F"];
@@ -57,11 +57,12 @@ const STOPS: &str = "this node stops; the others have the same files";
 const NOT_RESUMABLE: &str = "an upload that was to replace this file has not ended, so this is still the old file; \
                              send the whole file";
 
-type Answer = Result<Reply, Reply>;
+/// Both are sent to the client. An error ends the command early.
+type CommandResult = Result<Reply, Reply>;
 
 /// One control connection.
 pub(super) struct Session {
-    shared: Arc<Shared>,
+    server: Arc<Server>,
     local: IpAddr,
     peer: IpAddr,
     socket: Socket,
@@ -94,12 +95,12 @@ struct State {
 }
 
 impl Session {
-    pub(super) fn new(shared: Arc<Shared>, stream: TcpStream, peer: SocketAddr) -> io::Result<Self> {
+    pub(super) fn new(server: Arc<Server>, stream: TcpStream, peer: SocketAddr) -> io::Result<Self> {
         stream.set_nodelay(true)?;
         // Clients send ABOR as urgent data, which would otherwise be missing from the line.
         socket2::SockRef::from(&stream).set_out_of_band_inline(true)?;
         let state = State { facts: USUAL_FACTS.to_vec(), ..State::default() };
-        Ok(Self { shared, local: stream.local_addr()?.ip(), peer: peer.ip(), socket: Either::Left(stream), state })
+        Ok(Self { server, local: stream.local_addr()?.ip(), peer: peer.ip(), socket: Either::Left(stream), state })
     }
 
     /// Serves the client until the session ends.
@@ -113,7 +114,7 @@ impl Session {
                     return self.close().await;
                 }
             };
-            let reply = self.answer(&line).await.unwrap_or_else(|refused| refused);
+            let reply = self.execute(&line).await.unwrap_or_else(|refused| refused);
             self.send(&reply).await?;
             match reply.code {
                 221 => return self.close().await,
@@ -125,13 +126,13 @@ impl Session {
 
     async fn send(&mut self, reply: &Reply) -> io::Result<()> {
         let bytes = reply.to_bytes();
-        timeout(self.shared.options.pause_max, self.socket.write_all(&bytes)).await??;
-        timeout(self.shared.options.pause_max, self.socket.flush()).await?
+        timeout(self.server.options.pause_max, self.socket.write_all(&bytes)).await??;
+        timeout(self.server.options.pause_max, self.socket.flush()).await?
     }
 
     /// Ends the connection. Without `close_notify`, TLS clients report that it was cut off.
     async fn close(mut self) -> io::Result<()> {
-        timeout(self.shared.options.pause_max, self.socket.shutdown()).await?
+        timeout(self.server.options.pause_max, self.socket.shutdown()).await?
     }
 
     /// The next command, or the final reply if there is none.
@@ -139,10 +140,10 @@ impl Session {
         if let Some(line) = self.state.waiting.pop_front() {
             return Ok(line);
         }
-        let shared = Arc::clone(&self.shared);
+        let server = Arc::clone(&self.server);
         tokio::select! {
-            () = shared.shutdown.cancelled() => Err(Reply::new(421, STOPS)),
-            line = timeout(shared.options.idle_timeout, self.read_line()) => match line {
+            () = server.shutdown.cancelled() => Err(Reply::new(421, STOPS)),
+            line = timeout(server.options.idle_timeout, self.read_line()) => match line {
                 Ok(line) => line.map_err(|error| Reply::new(500, error.to_string())),
                 // Clients take it for the answer to their next command.
                 Err(_) => Err(Reply::new(421, "the session was idle for too long")),
@@ -168,7 +169,7 @@ impl Session {
         let (Either::Left(stream), Some(tls)) = (self.socket, self.state.tls) else {
             return Err(io::ErrorKind::Other.into());
         };
-        let socket = secure(stream, &tls, self.shared.options.idle_timeout.min(self.shared.options.pause_max)).await?;
+        let socket = secure(stream, &tls, self.server.options.idle_timeout.min(self.server.options.pause_max)).await?;
         // A client may close an upload before it has read its session tickets, which would reset the connection. The
         // tickets of the control connection are enough.
         let mut data = ServerConfig::clone(&tls);
@@ -177,8 +178,7 @@ impl Session {
         Ok(Self { socket, state, ..self })
     }
 
-    /// Runs a command.
-    async fn answer(&mut self, line: &[u8]) -> Answer {
+    async fn execute(&mut self, line: &[u8]) -> CommandResult {
         // The unreadable line may have been a transfer command, so close the port for its data connection.
         let (verb, argument) = parse(line).inspect_err(|_| self.state.passive = None)?;
         let is_one_of = |known: &str| known.split(' ').any(|it| it == verb);
@@ -190,7 +190,7 @@ impl Session {
         }
         // Clients open the data connection between REST and the transfer.
         if let "PASV" | "EPSV" = verb.as_str() {
-            return self.open(&verb, argument);
+            return self.open_passive(&verb, argument);
         }
         let (offset, renamed) = (std::mem::take(&mut self.state.offset), self.state.renamed.take());
         match verb.as_str() {
@@ -204,17 +204,19 @@ impl Session {
             }
             "ABOR" => Ok(Reply::new(226, "Nothing is under way any more")),
             "SYST" => Ok(Reply::new(215, "UNIX Type: L8")),
-            "HELP" => Ok(Reply::new(214, format!("Known are\n{OPEN}\n{WITH_ARGUMENT}\n{WITHOUT}\nand no others"))),
+            "HELP" => {
+                Ok(Reply::new(214, format!("Known are\n{OPEN}\n{WITH_ARGUMENT}\n{WITHOUT_ARGUMENT}\nand no others")))
+            }
             "FEAT" => Ok(self.features()),
-            "OPTS" => self.choose(argument),
+            "OPTS" => self.set_options(argument),
             "PORT" | "EPRT" => Err(Reply::new(502, "active mode is not supported; use EPSV or PASV")),
             "REST" => {
                 self.state.offset = argument.parse().map_err(|_| Reply::new(501, "REST takes a number of bytes"))?;
                 Ok(Reply::new(350, format!("The next command begins at {offset}", offset = self.state.offset)))
             }
-            "CDUP" | "XCUP" => self.tell("CWD", "..").await,
+            "CDUP" | "XCUP" => self.describe("CWD", "..").await,
             "PWD" | "XPWD" => Ok(Reply::new(257, format!("{} is the current folder", quoted(&self.state.folder)))),
-            "CWD" | "XCWD" | "STAT" | "MLST" | "SIZE" | "MDTM" => self.tell(&verb, argument).await,
+            "CWD" | "XCWD" | "STAT" | "MLST" | "SIZE" | "MDTM" => self.describe(&verb, argument).await,
             "RNFR" | "RNTO" | "DELE" | "MKD" | "XMKD" | "RMD" | "XRMD" | "MFMT" => {
                 self.change(&verb, argument, renamed).await
             }
@@ -227,17 +229,17 @@ impl Session {
         }
     }
 
-    fn log_in(&mut self, verb: &str, argument: &str) -> Answer {
+    fn log_in(&mut self, verb: &str, argument: &str) -> CommandResult {
         self.state.grant = None;
         let has_user = std::mem::replace(&mut self.state.has_user, verb == "USER");
         let token = Some(argument.as_bytes()).filter(|token| !token.is_empty());
         match verb {
-            _ if self.shared.only_tls() && self.state.tls.is_none() => {
+            _ if self.server.only_tls() && self.state.tls.is_none() => {
                 Err(Reply::new(534, "AUTH TLS comes first here"))
             }
             "USER" => Ok(Reply::new(331, "The password is a token, or anything if there are none")),
             _ if !has_user => Err(Reply::new(503, "USER comes first")),
-            _ => match self.shared.options.gateway.guard.judge(self.peer, token, false) {
+            _ => match self.server.options.gateway.guard.authenticate(self.peer, token, false) {
                 Ok(grant) => {
                     self.state.grant = Some(grant);
                     Ok(Reply::new(230, "Welcome"))
@@ -253,39 +255,39 @@ impl Session {
     /// The client's permissions, while its token is valid.
     fn grant(&self) -> Result<&Grant, Reply> {
         let grant = self.state.grant.as_ref().ok_or_else(|| Reply::new(530, "log in first: USER, then PASS"))?;
-        let is_good = self.shared.options.gateway.guard.access().confirms(grant);
+        let is_good = self.server.options.gateway.guard.access().confirms(grant);
         if is_good { Ok(grant) } else { Err(Reply::new(530, "the token is not valid any more")) }
     }
 
-    fn protect(&mut self, verb: &str, argument: &str) -> Answer {
+    fn protect(&mut self, verb: &str, argument: &str) -> CommandResult {
         self.state.is_protected = match (verb, argument.to_ascii_uppercase().as_str()) {
             ("AUTH", _) if self.state.tls.is_none() => {
-                self.state.tls = Some(self.shared.tls(argument)?);
+                self.state.tls = Some(self.server.tls(argument)?);
                 return Ok(Reply::new(234, "TLS may begin"));
             }
             ("AUTH", _) => return Err(Reply::new(503, "this connection has TLS already")),
             _ if self.state.tls.is_none() => return Err(Reply::new(503, "AUTH TLS comes first")),
             ("PBSZ", size) if !size.is_empty() => return Ok(Reply::new(200, "PBSZ=0")),
             ("PROT", "P") => true,
-            ("PROT", "C") if !self.shared.only_tls() => false,
+            ("PROT", "C") if !self.server.only_tls() => false,
             _ => return Err(Reply::new(536, "there is PBSZ 0, then PROT P; PROT C where TLS isn't required")),
         };
         Ok(Reply::new(200, "OK"))
     }
 
     fn check_protection(&self) -> Result<(), Reply> {
-        let is_open = self.shared.only_tls() && !self.state.is_protected;
+        let is_open = self.server.only_tls() && !self.state.is_protected;
         if is_open { Err(Reply::new(521, "this server wants TLS for data too: PROT P")) } else { Ok(()) }
     }
 
     fn features(&self) -> Reply {
         let star = |fact: &&str| format!("{fact}{};", if self.state.facts.contains(fact) { "*" } else { "" });
         let mlst = format!("MLST {}", FACTS.iter().map(star).collect::<String>());
-        let tls = if self.shared.has_tls() { "AUTH TLS\nPBSZ\nPROT\n" } else { "" };
+        let tls = if self.server.has_tls() { "AUTH TLS\nPBSZ\nPROT\n" } else { "" };
         Reply::new(211, format!("Features:\nEPSV\nMDTM\nMFMT\n{mlst}\nREST STREAM\nSIZE\nTVFS\nUTF8\n{tls}End"))
     }
 
-    fn choose(&mut self, argument: &str) -> Answer {
+    fn set_options(&mut self, argument: &str) -> CommandResult {
         let argument = argument.to_ascii_lowercase();
         if argument.starts_with("utf8") {
             return Ok(Reply::new(200, "Names are always UTF-8"));
@@ -297,7 +299,7 @@ impl Session {
         Ok(Reply::new(200, format!("MLST OPTS{}", facts.replace("; ", ";"))))
     }
 
-    fn open(&mut self, verb: &str, argument: &str) -> Answer {
+    fn open_passive(&mut self, verb: &str, argument: &str) -> CommandResult {
         let local = self.local.to_canonical();
         let own = if local.is_ipv4() { "1" } else { "2" };
         if verb == "PASV" {
@@ -312,7 +314,7 @@ impl Session {
         } else if !["", own].contains(&argument) {
             return Err(Reply::new(522, format!("this connection has another protocol, use ({own})")));
         }
-        let opened = Passive::open(self.local, self.peer, self.shared.options.passive_ports.as_ref());
+        let opened = Passive::open(self.local, self.peer, self.server.options.passive_ports.as_ref());
         let passive = opened.map_err(|error| {
             tracing::warn!(%error, "no port for a data connection is free; see [gateway] ftp_passive_ports");
             Reply::new(425, "no port for a data connection is free")
@@ -326,13 +328,13 @@ impl Session {
         })
     }
 
-    fn asker(&self) -> Asker<CoreStore> {
-        self.shared.store.asker(&self.shared.options.gateway)
+    fn store_client(&self) -> StoreClient<CoreStore> {
+        self.server.store.store_client(&self.server.options.gateway)
     }
 
     /// The path in an argument.
     fn path(&self, argument: &str) -> Result<TreePath, Reply> {
-        Ok(resolve(&self.state.folder, argument, self.shared.options.gateway.key_bytes_max)?)
+        Ok(resolve(&self.state.folder, argument, self.server.options.gateway.key_bytes_max)?)
     }
 
     /// The file in an argument, if the client has the role `needed` for it.
@@ -348,13 +350,13 @@ impl Session {
     }
 
     /// The reply doesn't reveal whether a forbidden path exists.
-    fn require(&self, asked: Result<(), Denied>) -> Result<(), Reply> {
-        let required = self.shared.options.gateway.guard.require(asked);
+    fn require(&self, permission: Result<(), Denied>) -> Result<(), Reply> {
+        let required = self.server.options.gateway.guard.require(permission);
         required.map_err(|_| Reply::new(550, "the token doesn't allow that"))
     }
 
     /// The entry at the path in an argument.
-    async fn look(&self, argument: &str) -> Result<(TreePath, Found), Reply> {
+    async fn stat(&self, argument: &str) -> Result<(TreePath, FolderEntry), Reply> {
         let (mut path, grant) = (self.path(argument)?, self.grant()?);
         // A client that may read anything in a folder may enter it, and needs no permission for a file of that name.
         if !matches!(&path, TreePath::File(file) if grant.may_key(Role::Read, file.as_str().as_bytes()).is_ok()) {
@@ -362,20 +364,20 @@ impl Session {
             self.require(grant.may_some_below(Role::Read, folder.as_str().as_bytes()))?;
             path = TreePath::Folder(folder);
         }
-        let (file, folder_ms) = match files::stat(&mut self.asker(), &path).await? {
+        let (file, folder_ms) = match files::stat(&mut self.store_client(), &path).await? {
             Stat::File(entry) => (Some(entry.manifest), None),
             Stat::Folder(made_ms) => (None, made_ms),
         };
-        Ok((path, Found { name: argument.to_owned(), file, folder_ms }))
+        Ok((path, FolderEntry { name: argument.to_owned(), file, folder_ms }))
     }
 
     /// Describes an entry, or enters a folder.
-    async fn tell(&mut self, verb: &str, argument: &str) -> Answer {
+    async fn describe(&mut self, verb: &str, argument: &str) -> CommandResult {
         if verb == "STAT" {
             let lines = if argument.is_empty() { String::new() } else { self.lines("LIST", argument).await? };
             return Ok(Reply::new(213, format!("In {}:\n{}End", quoted(&self.state.folder), lines.replace('\r', ""))));
         }
-        let (path, mut found) = self.look(argument).await?;
+        let (path, mut found) = self.stat(argument).await?;
         if let ("SIZE" | "MLST", TreePath::File(file), Some(manifest)) = (verb, &path, &found.file) {
             self.state.measured = Some(file.clone());
             if verb == "SIZE" && self.has_failed_to_replace(file, manifest).await {
@@ -406,11 +408,11 @@ impl Session {
             return false;
         }
         // An upload may end while the note is read.
-        let was_under_way = self.shared.replacements.contains(path);
-        let (client, at_ms, within_ms) = match files::replacing(&mut self.asker(), file).await {
+        let was_under_way = self.server.replacements.contains(path);
+        let (client, at_ms, within_ms) = match files::replacing(&mut self.store_client(), file).await {
             Ok(Some(Replacing::Broken { client, at_ms })) => (client, at_ms, RESUMES_WITHIN_MS),
             Ok(Some(Replacing::Begun { client, at_ms }))
-                if !was_under_way && !self.shared.replacements.contains(path) =>
+                if !was_under_way && !self.server.replacements.contains(path) =>
             {
                 (client, at_ms, UPLOADS_WITHIN_MS + RESUMES_WITHIN_MS)
             }
@@ -429,8 +431,8 @@ impl Session {
     }
 
     /// The entry that has exactly this name. An error that may pass is no answer, so it is returned.
-    async fn named(&self, argument: &str) -> Result<Option<Found>, Reply> {
-        match self.look(argument).await {
+    async fn named(&self, argument: &str) -> Result<Option<FolderEntry>, Reply> {
+        match self.stat(argument).await {
             Ok((_, found)) => Ok(Some(found)),
             Err(refused) if refused.code >= 500 => Ok(None),
             Err(failed) => Err(failed),
@@ -451,7 +453,7 @@ impl Session {
     /// The lines of a listing: a folder, the entries that match a pattern, or one file.
     async fn lines(&self, verb: &str, argument: &str) -> Result<String, Reply> {
         let (may_write, now_ms) = (self.may_write(), millis_now());
-        let line = |front: &str, found: &Found| match verb {
+        let line = |front: &str, found: &FolderEntry| match verb {
             "NLST" => format!("{front}{}\r\n", found.name),
             "MLSD" => listing::facts(found, &self.state.facts, may_write) + "\r\n",
             _ => listing::line(found, may_write, now_ms) + "\r\n",
@@ -464,7 +466,7 @@ impl Session {
         let folder = if is_pattern {
             self.folder(front, Role::Read)?
         } else {
-            match self.look(argument).await?.1 {
+            match self.stat(argument).await?.1 {
                 found if found.file.is_none() => {}
                 _ if verb == "MLSD" => return Err(Reply::new(501, "it is a file, not a folder; MLST tells of it")),
                 found => return Ok(line("", &found)),
@@ -474,7 +476,7 @@ impl Session {
         };
         let (mut lines, mut count, mut after) = (String::new(), 0, None::<String>);
         loop {
-            let page = files::list(&mut self.asker(), &folder, after.as_deref(), limits::PAGE_ITEMS_MAX).await?;
+            let page = files::list(&mut self.store_client(), &folder, after.as_deref(), limits::PAGE_ITEMS_MAX).await?;
             let listed = page.entries.iter().filter(|found| listing::matches(pattern, &found.name));
             lines.extend(listed.map(|found| line(front, found)));
             (count, after) = (count + page.entries.len(), page.next);
@@ -488,44 +490,44 @@ impl Session {
         }
     }
 
-    async fn change(&mut self, verb: &str, argument: &str, renamed: Option<FilePath>) -> Answer {
-        let mut asker = self.asker();
+    async fn change(&mut self, verb: &str, argument: &str, renamed: Option<FilePath>) -> CommandResult {
+        let mut store_client = self.store_client();
         match verb {
             "RNFR" => {
                 let path = self.file(argument, Role::Write)?;
-                files::stat(&mut asker, &TreePath::File(path.clone())).await?;
+                files::stat(&mut store_client, &TreePath::File(path.clone())).await?;
                 self.state.renamed = Some(path);
                 return Ok(Reply::new(350, "RNTO says the new name"));
             }
             "RNTO" => {
                 let from = renamed.ok_or_else(|| Reply::new(503, "RNFR comes first"))?;
-                files::rename(&mut asker, &from, &self.file(argument, Role::Write)?).await?;
+                files::rename(&mut store_client, &from, &self.file(argument, Role::Write)?).await?;
                 // Clients expect a folder to outlive its last file. If this fails, no data is lost.
-                let _ = files::keep_folder(&mut asker, &from, millis_now()).await;
+                let _ = files::keep_folder(&mut store_client, &from, millis_now()).await;
             }
             "DELE" => {
                 let path = self.file(argument, Role::Write)?;
                 self.entry(&path).await?;
-                files::delete(&mut asker, &path, &Conditions::default()).await?;
-                let _ = files::keep_folder(&mut asker, &path, millis_now()).await;
+                files::delete(&mut store_client, &path, &Conditions::default()).await?;
+                let _ = files::keep_folder(&mut store_client, &path, millis_now()).await;
             }
             "MFMT" => {
                 let (date, name) = argument.split_once(' ').unwrap_or_default();
                 let date = from_digits(date).ok_or_else(|| Reply::new(501, "MFMT takes 20020717210715 and a name"))?;
                 let path = self.file(name, Role::Write)?;
-                files::set_modified(&mut asker, &TreePath::File(path.clone()), date).await?;
+                files::set_modified(&mut store_client, &TreePath::File(path.clone()), date).await?;
                 return Ok(Reply::new(213, format!("Modify={}; {}", digits(date), absolute(path.as_str()))));
             }
             "RMD" | "XRMD" => {
                 let folder = self.folder(argument, Role::Write)?;
-                files::remove_folder(&mut asker, &folder).await?;
+                files::remove_folder(&mut store_client, &folder).await?;
                 if let Some(path) = folder.as_file() {
-                    let _ = files::keep_folder(&mut asker, &path, millis_now()).await;
+                    let _ = files::keep_folder(&mut store_client, &path, millis_now()).await;
                 }
             }
             _ => {
                 let folder = self.folder(argument, Role::Write)?;
-                files::create_folder(&mut asker, &folder, millis_now()).await?;
+                files::create_folder(&mut store_client, &folder, millis_now()).await?;
                 return Ok(Reply::new(257, format!("{} is made", quoted(folder.as_str()))));
             }
         }
@@ -533,13 +535,13 @@ impl Session {
     }
 
     async fn entry(&self, path: &FilePath) -> Result<files::Entry, Reply> {
-        match files::stat(&mut self.asker(), &TreePath::File(path.clone())).await? {
+        match files::stat(&mut self.store_client(), &TreePath::File(path.clone())).await? {
             Stat::File(entry) => Ok(*entry),
             Stat::Folder(_) => Err(is_folder()),
         }
     }
 
-    async fn transfer(&mut self, verb: &str, argument: &str, offset: u64) -> Answer {
+    async fn transfer(&mut self, verb: &str, argument: &str, offset: u64) -> CommandResult {
         match verb {
             "RETR" => self.retrieve(argument, offset).await,
             "STOR" if offset > 0 => self.store(argument, Placement::AppendAt(offset)).await,
@@ -553,32 +555,32 @@ impl Session {
                     data.write(lines.as_bytes()).await?;
                     data.end().await
                 };
-                self.hear_meanwhile(sent).await
+                self.run_transfer(sent).await
             }
         }
     }
 
-    async fn retrieve(&mut self, argument: &str, at: u64) -> Answer {
+    async fn retrieve(&mut self, argument: &str, at: u64) -> CommandResult {
         let manifest = self.entry(&self.file(argument, Role::Read)?).await?.manifest;
         let size = manifest.size;
         let refusal = || Reply::new(550, format!("the file has {size} bytes; it can't be read from {at}"));
         let left = size.checked_sub(at).ok_or_else(refusal)?;
         let (mut data, _permit) = self.data(format!("Here is the file ({left} bytes)")).await?;
-        let (shared, grant) = (Arc::clone(&self.shared), self.grant()?.clone());
-        let mut download = Download::new(shared.store.clone(), &manifest, at..size);
+        let (server, grant) = (Arc::clone(&self.server), self.grant()?.clone());
+        let mut download = Download::new(server.store.clone(), &manifest, at..size);
         let sent = async {
             while let Some(piece) = download.next().await {
-                if !shared.options.gateway.guard.access().confirms(&grant) {
+                if !server.options.gateway.guard.access().confirms(&grant) {
                     return Err(Reply::new(550, "the token is not valid any more"));
                 }
                 data.write(&piece?).await?;
             }
             data.end().await
         };
-        self.hear_meanwhile(sent).await
+        self.run_transfer(sent).await
     }
 
-    async fn store(&mut self, argument: &str, at: Placement) -> Answer {
+    async fn store(&mut self, argument: &str, at: Placement) -> CommandResult {
         let path = self.file(argument, Role::Write)?;
         let resumes = match at {
             Placement::Replace => false,
@@ -590,41 +592,41 @@ impl Session {
             // Appends of several clients may overlap. Bytes for an offset belong behind exactly this content.
             conditions.if_match = (at != Placement::Append).then(|| Tags::These(vec![file.etag]));
         }
-        let value_bytes_max = self.shared.options.gateway.value_bytes_max;
-        let mut uploading = Uploading::begin(self.asker(), path.clone(), at, conditions, value_bytes_max).await?;
-        let _under_way = (at == Placement::Replace).then(|| self.shared.replacements.begin(&path));
+        let value_bytes_max = self.server.options.gateway.value_bytes_max;
+        let mut uploading =
+            Uploading::begin(self.store_client(), path.clone(), at, conditions, value_bytes_max).await?;
+        let _under_way = (at == Placement::Replace).then(|| self.server.replacements.begin(&path));
         if at == Placement::Replace {
             let begun = Replacing::Begun { client: self.client(), at_ms: millis_now() };
-            files::note_replacing(&mut self.asker(), &path, begun).await?;
+            files::note_replacing(&mut self.store_client(), &path, begun).await?;
         }
         let (data, _permit) = self.data(format!("FILE: {argument}")).await?;
         let received = self.receive(data, &mut uploading).await;
         if received.is_err() && at == Placement::Replace {
             let broken = Replacing::Broken { client: self.client(), at_ms: millis_now() };
             // If this fails, the first note still keeps the files apart.
-            let _ = files::note_replacing(&mut self.asker(), &path, broken).await;
+            let _ = files::note_replacing(&mut self.store_client(), &path, broken).await;
         }
         let done = received?;
-        uploading.upload().finish(None, millis_now(), now()).await?;
-        uploading.0 = None;
+        uploading.finish(None).await?;
         Ok(done)
     }
 
     /// The file at `path`, if there is one. It is refused if it is not the beginning of what a client resumes.
     async fn resumable(&self, path: &FilePath) -> Result<Option<Manifest>, Reply> {
-        let file = match files::stat(&mut self.asker(), &TreePath::File(path.clone())).await {
+        let file = match files::stat(&mut self.store_client(), &TreePath::File(path.clone())).await {
             Ok(Stat::File(entry)) => entry.manifest,
             Ok(Stat::Folder(_)) | Err(FileError::NotFound) => return Ok(None),
             Err(error) => return Err(error.into()),
         };
-        match files::replacing(&mut self.asker(), &file).await? {
+        match files::replacing(&mut self.store_client(), &file).await? {
             Some(_) => Err(Reply::new(554, NOT_RESUMABLE)),
             None => Ok(Some(file)),
         }
     }
 
     /// Stores the chunks of a whole upload.
-    async fn receive(&mut self, mut data: Data, uploading: &mut Uploading) -> Answer {
+    async fn receive(&mut self, mut data: DataConnection, uploading: &mut Uploading) -> CommandResult {
         let mut buffer = vec![0; READ_BYTES];
         let received = async {
             loop {
@@ -634,7 +636,7 @@ impl Session {
                 }
             }
         };
-        let done = self.hear_meanwhile(received).await?;
+        let done = self.run_transfer(received).await?;
         // Clients wait for TLS to close. An error doesn't matter: the whole file has arrived.
         let _ = data.end().await;
         // A client that dies during an upload closes the data connection first, so check the control connection too.
@@ -655,13 +657,13 @@ impl Session {
     }
 
     /// Opens the data connection that the client has requested, and reserves a transfer.
-    async fn data(&mut self, about: String) -> Result<(Data, OwnedSemaphorePermit), Reply> {
+    async fn data(&mut self, about: String) -> Result<(DataConnection, OwnedSemaphorePermit), Reply> {
         self.check_protection()?;
         let passive = self.state.passive.take().ok_or_else(|| Reply::new(425, "EPSV or PASV comes first"))?;
         // A shutdown doesn't wait for a client that hasn't connected yet.
-        let stream = self.shared.shutdown.run_until_cancelled(passive.client()).await;
-        let (stream, pause_max) = (stream.ok_or_else(|| Reply::new(425, STOPS))??, self.shared.options.pause_max);
-        let permit = Arc::clone(&self.shared.transfers).try_acquire_owned();
+        let stream = self.server.shutdown.run_until_cancelled(passive.client()).await;
+        let (stream, pause_max) = (stream.ok_or_else(|| Reply::new(425, STOPS))??, self.server.options.pause_max);
+        let permit = Arc::clone(&self.server.transfers).try_acquire_owned();
         let permit = permit.map_err(|_| Reply::new(450, "too many transfers are under way"))?;
         self.send(&Reply::new(150, about)).await.map_err(|error| Reply::new(426, error.to_string()))?;
         let socket = match self.state.tls.as_ref().filter(|_| self.state.is_protected) {
@@ -669,11 +671,11 @@ impl Session {
             None => Ok(Either::Left(stream)),
         };
         let socket = socket.map_err(|error| Reply::new(425, format!("the data connection has no TLS: {error}")))?;
-        Ok((Data::new(socket, pause_max), permit))
+        Ok((DataConnection::new(socket, pause_max), permit))
     }
 
     /// Runs a transfer and reads further commands meanwhile. ABOR or a disconnect ends it.
-    async fn hear_meanwhile(&mut self, transfer: impl Future<Output = Result<(), Reply>>) -> Answer {
+    async fn run_transfer(&mut self, transfer: impl Future<Output = Result<(), Reply>>) -> CommandResult {
         let mut transfer = pin!(transfer);
         let is = |line: &[u8], verb| parse(line).is_ok_and(|(found, _)| found == verb);
         loop {

@@ -16,7 +16,7 @@ pub(crate) struct HttpConnection {
     /// The connection exceeds the limit, and serves only health checks and metrics.
     pub(crate) is_spare: bool,
     /// Whether the connection has shown a valid token.
-    is_proven: AtomicBool,
+    is_authenticated: AtomicBool,
     is_upgraded: AtomicBool,
     /// The number of server-sent event streams on it.
     streams: AtomicUsize,
@@ -29,7 +29,7 @@ impl HttpConnection {
             shared: Arc::clone(&connection.shared),
             origins,
             is_spare,
-            is_proven: AtomicBool::new(false),
+            is_authenticated: AtomicBool::new(false),
             is_upgraded: AtomicBool::new(false),
             streams: AtomicUsize::new(0),
             connection,
@@ -37,14 +37,17 @@ impl HttpConnection {
     }
 
     /// The permissions of a request that shows `token`.
-    pub(crate) fn judge(&self, token: Option<&[u8]>) -> Result<Grant, Refused> {
-        let judged =
-            self.shared.options.guard.judge(self.connection.peer, token, self.is_proven.load(Ordering::Relaxed));
-        if token.is_some() && judged.is_ok() {
+    pub(crate) fn authenticate(&self, token: Option<&[u8]>) -> Result<Grant, Refused> {
+        let result = self.shared.options.guard.authenticate(
+            self.connection.peer,
+            token,
+            self.is_authenticated.load(Ordering::Relaxed),
+        );
+        if token.is_some() && result.is_ok() {
             // A proxy may send requests of many clients here, so one with a wrong token doesn't change this.
-            self.is_proven.store(true, Ordering::Relaxed);
+            self.is_authenticated.store(true, Ordering::Relaxed);
         }
-        judged
+        result
     }
 
     /// The connection becomes a WebSocket.

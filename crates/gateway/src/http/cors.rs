@@ -31,20 +31,20 @@ impl Origins {
         texts.join(" ")
     }
 
-    /// The permission for a request, if it has one.
-    pub(crate) fn grant<B>(&self, request: &Request<B>) -> Option<Grant> {
+    /// The header for a request, if its page may read the answer.
+    pub(crate) fn allow_origin<B>(&self, request: &Request<B>) -> Option<AllowOrigin> {
         let origin = request.headers().get(ORIGIN)?;
         let known = self.0.iter().find(|known| *known == origin)?;
-        READABLE.contains(&request.uri().path()).then(|| Grant(known.clone()))
+        READABLE.contains(&request.uri().path()).then(|| AllowOrigin(known.clone()))
     }
 
     /// The answer to a browser's preflight request, which it sends before a request with a token.
     pub(crate) fn preflight(&self, request: &Request<Incoming>) -> Option<Response> {
         let asks = request.method() == Method::OPTIONS && request.headers().contains_key(ACCESS_CONTROL_REQUEST_METHOD);
-        let grant = asks.then(|| self.grant(request)).flatten()?;
+        let allow_origin = asks.then(|| self.allow_origin(request)).flatten()?;
         let mut response = Response::default();
         *response.status_mut() = StatusCode::NO_CONTENT;
-        grant.insert_into(&mut response);
+        allow_origin.insert_into(&mut response);
         let headers = response.headers_mut();
         headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET"));
         headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static("authorization"));
@@ -54,9 +54,9 @@ impl Origins {
 }
 
 /// Permits pages of one origin to read an answer.
-pub(crate) struct Grant(HeaderValue);
+pub(crate) struct AllowOrigin(HeaderValue);
 
-impl Grant {
+impl AllowOrigin {
     /// Adds the header, also to failures: the dashboard shows them.
     pub(crate) fn insert_into(self, response: &mut Response) {
         response.headers_mut().insert(ACCESS_CONTROL_ALLOW_ORIGIN, self.0);
@@ -86,7 +86,7 @@ mod tests {
         assert_eq!(origins.list(), "http://127.0.0.1:7401 https://store.example http://[::1]");
         let granted = |origin: &str, path: &str| {
             let request = Request::builder().uri(path).header(ORIGIN, origin).body(()).expect("a request");
-            origins.grant(&request).is_some()
+            origins.allow_origin(&request).is_some()
         };
         assert!(granted("http://127.0.0.1:7401", "/v1/cluster"));
         assert!(granted("https://store.example", "/v1/cluster/map"));

@@ -23,7 +23,7 @@ pub(crate) fn entity_tag(version: Version) -> HeaderValue {
 }
 
 /// The entity tag of a file: its hash.
-pub(crate) fn tag_value(etag: &str) -> HeaderValue {
+pub(crate) fn file_tag(etag: &str) -> HeaderValue {
     HeaderValue::try_from(format!("\"{etag}\"")).expect("hexadecimal digits in quotes are a header value")
 }
 

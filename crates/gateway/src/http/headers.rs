@@ -16,14 +16,14 @@ pub(crate) const DEGRADED: HeaderName = HeaderName::from_static("jumpgate-degrad
 /// Identifies a request in its answer and in the log.
 pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 /// `byte_stream` adds this header to a request with a transfer coding other than `chunked`.
-pub(crate) const CODED_MARK: HeaderName = HeaderName::from_static("jumpgate-coded");
+pub(crate) const UNSUPPORTED_CODING: HeaderName = HeaderName::from_static("jumpgate-coded");
 pub(crate) const TRUE: HeaderValue = HeaderValue::from_static("true");
 pub(crate) const OCTETS: HeaderValue = HeaderValue::from_static("application/octet-stream");
 /// Caches have to revalidate every answer.
 const NO_CACHE: HeaderValue = HeaderValue::from_static("no-cache");
 
 /// Sets the default `Cache-Control` for reads, and drops the body for HEAD.
-pub(crate) fn fit(method: &Method, response: &mut Response) {
+pub(crate) fn finalize(method: &Method, response: &mut Response) {
     if matches!(*method, Method::GET | Method::HEAD) {
         let headers = response.headers_mut();
         // Values change at any time. Without this header a shared cache may keep an answer, even a 404 (RFC 9111,

@@ -8,7 +8,7 @@ pub(crate) const EVENTS_PATH: &str = "/v1/feed/sse";
 /// Paths that need no token.
 const OPEN: [&str; 7] = ["/", "/healthz", "/readyz", "/readyz/copies", "/leaderz", "/servez", "/openapi.json"];
 /// Paths that work under any host name and at the connection limit.
-const TOLD_TO_ALL: [&str; 6] = ["/healthz", "/readyz", "/readyz/copies", "/leaderz", "/servez", "/metrics"];
+const MONITORING: [&str; 6] = ["/healthz", "/readyz", "/readyz/copies", "/leaderz", "/servez", "/metrics"];
 
 /// Whether a path needs no token.
 pub(crate) fn is_open(path: &str) -> bool {
@@ -16,6 +16,6 @@ pub(crate) fn is_open(path: &str) -> bool {
 }
 
 /// Whether a path works under any host name and at the connection limit.
-pub(crate) fn is_told_to_all(path: &str) -> bool {
-    TOLD_TO_ALL.contains(&path)
+pub(crate) fn is_monitoring(path: &str) -> bool {
+    MONITORING.contains(&path)
 }

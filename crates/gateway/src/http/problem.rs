@@ -16,7 +16,7 @@ use warp::http::header::{
 use warp::http::{HeaderMap, Method, StatusCode};
 use warp::reply::Response;
 
-use super::entity_tags::{entity_tag, has_weak_tag, tag_value};
+use super::entity_tags::{entity_tag, file_tag, has_weak_tag};
 use super::headers::{DEGRADED, STALE, TRUE};
 use crate::access::{Denied, Refusal, Refused};
 use crate::files::FileError;
@@ -41,7 +41,7 @@ enum Extra {
     /// The accepted type of a change.
     AcceptPatch,
     /// The current version, so that the client can retry with it.
-    Standing(Version),
+    CurrentVersion(Version),
     /// The current entity tag of a file.
     Tag(String),
     /// The target of a redirect.
@@ -170,7 +170,7 @@ impl Problem {
     pub(crate) fn into_result(self, is_write: bool) -> BatchResultJson {
         BatchResultJson {
             status: self.status.as_u16(),
-            version: if let Extra::Standing(version) = self.extra { Some(version.0) } else { None },
+            version: if let Extra::CurrentVersion(version) = self.extra { Some(version.0) } else { None },
             degraded: matches!(self.extra, Extra::Degraded),
             kind: Some(format!("urn:jumpgate:problem:{}", self.name)),
             detail: Some(self.detail.into_owned()),
@@ -211,7 +211,7 @@ impl Problem {
     }
 
     /// The connection is reserved for health checks.
-    pub(crate) fn full() -> Self {
+    pub(crate) fn at_connection_limit() -> Self {
         let extra = Extra::RetryAfterSeconds(RETRY_AFTER_SECONDS);
         let detail = "this node is at its connection limit";
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "busy", "Busy", detail.into(), extra)
@@ -232,7 +232,7 @@ impl Problem {
 
     /// Adds an explanation if the precondition failed because of a weak tag. Proxies that compress answers make tags
     /// weak.
-    pub(crate) fn explained_to(mut self, request: &HeaderMap) -> Self {
+    pub(crate) fn with_weak_tag_hint(mut self, request: &HeaderMap) -> Self {
         if self.status == StatusCode::PRECONDITION_FAILED && has_weak_tag(request) {
             self.detail = Cow::Owned(format!(
                 "{}; a weak tag (W/\"…\") never matches If-Match: send it without the W/. A proxy that compresses answers makes tags weak",
@@ -289,8 +289,8 @@ impl Problem {
         Self::new(status, "internal", "Internal error", detail, Extra::Nothing)
     }
 
-    /// Whether the problem is transient.
-    pub(crate) fn is_of_the_moment(&self) -> bool {
+    /// Whether the same request may succeed in a moment.
+    pub(crate) fn is_transient(&self) -> bool {
         self.status == StatusCode::SERVICE_UNAVAILABLE
     }
 
@@ -342,11 +342,11 @@ impl Extra {
             Self::AcceptPatch => {
                 headers.insert(ACCEPT_PATCH, CHANGE_TYPE);
             }
-            Self::Standing(version) => {
+            Self::CurrentVersion(version) => {
                 headers.insert(ETAG, entity_tag(version));
             }
             Self::Tag(etag) => {
-                headers.insert(ETAG, tag_value(&etag));
+                headers.insert(ETAG, file_tag(&etag));
             }
             Self::Location(location) => {
                 headers.insert(LOCATION, location);
@@ -378,13 +378,15 @@ impl From<Error> for Problem {
         let (status, name, title, extra) = match &error {
             Error::BadRequest(_) => (StatusCode::BAD_REQUEST, "bad-request", "Bad request", Extra::Nothing),
             Error::PreconditionFailed { current } => {
-                let extra = current.map_or(Extra::Nothing, Extra::Standing);
+                let extra = current.map_or(Extra::Nothing, Extra::CurrentVersion);
                 (StatusCode::PRECONDITION_FAILED, "precondition-failed", "Precondition failed", extra)
             }
             Error::BatchRefused { .. } => {
                 (StatusCode::PRECONDITION_FAILED, "precondition-failed", "Precondition failed", Extra::Nothing)
             }
-            Error::Exists { current } => (StatusCode::CONFLICT, "exists", "The key exists", Extra::Standing(*current)),
+            Error::Exists { current } => {
+                (StatusCode::CONFLICT, "exists", "The key exists", Extra::CurrentVersion(*current))
+            }
             Error::ValueTooLarge { .. } => {
                 (StatusCode::PAYLOAD_TOO_LARGE, "value-too-large", "Value too large", Extra::Nothing)
             }

@@ -16,12 +16,12 @@ use warp::http::header::{CONNECTION, HeaderValue};
 use warp::reply::Response;
 use warp::ws::Ws;
 
-use super::answers::Reply;
+use super::answers::HandlerResult;
 use super::answers::compress;
 use super::connection::HttpConnection;
 use super::handlers::feed::{sse, websocket};
 use super::handlers::{admin, batch, delete_prefix, files, kv, list, local};
-use super::headers::fit;
+use super::headers::finalize;
 use super::problem::Problem;
 use super::request::body::Body;
 use super::request::call::{Call, call};
@@ -36,7 +36,7 @@ pub(crate) fn routes(
     let values = warp::path("v1").and(warp::path("kv")).and(call()).then(move |call: Arc<Call>, mut body: Body<_>| {
         let connection = Arc::clone(&for_values);
         async move {
-            let reply = store(&connection.shared, &call, &mut body).await;
+            let reply = kv_or_listing(&connection.shared, &call, &mut body).await;
             finish(&call, body, reply).await
         }
     });
@@ -68,7 +68,12 @@ pub(crate) async fn read_value(connection: Arc<HttpConnection>, call: Call) -> R
 }
 
 /// Everything but `/v1/kv`. `local` answers 404 to unknown paths.
-async fn other<S, B>(connection: &Arc<HttpConnection>, call: &Call, body: &mut Body<S>, handshake: Option<Ws>) -> Reply
+async fn other<S, B>(
+    connection: &Arc<HttpConnection>,
+    call: &Call,
+    body: &mut Body<S>,
+    handshake: Option<Ws>,
+) -> HandlerResult
 where
     S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
     B: Buf,
@@ -95,7 +100,7 @@ fn closing_if_last(connection: &HttpConnection, mut response: Response) -> Respo
 }
 
 /// `/v1/kv/{key}` and `/v1/kv`.
-async fn store<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>) -> Reply
+async fn kv_or_listing<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>) -> HandlerResult
 where
     S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
     B: Buf,
@@ -114,20 +119,21 @@ fn handshake() -> impl Filter<Extract = (Option<warp::ws::Ws>,), Error = Infalli
 }
 
 /// Completes an answer, and discards the rest of the request's body.
-async fn finish<S, B>(call: &Call, body: Body<S>, reply: Reply) -> Response
+async fn finish<S, B>(call: &Call, body: Body<S>, reply: HandlerResult) -> Response
 where
     S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
     B: Buf,
 {
     let response = response_of(call, reply).await;
-    body.let_go();
+    body.discard();
     response
 }
 
 /// The response with compression, caching headers, and no body for HEAD.
-async fn response_of(call: &Call, reply: Reply) -> Response {
-    let response = reply.unwrap_or_else(|problem| problem.explained_to(&call.headers).into_response(&call.method));
+async fn response_of(call: &Call, reply: HandlerResult) -> Response {
+    let response =
+        reply.unwrap_or_else(|problem| problem.with_weak_tag_hint(&call.headers).into_response(&call.method));
     let mut response = compress::for_client(&call.headers, response).await;
-    fit(&call.method, &mut response);
+    finalize(&call.method, &mut response);
     response
 }

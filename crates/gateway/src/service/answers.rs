@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker};
 use jumpgate_types::api::{Error, Response};
 use smallvec::SmallVec;
 
-type Outcome = Result<Response, Error>;
+type CoreResult = Result<Response, Error>;
 
 /// The answer to a request, now or later.
 #[derive(Debug)]
@@ -61,7 +61,7 @@ enum Place {
     /// Unanswered, with the task that waits.
     Open(Option<Waker>),
     /// `None` once it is taken.
-    Answered(Option<Outcome>),
+    Answered(Option<CoreResult>),
 }
 
 impl Places {
@@ -72,7 +72,7 @@ impl Places {
 }
 
 impl Place {
-    fn answer(&mut self, outcome: impl FnOnce() -> Outcome) -> Option<Waker> {
+    fn answer(&mut self, outcome: impl FnOnce() -> CoreResult) -> Option<Waker> {
         let Self::Open(waker) = self else { return None };
         let waker = waker.take();
         *self = Self::Answered(Some(outcome()));
@@ -172,7 +172,7 @@ mod tests {
         }
     }
 
-    fn poll(answer: &mut Answer, task: &Arc<Task>) -> Poll<Outcome> {
+    fn poll(answer: &mut Answer, task: &Arc<Task>) -> Poll<CoreResult> {
         let Answer::Later(later) = answer else { panic!("{answer:?} has come already") };
         Pin::new(later).poll(&mut Context::from_waker(&Waker::from(Arc::clone(task))))
     }

@@ -20,7 +20,7 @@ const POISONED: &str = "a thread panicked while it counted what waits for viewer
 /// A change, as clients receive it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FeedItem {
-    /// The change.
+    /// The put or delete, with its key and version.
     pub event: FeedEvent,
     /// The cursor that resumes after this change.
     pub cursor: Arc<str>,
@@ -39,7 +39,7 @@ type Waiting = ArcSwapOption<FeedItem>;
 /// The core's end of the feed.
 pub struct FeedSender {
     /// A change; `None` if the core has missed changes.
-    news: broadcast::Sender<Option<Arc<Waiting>>>,
+    channel: broadcast::Sender<Option<Arc<Waiting>>>,
     backlog: Mutex<Backlog>,
 }
 
@@ -62,7 +62,7 @@ impl FeedSender {
     /// be 0.
     #[must_use]
     pub fn new(waiting_max: usize) -> Self {
-        Self { news: broadcast::channel(waiting_max).0, backlog: Mutex::default() }
+        Self { channel: broadcast::channel(waiting_max).0, backlog: Mutex::default() }
     }
 
     /// Sends a change to all clients. If memory is short, the oldest waiting changes are dropped.
@@ -77,18 +77,18 @@ impl FeedSender {
         backlog.waiting.push_back((Arc::downgrade(&waiting), bytes));
         backlog.bytes += bytes;
         // It is fine if there is no client.
-        let _ = self.news.send(Some(waiting));
+        let _ = self.channel.send(Some(waiting));
     }
 
     /// Tells all clients that changes are missing.
     pub fn interrupt(&self) {
-        let _ = self.news.send(None);
+        let _ = self.channel.send(None);
     }
 
     /// Subscribes a client to all further changes, beginning at `cursor`. `viewer` is dropped with the subscription.
     #[must_use]
     pub fn subscribe(&self, cursor: Arc<str>, viewer: impl Send + Sync + 'static) -> FeedSubscription {
-        FeedSubscription { news: self.news.subscribe(), cursor, _viewer: Box::new(viewer) }
+        FeedSubscription { channel: self.channel.subscribe(), cursor, _viewer: Box::new(viewer) }
     }
 }
 
@@ -110,13 +110,13 @@ impl Backlog {
 
 impl fmt::Debug for FeedSender {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("FeedSender").field("viewers", &self.news.receiver_count()).finish_non_exhaustive()
+        f.debug_struct("FeedSender").field("viewers", &self.channel.receiver_count()).finish_non_exhaustive()
     }
 }
 
 /// One client's subscription.
 pub struct FeedSubscription {
-    news: broadcast::Receiver<Option<Arc<Waiting>>>,
+    channel: broadcast::Receiver<Option<Arc<Waiting>>>,
     cursor: Arc<str>,
     /// Dropped with the subscription, so that the core can count its clients.
     _viewer: Box<dyn std::any::Any + Send + Sync>,
@@ -151,9 +151,9 @@ impl FeedSubscription {
     /// # Errors
     /// If the feed ended for this client.
     pub async fn next(&mut self) -> Result<Arc<FeedItem>, FeedEnd> {
-        match self.news.recv().await {
+        match self.channel.recv().await {
             Ok(Some(waiting)) => {
-                waiting.load_full().ok_or_else(|| FeedEnd::TooSlow { missed: self.news.len() as u64 + 1 })
+                waiting.load_full().ok_or_else(|| FeedEnd::TooSlow { missed: self.channel.len() as u64 + 1 })
             }
             Ok(None) => Err(FeedEnd::Interrupted),
             Err(broadcast::error::RecvError::Lagged(missed)) => Err(FeedEnd::TooSlow { missed }),

@@ -37,9 +37,9 @@ pub(crate) async fn run(core: Arc<dyn Core>, options: GatewayOptions, shutdown: 
             continue;
         }
         let begun = Moment::now();
-        let mut asker = CoreStore::new(Arc::clone(&core), TIMEOUT).asker(&options);
+        let mut store_client = CoreStore::new(Arc::clone(&core), TIMEOUT).store_client(&options);
         let round = tokio::select! {
-            round = collector.round(&mut asker, now()) => round,
+            round = collector.round(&mut store_client, now()) => round,
             () = shutdown.cancelled() => return,
         };
         match round {

@@ -4,13 +4,15 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use jumpgate_types::api::{Error, Once, Operation, Outcome, Request, Response, Retry, UPLOADS};
+use jumpgate_types::api::{ContentType, Error, Once, Operation, Outcome, Request, Response, Retry, UPLOADS};
 use tokio::time::{Instant as Moment, sleep};
 
-use super::clock::now;
+use super::clock::{millis_now, now};
 use super::{Arrival, GRACE, wait};
 use crate::GatewayOptions;
-use crate::files::{Asker, CHUNK_BYTES, Conditions, FileError, FilePath, Placement, Store, Upload, UploadId};
+use crate::files::{
+    CHUNK_BYTES, Conditions, FileError, FilePath, Placement, Store, StoreClient, Upload, UploadId, Written,
+};
 use crate::service::Core;
 
 /// Pause before a retry. A failover takes a few of them.
@@ -25,7 +27,7 @@ const CHUNKS_BUFFERED_MAX: usize = (32 << 20) / CHUNK_BYTES;
 pub(crate) struct CoreStore {
     core: Arc<dyn Core>,
     timeout: Duration,
-    /// For the operation that an asker was made for: when its last chunks arrived, after the request itself if they are few.
+    /// For the operation that a `StoreClient` was made for: when its last chunks arrived, after the request itself if they are few.
     arrivals: Option<Arc<Mutex<VecDeque<Arrival>>>>,
 }
 
@@ -34,10 +36,10 @@ impl CoreStore {
         Self { core, timeout, arrivals: None }
     }
 
-    /// An asker for one operation, whose request has just arrived.
-    pub(crate) fn asker(&self, options: &GatewayOptions) -> Asker<Self> {
+    /// A client for one operation, whose request has just arrived.
+    pub(crate) fn store_client(&self, options: &GatewayOptions) -> StoreClient<Self> {
         let arrivals = Some(Arc::new(Mutex::new([Arrival::now()].into())));
-        Asker::new(Self { arrivals, ..self.clone() }, options.key_bytes_max, rand::random())
+        StoreClient::new(Self { arrivals, ..self.clone() }, options.key_bytes_max, rand::random())
     }
 
     /// Notes a chunk. For a write that clients can see, returns since when a pause would refuse it.
@@ -90,23 +92,30 @@ fn may_go_better(error: &Error) -> bool {
 }
 
 /// An upload. Its chunks are deleted on drop, unless it was finished.
-pub(crate) struct Uploading(pub(crate) Option<Upload<CoreStore>>);
+pub(crate) struct Uploading(Option<Upload<CoreStore>>);
 
 impl Uploading {
     pub(crate) async fn begin(
-        asker: Asker<CoreStore>,
+        store_client: StoreClient<CoreStore>,
         path: FilePath,
         placement: Placement,
         conditions: Conditions,
         value_bytes_max: usize,
     ) -> Result<Self, FileError> {
         let id = UploadId(rand::random());
-        let upload = Upload::begin(asker, id, path, placement, conditions, value_bytes_max, now()).await?;
+        let upload = Upload::begin(store_client, id, path, placement, conditions, value_bytes_max, now()).await?;
         Ok(Self(Some(upload)))
     }
 
     pub(crate) fn upload(&mut self) -> &mut Upload<CoreStore> {
         self.0.as_mut().expect("it is taken only when it is done")
+    }
+
+    /// Writes the manifest. After that the chunks stay.
+    pub(crate) async fn finish(&mut self, content_type: Option<&ContentType>) -> Result<Written, FileError> {
+        let written = self.upload().finish(content_type, millis_now(), now()).await?;
+        self.0 = None;
+        Ok(written)
     }
 }
 

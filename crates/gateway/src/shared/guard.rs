@@ -26,7 +26,7 @@ pub struct Guard {
     changes: watch::Sender<u64>,
     throttle: Mutex<Throttle>,
     /// Whether `throttle` has entries. Read for each request without the lock.
-    is_guessed_at: AtomicBool,
+    has_failures: AtomicBool,
     begun: Moment,
     refused: [AtomicU64; Refused::REASONS.len()],
 }
@@ -39,7 +39,7 @@ impl Guard {
             access: ArcSwap::from_pointee(access),
             changes: watch::Sender::new(0),
             throttle: Mutex::default(),
-            is_guessed_at: AtomicBool::new(false),
+            has_failures: AtomicBool::new(false),
             begun: Moment::now(),
             refused: Default::default(),
         }
@@ -57,41 +57,41 @@ impl Guard {
         self.changes.send_modify(|changes| *changes += 1);
     }
 
-    /// The permissions of a client at `peer` that shows `token`. `is_proven` means that the connection has shown a
+    /// The permissions of a client at `peer` that shows `token`. `is_authenticated` means that the connection has shown a
     /// valid token before.
     ///
     /// # Errors
     /// If the token is missing or unknown, or the address is blocked. An unknown token counts against the address.
-    pub fn judge(&self, peer: IpAddr, token: Option<&[u8]>, is_proven: bool) -> Result<Grant, Refused> {
-        let judged = self.try_judge(peer, token, is_proven);
-        if let Err(refused) = judged {
+    pub fn authenticate(&self, peer: IpAddr, token: Option<&[u8]>, is_authenticated: bool) -> Result<Grant, Refused> {
+        let result = self.try_authenticate(peer, token, is_authenticated);
+        if let Err(refused) = result {
             self.refused[refused.index()].fetch_add(1, Ordering::Relaxed);
         }
-        judged
+        result
     }
 
-    fn try_judge(&self, peer: IpAddr, token: Option<&[u8]>, is_proven: bool) -> Result<Grant, Refused> {
+    fn try_authenticate(&self, peer: IpAddr, token: Option<&[u8]>, is_authenticated: bool) -> Result<Grant, Refused> {
         let access = self.access.load();
         if access.is_open() || token.is_none() {
-            return access.judge(token).map_err(Refused::Token);
+            return access.authenticate(token).map_err(Refused::Token);
         }
-        if !is_proven
-            && self.is_guessed_at.load(Ordering::Acquire)
-            && let Some(left) = self.throttle().refuses(number(peer), self.now())
+        if !is_authenticated
+            && self.has_failures.load(Ordering::Acquire)
+            && let Some(left) = self.throttle().refuses(peer_of(peer), self.now())
         {
             return Err(Refused::Throttled(left));
         }
-        let judged = access.judge(token);
-        if judged.is_err() {
+        let result = access.authenticate(token);
+        if result.is_err() {
             let mut throttle = self.throttle();
-            let is_now_refused = throttle.on_failure(number(peer), self.now());
-            self.is_guessed_at.store(!throttle.is_empty(), Ordering::Release);
+            let is_now_refused = throttle.on_failure(peer_of(peer), self.now());
+            self.has_failures.store(!throttle.is_empty(), Ordering::Release);
             drop(throttle);
             if is_now_refused {
                 tracing::warn!(%peer, "too many unknown tokens from this address: it is blocked for a while");
             }
         }
-        judged.map_err(Refused::Token)
+        result.map_err(Refused::Token)
     }
 
     /// Waits until `grant` is no longer valid.
@@ -135,7 +135,7 @@ impl Guard {
 }
 
 /// An address as a number: the whole IPv4 address, or the /64 network of an IPv6 address.
-fn number(peer: IpAddr) -> Peer {
+fn peer_of(peer: IpAddr) -> Peer {
     match peer.to_canonical() {
         IpAddr::V4(address) => Peer(1 << 64 | u128::from(address.to_bits())),
         IpAddr::V6(address) => Peer(address.to_bits() >> 64),
@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn a_network_of_addresses_counts_as_one_and_v4_stays_itself() {
-        let of = |text: &str| number(text.parse().expect("an address"));
+        let of = |text: &str| peer_of(text.parse().expect("an address"));
         assert_eq!(of("2001:db8::1"), of("2001:db8::ffff:1:2:3"));
         assert_ne!(of("2001:db8::1"), of("2001:db8:0:1::1"));
         assert_eq!(of("10.0.0.1"), of("::ffff:10.0.0.1"));

@@ -43,12 +43,12 @@ impl Reservation {
 }
 
 /// Bytes that only this answer holds, with their reservation.
-struct Held {
+struct ReservedBytes {
     bytes: Bytes,
     _reservation: Reservation,
 }
 
-impl AsRef<[u8]> for Held {
+impl AsRef<[u8]> for ReservedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -61,7 +61,7 @@ pub(crate) fn on_its_way(value: Blob, total: &Arc<BodyBytes>, bytes_max: usize) 
         return Ok(value);
     }
     let reservation = Reservation::new(total, value.len(), bytes_max)?;
-    Ok(Blob(Bytes::from_owner(Held { bytes: value.0, _reservation: reservation })))
+    Ok(Blob(Bytes::from_owner(ReservedBytes { bytes: value.0, _reservation: reservation })))
 }
 
 impl Drop for Reservation {

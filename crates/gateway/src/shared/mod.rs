@@ -52,9 +52,9 @@ pub(crate) struct Shared {
     pub(crate) pages: Pages,
     /// Memory of snapshots for clients of the feed that missed changes.
     pub(crate) snapshots: Pages,
-    /// Finish current requests.
+    /// Cancelled when connections should finish their requests and close.
     pub(crate) shutdown: CancellationToken,
-    /// Stop at once.
+    /// Cancelled when the drain time-out has passed: connections close at once.
     pub(crate) abort: CancellationToken,
 }
 

@@ -84,7 +84,7 @@ pub struct PeerGateway {
 pub struct RedisAddress {
     /// A name or an address.
     pub host: String,
-    /// Its port.
+    /// The port for Redis' protocol.
     pub port: u16,
 }
 

@@ -28,12 +28,12 @@ const _: () = assert!(limits::VALUE_BYTES_MAX / 3 * 4 + (64 << 10) < ALL_BYTES_M
 /// The limits of one gateway.
 #[derive(Debug)]
 pub(crate) struct Pages {
-    keys: Priority,
-    values: Priority,
+    keys: Pool,
+    values: Pool,
 }
 
 #[derive(Debug)]
-struct Priority {
+struct Pool {
     free: Arc<Semaphore>,
     /// The size of recent large pages. A page with one large value exceeds the usual size, and the next may do so
     /// too.
@@ -46,21 +46,21 @@ pub(crate) struct PagePermit(OwnedSemaphorePermit);
 
 impl Default for Pages {
     fn default() -> Self {
-        let priority = || Priority {
+        let pool = || Pool {
             free: Arc::new(Semaphore::new(ALL_BYTES_MAX / PIECE_BYTES)),
             expected: AtomicUsize::new(PAGE_BYTES),
         };
-        Self { keys: priority(), values: priority() }
+        Self { keys: pool(), values: pool() }
     }
 }
 
 impl Pages {
     /// Waits for a reservation for up to `limit` keys.
     pub(crate) async fn reserve(&self, limit: u32, values: bool, wait: Duration) -> Result<PagePermit, Error> {
-        let priority = if values { &self.values } else { &self.keys };
-        let expected = priority.expected.load(Ordering::Relaxed);
+        let pool = if values { &self.values } else { &self.keys };
+        let expected = pool.expected.load(Ordering::Relaxed);
         let bytes = if values { expected } else { expected.min(limit as usize * KEY_BYTES) };
-        match timeout(wait, Arc::clone(&priority.free).acquire_many_owned(pieces(bytes))).await {
+        match timeout(wait, Arc::clone(&pool.free).acquire_many_owned(pieces(bytes))).await {
             Ok(Ok(permit)) => Ok(PagePermit(permit)),
             _ => Err(Error::Busy("too many pages of listings are under way".to_owned())),
         }
@@ -68,14 +68,12 @@ impl Pages {
 
     /// Adjusts the reservation to the actual size of the page.
     pub(crate) fn settle(&self, permit: &mut PagePermit, values: bool, bytes: usize) {
-        let priority = if values { &self.values } else { &self.keys };
-        priority
-            .expected
-            .store(bytes.max(priority.expected.load(Ordering::Relaxed) / 2).max(PAGE_BYTES), Ordering::Relaxed);
+        let pool = if values { &self.values } else { &self.keys };
+        pool.expected.store(bytes.max(pool.expected.load(Ordering::Relaxed) / 2).max(PAGE_BYTES), Ordering::Relaxed);
         let (has, needs) = (permit.0.num_permits(), pieces(bytes) as usize);
         if needs < has {
             drop(permit.0.split(has - needs));
-        } else if let Ok(more) = Arc::clone(&priority.free).try_acquire_many_owned((needs - has) as u32) {
+        } else if let Ok(more) = Arc::clone(&pool.free).try_acquire_many_owned((needs - has) as u32) {
             permit.0.merge(more);
         }
     }
@@ -86,20 +84,20 @@ fn pieces(bytes: usize) -> u32 {
 }
 
 /// Bytes that are being sent, with their reservation.
-struct Kept {
+struct PageBytes {
     bytes: Bytes,
     _permit: Arc<PagePermit>,
 }
 
-impl AsRef<[u8]> for Kept {
+impl AsRef<[u8]> for PageBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
 /// Ties `permit` to the life of `bytes`.
-pub(crate) fn keep(bytes: Bytes, permit: &Arc<PagePermit>) -> Bytes {
-    Bytes::from_owner(Kept { bytes, _permit: Arc::clone(permit) })
+pub(crate) fn with_permit(bytes: Bytes, permit: &Arc<PagePermit>) -> Bytes {
+    Bytes::from_owner(PageBytes { bytes, _permit: Arc::clone(permit) })
 }
 
 /// Removes internal keys from a page. They sort last, so the listing ends at the first one.
@@ -131,7 +129,7 @@ mod tests {
         let mut permit = pages.reserve(1, true, SOON).await.expect("there is room");
         pages.settle(&mut permit, true, ALL_BYTES_MAX / 2 + 1);
         assert!(pages.reserve(1, true, SOON).await.is_err(), "two pages with a large value each were made at once");
-        let page = keep(Bytes::from_static(b"page"), &Arc::new(permit));
+        let page = with_permit(Bytes::from_static(b"page"), &Arc::new(permit));
         assert!(pages.reserve(1, true, SOON).await.is_err(), "a page that isn't sent has given its memory back");
         drop(page);
         assert!(pages.reserve(1, true, SOON).await.is_ok());

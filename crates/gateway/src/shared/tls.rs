@@ -50,7 +50,7 @@ pub struct TlsPems {
 /// Identifies one of these files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TlsFile {
-    /// The certificate.
+    /// The certificate and its intermediates.
     Certificate,
     /// Its private key.
     Key,
@@ -94,23 +94,22 @@ impl TlsIdentity {
     pub fn parse(pems: TlsPems, now: SystemTime) -> Result<Self, TlsError> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let chain = certificates(&pems.certificate, TlsFile::Certificate)?;
-        let key = pem::private_key(&pems.key).map_err(|problem| wrong(TlsFile::Key, problem))?;
+        let key = pem::private_key(&pems.key).map_err(|problem| invalid(TlsFile::Key, problem))?;
         let own = pem::certified(&chain, &key, &provider).map_err(|error| match error {
             rustls::Error::InconsistentKeys(_) => {
-                wrong(TlsFile::Key, "it is not the key of the certificate; put both there together")
+                invalid(TlsFile::Key, "it is not the key of the certificate; put both there together")
             }
-            error => wrong(TlsFile::Key, format!("it can't be used with the certificate: {error}")),
+            error => invalid(TlsFile::Key, format!("it can't be used with the certificate: {error}")),
         })?;
         let chain = own.cert.clone();
         let mut roots = RootCertStore::empty();
         if let Some(authority) = &pems.authority {
             for certificate in certificates(authority, TlsFile::Authority)? {
-                roots.add(certificate).map_err(|error| wrong(TlsFile::Authority, error.to_string()))?;
+                roots.add(certificate).map_err(|error| invalid(TlsFile::Authority, error.to_string()))?;
             }
         }
-        let judged = judge(&chain, &roots, &provider, now).map_err(|problem| wrong(TlsFile::Certificate, problem));
-        judged?;
-        let unusable = |error: rustls::Error| wrong(TlsFile::Certificate, format!("TLS can't be set up: {error}"));
+        verify(&chain, &roots, &provider, now).map_err(|problem| invalid(TlsFile::Certificate, problem))?;
+        let unusable = |error: rustls::Error| invalid(TlsFile::Certificate, format!("TLS can't be set up: {error}"));
         let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .map_err(unusable)?
@@ -143,11 +142,11 @@ impl TlsIdentity {
     #[must_use]
     pub fn expires_within(&self, now: SystemTime, ahead: Duration) -> bool {
         let provider = rustls::crypto::ring::default_provider();
-        validity(&self.chain, &RootCertStore::empty(), &provider, now + ahead) == Some(Time::Over)
+        find_fault(&self.chain, &RootCertStore::empty(), &provider, now + ahead) == Some(CertificateFault::Expired)
     }
 }
 
-/// The current certificate.
+/// The certificate of all gateways of a node. It can be replaced while they run.
 #[derive(Debug)]
 pub struct Tls(ArcSwap<TlsIdentity>);
 
@@ -212,64 +211,66 @@ pub(crate) async fn accept(stream: TcpStream, peer: IpAddr, tls: Option<&Tls>, s
     None
 }
 
-fn wrong(file: TlsFile, problem: impl Into<String>) -> TlsError {
+fn invalid(file: TlsFile, problem: impl Into<String>) -> TlsError {
     TlsError { file, problem: problem.into() }
 }
 
 fn certificates(bytes: &[u8], file: TlsFile) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    pem::certificates(bytes).map_err(|problem| wrong(file, problem))
+    pem::certificates(bytes).map_err(|problem| invalid(file, problem))
 }
 
 /// Checks the certificate as a client would, and says what to do about a problem. Without an authority only the
 /// validity period is checked.
-fn judge(
+fn verify(
     chain: &[CertificateDer<'_>],
     roots: &RootCertStore,
     provider: &CryptoProvider,
     now: SystemTime,
 ) -> Result<(), String> {
     let again = "make a new one, with `jumpgate cert` for example";
-    match validity(chain, roots, provider, now) {
+    match find_fault(chain, roots, provider, now) {
         None => Ok(()),
-        Some(Time::Over) => Err(format!("it has expired; {again}")),
-        Some(Time::NotYet) => Err(format!("it is not valid yet; is this machine's clock right? If so, {again}")),
-        Some(Time::Fits(_)) if roots.is_empty() => Ok(()),
-        Some(Time::Fits(error)) => {
+        Some(CertificateFault::Expired) => Err(format!("it has expired; {again}")),
+        Some(CertificateFault::NotYetValid) => {
+            Err(format!("it is not valid yet; is this machine's clock right? If so, {again}"))
+        }
+        Some(CertificateFault::Other(_)) if roots.is_empty() => Ok(()),
+        Some(CertificateFault::Other(error)) => {
             Err(format!("clients with the authority in [security] tls_authority would refuse it: {error}"))
         }
     }
 }
 
 #[derive(PartialEq)]
-enum Time {
-    Over,
-    NotYet,
+enum CertificateFault {
+    Expired,
+    NotYetValid,
     /// The validity period is right, but something else is wrong.
-    Fits(String),
+    Other(String),
 }
 
 /// The problem with a certificate. Its validity period takes precedence over its authority.
-fn validity(
+fn find_fault(
     chain: &[CertificateDer<'_>],
     roots: &RootCertStore,
     provider: &CryptoProvider,
     now: SystemTime,
-) -> Option<Time> {
+) -> Option<CertificateFault> {
     let (leaf, between) = chain.split_first()?;
     let now = UnixTime::since_unix_epoch(now.duration_since(UNIX_EPOCH).unwrap_or_default());
-    let judged = ParsedCertificate::try_from(leaf).and_then(|leaf| {
+    let verified = ParsedCertificate::try_from(leaf).and_then(|leaf| {
         let algorithms = provider.signature_verification_algorithms.all;
         rustls::client::verify_server_cert_signed_by_trust_anchor(&leaf, roots, between, now, algorithms)
     });
-    match judged {
+    match verified {
         Ok(()) => None,
         Err(rustls::Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. })) => {
-            Some(Time::Over)
+            Some(CertificateFault::Expired)
         }
         Err(rustls::Error::InvalidCertificate(
             CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. },
-        )) => Some(Time::NotYet),
-        Err(error) => Some(Time::Fits(error.to_string())),
+        )) => Some(CertificateFault::NotYetValid),
+        Err(error) => Some(CertificateFault::Other(error.to_string())),
     }
 }
 

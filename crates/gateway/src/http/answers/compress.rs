@@ -12,7 +12,7 @@ use warp::http::HeaderMap;
 use warp::http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE, HeaderValue, VARY};
 use warp::reply::Response;
 
-use crate::shared::pages::{PagePermit, keep};
+use crate::shared::pages::{PagePermit, with_permit};
 
 /// Shorter answers fit into a few packets anyway.
 const COMPRESSED_FROM_BYTES: usize = 4 << 10;
@@ -31,7 +31,7 @@ pub(crate) fn answer(content_type: &'static str, body: impl Into<Bytes>) -> Resp
 /// The same for a page of a listing, which keeps its reservation until it is sent.
 pub(crate) fn page(content_type: &'static str, body: Vec<u8>, permit: PagePermit) -> Response {
     let permit = Arc::new(permit);
-    make(content_type, keep(body.into(), &permit), Some(permit))
+    make(content_type, with_permit(body.into(), &permit), Some(permit))
 }
 
 fn make(content_type: &'static str, body: Bytes, permit: Option<Arc<PagePermit>>) -> Response {
@@ -59,7 +59,7 @@ pub(crate) async fn for_client(headers: &HeaderMap, mut response: Response) -> R
     if let Some(compressed) = compressed {
         let compressed = Bytes::from(compressed);
         *response.body_mut() =
-            permit.map_or_else(|| compressed.clone(), |permit| keep(compressed.clone(), &permit)).into();
+            permit.map_or_else(|| compressed.clone(), |permit| with_permit(compressed.clone(), &permit)).into();
         response.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     }
     response

@@ -21,12 +21,12 @@ const INERT: [&[u8]; 4] = [b"application/octet-stream", b"application/json", b"a
 const INERT_KINDS: [&[u8]; 3] = [b"audio/", b"image/", b"video/"];
 
 /// The content type and the other headers to keep with a PUT.
-pub(crate) fn kept_of(shared: &Shared, headers: &HeaderMap) -> Result<Option<ContentType>, Problem> {
+pub(crate) fn headers_to_store(shared: &Shared, headers: &HeaderMap) -> Result<Option<ContentType>, Problem> {
     let kind = content_type_of(headers)?;
     if knows_level(shared) && !keeps_headers(shared) {
         return Ok(kind);
     }
-    let kept = ContentType::with_headers(kind.as_ref(), |name| {
+    let stored = ContentType::with_headers(kind.as_ref(), |name| {
         let mut lines = headers.get_all(name).iter().map(HeaderValue::as_bytes).peekable();
         lines.peek()?;
         let value = lines.collect::<Vec<_>>().join(&b", "[..]);
@@ -35,11 +35,11 @@ pub(crate) fn kept_of(shared: &Shared, headers: &HeaderMap) -> Result<Option<Con
             String::from_utf8(value).unwrap_or_else(|error| error.as_bytes().iter().copied().map(char::from).collect()),
         )
     });
-    as_stored(shared, kept.map_err(Problem::bad_request)?)
+    as_stored(shared, stored.map_err(Problem::bad_request)?)
 }
 
 /// The same for an operation in a batch.
-pub(crate) fn kept_of_json(
+pub(crate) fn headers_to_store_of_json(
     shared: &Shared,
     kind: Option<&str>,
     headers: &HeadersJson,
@@ -48,16 +48,16 @@ pub(crate) fn kept_of_json(
 }
 
 /// If the cluster keeps no headers yet, only the type is stored. A node that knows no cluster can't tell.
-fn as_stored(shared: &Shared, kept: Option<ContentType>) -> Result<Option<ContentType>, Problem> {
+fn as_stored(shared: &Shared, stored: Option<ContentType>) -> Result<Option<ContentType>, Problem> {
     // A node learns the level before the cluster, so it is asked in the other order.
     let is_known = knows_level(shared);
     if keeps_headers(shared) {
-        return Ok(kept);
+        return Ok(stored);
     }
-    if !is_known && kept.as_ref().is_some_and(|kept| kept.headers().next().is_some()) {
+    if !is_known && stored.as_ref().is_some_and(|stored| stored.headers().next().is_some()) {
         return Err(Error::NoQuorum("this node knows no cluster yet".to_owned()).into());
     }
-    Ok(kept.and_then(|kept| ContentType::new(kept.as_str())))
+    Ok(stored.and_then(|stored| ContentType::new(stored.as_str())))
 }
 
 fn knows_level(shared: &Shared) -> bool {
@@ -69,16 +69,16 @@ fn keeps_headers(shared: &Shared) -> bool {
 }
 
 /// Adds the stored headers to an answer, and the stored type or else `otherwise`.
-pub(crate) fn insert_kept(answer: &mut HeaderMap, kept: Option<&ContentType>, otherwise: Option<&str>) {
-    insert_content_type(answer, kept.and_then(ContentType::media_type).or(otherwise));
-    for (name, value) in kept.into_iter().flat_map(ContentType::headers) {
+pub(crate) fn insert_stored(answer: &mut HeaderMap, stored: Option<&ContentType>, otherwise: Option<&str>) {
+    insert_content_type(answer, stored.and_then(ContentType::media_type).or(otherwise));
+    for (name, value) in stored.into_iter().flat_map(ContentType::headers) {
         insert(answer, HeaderName::from_static(name), value);
     }
 }
 
 /// Adds the stored `Cache-Control` to a 304, which renews the client's copy (RFC 9110, section 15.4.5).
-pub(crate) fn insert_kept_for_known(answer: &mut HeaderMap, kept: Option<&ContentType>) {
-    let mut headers = kept.into_iter().flat_map(ContentType::headers);
+pub(crate) fn insert_stored_for_not_modified(answer: &mut HeaderMap, stored: Option<&ContentType>) {
+    let mut headers = stored.into_iter().flat_map(ContentType::headers);
     if let Some((_, value)) = headers.find(|(name, _)| *name == CACHE_CONTROL.as_str()) {
         insert(answer, CACHE_CONTROL, value);
     }
@@ -100,9 +100,9 @@ fn may_run(content_type: &HeaderValue) -> bool {
     content_type.as_bytes().contains(&b',') || !(is_shown || INERT.contains(&essence.as_slice()))
 }
 
-/// Adds the headers for stored content of type `kept`.
-pub(crate) fn insert_content_type(headers: &mut HeaderMap, kept: Option<&str>) {
-    let content_type = kept.and_then(|kept| HeaderValue::from_str(kept).ok());
+/// Adds the headers for stored content of type `stored`.
+pub(crate) fn insert_content_type(headers: &mut HeaderMap, stored: Option<&str>) {
+    let content_type = stored.and_then(|stored| HeaderValue::from_str(stored).ok());
     if content_type.as_ref().is_some_and(may_run) {
         headers.insert(CONTENT_SECURITY_POLICY, SANDBOX);
     }

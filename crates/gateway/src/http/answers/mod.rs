@@ -18,8 +18,7 @@ use warp::reply::Response;
 
 use super::problem::Problem;
 
-/// What a handler returns.
-pub(crate) type Reply = Result<Response, Problem>;
+pub(crate) type HandlerResult = Result<Response, Problem>;
 
 /// The answer to OPTIONS.
 pub(crate) fn options(allowed: &'static str) -> Response {
@@ -29,7 +28,7 @@ pub(crate) fn options(allowed: &'static str) -> Response {
     response
 }
 
-pub(crate) fn json(value: &impl serde::Serialize) -> Reply {
+pub(crate) fn json(value: &impl serde::Serialize) -> HandlerResult {
     let body = serde_json::to_vec(value).map_err(|error| {
         tracing::error!(%error, "an answer can't be written as JSON");
         Problem::internal()

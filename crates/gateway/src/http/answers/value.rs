@@ -5,8 +5,8 @@ use warp::http::header::{ACCEPT_RANGES, CONTENT_RANGE, ETAG, HeaderValue};
 use warp::http::{HeaderMap, Method, StatusCode};
 use warp::reply::Response;
 
-use super::Reply;
-use super::content::{insert_kept, insert_kept_for_known};
+use super::HandlerResult;
+use super::content::{insert_stored, insert_stored_for_not_modified};
 use crate::http::entity_tags::entity_tag;
 use crate::http::headers::{DEGRADED, EXPIRES_IN, STALE, TRUE};
 use crate::http::problem::Problem;
@@ -16,14 +16,19 @@ use crate::http::request::conditional::{Selection, selection};
 const VALUE_HEADERS: usize = 10;
 
 /// The answer for a value: complete, a range, or 304.
-pub(crate) fn value_response(value: Value, method: &Method, headers: &HeaderMap, condition: &Precondition) -> Reply {
+pub(crate) fn value_response(
+    value: Value,
+    method: &Method,
+    headers: &HeaderMap,
+    condition: &Precondition,
+) -> HandlerResult {
     let current = Some(value.version);
     if condition.if_match.as_ref().is_some_and(|condition| !condition.matches(current)) {
         return Err(Problem::precondition_failed(value.version));
     }
-    let is_known = condition.if_none_match.as_ref().is_some_and(|condition| condition.matches(current));
+    let is_not_modified = condition.if_none_match.as_ref().is_some_and(|condition| condition.matches(current));
     // Only GET supports ranges.
-    let selection = if is_known || *method != Method::GET {
+    let selection = if is_not_modified || *method != Method::GET {
         Selection::Whole
     } else {
         selection(headers, value.version, value.bytes.len())
@@ -31,7 +36,7 @@ pub(crate) fn value_response(value: Value, method: &Method, headers: &HeaderMap,
     let bytes_total = value.bytes.len();
     let mut answer = HeaderMap::with_capacity(VALUE_HEADERS);
     let (status, body) = match selection {
-        _ if is_known => (StatusCode::NOT_MODIFIED, None),
+        _ if is_not_modified => (StatusCode::NOT_MODIFIED, None),
         Selection::Whole => (StatusCode::OK, Some(value.bytes.0)),
         Selection::Part(part) => {
             let range = format!("bytes {}-{}/{bytes_total}", part.start, part.end - 1);
@@ -42,10 +47,10 @@ pub(crate) fn value_response(value: Value, method: &Method, headers: &HeaderMap,
     };
     answer.insert(ETAG, entity_tag(value.version));
     if body.is_some() {
-        insert_kept(&mut answer, value.content_type.as_ref(), None);
+        insert_stored(&mut answer, value.content_type.as_ref(), None);
         answer.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes"));
     } else {
-        insert_kept_for_known(&mut answer, value.content_type.as_ref());
+        insert_stored_for_not_modified(&mut answer, value.content_type.as_ref());
     }
     if let Some(expires_in_ms) = value.expires_in_ms {
         answer.insert(EXPIRES_IN, HeaderValue::from(expires_in_ms));

@@ -7,7 +7,7 @@ use warp::http::header::{ACCEPT_RANGES, ETAG, HeaderName, HeaderValue};
 use warp::http::{HeaderMap, Method, StatusCode};
 use warp::reply::Response;
 
-use super::Reply;
+use super::HandlerResult;
 use super::compress;
 use super::value::{unexpected, value_response};
 use crate::http::entity_tags::entity_tag;
@@ -57,18 +57,22 @@ fn prefers(headers: &HeaderMap, value: Returns) -> bool {
 }
 
 /// The answer to a write that was asked to return `returns`.
-pub(crate) fn answer(shared: &Shared, answer: api::Response, returns: Returns) -> Reply {
+pub(crate) fn answer(shared: &Shared, answer: api::Response, returns: Returns) -> HandlerResult {
     match answer {
         api::Response::Written { version, created, copies } => {
             let status = if created { StatusCode::CREATED } else { StatusCode::NO_CONTENT };
             Ok(written(status, Some(version), copies))
         }
         api::Response::Deleted { copies, .. } => Ok(written(StatusCode::NO_CONTENT, None, copies)),
-        api::Response::Changed { version, done, copies, value: None } => Ok(without_value(version, done, copies)),
-        api::Response::Changed { version, done, copies, value: Some(value) } => {
-            with_value(shared, value, returns, (version, done, copies))
+        api::Response::Changed { version, done, copies, value: None } => {
+            Ok(without_value(Applied { version, done, copies }))
         }
-        api::Response::Replayed { version, done, copies } => Ok(replayed(without_value(version, done, copies))),
+        api::Response::Changed { version, done, copies, value: Some(value) } => {
+            with_value(shared, value, returns, Applied { version, done, copies })
+        }
+        api::Response::Replayed { version, done, copies } => {
+            Ok(replayed(without_value(Applied { version, done, copies })))
+        }
         api::Response::NotFound => Err(Problem::no_such_key()),
         other => Err(unexpected(&other)),
     }
@@ -80,7 +84,15 @@ pub(crate) fn replayed(mut response: Response) -> Response {
     response
 }
 
-fn without_value(version: Version, done: Done, copies: u8) -> Response {
+/// What a write did.
+struct Applied {
+    version: Version,
+    done: Done,
+    /// The number of nodes that hold it.
+    copies: u8,
+}
+
+fn without_value(Applied { version, done, copies }: Applied) -> Response {
     let (status, version) = match done {
         Done::Created => (StatusCode::CREATED, Some(version)),
         Done::Replaced => (StatusCode::NO_CONTENT, Some(version)),
@@ -98,8 +110,8 @@ fn with_value(
     shared: &Shared,
     mut value: Value,
     returns: Returns,
-    (version, done, copies): (Version, Done, u8),
-) -> Reply {
+    Applied { version, done, copies }: Applied,
+) -> HandlerResult {
     let old = (returns == Returns::Before).then(|| entity_tag(value.version));
     // The write happened, so its answer ignores the memory limit.
     value.bytes = on_its_way(value.bytes, &shared.download_bytes, usize::MAX)?;

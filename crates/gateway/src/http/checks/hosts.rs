@@ -15,7 +15,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use warp::http::header::{HOST, HeaderName, ORIGIN, UPGRADE};
 use warp::http::{Method, Request, Version};
 
-use crate::http::paths::{EVENTS_PATH, is_told_to_all};
+use crate::http::paths::{EVENTS_PATH, is_monitoring};
 use crate::http::problem::Problem;
 
 /// The browser's statement about the page that sends a request.
@@ -58,16 +58,16 @@ impl Hosts {
         if lines.next().is_some() {
             return Err(Problem::bad_request("the request has more than one Host header"));
         }
-        let is_told_to_all = is_told_to_all(request.uri().path());
+        let is_monitoring = is_monitoring(request.uri().path());
         // HTTP/2 and the absolute form of HTTP/1.1 name the host in the target. If both are present, both must be
         // accepted.
         let mut host = None;
         if let Some(authority) = request.uri().authority() {
-            host = Some(self.check_authority(authority.as_str(), is_told_to_all)?);
+            host = Some(self.check_authority(authority.as_str(), is_monitoring)?);
         }
         if let Some(line) = line {
             let authority = line.to_str().map_err(|_| Problem::bad_request("the Host header is not text"))?;
-            host = Some(self.check_authority(authority, is_told_to_all)?);
+            host = Some(self.check_authority(authority, is_monitoring)?);
         } else if request.version() == Version::HTTP_11 || (host.is_none() && request.version() > Version::HTTP_11) {
             return Err(Problem::bad_request("the request has no Host header"));
         }
@@ -90,11 +90,11 @@ impl Hosts {
         if origin.is_some_and(is_same) { Ok(()) } else { Err(Problem::foreign_origin()) }
     }
 
-    /// The host in `authority`. Refuses an unknown name unless `is_told_to_all`.
-    fn check_authority<'a>(&self, authority: &'a str, is_told_to_all: bool) -> Result<&'a str, Problem> {
+    /// The host in `authority`. Refuses an unknown name unless `is_monitoring`.
+    fn check_authority<'a>(&self, authority: &'a str, is_monitoring: bool) -> Result<&'a str, Problem> {
         match host_of(authority) {
             None => Err(Problem::bad_request("the Host header is not a host with an optional port")),
-            Some(host) if is_told_to_all || self.is_ours(host) => Ok(host),
+            Some(host) if is_monitoring || self.is_ours(host) => Ok(host),
             Some(host) => Err(Problem::foreign_host(host)),
         }
     }
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn whether_a_node_is_well_is_told_under_any_name() {
+    fn health_checks_and_metrics_answer_under_any_name() {
         for path in ["/healthz", "/readyz", "/leaderz", "/servez", "/metrics"] {
             assert_eq!(status(&Method::GET, Version::HTTP_11, path, &[(HOST, "n1.elsewhere.example")]), 200, "{path}");
             assert_eq!(status(&Method::GET, Version::HTTP_11, path, &[(HOST, "user@localhost")]), 400, "{path}");

@@ -10,27 +10,27 @@ use warp::http::Request;
 
 use self::hosts::Hosts;
 use super::connection::HttpConnection;
-use super::headers::CODED_MARK;
+use super::headers::UNSUPPORTED_CODING;
 use super::paths;
 use super::problem::Problem;
 use crate::access::Grant;
 
 /// The client's permissions, or why the request is refused.
 pub(super) fn admit<B>(connection: &HttpConnection, hosts: &Hosts, request: &Request<B>) -> Result<Grant, Problem> {
-    if request.headers().contains_key(CODED_MARK) {
+    if request.headers().contains_key(UNSUPPORTED_CODING) {
         return Err(Problem::unknown_coding());
     }
     hosts.check(request)?;
     let (options, path) = (&connection.shared.options, request.uri().path());
-    if connection.is_spare && !paths::is_told_to_all(path) {
+    if connection.is_spare && !paths::is_monitoring(path) {
         options.traffic.connections_refused.add();
-        return Err(Problem::full());
+        return Err(Problem::at_connection_limit());
     }
     if paths::is_open(path) {
         return Ok(Grant::none());
     }
     let token = token::token_of(request.headers(), path)?;
-    let grant = connection.judge(token).map_err(Problem::refused)?;
+    let grant = connection.authenticate(token).map_err(Problem::refused)?;
     options.guard.require(grant.may(token::role_of(request.method(), path))).map_err(Problem::forbidden)?;
     Ok(grant)
 }

@@ -29,7 +29,7 @@ use warp::http::Method;
 use warp::http::header::CONTENT_TYPE;
 
 use super::relay::{must_redirect, relay};
-use crate::http::answers::{Reply, json, options};
+use crate::http::answers::{HandlerResult, json, options};
 use crate::http::problem::Problem;
 use crate::http::request::body::Body;
 use crate::http::request::call::Call;
@@ -42,12 +42,12 @@ const PARAMETERS: [&str; 2] = ["dry_run", "timeout"];
 /// The largest body; the names of all nodes of the largest cluster fit.
 const BODY_BYTES_MAX: usize = 64 << 10;
 
-pub(crate) async fn handle<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>) -> Reply
+pub(crate) async fn handle<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>) -> HandlerResult
 where
     S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
     B: Buf,
 {
-    let path = Path::of(call.path()).ok_or_else(Problem::no_such_path)?;
+    let endpoint = Endpoint::of(call.path()).ok_or_else(Problem::no_such_path)?;
     match call.method {
         Method::POST => {}
         Method::OPTIONS => return Ok(options(ALLOWED)),
@@ -68,13 +68,13 @@ where
     if !bytes.is_empty() && !call.headers.contains_key(CONTENT_TYPE) {
         return Err(Problem::not_json());
     }
-    let action = path.action(&bytes)?;
+    let action = endpoint.action(&bytes)?;
     refuse_unknown_nodes(shared, &action).await?;
     let leadership = shared.core.leadership();
     // Only the first leader knows all kept files. A cluster has a key hash once it is founded.
     let is_founding = leadership.leader_url.is_some() && shared.core.key_hash().is_none();
-    let gives_files_up = is_founding && matches!(action, AdminAction::InitForce { .. });
-    if (is_for_the_leader(&action) || gives_files_up) && !leadership.is_leader {
+    let abandons_kept_files = is_founding && matches!(action, AdminAction::InitForce { .. });
+    if (is_for_the_leader(&action) || abandons_kept_files) && !leadership.is_leader {
         if must_redirect(shared) {
             call.send_to_leader(shared)?;
         }
@@ -85,7 +85,7 @@ where
 }
 
 /// Submits the request to the core and waits for the report.
-async fn submit(shared: &Shared, request: AdminRequest, wait: Duration) -> Reply {
+async fn submit(shared: &Shared, request: AdminRequest, wait: Duration) -> HandlerResult {
     let dry_run = request.dry_run;
     match timeout(wait + GRACE.min(wait), shared.core.admin(request)).await {
         Ok(Ok(report)) => json(&report),
@@ -103,24 +103,24 @@ async fn submit(shared: &Shared, request: AdminRequest, wait: Duration) -> Reply
 
 /// An operation, from its path.
 #[derive(Debug, PartialEq, Eq)]
-enum Path {
+enum Endpoint {
     Transfer,
     Init,
     UnsafeRecover,
     AcceptLoss,
     FinishUpgrade,
     DeleteSetAside,
-    Node { raw: String, verb: Verb },
+    Node { raw: String, node_action: NodeAction },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verb {
+enum NodeAction {
     Add,
     Remove,
     Drain,
 }
 
-impl Path {
+impl Endpoint {
     fn of(path: &str) -> Option<Self> {
         let mut segments = path.strip_prefix("/v1/admin/")?.split('/');
         let found = match segments.next()? {
@@ -132,13 +132,13 @@ impl Path {
             "delete-set-aside" => Self::DeleteSetAside,
             "nodes" => {
                 let raw = segments.next().filter(|raw| !raw.is_empty())?.to_owned();
-                let verb = match segments.next()? {
-                    "add" => Verb::Add,
-                    "remove" => Verb::Remove,
-                    "drain" => Verb::Drain,
+                let node_action = match segments.next()? {
+                    "add" => NodeAction::Add,
+                    "remove" => NodeAction::Remove,
+                    "drain" => NodeAction::Drain,
                     _ => return None,
                 };
-                Self::Node { raw, verb }
+                Self::Node { raw, node_action }
             }
             _ => return None,
         };
@@ -173,13 +173,13 @@ impl Path {
                 parse::<NoBody>(body)?;
                 AdminAction::DeleteSetAside
             }
-            Self::Node { raw, verb } => {
+            Self::Node { raw, node_action } => {
                 parse::<NoBody>(body)?;
                 let node = node_name(&raw)?;
-                match verb {
-                    Verb::Add => AdminAction::AddNode { node },
-                    Verb::Remove => AdminAction::RemoveNode { node },
-                    Verb::Drain => AdminAction::Drain { node },
+                match node_action {
+                    NodeAction::Add => AdminAction::AddNode { node },
+                    NodeAction::Remove => AdminAction::RemoveNode { node },
+                    NodeAction::Drain => AdminAction::Drain { node },
                 }
             }
         })
@@ -273,9 +273,9 @@ mod tests {
 
     #[test]
     fn paths_are_taken_as_they_are_or_not_at_all() {
-        let drain = Path::Node { raw: "n%31".to_owned(), verb: Verb::Drain };
-        assert_eq!(Path::of("/v1/admin/nodes/n%31/drain"), Some(drain));
-        assert_eq!(Path::of("/v1/admin/unsafe-recover"), Some(Path::UnsafeRecover));
+        let drain = Endpoint::Node { raw: "n%31".to_owned(), node_action: NodeAction::Drain };
+        assert_eq!(Endpoint::of("/v1/admin/nodes/n%31/drain"), Some(drain));
+        assert_eq!(Endpoint::of("/v1/admin/unsafe-recover"), Some(Endpoint::UnsafeRecover));
         for unknown in [
             "/v1/admin",
             "/v1/admin/",
@@ -287,13 +287,13 @@ mod tests {
             "/v1/admin/transfer/n1",
             "/v1/admin/Transfer",
         ] {
-            assert_eq!(Path::of(unknown), None, "{unknown}");
+            assert_eq!(Endpoint::of(unknown), None, "{unknown}");
         }
     }
 
     #[test]
     fn a_field_that_means_nothing_is_refused() {
-        let action = |path, body: &str| Path::of(path).and_then(|path| path.action(body.as_bytes()).ok());
+        let action = |path, body: &str| Endpoint::of(path).and_then(|path| path.action(body.as_bytes()).ok());
         let transfer = |to: Option<&str>| Some(AdminAction::Transfer { to: to.map(str::to_owned) });
         assert_eq!(action("/v1/admin/transfer", ""), transfer(None));
         assert_eq!(action("/v1/admin/transfer", "{}"), transfer(None));

@@ -10,10 +10,10 @@ use jumpgate_types::api::json::{DeletedJson, to_base64};
 use jumpgate_types::api::{Error, Item, Key, Match, Operation, Outcome, Precondition, Request, Response};
 use tokio::time::Instant;
 
-use super::list::{listed, prefix_of};
+use super::list::{PageRequest, fetch_page, prefix_of};
 use crate::access::Role;
 use crate::http::answers::value::unexpected;
-use crate::http::answers::{Reply, json};
+use crate::http::answers::{HandlerResult, json};
 use crate::http::problem::Problem;
 use crate::http::request::call::Call;
 use crate::shared::{Arrival, GRACE, Shared, no_quorum, wait};
@@ -23,7 +23,7 @@ const PARAMETERS: [&str; 4] = ["prefix", "limit", "cursor", "timeout"];
 /// Deletes under way at once.
 const DELETES_AT_ONCE: usize = 250;
 
-pub(crate) async fn handle(shared: &Shared, call: &Call) -> Reply {
+pub(crate) async fn handle(shared: &Shared, call: &Call) -> HandlerResult {
     let query = call.query();
     query.only(&PARAMETERS)?;
     let prefix = prefix_of(query)?;
@@ -39,31 +39,36 @@ pub(crate) async fn handle(shared: &Shared, call: &Call) -> Reply {
     let begun = Instant::now();
     let _permit = shared.pages.reserve(limit, false, timeout).await?;
     let left = timeout.saturating_sub(begun.elapsed()).max(Duration::from_millis(1));
-    let page = listed(shared, &prefix, after.clone(), (limit, false), left).await?;
+    let page =
+        fetch_page(shared, PageRequest { prefix: &prefix, after: after.clone(), limit, values: false }, left).await?;
     call.confirm(shared)?;
     if page.degraded {
         return Err(no_quorum().into());
     }
-    let done = delete(shared, &page.items, call.arrival, (begun, timeout)).await;
-    let resume = match done.complete {
+    let progress = delete(shared, &page.items, call.arrival, begun, timeout).await;
+    let resume = match progress.complete {
         complete if complete == page.items.len() => page.next_after,
-        0 => match done.failure {
-            Some(failure) if done.deleted == 0 => return Err(failure.into()),
+        0 => match progress.failure {
+            Some(failure) if progress.deleted == 0 => return Err(failure.into()),
             _ => after,
         },
         complete => Some(page.items[complete - 1].key.clone()),
     };
-    let is_over = done.complete == page.items.len() && resume.is_none();
+    let is_over = progress.complete == page.items.len() && resume.is_none();
     // The cursor for "from the start". Many languages treat an empty string as no cursor, so it is NUL, which sorts
     // before every key with the prefix unless the prefix begins with NUL.
     let beginning = if prefix.starts_with(b"\0") { &b""[..] } else { b"\0" };
     let cursor = to_base64(resume.as_ref().map_or(beginning, Key::as_bytes));
-    json(&DeletedJson { deleted: done.deleted, changed: done.changed, cursor: Some(cursor).filter(|_| !is_over) })
+    json(&DeletedJson {
+        deleted: progress.deleted,
+        changed: progress.changed,
+        cursor: Some(cursor).filter(|_| !is_over),
+    })
 }
 
-/// The result of deleting a page.
+/// How far the deletes of a page have come.
 #[derive(Default)]
-struct Done {
+struct Progress {
     deleted: u64,
     /// Keys with a newer value.
     changed: u64,
@@ -73,36 +78,36 @@ struct Done {
 }
 
 /// Deletes the listed versions until the first failure, or until the time is up.
-async fn delete(shared: &Shared, items: &[Item], arrival: Arrival, (begun, timeout): (Instant, Duration)) -> Done {
+async fn delete(shared: &Shared, items: &[Item], arrival: Arrival, begun: Instant, timeout: Duration) -> Progress {
     let ends = begun + timeout + GRACE.min(timeout);
-    let mut done = Done::default();
+    let mut progress = Progress::default();
     for part in items.chunks(DELETES_AT_ONCE) {
         let left = timeout.saturating_sub(begun.elapsed());
-        if left.is_zero() && done.complete > 0 {
+        if left.is_zero() && progress.complete > 0 {
             break;
         }
         if let Err(error) = arrival.check(&*shared.core) {
-            done.failure = Some(error);
+            progress.failure = Some(error);
             break;
         }
         let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
-        let requests = part.iter().map(|item| Request::new(only(item), timeout_ms)).collect();
+        let requests = part.iter().map(|item| Request::new(delete_listed_version(item), timeout_ms)).collect();
         for answer in shared.core.submit_batch(requests) {
-            done.count(wait(&*shared.core, answer, ends, timeout).await);
+            progress.count(wait(&*shared.core, answer, ends, timeout).await);
         }
-        if done.failure.is_some() {
+        if progress.failure.is_some() {
             break;
         }
     }
-    done
+    progress
 }
 
-fn only(item: &Item) -> Operation {
+fn delete_listed_version(item: &Item) -> Operation {
     let if_match = Some(Match::Versions(vec![item.version]));
     Operation::Delete { key: item.key.clone(), precondition: Precondition { if_match, if_none_match: None } }
 }
 
-impl Done {
+impl Progress {
     /// Adds the answer for the next key.
     fn count(&mut self, answer: Result<Response, Error>) {
         let is_before_failure = self.failure.is_none();

@@ -7,21 +7,21 @@ use warp::http::Method;
 
 use super::patch;
 use crate::access::Role;
-use crate::http::answers::content::kept_of;
+use crate::http::answers::content::headers_to_store;
 use crate::http::answers::value::{unexpected, value_response};
 use crate::http::answers::write::{self, returns};
-use crate::http::answers::{Reply, options};
+use crate::http::answers::{HandlerResult, options};
 use crate::http::problem;
 use crate::http::problem::Problem;
 use crate::http::request::body::Body;
 use crate::http::request::call::{Call, key_of, once_of, ttl_too_long};
-use crate::http::request::conditional::{preconditions, refuse_part};
+use crate::http::request::conditional::{preconditions, refuse_content_range};
 use crate::shared::memory::on_its_way;
 use crate::shared::{Shared, TTL_MS_MAX};
 
 const ALLOWED: &str = "GET, HEAD, PUT, POST, PATCH, DELETE, OPTIONS";
 
-pub(crate) async fn handle<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>) -> Reply
+pub(crate) async fn handle<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>) -> HandlerResult
 where
     S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
     B: Buf,
@@ -42,7 +42,7 @@ where
     }
 }
 
-pub(crate) async fn read(shared: &Shared, call: &Call) -> Reply {
+pub(crate) async fn read(shared: &Shared, call: &Call) -> HandlerResult {
     let key = key_of(call.path(), shared.options.key_bytes_max)?;
     call.may_key(shared, Role::Read, key.as_bytes())?;
     let consistency = match call.query().text("consistency")?.as_deref() {
@@ -71,14 +71,14 @@ pub(crate) async fn read(shared: &Shared, call: &Call) -> Reply {
     }
 }
 
-async fn put<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>, mode: PutMode) -> Reply
+async fn put<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>, mode: PutMode) -> HandlerResult
 where
     S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
     B: Buf,
 {
     let key = key_of(call.path(), shared.options.key_bytes_max)?;
     call.may_key(shared, Role::Write, key.as_bytes())?;
-    refuse_part(&call.headers)?;
+    refuse_content_range(&call.headers)?;
     let ttl_ms = match call.query().duration("ttl")? {
         None => None,
         Some(ttl) => match u64::try_from(ttl.as_millis()) {
@@ -88,7 +88,7 @@ where
     };
     let timeout = call.timeout(&shared.options)?;
     let precondition = preconditions(&call.headers)?;
-    let content_type = kept_of(shared, &call.headers)?;
+    let content_type = headers_to_store(shared, &call.headers)?;
     call.redirect(shared)?;
     let (value, _charge) = body.read(&shared.options, &shared.body_bytes).await?;
     call.confirm(shared)?;
@@ -105,7 +105,7 @@ where
     write::answer(shared, shared.submit_once(operation, once, call.arrival, timeout).await?, returns)
 }
 
-async fn delete(shared: &Shared, call: &Call) -> Reply {
+async fn delete(shared: &Shared, call: &Call) -> HandlerResult {
     let key = key_of(call.path(), shared.options.key_bytes_max)?;
     call.may_key(shared, Role::Write, key.as_bytes())?;
     let timeout = call.timeout(&shared.options)?;

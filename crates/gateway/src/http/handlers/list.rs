@@ -12,7 +12,7 @@ use warp::http::Method;
 use crate::access::Role;
 use crate::http::answers::compress;
 use crate::http::answers::value::unexpected;
-use crate::http::answers::{Reply, options};
+use crate::http::answers::{HandlerResult, options};
 use crate::http::headers::{DEGRADED, TRUE};
 use crate::http::problem::Problem;
 use crate::http::request::call::Call;
@@ -22,7 +22,7 @@ use crate::shared::pages::hide_reserved;
 
 const ALLOWED: &str = "GET, HEAD, DELETE, OPTIONS";
 
-pub(crate) async fn handle(shared: &Shared, call: &Call) -> Reply {
+pub(crate) async fn handle(shared: &Shared, call: &Call) -> HandlerResult {
     match call.method {
         Method::GET | Method::HEAD => {}
         Method::OPTIONS => return Ok(options(ALLOWED)),
@@ -39,7 +39,7 @@ pub(crate) async fn handle(shared: &Shared, call: &Call) -> Reply {
     let begun = Instant::now();
     let mut permit = shared.pages.reserve(limit, values, timeout).await?;
     let timeout = timeout.saturating_sub(begun.elapsed()).max(Duration::from_millis(1));
-    let page = listed(shared, &prefix, after, (limit, values), timeout).await?;
+    let page = fetch_page(shared, PageRequest { prefix: &prefix, after, limit, values }, timeout).await?;
     call.confirm(shared)?;
     let degraded = page.degraded;
     let body = page_json(page);
@@ -61,14 +61,18 @@ pub(crate) fn prefix_of(query: Query<'_>) -> Result<Cow<'_, [u8]>, Problem> {
     Ok(prefix)
 }
 
-/// One page of the keys with `prefix`. Internal keys are included only if the prefix begins as they do.
-pub(crate) async fn listed(
-    shared: &Shared,
-    prefix: &[u8],
-    after: Option<Key>,
-    (limit, values): (u32, bool),
-    timeout: Duration,
-) -> Result<Page, Problem> {
+/// Up to `limit` keys with `prefix`, behind `after`.
+pub(crate) struct PageRequest<'a> {
+    pub(crate) prefix: &'a [u8],
+    pub(crate) after: Option<Key>,
+    pub(crate) limit: u32,
+    /// Whether the page has the values, too.
+    pub(crate) values: bool,
+}
+
+/// One page of keys. Internal keys are included only if the prefix begins as they do.
+pub(crate) async fn fetch_page(shared: &Shared, request: PageRequest<'_>, timeout: Duration) -> Result<Page, Problem> {
+    let PageRequest { prefix, after, limit, values } = request;
     let list = Operation::List { prefix: Blob::from(prefix), after, limit, values };
     let mut page = match shared.submit(list, timeout).await? {
         api::Response::Page(page) => page,

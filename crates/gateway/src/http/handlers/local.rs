@@ -11,7 +11,7 @@ use warp::reply::Response;
 use super::dashboard;
 use crate::access::Role;
 use crate::http::answers::compress;
-use crate::http::answers::{Reply, json, options};
+use crate::http::answers::{HandlerResult, json, options};
 use crate::http::cors::Origins;
 use crate::http::problem::Problem;
 use crate::http::request::call::{Call, key_below};
@@ -34,7 +34,7 @@ const FILLED: &str = "/readyz/copies";
 
 const LOCATE: &str = "/v1/locate/";
 
-pub(crate) async fn handle(shared: &Shared, origins: &Origins, call: &Call) -> Reply {
+pub(crate) async fn handle(shared: &Shared, origins: &Origins, call: &Call) -> HandlerResult {
     let path = call.path();
     if path.starts_with(LOCATE) {
         return locate(shared, call);
@@ -47,7 +47,7 @@ pub(crate) async fn handle(shared: &Shared, origins: &Origins, call: &Call) -> R
         Method::GET | Method::HEAD => {}
         // HAProxy checks with this method by default.
         Method::OPTIONS if !is_known => {
-            let mut response = check(shared, path).unwrap_or_else(|problem| problem.into_response(&call.method));
+            let mut response = health_check(shared, path).unwrap_or_else(|problem| problem.into_response(&call.method));
             response.headers_mut().insert(ALLOW, HeaderValue::from_static(ALLOWED));
             return Ok(response);
         }
@@ -66,18 +66,21 @@ pub(crate) async fn handle(shared: &Shared, origins: &Origins, call: &Call) -> R
             Err(_) => Err(Problem::not_ready("this node's metrics were not available in time")),
         },
         OPENAPI => Ok(openapi()),
-        _ => check(shared, path),
+        _ => health_check(shared, path),
     }
 }
 
-fn check(shared: &Shared, path: &str) -> Reply {
+fn health_check(shared: &Shared, path: &str) -> HandlerResult {
     match path {
-        "/healthz" => verdict(shared.core.health().alive, "this node makes no progress"),
-        "/readyz" => verdict(shared.core.health().ready, "this node can't serve yet")
+        "/healthz" => health_answer(shared.core.health().alive, "this node makes no progress"),
+        "/readyz" => health_answer(shared.core.health().ready, "this node can't serve yet")
             .map_err(|problem| shared.core.kept().waiting.map_or(problem, Problem::not_ready_because)),
-        FILLED => verdict(shared.core.is_filled(), "this node doesn't have all of its copies yet"),
-        "/servez" => verdict(shared.core.serves_reads(), "this node can't answer reads yet"),
-        _ => verdict(shared.core.health().leader, "this node doesn't lead, or has no quorum, or is still taking over"),
+        FILLED => health_answer(shared.core.is_filled(), "this node doesn't have all of its copies yet"),
+        "/servez" => health_answer(shared.core.serves_reads(), "this node can't answer reads yet"),
+        _ => health_answer(
+            shared.core.health().leader,
+            "this node doesn't lead, or has no quorum, or is still taking over",
+        ),
     }
 }
 
@@ -101,7 +104,7 @@ fn with_traffic(shared: &Shared, mut status: ClusterStatus) -> ClusterStatus {
 }
 
 /// The location of a key, whether or not it exists.
-fn locate(shared: &Shared, call: &Call) -> Reply {
+fn locate(shared: &Shared, call: &Call) -> HandlerResult {
     match call.method {
         Method::GET | Method::HEAD => {}
         Method::OPTIONS => return Ok(options(ALLOWED)),
@@ -113,9 +116,8 @@ fn locate(shared: &Shared, call: &Call) -> Reply {
     located.map_or_else(|| Err(Problem::not_ready("this node knows no cluster yet")), |location| json(&location))
 }
 
-/// The answer to a health check.
-fn verdict(is_so: bool, otherwise: &'static str) -> Reply {
-    if is_so { Ok(compress::answer(TEXT, "ok\n")) } else { Err(Problem::not_ready(otherwise)) }
+fn health_answer(is_healthy: bool, otherwise: &'static str) -> HandlerResult {
+    if is_healthy { Ok(compress::answer(TEXT, "ok\n")) } else { Err(Problem::not_ready(otherwise)) }
 }
 
 /// The OpenAPI 3.1 description.

@@ -12,25 +12,25 @@ use warp::http::header::CONTENT_TYPE;
 
 use super::batch::body_bytes_max;
 use crate::access::Role;
-use crate::http::answers::Reply;
+use crate::http::answers::HandlerResult;
 use crate::http::answers::write::{self, replayed, returns};
 use crate::http::problem::Problem;
-use crate::http::request::body::{Body, Most};
+use crate::http::request::body::{Body, BodyLimit};
 use crate::http::request::call::{Call, key_of, once_of, ttl_too_long};
-use crate::http::request::conditional::{preconditions, refuse_part};
+use crate::http::request::conditional::{preconditions, refuse_content_range};
 use crate::shared::{Shared, TTL_MS_MAX};
 
 /// curl's default content type. Accepting it is safe, because HTML forms can't send a PATCH.
 const FORM: &str = "application/x-www-form-urlencoded";
 
-pub(crate) async fn patch<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>) -> Reply
+pub(crate) async fn patch<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>) -> HandlerResult
 where
     S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
     B: Buf,
 {
     let key = key_of(call.path(), shared.options.key_bytes_max)?;
     call.may_key(shared, Role::Write, key.as_bytes())?;
-    refuse_part(&call.headers)?;
+    refuse_content_range(&call.headers)?;
     refuse_other_types(&call.headers)?;
     if call.query().bytes("ttl")?.is_some() {
         return Err(Problem::bad_request(r#"a PATCH has its ttl in the body: {"ttl":"30m"}"#));
@@ -38,8 +38,8 @@ where
     let timeout = call.timeout(&shared.options)?;
     let precondition = preconditions(&call.headers)?;
     call.redirect(shared)?;
-    let most = Most::Value(body_bytes_max(shared));
-    let (bytes, _charge) = body.read_within(most, &shared.options, &shared.body_bytes).await?;
+    let limit = BodyLimit::Value(body_bytes_max(shared));
+    let (bytes, _charge) = body.read_within(limit, &shared.options, &shared.body_bytes).await?;
     call.confirm(shared)?;
     let change = read(&bytes).map_err(Problem::bad_request)?;
     drop(bytes);

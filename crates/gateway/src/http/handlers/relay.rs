@@ -24,7 +24,7 @@ use warp::http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderName, HeaderVa
 use warp::http::{Method, Request, Response as HttpResponse};
 use warp::reply::Response;
 
-use crate::http::answers::Reply;
+use crate::http::answers::HandlerResult;
 use crate::http::headers::REQUEST_ID;
 use crate::http::problem::Problem;
 use crate::http::request::call::Call;
@@ -55,7 +55,7 @@ pub(crate) fn must_redirect(shared: &Shared) -> bool {
 }
 
 /// Sends the request to the leader's gateway and returns its answer.
-pub(crate) async fn relay(shared: &Shared, call: &Call, body: Bytes, wait: Duration, dry_run: bool) -> Reply {
+pub(crate) async fn relay(shared: &Shared, call: &Call, body: Bytes, wait: Duration, dry_run: bool) -> HandlerResult {
     if call.headers.contains_key(RELAYED) {
         return Err(no_leader("another node takes this one for the leader; they will soon agree".to_owned()));
     }
@@ -135,13 +135,13 @@ async fn exchange(
     request: Request<Full<Bytes>>,
 ) -> Result<Response, Box<dyn std::error::Error + Send + Sync>> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    let asked = async move {
+    let sending = async move {
         let (head, body) = sender.send_request(request).await?.into_parts();
         // Dropping the sender closes the connection.
         let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await?.to_bytes();
         Ok::<_, Box<dyn std::error::Error + Send + Sync>>((head, body))
     };
-    let (answer, _) = join(asked, connection).await;
+    let (answer, _) = join(sending, connection).await;
     let (head, body) = answer?;
     let mut response = HttpResponse::new(body.into());
     *response.status_mut() = head.status;

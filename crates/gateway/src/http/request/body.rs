@@ -63,25 +63,25 @@ where
         options: &GatewayOptions,
         total: &'a BodyBytes,
     ) -> Result<(Blob, Charge<'a>), Problem> {
-        self.read_within(Most::Value(options.value_bytes_max), options, total).await
+        self.read_within(BodyLimit::Value(options.value_bytes_max), options, total).await
     }
 
     /// Reads the whole body.
     pub(crate) async fn read_within<'a>(
         &mut self,
-        most: Most,
+        limit: BodyLimit,
         options: &GatewayOptions,
         total: &'a BodyBytes,
     ) -> Result<(Blob, Charge<'a>), Problem> {
-        if let Some(announced) = self.announced.filter(|&announced| announced > most.bytes() as u64) {
-            return Err(most.exceeded_by(announced));
+        if let Some(announced) = self.announced.filter(|&announced| announced > limit.bytes() as u64) {
+            return Err(limit.exceeded_by(announced));
         }
         let mut charge = Charge::new(total);
-        let mut clock = Clock::new(options.body_timeout);
-        let Some(first) = self.chunk(most, options, &mut clock, &mut charge).await? else {
+        let mut timing = ChunkDeadline::new(options.body_timeout);
+        let Some(first) = self.chunk(limit, options, &mut timing, &mut charge).await? else {
             return Ok((Blob::default(), charge));
         };
-        let Some(second) = self.chunk(most, options, &mut clock, &mut charge).await? else {
+        let Some(second) = self.chunk(limit, options, &mut timing, &mut charge).await? else {
             let shared = first.len() >= SHARED_CHUNK_BYTES_MIN;
             return Ok((Blob(if shared { first } else { Bytes::copy_from_slice(&first) }), charge));
         };
@@ -90,7 +90,7 @@ where
             Vec::with_capacity(expected.clamp(charge.bytes(), charge.bytes().max(PREALLOCATED_BYTES_MAX)));
         collected.extend_from_slice(&first);
         collected.extend_from_slice(&second);
-        while let Some(chunk) = self.chunk(most, options, &mut clock, &mut charge).await? {
+        while let Some(chunk) = self.chunk(limit, options, &mut timing, &mut charge).await? {
             if collected.capacity() - collected.len() < chunk.len() && expected > collected.len() {
                 // One MiB has arrived, so the announced length is credible. Allocating it now avoids further copies.
                 collected.reserve_exact(expected - collected.len());
@@ -105,15 +105,15 @@ where
     /// The next chunk, counted and charged.
     async fn chunk(
         &mut self,
-        most: Most,
+        limit: BodyLimit,
         options: &GatewayOptions,
-        clock: &mut Clock,
+        timing: &mut ChunkDeadline,
         charge: &mut Charge<'_>,
     ) -> Result<Option<Bytes>, Problem> {
         loop {
             // Reading the body sends "100 Continue".
             self.expects_continue = false;
-            let Ok(next) = timeout_at(clock.deadline(), self.stream.next()).await else {
+            let Ok(next) = timeout_at(timing.deadline(), self.stream.next()).await else {
                 return Err(Problem::body_too_slow());
             };
             match next {
@@ -125,11 +125,11 @@ where
                 Some(Ok(mut chunk)) => {
                     let chunk = chunk.copy_to_bytes(chunk.remaining());
                     let arrived = charge.bytes() + chunk.len();
-                    if arrived > most.bytes() {
-                        return Err(most.exceeded_by(arrived as u64));
+                    if arrived > limit.bytes() {
+                        return Err(limit.exceeded_by(arrived as u64));
                     }
                     charge.add(chunk.len(), options.bodies_bytes_max)?;
-                    clock.on_arrival(arrived as u64);
+                    timing.on_arrival(arrived as u64);
                     if !chunk.is_empty() {
                         return Ok(Some(chunk));
                     }
@@ -187,7 +187,7 @@ where
 
     /// Discards the rest of the body after an early answer. Closing the connection with unread bytes would reset it,
     /// and the client would never see the answer. A client that waits for "100 Continue" sends nothing.
-    pub(crate) fn let_go(self) {
+    pub(crate) fn discard(self) {
         if !self.unread || self.expects_continue {
             return;
         }
@@ -205,20 +205,20 @@ where
     }
 }
 
-/// The same as [`Body::let_go`], for a request that no route has seen.
-pub(crate) fn let_go(request: Request<Incoming>) {
+/// The same as [`Body::discard`], for a request that no route has seen.
+pub(crate) fn discard(request: Request<Incoming>) {
     let (head, body) = request.into_parts();
-    Body::new(body.into_data_stream(), &head.headers).let_go();
+    Body::new(body.into_data_stream(), &head.headers).discard();
 }
 
 /// The kind of a body, and its maximum size.
 #[derive(Clone, Copy)]
-pub(crate) enum Most {
+pub(crate) enum BodyLimit {
     Value(usize),
     Batch(usize),
 }
 
-impl Most {
+impl BodyLimit {
     const fn bytes(self) -> usize {
         match self {
             Self::Value(bytes) | Self::Batch(bytes) => bytes,
@@ -227,22 +227,22 @@ impl Most {
 
     fn exceeded_by(self, bytes: u64) -> Problem {
         match self {
-            Self::Value(most) => Problem::from(Error::ValueTooLarge { bytes, bytes_max: most as u64 }),
-            Self::Batch(most) => {
-                Problem::batch_too_large(format!("the batch has {bytes} bytes of JSON; at most {most} are allowed"))
+            Self::Value(limit) => Problem::from(Error::ValueTooLarge { bytes, bytes_max: limit as u64 }),
+            Self::Batch(limit) => {
+                Problem::batch_too_large(format!("the batch has {bytes} bytes of JSON; at most {limit} are allowed"))
             }
         }
     }
 }
 
 /// The deadline of the next chunk.
-struct Clock {
+struct ChunkDeadline {
     begin: Instant,
     pause_max: Duration,
     deadline: Instant,
 }
 
-impl Clock {
+impl ChunkDeadline {
     fn new(pause_max: Duration) -> Self {
         let begin = Instant::now();
         Self { begin, pause_max, deadline: begin + pause_max }
@@ -325,12 +325,12 @@ mod tests {
 
     #[test]
     fn a_trickle_has_no_more_time_than_its_bytes_give_it() {
-        let mut clock = Clock::new(Duration::from_secs(10));
-        clock.begin = clock.begin.checked_sub(Duration::from_secs(60)).expect("the machine runs for a minute");
-        clock.on_arrival(1000);
-        assert!(clock.deadline() < Instant::now(), "a kilobyte in a minute was enough");
-        clock.on_arrival(60 * BYTES_PER_SECOND_MIN);
-        assert!(clock.deadline() > Instant::now(), "a steady pace was not");
+        let mut timing = ChunkDeadline::new(Duration::from_secs(10));
+        timing.begin = timing.begin.checked_sub(Duration::from_secs(60)).expect("the machine runs for a minute");
+        timing.on_arrival(1000);
+        assert!(timing.deadline() < Instant::now(), "a kilobyte in a minute was enough");
+        timing.on_arrival(60 * BYTES_PER_SECOND_MIN);
+        assert!(timing.deadline() > Instant::now(), "a steady pace was not");
     }
 
     #[tokio::test]

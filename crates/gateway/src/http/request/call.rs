@@ -75,7 +75,6 @@ impl Call {
         if has_condition { Err(Problem::bad_request(why)) } else { Ok(()) }
     }
 
-    /// The client's permissions.
     pub(crate) const fn grant(&self) -> &Grant {
         &self.grant
     }

@@ -42,7 +42,7 @@ pub(crate) fn preconditions(headers: &HeaderMap) -> Result<Precondition, Problem
 }
 
 /// The same for files, whose tags are hashes.
-pub(crate) fn tag_conditions(headers: &HeaderMap) -> Result<Conditions, Problem> {
+pub(crate) fn file_conditions(headers: &HeaderMap) -> Result<Conditions, Problem> {
     let tags = |name, weak| -> Result<Option<Tags>, Problem> {
         let listed = listed(headers, name, |tag| tag.text(weak))?;
         Ok(listed.map(|listed| listed.map_or(Tags::Any, Tags::These)))
@@ -54,7 +54,7 @@ pub(crate) fn tag_conditions(headers: &HeaderMap) -> Result<Conditions, Problem>
 }
 
 /// Whether the client has the current version of a file, by its date. Only if the request has no tags.
-pub(crate) fn is_known_by_date(headers: &HeaderMap, modified_ms: u64) -> bool {
+pub(crate) fn is_not_modified_since(headers: &HeaderMap, modified_ms: u64) -> bool {
     !headers.contains_key(IF_NONE_MATCH)
         && date(headers, &IF_MODIFIED_SINCE).is_some_and(|since| modified_ms / 1000 <= since)
 }
@@ -176,7 +176,7 @@ fn next_tag(list: &[u8]) -> Option<(Tag<'_>, &[u8])> {
 
 /// Refuses a partial write. A client that resumes an upload sends one (RFC 9110, section 14.5); treated as complete,
 /// it would replace a file by its tail.
-pub(crate) fn refuse_part(headers: &HeaderMap) -> Result<(), Problem> {
+pub(crate) fn refuse_content_range(headers: &HeaderMap) -> Result<(), Problem> {
     if headers.contains_key(CONTENT_RANGE) {
         let why = "Content-Range: a part can't be written by itself; send all of the content, without this header";
         return Err(Problem::bad_request(why));
@@ -201,7 +201,7 @@ pub(crate) fn selection(headers: &HeaderMap, version: Version, length: usize) ->
 }
 
 /// The same for a file.
-pub(crate) fn tag_selection(headers: &HeaderMap, etag: &str, length: u64) -> Selection {
+pub(crate) fn file_selection(headers: &HeaderMap, etag: &str, length: u64) -> Selection {
     let length = usize::try_from(length).unwrap_or(usize::MAX);
     select(headers, |tag| tag.text(Weak::Never).as_deref() == Some(etag), length)
 }

@@ -5,9 +5,9 @@
 //! `body`, that of the feed in `websocket`. HTTP/2 has its own pings, so only the last time-out applies to it, and also to
 //! each stream (`unread_answers`).
 //!
-//! Ambiguous framing (`scan`) is cut at the offending line. The parser gets a NUL byte and the end of the headers
+//! Ambiguous framing (`framing`) is cut at the offending line. The parser gets a NUL byte and the end of the headers
 //! instead, answers 400, and closes. An unsupported transfer coding is also cut there. The headers then end with a
-//! marker, and `request_checks` answers 501.
+//! marker, and `checks` answers 501.
 
 use std::io;
 use std::pin::Pin;
@@ -25,16 +25,16 @@ use crate::http::connection::HttpConnection;
 const ILLEGAL: &[u8] = b"\0\r\n\r\n";
 /// The end of the headers of a request with an unsupported transfer coding. A client that sends the marker itself
 /// gets the same answer.
-const CODED: &[u8] = b"jumpgate-coded: true\r\nconnection: close\r\n\r\n";
+const UNSUPPORTED_CODING_END: &[u8] = b"jumpgate-coded: true\r\nconnection: close\r\n\r\n";
 
 /// The headers and the body of a shorter answer are joined. The kernel takes one piece faster than two.
 const JOINED_BYTES_MAX: usize = 2 << 10;
 
-pub(crate) struct Wire<S> {
+pub(crate) struct ByteStream<S> {
     stream: S,
     connection: Arc<HttpConnection>,
     scanner: Scanner,
-    /// The rest of [`ILLEGAL`] or [`CODED`] that the parser still has to get after the stream was cut.
+    /// The rest of [`ILLEGAL`] or [`UNSUPPORTED_CODING_END`] that the parser still has to get after the stream was cut.
     cut: Option<&'static [u8]>,
     /// The deadline for complete headers, or for the next request.
     read_deadline: Option<Instant>,
@@ -44,7 +44,7 @@ pub(crate) struct Wire<S> {
     write_timer: Timer,
 }
 
-impl<S> Wire<S> {
+impl<S> ByteStream<S> {
     /// The stream of a new connection.
     pub(crate) fn new(stream: S, connection: Arc<HttpConnection>) -> Self {
         let options = &connection.shared.options;
@@ -66,7 +66,8 @@ impl<S> Wire<S> {
         let phase_before = self.scanner.phase();
         if let Err(ambiguous) = self.scanner.observe(&buffer.filled()[before..]) {
             buffer.set_filled(before + ambiguous.clean_bytes);
-            self.cut = Some(give(if ambiguous.is_coded { CODED } else { ILLEGAL }, buffer));
+            self.cut =
+                Some(give(if ambiguous.is_unsupported_coding { UNSUPPORTED_CODING_END } else { ILLEGAL }, buffer));
             return;
         }
         // The deadline runs from the first byte of the headers, however often more arrives.
@@ -114,7 +115,7 @@ impl<S> Wire<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Wire<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for ByteStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -142,7 +143,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Wire<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Wire<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for ByteStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let result = Pin::new(&mut self.stream).poll_write(context, bytes);
         self.on_write(result, context)

@@ -14,7 +14,7 @@ use super::whole_body::WholeBody;
 use crate::http::checks;
 use crate::http::checks::hosts::Hosts;
 use crate::http::connection::HttpConnection;
-use crate::http::headers::fit;
+use crate::http::headers::finalize;
 use crate::http::request::body;
 use crate::http::request::call::Call;
 use crate::http::routes::{is_read_of_value, read_value};
@@ -59,11 +59,11 @@ where
             }
             Err(problem) => {
                 let mut response = problem.into_response(request.method());
-                fit(request.method(), &mut response);
+                finalize(request.method(), &mut response);
                 if self.connection.is_spare {
                     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                 }
-                body::let_go(request);
+                body::discard(request);
                 Either::Left(Box::pin(ready(Ok(response))))
             }
         }

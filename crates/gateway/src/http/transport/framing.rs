@@ -55,13 +55,13 @@ pub(crate) struct Ambiguous {
     /// The number of new bytes before the offending line; 0 if that line began earlier.
     pub(crate) clean_bytes: usize,
     /// The line has an unsupported transfer coding and isn't ambiguous. It is completely behind the clean bytes.
-    pub(crate) is_coded: bool,
+    pub(crate) is_unsupported_coding: bool,
 }
 
 /// Why a line is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
-    Doubt,
+    Ambiguous,
     Coding,
 }
 
@@ -118,7 +118,10 @@ impl Scanner {
                 }
                 _ => {
                     let is_whole = self.partial.is_empty();
-                    let fault = |fault| Ambiguous { clean_bytes: at, is_coded: is_whole && fault == Fault::Coding };
+                    let fault = |fault| Ambiguous {
+                        clean_bytes: at,
+                        is_unsupported_coding: is_whole && fault == Fault::Coding,
+                    };
                     self.take_line(rest).map_err(fault)?
                 }
             };
@@ -131,7 +134,7 @@ impl Scanner {
         let end = rest.iter().position(|&byte| byte == b'\n');
         // The limit must not depend on how the stream is split into reads.
         if self.partial.len() + end.unwrap_or(rest.len()) > self.line_bytes_max {
-            return Err(Fault::Doubt);
+            return Err(Fault::Ambiguous);
         }
         let Some(end) = end else {
             self.partial.extend_from_slice(rest);
@@ -150,7 +153,7 @@ impl Scanner {
 
     /// Processes one line without its line feed.
     fn on_line(&mut self, line: &[u8]) -> Result<(), Fault> {
-        let line = line.strip_suffix(b"\r").ok_or(Fault::Doubt)?;
+        let line = line.strip_suffix(b"\r").ok_or(Fault::Ambiguous)?;
         self.state = match self.state {
             State::Start { first: true } if line == b"PRI * HTTP/2.0" => State::Through,
             // Blank lines before a request are valid (RFC 9112, section 2.2).
@@ -168,14 +171,16 @@ impl Scanner {
                 self.framing.on_header(line)?;
                 State::Headers
             }
-            State::ChunkSize => match chunk_bytes(line).and_then(|bytes| bytes.checked_add(2)).ok_or(Fault::Doubt)? {
-                2 => State::Trailers,
-                bytes => State::Chunk(bytes),
-            },
+            State::ChunkSize => {
+                match chunk_bytes(line).and_then(|bytes| bytes.checked_add(2)).ok_or(Fault::Ambiguous)? {
+                    2 => State::Trailers,
+                    bytes => State::Chunk(bytes),
+                }
+            }
             State::Chunk(_) if line.is_empty() => State::ChunkSize,
             State::Trailers if line.is_empty() => State::Start { first: false },
             State::Trailers => State::Trailers,
-            State::Chunk(_) | State::Body(_) | State::Through => return Err(Fault::Doubt),
+            State::Chunk(_) | State::Body(_) | State::Through => return Err(Fault::Ambiguous),
         };
         Ok(())
     }
@@ -194,13 +199,13 @@ impl Framing {
         let (name, value) = (line[..colon].trim_ascii_end(), line[colon + 1..].trim_ascii());
         if name.eq_ignore_ascii_case(b"content-length") {
             if self.length.is_some() || self.chunked || !value.iter().all(u8::is_ascii_digit) {
-                return Err(Fault::Doubt);
+                return Err(Fault::Ambiguous);
             }
             let length = std::str::from_utf8(value).ok().and_then(|value| value.parse().ok());
-            self.length = Some(length.ok_or(Fault::Doubt)?);
+            self.length = Some(length.ok_or(Fault::Ambiguous)?);
         } else if name.eq_ignore_ascii_case(b"transfer-encoding") {
             if self.length.is_some() || self.chunked || value.is_empty() {
-                return Err(Fault::Doubt);
+                return Err(Fault::Ambiguous);
             }
             if !value.eq_ignore_ascii_case(b"chunked") {
                 return Err(Fault::Coding);
@@ -301,17 +306,17 @@ mod tests {
         let clean = "GET /a HTTP/1.1\r\n\r\nGET /b HTTP/1.1\r\n";
         let mut scanner = Scanner::new(1000);
         let seen = scanner.observe(format!("{clean}Host: x\nmore").as_bytes());
-        assert_eq!(seen, Err(Ambiguous { clean_bytes: clean.len(), is_coded: false }));
+        assert_eq!(seen, Err(Ambiguous { clean_bytes: clean.len(), is_unsupported_coding: false }));
         let mut scanner = Scanner::new(10);
         assert_eq!(scanner.observe(b"0123456789"), Ok(()));
         assert_eq!(
             scanner.observe(b"0"),
-            Err(Ambiguous { clean_bytes: 0, is_coded: false }),
+            Err(Ambiguous { clean_bytes: 0, is_unsupported_coding: false }),
             "an endless line was kept"
         );
         let mut scanner = Scanner::new(1000);
         let clean = "PUT /a HTTP/1.1\r\n";
         let seen = scanner.observe(format!("{clean}Transfer-Encoding: gzip, chunked\r\n").as_bytes());
-        assert_eq!(seen, Err(Ambiguous { clean_bytes: clean.len(), is_coded: true }));
+        assert_eq!(seen, Err(Ambiguous { clean_bytes: clean.len(), is_unsupported_coding: true }));
     }
 }

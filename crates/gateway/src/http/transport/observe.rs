@@ -22,7 +22,7 @@ use warp::http::{HeaderMap, Request};
 use warp::reply::Response;
 
 use crate::http::connection::HttpConnection;
-use crate::http::cors::Grant;
+use crate::http::cors::AllowOrigin;
 use crate::http::headers::REQUEST_ID;
 use crate::telemetry::traffic::{Route, Verb, next_request_id};
 
@@ -48,42 +48,42 @@ where
 {
     type Response = Response;
     type Error = S::Error;
-    type Future = Watched<Either<Ready<Result<Response, S::Error>>, S::Future>>;
+    type Future = ObservedFuture<Either<Ready<Result<Response, S::Error>>, S::Future>>;
 
     fn call(&self, mut request: Request<Incoming>) -> Self::Future {
-        let asked = Asked::new(&self.connection, self.peer, &mut request);
+        let pending = PendingRequest::new(&self.connection, self.peer, &mut request);
         let inner = match self.connection.origins.preflight(&request) {
             Some(response) => Either::Left(ready(Ok(response))),
             None => Either::Right(self.inner.call(request)),
         };
-        Watched { inner, asked }
+        ObservedFuture { inner, pending }
     }
 }
 
 pin_project! {
     /// A request under way.
-    pub(crate) struct Watched<F> {
+    pub(crate) struct ObservedFuture<F> {
         #[pin]
         inner: F,
-        asked: Asked,
+        pending: PendingRequest,
     }
 }
 
-impl<E, F: Future<Output = Result<Response, E>>> Future for Watched<F> {
+impl<E, F: Future<Output = Result<Response, E>>> Future for ObservedFuture<F> {
     type Output = Result<Response, E>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.project();
         let mut result = ready!(this.inner.poll(context));
         if let Ok(response) = &mut result {
-            this.asked.on_answer(response);
+            this.pending.on_answer(response);
         }
         Poll::Ready(result)
     }
 }
 
 /// Data about a request until it is answered. A drop before that means that the client disconnected.
-struct Asked {
+struct PendingRequest {
     connection: Arc<HttpConnection>,
     peer: SocketAddr,
     route: Route,
@@ -91,17 +91,17 @@ struct Asked {
     id: HeaderValue,
     /// The path, if the log level includes it.
     path: Option<String>,
-    grant: Option<Grant>,
+    allow_origin: Option<AllowOrigin>,
     begun: Instant,
     is_answered: bool,
 }
 
-impl Asked {
+impl PendingRequest {
     fn new(connection: &Arc<HttpConnection>, peer: SocketAddr, request: &mut Request<Incoming>) -> Self {
         let shared = &connection.shared;
         shared.options.traffic.on_request();
         let route = Route::of(request.uri().path());
-        let id = given_id(request.headers()).unwrap_or_else(made_id);
+        let id = given_id(request.headers()).unwrap_or_else(new_id);
         if route == Route::Admin {
             // The request may be passed to the leader, under the same id.
             request.headers_mut().insert(REQUEST_ID, id.clone());
@@ -113,7 +113,7 @@ impl Asked {
             verb: Verb::of(request.method().as_str()),
             id,
             path: tracing::enabled!(Level::DEBUG).then(|| request.uri().path().to_owned()),
-            grant: is_for_nodes.then(|| connection.origins.grant(request)).flatten(),
+            allow_origin: is_for_nodes.then(|| connection.origins.allow_origin(request)).flatten(),
             begun: Instant::now(),
             is_answered: false,
             connection: Arc::clone(connection),
@@ -125,8 +125,8 @@ impl Asked {
         let took = self.begun.elapsed();
         let status = response.status().as_u16();
         self.connection.shared.options.traffic.on_answer(self.route, self.verb, Some(status), took);
-        if let Some(grant) = self.grant.take() {
-            grant.insert_into(response);
+        if let Some(allow_origin) = self.allow_origin.take() {
+            allow_origin.insert_into(response);
         }
         self.maybe_log(status, took);
         response.headers_mut().insert(REQUEST_ID, self.id.clone());
@@ -161,7 +161,7 @@ impl Asked {
     }
 }
 
-impl Drop for Asked {
+impl Drop for PendingRequest {
     fn drop(&mut self) {
         if !self.is_answered {
             self.connection.shared.options.traffic.on_answer(self.route, self.verb, None, self.begun.elapsed());
@@ -176,7 +176,7 @@ fn given_id(headers: &HeaderMap) -> Option<HeaderValue> {
     is_sound.then(|| id.clone())
 }
 
-fn made_id() -> HeaderValue {
+fn new_id() -> HeaderValue {
     let id = next_request_id();
     let digits: [u8; 16] = std::array::from_fn(|nth| b"0123456789abcdef"[(id >> (60 - 4 * nth)) as usize & 15]);
     HeaderValue::from_bytes(&digits).expect("hexadecimal digits are a header value")
@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn a_made_id_is_sixteen_digits() {
-        let (one, other) = (made_id(), made_id());
+        let (one, other) = (new_id(), new_id());
         assert!(one.len() == 16 && one != other, "{one:?} {other:?}");
         assert!(one.as_bytes().iter().all(u8::is_ascii_hexdigit));
     }

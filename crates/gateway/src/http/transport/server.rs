@@ -12,10 +12,10 @@ use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
-use super::byte_stream::Wire;
+use super::byte_stream::ByteStream;
 use super::dispatch::Dispatch;
 use super::observe::Observed;
-use super::unread_answers::{Sliced, Streams};
+use super::unread_answers::{Sliced, StreamExecutor};
 use crate::GatewayOptions;
 use crate::http::checks::hosts::Hosts;
 use crate::http::connection::HttpConnection;
@@ -46,28 +46,28 @@ const PLAIN_REFUSAL: &[u8] =
     {\"type\":\"urn:jumpgate:problem:https-required\",\"title\":\"HTTPS required\",\"status\":400,\"detail\":\"this port speaks \
     HTTPS only: use https://\",\"outcome\":\"definite\"}";
 
-/// A command to a connection.
-enum Told {
+/// How a connection has to end.
+enum Shutdown {
     /// Answer the current request, then close.
-    Finish,
+    Graceful,
     /// Close at once.
-    Stop,
+    Immediate,
 }
 
 /// What all HTTP connections of a gateway share.
 pub(crate) struct Server {
-    builder: auto::Builder<Streams>,
+    builder: auto::Builder<StreamExecutor>,
     hosts: Arc<Hosts>,
     origins: Arc<Origins>,
 }
 
 impl Server {
     pub(crate) fn new(options: &GatewayOptions) -> Self {
-        let mut builder = auto::Builder::new(Streams { write_timeout: options.write_timeout });
+        let mut builder = auto::Builder::new(StreamExecutor { write_timeout: options.write_timeout });
         builder
             .http1()
             .timer(TokioTimer::new())
-            // `Wire` has its own time-out. The parser's would also close idle connections.
+            // `ByteStream` has its own time-out. The parser's would also close idle connections.
             .header_read_timeout(None)
             .max_buf_size(options.head_bytes_max)
             // A client may close its half and wait for the answer.
@@ -110,16 +110,16 @@ impl Server {
             Dispatch::new(Arc::clone(&connection), Arc::clone(&self.hosts), service),
         );
         let service = Sliced(service);
-        let wire = TokioIo::new(Wire::new(socket, connection));
+        let wire = TokioIo::new(ByteStream::new(socket, connection));
         let served = self.builder.serve_connection_with_upgrades(wire, service);
         tokio::pin!(served);
-        let tokens = [(&shared.shutdown, Told::Finish), (&shared.abort, Told::Stop)];
+        let signals = [(&shared.shutdown, Shutdown::Graceful), (&shared.abort, Shutdown::Immediate)];
         // Polling a cancellation token takes a lock that all connections share. This set polls one only after it was
         // cancelled.
-        let mut told: FuturesUnordered<_> = tokens
-            .map(|(token, told)| async move {
+        let mut shutdowns: FuturesUnordered<_> = signals
+            .map(|(token, shutdown)| async move {
                 token.cancelled().await;
-                told
+                shutdown
             })
             .into_iter()
             .collect();
@@ -132,9 +132,9 @@ impl Server {
                     is_ending = true;
                     served.as_mut().graceful_shutdown();
                 }
-                Some(told) = told.next() => match told {
-                    Told::Finish => served.as_mut().graceful_shutdown(),
-                    Told::Stop => return,
+                Some(shutdown) = shutdowns.next() => match shutdown {
+                    Shutdown::Graceful => served.as_mut().graceful_shutdown(),
+                    Shutdown::Immediate => return,
                 },
             }
         };

@@ -34,21 +34,21 @@ tokio::task_local! {
 
 /// Runs the tasks of HTTP/2 streams.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Streams {
+pub(crate) struct StreamExecutor {
     /// How long a client may leave an answer unread.
     pub(crate) write_timeout: Duration,
 }
 
-impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Streams {
+impl<F: Future<Output = ()> + Send + 'static> Executor<F> for StreamExecutor {
     fn execute(&self, stream: F) {
-        let stream = Patient { stream, timer: Timer::default(), write_timeout: self.write_timeout };
+        let stream = TimedStream { stream, timer: Timer::default(), write_timeout: self.write_timeout };
         tokio::spawn(WAITS_SINCE.scope(Cell::new(None), stream));
     }
 }
 
 pin_project! {
     /// A stream's task, which ends early if the client doesn't read.
-    struct Patient<F> {
+    struct TimedStream<F> {
         #[pin]
         stream: F,
         timer: Timer,
@@ -56,7 +56,7 @@ pin_project! {
     }
 }
 
-impl<F: Future<Output = ()>> Future for Patient<F> {
+impl<F: Future<Output = ()>> Future for TimedStream<F> {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {

@@ -9,26 +9,25 @@ use jumpgate_types::api::batch::{BatchOpJson, BatchResultJson, BatchResultsJson}
 use jumpgate_types::api::{BatchPart, Change, Done, Operation, Response};
 use jumpgate_types::base::Version;
 
-use super::operation::{Op, judge};
+use super::operation::{Op, validate};
 use crate::access::Role;
 use crate::http::answers::value::unexpected;
-use crate::http::answers::{Reply, json};
+use crate::http::answers::{HandlerResult, json};
 use crate::http::problem::Problem;
 use crate::http::request::call::{Call, once_of};
 use crate::shared::Shared;
 
-/// Runs the batch.
 pub(crate) async fn execute(
     shared: &Shared,
     call: &Call,
     ops: Vec<Result<BatchOpJson, String>>,
     timeout: Duration,
-) -> Reply {
+) -> HandlerResult {
     let count = ops.len();
     let parts = ops.into_iter().enumerate().map(|(index, op)| {
         let wrong = |detail: &str| Problem::bad_request(format!("ops[{index}]: {detail}"));
         let named = |problem: Problem| problem.of_operation(index);
-        let op = judge(shared, op.map_err(|reason| wrong(&reason))?).map_err(named)?;
+        let op = validate(shared, op.map_err(|reason| wrong(&reason))?).map_err(named)?;
         if op.once.is_some() {
             return Err(wrong("an atomic batch has one idempotency key, in the header Idempotency-Key"));
         }

@@ -11,7 +11,7 @@
 //!
 //! If the outcome of a write is unknown, it may still happen later. So no later operation on that key begins.
 //!
-//! `batch_operation` validates operations. `atomic_batch` runs batches with `"atomic": true`.
+//! `operation` validates operations. `atomic` runs batches with `"atomic": true`.
 
 mod atomic;
 mod operation;
@@ -29,13 +29,13 @@ use tokio::time::Instant;
 use warp::http::Method;
 use warp::http::header::ORIGIN;
 
-use self::operation::{Op, judge};
+use self::operation::{Op, validate};
 use super::admin::refuse_forms;
 use crate::access::Role;
 use crate::http::answers::value::unexpected;
-use crate::http::answers::{Reply, json, options};
+use crate::http::answers::{HandlerResult, json, options};
 use crate::http::problem::Problem;
-use crate::http::request::body::{Body, Most};
+use crate::http::request::body::{Body, BodyLimit};
 use crate::http::request::call::Call;
 use crate::shared::{GRACE, Shared, wait};
 
@@ -50,7 +50,7 @@ const READS_AT_FIRST: usize = 32;
 /// [`limits::BATCH_BYTES_MIN`].
 const BODY_VALUES: usize = 2;
 
-pub(crate) async fn handle<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>) -> Reply
+pub(crate) async fn handle<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>) -> HandlerResult
 where
     S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
     B: Buf,
@@ -67,17 +67,17 @@ where
     }
     call.redirect(shared)?;
     let bytes_max = body_bytes_max(shared);
-    let (bytes, _charge) = body.read_within(Most::Batch(bytes_max), &shared.options, &shared.body_bytes).await?;
-    let asked = batch::read(&bytes).map_err(Problem::bad_request)?;
+    let (bytes, _charge) = body.read_within(BodyLimit::Batch(bytes_max), &shared.options, &shared.body_bytes).await?;
+    let request = batch::read(&bytes).map_err(Problem::bad_request)?;
     drop(bytes);
-    if asked.atomic {
-        return atomic::execute(shared, call, asked.ops, timeout).await;
+    if request.atomic {
+        return atomic::execute(shared, call, request.ops, timeout).await;
     }
-    let mut results = vec![BatchResultJson::default(); asked.ops.len()];
-    let mut ops = Vec::with_capacity(asked.ops.len());
-    for (index, op) in asked.ops.into_iter().enumerate() {
+    let mut results = vec![BatchResultJson::default(); request.ops.len()];
+    let mut ops = Vec::with_capacity(request.ops.len());
+    for (index, op) in request.ops.into_iter().enumerate() {
         let is_write = op.as_ref().map_or(true, |op| op.op.is_write());
-        match op.map_err(Problem::bad_request).and_then(|op| judge(shared, op)) {
+        match op.map_err(Problem::bad_request).and_then(|op| validate(shared, op)) {
             Ok(op) => ops.push(Op { index, ..op }),
             Err(problem) => results[index] = problem.into_result(is_write),
         }

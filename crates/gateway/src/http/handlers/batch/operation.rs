@@ -5,7 +5,7 @@ use jumpgate_types::api::json::from_base64;
 use jumpgate_types::api::{Consistency, Error, Key, Match, Once, Operation, Precondition, PutMode};
 use jumpgate_types::base::{Blob, Version};
 
-use crate::http::answers::content::kept_of_json;
+use crate::http::answers::content::headers_to_store_of_json;
 use crate::http::problem::Problem;
 use crate::shared::{Shared, TTL_MS_MAX};
 
@@ -20,8 +20,7 @@ pub(crate) struct Op {
     pub(crate) is_write: bool,
 }
 
-/// Validates an operation.
-pub(crate) fn judge(shared: &Shared, op: BatchOpJson) -> Result<Op, Problem> {
+pub(crate) fn validate(shared: &Shared, op: BatchOpJson) -> Result<Op, Problem> {
     let BatchOpJson { op: kind, key, value, content_type, headers, if_match, ttl_ms, idempotency_key } = op;
     let key_bytes_max = shared.options.key_bytes_max;
     if key.len() > key_bytes_max {
@@ -63,7 +62,7 @@ pub(crate) fn judge(shared: &Shared, op: BatchOpJson) -> Result<Op, Problem> {
                     "ttl_ms is from 1 to 100 years; leave it out to keep a value for ever",
                 ));
             }
-            let content_type = kept_of_json(shared, content_type.as_deref(), &headers)?;
+            let content_type = headers_to_store_of_json(shared, content_type.as_deref(), &headers)?;
             let mode = if kind == BatchOpKind::Create { PutMode::Create } else { PutMode::Upsert };
             let value = Blob::from(value);
             Operation::Put { key, value, content_type, ttl_ms, mode, precondition }

@@ -21,7 +21,7 @@ use warp::http::header::{
 };
 use warp::reply::Response;
 
-use crate::http::answers::Reply;
+use crate::http::answers::HandlerResult;
 use crate::http::cors::Origins;
 use crate::http::problem::Problem;
 
@@ -61,7 +61,7 @@ static PAGE: LazyLock<Page> = LazyLock::new(|| {
 });
 
 /// The page. `origins` are the nodes that it may read.
-pub(crate) fn page(origins: &Origins) -> Reply {
+pub(crate) fn page(origins: &Origins) -> HandlerResult {
     let mut response = Response::new(PAGE.html.clone().into());
     let policy = HeaderValue::try_from(format!("{} {}", PAGE.policy, origins.list()));
     let policy = policy.map_err(|_| Problem::internal())?;

@@ -91,8 +91,8 @@ enum Stage {
     Live,
 }
 
-/// One client of the feed.
-pub(crate) struct Viewing {
+/// The events for one client: those that it missed, then live ones.
+pub(crate) struct EventStream {
     shared: Arc<Shared>,
     subscription: FeedSubscription,
     parameters: Parameters,
@@ -103,33 +103,33 @@ pub(crate) struct Viewing {
     /// How many waiting changes are passed on before the next page of a snapshot.
     passes: usize,
     /// The last change of each partition that was sent before `live`.
-    told: HashMap<PartitionId, Version>,
+    last_sent: HashMap<PartitionId, Version>,
 }
 
-impl Drop for Viewing {
+impl Drop for EventStream {
     fn drop(&mut self) {
         self.shared.options.traffic.viewers.remove();
     }
 }
 
-impl Viewing {
+impl EventStream {
     pub(crate) fn new(shared: &Arc<Shared>, subscription: FeedSubscription, parameters: Parameters) -> Self {
         shared.options.traffic.viewers.add();
         shared.options.traffic.viewers_begun.add();
-        let mut viewing = Self {
+        let mut events = Self {
             shared: Arc::clone(shared),
             subscription,
             stage: Stage::Missed { remaining: Vec::new() },
             ready: VecDeque::new(),
             permit: None,
             passes: 0,
-            told: HashMap::new(),
+            last_sent: HashMap::new(),
             parameters,
         };
-        if viewing.parameters.since.is_none() {
-            viewing.go_live();
+        if events.parameters.since.is_none() {
+            events.go_live();
         }
-        viewing
+        events
     }
 
     /// The next event. Dropping the future loses nothing.
@@ -170,7 +170,7 @@ impl Viewing {
                 }
                 Stage::Missed { remaining } => {
                     let remaining = remaining.clone();
-                    self.ask_for_missed(remaining).await?;
+                    self.fetch_missed(remaining).await?;
                 }
                 Stage::Snapshot { after } => {
                     let after = after.clone();
@@ -189,7 +189,7 @@ impl Viewing {
                         continue;
                     }
                     self.passes = PASSED_MAX;
-                    self.ask_for_page(after).await?;
+                    self.fetch_page(after).await?;
                 }
             }
         }
@@ -197,8 +197,8 @@ impl Viewing {
 
     fn on_item(&mut self, item: &FeedItem) -> Option<EventJson> {
         let event = &item.event;
-        let is_told = self.told.get(&event.partition).is_some_and(|told| event.version <= *told);
-        (!is_told && self.wants(event))
+        let was_sent = self.last_sent.get(&event.partition).is_some_and(|last_sent| event.version <= *last_sent);
+        (!was_sent && self.wants(event))
             .then(|| EventJson::of(event, self.parameters.values).with_cursor(item.cursor.as_ref().to_owned()))
     }
 
@@ -212,24 +212,24 @@ impl Viewing {
         key.as_bytes().starts_with(prefix) && (!key.is_reserved() || prefix.starts_with(RESERVED.as_bytes()))
     }
 
-    async fn ask_for_missed(&mut self, remaining: Vec<u64>) -> Result<(), End> {
+    async fn fetch_missed(&mut self, remaining: Vec<u64>) -> Result<(), End> {
         let Some(since) = self.parameters.since.clone() else {
             self.go_live();
             return Ok(());
         };
-        let asked = tokio::time::timeout(PART_TIMEOUT, self.shared.core.feed_since(&since.cursor, remaining));
-        let part = asked.await.map_err(|_| later())?.map_err(|error| End::Later(error.to_string()))?;
+        let fetching = tokio::time::timeout(PART_TIMEOUT, self.shared.core.feed_since(&since.cursor, remaining));
+        let part = fetching.await.map_err(|_| later())?.map_err(|error| End::Later(error.to_string()))?;
         if part.gap {
             let detail = "some changes since the cursor are no longer kept; a snapshot follows".to_owned();
             self.ready.push_back(EventJson::notice("gap", Some(detail)));
             self.stage = Stage::Snapshot { after: None };
             // These changes are older than the snapshot, and must not hide later ones.
-            self.told.clear();
+            self.last_sent.clear();
             return Ok(());
         }
         for event in part.events {
-            let told = self.told.entry(event.partition).or_default();
-            *told = event.version.max(*told);
+            let last_sent = self.last_sent.entry(event.partition).or_default();
+            *last_sent = event.version.max(*last_sent);
             if self.wants(&event) {
                 self.ready.push_back(EventJson::of(&event, self.parameters.values).with_cursor(since.text.clone()));
             }
@@ -242,7 +242,7 @@ impl Viewing {
         Ok(())
     }
 
-    async fn ask_for_page(&mut self, after: Option<Key>) -> Result<(), End> {
+    async fn fetch_page(&mut self, after: Option<Key>) -> Result<(), End> {
         let prefix = Blob::from(self.parameters.prefix.as_slice());
         let values = self.parameters.values;
         let pages = &self.shared.snapshots;

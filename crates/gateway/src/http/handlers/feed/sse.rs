@@ -27,9 +27,9 @@ use warp::http::header::{CACHE_CONTROL, HeaderName, HeaderValue};
 use warp::reply::Reply as _;
 use warp::sse::Event;
 
-use super::events::{End, Parameters, Viewing};
+use super::events::{End, EventStream, Parameters};
 use crate::access::{Grant, Role};
-use crate::http::answers::{Reply, options};
+use crate::http::answers::{HandlerResult, options};
 use crate::http::connection::{HttpConnection, Streaming};
 use crate::http::problem::Problem;
 use crate::http::request::call::Call;
@@ -46,7 +46,7 @@ const WAITING_MAX: usize = 1;
 /// Proxies close connections that are silent for half a minute.
 const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(15);
 
-pub(crate) async fn handle(connection: &Arc<HttpConnection>, call: &Call) -> Reply {
+pub(crate) async fn handle(connection: &Arc<HttpConnection>, call: &Call) -> HandlerResult {
     match call.method {
         Method::GET => {}
         Method::OPTIONS => return Ok(options(ALLOWED)),
@@ -63,7 +63,7 @@ pub(crate) async fn handle(connection: &Arc<HttpConnection>, call: &Call) -> Rep
     };
     let subscription = match begun {
         Ok(subscription) => Some(subscription),
-        Err(problem) if problem.is_of_the_moment() => None,
+        Err(problem) if problem.is_transient() => None,
         Err(problem) => return Err(problem),
     };
     // The stream lasts longer than any request, so the idle time-out doesn't apply.
@@ -117,12 +117,12 @@ async fn serve(
             () = sender.closed() => return,
         },
     };
-    let mut viewing = Viewing::new(shared, subscription, parameters);
+    let mut events = EventStream::new(shared, subscription, parameters);
     loop {
         let next = tokio::select! {
-            next = viewing.next() => next,
-            () = &mut revoked => Err(viewing.cut_off(End::Revoked)),
-            () = shared.shutdown.cancelled() => Err(viewing.cut_off(End::Feed(FeedEnd::Closed))),
+            next = events.next() => next,
+            () = &mut revoked => Err(events.cut_off(End::Revoked)),
+            () = shared.shutdown.cancelled() => Err(events.cut_off(End::Feed(FeedEnd::Closed))),
             () = sender.closed() => return,
         };
         let (event, is_last) = match next {
@@ -131,7 +131,7 @@ async fn serve(
         };
         let sent = tokio::select! {
             sent = sender.send(event) => sent,
-            () = &mut revoked, if !is_last => return drop(viewing.cut_off(End::Revoked)),
+            () = &mut revoked, if !is_last => return drop(events.cut_off(End::Revoked)),
             () = shared.abort.cancelled() => return,
         };
         if sent.is_err() || is_last {

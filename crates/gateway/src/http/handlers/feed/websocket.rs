@@ -3,7 +3,7 @@
 //! ```text
 //! client: GET /v1/feed?prefix=&since=&values=   ─▶ subscribe, and wait until every node sends its changes here
 //! client ◀─ 101                             from here on every change is sent
-//! client ◀─ what came after `since`, or {"type":"gap"} and a snapshot (`feed_events`)
+//! client ◀─ what came after `since`, or {"type":"gap"} and a snapshot (`events`)
 //! client ◀─ {"type":"live","cursor":…}
 //! client ◀─ {"type":"put","key":…,"version":…,"cursor":…}   one message for each event with the prefix
 //! client ◀─ close 1013 (too slow), 1001 (node stops), 1008 (token removed), or 1002, 1007, 1009 (invalid input)
@@ -25,9 +25,9 @@ use warp::http::header::{HeaderValue, SEC_WEBSOCKET_PROTOCOL};
 use warp::reply::Reply as _;
 use warp::ws::{Message, WebSocket, Ws};
 
-use super::events::{End, Parameters, Viewing};
+use super::events::{End, EventStream, Parameters};
 use crate::access::{Grant, Role};
-use crate::http::answers::{Reply, options};
+use crate::http::answers::{HandlerResult, options};
 use crate::http::checks::token;
 use crate::http::connection::HttpConnection;
 use crate::http::problem::Problem;
@@ -56,7 +56,7 @@ const TRY_AGAIN_LATER: u16 = 1013;
 const REASON_BYTES_MAX: usize = 123;
 
 /// Answers a request. After a WebSocket handshake the client is served in its own task.
-pub(crate) async fn handle(connection: &Arc<HttpConnection>, call: &Call, handshake: Option<Ws>) -> Reply {
+pub(crate) async fn handle(connection: &Arc<HttpConnection>, call: &Call, handshake: Option<Ws>) -> HandlerResult {
     match call.method {
         Method::GET => {}
         Method::OPTIONS => return Ok(options(ALLOWED)),
@@ -76,8 +76,8 @@ pub(crate) async fn handle(connection: &Arc<HttpConnection>, call: &Call, handsh
     let grant = call.grant().clone();
     let answer = handshake.max_message_size(INCOMING_BYTES_MAX).max_frame_size(INCOMING_BYTES_MAX).on_upgrade(
         move |socket| async move {
-            let viewing = Viewing::new(&connection.shared, subscription, parameters);
-            let viewer = Viewer { socket, viewing, grant };
+            let events = EventStream::new(&connection.shared, subscription, parameters);
+            let viewer = Viewer { socket, events, grant };
             // The connection is held until here, with its permit. A shutdown waits for it.
             tokio::select! {
                 () = viewer.serve(&connection) => {}
@@ -96,7 +96,7 @@ pub(crate) async fn handle(connection: &Arc<HttpConnection>, call: &Call, handsh
 /// One client of the feed.
 struct Viewer {
     socket: WebSocket,
-    viewing: Viewing,
+    events: EventStream,
     grant: Grant,
 }
 
@@ -126,19 +126,19 @@ impl Viewer {
         let mut revoked = std::pin::pin!(guard.revoked(&grant));
         loop {
             tokio::select! {
-                event = self.viewing.next() => match event {
+                event = self.events.next() => match event {
                     Ok(event) => {
                         if let Some(end) = self.on_event(event).await? {
-                            return Ok(closing(&end));
+                            return Ok(close_frame(&end));
                         }
                     }
-                    Err(end) => return Ok(closing(&end)),
+                    Err(end) => return Ok(close_frame(&end)),
                 },
                 incoming = self.socket.next() => match incoming {
                     Some(Ok(message)) if !message.is_close() => heard = Instant::now(),
                     // The answer to the close is already written and needs a flush.
                     Some(Ok(_)) => return Err(self.socket.flush().await.map_or_else(Gone::from, |()| Gone)),
-                    Some(Err(error)) => return fault(&error).ok_or(Gone),
+                    Some(Err(error)) => return close_frame_for_input(&error).ok_or(Gone),
                     None => return Err(Gone),
                 },
                 now = pings.tick() => {
@@ -147,9 +147,9 @@ impl Viewer {
                     }
                     self.socket.send(Message::ping("")).await?;
                 }
-                () = &mut revoked => return Ok(closing(&self.viewing.cut_off(End::Revoked))),
+                () = &mut revoked => return Ok(close_frame(&self.events.cut_off(End::Revoked))),
                 () = connection.shared.shutdown.cancelled() => {
-                    return Ok(closing(&self.viewing.cut_off(End::Feed(FeedEnd::Closed))));
+                    return Ok(close_frame(&self.events.cut_off(End::Feed(FeedEnd::Closed))));
                 }
             }
         }
@@ -158,7 +158,7 @@ impl Viewer {
     /// Sends one event and all others that are ready, in one write.
     async fn on_event(&mut self, event: EventJson) -> Result<Option<End>, Gone> {
         let mut next = Some(Ok(event));
-        let (mut events, mut bytes) = (0, 0);
+        let (mut count, mut bytes) = (0, 0);
         let mut end = None;
         while let Some(event) = next.take() {
             match event {
@@ -168,9 +168,9 @@ impl Viewer {
                     break;
                 }
             }
-            events += 1;
-            if events < BATCH_EVENTS_MAX && bytes < BATCH_BYTES_MAX {
-                next = self.viewing.next_ready();
+            count += 1;
+            if count < BATCH_EVENTS_MAX && bytes < BATCH_BYTES_MAX {
+                next = self.events.next_ready();
             }
         }
         if bytes > 0 {
@@ -199,7 +199,7 @@ impl Viewer {
 }
 
 /// The close code for invalid input. `None` if the connection failed instead.
-fn fault(error: &warp::Error) -> Option<(u16, String)> {
+fn close_frame_for_input(error: &warp::Error) -> Option<(u16, String)> {
     let (code, reason) = match std::error::Error::source(error)?.downcast_ref()? {
         tungstenite::Error::Protocol(ProtocolError::ResetWithoutClosingHandshake) => return None,
         tungstenite::Error::Protocol(_) => (PROTOCOL_ERROR, "an invalid frame"),
@@ -210,7 +210,7 @@ fn fault(error: &warp::Error) -> Option<(u16, String)> {
     Some((code, reason.to_owned()))
 }
 
-fn closing(end: &End) -> (u16, String) {
+fn close_frame(end: &End) -> (u16, String) {
     let code = match end {
         End::Feed(FeedEnd::TooSlow { .. } | FeedEnd::Interrupted) | End::Later(_) => TRY_AGAIN_LATER,
         End::Feed(FeedEnd::Closed) => GOING_AWAY,

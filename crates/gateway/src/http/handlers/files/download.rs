@@ -14,39 +14,47 @@ use warp::reply::{Reply as _, Response};
 
 use crate::access::Grant;
 use crate::files::{CHUNK_BYTES, Download, Entry, FileError, FilePath, IN_FLIGHT_MAX};
-use crate::http::answers::Reply;
-use crate::http::answers::content::{insert_kept, insert_kept_for_known};
-use crate::http::entity_tags::tag_value;
+use crate::http::answers::HandlerResult;
+use crate::http::answers::content::{insert_stored, insert_stored_for_not_modified};
+use crate::http::entity_tags::file_tag;
 use crate::http::headers::{DEGRADED, TRUE};
 use crate::http::problem::Problem;
 use crate::http::request::call::Call;
-use crate::http::request::conditional::{Selection, date_value, is_known_by_date, tag_conditions, tag_selection};
+use crate::http::request::conditional::{
+    Selection, date_value, file_conditions, file_selection, is_not_modified_since,
+};
 use crate::shared::Shared;
 use crate::shared::file_store::CoreStore;
 use crate::shared::memory::Reservation;
 
 /// The answer to GET and HEAD for an existing file.
-pub(super) fn answer(shared: &Arc<Shared>, call: &Call, store: CoreStore, path: &FilePath, entry: Entry) -> Reply {
+pub(super) fn answer(
+    shared: &Arc<Shared>,
+    call: &Call,
+    store: CoreStore,
+    path: &FilePath,
+    entry: Entry,
+) -> HandlerResult {
     let manifest = &entry.manifest;
     let etag = Some(manifest.etag.as_str());
-    let conditions = tag_conditions(&call.headers)?;
+    let conditions = file_conditions(&call.headers)?;
     let matches = conditions.if_match.as_ref().is_none_or(|tags| tags.matches(etag));
     if !matches || !conditions.is_old_enough(manifest) {
         return Err(FileError::PreconditionFailed { etag: Some(manifest.etag.clone()) }.into());
     }
-    let is_known = conditions.if_none_match.as_ref().is_some_and(|tags| tags.matches(etag))
-        || is_known_by_date(&call.headers, manifest.modified_ms);
+    let is_not_modified = conditions.if_none_match.as_ref().is_some_and(|tags| tags.matches(etag))
+        || is_not_modified_since(&call.headers, manifest.modified_ms);
     // Only GET supports ranges.
-    let selection = if is_known || call.method != Method::GET {
+    let selection = if is_not_modified || call.method != Method::GET {
         Selection::Whole
     } else {
-        tag_selection(&call.headers, &manifest.etag, manifest.size)
+        file_selection(&call.headers, &manifest.etag, manifest.size)
     };
     let mut headers = HeaderMap::new();
-    headers.insert(ETAG, tag_value(&manifest.etag));
+    headers.insert(ETAG, file_tag(&manifest.etag));
     headers.insert(LAST_MODIFIED, date_value(manifest.modified_ms));
     let (status, range) = match selection {
-        _ if is_known => (StatusCode::NOT_MODIFIED, 0..0),
+        _ if is_not_modified => (StatusCode::NOT_MODIFIED, 0..0),
         Selection::Whole => (StatusCode::OK, 0..manifest.size),
         Selection::Part(part) => {
             let range = format!("bytes {}-{}/{}", part.start, part.end - 1, manifest.size);
@@ -55,11 +63,11 @@ pub(super) fn answer(shared: &Arc<Shared>, call: &Call, store: CoreStore, path: 
         }
         Selection::Outside => return Err(Problem::range_not_satisfiable(manifest.size)),
     };
-    let kept = manifest.content_type();
-    if is_known {
-        insert_kept_for_known(&mut headers, kept.as_ref());
+    let stored = manifest.content_type();
+    if is_not_modified {
+        insert_stored_for_not_modified(&mut headers, stored.as_ref());
     } else {
-        insert_kept(&mut headers, kept.as_ref(), type_by_name(path).as_deref());
+        insert_stored(&mut headers, stored.as_ref(), type_by_name(path).as_deref());
         headers.insert(CONTENT_LENGTH, HeaderValue::from(range.end - range.start));
         headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes"));
     }

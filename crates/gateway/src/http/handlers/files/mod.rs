@@ -31,14 +31,14 @@ use warp::http::{Method, StatusCode};
 use warp::reply::Response;
 
 use crate::access::Role;
-use crate::files::{self, Asker, FileError, FilePath, FolderPath, Found, Stat, TreePath};
+use crate::files::{self, FileError, FilePath, FolderEntry, FolderPath, Stat, StoreClient, TreePath};
 use crate::http::answers::compress;
-use crate::http::answers::{Reply, json, options};
+use crate::http::answers::{HandlerResult, json, options};
 use crate::http::headers::{COPIES, DEGRADED, TRUE};
 use crate::http::problem::Problem;
 use crate::http::request::body::Body;
 use crate::http::request::call::Call;
-use crate::http::request::conditional::tag_conditions;
+use crate::http::request::conditional::file_conditions;
 use crate::http::request::target::{Plus, Query, percent_decode};
 use crate::shared::Shared;
 use crate::shared::clock::millis_now;
@@ -49,7 +49,7 @@ const ALLOWED: &str = "GET, HEAD, PUT, DELETE, OPTIONS";
 const ALLOWED_AT_ROOT: &str = "GET, HEAD, OPTIONS";
 const NO_FOLDER_TAG: &str = "If-Match and If-None-Match are for files: a folder has no ETag";
 
-pub(crate) async fn handle<S, B>(shared: &Arc<Shared>, call: &Call, body: &mut Body<S>) -> Reply
+pub(crate) async fn handle<S, B>(shared: &Arc<Shared>, call: &Call, body: &mut Body<S>) -> HandlerResult
 where
     S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
     B: Buf,
@@ -69,18 +69,20 @@ where
     }
     let timeout = call.timeout(&shared.options)?;
     let store = CoreStore::new(Arc::clone(&shared.core), timeout);
-    let mut asker = store.asker(&shared.options);
+    let mut store_client = store.store_client(&shared.options);
     match (path, &call.method) {
-        (TreePath::File(path), &Method::PUT) => upload::put(shared, call, body, asker, path).await,
+        (TreePath::File(path), &Method::PUT) => upload::put(shared, call, body, store_client, path).await,
         (TreePath::File(path), &Method::DELETE) => {
-            let conditions = tag_conditions(&call.headers)?;
+            let conditions = file_conditions(&call.headers)?;
             call.redirect(shared)?;
-            Ok(done(StatusCode::NO_CONTENT, files::delete(&mut asker, &path, &conditions).await?))
+            Ok(done(StatusCode::NO_CONTENT, files::delete(&mut store_client, &path, &conditions).await?))
         }
         (TreePath::File(path), _) => {
             call.redirect(shared)?;
-            let entry = match files::open(&mut asker, &path).await {
-                Err(FileError::NotFound) => return Err(instead_of(&mut asker, path, call.query()).await),
+            let entry = match files::open(&mut store_client, &path).await {
+                Err(FileError::NotFound) => {
+                    return Err(not_found_or_redirect(&mut store_client, path, call.query()).await);
+                }
                 entry => entry?,
             };
             call.confirm(shared)?;
@@ -91,21 +93,25 @@ where
             body.refuse_content(why, &shared.options).await?;
             call.refuse_conditions(NO_FOLDER_TAG)?;
             call.redirect(shared)?;
-            Ok(done(StatusCode::CREATED, files::create_folder(&mut asker, &folder, millis_now()).await?))
+            Ok(done(StatusCode::CREATED, files::create_folder(&mut store_client, &folder, millis_now()).await?))
         }
         (TreePath::Folder(folder), &Method::DELETE) => {
             call.refuse_conditions(NO_FOLDER_TAG)?;
             call.redirect(shared)?;
-            Ok(done(StatusCode::NO_CONTENT, files::remove_folder(&mut asker, &folder).await?))
+            Ok(done(StatusCode::NO_CONTENT, files::remove_folder(&mut store_client, &folder).await?))
         }
-        (TreePath::Folder(folder), _) => list(shared, call, &mut asker, &folder).await,
+        (TreePath::Folder(folder), _) => list(shared, call, &mut store_client, &folder).await,
     }
 }
 
 /// The answer for a missing file: a redirect if a folder has that name.
-async fn instead_of(asker: &mut Asker<CoreStore>, path: FilePath, Query(query): Query<'_>) -> Problem {
+async fn not_found_or_redirect(
+    store_client: &mut StoreClient<CoreStore>,
+    path: FilePath,
+    Query(query): Query<'_>,
+) -> Problem {
     let path = TreePath::File(path);
-    let location = match files::stat(asker, &path).await {
+    let location = match files::stat(store_client, &path).await {
         Ok(Stat::Folder(_)) => {
             let mark = if query.is_empty() { "" } else { "?" };
             HeaderValue::try_from(format!("{}{mark}{query}", page::target(path.folder().as_str()))).ok()
@@ -162,12 +168,17 @@ struct ItemJson {
     modified_ms: Option<u64>,
 }
 
-async fn list(shared: &Shared, call: &Call, asker: &mut Asker<CoreStore>, folder: &FolderPath) -> Reply {
+async fn list(
+    shared: &Shared,
+    call: &Call,
+    store_client: &mut StoreClient<CoreStore>,
+    folder: &FolderPath,
+) -> HandlerResult {
     let query = call.query();
     let limit = query.limit()? as usize;
     let after = query.cursor(name_of_cursor)?;
     call.redirect(shared)?;
-    let listing = files::list(asker, folder, after.as_deref(), limit).await?;
+    let listing = files::list(store_client, folder, after.as_deref(), limit).await?;
     call.confirm(shared)?;
     let degraded = listing.degraded;
     let mut response = if page::is_wanted(&call.headers) {
@@ -186,8 +197,8 @@ async fn list(shared: &Shared, call: &Call, asker: &mut Asker<CoreStore>, folder
     Ok(response)
 }
 
-fn item(found: Found) -> ItemJson {
-    let Found { name, file, .. } = found;
+fn item(found: FolderEntry) -> ItemJson {
+    let FolderEntry { name, file, .. } = found;
     let Some(file) = file else {
         let (kind, headers) = ("folder", HeadersJson::new());
         return ItemJson { name, kind, size: None, etag: None, content_type: None, headers, modified_ms: None };

@@ -11,7 +11,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use warp::http::HeaderMap;
 use warp::http::header::ACCEPT;
 
-use crate::files::{DATE_MS_MAX, FolderPath, Found, Listing};
+use crate::files::{DATE_MS_MAX, FolderEntry, FolderPath, Listing};
 
 /// Characters that aren't encoded in a path.
 const PATH: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -50,7 +50,7 @@ pub(super) fn html(folder: &FolderPath, listing: &Listing, limit: usize) -> Stri
         let parent = inner.rfind('/').map_or("", |slash| &inner[..=slash]);
         row(&mut page, &target(parent), "../", "", "");
     }
-    for Found { name, file, .. } in &listing.entries {
+    for FolderEntry { name, file, .. } in &listing.entries {
         let slash = if file.is_some() { "" } else { "/" };
         let (size, modified) = file.as_ref().map_or_else(Default::default, |file| {
             let modified = UNIX_EPOCH + Duration::from_millis(file.modified_ms.min(DATE_MS_MAX));

@@ -8,16 +8,16 @@ use warp::http::StatusCode;
 use warp::http::header::ETAG;
 
 use super::done;
-use crate::files::{Asker, CHUNK_BYTES, FILE_BYTES_MAX, FileError, FilePath, IN_FLIGHT_MAX, Placement};
-use crate::http::answers::Reply;
-use crate::http::answers::content::kept_of;
-use crate::http::entity_tags::tag_value;
+use crate::files::{CHUNK_BYTES, FILE_BYTES_MAX, FileError, FilePath, IN_FLIGHT_MAX, Placement, StoreClient};
+use crate::http::answers::HandlerResult;
+use crate::http::answers::content::headers_to_store;
+use crate::http::entity_tags::file_tag;
 use crate::http::problem::Problem;
 use crate::http::request::body::{Body, Pace};
 use crate::http::request::call::Call;
-use crate::http::request::conditional::{refuse_part, tag_conditions};
+use crate::http::request::conditional::{file_conditions, refuse_content_range};
 use crate::shared::Shared;
-use crate::shared::clock::{millis_now, now};
+use crate::shared::clock::now;
 use crate::shared::file_store::{CoreStore, Uploading};
 use crate::shared::memory::Reservation;
 
@@ -25,9 +25,9 @@ pub(super) async fn put<S, B>(
     shared: &Arc<Shared>,
     call: &Call,
     body: &mut Body<S>,
-    asker: Asker<CoreStore>,
+    store_client: StoreClient<CoreStore>,
     path: FilePath,
-) -> Reply
+) -> HandlerResult
 where
     S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
     B: Buf,
@@ -35,9 +35,9 @@ where
     if call.query().text("ttl")?.is_some() {
         return Err(Problem::bad_request("files don't expire: ttl is for values, under /v1/kv/"));
     }
-    refuse_part(&call.headers)?;
-    let conditions = tag_conditions(&call.headers)?;
-    let content_type = kept_of(shared, &call.headers)?;
+    refuse_content_range(&call.headers)?;
+    let conditions = file_conditions(&call.headers)?;
+    let content_type = headers_to_store(shared, &call.headers)?;
     let announced = body.announced();
     if announced.is_some_and(|bytes| bytes > FILE_BYTES_MAX) {
         return Err(FileError::TooLarge(format!("a file has {FILE_BYTES_MAX} bytes at most")).into());
@@ -48,16 +48,15 @@ where
     let bytes = announced.and_then(|bytes| usize::try_from(bytes).ok()).map_or(most, |bytes| bytes.min(most));
     let _reservation = Reservation::new(&shared.body_bytes, bytes, shared.options.bodies_bytes_max)?;
     let value_bytes_max = shared.options.value_bytes_max;
-    let mut uploading = Uploading::begin(asker, path, Placement::Replace, conditions, value_bytes_max).await?;
+    let mut uploading = Uploading::begin(store_client, path, Placement::Replace, conditions, value_bytes_max).await?;
     let mut pace = Pace::new(shared.options.body_timeout);
     while let Some(bytes) = uploading.upload().meanwhile(body.next(&mut pace)).await?? {
         uploading.upload().write(&bytes, now()).await?;
     }
     call.confirm(shared)?;
-    let written = uploading.upload().finish(content_type.as_ref(), millis_now(), now()).await?;
-    uploading.0 = None;
+    let written = uploading.finish(content_type.as_ref()).await?;
     let status = if written.created { StatusCode::CREATED } else { StatusCode::NO_CONTENT };
     let mut response = done(status, written.copies);
-    response.headers_mut().insert(ETAG, tag_value(&written.manifest.etag));
+    response.headers_mut().insert(ETAG, file_tag(&written.manifest.etag));
     Ok(response)
 }
