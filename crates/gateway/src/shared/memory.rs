@@ -10,31 +10,31 @@ use jumpgate_types::base::Blob;
 /// Values of at least this size count as downloads.
 const COUNTED_BYTES_MIN: usize = 64 << 10;
 
-/// The memory of all bodies of a gateway.
+/// The memory that all connections together hold for one purpose.
 #[derive(Debug, Default)]
-pub(crate) struct BodyBytes(AtomicUsize);
+pub(crate) struct BytesInUse(AtomicUsize);
 
 #[cfg(test)]
-impl BodyBytes {
+impl BytesInUse {
     pub(crate) fn used(&self) -> usize {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// One body's part of the memory, released on drop.
+/// A part of that memory that grows as bytes arrive. It is released on drop.
 pub(crate) struct Charge<'a> {
-    total: &'a BodyBytes,
+    total: &'a BytesInUse,
     bytes: usize,
 }
 
 /// Memory reserved for one stream, whatever its length, and released on drop.
 pub(crate) struct Reservation {
-    total: Arc<BodyBytes>,
+    total: Arc<BytesInUse>,
     bytes: usize,
 }
 
 impl Reservation {
-    pub(crate) fn new(total: &Arc<BodyBytes>, bytes: usize, bytes_max: usize) -> Result<Self, Error> {
+    pub(crate) fn new(total: &Arc<BytesInUse>, bytes: usize, bytes_max: usize) -> Result<Self, Error> {
         let mut charge = Charge::new(total);
         charge.add(bytes, bytes_max)?;
         charge.bytes = 0;
@@ -56,7 +56,7 @@ impl AsRef<[u8]> for ReservedBytes {
 
 /// Counts a value as a download while it is being sent. That matters if only this answer holds it, because it came
 /// from another node or was replaced meanwhile. Short values don't count.
-pub(crate) fn on_its_way(value: Blob, total: &Arc<BodyBytes>, bytes_max: usize) -> Result<Blob, Error> {
+pub(crate) fn count_as_download(value: Blob, total: &Arc<BytesInUse>, bytes_max: usize) -> Result<Blob, Error> {
     if value.len() < COUNTED_BYTES_MIN || !value.0.is_unique() {
         return Ok(value);
     }
@@ -71,7 +71,7 @@ impl Drop for Reservation {
 }
 
 impl<'a> Charge<'a> {
-    pub(crate) const fn new(total: &'a BodyBytes) -> Self {
+    pub(crate) const fn new(total: &'a BytesInUse) -> Self {
         Self { total, bytes: 0 }
     }
 

@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
-use self::memory::BodyBytes;
+use self::memory::BytesInUse;
 use self::options::GatewayOptions;
 use self::pages::Pages;
 pub(crate) use self::submit::{Arrival, GRACE, is_degraded, no_quorum, wait};
@@ -45,10 +45,10 @@ pub(crate) struct Shared {
     pub(crate) core: Arc<dyn Core>,
     pub(crate) options: GatewayOptions,
     pub(crate) log_budget: LogBudget,
-    pub(crate) body_bytes: Arc<BodyBytes>,
+    pub(crate) body_bytes: Arc<BytesInUse>,
     /// Memory of files and large values that are being sent. It has its own limit, so that slow readers can't block
     /// writes.
-    pub(crate) download_bytes: Arc<BodyBytes>,
+    pub(crate) download_bytes: Arc<BytesInUse>,
     pub(crate) pages: Pages,
     /// Memory of snapshots for clients of the feed that missed changes.
     pub(crate) snapshots: Pages,

@@ -174,10 +174,10 @@ impl Tls {
     }
 }
 
-/// A protocol that shares its port with TLS.
-pub(crate) struct Speaks {
+/// How a protocol shares its port with TLS.
+pub(crate) struct AcceptOptions {
     /// The time until the client's first byte.
-    pub(crate) begins_within: Duration,
+    pub(crate) first_byte_timeout: Duration,
     /// Whether clients select it by ALPN.
     pub(crate) has_alpn: bool,
     /// The answer to a plain connection; `None` if plain connections are allowed, too.
@@ -185,9 +185,14 @@ pub(crate) struct Speaks {
 }
 
 /// Detects TLS and does the handshake. `None` if the connection is over.
-pub(crate) async fn accept(stream: TcpStream, peer: IpAddr, tls: Option<&Tls>, speaks: &Speaks) -> Option<Socket> {
+pub(crate) async fn accept(
+    stream: TcpStream,
+    peer: IpAddr,
+    tls: Option<&Tls>,
+    accept_options: &AcceptOptions,
+) -> Option<Socket> {
     let Some(tls) = tls else { return Some(Socket::Left(stream)) };
-    let deadline = Instant::now() + speaks.begins_within;
+    let deadline = Instant::now() + accept_options.first_byte_timeout;
     let mut first = [0];
     match timeout_at(deadline, stream.peek(&mut first)).await {
         Ok(Ok(1)) => {}
@@ -195,7 +200,7 @@ pub(crate) async fn accept(stream: TcpStream, peer: IpAddr, tls: Option<&Tls>, s
     }
     if first == [HANDSHAKE] {
         let identity = tls.identity();
-        let server = if speaks.has_alpn { Arc::clone(&identity.server) } else { Arc::new(identity.server()) };
+        let server = if accept_options.has_alpn { Arc::clone(&identity.server) } else { Arc::new(identity.server()) };
         let (acceptor, deadline) = (TlsAcceptor::from(server), deadline.min(Instant::now() + HANDSHAKE_TIMEOUT));
         return match timeout_at(deadline, acceptor.accept(stream)).await {
             Ok(Ok(stream)) => Some(Socket::Right(Box::new(TlsStream::Server(stream)))),
@@ -206,7 +211,7 @@ pub(crate) async fn accept(stream: TcpStream, peer: IpAddr, tls: Option<&Tls>, s
             Err(_) => None,
         };
     }
-    let Some(refusal) = speaks.refusal else { return Some(Socket::Left(stream)) };
+    let Some(refusal) = accept_options.refusal else { return Some(Socket::Left(stream)) };
     refuse(stream, refusal).await;
     None
 }

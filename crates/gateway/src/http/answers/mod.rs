@@ -4,11 +4,13 @@
 //! |---|---|
 //! | `value` | answers with a value: complete, a range, or 304 |
 //! | `write` | answers to writes |
+//! | `json` | answers in JSON |
 //! | `content` | the headers that describe stored content |
 //! | `compress` | gzip for long answers that the gateway generates |
 
 pub(super) mod compress;
 pub(super) mod content;
+mod json;
 pub(super) mod value;
 pub(super) mod write;
 
@@ -16,6 +18,7 @@ use warp::http::StatusCode;
 use warp::http::header::{ALLOW, HeaderValue};
 use warp::reply::Response;
 
+pub(super) use self::json::json;
 use super::problem::Problem;
 
 pub(crate) type HandlerResult = Result<Response, Problem>;
@@ -26,12 +29,4 @@ pub(crate) fn options(allowed: &'static str) -> Response {
     *response.status_mut() = StatusCode::NO_CONTENT;
     response.headers_mut().insert(ALLOW, HeaderValue::from_static(allowed));
     response
-}
-
-pub(crate) fn json(value: &impl serde::Serialize) -> HandlerResult {
-    let body = serde_json::to_vec(value).map_err(|error| {
-        tracing::error!(%error, "an answer can't be written as JSON");
-        Problem::internal()
-    })?;
-    Ok(compress::answer("application/json", body))
 }

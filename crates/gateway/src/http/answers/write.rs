@@ -14,7 +14,7 @@ use crate::http::entity_tags::entity_tag;
 use crate::http::headers::{COPIES, TRUE};
 use crate::http::problem::Problem;
 use crate::shared::Shared;
-use crate::shared::memory::{Reservation, on_its_way};
+use crate::shared::memory::{Reservation, count_as_download};
 
 const PREFER: HeaderName = HeaderName::from_static("prefer");
 const PREFERENCE_APPLIED: HeaderName = HeaderName::from_static("preference-applied");
@@ -114,7 +114,7 @@ fn with_value(
 ) -> HandlerResult {
     let old = (returns == Returns::Before).then(|| entity_tag(value.version));
     // The write happened, so its answer ignores the memory limit.
-    value.bytes = on_its_way(value.bytes, &shared.download_bytes, usize::MAX)?;
+    value.bytes = count_as_download(value.bytes, &shared.download_bytes, usize::MAX)?;
     let mut response = value_response(value, &Method::GET, &HeaderMap::new(), &Precondition::NONE)?;
     if done == Done::Created {
         *response.status_mut() = StatusCode::CREATED;

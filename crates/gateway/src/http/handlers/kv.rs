@@ -16,7 +16,7 @@ use crate::http::problem::Problem;
 use crate::http::request::body::Body;
 use crate::http::request::call::{Call, key_of, once_of, ttl_too_long};
 use crate::http::request::conditional::{preconditions, refuse_content_range};
-use crate::shared::memory::on_its_way;
+use crate::shared::memory::count_as_download;
 use crate::shared::{Shared, TTL_MS_MAX};
 
 const ALLOWED: &str = "GET, HEAD, PUT, POST, PATCH, DELETE, OPTIONS";
@@ -61,7 +61,7 @@ pub(crate) async fn read(shared: &Shared, call: &Call) -> HandlerResult {
         api::Response::Value(mut value) => {
             // The client can't tell which copy answered, so every answer to a stale read has the mark.
             value.stale |= consistency == Consistency::Stale;
-            value.bytes = on_its_way(value.bytes, &shared.download_bytes, shared.options.bodies_bytes_max)?;
+            value.bytes = count_as_download(value.bytes, &shared.download_bytes, shared.options.bodies_bytes_max)?;
             value_response(value, &call.method, &call.headers, &condition)
         }
         api::Response::NotFound if consistency == Consistency::Stale => Err(Problem::no_such_key_stale()),

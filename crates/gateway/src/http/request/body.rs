@@ -17,7 +17,7 @@ use warp::http::{HeaderMap, Request};
 
 use crate::GatewayOptions;
 use crate::http::problem::Problem;
-use crate::shared::memory::{BodyBytes, Charge};
+use crate::shared::memory::{BytesInUse, Charge};
 
 /// The minimum average speed of a body.
 const BYTES_PER_SECOND_MIN: u64 = 16 << 10;
@@ -61,7 +61,7 @@ where
     pub(crate) async fn read<'a>(
         &mut self,
         options: &GatewayOptions,
-        total: &'a BodyBytes,
+        total: &'a BytesInUse,
     ) -> Result<(Blob, Charge<'a>), Problem> {
         self.read_within(BodyLimit::Value(options.value_bytes_max), options, total).await
     }
@@ -71,7 +71,7 @@ where
         &mut self,
         limit: BodyLimit,
         options: &GatewayOptions,
-        total: &'a BodyBytes,
+        total: &'a BytesInUse,
     ) -> Result<(Blob, Charge<'a>), Problem> {
         if let Some(announced) = self.announced.filter(|&announced| announced > limit.bytes() as u64) {
             return Err(limit.exceeded_by(announced));
@@ -295,7 +295,7 @@ mod tests {
             headers.insert(CONTENT_LENGTH, HeaderValue::from(announced));
         }
         let stream = stream::iter(chunks.into_iter().map(|chunk| Ok::<_, warp::Error>(Bytes::from(chunk))));
-        let total = BodyBytes::default();
+        let total = BytesInUse::default();
         let result = match Body::new(stream, &headers).read(options, &total).await {
             Ok((blob, _charge)) => Ok(blob),
             Err(problem) => Err(problem.into_response(&Method::PUT).status().as_u16()),

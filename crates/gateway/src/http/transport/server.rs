@@ -93,13 +93,13 @@ impl Server {
     ) {
         let shared = Arc::clone(&connection.shared);
         let connection = Arc::new(HttpConnection::new(connection, Arc::clone(&self.origins), is_spare));
-        let speaks = tls::Speaks {
-            begins_within: shared.options.header_timeout.min(tls::HANDSHAKE_TIMEOUT),
+        let accept_options = tls::AcceptOptions {
+            first_byte_timeout: shared.options.header_timeout.min(tls::HANDSHAKE_TIMEOUT),
             has_alpn: true,
             refusal: (!shared.options.http).then_some(PLAIN_REFUSAL),
         };
         let socket = tokio::select! {
-            accepted = tls::accept(stream, peer.ip(), shared.options.tls.as_deref(), &speaks) => accepted,
+            accepted = tls::accept(stream, peer.ip(), shared.options.tls.as_deref(), &accept_options) => accepted,
             () = shared.shutdown.cancelled() => None,
         };
         let Some(socket) = socket else { return };

@@ -31,7 +31,7 @@ use super::session::{Admission, Session, no_token};
 use crate::redis::execution::{Charge, Executor, Group, Refusal, ServerState, TimeSlice, Watched, loading, not_tried};
 use crate::redis::protocol::{Parser, ProtocolError};
 use crate::shared::connection::Connection;
-use crate::shared::memory::{Reservation, on_its_way};
+use crate::shared::memory::{Reservation, count_as_download};
 use crate::shared::tls::Socket;
 use crate::shared::{Arrival, Shared};
 use crate::telemetry::traffic::{Route, Verb};
@@ -489,7 +489,7 @@ impl Client {
     /// Reserves memory for the long values of an answer, or replaces it by an error.
     fn reserved_answer(&self, reply: Reply) -> Reply {
         let reserve = |text| {
-            let text = on_its_way(text, &self.shared.download_bytes, self.shared.options.bodies_bytes_max);
+            let text = count_as_download(text, &self.shared.download_bytes, self.shared.options.bodies_bytes_max);
             text.map_err(|_| Failure::new(ErrorCode::Unavailable, "the memory for long answers is in use"))
         };
         match reply {

@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use self::client::{Client, cancelled};
 use super::execution::ServerState;
 use crate::shared::connection::Connection;
-use crate::shared::tls::{self, Speaks};
+use crate::shared::tls::{self, AcceptOptions};
 
 /// The answer to a connection beyond the limit. Libraries compare this text.
 pub(crate) const REFUSAL: &[u8] = b"-ERR max number of clients reached\r\n";
@@ -38,9 +38,10 @@ pub(crate) async fn serve(stream: TcpStream, peer: SocketAddr, connection: Arc<C
     let served = async {
         // Connection pools connect long before their first command.
         let refusal = (!shared.options.http).then_some(PLAIN_REFUSAL);
-        let speaks = Speaks { begins_within: shared.options.idle_timeout, has_alpn: false, refusal };
+        let accept_options =
+            AcceptOptions { first_byte_timeout: shared.options.idle_timeout, has_alpn: false, refusal };
         let accepted = tokio::select! {
-            accepted = tls::accept(stream, connection.peer, shared.options.tls.as_deref(), &speaks) => accepted,
+            accepted = tls::accept(stream, connection.peer, shared.options.tls.as_deref(), &accept_options) => accepted,
             () = shared.shutdown.cancelled() => None,
         };
         match accepted {

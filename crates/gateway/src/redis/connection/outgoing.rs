@@ -13,7 +13,7 @@ use tokio::io::AsyncWrite;
 use tokio::time::Instant;
 
 use crate::redis::protocol::Output;
-use crate::shared::memory::{BodyBytes, Reservation};
+use crate::shared::memory::{BytesInUse, Reservation};
 
 /// So many bytes may wait without a reservation.
 const FREE_BYTES: usize = 256 << 10;
@@ -135,7 +135,7 @@ impl Outgoing {
     }
 
     /// Whether there is memory for more answers. `total` is the memory of all downloads, and `bytes_max` its limit.
-    pub(super) fn has_room(&mut self, total: &Arc<BodyBytes>, bytes_max: usize) -> bool {
+    pub(super) fn has_room(&mut self, total: &Arc<BytesInUse>, bytes_max: usize) -> bool {
         let steps = self.len().saturating_sub(FREE_BYTES).div_ceil(STEP_BYTES);
         self.reserved.truncate(steps);
         self.is_short = false;

@@ -78,7 +78,7 @@ pub(super) enum Admission {
 impl Session {
     pub(super) fn new(guard: Arc<Guard>, peer: SocketAddr, number: u64, multi_bytes_max: usize) -> Self {
         // Without a tokens file, every client has full access.
-        let grant = guard.access().judge(None).ok();
+        let grant = guard.access().authenticate(None).ok();
         Self {
             guard,
             peer,
@@ -179,7 +179,7 @@ impl Session {
         let Self { guard, grant, peer, .. } = self;
         if grant.as_ref().is_none_or(|grant| guard.confirm(grant).is_err()) {
             // This counts a missing token, and succeeds if tokens are no longer required.
-            *grant = guard.judge(peer.ip(), None, false).ok();
+            *grant = guard.authenticate(peer.ip(), None, false).ok();
         }
         let Some(grant) = grant else {
             return Err(no_token());
@@ -193,7 +193,7 @@ impl Session {
 
     fn log_in(&mut self, token: &Blob) -> Result<(), Failure> {
         let peer: IpAddr = self.peer.ip();
-        match self.guard.judge(peer, Some(token), self.grant.is_some()) {
+        match self.guard.authenticate(peer, Some(token), self.grant.is_some()) {
             Ok(grant) => {
                 self.grant = Some(grant);
                 Ok(())
