@@ -3,6 +3,7 @@
 //! Lines go to stderr. `RUST_LOG` selects them in the notation of `tracing` (`RUST_LOG=jumpgate=debug,hyper=warn`).
 //! Writing a line never blocks (`lines`).
 
+mod gateway_targets;
 mod lines;
 
 use std::io::IsTerminal as _;
@@ -82,13 +83,14 @@ pub fn start_logging(format: LogFormat, level: Level) -> Option<Flush> {
 
 /// `RUST_LOG` may name modules as releases 0.1.0 and 0.2.0 did.
 fn with_todays_targets(directives: &str) -> String {
-    const MOVED: [(&str, &str); 4] = [
+    const MOVED: [(&str, &str); 3] = [
         ("jumpgate::adapters::", "jumpgate::"),
         ("jumpgate::telemetry", "jumpgate::logging"),
-        ("jumpgate::gateway", "jumpgate_gateway"),
         ("jumpgate::client", "jumpgate_client::client"),
     ];
-    MOVED.iter().fold(directives.to_owned(), |directives, (released, today)| directives.replace(released, today))
+    MOVED.iter().fold(gateway_targets::translate(directives), |directives, (released, today)| {
+        directives.replace(released, today)
+    })
 }
 
 #[cfg(test)]
@@ -109,6 +111,7 @@ mod tests {
         let directives = "warn,jumpgate::net::udp=debug,jumpgate::adapters::runtime=trace,jumpgate::gateway=info";
         let today = "warn,jumpgate::net::udp=debug,jumpgate::runtime=trace,jumpgate_gateway=info";
         assert_eq!(with_todays_targets(directives), today);
+        assert_eq!(with_todays_targets("jumpgate::gateway::tls=off"), "jumpgate_gateway::shared::tls=off");
         assert!(module_path!().starts_with(&with_todays_targets("jumpgate::adapters::telemetry")));
     }
 
