@@ -31,12 +31,12 @@ shares() {
     awk '
         # The part of the program that the innermost known function belongs to.
         function part(symbol) {
-            if (symbol ~ /jumpgate::core::codec|bincode|crc32fast|base::blob/) return "codec"
-            if (symbol ~ /jumpgate::core::(replica|store)/) return "core: replica, store"
-            if (symbol ~ /jumpgate::core::(node|placement|control|raft)/) return "core: node"
-            if (symbol ~ /jumpgate::adapters::runtime/) return "runtime"
-            if (symbol ~ /jumpgate::adapters::net/) return "streams and pulses"
-            if (symbol ~ /jumpgate::gateway/) return "gateway"
+            if (symbol ~ /jumpgate_types::codec|bincode|crc32fast|base::blob/) return "codec"
+            if (symbol ~ /jumpgate_core::(replica|store)/) return "core: replica, store"
+            if (symbol ~ /jumpgate_core::(node|placement|control|raft)/) return "core: node"
+            if (symbol ~ /jumpgate::runtime/) return "runtime"
+            if (symbol ~ /jumpgate::net/) return "streams and pulses"
+            if (symbol ~ /jumpgate_(gateway|commands)/) return "gateway"
             if (symbol ~ /hyper|httparse|http::|warp|tower|headers::|httpdate|percent_encoding/) return "HTTP: hyper, warp"
             if (symbol ~ /tokio|mio::/) return "tokio"
             return ""
