@@ -101,8 +101,8 @@ mod released;
 pub mod runtime;
 pub mod server;
 
-pub use jumpgate_client::client;
-pub use jumpgate_types::api;
+#[doc(inline)]
+pub use jumpgate_client::{api, client};
 
 #[doc(hidden)]
 pub use self::released::*;

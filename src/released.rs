@@ -2,12 +2,34 @@
 //!
 //! Our own code doesn't use these paths. `tests/released` names each of them.
 
-pub use jumpgate_core::{control, keep, node, placement, raft, replica, store};
+pub use jumpgate_client::{base, codec};
+pub use jumpgate_core::{node, placement, raft, replica};
 pub use jumpgate_gateway as gateway;
 pub use jumpgate_gateway::{access, files, service, service as port};
+
+/// [`jumpgate_core::control`], with earlier names.
+pub mod control {
+    pub use jumpgate_core::control::{
+        FillingReport as FillingWord, FullnessReport as FullnessWord, HeldBackReport as HeldWord,
+        PeerReport as PeerWord, *,
+    };
+}
+
+/// [`jumpgate_core::keep`], with earlier names.
+pub mod keep {
+    pub use jumpgate_core::keep::{KeptData as Word, *};
+}
+
+/// [`jumpgate_core::store`], with earlier names.
+pub mod store {
+    pub use jumpgate_core::store::{IdempotentWrite as Marked, *};
+}
+
+/// [`jumpgate_sim`], with earlier names.
 #[cfg(feature = "sim")]
-pub use jumpgate_sim as sim;
-pub use jumpgate_types::{base, codec};
+pub mod sim {
+    pub use jumpgate_sim::{Corruption as Decay, check_data as judge_data, check_linearizability as judge_orders, *};
+}
 
 /// The pure modules.
 pub mod core {

@@ -207,12 +207,12 @@ async fn store(client: &Client, records: Vec<Record>) -> Vec<Result<Stored, NotS
         let ops: Vec<BatchOpJson> = records.iter().map(Record::to_op).collect();
         match client.batch(&ops, &BatchOptions::default()).await {
             Ok(results) => {
-                let judge = |(result, record): (BatchResultJson, &Record)| match result {
+                let classify = |(result, record): (BatchResultJson, &Record)| match result {
                     result if result.is_done() => Ok(Stored::Now),
                     result if is_kept(record.options.mode, result.status) => Ok(Stored::Before),
                     result => Err(NotStored::of_result(result)),
                 };
-                return results.into_iter().zip(&records).map(judge).collect();
+                return results.into_iter().zip(&records).map(classify).collect();
             }
             // One of the records can't be stored, or the gateway has no batches. Nothing was done, so send them one by
             // one. Any other refusal, such as a wrong token, would be repeated a thousand times.

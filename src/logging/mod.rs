@@ -83,10 +83,14 @@ pub fn start_logging(format: LogFormat, level: Level) -> Option<Flush> {
 
 /// `RUST_LOG` may name modules as releases 0.1.0 and 0.2.0 did.
 fn with_todays_targets(directives: &str) -> String {
-    const MOVED: [(&str, &str); 3] = [
+    const MOVED: [(&str, &str); 7] = [
         ("jumpgate::adapters::", "jumpgate::"),
         ("jumpgate::telemetry", "jumpgate::logging"),
         ("jumpgate::client", "jumpgate_client::client"),
+        ("jumpgate::server::files", "jumpgate::server::credential_files"),
+        ("jumpgate::server::openness", "jumpgate::server::access_notice"),
+        ("jumpgate::server::printed", "jumpgate::server::stdout"),
+        ("jumpgate::server::waiting", "jumpgate::server::startup_warnings"),
     ];
     MOVED.iter().fold(gateway_targets::translate(directives), |directives, (released, today)| {
         directives.replace(released, today)
@@ -112,6 +116,7 @@ mod tests {
         let today = "warn,jumpgate::net::udp=debug,jumpgate::runtime=trace,jumpgate_gateway=info";
         assert_eq!(with_todays_targets(directives), today);
         assert_eq!(with_todays_targets("jumpgate::gateway::tls=off"), "jumpgate_gateway::shared::tls=off");
+        assert_eq!(with_todays_targets("jumpgate::server::openness=off"), "jumpgate::server::access_notice=off");
         assert!(module_path!().starts_with(&with_todays_targets("jumpgate::adapters::telemetry")));
     }
 

@@ -82,7 +82,7 @@ pub struct Engine {
 
 /// What remains to be done after the shard's lock is released.
 #[derive(Default)]
-struct Afterwards {
+struct Deferred {
     /// Tasks whose answers have come.
     wakers: SmallVec<[Waker; 4]>,
     every_shard: Vec<NodeMessage>,
@@ -268,17 +268,17 @@ impl Engine {
 
     /// Runs `act` on a shard under its lock, then passes on its outputs, also to other shards.
     fn with_shard<T>(&self, shard: ShardId, act: impl FnOnce(&mut ShardState, Instant) -> T) -> T {
-        let (result, afterwards) = self.act_on(shard, act);
-        if !afterwards.is_empty() {
-            self.carry_out(afterwards);
+        let (result, deferred) = self.act_on(shard, act);
+        if !deferred.is_empty() {
+            self.carry_out(deferred);
         }
         result
     }
 
     /// Does what had to wait until a shard's lock was released, and all that follows from it in other shards.
-    fn carry_out(&self, mut afterwards: Afterwards) {
-        while !afterwards.is_empty() {
-            let now_due = std::mem::take(&mut afterwards);
+    fn carry_out(&self, mut deferred: Deferred) {
+        while !deferred.is_empty() {
+            let now_due = std::mem::take(&mut deferred);
             now_due.wakers.into_iter().for_each(Waker::wake);
             if !now_due.proposals.is_empty() {
                 self.tell_control(ControlInput::Proposals(now_due.proposals));
@@ -288,18 +288,18 @@ impl Engine {
                 for other in (0..self.shards.len()).map(|other| ShardId(other as u16)) {
                     let message = message.clone();
                     let (_, more) = self.act_on(other, |state, now| state.shard.handle_node_message(now, me, message));
-                    afterwards.add(more);
+                    deferred.add(more);
                 }
             }
             for message in now_due.messages {
                 let Destination::Shard(to) = Destination::of(&message, self.options.shards) else { continue };
                 let (_, more) = self.act_on(to, |state, now| hand_over(&mut state.shard, now, me, message));
-                afterwards.add(more);
+                deferred.add(more);
             }
         }
     }
 
-    fn act_on<T>(&self, shard: ShardId, act: impl FnOnce(&mut ShardState, Instant) -> T) -> (T, Afterwards) {
+    fn act_on<T>(&self, shard: ShardId, act: impl FnOnce(&mut ShardState, Instant) -> T) -> (T, Deferred) {
         let locked = &self.shards[shard.index()];
         let mut state = locked.lock();
         let now = self.now();
@@ -312,7 +312,7 @@ impl Engine {
         state.shard.handle_neighbours(locked.others_bytes.load(Ordering::Relaxed));
         state.shard.catch_up_with(now, &view, lease_until);
         let result = act(&mut state, now);
-        let afterwards = self.carry(&mut state, &view);
+        let deferred = self.carry(&mut state, &view);
         // Decided under the lock. Otherwise the timer could go to sleep with an outdated deadline.
         let is_earlier = state.next_wake() < state.wake_at;
         if is_earlier {
@@ -323,12 +323,12 @@ impl Engine {
         if is_earlier {
             locked.wake.notify_one();
         }
-        (result, afterwards)
+        (result, deferred)
     }
 
     /// Passes on a shard's outputs. Messages to peers are queued under the shard's lock, to keep their order.
-    fn carry(&self, state: &mut ShardState, view: &View) -> Afterwards {
-        let mut afterwards = Afterwards::default();
+    fn carry(&self, state: &mut ShardState, view: &View) -> Deferred {
+        let mut deferred = Deferred::default();
         while let Some(output) = state.shard.poll_output() {
             match output {
                 ShardOutput::Peer { to, message, until } => {
@@ -337,9 +337,9 @@ impl Engine {
                         state.shard.handle_unsent(to, message, until);
                     }
                 }
-                ShardOutput::Reply { request, result } => afterwards.wakers.extend(state.answer(request, result)),
-                ShardOutput::EveryShard(message) => afterwards.every_shard.push(message),
-                ShardOutput::OtherShard(message) => afterwards.messages.push(message),
+                ShardOutput::Reply { request, result } => deferred.wakers.extend(state.answer(request, result)),
+                ShardOutput::EveryShard(message) => deferred.every_shard.push(message),
+                ShardOutput::OtherShard(message) => deferred.messages.push(message),
                 ShardOutput::Event { event, cursor } => {
                     self.feed.send(FeedItem { event, cursor });
                 }
@@ -357,12 +357,12 @@ impl Engine {
                 }
                 ShardOutput::Propose(change) => {
                     self.in_sync_changes.fetch_add(1, Ordering::Relaxed);
-                    afterwards.proposals.push(change);
+                    deferred.proposals.push(change);
                 }
                 ShardOutput::Notice(event) => self.handle_event(&event),
             }
         }
-        afterwards
+        deferred
     }
 
     /// Ends the feed after the last client has left. Runs when the shard's task wakes, at the latest to renew the
@@ -393,7 +393,7 @@ impl Engine {
     }
 }
 
-impl Afterwards {
+impl Deferred {
     fn is_empty(&self) -> bool {
         self.wakers.is_empty() && self.every_shard.is_empty() && self.messages.is_empty() && self.proposals.is_empty()
     }

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tracing::info;
 
 use super::ServerError;
-use super::files::{self, FILE_BYTES_MAX, FileError, Privacy};
+use super::credential_files::{self, FILE_BYTES_MAX, FileError, Privacy};
 use super::renewal::Renewable;
 use crate::config::{CertificateFiles, Config};
 use crate::net::quic::{Identity, IdentityError, IdentityFile, Pems};
@@ -48,7 +48,7 @@ impl Source {
 
     fn read(&self) -> Result<Pems, ServerError> {
         let load = |file: IdentityFile| {
-            files::load(self.path(file), privacy(file), FILE_BYTES_MAX)
+            credential_files::load(self.path(file), privacy(file), FILE_BYTES_MAX)
                 .map_err(|error| self.refusal(file, Unusable::File(error)))
         };
         Ok(Pems {

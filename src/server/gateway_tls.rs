@@ -11,7 +11,7 @@ use tokio_util::task::TaskTracker;
 use tracing::info;
 
 use super::ServerError;
-use super::files::{self, FILE_BYTES_MAX, FileError, Privacy};
+use super::credential_files::{self, FILE_BYTES_MAX, FileError, Privacy};
 use super::renewal::{self, Renewable};
 use crate::config::{Config, GatewayFiles};
 use crate::net::Counters;
@@ -50,7 +50,7 @@ impl Source {
 
     fn read(&self) -> Result<TlsPems, ServerError> {
         let load = |file: TlsFile, path: &Path| {
-            files::load(path, privacy(file), FILE_BYTES_MAX).map_err(|error| self.unreadable(file, &error))
+            credential_files::load(path, privacy(file), FILE_BYTES_MAX).map_err(|error| self.unreadable(file, &error))
         };
         let authority = self.0.authority.as_deref().map(|path| load(TlsFile::Authority, path)).transpose()?;
         Ok(TlsPems {

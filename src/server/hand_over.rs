@@ -21,13 +21,16 @@ pub(super) fn tell_stay(last: &LastCopies, name: &str, is_copying: bool, first: 
         *first = None;
         "No node is getting copies at the moment: start the stopped nodes, or make room on the others".to_owned()
     };
-    warn!("{name} keeps running: it has {}. {outlook}. A second SIGTERM or SIGINT ends it at once", Stake(last));
+    warn!(
+        "{name} keeps running: it has {}. {outlook}. A second SIGTERM or SIGINT ends it at once",
+        LastCopiesText(last)
+    );
 }
 
 /// Logs that the node `name` ends and loses these last copies.
 pub(super) fn tell_lost(last: &LastCopies, name: &str) {
     if last.partitions > 0 {
-        warn!("{name} ends and loses {}: {}", Stake(last), why_no_copy(last.prospect));
+        warn!("{name} ends and loses {}: {}", LastCopiesText(last), why_no_copy(last.prospect));
     }
 }
 
@@ -37,7 +40,7 @@ pub(super) fn tell_cost(core: &dyn Core, name: &str) {
     if last.partitions == 0 {
         info!("{name} got a second signal and ends at once: other nodes have all its data");
     } else {
-        warn!("{name} got a second signal and ends at once: it loses {}", Stake(&last));
+        warn!("{name} got a second signal and ends at once: it loses {}", LastCopiesText(&last));
     }
 }
 
@@ -55,9 +58,9 @@ const fn why_no_copy(prospect: Prospect) -> &'static str {
 }
 
 /// Describes the last copies.
-struct Stake<'a>(&'a LastCopies);
+struct LastCopiesText<'a>(&'a LastCopies);
 
-impl fmt::Display for Stake<'_> {
+impl fmt::Display for LastCopiesText<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let LastCopies { partitions, keys, bytes, .. } = *self.0;
         write!(f, "the last copies of {partitions} partitions ({} keys, {})", HumanCount(keys), HumanBytes(bytes))
@@ -77,7 +80,7 @@ mod tests {
     #[test]
     fn what_is_at_stake_and_how_long_it_takes_is_said_in_words() {
         assert_eq!(
-            Stake(&last(7, Prospect::Copied)).to_string(),
+            LastCopiesText(&last(7, Prospect::Copied)).to_string(),
             "the last copies of 7 partitions (1,200 keys, 3.00 MiB)"
         );
         assert_eq!(time_left(100, 75, Duration::from_secs(2)), Some(Duration::from_secs(6)));

@@ -10,8 +10,9 @@
 //! Sockets are bound before anything else. So a busy port is reported at once, and a cluster on free ports knows them
 //! before it starts.
 
+mod access_notice;
 mod certificates;
-mod files;
+mod credential_files;
 mod ftp;
 mod gateway_tls;
 mod hand_over;
@@ -20,14 +21,13 @@ mod keep;
 mod keep_space;
 mod metrics;
 mod open_files;
-mod openness;
-mod printed;
 mod renewal;
 mod secrets;
 mod sockets;
+mod startup_warnings;
+mod stdout;
 mod streams;
 mod tokens;
-mod waiting;
 
 use std::io;
 use std::sync::Arc;
@@ -43,8 +43,8 @@ use jumpgate_types::codec::frame::Frame;
 use jumpgate_types::codec::{Keyring, NameHash};
 use keep::Keeper;
 use metrics::Numbers;
-use printed::{LeaderLines, introduction};
 pub use sockets::Sockets;
+use stdout::{LeaderLines, introduction};
 use streams::{PeerStreams, Plane, StreamSocket, Trust};
 use thiserror::Error;
 use tokio::sync::{mpsc, watch};
@@ -285,10 +285,10 @@ pub fn serve(config: Config, slot: Slot, insecure: bool, format: LogFormat) -> R
         let server = Server::start(&config, slot, sockets, events)?;
         let node = &config.nodes[slot.index()];
         info!("{} answers at {}; {}", node.id, node.advertise, guarantee(&config));
-        openness::log_access(&config, slot);
+        access_notice::log_access(&config, slot);
         let looks_around = async {
-            waiting::complain_until_ready(&server, node).await;
-            waiting::tell_ignored(&server, &config).await;
+            startup_warnings::warn_until_ready(&server, node).await;
+            startup_warnings::warn_of_ignored_settings(&server, &config).await;
         };
         let stopped = tokio::select! {
             stopped = until_told_to_stop_beside(looks_around) => stopped,

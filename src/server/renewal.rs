@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::ServerError;
-use super::files::{Complaint, Twice};
+use super::credential_files::{Debounce, LastWarning};
 use crate::net::Counters;
 
 /// How often the files are read. A change takes effect after two equal reads, so partly replaced files never do.
@@ -40,19 +40,19 @@ pub(super) trait Renewable: Send + Sync + 'static {
 /// Runs until `shutdown`.
 pub(super) async fn run(certificate: impl Renewable, counters: Arc<Counters>, shutdown: CancellationToken) {
     let certificate = Arc::new(certificate);
-    let (mut twice, mut complaint, mut ending) = (Twice::new(), Complaint::default(), Complaint::default());
+    let (mut twice, mut last_warning, mut ending) = (Debounce::new(), LastWarning::default(), LastWarning::default());
     while shutdown.run_until_cancelled(tokio::time::sleep(READ_EVERY)).await.is_some() {
         let reader = Arc::clone(&certificate);
         let Ok(found) = tokio::task::spawn_blocking(move || reader.read()).await else { continue };
         match look(&*certificate, found, &mut twice) {
             Ok(is_renewed) => {
-                complaint.settle();
+                last_warning.settle();
                 counters.certificates_changed.add(u64::from(is_renewed));
             }
             Err(error) => {
-                let words = error.to_string();
-                if complaint.is_new(&words) {
-                    warn!("{words}; this node keeps its previous certificate until that expires");
+                let message = error.to_string();
+                if last_warning.is_new(&message) {
+                    warn!("{message}; this node keeps its previous certificate until that expires");
                 }
             }
         }
@@ -64,7 +64,7 @@ pub(super) async fn run(certificate: impl Renewable, counters: Arc<Counters>, sh
 fn look<C: Renewable>(
     certificate: &C,
     found: Result<C::Pems, ServerError>,
-    twice: &mut Twice<C::Pems>,
+    twice: &mut Debounce<C::Pems>,
 ) -> Result<bool, ServerError> {
     let found = found.inspect_err(|_| twice.forget())?;
     if certificate.is_current(&found) {
@@ -81,16 +81,16 @@ fn look<C: Renewable>(
     Ok(true)
 }
 
-fn warn_of_the_end(certificate: &impl Renewable, ending: &mut Complaint) {
+fn warn_of_the_end(certificate: &impl Renewable, ending: &mut LastWarning) {
     let (now, name) = (SystemTime::now(), certificate.name());
-    let words = if certificate.expires_within(now, Duration::ZERO) {
+    let message = if certificate.expires_within(now, Duration::ZERO) {
         format!("{name} has expired: {} refuse this node until there is a new one", certificate.peers())
     } else if certificate.expires_within(now, WARN_BEFORE) {
         format!("{name} expires within a week; put a new one in its place")
     } else {
         return ending.settle();
     };
-    if ending.is_new(&words) {
-        warn!("{words}");
+    if ending.is_new(&message) {
+        warn!("{message}");
     }
 }

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::ServerError;
-use super::files::{self, Complaint, FILE_BYTES_MAX, FileError, Privacy, Twice};
+use super::credential_files::{self, Debounce, FILE_BYTES_MAX, FileError, LastWarning, Privacy};
 use crate::net::Counters;
 use crate::runtime::ControlInput;
 
@@ -36,7 +36,7 @@ enum SecretError {
 /// If the file can't be used. The error names its setting.
 pub(super) fn load(path: Option<&Path>) -> Result<Keyring, ServerError> {
     let Some(path) = path else { return Ok(Keyring::default()) };
-    let read = || Ok(Keyring::parse(&files::load(path, Privacy::Secret, FILE_BYTES_MAX)?)?);
+    let read = || Ok(Keyring::parse(&credential_files::load(path, Privacy::Secret, FILE_BYTES_MAX)?)?);
     let keyring = read().map_err(|error: SecretError| {
         ServerError::Refused(format!("[security] secret_file: {} can't be used: {error}", text::file_name(path)))
     })?;
@@ -57,11 +57,11 @@ pub(super) struct Watcher {
 impl Watcher {
     /// Runs until `shutdown`.
     pub(super) async fn run(self, shutdown: CancellationToken) {
-        let (mut twice, mut complaint) = (Twice::new(), Complaint::default());
+        let (mut twice, mut last_warning) = (Debounce::new(), LastWarning::default());
         while shutdown.run_until_cancelled(tokio::time::sleep(READ_EVERY)).await.is_some() {
             match read(&self.path).await {
                 Ok(found) => {
-                    complaint.settle();
+                    last_warning.settle();
                     if found == **self.streams.borrow() {
                         twice.forget();
                     } else if let Some(keyring) = twice.confirm(found) {
@@ -70,10 +70,12 @@ impl Watcher {
                 }
                 Err(error) => {
                     twice.forget();
-                    let words = error.to_string();
-                    if complaint.is_new(&words) {
+                    let message = error.to_string();
+                    if last_warning.is_new(&message) {
                         let path = self.path.display();
-                        warn!("[security] secret_file: {path} can't be used: {words}; the previous secrets stay valid");
+                        warn!(
+                            "[security] secret_file: {path} can't be used: {message}; the previous secrets stay valid"
+                        );
                     }
                 }
             }
@@ -92,7 +94,7 @@ impl Watcher {
 }
 
 async fn read(path: &Path) -> Result<Keyring, SecretError> {
-    Ok(Keyring::parse(&files::read(path, Privacy::Secret, FILE_BYTES_MAX).await?)?)
+    Ok(Keyring::parse(&credential_files::read(path, Privacy::Secret, FILE_BYTES_MAX).await?)?)
 }
 
 #[cfg(test)]
@@ -136,9 +138,9 @@ mod tests {
         let refused = |path: &Path| {
             let error = load(Some(path)).expect_err("it can't be used");
             assert!(error.is_usage());
-            let words = error.to_string();
+            let message = error.to_string();
             let start = format!("[security] secret_file: {} can't be used: ", path.display());
-            words.strip_prefix(&start).expect(&words).to_owned()
+            message.strip_prefix(&start).expect(&message).to_owned()
         };
         assert!(refused(Path::new("/nowhere/secret")).starts_with("No such file or directory"));
         assert_eq!(refused(&std::env::temp_dir()), "it is not a file");
@@ -167,8 +169,11 @@ mod tests {
         };
         assert_eq!([0o600, 0o400, 0o640, 0o440].map(&mut refusal), [(); 4].map(|()| Ok(())));
         for mode in [0o644, 0o604, 0o602, 0o660, 0o666] {
-            let words = refusal(mode).expect_err("others may read or replace it");
-            assert!(words.contains(&format!("its mode is {mode:03o}")) && words.contains("make it 600"), "{words}");
+            let message = refusal(mode).expect_err("others may read or replace it");
+            assert!(
+                message.contains(&format!("its mode is {mode:03o}")) && message.contains("make it 600"),
+                "{message}"
+            );
         }
     }
 }

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::ServerError;
-use super::files::{self, Complaint, FileError, Privacy, Twice};
+use super::credential_files::{self, Debounce, FileError, LastWarning, Privacy};
 
 /// How often the file is read. A change takes effect after two equal reads, so a half-written file never does.
 const READ_EVERY: Duration = Duration::from_millis(250);
@@ -36,7 +36,7 @@ enum Unusable {
 pub(super) fn load(path: Option<&Path>) -> Result<Access, ServerError> {
     let Some(path) = path else { return Ok(Access::open()) };
     // Other users may read the file, because it holds only hashes. They must not write it, or they could add tokens.
-    let read = || Ok(Access::parse(&files::load(path, Privacy::Public, access::FILE_BYTES_MAX)?)?);
+    let read = || Ok(Access::parse(&credential_files::load(path, Privacy::Public, access::FILE_BYTES_MAX)?)?);
     let access = read().map_err(|error: Unusable| {
         ServerError::Refused(format!("[security] tokens_file: {} can't be used: {error}", text::file_name(path)))
     })?;
@@ -60,20 +60,20 @@ pub(super) struct Watcher {
 impl Watcher {
     /// Runs until `shutdown`.
     pub(super) async fn run(self, shutdown: CancellationToken) {
-        let (mut twice, mut complaint, mut known) = (Twice::new(), Complaint::default(), None);
+        let (mut twice, mut last_warning, mut known) = (Debounce::new(), LastWarning::default(), None);
         while shutdown.run_until_cancelled(tokio::time::sleep(READ_EVERY)).await.is_some() {
-            let bytes = files::read(&self.path, Privacy::Public, access::FILE_BYTES_MAX).await;
+            let bytes = credential_files::read(&self.path, Privacy::Public, access::FILE_BYTES_MAX).await;
             // Parsing thousands of tokens takes much longer than reading them.
             if bytes.as_ref().is_ok_and(|bytes| known.as_ref() == Some(bytes)) {
-                (twice, complaint) = (Twice::new(), Complaint::default());
+                (twice, last_warning) = (Debounce::new(), LastWarning::default());
                 continue;
             }
             let found = bytes.map_err(Unusable::from).and_then(|bytes| Ok((Access::parse(&bytes)?, bytes)));
             match found {
                 Ok((found, bytes)) => {
-                    complaint.settle();
+                    last_warning.settle();
                     if found == *self.guard.access() {
-                        (twice, known) = (Twice::new(), Some(bytes));
+                        (twice, known) = (Debounce::new(), Some(bytes));
                     } else if let Some(access) = twice.confirm(found) {
                         tell(&access);
                         self.guard.replace(access);
@@ -82,11 +82,11 @@ impl Watcher {
                 }
                 Err(error) => {
                     twice.forget();
-                    let words = error.to_string();
-                    if complaint.is_new(&words) {
+                    let message = error.to_string();
+                    if last_warning.is_new(&message) {
                         let path = self.path.display();
                         warn!(
-                            "[security] tokens_file: {path} can't be used: {words}; the previous tokens stay valid, and changes have no effect"
+                            "[security] tokens_file: {path} can't be used: {message}; the previous tokens stay valid, and changes have no effect"
                         );
                     }
                 }

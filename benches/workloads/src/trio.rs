@@ -104,7 +104,7 @@ impl Trio {
             trio.act(slot, |replica, now, out| replica.handle_record(now, &record, &registered, out));
         }
         trio.settle();
-        assert!(trio.replicas[0].is_serving(), "the primary didn't take office");
+        assert!(trio.replicas[0].is_serving(), "the primary doesn't serve");
         trio
     }
 

@@ -7,7 +7,8 @@
 //! ```
 
 pub mod client;
+mod released;
 
 #[doc(hidden)]
 pub use jumpgate_types::codec;
-pub use jumpgate_types::{api, base};
+pub use released::{api, base};

@@ -18,5 +18,6 @@ pub mod keep;
 pub mod node;
 pub mod placement;
 pub mod raft;
+mod released;
 pub mod replica;
 pub mod store;

@@ -14,7 +14,7 @@ use super::world::World;
 
 /// The damage to one copy of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Decay {
+pub enum Corruption {
     /// A bit of its value is flipped.
     Rot,
     /// The write was never applied.
@@ -56,7 +56,7 @@ impl World {
     }
 
     /// Damages the copy of `key` in `slot`. No node is told.
-    pub fn decay(&mut self, slot: Slot, key: &Key, decay: Decay) {
+    pub fn decay(&mut self, slot: Slot, key: &Key, decay: Corruption) {
         let partition = self.partition_of(key);
         self.note(|| format!("{key} ({partition}) at {slot} is damaged: {decay:?}"));
         self.count("decay");
@@ -111,10 +111,10 @@ impl World {
         let forged =
             self.held(backup, &key).map(|record| Record { value: Blob::from_static(b"forged"), ..record.to_record() });
         let (slot, decay) = match (rng.below(4), forged) {
-            (0, _) => (primary, Decay::Rot),
-            (1, _) => (backup, Decay::Rot),
-            (2, Some(forged)) => (backup, Decay::Forged(forged)),
-            _ => (backup, Decay::Lost),
+            (0, _) => (primary, Corruption::Rot),
+            (1, _) => (backup, Corruption::Rot),
+            (2, Some(forged)) => (backup, Corruption::Forged(forged)),
+            _ => (backup, Corruption::Lost),
         };
         self.decay(slot, &key, decay.clone());
         let within = self.options.sync_interval * 2;
@@ -126,10 +126,10 @@ impl World {
     }
 }
 
-fn harm(replica: &mut Replica, key: &Key, decay: Decay) {
+fn harm(replica: &mut Replica, key: &Key, decay: Corruption) {
     match decay {
-        Decay::Rot => assert!(replica.rot(key), "{key} holds something"),
-        Decay::Lost => replica.forge(key, None),
-        Decay::Forged(record) => replica.forge(key, Some(record)),
+        Corruption::Rot => assert!(replica.rot(key), "{key} holds something"),
+        Corruption::Lost => replica.forge(key, None),
+        Corruption::Forged(record) => replica.forge(key, Some(record)),
     }
 }

@@ -15,7 +15,7 @@ use jumpgate_types::api::{
 use jumpgate_types::base::{Blob, Instant, PartitionId, RequestId, Rng, ShardId, Slot, Version};
 
 use super::counters::{self, Addition, Counters};
-use super::history::{Asked, History, Question};
+use super::history::{History, Invocation, KeyOperation};
 use super::linear::Verdict;
 use super::transactions::{Step, Transactions};
 
@@ -92,11 +92,11 @@ struct UnderWay {
 
 #[derive(Debug)]
 enum Kind {
-    One(Key, Question),
+    One(Key, Invocation),
     Count(Addition),
     Transaction(Step),
     /// Asks for a page with this limit. The map has what was known about each key.
-    List(u32, BTreeMap<Key, Question>),
+    List(u32, BTreeMap<Key, Invocation>),
 }
 
 impl Clients {
@@ -134,7 +134,7 @@ impl Clients {
         self.is_stopped = true;
         let unsure: Vec<UnderWay> = self.clients.iter_mut().filter_map(|client| client.again.take()).collect();
         for under_way in unsure {
-            self.judge_answer(self.now, under_way.kind, &Err(unknown()));
+            self.check_answer(self.now, under_way.kind, &Err(unknown()));
         }
     }
 
@@ -233,9 +233,9 @@ impl Clients {
     fn next_list(&mut self, now: Instant) -> (Kind, Operation) {
         let limit = 1 + self.rng.below(KEYS) as u32;
         let moment = self.moment();
-        let questions =
-            self.keys.iter_mut().map(|(key, history)| (key.clone(), history.begin(Asked::Read, now, moment)));
-        let kind = Kind::List(limit, questions.collect());
+        let invocations =
+            self.keys.iter_mut().map(|(key, history)| (key.clone(), history.begin(KeyOperation::Read, now, moment)));
+        let kind = Kind::List(limit, invocations.collect());
         (kind, Operation::List { prefix: Blob::from(PREFIX.as_bytes()), after: None, limit, values: true })
     }
 
@@ -249,19 +249,19 @@ impl Clients {
         let drawn = self.rng.below(20);
         let history = self.keys.entry(key.clone()).or_insert_with(|| History::new(is_brief));
         let replaceable = history.newest_is_value().then(|| history.newest());
-        let asked = match (drawn, replaceable) {
-            (0..=6, _) => Asked::Read,
-            (7..=8, _) => Asked::ReadStale,
-            (9..=13, _) => Asked::Put(value),
-            (14..=15, Some(version)) => Asked::Replace(value, version),
-            (16, Some(version)) => Asked::Remove(version),
-            (17, _) => Asked::Delete,
-            _ => Asked::Create(value),
+        let key_operation = match (drawn, replaceable) {
+            (0..=6, _) => KeyOperation::Read,
+            (7..=8, _) => KeyOperation::ReadStale,
+            (9..=13, _) => KeyOperation::Put(value),
+            (14..=15, Some(version)) => KeyOperation::Replace(value, version),
+            (16, Some(version)) => KeyOperation::Remove(version),
+            (17, _) => KeyOperation::Delete,
+            _ => KeyOperation::Create(value),
         };
         let ttl_ms = is_brief.then(|| 1 + self.rng.below(TTL_MS_MAX));
-        let question = history.begin(asked.clone(), now, moment);
-        let operation = operation(key.clone(), asked, ttl_ms);
-        (Kind::One(key, question), if self.rng.below(6) == 0 { as_change(operation) } else { operation })
+        let invocation = history.begin(key_operation.clone(), now, moment);
+        let operation = operation(key.clone(), key_operation, ttl_ms);
+        (Kind::One(key, invocation), if self.rng.below(6) == 0 { as_change(operation) } else { operation })
     }
 
     pub(super) fn handle_pending(&mut self, client: usize, slot: Slot, shard: ShardId, request: RequestId) {
@@ -326,7 +326,7 @@ impl Clients {
             // remembered. A delete that finds nothing is a refusal, too.
             if self.is_stopped || under_way.attempts >= ATTEMPTS_MAX {
                 self.failed += 1;
-                self.judge_answer(now, under_way.kind, &Err(unknown()));
+                self.check_answer(now, under_way.kind, &Err(unknown()));
             } else {
                 self.clients[client].again = Some(under_way);
             }
@@ -351,15 +351,15 @@ impl Clients {
         {
             self.complaints.push(format!("a write was acknowledged with {copies} copies"));
         }
-        self.judge_answer(now, under_way.kind, result);
+        self.check_answer(now, under_way.kind, result);
     }
 
-    fn judge_answer(&mut self, now: Instant, kind: Kind, result: &Result<Response, Error>) {
+    fn check_answer(&mut self, now: Instant, kind: Kind, result: &Result<Response, Error>) {
         let moment = self.moment();
         match kind {
-            Kind::One(key, question) => {
+            Kind::One(key, invocation) => {
                 let history = self.keys.get_mut(&key).expect("it was asked about");
-                if let Err(words) = history.end((now, moment), &question, &result.clone().map(as_plain_write)) {
+                if let Err(words) = history.end(now, moment, &invocation, &result.clone().map(as_plain_write)) {
                     self.complain(&key, &words);
                 }
             }
@@ -369,9 +369,9 @@ impl Clients {
                 }
             }
             Kind::Transaction(step) => self.transactions.end(step, result),
-            Kind::List(limit, questions) => match result {
+            Kind::List(limit, invocations) => match result {
                 Ok(Response::Page(page)) if page.degraded => {}
-                Ok(Response::Page(page)) => self.judge_page(limit, &questions, page),
+                Ok(Response::Page(page)) => self.check_page(limit, &invocations, page),
                 Ok(response) => self.complaints.push(format!("a listing was answered by {response:?}")),
                 Err(_) => {}
             },
@@ -379,7 +379,7 @@ impl Clients {
     }
 
     /// Checks a page. Up to its end it must have every key that a read would have found.
-    fn judge_page(&mut self, limit: u32, questions: &BTreeMap<Key, Question>, page: &Page) {
+    fn check_page(&mut self, limit: u32, invocations: &BTreeMap<Key, Invocation>, page: &Page) {
         if page.items.len() > limit as usize || !page.items.is_sorted_by(|left, right| left.key < right.key) {
             self.complaints.push(format!("a page of at most {limit} has {:?}", page.items));
         }
@@ -389,21 +389,21 @@ impl Clients {
                 self.complaints.push(format!("a page has {item:?}, which no client wrote, or lacks its value"));
                 continue;
             };
-            let question = match questions.get(&item.key) {
-                Some(question) => question.clone(),
+            let invocation = match invocations.get(&item.key) {
+                Some(invocation) => invocation.clone(),
                 // It was first written after the listing began.
-                None => Question::about_nothing(),
+                None => Invocation::about_nothing(),
             };
-            if let Err(words) = history.judge_seen(&question, item.version, value) {
+            if let Err(words) = history.check_seen(&invocation, item.version, value) {
                 self.complain(&item.key, &format!("on a page: {words}"));
             }
         }
         let is_covered = |key: &Key| page.next_after.as_ref().is_none_or(|last| key <= last);
-        for (key, question) in questions.iter().filter(|(key, _)| is_covered(key)) {
+        for (key, invocation) in invocations.iter().filter(|(key, _)| is_covered(key)) {
             if page.items.iter().any(|item| item.key == *key) {
                 continue;
             }
-            if let Some(Err(words)) = self.keys.get(key).map(|history| history.judge_absent(question)) {
+            if let Some(Err(words)) = self.keys.get(key).map(|history| history.check_absent(invocation)) {
                 self.complain(key, &format!("on a page: {words}"));
             }
         }
@@ -417,35 +417,35 @@ impl Clients {
         if let Some(counter) = (0..counters::COUNTERS).find(|counter| counters::key(*counter) == *key) {
             self.counters.evict(counter);
         }
-        let moments = (self.moment(), self.moment());
-        if let Some(Err(words)) = self.keys.get_mut(key).map(|history| history.evict(version, moments)) {
+        let (began, ended) = (self.moment(), self.moment());
+        if let Some(Err(words)) = self.keys.get_mut(key).map(|history| history.evict(version, began, ended)) {
             self.complain(key, &format!("evicted: {words}"));
         }
         true
     }
 
     /// Checks a counter's final value.
-    pub(super) fn judge_counter(&mut self, counter: usize, bytes: Option<&[u8]>) {
-        if let Err(words) = self.counters.judge(counter, bytes) {
+    pub(super) fn check_counter(&mut self, counter: usize, bytes: Option<&[u8]>) {
+        if let Err(words) = self.counters.check(counter, bytes) {
             self.complain(&counters::key(counter), &format!("in the end: {words}"));
         }
     }
 
     /// Checks a read of `key` while nothing else was under way.
-    pub(super) fn judge_last(&mut self, now: Instant, key: &Key, result: &Result<Response, Error>) {
+    pub(super) fn check_last_read(&mut self, now: Instant, key: &Key, result: &Result<Response, Error>) {
         let (began, ended) = (self.moment(), self.moment());
         let Some(history) = self.keys.get_mut(key) else { return };
-        let question = history.begin(Asked::Read, now, began);
-        if let Err(words) = history.end((now, ended), &question, result) {
+        let invocation = history.begin(KeyOperation::Read, now, began);
+        if let Err(words) = history.end(now, ended, &invocation, result) {
             self.complain(key, &format!("in the end: {words}"));
         }
     }
 
     /// Searches an order of all operations on each key. Returns the number of undecided keys.
-    pub(super) fn judge_orders(&mut self) -> u64 {
+    pub(super) fn check_linearizability(&mut self) -> u64 {
         let mut undecided = 0;
         for key in self.keys() {
-            let (verdict, calls) = self.keys[&key].judge_order();
+            let (verdict, calls) = self.keys[&key].check_order();
             match verdict {
                 Verdict::Linearizable => {}
                 Verdict::Undecided => undecided += 1,
@@ -480,18 +480,18 @@ fn unknown() -> Error {
     Error::OutcomeUnknown("no attempt got an answer".to_owned())
 }
 
-fn operation(key: Key, asked: Asked, ttl_ms: Option<u64>) -> Operation {
+fn operation(key: Key, key_operation: KeyOperation, ttl_ms: Option<u64>) -> Operation {
     let put =
         |key, value, mode, precondition| Operation::Put { key, value, content_type: None, ttl_ms, mode, precondition };
     let only = |version: Version| Precondition { if_match: Some(Match::Versions(vec![version])), if_none_match: None };
-    match asked {
-        Asked::Read => Operation::Get { key, consistency: Consistency::Linearizable },
-        Asked::ReadStale => Operation::Get { key, consistency: Consistency::Stale },
-        Asked::Put(value) => put(key, value, PutMode::Upsert, Precondition::NONE),
-        Asked::Create(value) => put(key, value, PutMode::Create, Precondition::NONE),
-        Asked::Replace(value, version) => put(key, value, PutMode::Upsert, only(version)),
-        Asked::Delete => Operation::Delete { key, precondition: Precondition::NONE },
-        Asked::Remove(version) => Operation::Delete { key, precondition: only(version) },
+    match key_operation {
+        KeyOperation::Read => Operation::Get { key, consistency: Consistency::Linearizable },
+        KeyOperation::ReadStale => Operation::Get { key, consistency: Consistency::Stale },
+        KeyOperation::Put(value) => put(key, value, PutMode::Upsert, Precondition::NONE),
+        KeyOperation::Create(value) => put(key, value, PutMode::Create, Precondition::NONE),
+        KeyOperation::Replace(value, version) => put(key, value, PutMode::Upsert, only(version)),
+        KeyOperation::Delete => Operation::Delete { key, precondition: Precondition::NONE },
+        KeyOperation::Remove(version) => Operation::Delete { key, precondition: only(version) },
     }
 }
 

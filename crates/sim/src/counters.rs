@@ -83,7 +83,7 @@ impl Counters {
     }
 
     /// Checks the final value of a counter.
-    pub(super) fn judge(&self, counter: usize, bytes: Option<&[u8]>) -> Result<(), String> {
+    pub(super) fn check(&self, counter: usize, bytes: Option<&[u8]>) -> Result<(), String> {
         let Counter { told, unknown, .. } = &self.0[counter];
         let text = bytes.map_or("0".into(), String::from_utf8_lossy);
         let found: usize = text.parse().map_err(|_| format!("it holds {text}"))?;

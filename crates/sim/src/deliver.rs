@@ -102,13 +102,7 @@ impl World {
         self.settle(slot);
     }
 
-    pub(super) fn deliver_frame(
-        &mut self,
-        (from, slot): (Slot, Slot),
-        local: Instant,
-        bytes: Vec<u8>,
-        is_damaged: bool,
-    ) {
+    pub(super) fn deliver_frame(&mut self, from: Slot, slot: Slot, local: Instant, bytes: Vec<u8>, is_damaged: bool) {
         self.trace.bytes(&bytes);
         let mut buffer = BytesMut::from(Bytes::from(bytes));
         let decoded = FrameDecoder::new(NameHash::of(NAME)).decode(&mut buffer);
@@ -170,7 +164,7 @@ impl World {
                 Instant::ZERO => Instant::ZERO,
                 until => clock.world(until),
             };
-            readers.update(now, (slot, generation), partition, until)
+            readers.update(now, slot, generation, partition, until)
         };
         for (shard, seen) in shards() {
             if is_known(shard) {

@@ -208,14 +208,14 @@ impl Nemesis {
     pub(super) fn run(&mut self, world: &mut World, time: Duration) {
         let end = world.now + time;
         while !self.stopping.is_empty() && world.now < end && !world.is_broken() {
-            self.see_off(world);
+            self.stop_drained(world);
             self.bring_back(world, STOP_LOOK.min(end.since(world.now)));
         }
         self.bring_back(world, end.since(world.now));
     }
 
     /// Ends the nodes that were let go. All their data must be on other nodes.
-    fn see_off(&mut self, world: &mut World) {
+    fn stop_drained(&mut self, world: &mut World) {
         for (slot, life, ticket) in std::mem::take(&mut self.stopping) {
             if world.node(slot).is_none() || world.nodes[slot.index()].lives != life {
                 continue;

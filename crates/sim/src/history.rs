@@ -16,11 +16,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use jumpgate_types::api::{Done, Error, Outcome, Response};
 use jumpgate_types::base::{Blob, Instant, Version};
 
-use super::linear::{self, Act, Call, Verdict};
+use super::linear::{self, Call, RegisterOperation, Verdict};
 
 /// A client's operation on one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Asked {
+pub(super) enum KeyOperation {
     /// Reads it.
     Read,
     /// Reads it and accepts an older value.
@@ -39,8 +39,8 @@ pub(super) enum Asked {
 
 /// An operation, and what was known when it began.
 #[derive(Clone, Debug)]
-pub(super) struct Question {
-    pub(super) asked: Asked,
+pub(super) struct Invocation {
+    pub(super) key_operation: KeyOperation,
     /// The newest version that completed operations have shown.
     pub(super) floor: Version,
     /// The newest version that completed operations have shown to be replaced.
@@ -50,24 +50,30 @@ pub(super) struct Question {
     moment: u32,
 }
 
-impl Question {
+impl Invocation {
     /// A read before anything was known.
     pub(super) const fn about_nothing() -> Self {
-        Self { asked: Asked::Read, floor: Version::ZERO, gone: Version::ZERO, began_at: Instant::ZERO, moment: 0 }
+        Self {
+            key_operation: KeyOperation::Read,
+            floor: Version::ZERO,
+            gone: Version::ZERO,
+            began_at: Instant::ZERO,
+            moment: 0,
+        }
     }
 }
 
 /// A completed operation, or one with an unknown outcome.
 #[derive(Debug)]
-struct Told {
-    asked: Asked,
+struct Completion {
+    key_operation: KeyOperation,
     began: u32,
     ended: u32,
-    what: What,
+    what: Observed,
 }
 
 #[derive(Debug)]
-enum What {
+enum Observed {
     Found(Option<Blob>),
     /// A condition failed because of this version; `None` because there was no value.
     RefusedBy(Option<Version>),
@@ -96,10 +102,10 @@ pub(super) struct History {
     delete_ended_at: Instant,
     /// Whether values expire.
     expires: bool,
-    told: Vec<Told>,
+    told: Vec<Completion>,
 }
 
-impl Asked {
+impl KeyOperation {
     /// The value that the operation would leave, and whether it would delete; neither for a read.
     const fn leaves(&self) -> (Option<&Blob>, bool) {
         match self {
@@ -127,114 +133,115 @@ impl History {
     }
 
     /// A client begins an operation.
-    pub(super) fn begin(&mut self, asked: Asked, now: Instant, moment: u32) -> Question {
-        let (value, deletes) = asked.leaves();
+    pub(super) fn begin(&mut self, key_operation: KeyOperation, now: Instant, moment: u32) -> Invocation {
+        let (value, deletes) = key_operation.leaves();
         self.tried.extend(value.cloned());
         self.deletes_open += usize::from(deletes);
-        Question { asked, floor: self.newest, gone: self.gone, began_at: now, moment }
+        Invocation { key_operation, floor: self.newest, gone: self.gone, began_at: now, moment }
     }
 
     /// A client gets its answer. Returns an error if that answer is impossible.
     pub(super) fn end(
         &mut self,
-        (now, moment): (Instant, u32),
-        question: &Question,
+        now: Instant,
+        moment: u32,
+        invocation: &Invocation,
         result: &Result<Response, Error>,
     ) -> Result<(), String> {
-        self.keep(question, moment, result);
-        let (value, deletes) = question.asked.leaves();
+        self.keep(invocation, moment, result);
+        let (value, deletes) = invocation.key_operation.leaves();
         if deletes {
             self.deletes_open -= 1;
             self.delete_ended_at = now;
         }
         match result {
-            Ok(response) => self.judge(question, response),
+            Ok(response) => self.check(invocation, response),
             Err(error) => {
                 match error.outcome() {
                     Outcome::Unknown => self.has_unknown_delete |= deletes,
                     Outcome::Definite => self.refuse(value)?,
                 }
-                self.judge_refusal(question, error)
+                self.check_refusal(invocation, error)
             }
         }
     }
 
     /// A full node has made room: the key holds nothing from `version` on.
-    pub(super) fn evict(&mut self, version: Version, (began, ended): (u32, u32)) -> Result<(), String> {
+    pub(super) fn evict(&mut self, version: Version, began: u32, ended: u32) -> Result<(), String> {
         if !self.expires {
-            self.told.push(Told { asked: Asked::Delete, began, ended, what: What::Done });
+            self.told.push(Completion { key_operation: KeyOperation::Delete, began, ended, what: Observed::Done });
         }
         self.note(version, None)
     }
 
-    fn judge(&mut self, question: &Question, response: &Response) -> Result<(), String> {
-        let floor = question.floor;
-        match (&question.asked, response) {
+    fn check(&mut self, invocation: &Invocation, response: &Response) -> Result<(), String> {
+        let floor = invocation.floor;
+        match (&invocation.key_operation, response) {
             // Without a quorum, any value that was written and not refused is valid.
-            (Asked::Read | Asked::ReadStale, Response::Value(value)) if value.degraded => {
+            (KeyOperation::Read | KeyOperation::ReadStale, Response::Value(value)) if value.degraded => {
                 let is_written = self.tried.contains(&value.bytes) && !self.refused.contains(&value.bytes);
                 is_written.then_some(()).ok_or_else(|| format!("a degraded read shows {:?}", value.bytes))
             }
-            (Asked::Read | Asked::ReadStale, Response::NotFoundDegraded) => Ok(()),
-            (Asked::Read, Response::Value(value)) if value.stale => {
+            (KeyOperation::Read | KeyOperation::ReadStale, Response::NotFoundDegraded) => Ok(()),
+            (KeyOperation::Read, Response::Value(value)) if value.stale => {
                 Err("a read that must be fresh was answered by a stale one".to_owned())
             }
-            (Asked::Read, Response::Value(value)) => self.judge_seen(question, value.version, &value.bytes),
+            (KeyOperation::Read, Response::Value(value)) => self.check_seen(invocation, value.version, &value.bytes),
             // Any version that ever existed is valid.
-            (Asked::ReadStale, Response::Value(value)) => self.note(value.version, Some(&value.bytes)),
-            (Asked::ReadStale, Response::NotFound) => Ok(()),
-            (Asked::Read | Asked::Delete, Response::NotFound) => self.note_absent(question),
+            (KeyOperation::ReadStale, Response::Value(value)) => self.note(value.version, Some(&value.bytes)),
+            (KeyOperation::ReadStale, Response::NotFound) => Ok(()),
+            (KeyOperation::Read | KeyOperation::Delete, Response::NotFound) => self.note_absent(invocation),
             (
-                Asked::Put(value) | Asked::Create(value) | Asked::Replace(value, _),
+                KeyOperation::Put(value) | KeyOperation::Create(value) | KeyOperation::Replace(value, _),
                 Response::Written { version, .. }
                 | Response::Replayed { version, done: Done::Created | Done::Replaced, .. },
             ) => {
                 if *version <= floor {
                     return Err(format!("written as {version}, though {floor} was known"));
                 }
-                match &question.asked {
-                    Asked::Replace(_, expected) => self.replace(*expected, *version)?,
-                    Asked::Create(_) => self.judge_created(question, *version)?,
+                match &invocation.key_operation {
+                    KeyOperation::Replace(_, expected) => self.replace(*expected, *version)?,
+                    KeyOperation::Create(_) => self.check_created(invocation, *version)?,
                     _ => {}
                 }
                 self.note(*version, Some(value))
             }
             (
-                Asked::Delete | Asked::Remove(_),
+                KeyOperation::Delete | KeyOperation::Remove(_),
                 Response::Deleted { version, .. } | Response::Replayed { version, done: Done::Deleted, .. },
             ) => {
                 if *version <= floor {
                     return Err(format!("deleted as {version}, though {floor} was known"));
                 }
-                if let Asked::Remove(expected) = question.asked {
+                if let KeyOperation::Remove(expected) = invocation.key_operation {
                     self.replace(expected, *version)?;
                 }
                 self.note(*version, None)
             }
-            (asked, response) => Err(format!("{asked:?} was answered by {response:?}")),
+            (key_operation, response) => Err(format!("{key_operation:?} was answered by {response:?}")),
         }
     }
 
     /// Checks a refusal. It tells what the key holds, like a read.
-    fn judge_refusal(&mut self, question: &Question, error: &Error) -> Result<(), String> {
+    fn check_refusal(&mut self, invocation: &Invocation, error: &Error) -> Result<(), String> {
         let current = match error {
             Error::Exists { current } => Some(*current),
             Error::PreconditionFailed { current } => *current,
             _ => return Ok(()),
         };
-        let Some(current) = current else { return self.note_absent(question) };
-        let expected = match question.asked {
-            Asked::Replace(_, expected) | Asked::Remove(expected) => Some(expected),
+        let Some(current) = current else { return self.note_absent(invocation) };
+        let expected = match invocation.key_operation {
+            KeyOperation::Replace(_, expected) | KeyOperation::Remove(expected) => Some(expected),
             _ => None,
         };
         if expected == Some(current) {
-            return Err(format!("{:?} was refused because of {current}", question.asked));
+            return Err(format!("{:?} was refused because of {current}", invocation.key_operation));
         }
-        if current <= question.gone {
+        if current <= invocation.gone {
             return Err(format!("refused because of {current} after it was gone"));
         }
-        if current < question.floor {
-            return Err(format!("refused because of {current}, though {} was known", question.floor));
+        if current < invocation.floor {
+            return Err(format!("refused because of {current}, though {} was known", invocation.floor));
         }
         match self.values.get(&current) {
             Some(None) => Err(format!("refused because of {current}, which is a delete")),
@@ -243,36 +250,36 @@ impl History {
     }
 
     /// Checks that a client may see this value.
-    pub(super) fn judge_seen(&mut self, question: &Question, version: Version, value: &Blob) -> Result<(), String> {
-        if version < question.floor {
-            return Err(format!("read version {version} after {} was known", question.floor));
+    pub(super) fn check_seen(&mut self, invocation: &Invocation, version: Version, value: &Blob) -> Result<(), String> {
+        if version < invocation.floor {
+            return Err(format!("read version {version} after {} was known", invocation.floor));
         }
-        if version <= question.gone {
+        if version <= invocation.gone {
             return Err(format!("read version {version} after it was gone"));
         }
         self.note(version, Some(value))
     }
 
     /// The same for a linearizable read. Later operations must not see earlier versions.
-    fn note_absent(&mut self, question: &Question) -> Result<(), String> {
-        self.gone = self.gone.max(question.floor);
-        self.judge_absent(question)
+    fn note_absent(&mut self, invocation: &Invocation) -> Result<(), String> {
+        self.gone = self.gone.max(invocation.floor);
+        self.check_absent(invocation)
     }
 
     /// Checks that a client may find no value: there must be a delete that may have come after the last known version.
-    pub(super) fn judge_absent(&self, question: &Question) -> Result<(), String> {
-        let stands = self.values.get(&question.floor).is_some_and(Option::is_some);
-        if stands && !self.may_be_deleted_after(question.floor, question.began_at) {
-            return Err(format!("nothing found, though version {} was acknowledged", question.floor));
+    pub(super) fn check_absent(&self, invocation: &Invocation) -> Result<(), String> {
+        let stands = self.values.get(&invocation.floor).is_some_and(Option::is_some);
+        if stands && !self.may_be_deleted_after(invocation.floor, invocation.began_at) {
+            return Err(format!("nothing found, though version {} was acknowledged", invocation.floor));
         }
         Ok(())
     }
 
     /// Checks a successful create: there must have been no value.
-    fn judge_created(&self, question: &Question, version: Version) -> Result<(), String> {
+    fn check_created(&self, invocation: &Invocation, version: Version) -> Result<(), String> {
         let before = self.values.range(..version).next_back();
         match before {
-            Some((before, Some(_))) if !self.may_be_deleted_after(*before, question.began_at) => {
+            Some((before, Some(_))) if !self.may_be_deleted_after(*before, invocation.began_at) => {
                 Err(format!("created as {version}, though {before} was there"))
             }
             _ => Ok(()),
@@ -297,32 +304,38 @@ impl History {
     }
 
     /// Keeps the operation for the final search.
-    fn keep(&mut self, question: &Question, moment: u32, result: &Result<Response, Error>) {
+    fn keep(&mut self, invocation: &Invocation, moment: u32, result: &Result<Response, Error>) {
         let what = match result {
             Ok(Response::Value(value)) if value.degraded => return,
-            Ok(Response::Value(value)) => What::Found(Some(value.bytes.clone())),
-            Ok(Response::NotFound) => What::Found(None),
+            Ok(Response::Value(value)) => Observed::Found(Some(value.bytes.clone())),
+            Ok(Response::NotFound) => Observed::Found(None),
             Ok(
                 Response::Written { .. }
                 | Response::Deleted { .. }
                 | Response::Replayed { .. }
                 | Response::Changed { .. }
                 | Response::Batch { .. },
-            ) => What::Done,
-            Err(Error::Exists { current }) => What::RefusedBy(Some(*current)),
-            Err(Error::PreconditionFailed { current }) => What::RefusedBy(*current),
-            Err(error) if error.outcome() == Outcome::Unknown => What::Nothing,
+            ) => Observed::Done,
+            Err(Error::Exists { current }) => Observed::RefusedBy(Some(*current)),
+            Err(Error::PreconditionFailed { current }) => Observed::RefusedBy(*current),
+            Err(error) if error.outcome() == Outcome::Unknown => Observed::Nothing,
             Ok(Response::Page(_) | Response::NotFoundDegraded) | Err(_) => return,
         };
-        let is_read = matches!(question.asked, Asked::Read | Asked::ReadStale);
-        let is_judged = question.asked != Asked::ReadStale && !(is_read && matches!(what, What::Nothing));
-        if !self.expires && is_judged {
-            self.told.push(Told { asked: question.asked.clone(), began: question.moment, ended: moment, what });
+        let is_read = matches!(invocation.key_operation, KeyOperation::Read | KeyOperation::ReadStale);
+        let is_checked =
+            invocation.key_operation != KeyOperation::ReadStale && !(is_read && matches!(what, Observed::Nothing));
+        if !self.expires && is_checked {
+            self.told.push(Completion {
+                key_operation: invocation.key_operation.clone(),
+                began: invocation.moment,
+                ended: moment,
+                what,
+            });
         }
     }
 
     /// Searches an order of the operations that explains all answers. Also returns their number.
-    pub(super) fn judge_order(&self) -> (Verdict, usize) {
+    pub(super) fn check_order(&self) -> (Verdict, usize) {
         let mut values: BTreeMap<&Blob, linear::Value> = BTreeMap::new();
         for value in &self.tried {
             let next = linear::Value(values.len() as u32);
@@ -334,29 +347,30 @@ impl History {
             .told
             .iter()
             .map(|told| {
-                let act = match (&told.what, &told.asked) {
-                    (What::Found(found), _) => Act::Found(found.as_ref().map(value)),
-                    (What::RefusedBy(None), _) => Act::Found(None),
-                    (What::RefusedBy(Some(version)), _) => {
-                        of_version(version).map_or(Act::FoundSome, |found| Act::Found(Some(found)))
-                    }
-                    (_, Asked::Put(blob)) => Act::Write(value(blob)),
-                    (_, Asked::Create(blob)) => Act::Create(value(blob)),
-                    (_, Asked::Replace(blob, expected)) => Act::Replace {
+                let act = match (&told.what, &told.key_operation) {
+                    (Observed::Found(found), _) => RegisterOperation::Found(found.as_ref().map(value)),
+                    (Observed::RefusedBy(None), _) => RegisterOperation::Found(None),
+                    (Observed::RefusedBy(Some(version)), _) => of_version(version)
+                        .map_or(RegisterOperation::FoundSome, |found| RegisterOperation::Found(Some(found))),
+                    (_, KeyOperation::Put(blob)) => RegisterOperation::Write(value(blob)),
+                    (_, KeyOperation::Create(blob)) => RegisterOperation::Create(value(blob)),
+                    (_, KeyOperation::Replace(blob, expected)) => RegisterOperation::Replace {
                         expected: of_version(expected).unwrap_or(linear::Value(u32::MAX)),
                         value: value(blob),
                     },
-                    (_, Asked::Remove(expected)) => {
-                        Act::Remove(of_version(expected).unwrap_or(linear::Value(u32::MAX)))
+                    (_, KeyOperation::Remove(expected)) => {
+                        RegisterOperation::Remove(of_version(expected).unwrap_or(linear::Value(u32::MAX)))
                     }
-                    (_, Asked::Delete) => Act::Delete,
-                    (_, Asked::Read | Asked::ReadStale) => unreachable!("a read finds something, or isn't kept"),
+                    (_, KeyOperation::Delete) => RegisterOperation::Delete,
+                    (_, KeyOperation::Read | KeyOperation::ReadStale) => {
+                        unreachable!("a read finds something, or isn't kept")
+                    }
                 };
-                let ended = (!matches!(told.what, What::Nothing)).then_some(told.ended);
+                let ended = (!matches!(told.what, Observed::Nothing)).then_some(told.ended);
                 Call { began: told.began, ended, act }
             })
             .collect();
-        (linear::judge(&calls), calls.len())
+        (linear::check(&calls), calls.len())
     }
 
     fn refuse(&mut self, value: Option<&Blob>) -> Result<(), String> {
@@ -409,61 +423,64 @@ mod tests {
         Ok(Response::Value(value))
     }
 
-    fn run(history: &mut History, asked: Asked, result: Result<Response, Error>) -> Result<(), String> {
-        let question = history.begin(asked, Instant(1), 1);
-        history.end((Instant(2), 2), &question, &result)
+    fn run(history: &mut History, key_operation: KeyOperation, result: Result<Response, Error>) -> Result<(), String> {
+        let invocation = history.begin(key_operation, Instant(1), 1);
+        history.end(Instant(2), 2, &invocation, &result)
     }
 
     /// A history with two writes.
     fn history() -> History {
         let mut history = History::new(false);
-        assert_eq!(run(&mut history, Asked::Put(blob("a")), written(10)), Ok(()));
-        assert_eq!(run(&mut history, Asked::Put(blob("b")), written(20)), Ok(()));
+        assert_eq!(run(&mut history, KeyOperation::Put(blob("a")), written(10)), Ok(()));
+        assert_eq!(run(&mut history, KeyOperation::Put(blob("b")), written(20)), Ok(()));
         history
     }
 
     #[test]
     fn possible_answers_are_accepted() {
         let mut history = history();
-        assert_eq!(run(&mut history, Asked::Read, value(20, "b")), Ok(()));
-        assert_eq!(run(&mut history, Asked::Replace(blob("c"), Version(20)), written(30)), Ok(()));
+        assert_eq!(run(&mut history, KeyOperation::Read, value(20, "b")), Ok(()));
+        assert_eq!(run(&mut history, KeyOperation::Replace(blob("c"), Version(20)), written(30)), Ok(()));
         let exists = Err(Error::Exists { current: Version(30) });
-        assert_eq!(run(&mut history, Asked::Create(blob("d")), exists), Ok(()));
-        assert_eq!(run(&mut history, Asked::Delete, Err(Error::OutcomeUnknown(String::new()))), Ok(()));
-        assert_eq!(run(&mut history, Asked::Read, Ok(Response::NotFound)), Ok(()));
-        assert_eq!(run(&mut history, Asked::Create(blob("e")), written(50)), Ok(()));
+        assert_eq!(run(&mut history, KeyOperation::Create(blob("d")), exists), Ok(()));
+        assert_eq!(run(&mut history, KeyOperation::Delete, Err(Error::OutcomeUnknown(String::new()))), Ok(()));
+        assert_eq!(run(&mut history, KeyOperation::Read, Ok(Response::NotFound)), Ok(()));
+        assert_eq!(run(&mut history, KeyOperation::Create(blob("e")), written(50)), Ok(()));
     }
 
     #[test]
     fn each_impossible_answer_is_found() {
         let busy = || Err(Error::Busy(String::new()));
-        let lies: [(Asked, Result<Response, Error>); 9] = [
-            (Asked::Read, value(10, "a")),
-            (Asked::Read, value(20, "a")),
-            (Asked::Read, value(30, "b")),
-            (Asked::Read, value(30, "never written")),
-            (Asked::Read, Ok(Response::NotFound)),
-            (Asked::Put(blob("c")), written(15)),
-            (Asked::Create(blob("c")), written(30)),
-            (Asked::Create(blob("c")), Err(Error::Exists { current: Version(10) })),
-            (Asked::Replace(blob("c"), Version(20)), Err(Error::PreconditionFailed { current: Some(Version(20)) })),
+        let lies: [(KeyOperation, Result<Response, Error>); 9] = [
+            (KeyOperation::Read, value(10, "a")),
+            (KeyOperation::Read, value(20, "a")),
+            (KeyOperation::Read, value(30, "b")),
+            (KeyOperation::Read, value(30, "never written")),
+            (KeyOperation::Read, Ok(Response::NotFound)),
+            (KeyOperation::Put(blob("c")), written(15)),
+            (KeyOperation::Create(blob("c")), written(30)),
+            (KeyOperation::Create(blob("c")), Err(Error::Exists { current: Version(10) })),
+            (
+                KeyOperation::Replace(blob("c"), Version(20)),
+                Err(Error::PreconditionFailed { current: Some(Version(20)) }),
+            ),
         ];
-        for (asked, result) in lies {
-            let said = run(&mut history(), asked.clone(), result.clone());
-            assert!(said.is_err(), "{asked:?} → {result:?} was believed");
+        for (key_operation, result) in lies {
+            let said = run(&mut history(), key_operation.clone(), result.clone());
+            assert!(said.is_err(), "{key_operation:?} → {result:?} was believed");
         }
         let mut history = history();
-        assert_eq!(run(&mut history, Asked::Put(blob("refused")), busy()), Ok(()));
-        assert!(run(&mut history, Asked::Read, value(40, "refused")).is_err());
+        assert_eq!(run(&mut history, KeyOperation::Put(blob("refused")), busy()), Ok(()));
+        assert!(run(&mut history, KeyOperation::Read, value(40, "refused")).is_err());
     }
 
     #[test]
     fn no_write_comes_between_a_version_and_its_replacement() {
         let mut early = history();
-        assert!(run(&mut early, Asked::Replace(blob("c"), Version(10)), written(30)).is_err());
+        assert!(run(&mut early, KeyOperation::Replace(blob("c"), Version(10)), written(30)).is_err());
         let mut late = history();
-        let between = late.begin(Asked::Put(blob("d")), Instant(1), 3);
-        assert_eq!(run(&mut late, Asked::Replace(blob("c"), Version(20)), written(30)), Ok(()));
-        assert!(late.end((Instant(3), 4), &between, &written(25)).is_err());
+        let between = late.begin(KeyOperation::Put(blob("d")), Instant(1), 3);
+        assert_eq!(run(&mut late, KeyOperation::Replace(blob("c"), Version(20)), written(30)), Ok(()));
+        assert!(late.end(Instant(3), 4, &between, &written(25)).is_err());
     }
 }

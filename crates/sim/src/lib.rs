@@ -55,12 +55,12 @@ mod transactions;
 mod viewers;
 mod world;
 
-pub use bit_rot::Decay;
+pub use bit_rot::Corruption;
 pub use clients::Clients;
 pub use firewall::{Chain, FirewallRule, Passage, Plane, PortMatch};
 pub use network::{Cut, Network};
 pub use planned_stop::KeptFile;
 pub use restarts::Restarts;
-pub use scenario::{Outcome, Scenario, is_whole, judge_data, judge_orders, misplaced};
+pub use scenario::{Outcome, Scenario, check_data, check_linearizability, is_whole, misplaced};
 pub use viewers::Viewer;
 pub use world::{NAME, World, WorldOptions};

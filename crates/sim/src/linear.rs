@@ -17,7 +17,7 @@ pub(super) struct Value(pub(super) u32);
 
 /// The effect of an operation on a register, as its client knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Act {
+pub(super) enum RegisterOperation {
     /// It found this value, or none.
     Found(Option<Value>),
     /// It found some value.
@@ -47,7 +47,7 @@ pub(super) struct Call {
     /// When it ended; `None` if its outcome is unknown.
     pub(super) ended: Option<u32>,
     /// Its effect, if it happened.
-    pub(super) act: Act,
+    pub(super) act: RegisterOperation,
 }
 
 /// The result of the search.
@@ -61,7 +61,7 @@ pub(super) enum Verdict {
     Undecided,
 }
 
-impl Act {
+impl RegisterOperation {
     /// The value after the operation on a register with `state`; `None` if the answer would have been different.
     fn apply(self, state: Option<Value>) -> Option<Option<Value>> {
         match self {
@@ -77,7 +77,7 @@ impl Act {
 }
 
 /// Checks the operations of one key, which had no value at first.
-pub(super) fn judge(calls: &[Call]) -> Verdict {
+pub(super) fn check(calls: &[Call]) -> Verdict {
     let mut calls = calls.to_vec();
     calls.sort_unstable_by_key(|call| call.began);
     let required = calls.iter().filter(|call| call.ended.is_some()).count();
@@ -149,7 +149,7 @@ impl Search<'_> {
 mod tests {
     use super::*;
 
-    fn call(began: u32, ended: u32, act: Act) -> Call {
+    fn call(began: u32, ended: u32, act: RegisterOperation) -> Call {
         Call { began, ended: Some(ended), act }
     }
 
@@ -158,46 +158,79 @@ mod tests {
 
     #[test]
     fn operations_that_overlap_may_come_in_either_order() {
-        let overlapping = [call(0, 5, Act::Write(A)), call(1, 4, Act::Write(B)), call(6, 7, Act::Found(Some(A)))];
-        assert_eq!(judge(&overlapping), Verdict::Linearizable);
-        let in_order = [call(0, 1, Act::Write(A)), call(2, 3, Act::Write(B)), call(4, 5, Act::Found(Some(A)))];
-        assert_eq!(judge(&in_order), Verdict::Broken(2), "the read missed the later write");
+        let overlapping = [
+            call(0, 5, RegisterOperation::Write(A)),
+            call(1, 4, RegisterOperation::Write(B)),
+            call(6, 7, RegisterOperation::Found(Some(A))),
+        ];
+        assert_eq!(check(&overlapping), Verdict::Linearizable);
+        let in_order = [
+            call(0, 1, RegisterOperation::Write(A)),
+            call(2, 3, RegisterOperation::Write(B)),
+            call(4, 5, RegisterOperation::Found(Some(A))),
+        ];
+        assert_eq!(check(&in_order), Verdict::Broken(2), "the read missed the later write");
     }
 
     #[test]
     fn what_two_readers_saw_must_fit_one_order() {
-        let base = [call(0, 1, Act::Write(A)), call(2, 9, Act::Write(B))];
-        let with = |reads: [Call; 2]| judge(&[base.as_slice(), reads.as_slice()].concat());
-        assert_eq!(with([call(3, 4, Act::Found(Some(A))), call(5, 6, Act::Found(Some(B)))]), Verdict::Linearizable);
-        assert_ne!(with([call(3, 4, Act::Found(Some(B))), call(5, 6, Act::Found(Some(A)))]), Verdict::Linearizable);
+        let base = [call(0, 1, RegisterOperation::Write(A)), call(2, 9, RegisterOperation::Write(B))];
+        let with = |reads: [Call; 2]| check(&[base.as_slice(), reads.as_slice()].concat());
+        assert_eq!(
+            with([call(3, 4, RegisterOperation::Found(Some(A))), call(5, 6, RegisterOperation::Found(Some(B)))]),
+            Verdict::Linearizable
+        );
+        assert_ne!(
+            with([call(3, 4, RegisterOperation::Found(Some(B))), call(5, 6, RegisterOperation::Found(Some(A)))]),
+            Verdict::Linearizable
+        );
     }
 
     #[test]
     fn an_unknown_outcome_may_have_happened_late_or_never() {
-        let unknown = Call { began: 2, ended: None, act: Act::Write(B) };
-        let base = [call(0, 1, Act::Write(A)), unknown];
-        let with = |reads: &[Call]| judge(&[base.as_slice(), reads].concat());
-        assert_eq!(with(&[call(5, 6, Act::Found(Some(A)))]), Verdict::Linearizable);
-        assert_eq!(with(&[call(5, 6, Act::Found(Some(A))), call(7, 8, Act::Found(Some(B)))]), Verdict::Linearizable);
-        let back = [call(5, 6, Act::Found(Some(B))), call(7, 8, Act::Found(Some(A)))];
+        let unknown = Call { began: 2, ended: None, act: RegisterOperation::Write(B) };
+        let base = [call(0, 1, RegisterOperation::Write(A)), unknown];
+        let with = |reads: &[Call]| check(&[base.as_slice(), reads].concat());
+        assert_eq!(with(&[call(5, 6, RegisterOperation::Found(Some(A)))]), Verdict::Linearizable);
+        assert_eq!(
+            with(&[call(5, 6, RegisterOperation::Found(Some(A))), call(7, 8, RegisterOperation::Found(Some(B)))]),
+            Verdict::Linearizable
+        );
+        let back = [call(5, 6, RegisterOperation::Found(Some(B))), call(7, 8, RegisterOperation::Found(Some(A)))];
         assert_eq!(with(&back), Verdict::Broken(2));
     }
 
     #[test]
     fn conditions_are_checked_against_the_current_value() {
-        let base = [call(0, 1, Act::Create(A)), call(2, 3, Act::Replace { expected: A, value: B })];
-        let with = |act| judge(&[base.as_slice(), &[call(4, 5, act)]].concat());
-        for holds in [Act::FoundSome, Act::Delete, Act::Remove(B), Act::Found(Some(B))] {
+        let base = [
+            call(0, 1, RegisterOperation::Create(A)),
+            call(2, 3, RegisterOperation::Replace { expected: A, value: B }),
+        ];
+        let with = |act| check(&[base.as_slice(), &[call(4, 5, act)]].concat());
+        for holds in [
+            RegisterOperation::FoundSome,
+            RegisterOperation::Delete,
+            RegisterOperation::Remove(B),
+            RegisterOperation::Found(Some(B)),
+        ] {
             assert_eq!(with(holds), Verdict::Linearizable, "{holds:?}");
         }
-        for fails in [Act::Create(Value(3)), Act::Remove(A), Act::Found(None), Act::Replace { expected: A, value: A }] {
+        for fails in [
+            RegisterOperation::Create(Value(3)),
+            RegisterOperation::Remove(A),
+            RegisterOperation::Found(None),
+            RegisterOperation::Replace { expected: A, value: A },
+        ] {
             assert_eq!(with(fails), Verdict::Broken(2), "{fails:?}");
         }
     }
 
     #[test]
     fn two_writers_that_replaced_the_same_value_are_found() {
-        let replace = |began, value| call(began, 9, Act::Replace { expected: A, value });
-        assert_ne!(judge(&[call(0, 1, Act::Write(A)), replace(2, B), replace(3, Value(3))]), Verdict::Linearizable);
+        let replace = |began, value| call(began, 9, RegisterOperation::Replace { expected: A, value });
+        assert_ne!(
+            check(&[call(0, 1, RegisterOperation::Write(A)), replace(2, B), replace(3, Value(3))]),
+            Verdict::Linearizable
+        );
     }
 }

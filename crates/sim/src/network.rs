@@ -62,7 +62,7 @@ pub struct Cut {
 
 /// A datagram under way.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Parcel {
+pub(super) struct Packet {
     pub(super) arrives_at: Instant,
     pub(super) to: Slot,
     pub(super) bytes: Vec<u8>,
@@ -116,38 +116,39 @@ impl Network {
     pub(super) fn datagram(
         &mut self,
         now: Instant,
-        (from, to): (Slot, Slot),
+        from: Slot,
+        to: Slot,
         bytes: Vec<u8>,
         rng: &mut Rng,
-    ) -> Vec<Parcel> {
-        let mut parcels = Vec::new();
+    ) -> Vec<Packet> {
+        let mut packets = Vec::new();
         if self.replays > 0 {
-            self.replay(now, (to, &bytes), rng, &mut parcels);
+            self.replay(now, to, &bytes, rng, &mut packets);
         }
         let is_dropped = Passage::through(&self.firewall, Plane::Pulse, from, to) == Passage::Dropped;
         if is_dropped || self.is_cut(from, to, |cut| cut.pulse) || (self.loss > 0 && rng.chance(self.loss)) {
-            return parcels;
+            return packets;
         }
         let is_doubled = self.duplication > 0 && rng.chance(self.duplication);
         if is_doubled {
-            parcels.push(self.parcel(now, to, bytes.clone(), rng));
+            packets.push(self.packet(now, to, bytes.clone(), rng));
         }
-        parcels.push(self.parcel(now, to, bytes, rng));
-        parcels
+        packets.push(self.packet(now, to, bytes, rng));
+        packets
     }
 
-    fn parcel(&mut self, now: Instant, to: Slot, mut bytes: Vec<u8>, rng: &mut Rng) -> Parcel {
+    fn packet(&mut self, now: Instant, to: Slot, mut bytes: Vec<u8>, rng: &mut Rng) -> Packet {
         let late =
             if self.lateness > 0 && rng.chance(self.lateness) { rng.duration(LATENESS_MAX) } else { Duration::ZERO };
         let is_damaged = self.corruption > 0 && rng.chance(self.corruption);
         if is_damaged {
             flip_bits(&mut bytes, rng);
         }
-        Parcel { arrives_at: now + self.delay(rng) + late, to, bytes, is_damaged }
+        Packet { arrives_at: now + self.delay(rng) + late, to, bytes, is_damaged }
     }
 
     /// Sometimes sends a captured datagram again, and captures this one.
-    fn replay(&mut self, now: Instant, (to, bytes): (Slot, &[u8]), rng: &mut Rng, parcels: &mut Vec<Parcel>) {
+    fn replay(&mut self, now: Instant, to: Slot, bytes: &[u8], rng: &mut Rng, packets: &mut Vec<Packet>) {
         if self.captured.len() < CAPTURED_MAX {
             self.captured.push((to, bytes.to_vec()));
         } else if rng.below(16) == 0 {
@@ -157,7 +158,7 @@ impl Network {
             let (meant_for, bytes) = self.captured[rng.below(self.captured.len() as u64) as usize].clone();
             let any_slot = Slot(rng.below(self.connections.len() as u64) as u8);
             let to = if rng.below(4) == 0 { any_slot } else { meant_for };
-            parcels.push(Parcel { arrives_at: now + self.delay(rng), to, bytes, is_damaged: false });
+            packets.push(Packet { arrives_at: now + self.delay(rng), to, bytes, is_damaged: false });
         }
     }
 
@@ -165,7 +166,8 @@ impl Network {
     pub(super) fn frame(
         &mut self,
         now: Instant,
-        (from, to): (Slot, Slot),
+        from: Slot,
+        to: Slot,
         priority: Priority,
         bytes: &mut [u8],
         rng: &mut Rng,

@@ -9,7 +9,7 @@ use jumpgate_core::node::{Ending, HostAction, Node};
 use jumpgate_core::replica::KeptCopy;
 use jumpgate_types::base::{Instant, Level, PartitionId, Slot};
 
-use super::world::{Happening, NAME, World};
+use super::world::{Event, NAME, World};
 
 /// A file in a slot's folder.
 #[derive(Clone, Debug, Default)]
@@ -32,7 +32,7 @@ pub(super) struct Host {
 
 /// What a process does after a delay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Chore {
+pub(super) enum DelayedTask {
     /// It ends its node, and begins to write the file. Then it reloads or exits.
     Write {
         reloads: bool,
@@ -72,7 +72,7 @@ impl World {
         let process = &mut self.nodes[slot.index()];
         if process.paused_until > self.now {
             let (at, life) = (process.paused_until, process.lives);
-            return self.push(at, Happening::Signal { slot, life });
+            return self.push(at, Event::Signal { slot, life });
         }
         let Some(node) = &mut process.node else { return };
         node.handle_signal(process.clock.show(self.now));
@@ -85,7 +85,7 @@ impl World {
     pub fn stop_all(&mut self, spread: Duration) {
         for slot in self.running() {
             let (at, life) = (self.now + self.rng.duration(spread), self.nodes[slot.index()].lives);
-            self.push(at, Happening::Signal { slot, life });
+            self.push(at, Event::Signal { slot, life });
         }
         if !self.run_until(ENDS_WITHIN, |world| world.running().is_empty()) && !self.is_broken() {
             self.complain(format!("all nodes were told to stop, and {:?} never end", self.running()));
@@ -154,38 +154,39 @@ impl World {
                     let bytes = self.nodes[slot.index()].host.take(file).unwrap_or_default();
                     self.check_deletion(slot, &bytes);
                 }
-                HostAction::Reload => self.schedule(slot, Chore::Reload),
+                HostAction::Reload => self.schedule(slot, DelayedTask::Reload),
                 HostAction::KeepAndReload => {
                     self.count("started over");
-                    self.schedule(slot, Chore::Write { reloads: true });
+                    self.schedule(slot, DelayedTask::Write { reloads: true });
                 }
                 HostAction::ReportStay { is_copying: true } => self.count("stays while others get copies"),
                 HostAction::ReportStay { is_copying: false } => self.count("stays without copying"),
-                HostAction::Exit(Ending::Keep(_)) => self.schedule(slot, Chore::Write { reloads: false }),
-                HostAction::Exit(_) => self.schedule(slot, Chore::Exit),
+                HostAction::Exit(Ending::Keep(_)) => self.schedule(slot, DelayedTask::Write { reloads: false }),
+                HostAction::Exit(_) => self.schedule(slot, DelayedTask::Exit),
             }
         }
     }
 
-    fn schedule(&mut self, slot: Slot, chore: Chore) {
+    fn schedule(&mut self, slot: Slot, task: DelayedTask) {
         let process = &mut self.nodes[slot.index()];
-        let takes = if chore == Chore::Exit && process.host.part.is_none() { Duration::ZERO } else { CHORE_TAKES_MAX };
+        let takes =
+            if task == DelayedTask::Exit && process.host.part.is_none() { Duration::ZERO } else { CHORE_TAKES_MAX };
         let (at, life) = (self.now + self.rng.duration(takes), process.lives);
-        self.push(at, Happening::Chore { slot, life, chore });
+        self.push(at, Event::DelayedTask { slot, life, task });
     }
 
-    pub(super) fn do_chore(&mut self, slot: Slot, chore: Chore) {
+    pub(super) fn do_chore(&mut self, slot: Slot, task: DelayedTask) {
         self.finish_writing(slot);
-        match chore {
-            Chore::Write { reloads } => {
+        match task {
+            DelayedTask::Write { reloads } => {
                 self.begin_writing(slot);
-                self.schedule(slot, if reloads { Chore::Reload } else { Chore::Exit });
+                self.schedule(slot, if reloads { DelayedTask::Reload } else { DelayedTask::Exit });
             }
-            Chore::Reload => {
+            DelayedTask::Reload => {
                 self.load_folder(slot);
                 self.settle(slot);
             }
-            Chore::Exit => self.kill(slot),
+            DelayedTask::Exit => self.kill(slot),
         }
     }
 

@@ -54,7 +54,7 @@ pub(super) enum Probe {
     /// partitions.
     DeafPrimary,
     /// One copy of a record is damaged. It is repaired within two sync intervals.
-    Decay,
+    Corruption,
     /// A follower that hears the leader and isn't heard doesn't disturb the cluster, nor does one that hears no node.
     HalfLostFollower,
     /// Followers that were silent until they lost their votes get them back when they return in the same term. Of three
@@ -92,7 +92,7 @@ const ALL: [Probe; 21] = [
     Probe::DrainDisturbed,
     Probe::Viewers,
     Probe::Recover,
-    Probe::Decay,
+    Probe::Corruption,
     // Twice, because it has many variants.
     Probe::CallBack,
     Probe::CallBack,
@@ -141,7 +141,7 @@ impl Probe {
             Self::Viewers => return viewing::view(world, rng),
             Self::Recover => return forcing::recover(world, rng),
             Self::CallBack => return calling_back::call_back(world, rng),
-            Self::Decay => return world.probe_decay(rng),
+            Self::Corruption => return world.probe_decay(rng),
             Self::LostFollower | Self::HalfLostFollower | Self::Bridge => {
                 return self.lose_follower(world, rng, leader, other);
             }
@@ -195,7 +195,7 @@ impl Probe {
             let led = world.leader().and_then(|slot| world.node(slot)).map(|node| node.view());
             led.is_some_and(|view| !view.up.contains(follower))
         };
-        if !run_patiently(world, leader, is_down) {
+        if !run_within_timeouts(world, leader, is_down) {
             world.complain(format!("{self:?}: {leader} leads and {follower} is not declared down"));
         }
         world.network.calm();
@@ -220,7 +220,7 @@ impl Probe {
                 view.table.iter().all(|record| record.is_lost() || record.primary.is_some_and(|slot| slot != deaf))
             })
         };
-        if !run_patiently(world, leader, has_moved) {
+        if !run_within_timeouts(world, leader, has_moved) {
             world.complain(format!("{self:?}: {deaf} hears no node, and no other node serves its partitions"));
         }
         world.network.calm();
@@ -306,7 +306,7 @@ fn widen(world: &mut World) {
 
 /// Runs until `is_there`, for as long as the times of `leader` allow. Earlier faults, or this one, may have lengthened
 /// them. Returns whether it came about or another check has failed.
-fn run_patiently(world: &mut World, leader: Slot, is_there: impl Fn(&World) -> bool) -> bool {
+fn run_within_timeouts(world: &mut World, leader: Slot, is_there: impl Fn(&World) -> bool) -> bool {
     let begin = world.now;
     loop {
         let raft = world.node(leader).and_then(|node| node.control().raft());

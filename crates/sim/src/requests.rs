@@ -6,7 +6,7 @@ use jumpgate_core::node::Submitted;
 use jumpgate_types::api::{AdminAction, AdminReport, AdminRequest, Error, FeedEvent, Request, Response};
 use jumpgate_types::base::{PartitionId, RequestId, ShardId, Slot};
 
-use super::world::{Answer, Happening, World};
+use super::world::{Answer, Event, World};
 
 impl World {
     pub(super) fn client_step(&mut self, client: usize) {
@@ -47,12 +47,9 @@ impl World {
         self.note(|| format!("client {client} asks {slot}, which stands still: {:?}", request.operation));
         let number = self.clients.leave_request(client);
         let (at, life) = (self.nodes[slot.index()].paused_until, self.nodes[slot.index()].lives);
-        self.push(
-            self.now + Duration::from_millis(u64::from(request.timeout_ms)),
-            Happening::GivesUp { client, number },
-        );
+        self.push(self.now + Duration::from_millis(u64::from(request.timeout_ms)), Event::GivesUp { client, number });
         self.late_requests.insert(number, request);
-        self.push(at, Happening::Request { slot, life, number });
+        self.push(at, Event::Request { slot, life, number });
     }
 
     pub(super) fn client_gives_up(&mut self, client: usize, number: u64) {
@@ -69,7 +66,7 @@ impl World {
         let process = &self.nodes[slot.index()];
         if process.paused_until > self.now {
             let at = process.paused_until;
-            return self.push(at, Happening::Request { slot, life, number });
+            return self.push(at, Event::Request { slot, life, number });
         }
         let lives = process.lives == life && process.node.is_some();
         let Some(request) = self.late_requests.remove(&number).filter(|_| lives) else { return };

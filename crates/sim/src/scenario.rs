@@ -165,7 +165,7 @@ impl Scenario {
             world.check_transactions();
             use_every_partition(world);
         }
-        if world.is_broken() { 0 } else { judge_orders(world) }
+        if world.is_broken() { 0 } else { check_linearizability(world) }
     }
 
     /// Some nodes never start, and an operator tells the others to found the cluster without them. If they start later,
@@ -297,7 +297,7 @@ fn why_misplaced(world: &World) -> String {
     let replicas = nodes.flat_map(|node| node.shards().iter().map(move |shard| (node.view(), shard)));
     let found = replicas.flat_map(|(view, shard)| {
         let led = (0..view.table.len()).map(|index| PartitionId(index as u16)).filter_map(|it| shard.replica(it));
-        led.filter(|replica| replica.is_in_office() && view.targets.primary(replica.partition()) != Some(view.me.slot))
+        led.filter(|replica| replica.is_primary() && view.targets.primary(replica.partition()) != Some(view.me.slot))
     });
     let describe = |replica: &Replica| {
         let may_at = replica.may_give_back_at(false);
@@ -360,7 +360,7 @@ fn why_not_whole(world: &World) -> String {
 }
 
 /// Checks that copies are equal, acknowledged values are there, and all partitions can be used.
-pub fn judge_data(world: &mut World) {
+pub fn check_data(world: &mut World) {
     unequal_copies(world);
     lost_keys(world);
     use_every_partition(world);
@@ -397,7 +397,7 @@ fn lost_keys(world: &mut World) {
         let slot = Slot((nth % world.options.nodes) as u8);
         match world.ask(slot, Request::new(operation, 1000)) {
             Some(result @ Ok(Response::Value(_) | Response::NotFound)) => {
-                world.clients.judge_last(world.now, &key, &result);
+                world.clients.check_last_read(world.now, &key, &result);
             }
             other => world.complain(format!("{key} can't be read through {slot}: {other:?}")),
         }
@@ -413,8 +413,8 @@ fn count(world: &mut World) {
         }
         let slot = Slot((counter % world.options.nodes) as u8);
         match world.ask(slot, get(&key.to_string())) {
-            Some(Ok(Response::Value(value))) => world.clients.judge_counter(counter, Some(&value.bytes)),
-            Some(Ok(Response::NotFound)) => world.clients.judge_counter(counter, None),
+            Some(Ok(Response::Value(value))) => world.clients.check_counter(counter, Some(&value.bytes)),
+            Some(Ok(Response::NotFound)) => world.clients.check_counter(counter, None),
             other => world.complain(format!("{key} can't be read through {slot}: {other:?}")),
         }
         let found = world.clients.take_complaints();
@@ -462,8 +462,8 @@ fn use_every_partition(world: &mut World) {
 
 /// Checks that an order of the operations on each key explains all answers. Returns the number of keys whose history
 /// was too long.
-pub fn judge_orders(world: &mut World) -> u64 {
-    let undecided = world.clients.judge_orders();
+pub fn check_linearizability(world: &mut World) -> u64 {
+    let undecided = world.clients.check_linearizability();
     for words in world.clients.take_complaints() {
         world.complain(words);
     }

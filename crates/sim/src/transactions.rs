@@ -24,7 +24,7 @@ const HOUR_MS: u64 = 3_600_000;
 #[derive(Debug, Default)]
 pub(super) struct Transactions {
     /// The entries that clients have tried to add to the journal, by number.
-    entries: Vec<(Transfer, Fate)>,
+    entries: Vec<(Transfer, EntryOutcome)>,
     /// The newest version of the lock that was acknowledged. It stands for its owner.
     owner: Version,
     reads: Vec<GuardedRead>,
@@ -41,7 +41,7 @@ pub(super) struct Transfer {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
+enum EntryOutcome {
     Unknown,
     Acknowledged,
     Refused,
@@ -163,16 +163,16 @@ impl Transactions {
 
     fn next_entry(&mut self, transfer: Transfer) -> (Step, Change) {
         let number = self.entries.len();
-        self.entries.push((transfer, Fate::Unknown));
+        self.entries.push((transfer, EntryOutcome::Unknown));
         (Step::Entry(number), Change::Append(Blob::from(format!("{number} ").into_bytes())))
     }
 
     /// Takes the answer.
     pub(super) fn end(&mut self, step: Step, result: &Result<Response, Error>) {
         match (step, result) {
-            (Step::Entry(number), Ok(_)) => self.entries[number].1 = Fate::Acknowledged,
+            (Step::Entry(number), Ok(_)) => self.entries[number].1 = EntryOutcome::Acknowledged,
             (Step::Entry(number), Err(error)) if error.outcome() == Outcome::Definite => {
-                self.entries[number].1 = Fate::Refused;
+                self.entries[number].1 = EntryOutcome::Refused;
             }
             (Step::TakeLock, Ok(Response::Changed { version, .. } | Response::Replayed { version, .. })) => {
                 self.owner = self.owner.max(*version);
@@ -194,14 +194,14 @@ impl Transactions {
         let entries = journal.split(|byte| *byte == b' ').filter(|entry| !entry.is_empty());
         entries.for_each(|entry| *counts.entry(number(entry)).or_default() += 1);
         let mut expected = [0; ACCOUNTS];
-        for (nth, (transfer, fate)) in self.entries.iter().enumerate() {
-            match (fate, counts.get(&nth).copied().unwrap_or(0)) {
-                (Fate::Unknown | Fate::Refused, 0) => {}
-                (Fate::Unknown | Fate::Acknowledged, 1) => {
+        for (nth, (transfer, outcome)) in self.entries.iter().enumerate() {
+            match (outcome, counts.get(&nth).copied().unwrap_or(0)) {
+                (EntryOutcome::Unknown | EntryOutcome::Refused, 0) => {}
+                (EntryOutcome::Unknown | EntryOutcome::Acknowledged, 1) => {
                     expected[transfer.from] -= transfer.amount;
                     expected[transfer.to] += transfer.amount;
                 }
-                (_, count) => return Err(format!("the journal has entry {nth} {count} times, and it is {fate:?}")),
+                (_, count) => return Err(format!("the journal has entry {nth} {count} times, and it is {outcome:?}")),
             }
         }
         if balances(table) != expected {

@@ -17,8 +17,8 @@ use jumpgate_types::codec::{Keyring, NameHash, Payload, frame};
 use super::checks::{Consensus, Data, Readers};
 use super::clients::{Clients, MIN_COPIES};
 use super::kept_checks::Ledger;
-use super::network::{Network, Parcel};
-use super::planned_stop::Chore;
+use super::network::{Network, Packet};
+use super::planned_stop::DelayedTask;
 use super::process::{Clock, Process, all_living};
 use super::trace::Trace;
 use super::viewers::Viewer;
@@ -97,7 +97,7 @@ pub struct World {
     /// The clients.
     pub clients: Clients,
     pub(super) nodes: Vec<Process>,
-    agenda: BinaryHeap<Reverse<(Instant, u64, Happening)>>,
+    agenda: BinaryHeap<Reverse<(Instant, u64, Event)>>,
     serial: u64,
     /// Events since the clock last moved.
     at_once: u32,
@@ -136,7 +136,7 @@ pub struct World {
 pub(super) type Answer = Result<Response, Error>;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Happening {
+pub(super) enum Event {
     Wake {
         slot: Slot,
         life: u64,
@@ -175,10 +175,10 @@ pub(super) enum Happening {
         slot: Slot,
         life: u64,
     },
-    Chore {
+    DelayedTask {
         slot: Slot,
         life: u64,
-        chore: Chore,
+        task: DelayedTask,
     },
 }
 
@@ -387,13 +387,13 @@ impl World {
             if *at > end || self.is_broken() {
                 break;
             }
-            let Some(Reverse((at, _, happening))) = self.agenda.pop() else { break };
+            let Some(Reverse((at, _, event))) = self.agenda.pop() else { break };
             self.at_once = if at > self.now { 0 } else { self.at_once + 1 };
             self.now = self.now.max(at);
             if self.at_once > AT_ONCE_MAX {
-                self.complain(format!("{AT_ONCE_MAX} things happened in one moment, the last of them {happening:?}"));
+                self.complain(format!("{AT_ONCE_MAX} things happened in one moment, the last of them {event:?}"));
             }
-            self.happen(happening);
+            self.handle_event(event);
         }
         self.now = end;
     }
@@ -448,44 +448,44 @@ impl World {
     pub fn add_client(&mut self) {
         let client = self.clients.add();
         let at = self.now + self.rng.duration(Duration::from_millis(5));
-        self.push(at, Happening::Client { client });
+        self.push(at, Event::Client { client });
     }
 
-    pub(super) fn push(&mut self, at: Instant, happening: Happening) {
+    pub(super) fn push(&mut self, at: Instant, event: Event) {
         self.serial += 1;
         assert!(self.agenda.len() < AGENDA_MAX, "{AGENDA_MAX} things are under way: messages breed messages");
-        self.agenda.push(Reverse((at, self.serial, happening)));
+        self.agenda.push(Reverse((at, self.serial, event)));
     }
 
-    fn happen(&mut self, happening: Happening) {
-        let slot = match &happening {
-            Happening::Wake { slot, .. } | Happening::Signal { slot, .. } | Happening::Chore { slot, .. } => *slot,
-            Happening::Datagram { to, .. } | Happening::Frame { to, .. } => *to,
-            Happening::Client { client } => return self.client_step(*client),
-            Happening::GivesUp { client, number } => return self.client_gives_up(*client, *number),
-            Happening::Request { slot, life, number } => return self.read_late_request(*slot, *life, *number),
+    fn handle_event(&mut self, event: Event) {
+        let slot = match &event {
+            Event::Wake { slot, .. } | Event::Signal { slot, .. } | Event::DelayedTask { slot, .. } => *slot,
+            Event::Datagram { to, .. } | Event::Frame { to, .. } => *to,
+            Event::Client { client } => return self.client_step(*client),
+            Event::GivesUp { client, number } => return self.client_gives_up(*client, *number),
+            Event::Request { slot, life, number } => return self.read_late_request(*slot, *life, *number),
         };
         let process = &self.nodes[slot.index()];
         if process.paused_until > self.now {
             // It waits in the socket until the process continues. Messages to a suspended machine get lost.
             let at = process.paused_until;
-            match happening {
-                Happening::Wake { .. } | Happening::Signal { .. } | Happening::Chore { .. } => self.push(at, happening),
+            match event {
+                Event::Wake { .. } | Event::Signal { .. } | Event::DelayedTask { .. } => self.push(at, event),
                 _ if process.is_suspended => {}
-                Happening::Frame { from, to, connection, bytes, is_damaged, waits_for } => {
+                Event::Frame { from, to, connection, bytes, is_damaged, waits_for } => {
                     if waits_for.is_some() || self.network.arrives(from, to, connection) {
                         let waits_for = waits_for.or(Some(process.lives));
-                        let frame = Happening::Frame { from, to, connection, bytes, is_damaged, waits_for };
+                        let frame = Event::Frame { from, to, connection, bytes, is_damaged, waits_for };
                         self.push(at, frame);
                     }
                 }
-                _ => self.push(at, happening),
+                _ => self.push(at, event),
             }
             return;
         }
         let local = process.clock.show(self.now);
-        match happening {
-            Happening::Wake { life, .. } => {
+        match event {
+            Event::Wake { life, .. } => {
                 let process = &mut self.nodes[slot.index()];
                 if life != process.lives || process.woken_at > self.now {
                     return;
@@ -498,19 +498,19 @@ impl World {
                 node.handle_timeout(local);
                 self.settle(slot);
             }
-            Happening::Datagram { bytes, is_damaged, .. } => self.deliver_datagram(slot, local, &bytes, is_damaged),
-            Happening::Frame { from, connection, bytes, is_damaged, waits_for, .. } => {
+            Event::Datagram { bytes, is_damaged, .. } => self.deliver_datagram(slot, local, &bytes, is_damaged),
+            Event::Frame { from, connection, bytes, is_damaged, waits_for, .. } => {
                 let arrives = || self.network.arrives(from, slot, connection);
                 if waits_for.map_or_else(arrives, |life| life == process.lives) {
-                    self.deliver_frame((from, slot), local, bytes, is_damaged);
+                    self.deliver_frame(from, slot, local, bytes, is_damaged);
                 }
             }
-            Happening::Signal { life, .. } if life == process.lives => self.signal(slot),
-            Happening::Chore { life, chore, .. } if life == process.lives && process.node.is_some() => {
-                self.do_chore(slot, chore);
+            Event::Signal { life, .. } if life == process.lives => self.signal(slot),
+            Event::DelayedTask { life, task, .. } if life == process.lives && process.node.is_some() => {
+                self.do_chore(slot, task);
             }
-            Happening::Signal { .. } | Happening::Chore { .. } => {}
-            Happening::Client { .. } | Happening::GivesUp { .. } | Happening::Request { .. } => {}
+            Event::Signal { .. } | Event::DelayedTask { .. } => {}
+            Event::Client { .. } | Event::GivesUp { .. } | Event::Request { .. } => {}
         }
     }
 
@@ -545,12 +545,9 @@ impl World {
             let header = frame::seal(&envelope, NameHash::of(NAME), &payload).expect("a payload fits a frame");
             let mut bytes = Vec::with_capacity(header.len() + payload.len());
             std::iter::once(&header[..]).chain(payload.pieces()).for_each(|piece| bytes.extend_from_slice(piece));
-            let sent = self.network.frame(self.now, (slot, to.slot), priority, &mut bytes, &mut self.rng);
+            let sent = self.network.frame(self.now, slot, to.slot, priority, &mut bytes, &mut self.rng);
             if let Some((at, connection, is_damaged)) = sent {
-                self.push(
-                    at,
-                    Happening::Frame { from: slot, to: to.slot, connection, bytes, is_damaged, waits_for: None },
-                );
+                self.push(at, Event::Frame { from: slot, to: to.slot, connection, bytes, is_damaged, waits_for: None });
             }
         }
         for answer in answers {
@@ -569,9 +566,9 @@ impl World {
         if self.options.recording {
             self.recorded.push((to, bytes.clone()));
         }
-        for parcel in self.network.datagram(self.now, (from, to), bytes, &mut self.rng) {
-            let Parcel { arrives_at, to, bytes, is_damaged } = parcel;
-            self.push(arrives_at, Happening::Datagram { to, bytes, is_damaged });
+        for packet in self.network.datagram(self.now, from, to, bytes, &mut self.rng) {
+            let Packet { arrives_at, to, bytes, is_damaged } = packet;
+            self.push(arrives_at, Event::Datagram { to, bytes, is_damaged });
         }
     }
 
@@ -584,7 +581,7 @@ impl World {
         if at < process.woken_at {
             process.woken_at = at;
             let life = process.lives;
-            self.push(at, Happening::Wake { slot, life });
+            self.push(at, Event::Wake { slot, life });
         }
     }
 
@@ -612,6 +609,6 @@ impl World {
 
     pub(super) fn client_next(&mut self, client: usize) {
         let at = self.now + Duration::from_micros(200) + self.rng.duration(self.options.think);
-        self.push(at, Happening::Client { client });
+        self.push(at, Event::Client { client });
     }
 }

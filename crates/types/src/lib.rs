@@ -9,3 +9,18 @@
 pub mod api;
 pub mod base;
 pub mod codec;
+
+/// Implements `Debug` for a part of a message under the name that it had in a release. The messages recorded in
+/// `tests/upgrades` are compared by that text.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! debug_as {
+    ($type:ident { $($field:ident),+ }, $released:literal) => {
+        impl std::fmt::Debug for $type {
+            fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                let Self { $($field),+ } = self;
+                formatter.debug_struct($released)$(.field(stringify!($field), $field))+.finish()
+            }
+        }
+    };
+}

@@ -15,11 +15,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::handshake::{self, Verdict, end_of};
 use super::identity::{Fault, Identity};
-use super::listener::{JUDGE_EVERY, WELCOME_BYTES, welcome};
+use super::listener::{VERIFY_EVERY, WELCOME_BYTES, welcome};
 use super::{CODE_DONE, Identities};
 use crate::net::addresses::Dials;
 use crate::net::listen;
-use crate::net::stream::{self, Carrier, Chunk, DialError, Dialed, End, FrameWriter, LAST_WORDS, Link};
+use crate::net::stream::{self, Carrier, Chunk, DialError, Dialed, End, FrameWriter, LINGER, Link};
 
 /// Bytes passed to QUIC at once. It splits them into packets, so larger pieces only mean larger copies.
 const PIECE_BYTES: usize = 256 << 10;
@@ -51,7 +51,7 @@ impl Carrier for Dialer {
         for address in addresses {
             let identity = Arc::clone(&self.identities.borrow_and_update());
             let endpoint = self.endpoint(address)?;
-            result = match timeout(share, open(&endpoint, &identity, address, (link.me, link.slot))).await {
+            result = match timeout(share, open(&endpoint, &identity, address, link.me, link.slot)).await {
                 Ok(opened) => opened.map(|(connection, streams)| self.dialed(identity, connection, streams, link.slot)),
                 Err(elapsed) => Err(DialError::System(elapsed.into())),
             };
@@ -86,18 +86,18 @@ impl Dialer {
         let closing = connection.clone();
         let closed = async move { broken(closing.closed().await) };
         let peer = Peer { chain: handshake::shown(&connection), slot };
-        let (judging, judged) = (self.identities.clone(), peer.clone());
+        let (verifying, verified) = (self.identities.clone(), peer.clone());
         let revoked = async move {
-            judged.until_refused(judging).await;
-            sleep(LAST_WORDS).await;
+            verified.until_refused(verifying).await;
+            sleep(LINGER).await;
             io::Error::new(io::ErrorKind::PermissionDenied, "its certificate is no longer valid")
         };
-        let (judging, changing, shown) = (self.identities.clone(), self.identities.clone(), Arc::clone(&identity));
+        let (verifying, changing, shown) = (self.identities.clone(), self.identities.clone(), Arc::clone(&identity));
         let renewal = async move {
             tokio::select! {
                 () = until_renewed(changing, &shown) => {}
                 // The peer may have a new certificate by now.
-                () = peer.until_refused(judging) => {}
+                () = peer.until_refused(verifying) => {}
             }
         };
         let mut asked = self.identities.clone();
@@ -128,7 +128,8 @@ pub(super) async fn open(
     endpoint: &Endpoint,
     identity: &Arc<Identity>,
     address: SocketAddr,
-    (me, slot): (Slot, Slot),
+    me: Slot,
+    slot: Slot,
 ) -> Result<(Connection, [SendStream; 2]), DialError> {
     let name = identity.name(slot).ok_or_else(|| io::Error::other("the peer has no name"))?;
     let (config, verdict) = handshake::dialing(identity, slot);
@@ -186,7 +187,7 @@ struct Peer {
 impl Peer {
     /// Waits until they are no longer valid.
     async fn until_refused(&self, mut identities: Identities) {
-        until_faulty(&mut identities, |identity| identity.judge_listener(&self.chain, self.slot, handshake::now()))
+        until_faulty(&mut identities, |identity| identity.verify_listener(&self.chain, self.slot, handshake::now()))
             .await;
     }
 }
@@ -194,15 +195,15 @@ impl Peer {
 /// Checks repeatedly and after each reload until there is a fault, and returns it.
 pub(super) async fn until_faulty<T>(
     identities: &mut Identities,
-    mut judge: impl FnMut(&Identity) -> Result<T, Fault>,
+    mut verify: impl FnMut(&Identity) -> Result<T, Fault>,
 ) -> Fault {
     loop {
         let identity = Arc::clone(&identities.borrow_and_update());
-        if let Err(fault) = judge(&identity) {
+        if let Err(fault) = verify(&identity) {
             return fault;
         }
         // The sender may be gone, but certificates still expire.
-        let _ = timeout(JUDGE_EVERY, wait_for_change(identities)).await;
+        let _ = timeout(VERIFY_EVERY, wait_for_change(identities)).await;
     }
 }
 

@@ -45,14 +45,14 @@ pub(super) type Verdict = Arc<OnceLock<Result<Slot, Fault>>>;
 
 /// Checks the peer's certificate for one connection.
 #[derive(Debug)]
-struct Judge {
+struct PeerVerifier {
     identity: Arc<Identity>,
     /// The dialed slot, on the dialer's side.
     dialed: Option<Slot>,
     verdict: Verdict,
 }
 
-impl Judge {
+impl PeerVerifier {
     fn new(identity: &Arc<Identity>, dialed: Option<Slot>) -> (Arc<Self>, Verdict) {
         let verdict = Verdict::default();
         (Arc::new(Self { identity: Arc::clone(identity), dialed, verdict: Arc::clone(&verdict) }), verdict)
@@ -73,7 +73,7 @@ impl Judge {
     }
 }
 
-impl ClientCertVerifier for Judge {
+impl ClientCertVerifier for PeerVerifier {
     /// No hints: a dialer has one certificate.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
@@ -113,7 +113,7 @@ impl ClientCertVerifier for Judge {
     }
 }
 
-impl ServerCertVerifier for Judge {
+impl ServerCertVerifier for PeerVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -152,12 +152,12 @@ impl ServerCertVerifier for Judge {
 
 /// The configuration of one connection to the node in `dialed`.
 pub(super) fn dialing(identity: &Arc<Identity>, dialed: Slot) -> (quinn::ClientConfig, Verdict) {
-    let (judge, verdict) = Judge::new(identity, Some(dialed));
+    let (verifier, verdict) = PeerVerifier::new(identity, Some(dialed));
     let mut tls = ClientConfig::builder_with_provider(identity.provider())
         .with_protocol_versions(&[&version::TLS13])
         .expect("the provider has suites of TLS 1.3")
         .dangerous()
-        .with_custom_certificate_verifier(judge)
+        .with_custom_certificate_verifier(verifier)
         .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity.own())));
     tls.alpn_protocols = vec![PROTOCOL.to_vec()];
     // A resumed connection would show no certificate, and 0-RTT can be replayed.
@@ -173,11 +173,11 @@ pub(super) fn dialing(identity: &Arc<Identity>, dialed: Slot) -> (quinn::ClientC
 
 /// The configuration for accepting one connection.
 pub(super) fn accepting(identity: &Arc<Identity>) -> (Arc<QuicServerConfig>, Verdict) {
-    let (judge, verdict) = Judge::new(identity, None);
+    let (verifier, verdict) = PeerVerifier::new(identity, None);
     let mut tls = ServerConfig::builder_with_provider(identity.provider())
         .with_protocol_versions(&[&version::TLS13])
         .expect("the provider has suites of TLS 1.3")
-        .with_client_cert_verifier(judge)
+        .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity.own())));
     tls.alpn_protocols = vec![PROTOCOL.to_vec()];
     tls.session_storage = Arc::new(NoServerSessionStorage {});

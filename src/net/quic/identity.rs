@@ -149,14 +149,14 @@ impl Identity {
     /// # Panics
     /// If `names` has no entry for `me`, or an invalid one.
     pub fn parse(pems: Pems, names: &[String], me: Slot, now: SystemTime) -> Result<Self, IdentityError> {
-        let identity = Self::unjudged(pems, names, me)?;
-        let judged = identity.judge_itself(now);
-        judged.map_err(|problem| IdentityError::new(IdentityFile::Certificate, problem))?;
+        let identity = Self::unverified(pems, names, me)?;
+        let verified = identity.verify_own(now);
+        verified.map_err(|problem| IdentityError::new(IdentityFile::Certificate, problem))?;
         Ok(identity)
     }
 
     /// The same without checking whether peers would accept it.
-    pub(super) fn unjudged(pems: Pems, names: &[String], me: Slot) -> Result<Self, IdentityError> {
+    pub(super) fn unverified(pems: Pems, names: &[String], me: Slot) -> Result<Self, IdentityError> {
         use IdentityFile::{Authority, Certificate, Key};
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let chain = certificates(&pems.certificate, Certificate)?;
@@ -185,10 +185,10 @@ impl Identity {
     }
 
     /// Checks whether peers with the same authority would accept the certificate. The error says what to do.
-    fn judge_itself(&self, now: SystemTime) -> Result<(), String> {
+    fn verify_own(&self, now: SystemTime) -> Result<(), String> {
         let name = self.names[self.me.index()].to_str();
-        let slot = self.judge_dialer(&self.own.cert, now).and_then(|slot| {
-            self.judge_listener(&self.own.cert, slot, now)?;
+        let slot = self.verify_dialer(&self.own.cert, now).and_then(|slot| {
+            self.verify_listener(&self.own.cert, slot, now)?;
             Ok(slot)
         });
         let again = "make a new one, with `jumpgate cert` for example";
@@ -215,7 +215,7 @@ impl Identity {
     /// Whether the certificate expires within `ahead`.
     #[must_use]
     pub fn expires_within(&self, now: SystemTime, ahead: Duration) -> bool {
-        self.judge_dialer(&self.own.cert, now + ahead) == Err(Fault::Expired)
+        self.verify_dialer(&self.own.cert, now + ahead) == Err(Fault::Expired)
     }
 
     /// The name of the node in `slot` in certificates.
@@ -245,14 +245,14 @@ impl Identity {
     }
 
     /// Verifies a dialer's certificate and returns the slot that it names.
-    pub(super) fn judge_dialer(&self, chain: &[CertificateDer<'_>], now: SystemTime) -> Result<Slot, Fault> {
+    pub(super) fn verify_dialer(&self, chain: &[CertificateDer<'_>], now: SystemTime) -> Result<Slot, Fault> {
         let (leaf, between) = chain.split_first().ok_or(Fault::Missing)?;
         self.clients.verify_client_cert(leaf, between, unix(now)).map_err(|error| Fault::of(&error))?;
         self.named_by(leaf)
     }
 
     /// Verifies that a listener's certificate names the node in `slot`.
-    pub(super) fn judge_listener(
+    pub(super) fn verify_listener(
         &self,
         chain: &[CertificateDer<'_>],
         slot: Slot,
@@ -260,8 +260,8 @@ impl Identity {
     ) -> Result<(), Fault> {
         let (leaf, between) = chain.split_first().ok_or(Fault::Missing)?;
         let name = self.name(slot).ok_or(Fault::OtherNode)?;
-        let judged = self.servers.verify_server_cert(leaf, between, name, &[], unix(now));
-        judged.map(|_| ()).map_err(|error| Fault::of(&error))
+        let verified = self.servers.verify_server_cert(leaf, between, name, &[], unix(now));
+        verified.map(|_| ()).map_err(|error| Fault::of(&error))
     }
 
     /// The node that a certificate names. One that names several, by a wildcard for example, identifies none.

@@ -27,7 +27,7 @@ use crate::net::stream::{
 };
 
 /// How often open connections are checked. Expired or withdrawn certificates are refused within this time.
-pub(super) const JUDGE_EVERY: Duration = Duration::from_secs(2);
+pub(super) const VERIFY_EVERY: Duration = Duration::from_secs(2);
 /// How long a stopping listener waits until its peers know.
 const FAREWELL: Duration = Duration::from_millis(200);
 
@@ -86,7 +86,7 @@ pub async fn run_listener<S: FrameSink>(
         tasks.spawn(async move {
             let from = incoming.remote_address();
             let reading = drive_connection(incoming, accepting, newcomer, &door, &*sink, &counters, &options);
-            read_until_shutdown(from, reading, &shutdown, (&*sink, &counters)).await;
+            read_until_shutdown(from, reading, &shutdown, &*sink, &counters).await;
         });
     }
     tasks.close();
@@ -150,13 +150,13 @@ async fn read_connection<S: FrameSink>(
     options: &ListenerOptions,
 ) -> End {
     let (chain, mut identities) = (handshake::shown(connection), door.identities.clone());
-    let judging = until_faulty(&mut identities, |identity| match identity.judge_dialer(&chain, handshake::now()) {
+    let verifying = until_faulty(&mut identities, |identity| match identity.verify_dialer(&chain, handshake::now()) {
         Ok(slot) if slot == sender => Ok(()),
         Ok(_) => Err(Fault::OtherNode),
         Err(fault) => Err(fault),
     });
     // Checked only after time or a reload has woken it, not at every read.
-    let mut over: FuturesUnordered<_> = std::iter::once(judging).collect();
+    let mut over: FuturesUnordered<_> = std::iter::once(verifying).collect();
     let reading = async {
         match greet(connection, door.slot, sender).await {
             Ok(live) => read_priorities(connection, live, sender, door, sink, counters, options).await,

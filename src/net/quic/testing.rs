@@ -63,7 +63,8 @@ impl Authority {
     }
 }
 
-fn params(names: &[&str], (from, to): Days) -> CertificateParams {
+fn params(names: &[&str], days: Days) -> CertificateParams {
+    let (from, to) = days;
     let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
     let mut params = CertificateParams::new(names).expect("they are names");
     let today = rcgen::date_time_ymd(1970, 1, 1) + SystemTime::now().duration_since(UNIX_EPOCH).expect("it is later");
@@ -82,7 +83,7 @@ pub(in crate::net) fn identity_of(pems: Pems, slot: Slot) -> Arc<Identity> {
 
 /// An identity that a correct node refuses to load.
 pub(in crate::net) fn rogue(pems: Pems, slot: Slot) -> Arc<Identity> {
-    Arc::new(Identity::unjudged(pems, &names(), slot).expect("it is made of certificates"))
+    Arc::new(Identity::unverified(pems, &names(), slot).expect("it is made of certificates"))
 }
 
 pub(in crate::net) fn endpoint(server: Option<quinn::ServerConfig>) -> Endpoint {
@@ -92,7 +93,7 @@ pub(in crate::net) fn endpoint(server: Option<quinn::ServerConfig>) -> Endpoint 
 
 /// Connects as slot 0 without a writer. Returns when the peer expects frames.
 pub(in crate::net) async fn dial(identity: &Arc<Identity>, address: SocketAddr) -> (Connection, SendStream) {
-    let opened = dialer::open(&endpoint(None), identity, address, (Slot(0), Slot(1))).await;
+    let opened = dialer::open(&endpoint(None), identity, address, Slot(0), Slot(1)).await;
     let (connection, [live, _]) = opened.expect("it is let in");
     (connection, live)
 }

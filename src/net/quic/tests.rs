@@ -50,16 +50,16 @@ fn a_node_refuses_a_certificate_that_its_peers_would_refuse_and_says_what_to_do(
 fn a_certificate_is_judged_by_the_time_at_which_it_is_asked_for() {
     let identity = Authority::common().identity(Slot(0));
     let chain = identity.own().cert.clone();
-    let judge = |ago: bool, days: u32| {
+    let verify = |ago: bool, days: u32| {
         let now = SystemTime::now();
         let at = if ago { now - DAY * days } else { now + DAY * days };
-        (identity.judge_dialer(&chain, at), identity.judge_listener(&chain, Slot(0), at))
+        (identity.verify_dialer(&chain, at), identity.verify_listener(&chain, Slot(0), at))
     };
-    assert_eq!(judge(false, 29), (Ok(Slot(0)), Ok(())));
-    assert_eq!(judge(false, 31), (Err(Fault::Expired), Err(Fault::Expired)));
-    assert_eq!(judge(true, 2), (Err(Fault::NotYetValid), Err(Fault::NotYetValid)));
-    assert_eq!(identity.judge_listener(&chain, Slot(1), SystemTime::now()), Err(Fault::OtherNode));
-    assert_eq!(identity.judge_dialer(&[], SystemTime::now()), Err(Fault::Missing));
+    assert_eq!(verify(false, 29), (Ok(Slot(0)), Ok(())));
+    assert_eq!(verify(false, 31), (Err(Fault::Expired), Err(Fault::Expired)));
+    assert_eq!(verify(true, 2), (Err(Fault::NotYetValid), Err(Fault::NotYetValid)));
+    assert_eq!(identity.verify_listener(&chain, Slot(1), SystemTime::now()), Err(Fault::OtherNode));
+    assert_eq!(identity.verify_dialer(&[], SystemTime::now()), Err(Fault::Missing));
     assert!(identity.expires_within(SystemTime::now(), DAY * 31));
     assert!(!identity.expires_within(SystemTime::now(), DAY * 29));
 }

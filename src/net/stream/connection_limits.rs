@@ -126,7 +126,8 @@ pub(in crate::net) async fn read_until_shutdown<S: FrameSink>(
     from: SocketAddr,
     reading: impl Future<Output = End>,
     shutdown: &CancellationToken,
-    (sink, counters): (&S, &Counters),
+    sink: &S,
+    counters: &Counters,
 ) {
     // Polls the token only after it has woken this task, not at every read.
     let mut stopping: FuturesUnordered<_> = std::iter::once(shutdown.cancelled()).collect();

@@ -46,5 +46,5 @@ pub(in crate::net) use connection_limits::{ConnectionLimits, Entry, Unauthentica
 pub use connection_limits::{FrameSink, ListenerOptions};
 pub use outbox::{Chunk, Outbox, PushError};
 pub(in crate::net) use reader::{End, drive_reader};
-pub(in crate::net) use writer::{Carrier, DialError, Dialed, FrameWriter, LAST_WORDS, run};
+pub(in crate::net) use writer::{Carrier, DialError, Dialed, FrameWriter, LINGER, run};
 pub use writer::{Link, LinkEvent, LinkOptions};

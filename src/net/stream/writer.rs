@@ -26,7 +26,7 @@ use crate::net::Counters;
 const FRAMES_PER_WRITE: usize = 16;
 
 /// How long a connection with outdated credentials may take to finish its frames.
-pub(in crate::net) const LAST_WORDS: Duration = Duration::from_secs(1);
+pub(in crate::net) const LINGER: Duration = Duration::from_secs(1);
 
 /// Failed authentications in a row after which a warning is logged.
 const UNPROVEN_DIALS: u32 = 3;

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::proof::{self, Secrets};
 use super::tune;
 use crate::net::addresses::Dials;
-use crate::net::stream::{self, Carrier, Chunk, DialError, Dialed, FrameWriter, LAST_WORDS, Link};
+use crate::net::stream::{self, Carrier, Chunk, DialError, Dialed, FrameWriter, LINGER, Link};
 
 /// Shorter frames are joined before they are written. The kernel takes one piece faster than several.
 const JOINED_BYTES_MAX: usize = 16 << 10;
@@ -84,7 +84,7 @@ fn dialed(stream: TcpStream, session: Option<Session>, secrets: &Secrets) -> Dia
     let removable = secrets.clone();
     let secret_removed = async move {
         proof::until(removable, |keyring| !is_valid(proven_by, keyring)).await;
-        sleep(LAST_WORDS).await;
+        sleep(LINGER).await;
         io::Error::new(io::ErrorKind::PermissionDenied, "its secret is no longer valid")
     };
     let replaceable = secrets.clone();

@@ -81,7 +81,7 @@ pub async fn run_listener<S: FrameSink>(
             (Arc::clone(&door), Arc::clone(&sink), Arc::clone(&counters), shutdown.clone());
         tasks.spawn(async move {
             let reading = drive_connection(stream, entry, &door, &*sink, &counters, &options);
-            read_until_shutdown(from, reading, &shutdown, (&*sink, &counters)).await;
+            read_until_shutdown(from, reading, &shutdown, &*sink, &counters).await;
         });
     }
     drop(listener);

@@ -83,7 +83,7 @@ impl Client {
     async fn ask_batch(&self, ops: &[BatchOpJson], ends: Instant) -> Result<Vec<BatchResultJson>, ClientError> {
         let body = serde_json::to_vec(&BatchJson { ops: ops.to_vec() }).expect("strings and numbers are JSON");
         let is_write = ops.iter().any(|op| op.op.is_write());
-        let safety = if is_write { Safety::OnceWrite } else { Safety::Read };
+        let safety = if is_write { Safety::IdempotentWrite } else { Safety::Read };
         let headers = vec![(CONTENT_TYPE, HeaderValue::from_static("application/json"))];
         let (method, target) = (Method::POST, "/v1/batch".to_owned());
         let call = Call { method, target, headers, body: Bytes::from(body), safety };

@@ -76,7 +76,7 @@ impl Client {
                 _ => Bytes::new(),
             },
         };
-        let call = Call { method, target, headers, body, safety: Safety::OnceWrite };
+        let call = Call { method, target, headers, body, safety: Safety::IdempotentWrite };
         let reply = self.call(&call, options.timeout.unwrap_or(self.timeout)).await?;
         match reply.status {
             StatusCode::OK | StatusCode::CREATED | StatusCode::NO_CONTENT => changed(reply, is_addition),
@@ -94,7 +94,7 @@ impl Client {
         let mut target = format!("/v1/kv?prefix={}", encode_query(prefix));
         target.extend(cursor.map(|cursor| format!("&cursor={}", encode_query(cursor))));
         // A repetition deletes what is left.
-        let (method, headers, body, safety) = (Method::DELETE, Vec::new(), Bytes::new(), Safety::OnceWrite);
+        let (method, headers, body, safety) = (Method::DELETE, Vec::new(), Bytes::new(), Safety::IdempotentWrite);
         let reply = self.call(&Call { method, target, headers, body, safety }, self.timeout).await?;
         if reply.status != StatusCode::OK {
             return Err(reply.refusal());

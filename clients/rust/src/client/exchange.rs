@@ -1,4 +1,4 @@
-//! Sends one request to one gateway, and judges the answer.
+//! Sends one request to one gateway, and classifies the answer.
 
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ pub(super) enum Safety {
     /// It may be repeated only if it certainly did not happen.
     Write,
     /// It has an idempotency key, so it may always be repeated. Its error still says whether it may have happened.
-    OnceWrite,
+    IdempotentWrite,
 }
 
 /// A request to any gateway.
@@ -79,7 +79,7 @@ impl Call {
         match self.safety {
             Safety::Read => Failure::Definite(ClientError::NoAnswer { url, reason }),
             Safety::Write => Failure::Final(ClientError::OutcomeUnknown { url, reason }),
-            Safety::OnceWrite => Failure::Unknown(ClientError::OutcomeUnknown { url, reason }),
+            Safety::IdempotentWrite => Failure::Unknown(ClientError::OutcomeUnknown { url, reason }),
         }
     }
 }
@@ -142,7 +142,7 @@ impl Reply {
     }
 
     /// Returns the reply if it settles `call`, otherwise the failure of this attempt.
-    fn judge(self, call: &Call) -> Result<Self, Failure> {
+    fn classify(self, call: &Call) -> Result<Self, Failure> {
         let status = self.status;
         let temporary = matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS);
         if !temporary && !status.is_server_error() {
@@ -174,24 +174,26 @@ fn version_of(tag: &str) -> Option<Version> {
 }
 
 impl Inner {
-    /// Sends `call` to `gateway`, follows redirects and judges the answer. `until` has two deadlines: for the start of
-    /// the answer, and for its end.
+    /// Sends `call` to `gateway`, follows redirects and classifies the answer. The answer must begin by `until`, and
+    /// end by `complete_at`.
     ///
     /// It is boxed, so that the HTTP code is compiled here once, and not again for every program with a client.
     pub(super) fn exchange<'a>(
         &'a self,
         gateway: &'a GatewayUrl,
         call: &'a Call,
-        until: (Instant, Instant),
+        until: Instant,
+        complete_at: Instant,
     ) -> BoxFuture<'a, Result<Reply, Failure>> {
-        Box::pin(self.exchange_with(gateway, call, until))
+        Box::pin(self.exchange_with(gateway, call, until, complete_at))
     }
 
     async fn exchange_with(
         &self,
         gateway: &GatewayUrl,
         call: &Call,
-        (until, complete_at): (Instant, Instant),
+        until: Instant,
+        complete_at: Instant,
     ) -> Result<Reply, Failure> {
         let limit = until.saturating_duration_since(Instant::now());
         let mut uri = gateway.uri(&call.target_within(limit)).map_err(Failure::Final)?;
@@ -207,7 +209,7 @@ impl Inner {
             let redirects =
                 matches!(response.status(), StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT);
             if !redirects {
-                return receive(call, uri, response, complete_at).await?.judge(call);
+                return receive(call, uri, response, complete_at).await?.classify(call);
             }
             let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok()).unwrap_or_default();
             uri = redirected(&uri, location)

@@ -222,7 +222,7 @@ impl Client {
         let mut headers = precondition_headers(&options.precondition);
         headers.extend(options.content_type.iter().flat_map(content_headers));
         headers.push(idempotency_header(options.idempotency_key.as_deref())?);
-        let call = Call { method, target, headers, body: value, safety: Safety::OnceWrite };
+        let call = Call { method, target, headers, body: value, safety: Safety::IdempotentWrite };
         let reply = self.call(&call, options.timeout.unwrap_or(self.timeout)).await?;
         match reply.status {
             StatusCode::CREATED | StatusCode::NO_CONTENT | StatusCode::OK => {
@@ -240,7 +240,7 @@ impl Client {
     pub async fn delete(&self, key: &Key, precondition: &Precondition) -> Result<(), ClientError> {
         let mut headers = precondition_headers(precondition);
         headers.push(idempotency_header(None)?);
-        let safety = Safety::OnceWrite;
+        let safety = Safety::IdempotentWrite;
         let call = Call { method: Method::DELETE, target: key_path(key), headers, body: Bytes::new(), safety };
         let reply = self.call(&call, self.timeout).await?;
         match reply.status {
@@ -303,7 +303,7 @@ impl Client {
     pub async fn ready(&self) -> Result<(), ClientError> {
         let gateway = &self.inner.gateways[0];
         let deadline = tokio::time::Instant::now() + self.timeout;
-        match self.inner.exchange(gateway, &Call::read("/readyz".to_owned()), (deadline, deadline)).await {
+        match self.inner.exchange(gateway, &Call::read("/readyz".to_owned()), deadline, deadline).await {
             Ok(reply) if reply.status == StatusCode::OK => Ok(()),
             Ok(reply) => Err(reply.refusal()),
             Err(Failure::Definite(error) | Failure::Unknown(error) | Failure::Final(error)) => Err(error),
@@ -370,8 +370,8 @@ impl Client {
                 }
                 (None, None) => continue,
             };
-            let until = (rounds.attempt_ends(call.safety, call.body.len()), rounds.answer_ends());
-            match self.inner.exchange(gateway, call, until).await {
+            let until = rounds.attempt_ends(call.safety, call.body.len());
+            match self.inner.exchange(gateway, call, until, rounds.answer_ends()).await {
                 // This node may just be cut off. Try the others, and keep this answer as a fallback.
                 Ok(reply) if reply.header("jumpgate-degraded") == Some("true") && !rounds.is_round_over() => {
                     degraded = Some(reply);
@@ -380,7 +380,7 @@ impl Client {
                     self.inner.remember(gateway, &reply.uri);
                     let is_refused = !reply.status.is_success();
                     let follows_unknown = rounds.has_unknown();
-                    return rounds.judged(is_refused).map(|()| Reply { follows_unknown, ..reply });
+                    return rounds.record_answer(is_refused).map(|()| Reply { follows_unknown, ..reply });
                 }
                 Err(failure) => rounds.failed(failure)?,
             }

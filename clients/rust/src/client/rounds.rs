@@ -110,7 +110,7 @@ impl<'a> Rounds<'a> {
             return self.ends();
         }
         // A write must leave time in which it may still be repeated.
-        let most = if safety == Safety::OnceWrite { REPEATS_WITHIN } else { Duration::MAX };
+        let most = if safety == Safety::IdempotentWrite { REPEATS_WITHIN } else { Duration::MAX };
         let half = self.ends().saturating_duration_since(now).min(most) / 2;
         let needed = ATTEMPT_MIN + Duration::from_millis(upload_bytes as u64 * 1000 / BYTES_PER_SECOND);
         if half < needed { self.ends() } else { now + half }
@@ -171,7 +171,7 @@ impl<'a> Rounds<'a> {
 
     /// Records a final answer. Fails if it is a refusal and an earlier attempt may still happen. (If that attempt had
     /// happened already, the answer would say so.)
-    pub(super) fn judged(&mut self, is_refused: bool) -> Result<(), ClientError> {
+    pub(super) fn record_answer(&mut self, is_refused: bool) -> Result<(), ClientError> {
         if is_refused && let Some(error) = self.unknown.take() { Err(error) } else { Ok(()) }
     }
 
@@ -211,9 +211,9 @@ mod tests {
         let mut rounds = Rounds::new(&client.inner, Duration::from_secs(600));
         rounds.next().await.expect("the first");
         assert!(rounds.attempt_ends(Safety::Read, 0) > begun + Duration::from_secs(290));
-        let first_ends = rounds.attempt_ends(Safety::OnceWrite, 0);
+        let first_ends = rounds.attempt_ends(Safety::IdempotentWrite, 0);
         assert_eq!(
-            rounds.attempt_ends(Safety::OnceWrite, 16 << 20),
+            rounds.attempt_ends(Safety::IdempotentWrite, 16 << 20),
             rounds.ends(),
             "a large value needs more than half"
         );
@@ -221,7 +221,7 @@ mod tests {
         let unknown = || Failure::Unknown(ClientError::OutcomeUnknown { url: String::new(), reason: String::new() });
         rounds.failed(unknown()).expect("another may be made");
         rounds.next().await.expect("the second");
-        assert!(rounds.attempt_ends(Safety::OnceWrite, 0) < rounds.attempt_begun + REPEATS_WITHIN);
+        assert!(rounds.attempt_ends(Safety::IdempotentWrite, 0) < rounds.attempt_begun + REPEATS_WITHIN);
         rounds.repeats_end = Some(begun);
         assert!(matches!(rounds.next().await, Err(ClientError::OutcomeUnknown { .. })));
     }
@@ -233,7 +233,7 @@ mod tests {
         let client = Client::new(urls).expect("URLs");
         let mut rounds = Rounds::new(&client.inner, ATTEMPT_MIN);
         rounds.next().await.expect("the first is made in any case");
-        assert_eq!(rounds.attempt_ends(Safety::OnceWrite, 0), rounds.deadline, "it gets all that there is");
+        assert_eq!(rounds.attempt_ends(Safety::IdempotentWrite, 0), rounds.deadline, "it gets all that there is");
         let refused = ClientError::NoAnswer { url: String::new(), reason: String::new() };
         rounds.failed(Failure::Definite(refused)).expect("another could be made");
         assert!(matches!(rounds.next().await, Err(ClientError::NoAnswer { .. })));
@@ -255,7 +255,7 @@ mod tests {
         for failure in failures {
             assert_eq!(rounds.failed(Failure::Definite(failure)), Ok(()));
         }
-        let last_word = rounds.give_up();
-        assert!(matches!(last_word, ClientError::Refused { .. }), "{last_word}");
+        let last_error = rounds.give_up();
+        assert!(matches!(last_error, ClientError::Refused { .. }), "{last_error}");
     }
 }

@@ -14,7 +14,7 @@ use jumpgate_types::codec;
 pub const GOSSIP_EVERY: Duration = Duration::from_millis(200);
 /// The bytes of all entries in one datagram: the largest payload without the fields beside them.
 pub const GOSSIP_BYTES_MAX: usize = 1010;
-/// Entries in one datagram. Without [`PeerWord`]s each takes at most 80 bytes.
+/// Entries in one datagram. Without [`PeerReport`]s each takes at most 80 bytes.
 const ENTRIES_MAX: usize = 12;
 
 /// A node's role, as the node reports it.
@@ -51,15 +51,17 @@ pub enum Fullness {
 
 /// How full a node's memory is, and how often that has changed (the count wraps). The count orders the reports: a late
 /// datagram looks young by its time, and an old report would replace a newer one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct FullnessWord {
+#[derive(Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub struct FullnessReport {
     /// How full it is.
     pub level: Fullness,
     /// The number of changes so far.
     pub changes: u8,
 }
 
-impl FullnessWord {
+jumpgate_types::debug_as!(FullnessReport { level, changes }, "FullnessWord");
+
+impl FullnessReport {
     /// Whether this report is newer than `other`, from the same incarnation.
     const fn is_after(self, other: Self) -> bool {
         matches!(self.changes.wrapping_sub(other.changes), 1..128)
@@ -67,8 +69,8 @@ impl FullnessWord {
 }
 
 /// How well one node hears another on the pulse plane.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct PeerWord {
+#[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct PeerReport {
     /// The other node's slot.
     pub slot: Slot,
     /// Milliseconds since it was last heard, at most a minute.
@@ -79,9 +81,11 @@ pub struct PeerWord {
     pub lost_percent: Option<u8>,
 }
 
+jumpgate_types::debug_as!(PeerReport { slot, heard_ms, round_trip_us, lost_percent }, "PeerWord");
+
 /// How far a node has filled its learners, in KiB.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct FillingWord {
+#[derive(Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub struct FillingReport {
     /// What they have.
     pub done_kib: u32,
     /// What they lack.
@@ -90,9 +94,11 @@ pub struct FillingWord {
     pub kib_per_second: u32,
 }
 
+jumpgate_types::debug_as!(FillingReport { done_kib, left_kib, kib_per_second }, "FillingWord");
+
 /// A node that answers and that the leader keeps out of the in-sync sets.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct HeldWord {
+#[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct HeldBackReport {
     /// Its slot.
     pub slot: Slot,
     /// How often it failed lately.
@@ -102,6 +108,8 @@ pub struct HeldWord {
     /// How late it wakes up, in percent of the intended pause, if only that keeps it out.
     pub late_percent: Option<u8>,
 }
+
+jumpgate_types::debug_as!(HeldBackReport { slot, falls, for_ms, late_percent }, "HeldWord");
 
 /// What is known about one node.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -123,9 +131,9 @@ pub struct GossipEntry {
     /// The size of its tables in KiB.
     pub memory_kib: u32,
     /// How full its memory is.
-    pub fullness: FullnessWord,
+    pub fullness: FullnessReport,
     /// How far it has filled its learners; `None` if it fills none.
-    pub filling: Option<FillingWord>,
+    pub filling: Option<FillingReport>,
     /// For how many milliseconds its slowest worker made no progress.
     pub stalled_ms: u32,
     /// The age of its last check of all records, in seconds, rounded up; `u16::MAX` if there was none.
@@ -133,9 +141,9 @@ pub struct GossipEntry {
     /// How many of its records were found damaged, and how many of these were repaired.
     pub damage: Option<(u32, u32)>,
     /// The nodes that it keeps out of the in-sync sets. Only a leader does.
-    pub held: Vec<HeldWord>,
+    pub held: Vec<HeldBackReport>,
     /// How well it hears the other nodes; empty if there was no room.
-    pub peers: Vec<PeerWord>,
+    pub peers: Vec<PeerReport>,
     /// The age of this report when the datagram was sent.
     pub age: Duration,
 }
@@ -183,7 +191,7 @@ impl GossipView {
     }
 
     /// The entries for one datagram: this node's own, then the newest others that fit. The remaining room goes to their
-    /// [`PeerWord`]s in the same order.
+    /// [`PeerReport`]s in the same order.
     #[must_use]
     pub fn entries_to_tell(&self, now: Instant, myself: GossipEntry) -> Vec<GossipEntry> {
         let mut known: Vec<&(GossipEntry, Instant)> = self.entries.iter().flatten().collect();
@@ -194,16 +202,16 @@ impl GossipView {
             .filter(|(entry, _)| entry.slot != my_slot)
             .map(|(entry, at)| GossipEntry { age: now.since(*at), ..entry.clone() });
         let mut bytes_left = GOSSIP_BYTES_MAX;
-        let mut told: Vec<(GossipEntry, Vec<PeerWord>)> = Vec::new();
+        let mut told: Vec<(GossipEntry, Vec<PeerReport>)> = Vec::new();
         for mut entry in std::iter::once(myself).chain(others).take(ENTRIES_MAX) {
             let peers = std::mem::take(&mut entry.peers);
             let Some(left) = bytes_left.checked_sub(size_bytes(&entry)) else { break };
             bytes_left = left;
             told.push((entry, peers));
         }
-        let with_peers = |(entry, peers): (GossipEntry, Vec<PeerWord>)| {
-            let fits = |word: &PeerWord| {
-                let left = bytes_left.checked_sub(size_bytes(word));
+        let with_peers = |(entry, peers): (GossipEntry, Vec<PeerReport>)| {
+            let fits = |report: &PeerReport| {
+                let left = bytes_left.checked_sub(size_bytes(report));
                 bytes_left = left.unwrap_or(0);
                 left.is_some()
             };
@@ -213,12 +221,12 @@ impl GossipView {
     }
 }
 
-/// Keeps the older [`PeerWord`]s if the new report had no room for them.
+/// Keeps the older [`PeerReport`]s if the new report had no room for them.
 fn keep_peers(entry: &mut GossipEntry, at: Instant, known: &GossipEntry, known_at: Instant) {
     if entry.peers.is_empty() && entry.incarnation == known.incarnation {
         let older = u16::try_from(at.since(known_at).as_millis()).unwrap_or(u16::MAX);
         entry.peers.clone_from(&known.peers);
-        entry.peers.iter_mut().for_each(|word| word.heard_ms = word.heard_ms.saturating_add(older));
+        entry.peers.iter_mut().for_each(|report| report.heard_ms = report.heard_ms.saturating_add(older));
     }
 }
 
@@ -241,7 +249,7 @@ mod tests {
             commit_index: LogIndex(1),
             keys: 0,
             memory_kib: 0,
-            fullness: FullnessWord::default(),
+            fullness: FullnessReport::default(),
             filling: None,
             stalled_ms: 0,
             verified_s: 20,
@@ -271,23 +279,27 @@ mod tests {
     #[test]
     fn fullness_is_ordered_by_its_changes_and_not_by_arrival() {
         let me = NodeId::new(Slot(0), Incarnation(1));
-        let said = |level, changes| GossipEntry { fullness: FullnessWord { level, changes }, ..entry(1, 1, 0) };
+        let said = |level, changes| GossipEntry { fullness: FullnessReport { level, changes }, ..entry(1, 1, 0) };
         let mut view = GossipView::new(2);
         let mut told = Vec::new();
-        let words = [(Fullness::Full, 255), (Fullness::Ample, 0), (Fullness::Full, 255), (Fullness::Tight, 1)];
-        for (nth, (level, changes)) in words.into_iter().enumerate() {
+        let reports = [(Fullness::Full, 255), (Fullness::Ample, 0), (Fullness::Full, 255), (Fullness::Tight, 1)];
+        for (nth, (level, changes)) in reports.into_iter().enumerate() {
             view.handle_entries(Instant(10_000_000_000 + nth as u64), me, &[said(level, changes)]);
             told.extend(view.entry(Slot(1)).map(|(entry, _)| entry.fullness.level));
         }
         assert_eq!(told, [Fullness::Full, Fullness::Ample, Fullness::Ample, Fullness::Tight]);
         let another = GossipEntry { incarnation: Incarnation(2), ..said(Fullness::Ample, 0) };
         view.handle_entries(Instant(11_000_000_000), me, &[another]);
-        assert_eq!(view.entry(Slot(1)).map(|(entry, _)| entry.fullness), Some(FullnessWord::default()), "another life");
+        assert_eq!(
+            view.entry(Slot(1)).map(|(entry, _)| entry.fullness),
+            Some(FullnessReport::default()),
+            "another life"
+        );
     }
 
     /// An entry of the largest size.
     fn large(slot: u8, pairs: u8) -> GossipEntry {
-        let word = |slot| PeerWord {
+        let report = |slot| PeerReport {
             slot: Slot(slot),
             heard_ms: u16::MAX,
             round_trip_us: Some(250_000),
@@ -299,8 +311,8 @@ mod tests {
             commit_index: LogIndex(1 << 40),
             keys: 1 << 40,
             memory_kib: 1 << 30,
-            fullness: FullnessWord { level: Fullness::Full, changes: 200 },
-            peers: (0..pairs).map(word).collect(),
+            fullness: FullnessReport { level: Fullness::Full, changes: 200 },
+            peers: (0..pairs).map(report).collect(),
             ..entry(slot, 1 << 20, 0)
         }
     }
@@ -310,7 +322,7 @@ mod tests {
         let now = Instant(10_000_000_000);
         let me = NodeId::new(Slot(0), Incarnation(1));
         // While all nodes fill others, less room is left for pairs. Earlier reports of them are kept.
-        let filling = FillingWord { done_kib: 1 << 30, left_kib: 1 << 30, kib_per_second: 1 << 20 };
+        let filling = FillingReport { done_kib: 1 << 30, left_kib: 1 << 30, kib_per_second: 1 << 20 };
         for (nodes, filling, told, with_pairs) in [(7, None, 7, 7), (7, Some(filling), 7, 5), (64, None, 12, 1)] {
             let mut view = GossipView::new(nodes);
             let pairs = nodes as u8 - 1;
@@ -329,13 +341,13 @@ mod tests {
     #[test]
     fn a_report_without_pairs_keeps_the_known_ones_and_they_age() {
         let me = NodeId::new(Slot(0), Incarnation(1));
-        let word = PeerWord { slot: Slot(2), heard_ms: 10, round_trip_us: None, lost_percent: None };
+        let report = PeerReport { slot: Slot(2), heard_ms: 10, round_trip_us: None, lost_percent: None };
         let mut view = GossipView::new(3);
         let (early, late) = (Instant(10_000_000_000), Instant(10_500_000_000));
-        view.handle_entries(early, me, &[GossipEntry { peers: vec![word], ..entry(1, 1, 0) }]);
+        view.handle_entries(early, me, &[GossipEntry { peers: vec![report], ..entry(1, 1, 0) }]);
         view.handle_entries(late, me, &[entry(1, 1, 0)]);
         let peers = |view: &GossipView| view.entry(Slot(1)).map(|(entry, _)| entry.peers.clone());
-        assert_eq!(peers(&view), Some(vec![PeerWord { heard_ms: 510, ..word }]));
+        assert_eq!(peers(&view), Some(vec![PeerReport { heard_ms: 510, ..report }]));
         view.handle_entries(
             late + Duration::from_secs(1),
             me,

@@ -43,12 +43,12 @@ pub struct LeaseGrant {
 /// The leader's side of all leases.
 #[derive(Clone, Debug, Default)]
 pub struct LeaseGranter {
-    asked: Vec<Option<Asked>>,
+    asked: Vec<Option<PendingRequest>>,
     ends: Vec<Instant>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Asked {
+struct PendingRequest {
     node: NodeId,
     asked_at: u64,
     received_at: Instant,
@@ -61,7 +61,7 @@ impl LeaseGranter {
         if self.asked.len() <= slot {
             self.asked.resize(slot + 1, None);
         }
-        self.asked[slot] = Some(Asked { node: from, asked_at: request.asked_at, received_at: now });
+        self.asked[slot] = Some(PendingRequest { node: from, asked_at: request.asked_at, received_at: now });
     }
 
     /// The grant for `to`, if it has asked and the leader may grant one. `contact` is the leader's quorum contact: a

@@ -23,8 +23,8 @@ mod state;
 pub use bootstrap::{Announcement, Bootstrap, BootstrapOutput};
 pub use command::{Command, Recovery, Roster, Settings};
 pub use gossip::{
-    FillingWord, Fullness, FullnessWord, GOSSIP_BYTES_MAX, GOSSIP_EVERY, GossipEntry, GossipView, HeldWord, NodeKind,
-    PeerWord,
+    FillingReport, Fullness, FullnessReport, GOSSIP_BYTES_MAX, GOSSIP_EVERY, GossipEntry, GossipView, HeldBackReport,
+    NodeKind, PeerReport,
 };
 pub use lease::{LeaseGrant, LeaseGranter, LeaseHolder, LeaseRequest};
 pub use state::{ControlState, NodeEntry};

@@ -127,7 +127,7 @@ impl ControlState {
         let changed = match command {
             Command::Found { settings, slots, founders } => {
                 let key_hash = if self.level >= Level::SECOND { KeyHash::Crc16 } else { KeyHash::Xxh3 };
-                self.on_found(epoch, (*settings, key_hash), *slots, founders)
+                self.on_found(epoch, *settings, key_hash, *slots, founders)
             }
             Command::NodeUp { node } => self.on_node_up(epoch, *node),
             Command::NodeDown { node, witnesses } => self.on_node_down(epoch, *node, *witnesses),
@@ -137,8 +137,8 @@ impl ControlState {
             Command::Stopping { node } => self.on_stopping(*node),
             Command::RaiseLevel { to } => self.on_raise_level(*to),
             Command::Resume { settings, slots, founders, in_sync, complete, found, key_hash } => {
-                let is_founded = self.on_found(epoch, (*settings, *key_hash), *slots, founders);
-                is_founded && self.on_resumed(epoch, (in_sync, complete), found)
+                let is_founded = self.on_found(epoch, *settings, *key_hash, *slots, founders);
+                is_founded && self.on_resumed(epoch, in_sync, complete, found)
             }
             Command::ChangeInSync(changes) => {
                 changes.iter().filter(|change| self.on_change_in_sync(epoch, change)).count() > 0
@@ -320,9 +320,9 @@ impl ControlState {
             record.primary = None;
             let kept = |slots: SlotSet| slots.intersection(alive).lowest();
             let kept = kept(record.reserve.complete).or_else(|| kept(record.reserve.partial));
-            if let Some(heir) = kept.filter(|_| record.in_sync.is_empty()) {
+            if let Some(successor) = kept.filter(|_| record.in_sync.is_empty()) {
                 recovery.lossy.push(partition);
-                take_from_reserve(record, heir, alive);
+                take_from_reserve(record, successor, alive);
                 return;
             }
             // Counting learners have the newest writes.
@@ -351,17 +351,17 @@ impl ControlState {
                 continue;
             }
             let partition = PartitionId(index as u16);
-            if let Some(heir) = self.promote(partition, self.table[index].reserve.complete.intersection(up)) {
-                take_from_reserve(&mut self.table[index], heir, up);
+            if let Some(successor) = self.promote(partition, self.table[index].reserve.complete.intersection(up)) {
+                take_from_reserve(&mut self.table[index], successor, up);
                 is_news = true;
                 continue;
             }
             let owners = self.targets().owners(partition).set().intersection(up);
-            if let Some(heir) = self.promote(partition, if owners.is_empty() { up } else { owners }) {
+            if let Some(successor) = self.promote(partition, if owners.is_empty() { up } else { owners }) {
                 let record = &mut self.table[index];
-                record.learners.remove(heir);
-                record.counting.remove(heir);
-                record.in_sync.insert(heir);
+                record.learners.remove(successor);
+                record.counting.remove(successor);
+                record.in_sync.insert(successor);
                 is_news = true;
             }
         }
@@ -398,7 +398,7 @@ impl ControlState {
             // Only a serving primary proposes this. So all in-sync copies have fenced earlier epochs.
             changed.former = None;
         } else {
-            // Stand-ins replace missing copies. An evicted owner starts over as a learner.
+            // Stand-ins replace missing copies. An expelled owner starts over as a learner.
             let others = up.difference(change.remove);
             changed.learners = changed.learners.union(self.stand_ins(change.partition, changed.members(), others));
             changed.learners = changed.learners.union(targets.intersection(up).difference(changed.in_sync));
@@ -819,10 +819,10 @@ impl ControlState {
             record.reserve.sources = record.reserve.slots().intersection(up);
         } else if !before.reserve.sources.intersection(ended).is_empty() {
             // What only the ended process had is lost. An operator decides whether to go on without it.
-            let heir = record.in_sync;
+            let successor = record.in_sync;
             record.in_sync = SlotSet::EMPTY;
             record.reserve =
-                Reserve { complete: heir, is_called_back: false, sources: SlotSet::EMPTY, ..record.reserve };
+                Reserve { complete: successor, is_called_back: false, sources: SlotSet::EMPTY, ..record.reserve };
         }
     }
 
@@ -851,9 +851,9 @@ impl ControlState {
         if !record.in_sync.is_empty() || !self.bears_missing(record, up) {
             return None;
         }
-        let heir = self.promote(partition, record.reserve.complete.intersection(up))?;
-        take_from_reserve(record, heir, up);
-        Some(heir)
+        let successor = self.promote(partition, record.reserve.complete.intersection(up))?;
+        take_from_reserve(record, successor, up);
+        Some(successor)
     }
 
     /// Whether the copies that are up together have every acknowledged write.
@@ -864,9 +864,10 @@ impl ControlState {
     }
 }
 
-/// Makes `heir`, a complete copy of the reserve, the only in-sync copy. Earlier in-sync copies that are left are down.
-fn take_from_reserve(record: &mut PartitionRecord, heir: Slot, up: SlotSet) {
-    let others = record.reserve.slots().without(heir);
+/// Makes `successor`, a complete copy of the reserve, the only in-sync copy. Earlier in-sync copies that are left are
+/// down.
+fn take_from_reserve(record: &mut PartitionRecord, successor: Slot, up: SlotSet) {
+    let others = record.reserve.slots().without(successor);
     record.reserve = Reserve {
         complete: record.in_sync,
         partial: others,
@@ -875,8 +876,8 @@ fn take_from_reserve(record: &mut PartitionRecord, heir: Slot, up: SlotSet) {
         sources: others.intersection(up),
         can_return: false,
     };
-    record.in_sync = SlotSet::EMPTY.with(heir);
-    record.learners.remove(heir);
-    record.counting.remove(heir);
+    record.in_sync = SlotSet::EMPTY.with(successor);
+    record.learners.remove(successor);
+    record.counting.remove(successor);
     record.former = None;
 }

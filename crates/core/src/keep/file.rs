@@ -283,7 +283,7 @@ mod tests {
 
     use super::*;
     use crate::keep::Holders;
-    use crate::store::{Marked, Record, Remembered, Table};
+    use crate::store::{IdempotentWrite, Record, Remembered, Table};
 
     const NOW: Instant = Instant(1_000_000_000_000);
 
@@ -299,7 +299,7 @@ mod tests {
             table.insert_newer(&format!("key {nth:05}").parse().expect("a key"), record);
         }
         let once = Once { key: IdempotencyKey([7; 16]), request: Fingerprint(9) };
-        let done = Remembered { marked: Marked { once, done: Done::Created }, version: Version(1001) };
+        let done = Remembered { marked: IdempotentWrite { once, done: Done::Created }, version: Version(1001) };
         table.remember(NOW - Duration::from_secs(5), done);
         KeptCopy { table, last: Position::new(Epoch(8), Seq(99)), version_max: Version(9999) }
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use jumpgate_types::base::rule::{Rule, holds};
 use jumpgate_types::base::{Instant, Level, PartitionId};
 
-use super::{KeptError, Reader, Report, Word};
+use super::{KeptData, KeptError, Reader, Report};
 use crate::replica::KeptCopy;
 
 /// The most superseded clusters in a report, the latest ones.
@@ -118,7 +118,7 @@ impl Folder {
         let error = read.and_then(|file| folder.read_copies(storage, file, name, now, unix_ms).err());
         if error.is_some() {
             storage.drop_given();
-            (folder.report.word, folder.report.level) = (Word::Unusable, Level::SECOND);
+            (folder.report.data, folder.report.level) = (KeptData::Unusable, Level::SECOND);
         }
         (folder, error)
     }
@@ -136,7 +136,7 @@ impl Folder {
         while let Some((partition, copy)) = reader.next_copy(now, self.age)? {
             storage.give(partition, copy);
         }
-        self.report.word = Word::Offer(Box::new(reader.offer().clone()));
+        self.report.data = KeptData::Offer(Box::new(reader.offer().clone()));
         (self.report.level, self.report.unix_ms) = (reader.level(), reader.unix_ms());
         Ok(())
     }

@@ -13,12 +13,13 @@
 //!
 //! | file | has |
 //! |---|---|
-//! | `offer` | [`Offer`]: what a node knew about its cluster when it ended, and which copies it has; [`Word`], [`Report`] |
+//! | `offer` | [`Offer`]: what a node knew about its cluster when it ended, and which copies it has; [`KeptData`], [`Report`] |
 //! | `plan` | [`Plan`]: which copies count, by the nodes' logs; [`Choice`]: which cluster's files count |
 //! | `file` | [`Writer`] and [`Reader`]: the format |
 //! | `folder` | [`FileName`], [`Folder`]: a node's files, and which of them a start reads |
 //!
-//! `node` decides about a plan, and when a file is written, renamed or deleted. `server` and `sim` carry that out.
+//! `node` decides about a plan, and when a file is written, renamed or deleted. `jumpgate::server` and the
+//! simulator carry that out.
 
 mod file;
 mod folder;
@@ -27,5 +28,5 @@ mod plan;
 
 pub use file::{FORMAT, FORMAT_WITH_LEVEL, KeptError, Reader, Writer};
 pub use folder::{FileName, Folder, Storage};
-pub use offer::{Holders, Offer, Report, Word};
+pub use offer::{Holders, KeptData, Offer, Report};
 pub use plan::{Choice, Plan};

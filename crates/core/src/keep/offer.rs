@@ -45,7 +45,7 @@ pub struct Holders {
 
 /// What a process without a cluster says about its kept data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub enum Word {
+pub enum KeptData {
     /// It has kept nothing.
     #[default]
     Nothing,
@@ -59,7 +59,7 @@ pub enum Word {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Report {
     /// The file that it has read.
-    pub word: Word,
+    pub data: KeptData,
     /// The level at which a cluster continues with that file.
     pub level: Level,
     /// The Unix time at which that file was written; 0 if it is unknown.
@@ -68,10 +68,10 @@ pub struct Report {
     pub superseded: Vec<ClusterId>,
 }
 
-impl From<Word> for Report {
-    /// The report of release 0.2.0, which sends only the word.
-    fn from(word: Word) -> Self {
-        Self { word, level: Level::SECOND, ..Self::default() }
+impl From<KeptData> for Report {
+    /// The report of release 0.2.0, which sends only this part.
+    fn from(data: KeptData) -> Self {
+        Self { data, level: Level::SECOND, ..Self::default() }
     }
 }
 
@@ -79,9 +79,9 @@ impl Report {
     /// The offer, if there is one.
     #[must_use]
     pub fn offer(&self) -> Option<&Offer> {
-        match &self.word {
-            Word::Offer(offer) => Some(offer),
-            Word::Nothing | Word::Unusable => None,
+        match &self.data {
+            KeptData::Offer(offer) => Some(offer),
+            KeptData::Nothing | KeptData::Unusable => None,
         }
     }
 
@@ -93,8 +93,8 @@ impl Report {
 
     /// The report for a leader of release 0.2.0, which would take any offer for complete.
     #[must_use]
-    pub fn to_word(&self) -> Word {
-        if self.is_outdated() || self.level > Level::SECOND { Word::Unusable } else { self.word.clone() }
+    pub fn for_second_level(&self) -> KeptData {
+        if self.is_outdated() || self.level > Level::SECOND { KeptData::Unusable } else { self.data.clone() }
     }
 }
 

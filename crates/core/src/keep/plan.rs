@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
 use jumpgate_types::base::{ClusterId, KeyHash, Level, NodeId, PartitionId, Position, Slot, SlotSet};
 
-use super::{Holders, Offer, Report, Word};
+use super::{Holders, KeptData, Offer, Report};
 
 /// The plan for all partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -65,10 +65,10 @@ impl Choice {
         let mut clusters: BTreeMap<ClusterId, Offers<'_>> = BTreeMap::new();
         let mut unusable = SlotSet::EMPTY;
         for (node, report) in reports.iter().filter(|(node, _)| !given_up.contains(node.slot)) {
-            match &report.word {
-                Word::Nothing => {}
-                Word::Unusable => _ = unusable.insert(node.slot),
-                Word::Offer(offer) => _ = clusters.entry(offer.cluster).or_default().insert(*node, offer),
+            match &report.data {
+                KeptData::Nothing => {}
+                KeptData::Unusable => _ = unusable.insert(node.slot),
+                KeptData::Offer(offer) => _ = clusters.entry(offer.cluster).or_default().insert(*node, offer),
             }
         }
         let is_used = |cluster: &ClusterId| reports.values().any(|report| report.superseded.contains(cluster));
@@ -117,10 +117,10 @@ impl Choice {
 }
 
 impl Plan {
-    /// The plan for these words of processes without a cluster; `None` if none of them has kept anything.
+    /// The plan for what processes without a cluster have kept; `None` if none of them has kept anything.
     #[must_use]
-    pub fn of(words: &BTreeMap<NodeId, Word>) -> Option<Self> {
-        let reports = words.iter().map(|(node, word)| (*node, Report::from(word.clone()))).collect();
+    pub fn of(kept: &BTreeMap<NodeId, KeptData>) -> Option<Self> {
+        let reports = kept.iter().map(|(node, data)| (*node, Report::from(data.clone()))).collect();
         Choice::of(&reports, SlotSet::EMPTY).map(|choice| choice.plan)
     }
 
@@ -253,8 +253,8 @@ mod tests {
     }
 
     fn plan(offers: Vec<Offer>) -> Plan {
-        let word = |offer: Offer| (now(offer.life.slot.0), Word::Offer(Box::new(offer)));
-        Plan::of(&offers.into_iter().map(word).collect()).expect("something was kept")
+        let data = |offer: Offer| (now(offer.life.slot.0), KeptData::Offer(Box::new(offer)));
+        Plan::of(&offers.into_iter().map(data).collect()).expect("something was kept")
     }
 
     #[test]
@@ -345,7 +345,7 @@ mod tests {
 
     #[test]
     fn files_are_not_complete_if_another_cluster_has_run_since() {
-        let report = |offer, unix_ms| Report { unix_ms, ..Word::Offer(Box::new(offer)).into() };
+        let report = |offer, unix_ms| Report { unix_ms, ..KeptData::Offer(Box::new(offer)).into() };
         let choice = |third: Report, given_up: &[u8]| {
             let both = [0, 1].map(|slot| (now(slot), report(offer(slot, 9, [Some(4), Some(8)]), 1000)));
             Choice::of(&both.into_iter().chain([(now(2), third)]).collect(), set(given_up)).expect("there are files")
@@ -363,9 +363,9 @@ mod tests {
 
     #[test]
     fn an_unusable_file_is_reported_and_no_file_is_not() {
-        let words = |word: Word| BTreeMap::from([(now(0), Word::Nothing), (now(1), word)]);
-        assert_eq!(Plan::of(&words(Word::Nothing)), None);
-        let unusable = Plan::of(&words(Word::Unusable)).expect("operators have to know");
+        let kept = |data: KeptData| BTreeMap::from([(now(0), KeptData::Nothing), (now(1), data)]);
+        assert_eq!(Plan::of(&kept(KeptData::Nothing)), None);
+        let unusable = Plan::of(&kept(KeptData::Unusable)).expect("operators have to know");
         assert_eq!((unusable.missing, unusable.costs_nothing(), &unusable.in_sync[..]), (set(&[1]), false, &[][..]));
     }
 }

@@ -18,7 +18,7 @@ use super::message::{NodeMessage, PeerMessage, PulseMessage};
 use super::{
     ControlCore, ControlEvent, ControlOutput, HostAction, Load, ShardCore, ShardOutput, Submitted, View, event,
 };
-use crate::keep::{Folder, KeptError, Word};
+use crate::keep::{Folder, KeptData, KeptError};
 use crate::replica::KeptCopy;
 #[cfg(any(test, feature = "sim"))]
 use crate::replica::Replica;
@@ -296,11 +296,11 @@ impl Node {
         if found.is_err() {
             self.drop_given();
         }
-        let (word, result) = match found {
-            Ok(offer) => (Word::Offer(Box::new(offer)), Ok(())),
-            Err(error) => (Word::Unusable, Err(error)),
+        let (data, result) = match found {
+            Ok(offer) => (KeptData::Offer(Box::new(offer)), Ok(())),
+            Err(error) => (KeptData::Unusable, Err(error)),
         };
-        self.control.handle_kept(word);
+        self.control.handle_kept(data);
         result
     }
 

@@ -297,10 +297,10 @@ impl ControlEvent {
             }
             Self::Left { node } => format!("{} holds nothing any more and leaves the cluster", name(node)),
             Self::MemoryCrowded { fullness, bytes, bytes_max, when_full } => {
-                takes("", (*bytes, *bytes_max), follows(*fullness, *when_full))
+                takes("", *bytes, *bytes_max, follows(*fullness, *when_full))
             }
             Self::MemoryRelieved { fullness, bytes, bytes_max, when_full } => {
-                takes(" again", (*bytes, *bytes_max), follows(*fullness, *when_full))
+                takes(" again", *bytes, *bytes_max, follows(*fullness, *when_full))
             }
             Self::TooOld { .. } | Self::OutOfDate { .. } | Self::UpgradeReady { .. } | Self::LevelRaised { .. } => {
                 self.describe_upgrade(options)
@@ -385,7 +385,7 @@ fn starves(node: &str, late_percent: u8, so: &str) -> String {
 }
 
 /// The size of this node's tables, and the effect.
-fn takes(again: &str, (bytes, bytes_max): (u64, u64), effect: &str) -> String {
+fn takes(again: &str, bytes: u64, bytes_max: u64, effect: &str) -> String {
     format!(
         "the tables of this node take {}{again}, of at most {} ([limits] memory); {effect}",
         mebibytes(bytes),

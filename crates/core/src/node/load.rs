@@ -9,7 +9,7 @@ use std::time::Duration;
 use jumpgate_types::base::{Instant, Slot, SlotSet, WhenFull};
 
 use super::ControlEvent;
-use crate::control::{FillingWord, Fullness, FullnessWord};
+use crate::control::{FillingReport, Fullness, FullnessReport};
 
 /// The levels of [`Fullness`], by the used share of `memory` in percent. The last tenth is for writes when copies of
 /// dead nodes are made. After one of three full nodes has died, two copies of everything take 150 %. Larger clusters
@@ -127,7 +127,7 @@ impl Shortage {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LoadWatch {
     load: Load,
-    fullness: FullnessWord,
+    fullness: FullnessReport,
     /// When the rate was last measured, and the bytes sent by then.
     measured: Option<(Instant, u64)>,
     bytes_per_second: u64,
@@ -139,7 +139,8 @@ impl LoadWatch {
         &mut self,
         now: Instant,
         load: Load,
-        (bytes_max, when_full): (u64, WhenFull),
+        bytes_max: u64,
+        when_full: WhenFull,
     ) -> Option<ControlEvent> {
         self.load = load;
         self.measure(now, load.filling.sent_bytes);
@@ -151,7 +152,7 @@ impl LoadWatch {
         };
         let fullness = LEVELS.iter().find(is_reached).map_or(Fullness::Ample, |(level, _)| *level);
         if fullness != before {
-            self.fullness = FullnessWord { level: fullness, changes: self.fullness.changes.wrapping_add(1) };
+            self.fullness = FullnessReport { level: fullness, changes: self.fullness.changes.wrapping_add(1) };
         }
         // An evicting node keeps moving between `Crowded` and `Tight`, so don't report that.
         let said = |level: Fullness| if evicts && level == Fullness::Tight { Fullness::Crowded } else { level };
@@ -164,7 +165,7 @@ impl LoadWatch {
     }
 
     /// How full the node's memory is.
-    pub(super) const fn fullness(&self) -> FullnessWord {
+    pub(super) const fn fullness(&self) -> FullnessReport {
         self.fullness
     }
 
@@ -190,9 +191,9 @@ impl LoadWatch {
     }
 
     /// The gossip about its learners; `None` if it fills none.
-    pub(super) fn filling(&self) -> Option<FillingWord> {
+    pub(super) fn filling(&self) -> Option<FillingReport> {
         let FillingLoad { learners, done_bytes, left_bytes, .. } = self.load.filling;
-        (learners > 0).then(|| FillingWord {
+        (learners > 0).then(|| FillingReport {
             done_kib: kib(done_bytes),
             left_kib: kib(left_bytes),
             kib_per_second: kib(self.bytes_per_second),
@@ -209,8 +210,6 @@ pub(super) fn kib(bytes: u64) -> u32 {
 mod tests {
     use super::*;
 
-    const LIMIT: (u64, WhenFull) = (1, WhenFull::Refuse);
-
     fn holding(memory_bytes: u64) -> Load {
         Load { memory_bytes, ..Load::default() }
     }
@@ -219,7 +218,7 @@ mod tests {
     fn each_change_of_fullness_is_reported_once() {
         let mut watch = LoadWatch::default();
         let when_full = WhenFull::Refuse;
-        let mut handle = |bytes| watch.handle(Instant::ZERO, holding(bytes), (1000, when_full));
+        let mut handle = |bytes| watch.handle(Instant::ZERO, holding(bytes), 1000, when_full);
         assert_eq!(handle(799), None);
         let crowded =
             |fullness, bytes| Some(ControlEvent::MemoryCrowded { fullness, bytes, bytes_max: 1000, when_full });
@@ -242,7 +241,7 @@ mod tests {
         let mut watch = LoadWatch::default();
         let mut told = Vec::new();
         for bytes in [800, 900, 840, 900, 840, 1000, 900, 840, 700] {
-            let event = watch.handle(Instant::ZERO, holding(bytes), (1000, WhenFull::Evict));
+            let event = watch.handle(Instant::ZERO, holding(bytes), 1000, WhenFull::Evict);
             told.extend(event.map(|event| (bytes, event.is_warning())));
         }
         assert_eq!(told, [(800, false), (1000, true), (900, false), (700, false)]);
@@ -265,13 +264,13 @@ mod tests {
             filling: FillingLoad { learners: 2, done_bytes: 2048, left_bytes: 1, shut_out: 0, sent_bytes },
             ..Load::default()
         };
-        watch.handle(second(1), sent(10_240), LIMIT);
-        watch.handle(second(2), sent(30_720), LIMIT);
-        let word = FillingWord { done_kib: 2, left_kib: 1, kib_per_second: 20 };
-        assert_eq!(watch.filling(), Some(word));
-        watch.handle(second(3), sent(30_720), LIMIT);
-        assert_eq!(watch.filling(), Some(FillingWord { kib_per_second: 10, ..word }));
-        watch.handle(second(4), holding(0), LIMIT);
+        watch.handle(second(1), sent(10_240), 1, WhenFull::Refuse);
+        watch.handle(second(2), sent(30_720), 1, WhenFull::Refuse);
+        let report = FillingReport { done_kib: 2, left_kib: 1, kib_per_second: 20 };
+        assert_eq!(watch.filling(), Some(report));
+        watch.handle(second(3), sent(30_720), 1, WhenFull::Refuse);
+        assert_eq!(watch.filling(), Some(FillingReport { kib_per_second: 10, ..report }));
+        watch.handle(second(4), holding(0), 1, WhenFull::Refuse);
         assert_eq!(watch.filling(), None);
     }
 }

@@ -4,8 +4,8 @@ use bincode::{Decode, Encode};
 use jumpgate_types::api;
 use jumpgate_types::api::{Error, FeedEvent, Item, Request, Response};
 use jumpgate_types::base::{
-    Blob, ClusterId, Epoch, InSyncChange, Level, NodeId, PartitionId, Priority, RequestId, Seq, SlotSet, Speech,
-    Version,
+    Blob, ClusterId, Epoch, InSyncChange, Level, NodeId, PartitionId, Priority, RequestId, Seq, SlotSet,
+    SupportedLevels, Version,
 };
 
 use super::Report;
@@ -33,7 +33,7 @@ pub enum PulseMessage {
     /// Comes with every other message between members, for their measurements.
     Report(Report),
     /// The sender's program.
-    Speaks(Speech),
+    Speaks(SupportedLevels),
     /// The sender's kept files. It comes with [`Self::Speaks`].
     Folder(FolderNote),
 }
@@ -199,7 +199,7 @@ pub enum ControlMessage {
         number: u64,
     },
     /// A founder tells the first leader what it has kept while no node ran.
-    Kept(keep::Word),
+    Kept(keep::KeptData),
     /// Like [`Self::Kept`], for a leader that knows level 3.
     KeptReport(keep::Report),
     /// The first leader tells a founder why the cluster isn't founded.

@@ -13,7 +13,7 @@ use jumpgate_types::codec::{CodecError, Frame, PartReader, PartWriter};
 
 use super::message::{PeerMessage, ShardMessage};
 use crate::replica::{AttachId, Message};
-use crate::store::{Effect, Marked};
+use crate::store::{Effect, IdempotentWrite};
 
 // The numbers of the variants. They are released, so they never change.
 const CONTROL: u8 = 0;
@@ -89,7 +89,7 @@ fn write_effect<E: Encoder>(
         parts.int(*ttl_ms);
     }
     parts.byte(u8::from(marked.is_some()));
-    if let Some(Marked { once, done }) = marked {
+    if let Some(IdempotentWrite { once, done }) = marked {
         parts.array(once.key.0);
         parts.int(once.request.0);
         done.encode(parts.encoder()?)?;
@@ -155,7 +155,7 @@ fn read_effect(parts: &mut PartReader<'_>) -> Option<Effect> {
     Some(Effect::Put { key, value, content_type, version, ttl_ms, marked })
 }
 
-fn read_marked(parts: &mut PartReader<'_>) -> Option<Marked> {
+fn read_marked(parts: &mut PartReader<'_>) -> Option<IdempotentWrite> {
     let once = Once { key: IdempotencyKey(parts.array()?), request: Fingerprint(parts.int()?) };
     let done = match parts.byte()? {
         0 => Done::Created,
@@ -163,7 +163,7 @@ fn read_marked(parts: &mut PartReader<'_>) -> Option<Marked> {
         2 => Done::Deleted,
         _ => return None,
     };
-    Some(Marked { once, done })
+    Some(IdempotentWrite { once, done })
 }
 
 /// Whether an optional part follows.
@@ -197,7 +197,7 @@ mod tests {
             content_type: kind.and_then(ContentType::new),
             version: Version(1_700_000_000_000_000),
             ttl_ms,
-            marked: done.map(|done| Marked { once, done }),
+            marked: done.map(|done| IdempotentWrite { once, done }),
         }
     }
 

@@ -21,7 +21,7 @@
 //! | `message`, `message_bytes` | what nodes tell each other; the encoding of frequent messages |
 //! | `view`, `load`, `event` | what the control core tells the shards ([`View`]), the shards tell it ([`Load`]), and both tell operators |
 //!
-//! Sockets, threads and clocks are in `adapters`, JSON and HTTP in `gateway`.
+//! Sockets, threads and clocks are in the crate `jumpgate`, JSON and HTTP in `jumpgate_gateway`.
 
 mod assembly;
 mod control_core;

@@ -35,7 +35,7 @@ impl KeyPlaces {
         assert!((1..=HASH_SLOTS).contains(&partitions), "keys are to be placed in {partitions} partitions");
         match hash {
             KeyHash::Xxh3 => Self::Xxh3(partitions),
-            KeyHash::Crc16 => Self::Crc16(in_slot_order(partitions).into()),
+            KeyHash::Crc16 => Self::Crc16(in_hash_slot_order(partitions).into()),
         }
     }
 
@@ -68,7 +68,7 @@ impl KeyPlaces {
     pub fn partition_of(&self, key: &[u8]) -> PartitionId {
         match self {
             Self::Xxh3(partitions) => partition_of(key, *partitions),
-            Self::Crc16(order) => of_slot(order, hash_slot(key)),
+            Self::Crc16(order) => of_hash_slot(order, hash_slot(key)),
         }
     }
 
@@ -76,11 +76,11 @@ impl KeyPlaces {
     #[must_use]
     pub fn by_hash_slot(&self) -> Option<impl Iterator<Item = PartitionId>> {
         let Self::Crc16(order) = self else { return None };
-        Some((0..HASH_SLOTS).map(|slot| of_slot(order, slot)))
+        Some((0..HASH_SLOTS).map(|slot| of_hash_slot(order, slot)))
     }
 }
 
-fn of_slot(order: &[PartitionId], slot: u16) -> PartitionId {
+fn of_hash_slot(order: &[PartitionId], slot: u16) -> PartitionId {
     order[usize::from(slot) * order.len() / usize::from(HASH_SLOTS)]
 }
 
@@ -90,7 +90,7 @@ fn of_slot(order: &[PartitionId], slot: u16) -> PartitionId {
 /// leads should lie side by side, whatever the number of nodes. A series of questions splits them into ever smaller
 /// groups: would the second of two nodes lead the partition? Would the third of three? This gives 3 ranges for three
 /// nodes, 27 for five and about 500 for ten. Ordering by partition number would give thousands.
-fn in_slot_order(partitions: u16) -> Vec<PartitionId> {
+fn in_hash_slot_order(partitions: u16) -> Vec<PartitionId> {
     let numbers = || (0..partitions).map(PartitionId);
     let led: Vec<SlotSet> = numbers().map(|partition| front_slots(partition, u64::from(ORDERED_BY))).collect();
     // Each partition with its answers so far, one bit each. Partitions with the same answers are a group.
@@ -124,7 +124,7 @@ mod tests {
     use crate::placement::PlacementMap;
 
     fn order(partitions: u16) -> Vec<u16> {
-        in_slot_order(partitions).into_iter().map(|partition| partition.0).collect()
+        in_hash_slot_order(partitions).into_iter().map(|partition| partition.0).collect()
     }
 
     /// Any change would move the keys of running clusters.
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn a_node_leads_few_ranges_of_slots() {
-        let order = in_slot_order(4096);
+        let order = in_hash_slot_order(4096);
         for (nodes, most, most_without_one) in [(1, 1, 1), (2, 2, 1), (3, 3, 3), (4, 9, 9), (5, 27, 27), (10, 600, 900)]
         {
             let map = PlacementMap::derive(4096, SlotSet::first(nodes), u8::MAX);

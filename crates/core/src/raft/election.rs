@@ -21,7 +21,7 @@ use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
 use jumpgate_types::base::{Instant, NodeId, Term};
 
 use super::message::{Output, PulseMessage, Verdict};
-use super::{LogPosition, PulseSequence, Raft, RaftRole, Standing};
+use super::{LogPosition, PulseSequence, Raft, RaftRole, RoleState};
 
 #[derive(Debug)]
 pub(super) struct Campaign {
@@ -57,9 +57,9 @@ impl Raft {
     /// Whether a promise keeps this node from voting now.
     fn keeps_promise(&self) -> bool {
         holds(Rule::PromisesHold) && self.now < self.promised_until
-            || match &self.standing {
-                Standing::Leading(leading) => self.now < self.contact_ends_at(leading, self.contact()),
-                Standing::Following | Standing::Campaigning(_) => false,
+            || match &self.role_state {
+                RoleState::Leading(leading) => self.now < self.contact_ends_at(leading, self.contact()),
+                RoleState::Following | RoleState::Campaigning(_) => false,
             }
     }
 
@@ -115,13 +115,13 @@ impl Raft {
         } else if !self.may_be_voter(from, last) {
             return;
         } else {
-            self.judge_vote(from, term, last)
+            self.decide_vote(from, term, last)
         };
         let message = PulseMessage::VoteAnswer { term: self.term, asked: term, verdict };
         self.outputs.push_back(Output::Pulse { to: from, message });
     }
 
-    fn judge_vote(&mut self, from: NodeId, term: Term, last: LogPosition) -> Verdict {
+    fn decide_vote(&mut self, from: NodeId, term: Term, last: LogPosition) -> Verdict {
         if term > self.term {
             self.become_follower(term, None);
         }
@@ -137,14 +137,14 @@ impl Raft {
     }
 
     pub(super) fn on_pre_vote_answer(&mut self, from: NodeId, term: Term, proposed: Term, verdict: Verdict) {
-        let Standing::Campaigning(campaign) = &self.standing else { return };
+        let RoleState::Campaigning(campaign) = &self.role_state else { return };
         if campaign.is_pre && campaign.term == proposed {
             self.on_verdict(from, term, verdict);
         }
     }
 
     pub(super) fn on_vote_answer(&mut self, from: NodeId, term: Term, asked: Term, verdict: Verdict) {
-        let Standing::Campaigning(campaign) = &self.standing else { return };
+        let RoleState::Campaigning(campaign) = &self.role_state else { return };
         if !campaign.is_pre && campaign.term == asked {
             self.on_verdict(from, term, verdict);
         }
@@ -157,7 +157,7 @@ impl Raft {
         if term > self.term && verdict != Verdict::Granted {
             return self.become_follower(term, None);
         }
-        let Standing::Campaigning(campaign) = &mut self.standing else { return };
+        let RoleState::Campaigning(campaign) = &mut self.role_state else { return };
         match verdict {
             Verdict::Granted => {
                 campaign.refused.remove(&from);
@@ -175,7 +175,7 @@ impl Raft {
     }
 
     fn maybe_win(&mut self) {
-        let Standing::Campaigning(campaign) = &self.standing else { return };
+        let RoleState::Campaigning(campaign) = &self.role_state else { return };
         if !self.membership().is_quorum(|node| campaign.granted.contains(&node)) {
             return;
         }
@@ -196,14 +196,14 @@ impl Raft {
     /// voters left, or four of five, neither of two candidates would learn that it has lost.
     fn shorten_campaign(&mut self) {
         let try_again_at = self.try_again_at();
-        if let Standing::Campaigning(campaign) = &mut self.standing {
+        if let RoleState::Campaigning(campaign) = &mut self.role_state {
             campaign.deadline = campaign.deadline.min(try_again_at);
         }
     }
 
     /// Ends a campaign that can't be won any more.
     fn maybe_lose(&mut self) {
-        let Standing::Campaigning(campaign) = &self.standing else { return };
+        let RoleState::Campaigning(campaign) = &self.role_state else { return };
         if self.membership().is_quorum(|node| !campaign.refused.contains(&node)) {
             return;
         }
@@ -218,11 +218,11 @@ impl Raft {
     /// Follows `leader` in `term`, or waits for one.
     pub(super) fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
         assert!(term >= self.term, "back from term {} to {term}", self.term);
-        if let Standing::Leading(leading) = &self.standing {
+        if let RoleState::Leading(leading) = &self.role_state {
             // Its leases counted on its own vote, too, so its promise goes on.
             self.promised_until = self.promised_until.max(self.contact_ends_at(leading, self.contact()));
         }
-        if !matches!(self.standing, Standing::Following) {
+        if !matches!(self.role_state, RoleState::Following) {
             self.redraw_election_deadline();
         }
         if term > self.term {
@@ -230,7 +230,7 @@ impl Raft {
             self.voted_for = None;
             self.heard_sequence = PulseSequence::ZERO;
         }
-        self.standing = Standing::Following;
+        self.role_state = RoleState::Following;
         self.leader = leader;
         self.leader_heard_at = None;
         self.report_role();
@@ -257,7 +257,7 @@ impl Raft {
 
     fn campaign(&mut self, is_pre: bool, term: Term, transfer: bool) {
         self.redraw_election_deadline();
-        self.standing = Standing::Campaigning(Campaign {
+        self.role_state = RoleState::Campaigning(Campaign {
             is_pre,
             term,
             transfer,
@@ -276,7 +276,7 @@ impl Raft {
     fn maybe_ask(&mut self) {
         let last = self.log.last();
         let voters = self.membership().all_voters();
-        let Standing::Campaigning(campaign) = &mut self.standing else { return };
+        let RoleState::Campaigning(campaign) = &mut self.role_state else { return };
         if self.now < campaign.resend_at {
             return;
         }
@@ -292,7 +292,7 @@ impl Raft {
     }
 
     pub(super) fn on_campaign_timeout(&mut self) {
-        let Standing::Campaigning(campaign) = &self.standing else { return };
+        let RoleState::Campaigning(campaign) = &self.role_state else { return };
         if self.now >= campaign.deadline { self.become_pre_candidate() } else { self.maybe_ask() }
     }
 
@@ -312,7 +312,7 @@ impl Raft {
 
     /// The leader hands over to this node.
     pub(super) fn on_timeout_now(&mut self, from: NodeId, term: Term, valid_through: PulseSequence) {
-        let follows = matches!(self.standing, Standing::Following) && self.leader == Some(from) && term == self.term;
+        let follows = matches!(self.role_state, RoleState::Following) && self.leader == Some(from) && term == self.term;
         if follows && self.heard_sequence <= valid_through && self.is_eligible() {
             self.become_candidate(true);
         }
@@ -331,18 +331,18 @@ impl Raft {
     /// Whether this node leads, as far as it knows.
     #[must_use]
     pub const fn is_leader(&self) -> bool {
-        matches!(self.standing, Standing::Leading(_))
+        matches!(self.role_state, RoleState::Leading(_))
     }
 
     /// The current role.
     #[must_use]
     pub fn role(&self) -> RaftRole {
-        match &self.standing {
-            Standing::Leading(_) => RaftRole::Leader,
-            Standing::Campaigning(campaign) if campaign.is_pre => RaftRole::PreCandidate,
-            Standing::Campaigning(_) => RaftRole::Candidate,
-            Standing::Following if self.is_eligible() => RaftRole::Follower,
-            Standing::Following => RaftRole::Learner,
+        match &self.role_state {
+            RoleState::Leading(_) => RaftRole::Leader,
+            RoleState::Campaigning(campaign) if campaign.is_pre => RaftRole::PreCandidate,
+            RoleState::Campaigning(_) => RaftRole::Candidate,
+            RoleState::Following if self.is_eligible() => RaftRole::Follower,
+            RoleState::Following => RaftRole::Learner,
         }
     }
 }

@@ -4,7 +4,7 @@ use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
 use jumpgate_types::base::{LogIndex, NodeId, Term};
 
 use super::message::{AppendOutcome, INDEX_MAX, Output, Payload, PulseMessage, StreamMessage};
-use super::{Entry, LogPosition, PulseSequence, Raft, Snapshot, Standing, is_sane_timing};
+use super::{Entry, LogPosition, PulseSequence, Raft, RoleState, Snapshot, is_sane_timing};
 
 impl Raft {
     /// Handles the fact that a leader of `term` has sent a message. Returns false if it is neither the current leader
@@ -14,13 +14,13 @@ impl Raft {
     /// missing in the membership known here, or be a learner there, because of entries that it has yet to send.
     fn accept_leader(&mut self, from: NodeId, term: Term) -> bool {
         let is_of_this_term = term == self.term;
-        if term < self.term || (is_of_this_term && matches!(self.standing, Standing::Leading(_))) {
+        if term < self.term || (is_of_this_term && matches!(self.role_state, RoleState::Leading(_))) {
             return false;
         }
         if is_of_this_term && self.leader.is_some_and(|leader| leader != from) {
             return false;
         }
-        if !is_of_this_term || self.leader != Some(from) || !matches!(self.standing, Standing::Following) {
+        if !is_of_this_term || self.leader != Some(from) || !matches!(self.role_state, RoleState::Following) {
             self.become_follower(term, Some(from));
         }
         self.leader_heard_at = Some(self.now);

@@ -8,7 +8,7 @@ use jumpgate_types::base::{Instant, LogIndex, NodeId, Term};
 
 use super::message::{AppendOutcome, Output, Payload, PulseMessage, StreamMessage};
 use super::progress::{Progress, Sending};
-use super::{Entry, LogPosition, Membership, ProposeError, PulseSequence, Raft, RaftRole, Standing};
+use super::{Entry, LogPosition, Membership, ProposeError, PulseSequence, Raft, RaftRole, RoleState};
 
 /// Heartbeat numbers that a transfer reserves: more than one peer gets within the election timeout in which it must
 /// succeed.
@@ -75,7 +75,7 @@ impl Raft {
     /// The latest time such that a quorum has acked heartbeats sent then or later. The leader itself counts as acked
     /// now.
     pub(super) fn contact(&self) -> Option<Instant> {
-        let Standing::Leading(leading) = &self.standing else { return None };
+        let RoleState::Leading(leading) = &self.role_state else { return None };
         let of = |node| match node == self.options.me {
             true => Some(self.now),
             false => leading.progress.get(&node).and_then(Progress::contact),
@@ -128,7 +128,7 @@ impl Raft {
     }
 
     pub(super) fn on_leader_timeout(&mut self) {
-        let Standing::Leading(leading) = &self.standing else { return };
+        let RoleState::Leading(leading) = &self.role_state else { return };
         let (out_of_contact, stalled) = (self.contact_ends_at(leading, self.contact()), self.stalls_at(leading));
         // A forced election that may still come endangers only leases. If the candidate stays silent, a new term makes
         // it void.
@@ -155,7 +155,7 @@ impl Raft {
 
     /// Steps down and lets other nodes win: this node can't do a leader's work, although its heartbeats arrive.
     pub(super) fn resign_now(&mut self) {
-        if matches!(self.standing, Standing::Leading(_)) {
+        if matches!(self.role_state, RoleState::Leading(_)) {
             self.step_down(self.timing.election * 2);
         }
     }
@@ -169,7 +169,7 @@ impl Raft {
 
     fn maybe_heartbeat(&mut self) {
         let (now, timing) = (self.now, self.timing);
-        let Standing::Leading(leading) = &mut self.standing else { return };
+        let RoleState::Leading(leading) = &mut self.role_state else { return };
         if now < leading.heartbeat_at {
             return;
         }
@@ -200,12 +200,12 @@ impl Raft {
     fn adopt_peers(&mut self) {
         let all_members = self.membership().all_members();
         let next = self.log.last().index.next();
-        let patience = self.timing.election * 4;
-        let Standing::Leading(leading) = &mut self.standing else { return };
+        let timeout = self.timing.election * 4;
+        let RoleState::Leading(leading) = &mut self.role_state else { return };
         for (node, progress) in &mut leading.progress {
             match all_members.contains(node) {
                 true => progress.leaves_at = None,
-                false => progress.leaves_at = progress.leaves_at.or(Some(self.now + patience)),
+                false => progress.leaves_at = progress.leaves_at.or(Some(self.now + timeout)),
             }
         }
         for node in all_members.into_iter().filter(|node| *node != self.options.me) {
@@ -227,7 +227,7 @@ impl Raft {
         promise: Duration,
     ) {
         let (now, timing) = (self.now, self.timing);
-        let Standing::Leading(leading) = &mut self.standing else { return };
+        let RoleState::Leading(leading) = &mut self.role_state else { return };
         let Some(progress) = leading.progress.get_mut(&from) else { return };
         if term < self.term || !progress.is_new_ack(sequence) {
             return;
@@ -247,7 +247,7 @@ impl Raft {
     pub(super) fn begin_transfer(&mut self, to: NodeId) -> Result<(), ProposeError> {
         let is_voter = self.membership().voters.contains(&to);
         let deadline = self.now + self.timing.election;
-        let Standing::Leading(leading) = &mut self.standing else {
+        let RoleState::Leading(leading) = &mut self.role_state else {
             return Err(ProposeError::NotLeader { leader: self.leader });
         };
         if to == self.options.me || !is_voter {
@@ -265,7 +265,7 @@ impl Raft {
     /// Tells the new leader to campaign once it has the whole log. Repeated with each heartbeat, because connections
     /// break.
     fn maybe_send_timeout_now(&mut self) {
-        let Standing::Leading(leading) = &mut self.standing else { return };
+        let RoleState::Leading(leading) = &mut self.role_state else { return };
         let Some(Transfer { to, .. }) = leading.transfer else { return };
         let Some(progress) = leading.progress.get(&to) else { return };
         if progress.matched().index < self.log.last().index {
@@ -280,7 +280,7 @@ impl Raft {
     /// The node didn't take over in time. Later heartbeats to it have numbers beyond those of the transfer. So a
     /// `TimeoutNow` that arrives after one of them is void.
     fn give_up_transfer(&mut self) {
-        let Standing::Leading(leading) = &mut self.standing else { return };
+        let RoleState::Leading(leading) = &mut self.role_state else { return };
         leading.transfer = None;
         if let Some(Forced { to, valid_through, .. }) = leading.forced
             && let Some(progress) = leading.progress.get_mut(&to)
@@ -296,7 +296,7 @@ impl Raft {
         self.leader = Some(self.options.me);
         self.leader_heard_at = None;
         let pending_bytes = self.log.bytes_after(self.commit_index);
-        self.standing = Standing::Leading(Leading::new(self.now, own_entry, pending_bytes));
+        self.role_state = RoleState::Leading(Leading::new(self.now, own_entry, pending_bytes));
         debug_assert_eq!(self.role(), RaftRole::Leader);
         self.report_role();
         self.adopt_peers();
@@ -331,7 +331,7 @@ impl Raft {
     fn append_own(&mut self, payload: Payload) -> LogIndex {
         let index = self.log.last().index.next();
         let changes_members = matches!(payload, Payload::Members(_));
-        if let Standing::Leading(leading) = &mut self.standing {
+        if let RoleState::Leading(leading) = &mut self.role_state {
             leading.pending_since = leading.pending_since.or(Some(self.now));
             leading.pending_bytes += payload.size_bytes();
             if changes_members {
@@ -362,7 +362,7 @@ impl Raft {
     }
 
     fn check_proposable(&self) -> Result<&Leading, ProposeError> {
-        let Standing::Leading(leading) = &self.standing else {
+        let RoleState::Leading(leading) = &self.role_state else {
             return Err(ProposeError::NotLeader { leader: self.leader });
         };
         if leading.transfer.is_some() { Err(ProposeError::Busy) } else { Ok(leading) }
@@ -395,7 +395,7 @@ impl Raft {
     /// Whether every learner among `voters` has received the first entry of this leader's term. A learner with an empty
     /// log can't vote, so too many of them could leave the cluster without a possible leader.
     pub(super) fn have_caught_up(&self, voters: &BTreeSet<NodeId>) -> bool {
-        let Standing::Leading(leading) = &self.standing else { return true };
+        let RoleState::Leading(leading) = &self.role_state else { return true };
         let lags = |node| leading.progress.get(node).is_some_and(|peer| peer.matched().index < leading.own_entry);
         !self.membership().learners.intersection(voters).any(lags)
     }
@@ -403,7 +403,7 @@ impl Raft {
     /// Sends each peer what is due on the stream plane.
     fn send_appends(&mut self) {
         let sending = self.sending();
-        let Standing::Leading(leading) = &mut self.standing else { return };
+        let RoleState::Leading(leading) = &mut self.role_state else { return };
         for (to, progress) in &mut leading.progress {
             while let Some(message) = progress.next_message(&self.log, sending) {
                 self.outputs.push_back(Output::Stream { to: *to, message });
@@ -431,7 +431,7 @@ impl Raft {
     }
 
     pub(super) fn on_append_answer(&mut self, from: NodeId, term: Term, previous: LogIndex, outcome: AppendOutcome) {
-        let Standing::Leading(leading) = &mut self.standing else { return };
+        let RoleState::Leading(leading) = &mut self.role_state else { return };
         let Some(progress) = leading.progress.get_mut(&from) else { return };
         if term > self.term {
             return self.become_follower(term, None);
@@ -468,7 +468,7 @@ impl Raft {
     fn after_answer(&mut self, from: NodeId, is_news: bool) {
         if is_news {
             self.maybe_commit();
-            if let Standing::Leading(leading) = &self.standing
+            if let RoleState::Leading(leading) = &self.role_state
                 && leading.forced.is_none()
                 && leading.transfer.is_some_and(|transfer| transfer.to == from)
             {
@@ -486,7 +486,7 @@ impl Raft {
     fn maybe_commit(&mut self) {
         let me = self.options.me;
         let last = self.log.last().index;
-        let Standing::Leading(leading) = &self.standing else { return };
+        let RoleState::Leading(leading) = &self.role_state else { return };
         let of = |node| match node == me {
             true => last,
             false => leading.progress.get(&node).map_or(LogIndex::ZERO, |progress| progress.matched().index),
@@ -497,7 +497,7 @@ impl Raft {
             return;
         }
         self.commit_through(reached);
-        if let Standing::Leading(leading) = &mut self.standing {
+        if let RoleState::Leading(leading) = &mut self.role_state {
             leading.pending_since = (reached < last).then_some(self.now);
         }
         // Tell the followers first: the commit may make this leader step down.
@@ -522,9 +522,9 @@ impl Raft {
 
     /// What the leader knows about `node`.
     pub(super) fn progress_of(&self, node: NodeId) -> Option<&Progress> {
-        match &self.standing {
-            Standing::Leading(leading) => leading.progress.get(&node),
-            Standing::Following | Standing::Campaigning(_) => None,
+        match &self.role_state {
+            RoleState::Leading(leading) => leading.progress.get(&node),
+            RoleState::Following | RoleState::Campaigning(_) => None,
         }
     }
 }

@@ -52,8 +52,8 @@
 //! The leader keeps the same promise until E after its last contact. So there is no other leader for E after
 //! [`Raft::quorum_contact`], and a lease of [`Raft::lease`] < E from that moment is safe, within clock drift. Only
 //! [`Raft::transfer`] breaks promises. Nodes may promise for longer than the committed E ([`Raft::timing`],
-//! [`Raft::be_patient`]). Each ack says for how long, and leases depend on that ([`Raft::promised`]). No node campaigns
-//! before its own promise has ended.
+//! [`Raft::extend_timeouts`]). Each ack says for how long, and leases depend on that ([`Raft::promised`]). No node
+//! campaigns before its own promise has ended.
 //!
 //! # Invariants
 //!
@@ -105,7 +105,7 @@ pub use message::{
 use progress::Progress;
 
 #[derive(Debug)]
-enum Standing {
+enum RoleState {
     Following,
     Campaigning(Campaign),
     Leading(Leading),
@@ -127,7 +127,7 @@ pub struct Raft {
     /// This node votes for no node before then.
     promised_until: Instant,
     election_deadline: Instant,
-    standing: Standing,
+    role_state: RoleState,
     /// How often it stepped down because its stream plane stood still, since a quorum last answered it there.
     stalls: u32,
     log: Log,
@@ -135,7 +135,7 @@ pub struct Raft {
     /// The times in use: of all that may be in force on some node, the safest of each.
     timing: Timing,
     /// Longer waits that this node has chosen by itself.
-    patience: Option<Timing>,
+    extended_timing: Option<Timing>,
     /// What the caller was last told.
     reported: (RaftRole, Term, Option<NodeId>),
     summary: Summary,
@@ -189,12 +189,12 @@ impl Raft {
             heard_sequence: PulseSequence::ZERO,
             promised_until: now,
             election_deadline: Instant::FAR,
-            standing: Standing::Following,
+            role_state: RoleState::Following,
             stalls: 0,
             commit_index: before.index,
             log: Log::new(before),
             timing,
-            patience: None,
+            extended_timing: None,
             reported: (RaftRole::Learner, Term::ZERO, None),
             summary: Summary::NONE,
             outputs: VecDeque::new(),
@@ -253,10 +253,10 @@ impl Raft {
     /// Handles the passing of time. It is due at [`Raft::poll_timeout`] and may be called at any time.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.advance(now);
-        match &self.standing {
-            Standing::Following => self.on_follower_timeout(),
-            Standing::Campaigning(_) => self.on_campaign_timeout(),
-            Standing::Leading(_) => self.on_leader_timeout(),
+        match &self.role_state {
+            RoleState::Following => self.on_follower_timeout(),
+            RoleState::Campaigning(_) => self.on_campaign_timeout(),
+            RoleState::Leading(_) => self.on_leader_timeout(),
         }
         self.finish();
     }
@@ -470,15 +470,15 @@ impl Raft {
     /// Whether it leads and has committed an entry of its own term. Only then does it know all committed entries.
     #[must_use]
     pub fn is_ready_leader(&self) -> bool {
-        matches!(&self.standing, Standing::Leading(leading) if leading.own_entry <= self.commit_index)
+        matches!(&self.role_state, RoleState::Leading(leading) if leading.own_entry <= self.commit_index)
     }
 
     /// Leader: the node that it is handing over to.
     #[must_use]
     pub fn transferring(&self) -> Option<NodeId> {
-        match &self.standing {
-            Standing::Leading(leading) => leading.transfer.map(|transfer| transfer.to),
-            Standing::Following | Standing::Campaigning(_) => None,
+        match &self.role_state {
+            RoleState::Leading(leading) => leading.transfer.map(|transfer| transfer.to),
+            RoleState::Following | RoleState::Campaigning(_) => None,
         }
     }
 
@@ -523,7 +523,7 @@ impl Raft {
             let Some(entry) = self.log.entry(next) else {
                 panic!("{next} is to be committed and isn't in a log through {}", self.log.last())
             };
-            if let Standing::Leading(leading) = &mut self.standing {
+            if let RoleState::Leading(leading) = &mut self.role_state {
                 leading.pending_bytes = leading.pending_bytes.saturating_sub(entry.payload.size_bytes());
             }
             self.outputs.push_back(Output::Committed(entry.clone()));
@@ -551,17 +551,17 @@ impl Raft {
         assert!(first <= commit && commit <= last.index, "commit {commit} is outside of the log {first} to {last}");
         assert!(last.term <= self.term, "the log ends with {last}, past the term {}", self.term);
         assert!(self.leader_heard_at.is_none() || self.leader.is_some(), "heard from a leader that isn't known");
-        match &self.standing {
-            Standing::Following => {
+        match &self.role_state {
+            RoleState::Following => {
                 assert_ne!(self.leader, Some(self.options.me), "follows itself in term {}", self.term);
             }
-            Standing::Campaigning(campaign) => {
+            RoleState::Campaigning(campaign) => {
                 let own = if campaign.is_pre { self.term.next() } else { self.term };
                 assert_eq!(campaign.term, own, "campaigns in another term than its own, {}", self.term);
                 assert!(!self.membership().is_blank(), "campaigns without a membership");
                 assert_eq!(self.leader, None, "campaigns although it knows a leader");
             }
-            Standing::Leading(leading) => {
+            RoleState::Leading(leading) => {
                 assert_eq!(self.leader, Some(self.options.me), "leads and takes another one for the leader");
                 assert_eq!(self.voted_for, Some(self.options.me), "leads without its own vote");
                 let Membership { voters, outgoing, learners } = self.membership();
@@ -624,15 +624,15 @@ impl Raft {
         (*timings.latest(), timings.latest_index() <= self.commit_index)
     }
 
-    /// Uses `patience` where it is longer than the times in the log; `None` ends this. It needs no agreement: longer
-    /// promises, and longer waits for a leader, votes and acks, are always safe, and leases don't get longer.
+    /// Uses `extended_timing` where it is longer than the times in the log; `None` ends this. It needs no agreement:
+    /// longer promises, and longer waits for a leader, votes and acks, are always safe, and leases don't get longer.
     ///
     /// It helps when the cluster can't agree on longer times because the current ones are too short. With a round trip
     /// of E, no leader lasts long enough to commit anything.
-    pub fn be_patient(&mut self, patience: Option<Timing>) {
-        let patience = patience.filter(is_sane_timing);
-        if self.patience != patience {
-            self.patience = patience;
+    pub fn extend_timeouts(&mut self, extended_timing: Option<Timing>) {
+        let extended_timing = extended_timing.filter(is_sane_timing);
+        if self.extended_timing != extended_timing {
+            self.extended_timing = extended_timing;
             self.keep_times();
         }
         self.finish();
@@ -647,11 +647,11 @@ impl Raft {
             kept.lease = kept.lease.min(timing.lease);
             wait_longer(&mut kept, timing);
         }
-        if let Some(patience) = &self.patience {
-            wait_longer(&mut kept, patience);
+        if let Some(extended_timing) = &self.extended_timing {
+            wait_longer(&mut kept, extended_timing);
         }
         if kept.election < self.timing.election
-            && let Standing::Leading(leading) = &self.standing
+            && let RoleState::Leading(leading) = &self.role_state
         {
             // Earlier leases count on this leader's promise, too:
             // 1. A, leader of {A B C}, grants a lease of 240 ms under E = 300 ms; 2. E = 100 ms is committed; 3. A
@@ -712,10 +712,10 @@ impl Raft {
 
     /// Ends every input.
     fn finish(&mut self) {
-        let (due_at, quorum_contact, promised) = match &self.standing {
-            Standing::Following => (self.election_deadline, None, self.timing.election),
-            Standing::Campaigning(campaign) => (campaign.resend_at.min(campaign.deadline), None, self.timing.election),
-            Standing::Leading(leading) => {
+        let (due_at, quorum_contact, promised) = match &self.role_state {
+            RoleState::Following => (self.election_deadline, None, self.timing.election),
+            RoleState::Campaigning(campaign) => (campaign.resend_at.min(campaign.deadline), None, self.timing.election),
+            RoleState::Leading(leading) => {
                 let contact = self.contact();
                 let due_at = self.leader_deadline(leading, contact);
                 (due_at, contact.filter(|_| leading.forced.is_none()), self.promised_since(leading, contact))

@@ -308,14 +308,14 @@ impl Progress {
 
     /// Sends again what has had no answer for too long.
     pub(super) fn maybe_resend(&mut self, now: Instant, timing: &Timing) {
-        let patience = (timing.heartbeat * 5).max(self.round_trip.unwrap_or_default() * 4);
+        let timeout = (timing.heartbeat * 5).max(self.round_trip.unwrap_or_default() * 4);
         match self.mode {
-            Mode::Probe { sent_at: Some(sent_at), .. } if sent_at + patience <= now => self.probe(self.next, true),
-            Mode::Pipeline if self.in_flight.front().is_some_and(|append| append.sent_at + patience <= now) => {
+            Mode::Probe { sent_at: Some(sent_at), .. } if sent_at + timeout <= now => self.probe(self.next, true),
+            Mode::Pipeline if self.in_flight.front().is_some_and(|append| append.sent_at + timeout <= now) => {
                 self.probe(self.matched.index.next(), true);
             }
             // A snapshot is large, so it gets more time. For an unreachable peer it waits in the queue: one is enough.
-            Mode::Snapshot { sent_at } if sent_at + patience * 4 <= now && self.is_overdue(timing, sent_at) => {
+            Mode::Snapshot { sent_at } if sent_at + timeout * 4 <= now && self.is_overdue(timing, sent_at) => {
                 self.probe(self.next, true);
             }
             Mode::Probe { .. } | Mode::Pipeline | Mode::Snapshot { .. } => {}

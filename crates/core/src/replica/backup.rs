@@ -70,6 +70,14 @@ impl Following {
     }
 }
 
+/// The fields of [`Message::Prepare`].
+pub(super) struct Prepare {
+    pub(super) epoch: Epoch,
+    pub(super) previous: Position,
+    pub(super) commit: Seq,
+    pub(super) effects: Vec<(Epoch, Arc<Effect>)>,
+}
+
 impl Replica {
     /// The record makes this replica an in-sync backup.
     pub(super) fn become_backup(&mut self) {
@@ -105,14 +113,8 @@ impl Replica {
     }
 
     /// Appends the primary's effects, if the one before them matches.
-    pub(super) fn on_prepare(
-        &mut self,
-        now: Instant,
-        from: NodeId,
-        (epoch, previous, commit): (Epoch, Position, Seq),
-        effects: Vec<(Epoch, Arc<Effect>)>,
-        out: &mut Vec<Output>,
-    ) {
+    pub(super) fn on_prepare(&mut self, now: Instant, from: NodeId, message: Prepare, out: &mut Vec<Output>) {
+        let Prepare { epoch, previous, commit, effects } = message;
         if !self.follows(from, epoch, out) || !is_sane(epoch, previous, &effects) {
             return;
         }
@@ -286,6 +288,26 @@ pub struct Scanning {
     begun_at: Version,
 }
 
+/// The fields of [`Message::AttachLearner`], with the history that [`Message::AttachWithHistory`] adds.
+pub(super) struct AttachLearner {
+    pub(super) epoch: Epoch,
+    pub(super) change: ChangeNumber,
+    pub(super) attach: AttachId,
+    pub(super) previous: Position,
+    pub(super) version_max: Version,
+    pub(super) history: History,
+}
+
+/// The fields of [`Message::ScanChunk`].
+pub(super) struct ScanChunk {
+    pub(super) epoch: Epoch,
+    pub(super) attach: AttachId,
+    pub(super) after: Option<Key>,
+    pub(super) records: Vec<ScannedRecord>,
+    pub(super) last: bool,
+    pub(super) recent: Vec<Aged>,
+}
+
 impl Replica {
     /// The record makes this replica a learner.
     pub(super) fn become_learner(&mut self) {
@@ -302,14 +324,8 @@ impl Replica {
     }
 
     /// The primary begins to fill this replica.
-    pub(super) fn on_attach_learner(
-        &mut self,
-        from: NodeId,
-        (epoch, change, attach): (Epoch, ChangeNumber, AttachId),
-        (previous, history): (Position, History),
-        version_max: Version,
-        out: &mut Vec<Output>,
-    ) {
+    pub(super) fn on_attach_learner(&mut self, from: NodeId, message: AttachLearner, out: &mut Vec<Output>) {
+        let AttachLearner { epoch, change, attach, previous, version_max, history } = message;
         if epoch < self.epoch {
             self.reject(from, out);
             return;
@@ -370,15 +386,8 @@ impl Replica {
     }
 
     /// Handles a part of the primary's table.
-    pub(super) fn on_scan_chunk(
-        &mut self,
-        now: Instant,
-        from: NodeId,
-        (epoch, attach): (Epoch, AttachId),
-        (after, records, last): (Option<Key>, Vec<ScannedRecord>, bool),
-        recent: Vec<Aged>,
-        out: &mut Vec<Output>,
-    ) {
+    pub(super) fn on_scan_chunk(&mut self, now: Instant, from: NodeId, message: ScanChunk, out: &mut Vec<Output>) {
+        let ScanChunk { epoch, attach, after, records, last, recent } = message;
         if !self.follows(from, epoch, out) || self.following.answers_under() != attach {
             return;
         }

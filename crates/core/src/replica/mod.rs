@@ -88,7 +88,7 @@ mod writes;
 use std::sync::Arc;
 use std::time::Duration;
 
-use backup::Following;
+use backup::{AttachLearner, Following, Prepare, ScanChunk};
 pub use history::History;
 use jumpgate_types::api::{Error, Once, Operation, Response};
 use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
@@ -98,14 +98,14 @@ use jumpgate_types::base::{
 };
 pub use message::{AttachId, Check, Finding, Fingerprint, Message, ScannedRecord};
 pub use peer_copies::{CHUNK_COSTS, ScanPermit, ScanWaits};
-use primary::Primary;
-use reserve::{Kept, Reunion, Wanted};
+use primary::{Ack, Primary, ScanAck};
+use reserve::{Kept, Newer, Reconciliation, Wanted};
 pub use ring::{Ring, RingEntry, Stamp};
 use tail::Tail;
 use thiserror::Error;
 use verify::Verifying;
 pub use verify::{Damage, Fault};
-use writes::Unsure;
+use writes::InDoubtWrites;
 
 use crate::store::Table;
 
@@ -266,9 +266,9 @@ pub struct Replica {
     /// What it had besides its table when it left the in-sync set. Kept until it is in sync again.
     kept: Option<Box<Kept>>,
     /// Set while a copy of the reserve is about to become primary.
-    reunion: Option<Box<Reunion>>,
+    reconciliation: Option<Box<Reconciliation>>,
     /// Idempotency keys of writes whose outcome no copy knows, each with the time when this copy became primary.
-    unsure: Option<Box<Unsure>>,
+    unsure: Option<Box<InDoubtWrites>>,
     verifying: Verifying,
     /// Whether more may be sent to learners.
     scan_permit: ScanPermit,
@@ -298,7 +298,7 @@ impl Replica {
             following: Following::default(),
             applied_version: Version::ZERO,
             kept: None,
-            reunion: None,
+            reconciliation: None,
             unsure: None,
             verifying: Verifying::default(),
             scan_permit: ScanPermit { may_send: true, is_hurried: true, ..ScanPermit::default() },
@@ -353,10 +353,10 @@ impl Replica {
             ReplicaRole::None
         };
         if role != ReplicaRole::Primary {
-            self.leave_office(out);
-            self.reunion.take_if(|_| !is_recalled);
+            self.step_down(out);
+            self.reconciliation.take_if(|_| !is_recalled);
         } else if forbids(Rule::ReserveCatchesUp, record.reserve.is_called_back && self.primary.is_none()) {
-            self.reunite(now, nodes, out);
+            self.reconcile(now, nodes, out);
             return;
         } else if self.following.filling.is_some() && record.in_sync.len() == 1 {
             // A lost partition restarts empty, so this copy drops its incomplete data.
@@ -387,31 +387,35 @@ impl Replica {
         match message {
             Message::NewEpoch { epoch, change } => self.on_new_epoch(from, epoch, change, out),
             Message::Prepare { epoch, previous, commit, effects } => {
-                self.on_prepare(now, from, (epoch, previous, commit), effects, out);
+                self.on_prepare(now, from, Prepare { epoch, previous, commit, effects }, out);
             }
             Message::Commit { epoch, seq } => self.on_commit(now, from, epoch, seq, out),
             Message::AttachLearner { epoch, change, attach, previous, version_max } => {
-                let begins = (previous, History::since(previous.epoch));
-                self.on_attach_learner(from, (epoch, change, attach), begins, version_max, out);
+                let history = History::since(previous.epoch);
+                let message = AttachLearner { epoch, change, attach, previous, version_max, history };
+                self.on_attach_learner(from, message, out);
             }
             Message::AttachWithHistory { epoch, change, attach, previous, version_max, history } => {
-                self.on_attach_learner(from, (epoch, change, attach), (previous, *history), version_max, out);
+                let message = AttachLearner { epoch, change, attach, previous, version_max, history: *history };
+                self.on_attach_learner(from, message, out);
             }
             Message::ScanChunk { epoch, attach, after, records, last, recent } => {
-                self.on_scan_chunk(now, from, (epoch, attach), (after, records, last), recent, out);
+                self.on_scan_chunk(now, from, ScanChunk { epoch, attach, after, records, last, recent }, out);
             }
             Message::NewEpochAck { epoch, applied, runs } => {
                 self.on_new_epoch_ack(now, from, epoch, applied, &runs, out);
             }
-            Message::Ack { epoch, attach, seq, commit } => self.on_ack(now, from, (epoch, attach), seq, commit, out),
-            Message::Reject { epoch, attach, seq } => self.on_reject(now, from, (epoch, attach), seq, out),
-            Message::ScanAck { epoch, attach, heard, after, done } => {
-                self.on_scan_ack(now, from, (epoch, attach), heard, (after, done), out);
+            Message::Ack { epoch, attach, seq, commit } => {
+                self.on_ack(now, from, Ack { epoch, attach, seq, commit }, out);
             }
-            Message::Detached { epoch, attach } => self.on_detached(now, from, (epoch, attach), out),
-            Message::Check { epoch, seq, check } => self.on_check(now, from, (epoch, seq), *check, out),
+            Message::Reject { epoch, attach, seq } => self.on_reject(now, from, epoch, attach, seq, out),
+            Message::ScanAck { epoch, attach, heard, after, done } => {
+                self.on_scan_ack(now, from, ScanAck { epoch, attach, heard, after, done }, out);
+            }
+            Message::Detached { epoch, attach } => self.on_detached(now, from, epoch, attach, out),
+            Message::Check { epoch, seq, check } => self.on_check(now, from, epoch, seq, *check, out),
             Message::Finding { epoch, finding } => self.on_finding(now, from, epoch, *finding, out),
-            Message::Fetch { epoch, key, version } => self.on_fetch(now, from, (epoch, key, version), out),
+            Message::Fetch { epoch, key, version } => self.on_fetch(now, from, epoch, key, version, out),
             Message::Fetched { epoch, record } => self.on_fetched(now, from, epoch, *record, out),
             Message::AskHistory { epoch } => self.on_ask_history(from, epoch, out),
             Message::History { epoch, history } => self.on_history(now, from, epoch, *history, out),
@@ -423,7 +427,8 @@ impl Replica {
                 self.on_ask_newer(now, from, epoch, Wanted { above, after, history: *history }, out);
             }
             Message::Newer { epoch, after, records, deleted, reached, recent } => {
-                self.on_newer(now, from, epoch, (*after, *reached), (records, deleted, recent), out);
+                let message = Newer { epoch, after: *after, records, deleted, reached: *reached, recent };
+                self.on_newer(now, from, message, out);
             }
         }
     }
@@ -441,22 +446,23 @@ impl Replica {
         operation: Operation,
         out: &mut Vec<Output>,
     ) {
-        self.handle_write_once(now, unix_micros, (request, None), operation, out);
+        self.handle_idempotent_write(now, unix_micros, request, None, operation, out);
     }
 
     /// The same with an optional idempotency key. A write that was done before isn't repeated. It gets its first answer
     /// again ([`Response::Replayed`]).
-    pub fn handle_write_once(
+    pub fn handle_idempotent_write(
         &mut self,
         now: Instant,
         unix_micros: u64,
-        (request, once): (RequestId, Option<Once>),
+        request: RequestId,
+        once: Option<Once>,
         operation: Operation,
         out: &mut Vec<Output>,
     ) {
         match operation {
-            Operation::Batch(parts) => self.on_batch(now, unix_micros, (request, once), parts, out),
-            operation => self.on_write(now, unix_micros, (request, once), operation, out),
+            Operation::Batch(parts) => self.on_batch(now, unix_micros, request, once, parts, out),
+            operation => self.on_write(now, unix_micros, request, once, operation, out),
         }
     }
 
@@ -464,16 +470,16 @@ impl Replica {
     pub fn handle_timeout(&mut self, now: Instant, unix_micros: u64, out: &mut Vec<Output>) {
         if self.primary.is_some() {
             self.on_primary_timeout(now, unix_micros, out);
-        } else if self.reunion.is_some() {
+        } else if self.reconciliation.is_some() {
             self.ask_again(now, out);
         } else {
             self.maybe_nudge(now, out);
         }
     }
 
-    /// Evicts copies on nodes that were unresponsive for too long in another partition and haven't been heard since.
+    /// Expels copies on nodes that were unresponsive for too long in another partition and haven't been heard since.
     pub fn handle_unresponsive(&mut self, now: Instant, unresponsive: SlotSet, out: &mut Vec<Output>) {
-        self.evict_unresponsive(now, unresponsive, out);
+        self.expel_unresponsive(now, unresponsive, out);
     }
 
     /// When [`Replica::handle_timeout`] is due next; [`Instant::FAR`] if nothing is.
@@ -587,13 +593,13 @@ impl Replica {
 
     /// Whether it is the primary of its epoch, even if it doesn't serve yet.
     #[must_use]
-    pub const fn is_in_office(&self) -> bool {
+    pub const fn is_primary(&self) -> bool {
         self.primary.is_some()
     }
 
     /// When it became primary, if it is one.
     #[must_use]
-    pub fn in_office_since(&self) -> Option<Instant> {
+    pub fn primary_since(&self) -> Option<Instant> {
         self.primary.as_ref().map(|primary| primary.since)
     }
 
@@ -630,7 +636,12 @@ impl Replica {
         assert!(base.seq <= applied.seq && applied.seq <= last.seq, "{base} ≤ {applied} ≤ {last} doesn't hold");
         assert_eq!(self.tail.epoch_at(applied.seq), Some(applied.epoch), "what is applied is not in the tail");
         assert!(last.epoch <= self.epoch, "an effect of {last} in epoch {}", self.epoch);
-        assert_eq!(self.role == ReplicaRole::Primary, self.primary.is_some(), "{:?} and its office differ", self.role);
+        assert_eq!(
+            self.role == ReplicaRole::Primary,
+            self.primary.is_some(),
+            "{:?} and its state as primary differ",
+            self.role
+        );
         let newest = self.tail.range(Seq::ZERO..=last.seq).map(|(_, entry)| entry.effect.version()).max();
         assert!(newest.unwrap_or_default() <= self.version_max, "{newest:?} is above {}", self.version_max);
         for stored in self.table.scan(&[], None) {
@@ -645,7 +656,7 @@ impl Replica {
     /// Enters `epoch`. From now on nothing of an earlier one is acked or ordered.
     fn fence(&mut self, epoch: Epoch, out: &mut Vec<Output>) {
         assert!(epoch > self.epoch, "epoch {epoch} doesn't fence {}", self.epoch);
-        self.leave_office(out);
+        self.step_down(out);
         if epoch.is_forced_after(self.epoch) && self.following.filling.take().is_some() {
             // No in-sync copy has survived, so this learner may become primary with what it has. No node will fill it
             // further.
@@ -681,7 +692,7 @@ impl Replica {
         self.ring.reset(Seq::ZERO, None);
         (self.following.filling, self.following.is_filled) = (None, false);
         self.applied_version = Version::ZERO;
-        (self.kept, self.reunion) = (None, None);
+        (self.kept, self.reconciliation) = (None, None);
         self.unsure = None;
         // Remember the primary, whose first message may be faster than the record that makes this replica a copy.
         self.following.detach(Seq::ZERO);
@@ -710,7 +721,7 @@ pub struct ReplicaOptions {
     pub commit_notice_after: Duration,
     /// How often an undecided proposal for the in-sync set is repeated.
     pub propose_after: Duration,
-    /// An in-sync copy that leaves something unanswered for this long is evicted.
+    /// An in-sync copy that leaves something unanswered for this long is expelled.
     pub evict_after: Duration,
     /// The size of a scan's chunk, except for its last record.
     pub scan_chunk_bytes: usize,

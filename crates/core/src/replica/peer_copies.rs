@@ -9,6 +9,7 @@ use jumpgate_types::base::{
 };
 
 use super::message::{AttachId, Message, ScannedRecord};
+use super::primary::ScanAck;
 use super::tail::Tail;
 use super::verify::Verifying;
 use super::{History, Output, ReplicaOptions};
@@ -207,7 +208,8 @@ impl PeerCopy {
         &mut self,
         context: StreamContext<'_>,
         is_urgent: bool,
-        (attach, previous): (AttachId, Position),
+        attach: AttachId,
+        previous: Position,
     ) -> bool {
         self.attach_anew(attach, previous);
         self.since = context.now;
@@ -373,14 +375,15 @@ impl PeerCopy {
     }
 
     /// The learner reports its progress. Records up to change number `heard` can't undo its filling any more.
-    pub fn on_scanned(
+    pub(super) fn on_scanned(
         &mut self,
         context: StreamContext<'_>,
         table: &Table,
-        (record, heard): (&PartitionRecord, ChangeNumber),
-        (after, done): (Option<Key>, bool),
+        record: &PartitionRecord,
+        ack: ScanAck,
         out: &mut Vec<Output>,
     ) {
+        let ScanAck { heard, after, done, .. } = ack;
         let Some(filling) = self.filling.as_mut().filter(|filling| !filling.lapsed) else { return };
         filling.confirmed = filling.confirmed.max(heard);
         if self.stream == Stream::Greeting {
@@ -419,7 +422,8 @@ impl PeerCopy {
         &mut self,
         context: StreamContext<'_>,
         table: &Table,
-        (record, version_max): (&PartitionRecord, Version),
+        record: &PartitionRecord,
+        version_max: Version,
         out: &mut Vec<Output>,
     ) {
         if self.resend_at <= context.now {

@@ -39,13 +39,13 @@ pub struct Primary {
     pub(super) members: Vec<(Slot, PeerCopy)>,
     /// Learners proposed for the in-sync set while the record had change number `proposed_under`.
     pub(super) proposed: SlotSet,
-    /// Unresponsive copies that are proposed for eviction. Their acks are required until that is decided.
-    pub(super) evicted: SlotSet,
-    /// Nodes that are unresponsive in other partitions are evicted at once, but not before this time.
-    pub(super) may_evict_unresponsive_at: Instant,
+    /// Unresponsive copies that are proposed for expulsion. Their acks are required until that is decided.
+    pub(super) expelled: SlotSet,
+    /// Nodes that are unresponsive in other partitions are expelled at once, but not before this time.
+    pub(super) may_expel_unresponsive_at: Instant,
     /// Whether it has proposed to end the role of the former primary.
     pub(super) dismisses: bool,
-    pub(super) giving: Giving,
+    pub(super) handback: Handback,
     pub(super) proposed_under: ChangeNumber,
     /// The last uncommitted effect of each key.
     pub(super) pending: FxHashMap<Key, Seq>,
@@ -78,8 +78,8 @@ pub(super) enum Answer {
     Refused(Result<Response, Error>),
 }
 
-/// The parts of a primary, borrowed separately.
-pub struct Office<'a> {
+/// What a primary works with, borrowed field by field from its replica.
+pub struct PrimaryState<'a> {
     pub primary: &'a mut Primary,
     pub context: StreamContext<'a>,
     pub table: &'a Table,
@@ -119,7 +119,7 @@ impl Primary {
 
     /// All copies whose acks every commit needs.
     fn max_in_sync(&self, record: &PartitionRecord) -> SlotSet {
-        let remaining = if holds(Rule::EvictedCopiesAckUntilCommitted) { SlotSet::EMPTY } else { self.evicted };
+        let remaining = if holds(Rule::EvictedCopiesAckUntilCommitted) { SlotSet::EMPTY } else { self.expelled };
         let proposed = if holds(Rule::ProposedCopiesAck) { self.proposed } else { SlotSet::EMPTY };
         record.in_sync.difference(remaining).union(proposed)
     }
@@ -180,8 +180,8 @@ impl Primary {
 
 impl Replica {
     /// The parts of the primary, if this replica is one.
-    pub(super) fn office(&mut self, now: Instant) -> Option<Office<'_>> {
-        Some(Office {
+    pub(super) fn primary_state(&mut self, now: Instant) -> Option<PrimaryState<'_>> {
+        Some(PrimaryState {
             primary: self.primary.as_deref_mut()?,
             context: StreamContext {
                 now,
@@ -230,10 +230,10 @@ impl Replica {
             has_leftovers,
             members: Vec::new(),
             proposed: SlotSet::EMPTY,
-            evicted: SlotSet::EMPTY,
-            may_evict_unresponsive_at: now,
+            expelled: SlotSet::EMPTY,
+            may_expel_unresponsive_at: now,
             dismisses: false,
-            giving: Giving::new(now),
+            handback: Handback::new(now),
             proposed_under: self.record.change,
             pending,
             pending_marks,
@@ -255,14 +255,16 @@ impl Replica {
         out: &mut Vec<Output>,
     ) {
         let me = self.options.me.slot;
-        let Some(Office { primary, context, record, applied, version_max, .. }) = self.office(now) else { return };
+        let Some(PrimaryState { primary, context, record, applied, version_max, .. }) = self.primary_state(now) else {
+            return;
+        };
         let is_changed = record.change > primary.proposed_under;
         if is_changed {
             // All proposals under an earlier change number were applied or refused.
             primary.proposed = SlotSet::EMPTY;
-            primary.evicted = SlotSet::EMPTY;
+            primary.expelled = SlotSet::EMPTY;
             primary.dismisses = false;
-            primary.giving = Giving::new(now);
+            primary.handback = Handback::new(now);
             primary.proposed_under = record.change;
             primary.propose_at = Instant::FAR;
         }
@@ -285,8 +287,8 @@ impl Replica {
             let is_new = member.stream == Stream::Greeting && member.resend_at == Instant::FAR;
             let mut is_greeted = is_new;
             if is_new && is_learner {
-                let filling = (primary.next_attach(), applied);
-                is_greeted = member.begin_filling(context, record.counting.contains(slot), filling);
+                let attach = primary.next_attach();
+                is_greeted = member.begin_filling(context, record.counting.contains(slot), attach, applied);
             }
             if is_greeted || (is_changed && member.is_filled()) {
                 member.greet(context, record.change, version_max, out);
@@ -299,7 +301,7 @@ impl Replica {
     }
 
     /// Stops being primary, if this replica was. The outcome of waiting writes is unknown.
-    pub(super) fn leave_office(&mut self, out: &mut Vec<Output>) {
+    pub(super) fn step_down(&mut self, out: &mut Vec<Output>) {
         let Some(primary) = self.primary.take() else { return };
         for waiting in primary.waiting {
             let error = match waiting.answer {
@@ -372,12 +374,12 @@ impl Replica {
             };
             out.push(Output::Reply { request: waiting.request, result });
         }
-        if let Some(Office { primary, context, .. }) = self.office(now) {
+        if let Some(PrimaryState { primary, context, .. }) = self.primary_state(now) {
             primary.notice_soon(context);
         }
         self.release_retained();
         self.maybe_lapse(now);
-        self.maybe_propose_giving(now, out);
+        self.maybe_propose_handback(now, out);
     }
 
     /// When the primary's next timer is due; `None` if this replica isn't the primary.
@@ -386,15 +388,18 @@ impl Replica {
         let resend = primary.members.iter().map(|(_, member)| member.deadline()).min().unwrap_or(Instant::FAR);
         let expiry = self.table.next_deadline();
         let expiry = if expiry != Instant::FAR && self.check_writable().is_ok() { expiry } else { Instant::FAR };
-        let own = primary.notice_at.min(primary.late_at).min(primary.propose_at).min(primary.giving.deadline());
+        let own = primary.notice_at.min(primary.late_at).min(primary.propose_at).min(primary.handback.deadline());
         Some(own.min(resend).min(expiry))
     }
 
     /// Handles the primary's timers.
     pub(super) fn on_primary_timeout(&mut self, now: Instant, unix_micros: u64, out: &mut Vec<Output>) {
-        let Some(Office { primary, context, table, record, applied, version_max }) = self.office(now) else { return };
-        if primary.giving.deadline() <= now {
-            primary.giving.give_up(now);
+        let Some(PrimaryState { primary, context, table, record, applied, version_max }) = self.primary_state(now)
+        else {
+            return;
+        };
+        if primary.handback.deadline() <= now {
+            primary.handback.give_up(now);
         }
         if primary.notice_at <= now {
             primary.notice_at = Instant::FAR;
@@ -412,11 +417,11 @@ impl Replica {
                 member.greet(context, record.change, version_max, out);
                 continue;
             }
-            member.on_deadline(context, table, (record, version_max), out);
+            member.on_deadline(context, table, record, version_max, out);
         }
         let needed = record.in_sync.union(record.counting);
         let mut late = SlotSet::EMPTY;
-        // Resends come before eviction, so this is set in time.
+        // Resends come before expulsion, so this is set in time.
         primary.late_at = Instant::FAR;
         for (slot, member) in primary.members.iter().filter(|(slot, _)| needed.contains(*slot)) {
             match member.late_at(context) {
@@ -424,12 +429,12 @@ impl Replica {
                 at => primary.late_at = primary.late_at.min(at),
             }
         }
-        let is_news = !late.is_subset(primary.evicted);
+        let is_news = !late.is_subset(primary.expelled);
         if is_news || primary.propose_at <= now {
-            primary.evicted = late;
-            let is_done = primary.evicted.union(primary.proposed).is_empty() && !primary.dismisses;
+            primary.expelled = late;
+            let is_done = primary.expelled.union(primary.proposed).is_empty() && !primary.dismisses;
             if is_news {
-                primary.giving.give_up(now);
+                primary.handback.give_up(now);
             }
             primary.propose_at = if is_done { Instant::FAR } else { now + context.options.propose_after };
             self.propose(out);
@@ -527,7 +532,7 @@ impl Replica {
         {
             return;
         }
-        let Some(Office { primary, context, applied, .. }) = self.office(now) else { return };
+        let Some(PrimaryState { primary, context, applied, .. }) = self.primary_state(now) else { return };
         for (_, member) in &mut primary.members {
             if member.retained_from().is_some_and(|from| from < applied.seq) {
                 member.lapse(context);
@@ -567,7 +572,7 @@ impl Replica {
     /// take one message to each copy and one back if this is called after all of them. Call it before anything is
     /// waited for.
     pub fn flush(&mut self, now: Instant, out: &mut Vec<Output>) {
-        if let Some(Office { primary, context, .. }) = self.office(now) {
+        if let Some(PrimaryState { primary, context, .. }) = self.primary_state(now) {
             if std::mem::take(&mut primary.has_unsent) {
                 primary.members.iter_mut().for_each(|(_, member)| member.advance(context, out));
             }
@@ -581,6 +586,23 @@ impl Replica {
 
 // ---- answers of other copies ----------------------------------------------------------------------------------------
 // How a primary handles the answers of other copies.
+
+/// The fields of [`Message::Ack`].
+pub(super) struct Ack {
+    pub(super) epoch: Epoch,
+    pub(super) attach: AttachId,
+    pub(super) seq: Seq,
+    pub(super) commit: Seq,
+}
+
+/// The fields of [`Message::ScanAck`].
+pub(super) struct ScanAck {
+    pub(super) epoch: Epoch,
+    pub(super) attach: AttachId,
+    pub(super) heard: ChangeNumber,
+    pub(super) after: Option<Key>,
+    pub(super) done: bool,
+}
 
 impl Replica {
     /// An in-sync copy has entered the new epoch and reports its history.
@@ -596,7 +618,7 @@ impl Replica {
         if epoch != self.epoch {
             return;
         }
-        let Some(Office { primary, context, .. }) = self.office(now) else { return };
+        let Some(PrimaryState { primary, context, .. }) = self.primary_state(now) else { return };
         let Some(member) = primary.member_mut(from, AttachId::default()) else { return };
         if member.stream != Stream::Greeting || member.is_learner() {
             return;
@@ -610,19 +632,12 @@ impl Replica {
     }
 
     /// A copy has everything up to `seq`.
-    pub(super) fn on_ack(
-        &mut self,
-        now: Instant,
-        from: NodeId,
-        (epoch, attach): (Epoch, AttachId),
-        seq: Seq,
-        commit: Seq,
-        out: &mut Vec<Output>,
-    ) {
+    pub(super) fn on_ack(&mut self, now: Instant, from: NodeId, message: Ack, out: &mut Vec<Output>) {
+        let Ack { epoch, attach, seq, commit } = message;
         if epoch != self.epoch {
             return;
         }
-        let Some(Office { primary, context, .. }) = self.office(now) else { return };
+        let Some(PrimaryState { primary, context, .. }) = self.primary_state(now) else { return };
         let Some(member) = primary.member_mut(from, attach) else { return };
         if member.stream == Stream::Greeting {
             return;
@@ -635,7 +650,7 @@ impl Replica {
             primary.notice_soon(context);
         }
         self.advance_commit(now, out);
-        if is_learner && let Some(Office { primary, context, table, .. }) = self.office(now) {
+        if is_learner && let Some(PrimaryState { primary, context, table, .. }) = self.primary_state(now) {
             primary.member_mut(from, attach).into_iter().for_each(|it| it.maybe_begin_scan(context, table, out));
             self.note_rotten_scans(out);
         }
@@ -648,7 +663,8 @@ impl Replica {
         &mut self,
         now: Instant,
         from: NodeId,
-        (epoch, attach): (Epoch, AttachId),
+        epoch: Epoch,
+        attach: AttachId,
         seq: Seq,
         out: &mut Vec<Output>,
     ) {
@@ -662,7 +678,7 @@ impl Replica {
         if epoch < self.epoch {
             return;
         }
-        let Some(Office { primary, context, .. }) = self.office(now) else { return };
+        let Some(PrimaryState { primary, context, .. }) = self.primary_state(now) else { return };
         let Some(member) = primary.member_mut(from, attach) else { return };
         if member.stream != Stream::Greeting {
             member.on_gap(context, seq, out);
@@ -672,21 +688,14 @@ impl Replica {
     }
 
     /// A learner reports the progress of its scan.
-    pub(super) fn on_scan_ack(
-        &mut self,
-        now: Instant,
-        from: NodeId,
-        (epoch, attach): (Epoch, AttachId),
-        heard: ChangeNumber,
-        reached: (Option<Key>, bool),
-        out: &mut Vec<Output>,
-    ) {
+    pub(super) fn on_scan_ack(&mut self, now: Instant, from: NodeId, message: ScanAck, out: &mut Vec<Output>) {
+        let ScanAck { epoch, attach, .. } = message;
         if epoch != self.epoch {
             return;
         }
-        let Some(Office { primary, context, table, record, .. }) = self.office(now) else { return };
+        let Some(PrimaryState { primary, context, table, record, .. }) = self.primary_state(now) else { return };
         let Some(member) = primary.member_mut(from, attach) else { return };
-        member.on_scanned(context, table, (record, heard), reached, out);
+        member.on_scanned(context, table, record, message, out);
         self.note_rotten_scans(out);
         self.advance_commit(now, out);
         self.maybe_propose(now, out);
@@ -697,13 +706,16 @@ impl Replica {
         &mut self,
         now: Instant,
         from: NodeId,
-        (epoch, attach): (Epoch, AttachId),
+        epoch: Epoch,
+        attach: AttachId,
         out: &mut Vec<Output>,
     ) {
         if epoch != self.epoch {
             return;
         }
-        let Some(Office { primary, context, record, applied, version_max, .. }) = self.office(now) else { return };
+        let Some(PrimaryState { primary, context, record, applied, version_max, .. }) = self.primary_state(now) else {
+            return;
+        };
         if primary.has_proposed(from.slot) {
             // The learner was confirmed when it was proposed. So there is a newer record, which will decide.
             return;
@@ -724,23 +736,23 @@ impl Replica {
 impl Primary {
     /// Whether this primary proposes no change.
     pub const fn proposes_nothing(&self) -> bool {
-        self.proposed.is_empty() && self.evicted.is_empty() && !self.dismisses && !self.giving.is_under_way()
+        self.proposed.is_empty() && self.expelled.is_empty() && !self.dismisses && !self.handback.is_under_way()
     }
 
-    /// Proposes to evict the `unresponsive` copies whose acks are needed and missing. Returns whether that is new.
-    /// Other unresponsive learners are evicted with them, so that none of them counts next. Otherwise two of them could
-    /// replace each other thousands of times a second.
-    pub fn evict(&mut self, context: StreamContext<'_>, record: &PartitionRecord, unresponsive: SlotSet) -> bool {
+    /// Proposes to expel the `unresponsive` copies whose acks are needed and missing. Returns whether that is new.
+    /// Other unresponsive learners are expelled with them, so that none of them counts next. Otherwise two of them
+    /// could replace each other thousands of times a second.
+    pub fn expel(&mut self, context: StreamContext<'_>, record: &PartitionRecord, unresponsive: SlotSet) -> bool {
         let last = context.tail.last().seq;
         let needed = record.in_sync.union(record.counting).intersection(unresponsive);
         let late = needed.iter().filter(|slot| self.member(*slot).is_some_and(|member| member.matched < last));
         let late: SlotSet = late.collect();
-        let is_news = !late.is_subset(self.evicted);
+        let is_news = !late.is_subset(self.expelled);
         if is_news {
             // The next primary may be among them, and without their acks nothing commits now.
-            self.giving.give_up(context.now);
+            self.handback.give_up(context.now);
             let useless = record.learners.intersection(unresponsive).difference(self.proposed);
-            self.evicted = self.evicted.union(late).union(useless);
+            self.expelled = self.expelled.union(late).union(useless);
             self.propose_at = context.now + context.options.propose_after;
         }
         is_news
@@ -760,7 +772,7 @@ impl Replica {
         if !self.is_serving() {
             return;
         }
-        let Some(Office { primary, context, record, applied, .. }) = self.office(now) else { return };
+        let Some(PrimaryState { primary, context, record, applied, .. }) = self.primary_state(now) else { return };
         let ready = primary.members.iter().filter(|(_, member)| member.is_caught_up(record, applied.seq));
         let ready: SlotSet = ready.map(|(slot, _)| *slot).collect();
         let dismisses = record.former.is_some() || record.reserve.is_called_back;
@@ -773,19 +785,19 @@ impl Replica {
         self.propose(out);
     }
 
-    /// Evicts copies in `unresponsive` whose acks are needed here. They have left something of another partition unanswered for
-    /// too long. Evicting them at once means that the first write to each partition needn't wait for the same dead
-    /// stream.
-    pub(super) fn evict_unresponsive(&mut self, now: Instant, unresponsive: SlotSet, out: &mut Vec<Output>) {
+    /// Expels copies in `unresponsive` whose acks are needed here. They have left something of another partition
+    /// unanswered for too long. Expelling them at once means that the first write to each partition needn't wait for
+    /// the same dead stream.
+    pub(super) fn expel_unresponsive(&mut self, now: Instant, unresponsive: SlotSet, out: &mut Vec<Output>) {
         if self.uncommitted() == 0 {
             return;
         }
-        let Some(Office { primary, context, record, .. }) = self.office(now) else { return };
+        let Some(PrimaryState { primary, context, record, .. }) = self.primary_state(now) else { return };
         // If there are only unresponsive nodes, they would replace each other without end. So each replacement gets
         // some time to respond.
-        let is_too_soon = forbids(Rule::ReplacementsGetTime, now < primary.may_evict_unresponsive_at);
-        if !is_too_soon && primary.evict(context, record, unresponsive) {
-            primary.may_evict_unresponsive_at = now + context.options.resend_after;
+        let is_too_soon = forbids(Rule::ReplacementsGetTime, now < primary.may_expel_unresponsive_at);
+        if !is_too_soon && primary.expel(context, record, unresponsive) {
+            primary.may_expel_unresponsive_at = now + context.options.resend_after;
             self.propose(out);
         }
     }
@@ -837,7 +849,10 @@ impl Replica {
 
     /// Continues the next scan, because it has a permit.
     pub fn go_on_scanning(&mut self, now: Instant, out: &mut Vec<Output>) {
-        let Some(Office { primary, context, table, record, applied, version_max }) = self.office(now) else { return };
+        let Some(PrimaryState { primary, context, table, record, applied, version_max }) = self.primary_state(now)
+        else {
+            return;
+        };
         let attach = primary.next_attach();
         let shut_out = context.scan_permit.shut_out;
         let Some(place) = primary.next_to_fill(shut_out) else { return };
@@ -846,7 +861,7 @@ impl Replica {
             member.send_chunk(context, table, out);
             return;
         }
-        if member.begin_filling(context, false, (attach, applied)) {
+        if member.begin_filling(context, false, attach, applied) {
             member.greet(context, record.change, version_max, out);
         }
     }
@@ -854,14 +869,14 @@ impl Replica {
     /// Sends the undecided proposal, again if necessary.
     pub(super) fn propose(&self, out: &mut Vec<Output>) {
         let Some(primary) = &self.primary else { return };
-        if primary.dismisses || !primary.proposed.union(primary.evicted).is_empty() {
+        if primary.dismisses || !primary.proposed.union(primary.expelled).is_empty() {
             out.push(Output::Propose(InSyncChange {
                 partition: self.partition,
                 proposer: self.options.me,
                 epoch: self.epoch,
                 change: primary.proposed_under,
                 add: primary.proposed,
-                remove: primary.evicted,
+                remove: primary.expelled,
                 give_to: None,
             }));
         }
@@ -892,7 +907,7 @@ const AGAIN_AFTER: Duration = Duration::from_secs(2);
 
 /// How far a primary is with giving its partition back.
 #[derive(Clone, Debug)]
-pub struct Giving {
+pub struct Handback {
     /// The earliest time of the next attempt. `hurried_not_before` is the same for a stopping node.
     not_before: Instant,
     hurried_not_before: Instant,
@@ -906,7 +921,7 @@ struct UnderWay {
     gives_up_at: Instant,
 }
 
-impl Giving {
+impl Handback {
     /// The record has changed, so all proposals are decided and the calm begins again.
     pub fn new(now: Instant) -> Self {
         Self { not_before: now + CALM_FOR, hurried_not_before: now, under_way: None }
@@ -940,7 +955,7 @@ impl Replica {
     /// Whether this primary is giving the partition back and accepts no new writes.
     #[must_use]
     pub fn is_giving_back(&self) -> bool {
-        self.primary.as_ref().is_some_and(|primary| primary.giving.is_under_way())
+        self.primary.as_ref().is_some_and(|primary| primary.handback.is_under_way())
     }
 
     /// Whether writes must wait for the decision.
@@ -954,7 +969,7 @@ impl Replica {
     #[must_use]
     pub fn may_give_back_at(&self, hurried: bool) -> Option<Instant> {
         let primary = self.primary.as_ref().filter(|primary| primary.proposes_nothing() && self.is_serving())?;
-        Some(if hurried { primary.giving.hurried_not_before } else { primary.giving.not_before })
+        Some(if hurried { primary.handback.hurried_not_before } else { primary.handback.not_before })
     }
 
     /// Begins to give the partition to `to`: the target primary, or any in-sync node if this one is stopping
@@ -968,19 +983,19 @@ impl Replica {
             return false;
         }
         let gives_up_at = now + GIVES_UP_AFTER;
-        primary.giving.under_way = Some(UnderWay { to, is_proposed: false, gives_up_at });
-        self.maybe_propose_giving(now, out);
+        primary.handback.under_way = Some(UnderWay { to, is_proposed: false, gives_up_at });
+        self.maybe_propose_handback(now, out);
         true
     }
 
     /// Proposes the new primary once everything is committed and all copies know it.
-    fn maybe_propose_giving(&mut self, now: Instant, out: &mut Vec<Output>) {
+    fn maybe_propose_handback(&mut self, now: Instant, out: &mut Vec<Output>) {
         if !self.is_giving_back() || self.uncommitted() > 0 {
             return;
         }
-        let Some(Office { primary, context, .. }) = self.office(now) else { return };
+        let Some(PrimaryState { primary, context, .. }) = self.primary_state(now) else { return };
         let (change, epoch) = (primary.proposed_under, context.epoch);
-        let Some(under_way) = primary.giving.under_way.as_mut().filter(|under_way| !under_way.is_proposed) else {
+        let Some(under_way) = primary.handback.under_way.as_mut().filter(|under_way| !under_way.is_proposed) else {
             return;
         };
         under_way.is_proposed = true;

@@ -57,7 +57,7 @@ struct Uncommitted {
 
 /// A copy that collects newer data before it becomes primary.
 #[derive(Clone, Debug)]
-pub(super) struct Reunion {
+pub(super) struct Reconciliation {
     /// The registered nodes by slot.
     nodes: Vec<Option<NodeId>>,
     /// The newest history that is known.
@@ -104,13 +104,23 @@ pub(super) struct Wanted {
 }
 
 impl Uncommitted {
-    fn of((seq, entry): (Seq, &Entry)) -> Self {
+    fn of(seq: Seq, entry: &Entry) -> Self {
         Self { position: Position::new(entry.epoch, seq), entry: entry.clone(), is_refilled: false }
     }
 
     fn is_dropped_by(&self, history: &History) -> bool {
         forbids(Rule::ReserveKeepsOneHistory, history.contains(self.position) == Some(false))
     }
+}
+
+/// The fields of [`Message::Newer`].
+pub(super) struct Newer {
+    pub(super) epoch: Epoch,
+    pub(super) after: Option<Key>,
+    pub(super) records: Vec<ScannedRecord>,
+    pub(super) deleted: Vec<(Key, Version)>,
+    pub(super) reached: Option<Key>,
+    pub(super) recent: Vec<Aged>,
 }
 
 impl Replica {
@@ -125,7 +135,7 @@ impl Replica {
         let is_own = |entry: &Entry| leads_since.is_some_and(|epoch| entry.epoch >= epoch);
         let uncommitted = self.uncommitted_entries();
         let uncommitted = uncommitted.filter(|(_, entry)| !forbids(Rule::ReserveKeepsOneHistory, is_own(entry)));
-        let mut uncommitted: Vec<Uncommitted> = uncommitted.map(Uncommitted::of).collect();
+        let mut uncommitted: Vec<Uncommitted> = uncommitted.map(|(seq, entry)| Uncommitted::of(seq, entry)).collect();
         let history = self.newest_history();
         self.tail.truncate_after(self.applied.seq);
         self.following.detach(self.applied.seq);
@@ -166,31 +176,31 @@ impl Replica {
     }
 
     /// The record makes this copy of the reserve the primary. It first asks the other copies for newer data.
-    pub(super) fn reunite(&mut self, now: Instant, nodes: &[Option<NodeId>], out: &mut Vec<Output>) {
+    pub(super) fn reconcile(&mut self, now: Instant, nodes: &[Option<NodeId>], out: &mut Vec<Output>) {
         self.keep_uncommitted();
         self.role = ReplicaRole::Reserve;
-        let mut reunion = self.reunion.take().unwrap_or_else(|| self.begin_reunion());
+        let mut reconciliation = self.reconciliation.take().unwrap_or_else(|| self.begin_reunion());
         let wanted = self.record.reserve.sources.iter().filter_map(|slot| nodes.get(slot.index()).copied().flatten());
-        let mut known = std::mem::take(&mut reunion.sources);
+        let mut known = std::mem::take(&mut reconciliation.sources);
         let source = |node| match known.iter().position(|source| source.node == node) {
             Some(place) => known.swap_remove(place),
             None => Source { node, ..Source::default() },
         };
-        reunion.sources = wanted.filter(|node| !reunion.heard.contains(node)).map(source).collect();
-        reunion.nodes = nodes.to_vec();
-        reunion.maybe_end_comparison();
-        self.reunion = Some(reunion);
+        reconciliation.sources = wanted.filter(|node| !reconciliation.heard.contains(node)).map(source).collect();
+        reconciliation.nodes = nodes.to_vec();
+        reconciliation.maybe_end_comparison();
+        self.reconciliation = Some(reconciliation);
         self.ask_again(now, out);
-        self.maybe_take_office(now, out);
+        self.maybe_become_primary(now, out);
     }
 
-    fn begin_reunion(&mut self) -> Box<Reunion> {
+    fn begin_reunion(&mut self) -> Box<Reconciliation> {
         self.note_refilled();
         self.table.end_refill();
         self.table.begin_scan();
         self.following.filling = None;
         let compares = forbids(Rule::ReserveComparesHistories, self.level >= Level::THIRD);
-        Box::new(Reunion {
+        Box::new(Reconciliation {
             nodes: Vec::new(),
             history: self.newest_history(),
             comparison: if compares { Comparison::UnderWay(Vec::new()) } else { Comparison::Impossible },
@@ -207,20 +217,22 @@ impl Replica {
 
     /// Asks the copies that haven't sent everything.
     pub(super) fn ask_again(&mut self, now: Instant, out: &mut Vec<Output>) {
-        let Some(reunion) = self.reunion.as_ref().filter(|_| self.is_named_primary()) else { return };
-        reunion.sources.iter().for_each(|source| self.ask(source.node, source.after.clone(), out));
+        let Some(reconciliation) = self.reconciliation.as_ref().filter(|_| self.is_named_primary()) else { return };
+        reconciliation.sources.iter().for_each(|source| self.ask(source.node, source.after.clone(), out));
         self.following.nudge_at = now + self.options.resend_after;
     }
 
     /// Asks a copy for what is missing next: its history, or its data after a key.
     fn ask(&self, to: NodeId, after: Option<Key>, out: &mut Vec<Output>) {
-        let Some(reunion) = &self.reunion else { return };
+        let Some(reconciliation) = &self.reconciliation else { return };
         let (epoch, above) = (self.epoch, self.kept.as_ref().map_or(Version::ZERO, |kept| kept.through));
-        let message = match &reunion.comparison {
+        let message = match &reconciliation.comparison {
             Comparison::Impossible => Message::AskNewer { epoch, above, after },
             Comparison::UnderWay(told) if told.contains(&to) => return,
             Comparison::UnderWay(_) => Message::AskHistory { epoch },
-            Comparison::Done => Message::AskNewerIn { epoch, above, after, history: Box::new(reunion.history.clone()) },
+            Comparison::Done => {
+                Message::AskNewerIn { epoch, above, after, history: Box::new(reconciliation.history.clone()) }
+            }
         };
         out.push(Output::Send { to, message });
     }
@@ -258,14 +270,14 @@ impl Replica {
         history: History,
         out: &mut Vec<Output>,
     ) {
-        let Some(reunion) = self.reunion.as_mut().filter(|_| epoch == self.epoch) else { return };
-        let Comparison::UnderWay(told) = &mut reunion.comparison else { return };
-        if told.contains(&from) || reunion.sources.iter().all(|source| source.node != from) {
+        let Some(reconciliation) = self.reconciliation.as_mut().filter(|_| epoch == self.epoch) else { return };
+        let Comparison::UnderWay(told) = &mut reconciliation.comparison else { return };
+        if told.contains(&from) || reconciliation.sources.iter().all(|source| source.node != from) {
             return;
         }
         told.push(from);
-        reunion.history.keep_newer(history);
-        if reunion.maybe_end_comparison() {
+        reconciliation.history.keep_newer(history);
+        if reconciliation.maybe_end_comparison() {
             self.ask_again(now, out);
         }
     }
@@ -288,7 +300,7 @@ impl Replica {
     fn newer(&self, now: Instant, Wanted { above, after, history }: Wanted) -> Message {
         // The copy that asks was in sync, too, so it has all acknowledged effects of in-sync copies.
         let is_learner = self.role == ReplicaRole::Learner;
-        let in_tail = self.uncommitted_entries().filter(|_| is_learner).map(Uncommitted::of);
+        let in_tail = self.uncommitted_entries().filter(|_| is_learner).map(|(seq, entry)| Uncommitted::of(seq, entry));
         let learnt = self.kept.iter().flat_map(|kept| kept.learnt.iter().cloned());
         let kept = learnt.chain(in_tail).filter(|it| !it.is_dropped_by(&history)).map(|it| it.entry);
         // The copy that asks may have seen an older effect's key deleted since.
@@ -357,29 +369,22 @@ impl Replica {
     }
 
     /// Handles the newer data of another copy.
-    pub(super) fn on_newer(
-        &mut self,
-        now: Instant,
-        from: NodeId,
-        epoch: Epoch,
-        (after, reached): (Option<Key>, Option<Key>),
-        (records, deleted, recent): (Vec<ScannedRecord>, Vec<(Key, Version)>, Vec<Aged>),
-        out: &mut Vec<Output>,
-    ) {
-        let Some(reunion) = self.reunion.as_mut().filter(|_| epoch == self.epoch) else { return };
+    pub(super) fn on_newer(&mut self, now: Instant, from: NodeId, message: Newer, out: &mut Vec<Output>) {
+        let Newer { epoch, after, records, deleted, reached, recent } = message;
+        let Some(reconciliation) = self.reconciliation.as_mut().filter(|_| epoch == self.epoch) else { return };
         let is_asked = |source: &Source| source.node == from && source.after == after;
-        let Some(place) = reunion.sources.iter().position(is_asked) else { return };
-        let source = &mut reunion.sources[place];
+        let Some(place) = reconciliation.sources.iter().position(is_asked) else { return };
+        let source = &mut reconciliation.sources[place];
         source.records.extend(records);
         source.deleted.extend(deleted);
         if reached.is_some() {
             source.after.clone_from(&reached);
             return self.ask(from, reached, out);
         }
-        let Source { records, deleted, .. } = reunion.sources.remove(place);
-        reunion.heard.push(from);
+        let Source { records, deleted, .. } = reconciliation.sources.remove(place);
+        reconciliation.heard.push(from);
         let mut name = |key, version: Version| {
-            let highest = reunion.named.entry(key).or_default();
+            let highest = reconciliation.named.entry(key).or_default();
             *highest = version.max(*highest);
         };
         let is_sane = |version: Version| version.0 < super::COUNTER_SANE_MAX;
@@ -404,16 +409,20 @@ impl Replica {
         let sane = recent.into_iter().rev().filter(|aged| is_sane(aged.done.version));
         sane.for_each(|aged| self.table.remember_aged(now, aged));
         self.handle_rotten(rotten, out);
-        self.maybe_take_office(now, out);
+        self.maybe_become_primary(now, out);
     }
 
     /// Splits own effects that aren't known to be dropped: first those on keys with a later write, unless the history is
     /// known to contain them, then the others.
-    fn sort_out(&self, reunion: &Reunion, effects: Vec<Uncommitted>) -> (Vec<Uncommitted>, Vec<Uncommitted>) {
+    fn sort_out(
+        &self,
+        reconciliation: &Reconciliation,
+        effects: Vec<Uncommitted>,
+    ) -> (Vec<Uncommitted>, Vec<Uncommitted>) {
         // Another copy may have named a key only because it heard of one more commit than this one.
-        let mut overwritten: BTreeSet<&Key> = reunion.named.keys().collect();
+        let mut overwritten: BTreeSet<&Key> = reconciliation.named.keys().collect();
         for effect in effects.iter().map(|it| &it.entry.effect) {
-            let Some(key) = effect.key().filter(|key| reunion.named.get(*key) == Some(&effect.version())) else {
+            let Some(key) = effect.key().filter(|key| reconciliation.named.get(*key) == Some(&effect.version())) else {
                 continue;
             };
             if self.table.read(key).map(Stored::value) == effect.value().map(|value| &value[..]) {
@@ -421,19 +430,25 @@ impl Replica {
             }
         }
         effects.into_iter().partition(|it| {
-            let is_placed = forbids(Rule::ReserveKeepsOneHistory, reunion.history.contains(it.position).is_some());
+            let is_placed =
+                forbids(Rule::ReserveKeepsOneHistory, reconciliation.history.contains(it.position).is_some());
             let is_overwritten = it.entry.effect.key().is_some_and(|key| overwritten.contains(key));
-            (is_overwritten && !(is_placed && reunion.comparison == Comparison::Done)) || (it.is_refilled && !is_placed)
+            (is_overwritten && !(is_placed && reconciliation.comparison == Comparison::Done))
+                || (it.is_refilled && !is_placed)
         })
     }
 
     /// Becomes primary once all other copies have sent everything.
-    fn maybe_take_office(&mut self, now: Instant, out: &mut Vec<Output>) {
+    fn maybe_become_primary(&mut self, now: Instant, out: &mut Vec<Output>) {
         let is_named = self.is_named_primary();
-        let Some(reunion) = self.reunion.take_if(|reunion| is_named && reunion.sources.is_empty()) else { return };
+        let Some(reconciliation) =
+            self.reconciliation.take_if(|reconciliation| is_named && reconciliation.sources.is_empty())
+        else {
+            return;
+        };
         let Kept { in_sync, learnt, .. } = self.kept.take().map(|kept| *kept).unwrap_or_default();
-        let is_kept = |it: &Uncommitted| !it.is_dropped_by(&reunion.history);
-        let (superseded, own) = self.sort_out(&reunion, in_sync.into_iter().filter(is_kept).collect());
+        let is_kept = |it: &Uncommitted| !it.is_dropped_by(&reconciliation.history);
+        let (superseded, own) = self.sort_out(&reconciliation, in_sync.into_iter().filter(is_kept).collect());
         let learnt = learnt.into_iter().filter(|it| !it.is_refilled && is_kept(it));
         for Uncommitted { entry, .. } in own.into_iter().chain(learnt) {
             self.version_max = self.version_max.max(entry.effect.version());
@@ -448,12 +463,12 @@ impl Replica {
         // If it has to ask again, older records must not come back whose deletes it has forgotten by then.
         self.applied_version = self.version_max;
         self.number_from(Position::new(Epoch::ZERO, first_after_loss(self.epoch)));
-        let registered = |slot: Slot| reunion.nodes.get(slot.index()).copied().flatten();
+        let registered = |slot: Slot| reconciliation.nodes.get(slot.index()).copied().flatten();
         self.become_primary(now, &registered, out);
     }
 }
 
-impl Reunion {
+impl Reconciliation {
     /// Chooses the history once all sources have sent theirs. Returns whether that happened now.
     fn maybe_end_comparison(&mut self) -> bool {
         let Comparison::UnderWay(told) = &self.comparison else { return false };

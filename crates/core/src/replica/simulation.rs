@@ -405,13 +405,13 @@ impl World {
             return;
         }
         let rest: Vec<_> = rest.iter().collect();
-        let heir = rest[self.rng.below(rest.len() as u64) as usize];
+        let successor = rest[self.rng.below(rest.len() as u64) as usize];
         self.promotions += usize::from(self.latest().record.primary == Some(slot));
         self.change_record(|entry, next_epoch| {
             entry.record.in_sync.remove(slot);
             entry.record.learners.remove(slot);
             if entry.record.primary == Some(slot) {
-                entry.record.primary = Some(heir);
+                entry.record.primary = Some(successor);
                 entry.record.epoch = next_epoch;
             }
         });
@@ -444,11 +444,11 @@ impl World {
     }
 
     fn transfer(&mut self) {
-        let heirs: Vec<_> = self.live_in_sync().iter().collect();
-        let heir = heirs[self.rng.below(heirs.len() as u64) as usize];
+        let candidates: Vec<_> = self.live_in_sync().iter().collect();
+        let successor = candidates[self.rng.below(candidates.len() as u64) as usize];
         self.promotions += 1;
         self.change_record(|entry, next_epoch| {
-            entry.record.primary = Some(heir);
+            entry.record.primary = Some(successor);
             entry.record.epoch = next_epoch;
         });
     }
@@ -571,7 +571,7 @@ impl World {
 pub(super) fn committed_since(replica: &Replica, pushed: u64) -> Vec<FeedEvent> {
     let count = replica.ring().pushed() - pushed;
     let news = replica.ring().after(Seq(replica.ring().last().0 - count)).into_iter().flatten();
-    news.filter(|_| replica.is_in_office()).filter_map(|entry| entry.event(replica.partition())).collect()
+    news.filter(|_| replica.is_primary()).filter_map(|entry| entry.event(replica.partition())).collect()
 }
 
 fn run(seed: u64, steps: usize) -> World {

@@ -340,7 +340,7 @@ fn effects_that_come_twice_or_overlap_are_taken_once() {
 }
 
 #[test]
-fn a_primary_of_a_fenced_epoch_is_rejected_and_leaves_office() {
+fn a_primary_of_a_fenced_epoch_is_rejected_and_steps_down() {
     let mut net = Net::new(3, &[0, 1, 2], 2);
     net.promote(1, &[1, 2]);
     net.tell(2);
@@ -495,7 +495,7 @@ fn a_retry_of_a_write_that_is_not_committed_is_not_told_that_it_did_not_happen()
     let once = Some(Once { key: IdempotencyKey([7; 16]), request: api::Fingerprint(7) });
     for request in [1, 2] {
         net.run(0, |replica, now, out| {
-            replica.handle_write_once(now, CLOCK, (RequestId(request), once), put("k", "v"), out);
+            replica.handle_idempotent_write(now, CLOCK, RequestId(request), once, put("k", "v"), out);
         });
     }
     assert_eq!(net.replies(), []);

@@ -171,7 +171,7 @@ impl Replica {
                 self.check_at(from, Check::Buckets(Box::new(buckets)), out);
             }
             Finding::Buckets(buckets) => self.tell_keys(from, buckets, None, out),
-            Finding::Keys { buckets, keys, reached } => self.tell_records(now, from, (buckets, keys, reached), out),
+            Finding::Keys { buckets, keys, reached } => self.tell_records(now, from, buckets, keys, reached, out),
             Finding::Done { buckets, reached: Some(reached) } => self.tell_keys(from, buckets, Some(&reached), out),
             Finding::Done { reached: None, .. } => {}
         }
@@ -195,7 +195,9 @@ impl Replica {
         &mut self,
         now: Instant,
         to: NodeId,
-        (buckets, keys, mut reached): (BucketSet, Vec<Key>, Option<Key>),
+        buckets: BucketSet,
+        keys: Vec<Key>,
+        mut reached: Option<Key>,
         out: &mut Vec<Output>,
     ) {
         let (mut records, mut bytes, mut rotten) = (Vec::new(), 0, Vec::new());
@@ -230,7 +232,8 @@ impl Replica {
         &mut self,
         now: Instant,
         from: NodeId,
-        (epoch, seq): (Epoch, Seq),
+        epoch: Epoch,
+        seq: Seq,
         check: Check,
         out: &mut Vec<Output>,
     ) {
@@ -264,7 +267,7 @@ impl Replica {
         digest: Digest,
         out: &mut Vec<Output>,
     ) {
-        self.on_check(now, from, (epoch, seq), Check::Digest(digest), out);
+        self.on_check(now, from, epoch, seq, Check::Digest(digest), out);
     }
 
     /// Whether the table should have everything that is committed up to the applied effect.
@@ -482,7 +485,9 @@ impl Replica {
         &mut self,
         now: Instant,
         from: NodeId,
-        (epoch, key, version): (Epoch, Key, Version),
+        epoch: Epoch,
+        key: Key,
+        version: Version,
         out: &mut Vec<Output>,
     ) {
         if epoch != self.epoch || !self.is_partner(from) {

@@ -14,7 +14,7 @@ use jumpgate_types::base::{Blob, Instant, Level, RequestId, Version, limits};
 
 use super::primary::Answer;
 use super::{Output, Replica};
-use crate::store::{Effect, LastUse, Marked, Record, Remembered, Stored};
+use crate::store::{Effect, IdempotentWrite, LastUse, Record, Remembered, Stored};
 
 /// The current value of a key, for a write.
 struct Current {
@@ -57,7 +57,7 @@ impl Current {
 
     /// The effect that stores it. An effect has whole milliseconds, so they count from up to 1 ms before `now`. Then the
     /// value ends exactly when it should, however often it is changed.
-    fn to_effect(&self, now: Instant, key: Key, marked: Option<Marked>) -> Decided {
+    fn to_effect(&self, now: Instant, key: Key, marked: Option<IdempotentWrite>) -> Decided {
         let (value, content_type, ttl_ms) = (self.bytes.clone(), self.content_type.clone(), self.ttl_ms(now));
         let since = self.expires_at.zip(ttl_ms).map_or(now, |(at, ttl_ms)| at - Duration::from_millis(ttl_ms));
         Decided { effect: Effect::Put { key, value, content_type, version: self.version, ttl_ms, marked }, since }
@@ -76,7 +76,8 @@ impl Replica {
         &mut self,
         now: Instant,
         unix_micros: u64,
-        (request, once): (RequestId, Option<Once>),
+        request: RequestId,
+        once: Option<Once>,
         operation: Operation,
         out: &mut Vec<Output>,
     ) {
@@ -106,7 +107,7 @@ impl Replica {
             return;
         }
         let version = self.next_version(unix_micros);
-        let mark = |done| once.map(|once| Marked { once, done });
+        let mark = |done| once.map(|once| IdempotentWrite { once, done });
         let (Decided { effect, since }, answer) = match operation {
             Operation::Put { key, value, content_type, ttl_ms, .. } => {
                 let created = found.version.is_none();
@@ -120,7 +121,7 @@ impl Replica {
                 (Decided { effect, since: now }, Answer::Deleted { version })
             }
             Operation::Change { key, change, returns, .. } => {
-                match self.apply_change(now, key, change, (version, returns, once)) {
+                match self.apply_change(now, key, change, version, returns, once) {
                     Ok((decided, done, value)) => (decided, Answer::Changed { version, done, value }),
                     // The error shows the key's state, so that has to be committed first.
                     Err(error) => return self.refuse(request, Err(error), found.is_pending, out),
@@ -143,7 +144,9 @@ impl Replica {
         now: Instant,
         key: Key,
         change: Change,
-        (version, returns, once): (Version, Returns, Option<Once>),
+        version: Version,
+        returns: Returns,
+        once: Option<Once>,
     ) -> Result<(Decided, Done, Option<Value>), Error> {
         let before = self.current(now, &key);
         let done = if before.is_some() { Done::Replaced } else { Done::Created };
@@ -189,7 +192,7 @@ impl Replica {
             }
             Change::Delete => (None, Done::Deleted),
         };
-        let marked = once.map(|once| Marked { once, done });
+        let marked = once.map(|once| IdempotentWrite { once, done });
         let after = after.map(|(bytes, content_type, expires_at)| Current { bytes, content_type, expires_at, version });
         let decided = match &after {
             Some(after) => after.to_effect(now, key, marked),
@@ -270,7 +273,7 @@ pub(super) fn refusal(operation: &Operation, current: Option<Version>) -> Option
 // can have effects that fit into no frame. It is refused, because no copy could ever ack them.
 
 /// What a batch does: its effects, and for each part the version and what was done.
-type Judged = (Vec<Decided>, Vec<Option<(Version, Done)>>);
+type BatchPlan = (Vec<Decided>, Vec<Option<(Version, Done)>>);
 
 impl Replica {
     /// Does all changes, or none if a condition doesn't hold.
@@ -278,7 +281,8 @@ impl Replica {
         &mut self,
         now: Instant,
         unix_micros: u64,
-        (request, once): (RequestId, Option<Once>),
+        request: RequestId,
+        once: Option<Once>,
         parts: Vec<BatchPart>,
         out: &mut Vec<Output>,
     ) {
@@ -296,7 +300,7 @@ impl Replica {
             }
         }
         let is_pending = parts.iter().any(|part| self.find(now, &part.key).is_pending);
-        match self.judge(now, self.next_version(unix_micros), parts, once) {
+        match self.plan_batch(now, self.next_version(unix_micros), parts, once) {
             Err(error) => self.refuse(request, Err(error), is_pending, out),
             Ok((effects, parts)) if effects.is_empty() => {
                 let copies = self.record.in_sync.len() as u8;
@@ -311,7 +315,13 @@ impl Replica {
     }
 
     /// The effects and results of `parts`, or why none of them is done.
-    fn judge(&self, now: Instant, first: Version, parts: Vec<BatchPart>, once: Option<Once>) -> Result<Judged, Error> {
+    fn plan_batch(
+        &self,
+        now: Instant,
+        first: Version,
+        parts: Vec<BatchPart>,
+        once: Option<Once>,
+    ) -> Result<BatchPlan, Error> {
         let (mut version, mut effects, mut told) = (first, Vec::with_capacity(parts.len() + 1), Vec::new());
         let start = |count| Effect::BatchStart { version: first, count };
         let mut bytes = start(0).bytes();
@@ -338,8 +348,8 @@ impl Replica {
                 None => {
                     let Operation::Change { key, change, returns, .. } = operation else { continue };
                     version = version.next();
-                    let judged = self.apply_change(now, key, change, (version, returns, None));
-                    let (decided, done, _) = judged.map_err(refused)?;
+                    let applied = self.apply_change(now, key, change, version, returns, None);
+                    let (decided, done, _) = applied.map_err(refused)?;
                     bytes += decided.effect.bytes();
                     if forbids(Rule::EffectsFitIntoFrames, bytes > limits::BATCH_EFFECTS_BYTES_MAX) {
                         let bytes_max = limits::BATCH_EFFECTS_BYTES_MAX as u64;
@@ -355,7 +365,7 @@ impl Replica {
             effects.last_mut().map(|last| &mut last.effect)
             && let Some((_, done)) = told.iter().copied().flatten().last()
         {
-            *marked = once.map(|once| Marked { once, done });
+            *marked = once.map(|once| IdempotentWrite { once, done });
         }
         match effects.len() - 1 {
             0 => effects.clear(),
@@ -377,7 +387,7 @@ const UNSURE_FOR: Duration = Duration::from_secs(60);
 
 /// Idempotency keys of writes whose outcome no copy knows, each with the time when it was noted.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Unsure(pub(super) Vec<(Instant, IdempotencyKey)>);
+pub(super) struct InDoubtWrites(pub(super) Vec<(Instant, IdempotencyKey)>);
 
 impl Replica {
     /// Whether this write was ordered before and is remembered.
@@ -549,9 +559,10 @@ impl Replica {
     }
 
     /// Orders the eviction of `key`, if that is still possible. Returns the accounted size of its record.
-    pub fn evict_value(
+    pub fn evict(
         &mut self,
-        (now, unix_micros): (Instant, u64),
+        now: Instant,
+        unix_micros: u64,
         level: Level,
         key: Key,
         out: &mut Vec<Output>,

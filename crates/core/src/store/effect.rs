@@ -9,19 +9,21 @@ use jumpgate_types::base::{Blob, Level, Version};
 
 /// What replicas remember of a write with an idempotency key. It is replicated with the write, so no replica has one
 /// without the other.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Marked {
+#[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct IdempotentWrite {
     /// The key and a fingerprint of the request.
     pub once: Once,
     /// What the write did.
     pub done: Done,
 }
 
+jumpgate_types::debug_as!(IdempotentWrite { once, done }, "Marked");
+
 /// A write that was done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Remembered {
     /// The request and its result.
-    pub marked: Marked,
+    pub marked: IdempotentWrite,
     /// The version of the write.
     pub version: Version,
 }
@@ -44,7 +46,7 @@ pub enum Effect {
         /// clocks of two processes can't be compared.
         ttl_ms: Option<u64>,
         /// Set if the write had an idempotency key.
-        marked: Option<Marked>,
+        marked: Option<IdempotentWrite>,
     },
     /// The key has no value any more.
     Delete {
@@ -55,7 +57,7 @@ pub enum Effect {
         /// Whether the value expired, and no client deleted it.
         expired: bool,
         /// Set if the write had an idempotency key.
-        marked: Option<Marked>,
+        marked: Option<IdempotentWrite>,
     },
     /// Changes nothing. It is the first effect of every epoch: once it is committed, so is everything before it.
     EpochStart {
@@ -109,7 +111,7 @@ impl Effect {
 
     /// What to remember of it.
     #[must_use]
-    pub const fn marked(&self) -> Option<Marked> {
+    pub const fn marked(&self) -> Option<IdempotentWrite> {
         match self {
             Self::Put { marked, .. } | Self::Delete { marked, .. } => *marked,
             Self::EpochStart { .. } | Self::BatchStart { .. } | Self::Evict { .. } => None,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use jumpgate_types::api::{Done, Once};
 use jumpgate_types::base::{Instant, Version, shrink_if_sparse};
 
-use super::effect::{Marked, Remembered};
+use super::effect::{IdempotentWrite, Remembered};
 
 /// How long a write is remembered: twice as long as gateways retry a command.
 const KEPT_FOR: Duration = Duration::from_secs(3);
@@ -59,7 +59,7 @@ impl Queue {
 
     fn remembered(&self, write: &Write) -> Remembered {
         let once = Once::of_gateway(self.gateway, write.number);
-        Remembered { marked: Marked { once, done: write.done }, version: write.version }
+        Remembered { marked: IdempotentWrite { once, done: write.done }, version: write.version }
     }
 
     /// When the write with the lowest number arrived. If it was late, those behind it stay a little longer.
@@ -74,7 +74,7 @@ impl GatewayWrites {
     }
 
     /// The write with this gateway and number.
-    pub(super) fn find(&self, (gateway, number): (u64, u64)) -> Option<Remembered> {
+    pub(super) fn find(&self, gateway: u64, number: u64) -> Option<Remembered> {
         let queue = self.queues.iter().find(|queue| queue.gateway == gateway)?;
         queue.search(number).ok().map(|place| queue.remembered(&queue.writes[place]))
     }
@@ -85,7 +85,7 @@ impl GatewayWrites {
     }
 
     /// Remembers a write, and forgets old ones. Of two writes with the same number, the higher version counts.
-    pub(super) fn remember(&mut self, arrived: Instant, (gateway, number): (u64, u64), version: Version, done: Done) {
+    pub(super) fn remember(&mut self, arrived: Instant, gateway: u64, number: u64, version: Version, done: Done) {
         let nth = self.queues.iter().position(|queue| queue.gateway == gateway).unwrap_or_else(|| {
             self.queues.push(Queue { gateway, writes: VecDeque::new() });
             self.queues.len() - 1
@@ -150,14 +150,14 @@ mod tests {
         for nth in 0..1000 {
             now = now + rng.duration(KEPT_FOR / 50);
             let id = (rng.bits() % 3, nth + rng.bits() % 40);
-            assert!(expected.contains_key(&id) || writes.find(id).is_none(), "{id:?} was never written");
-            writes.remember(now, id, Version(nth + 1), Done::Created);
-            writes.remember(now, id, Version::ZERO, Done::Deleted);
+            assert!(expected.contains_key(&id) || writes.find(id.0, id.1).is_none(), "{id:?} was never written");
+            writes.remember(now, id.0, id.1, Version(nth + 1), Done::Created);
+            writes.remember(now, id.0, id.1, Version::ZERO, Done::Deleted);
             expected.insert(id, (now, Version(nth + 1)));
             writes.check_invariants();
             for (id, (_, version)) in expected.iter().filter(|(_, (at, _))| now.since(*at) <= KEPT_FOR) {
-                let marked = Marked { once: Once::of_gateway(id.0, id.1), done: Done::Created };
-                assert_eq!(writes.find(*id), Some(Remembered { marked, version: *version }));
+                let marked = IdempotentWrite { once: Once::of_gateway(id.0, id.1), done: Done::Created };
+                assert_eq!(writes.find(id.0, id.1), Some(Remembered { marked, version: *version }));
             }
             assert!(writes.iter().all(|(at, _)| now.since(at) < 2 * KEPT_FOR), "old writes stay");
         }
@@ -170,10 +170,10 @@ mod tests {
     fn beyond_the_limit_the_oldest_write_of_any_gateway_goes() {
         let mut writes = GatewayWrites::default();
         for nth in 0..COUNT_MAX as u64 + 3 {
-            writes.remember(Instant(nth), (nth % 2, nth), Version(nth), Done::Created);
+            writes.remember(Instant(nth), nth % 2, nth, Version(nth), Done::Created);
         }
         writes.check_invariants();
-        let known = [0, 1, 2, 3, 4].map(|nth| writes.find((nth % 2, nth)).is_some());
+        let known = [0, 1, 2, 3, 4].map(|nth| writes.find(nth % 2, nth).is_some());
         assert_eq!((writes.len(), known), (COUNT_MAX, [false, false, false, true, true]));
     }
 }

@@ -207,7 +207,7 @@ impl Index {
             let upper = run.split();
             self.runs.insert(at + 1, upper);
             let separators = self.separators.get_or_insert_default();
-            separators.insert((at, first_of(&self.runs[at + 1])), firsts(&self.runs));
+            separators.insert(at, first_of(&self.runs[at + 1]), firsts(&self.runs));
         }
         None
     }
@@ -226,7 +226,7 @@ impl Index {
                 && at > 0
                 && let Some(separators) = &mut self.separators
             {
-                separators.replace((at - 1, first_of(&self.runs[at])), firsts(&self.runs));
+                separators.replace(at - 1, first_of(&self.runs[at]), firsts(&self.runs));
             }
             self.maybe_join(at);
         }

@@ -39,7 +39,7 @@ mod usage;
 mod tests;
 
 pub use digest::{BUCKETS, BucketSet, Buckets, Digest, RecordHash};
-pub use effect::{Effect, Marked, Remembered};
+pub use effect::{Effect, IdempotentWrite, Remembered};
 pub use recent::{Aged, Recent};
 pub use stored::{RECORD_OVERHEAD_BYTES, Stored};
 pub use table::{Record, Scrubbed, Table};

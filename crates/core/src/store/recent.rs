@@ -15,7 +15,7 @@ use jumpgate_types::api::{Decimal, Done, Fingerprint, IdempotencyKey, Once};
 use jumpgate_types::base::{Instant, Version, shrink_if_sparse};
 use rustc_hash::FxHashMap;
 
-use super::effect::{Marked, Remembered};
+use super::effect::{IdempotentWrite, Remembered};
 use super::gateway_writes::GatewayWrites;
 
 /// How long a write is remembered: longer than any client retries by itself.
@@ -76,7 +76,7 @@ impl Recent {
     /// The write with the idempotency key of `once`. Another request may have used that key.
     pub fn find(&self, once: &Once) -> Option<Remembered> {
         match once.gateway_and_number() {
-            Some(id) => self.of_gateways.find(id),
+            Some((gateway, number)) => self.of_gateways.find(gateway, number),
             None => self.of_client(once.key),
         }
     }
@@ -89,7 +89,7 @@ impl Recent {
             Kind::Deleted => Done::Deleted,
             Kind::Added => Done::Added(self.sums[&key]),
         };
-        Some(Remembered { marked: Marked { once: Once { key, request }, done }, version })
+        Some(Remembered { marked: IdempotentWrite { once: Once { key, request }, done }, version })
     }
 
     /// Brings the places of new writes into the processor's cache, and those of as many old ones, which they will replace.
@@ -116,9 +116,9 @@ impl Recent {
     /// Remembers a write whose effect arrived at `at`, and forgets old ones. A known write stays as it is. But if a key
     /// was used again, the new write counts: the primary that ordered it had already forgotten the old one.
     pub fn remember(&mut self, at: Instant, done: Remembered) {
-        let Remembered { marked: Marked { once, done }, version } = done;
-        if let Some(id) = once.gateway_and_number() {
-            return self.of_gateways.remember(at, id, version, done);
+        let Remembered { marked: IdempotentWrite { once, done }, version } = done;
+        if let Some((gateway, number)) = once.gateway_and_number() {
+            return self.of_gateways.remember(at, gateway, number, version, done);
         }
         let Once { key, request } = once;
         let kind = match done {
@@ -211,7 +211,7 @@ mod tests {
         let mut key = [0; 16];
         key[..8].copy_from_slice(&nth.to_le_bytes());
         let once = Once { key: IdempotencyKey(key), request: Fingerprint(nth + 1) };
-        Remembered { marked: Marked { once, done: Done::Created }, version: Version(nth) }
+        Remembered { marked: IdempotentWrite { once, done: Done::Created }, version: Version(nth) }
     }
 
     fn at(time: Duration) -> Instant {
@@ -276,10 +276,11 @@ mod tests {
         let added = |text: &str| Done::Added(Decimal::parse(text.as_bytes()).expect("a number"));
         let mut recent = Recent::default();
         for (nth, kind) in (1..).zip([added("-1.5"), Done::Replaced, Done::Deleted, Done::Created, added("2")]) {
-            let write = Remembered { marked: Marked { done: kind, ..done(1).marked }, version: Version(nth) };
+            let write = Remembered { marked: IdempotentWrite { done: kind, ..done(1).marked }, version: Version(nth) };
             recent.remember(at(Duration::ZERO), write);
             // An older write with this key changes nothing.
-            let older = Remembered { marked: Marked { done: added("9"), ..write.marked }, version: Version(0) };
+            let older =
+                Remembered { marked: IdempotentWrite { done: added("9"), ..write.marked }, version: Version(0) };
             recent.remember(at(Duration::ZERO), older);
             assert!(knows(&recent, 1));
             assert_eq!(recent.find(&write.marked.once), Some(write));

@@ -58,7 +58,7 @@ impl Separators {
     }
 
     /// Adds the separator of a new run. `all` are the separators after that, in order.
-    pub fn insert<'a>(&mut self, (nth, added): (usize, &[u8]), all: impl DoubleEndedIterator<Item = &'a [u8]> + Clone) {
+    pub fn insert<'a>(&mut self, nth: usize, added: &[u8], all: impl DoubleEndedIterator<Item = &'a [u8]> + Clone) {
         // With more separators, it is worth looking for a longer prefix.
         if self.firsts.len().is_power_of_two() || !added.starts_with(&self.prefix) {
             *self = Self::of(all);
@@ -70,7 +70,7 @@ impl Separators {
     }
 
     /// Replaces a separator. `all` are the separators after that.
-    pub fn replace<'a>(&mut self, (nth, new): (usize, &[u8]), all: impl DoubleEndedIterator<Item = &'a [u8]> + Clone) {
+    pub fn replace<'a>(&mut self, nth: usize, new: &[u8], all: impl DoubleEndedIterator<Item = &'a [u8]> + Clone) {
         match new.strip_prefix(&*self.prefix) {
             Some(rest) => (self.firsts[nth], self.others[nth]) = head_of(rest),
             None => *self = Self::of(all),

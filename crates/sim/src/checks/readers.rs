@@ -31,7 +31,8 @@ impl Readers {
     pub(crate) fn update(
         &mut self,
         now: Instant,
-        (slot, generation): (Slot, Generation),
+        slot: Slot,
+        generation: Generation,
         partition: PartitionId,
         until: Instant,
     ) -> Result<(), String> {
@@ -66,7 +67,7 @@ mod tests {
     fn a_second_reader_is_found_even_if_the_first_is_paused() {
         let mut readers = Readers::new(2, 8);
         let mut update = |now, slot, until| {
-            readers.update(Instant(now), (Slot(slot), Generation::ZERO), PartitionId(3), Instant(until))
+            readers.update(Instant(now), Slot(slot), Generation::ZERO, PartitionId(3), Instant(until))
         };
         assert_eq!(update(10, 0, 50), Ok(()));
         assert_eq!(update(50, 1, 90), Ok(()));

@@ -60,7 +60,8 @@ pub(super) fn call_back(world: &mut World, rng: &mut Rng) -> bool {
     true
 }
 
-fn ask(world: &mut World, slot: Slot, (step, operation): (Step, Operation)) {
+fn ask(world: &mut World, slot: Slot, request: (Step, Operation)) {
+    let (step, operation) = request;
     let answer = match world.submit(slot, Request::new(operation, 1000)) {
         Some((_, Submitted::Now(answer))) => Some(answer),
         Some((shard, Submitted::Later(id))) => {

@@ -65,10 +65,10 @@ fn leave_behind(world: &mut World, rng: &mut Rng, leader: Slot, drained: Slot, i
     let others = (0..nodes).map(Slot).filter(|slot| *slot != drained);
     world.network.cuts.extend(others.map(|from| Cut { from, to: drained, pulse: false, stream: true }));
     if is_handed_over {
-        let heirs: Vec<Slot> = (0..nodes).map(Slot).filter(|slot| *slot != drained && *slot != leader).collect();
-        let heir = heirs[rng.below(heirs.len() as u64) as usize];
+        let candidates: Vec<Slot> = (0..nodes).map(Slot).filter(|slot| *slot != drained && *slot != leader).collect();
+        let successor = candidates[rng.below(candidates.len() as u64) as usize];
         world.run(rng.duration(Duration::from_millis(150)));
-        world.admin(leader, AdminAction::Transfer { to: Some(node_name(heir)) });
+        world.admin(leader, AdminAction::Transfer { to: Some(node_name(successor)) });
     }
     world.run(time);
     world.network.calm();

@@ -123,7 +123,7 @@ pub(super) fn view(world: &mut World, rng: &mut Rng) -> bool {
     }
     // The last commits are under way.
     writes.pass(world, Duration::from_millis(600));
-    judge(world, &writes);
+    check(world, &writes);
     world.end_viewing();
     true
 }
@@ -174,7 +174,7 @@ fn a_death(world: &mut World, rng: &mut Rng, writes: &mut Writes) {
     writes.go_on_viewing(world, 20);
 }
 
-fn judge(world: &mut World, writes: &Writes) {
+fn check(world: &mut World, writes: &Writes) {
     let mut found = Vec::new();
     for (number, viewer) in world.viewers().iter().enumerate() {
         let lacking = writes.acknowledged.difference(&viewer.seen);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jumpgate_core::store::Record;
-use jumpgate_sim::{Decay, World, WorldOptions, is_whole};
+use jumpgate_sim::{Corruption, World, WorldOptions, is_whole};
 use jumpgate_types::api::{Consistency, Key, Operation, Precondition, PutMode, Request, Response};
 use jumpgate_types::base::{Blob, Slot, Version};
 
@@ -50,18 +50,18 @@ fn assert_well(world: &World) {
 }
 
 /// All kinds of damage, on all copies where it is known which data is right.
-fn harms(world: &World, key: &Key) -> Vec<(Slot, Decay)> {
+fn harms(world: &World, key: &Key) -> Vec<(Slot, Corruption)> {
     let (primary, backups) = world.copies_of(key).expect("it has a primary");
     let forged =
         Record { value: Blob::from_static(b"forged"), ..world.held(primary, key).expect("it is there").to_record() };
     let older = Record { version: Version(1), ..forged.clone() };
     let backup = backups[0];
     vec![
-        (primary, Decay::Rot),
-        (backup, Decay::Rot),
-        (backup, Decay::Lost),
-        (backup, Decay::Forged(forged)),
-        (backup, Decay::Forged(older)),
+        (primary, Corruption::Rot),
+        (backup, Corruption::Rot),
+        (backup, Corruption::Lost),
+        (backup, Corruption::Forged(forged)),
+        (backup, Corruption::Forged(older)),
     ]
 }
 
@@ -92,7 +92,7 @@ fn a_record_that_an_effect_should_have_deleted_goes_away() {
     let (_, backups) = world.copies_of(&ghost).expect("it has a primary");
     let record =
         Record { value: Blob::from_static(b"gone"), content_type: None, version: Version(5), expires_at: None };
-    world.decay(backups[0], &ghost, Decay::Forged(record));
+    world.decay(backups[0], &ghost, Corruption::Forged(record));
     assert!(world.held(backups[0], &ghost).is_some());
     assert!(world.run_until(INTERVAL * 2, |world| world.held(backups[0], &ghost).is_none()));
     assert_eq!(world.damage(), (1, 1));
@@ -125,7 +125,7 @@ fn a_rotten_record_of_a_primary_is_not_copied_to_a_node_that_returns() {
     let key = key(wanted(&world).expect("three copies"));
     let (primary, backups) = world.copies_of(&key).expect("it has a primary");
     world.kill(backups[0]);
-    world.decay(primary, &key, Decay::Rot);
+    world.decay(primary, &key, Corruption::Rot);
     world.start(backups[0]);
     assert!(world.run_until(PATIENCE, is_whole));
     world.run(INTERVAL * 2);
@@ -140,7 +140,7 @@ fn a_rotten_record_without_a_sound_copy_is_not_returned_and_can_be_written_again
     let key = key(7);
     let (primary, backups) = world.copies_of(&key).expect("it has a primary");
     for slot in backups.into_iter().chain([primary]) {
-        world.decay(slot, &key, Decay::Rot);
+        world.decay(slot, &key, Corruption::Rot);
     }
     world.run(INTERVAL * 2);
     let get = Operation::Get { key: key.clone(), consistency: Consistency::Linearizable };
@@ -181,7 +181,7 @@ fn much_is_hashed_again_slowly_and_compared_in_time() {
 
     let key = key(3);
     let (_, backups) = world.copies_of(&key).expect("it has a primary");
-    world.decay(backups[0], &key, Decay::Lost);
+    world.decay(backups[0], &key, Corruption::Lost);
     assert!(world.run_until(interval * 2, |world| world.all_hold(&key, &value)), "compared late");
     assert_well(&world);
 }

@@ -192,7 +192,7 @@ impl State {
             if left.writes > 0 && replica.is_serving() {
                 steps.push(Step::Write(slot));
             }
-            if left.mutes > 0 && replica.is_in_office() {
+            if left.mutes > 0 && replica.is_primary() {
                 let others = replica.record().in_sync.without(Slot(slot as u8));
                 steps.extend(others.iter().map(|other| Step::Unresponsive(slot, other)));
             }

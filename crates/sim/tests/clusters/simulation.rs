@@ -485,7 +485,7 @@ fn clients_draw_every_operation_and_every_change() {
     assert_eq!((drawn("Operation::"), drawn("Change::")), (variants::<Operation>(), variants::<Change>()), "{kinds:?}");
 }
 
-/// Some broken rules, each of which is noticed soon. `examples/mutants.rs` breaks all of them.
+/// Some broken rules, each of which is noticed soon. `crates/sim/examples/mutants.rs` breaks all of them.
 #[test]
 fn broken_rules_are_noticed() {
     for rule in [

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jumpgate_core::node::Submitted;
-use jumpgate_sim::{World, WorldOptions, is_whole, judge_orders, misplaced};
+use jumpgate_sim::{World, WorldOptions, check_linearizability, is_whole, misplaced};
 use jumpgate_types::api::{AdminAction, Consistency, Error, Key, Operation, Precondition, PutMode, Request, Response};
 use jumpgate_types::base::rule::{Rule, with_broken};
 use jumpgate_types::base::{Blob, Instant, RequestId, ShardId, Slot};
@@ -37,13 +37,13 @@ fn read(nth: usize) -> Request {
 
 /// Requests under way, and the answers to completed ones.
 #[derive(Default)]
-struct Asked {
+struct Requests {
     open: Vec<(Slot, ShardId, RequestId, Instant)>,
     errors: Vec<Error>,
     longest: Duration,
 }
 
-impl Asked {
+impl Requests {
     fn ask(&mut self, world: &mut World, slot: Slot, request: Request) {
         match world.submit(slot, request).expect("it runs") {
             (_, Submitted::Now(result)) => self.errors.extend(result.err()),
@@ -64,13 +64,13 @@ impl Asked {
 }
 
 /// One of three nodes, the leader or another one, stops and returns while clients ask all running nodes.
-fn stop_under_load(seed: u64) -> (Asked, World) {
+fn stop_under_load(seed: u64) -> (Requests, World) {
     let mut world = formed(3, seed);
     (0..4).for_each(|_| world.add_client());
     let leader = world.leader().expect("one leads");
     let victim = Slot((leader.0 + (seed % 3) as u8) % 3);
     let ticket = world.tell_to_stop(victim).expect("it runs");
-    let (mut asked, mut nth, mut let_go_at) = (Asked::default(), 0, None);
+    let (mut asked, mut nth, mut let_go_at) = (Requests::default(), 0, None);
     // Until half a second after it has ended.
     while let_go_at.is_none_or(|at| world.now.since(at) < Duration::from_millis(500)) {
         let slot = Slot((nth % 3) as u8);
@@ -104,7 +104,7 @@ fn stop_under_load(seed: u64) -> (Asked, World) {
     let is_well = |world: &World| is_whole(world) && misplaced(world) == 0 && world.clients.are_idle();
     assert!(world.run_until(PATIENCE, is_well), "seed {seed}: {:?}", world.complaints());
     asked.look(&mut world);
-    judge_orders(&mut world);
+    check_linearizability(&mut world);
     (asked, world)
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use jumpgate_core::node::Submitted;
 use jumpgate_core::placement::{PlacementMap, owners};
 use jumpgate_core::replica::Replica;
-use jumpgate_sim::{Cut, World, WorldOptions, is_whole, judge_orders, misplaced};
+use jumpgate_sim::{Cut, World, WorldOptions, check_linearizability, is_whole, misplaced};
 use jumpgate_types::api::{AdminAction, Consistency, Error, Key, Operation, Precondition, PutMode, Request, Response};
 use jumpgate_types::base::rule::{Rule, with_broken};
 use jumpgate_types::base::{Blob, Epoch, Options, PartitionId, RequestId, ShardId, Slot, SlotSet};
@@ -115,17 +115,18 @@ fn a_node_that_was_cut_off_evicts_no_node_when_it_leads_again() {
     }
 }
 
-type Asked = (Slot, Result<Result<Response, Error>, (ShardId, RequestId)>);
+type Pending = (Slot, Result<Result<Response, Error>, (ShardId, RequestId)>);
 
-fn ask(world: &mut World, slot: Slot, request: Request) -> Asked {
+fn ask(world: &mut World, slot: Slot, request: Request) -> Pending {
     match world.submit(slot, request).expect("it runs") {
         (_, Submitted::Now(result)) => (slot, Ok(result)),
         (shard, Submitted::Later(id)) => (slot, Err((shard, id))),
     }
 }
 
-fn answer(world: &mut World, (slot, asked): Asked) -> Result<Response, Error> {
-    match asked {
+fn answer(world: &mut World, pending: Pending) -> Result<Response, Error> {
+    let (slot, answer) = pending;
+    match answer {
         Ok(result) => result,
         Err((shard, id)) => world.take_answer(slot, shard, id).expect("an answer in time"),
     }
@@ -152,7 +153,7 @@ fn errors_while_given_back(seed: u64) -> Vec<Error> {
     world.clients.stop();
     assert!(world.run_until(PATIENCE, |world| world.clients.are_idle()));
     world.run(Duration::from_secs(2));
-    judge_orders(&mut world);
+    check_linearizability(&mut world);
     assert_eq!(world.complaints(), &[] as &[String]);
     asked.into_iter().filter_map(|asked| answer(&mut world, asked).err()).collect()
 }

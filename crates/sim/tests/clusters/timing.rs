@@ -317,8 +317,15 @@ struct Slow {
     looks_explained: usize,
 }
 
+/// How long a slow process stands still, and how long it then runs.
+struct DutyCycle {
+    pause: Duration,
+    run: Duration,
+}
+
 /// Pauses `slow` for `pause` and then lets it run for `run`, again and again for `time`.
-fn slow_down(world: &mut World, slow: Slot, (pause, run): (Duration, Duration), time: Duration) -> Slow {
+fn slow_down(world: &mut World, slow: Slot, cycle: DutyCycle, time: Duration) -> Slow {
+    let DutyCycle { pause, run } = cycle;
     let mut seen = Slow::default();
     let begin = world.now;
     let leader = world.leader().expect("it has one");
@@ -343,7 +350,7 @@ fn slow_down(world: &mut World, slow: Slot, (pause, run): (Duration, Duration), 
     seen
 }
 
-const A_TWENTIETH: (Duration, Duration) = (Duration::from_millis(95), Duration::from_millis(5));
+const A_TWENTIETH: DutyCycle = DutyCycle { pause: Duration::from_millis(95), run: Duration::from_millis(5) };
 
 /// Errors in how a cluster treats a node that runs for 5 of every 100 ms.
 fn beside_a_node_that_starves(nodes: usize, seed: u64) -> Vec<String> {
@@ -379,7 +386,7 @@ fn a_node_that_gets_a_twentieth_of_a_processor_is_left_out_until_it_gets_more() 
 }
 
 /// Pauses of more than a second don't count as slowness, so they lengthen no times.
-const STOPS: (Duration, Duration) = (Duration::from_millis(1100), Duration::from_millis(300));
+const STOPS: DutyCycle = DutyCycle { pause: Duration::from_millis(1100), run: Duration::from_millis(300) };
 
 fn returns_between_stops(seed: u64) -> usize {
     let mut world = formed(3, seed);

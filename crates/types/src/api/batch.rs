@@ -201,7 +201,7 @@ impl BatchResultJson {
 
 /// What a client asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Asked {
+pub struct BatchRequest {
     /// Whether either all operations are to be done or none: `"atomic": true`.
     pub atomic: bool,
     /// The operations, in order. One with an invalid field value or without a key gives the reason instead.
@@ -224,9 +224,9 @@ struct Body<T> {
 /// # Errors
 /// If the body is no list of operations or has too many, or if one has an unknown `op` or field. Ignoring that could
 /// change the meaning of a request.
-pub fn read(body: &[u8]) -> Result<Asked, String> {
+pub fn read(body: &[u8]) -> Result<BatchRequest, String> {
     let error = match read_body::<Body<BatchOpJson>>(body) {
-        Ok(Body { atomic, ops }) => return Ok(Asked { atomic, ops: ops.into_iter().map(Ok).collect() }),
+        Ok(Body { atomic, ops }) => return Ok(BatchRequest { atomic, ops: ops.into_iter().map(Ok).collect() }),
         Err(error) => error,
     };
     let unread: Body<serde_json::Value> = read_body(body).map_err(|_| error)?;
@@ -240,7 +240,7 @@ pub fn read(body: &[u8]) -> Result<Asked, String> {
         }
     };
     let ops = unread.ops.into_iter().enumerate().map(read).collect::<Result<_, String>>()?;
-    Ok(Asked { atomic: unread.atomic, ops })
+    Ok(BatchRequest { atomic: unread.atomic, ops })
 }
 
 /// Reads operations up to the limit, and names an invalid one. Operations beyond the limit aren't read.
@@ -291,7 +291,8 @@ mod tests {
     fn a_wrong_field_refuses_its_operation_and_no_other() {
         let body = br#"{"ops":[{"op":"get","key":"a"},{"op":"put","key":"b","value":"","ttl_ms":-1},{"op":"get"},
             {"op":"put","key":"c","value":"","ttl_ms":6e4}]}"#;
-        let Asked { atomic, ops } = read(&[&crate::base::text::MARK[..], body].concat()).expect("they are operations");
+        let BatchRequest { atomic, ops } =
+            read(&[&crate::base::text::MARK[..], body].concat()).expect("they are operations");
         assert!(!atomic);
         let said: Vec<_> = ops.iter().map(|op| op.as_ref().map(|op| op.ttl_ms).map_err(String::as_str)).collect();
         let negative = Err("-1 is not a whole number of at least 0");

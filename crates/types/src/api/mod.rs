@@ -10,12 +10,12 @@
 //! | `content` | the headers that are stored with a content type |
 //! | `request` | [`Request`], [`Operation`], [`Precondition`] |
 //! | `decimal` | [`Decimal`]: the value of a counter |
-//! | `once` | [`Once`]: idempotency keys |
+//! | `idempotency` | [`Once`]: idempotency keys |
 //! | `response` | [`Response`], [`Value`], [`Page`] |
 //! | `error` | [`Error`], with its [`Outcome`] and [`Retry`] class |
 //! | `feed`, `cursor` | [`FeedEvent`], [`FeedCursor`] |
 //! | `status` | [`ClusterStatus`]: `/v1/cluster` and `jumpgate status` |
-//! | `slot_map` | [`SlotMap`]: the nodes that serve hash slots, for clients of Redis Cluster |
+//! | `hash_slot_map` | [`SlotMap`]: the nodes that serve hash slots, for clients of Redis Cluster |
 //! | `admin` | [`AdminRequest`], [`AdminReport`]: operations |
 //! | `json` | the JSON forms |
 //! | `batch`, `change` | the JSON forms of a batch and of a change |
@@ -28,13 +28,13 @@ mod cursor;
 mod decimal;
 mod error;
 mod feed;
+mod hash_slot_map;
+mod idempotency;
 pub mod json;
 mod kept;
 mod key;
-mod once;
 mod request;
 mod response;
-mod slot_map;
 mod status;
 
 pub use admin::{AdminAction, AdminReport, AdminRequest, LastCopies, Prospect, Recovered};
@@ -43,12 +43,12 @@ pub use cursor::{BadCursor, FeedCursor};
 pub use decimal::Decimal;
 pub use error::{Error, Outcome, Retry};
 pub use feed::{EventKind, FeedEvent, FeedPart};
+pub use hash_slot_map::{SlotMap, SlotRange};
+pub use idempotency::{Done, Fingerprint, IdempotencyKey, Once};
 pub use kept::{KeptStatus, SetAsideStatus, StatusWithKept};
 pub use key::{ContentType, FILES, Key, KeyError, RESERVED, UPLOADS};
-pub use once::{Done, Fingerprint, IdempotencyKey, Once};
 pub use request::{BatchPart, Change, Consistency, Match, Operation, Precondition, PutMode, Request, Returns};
 pub use response::{Item, Page, Response, Value};
-pub use slot_map::{SlotMap, SlotRange};
 pub use status::{
     ClusterStatus, HealingStatus, HeldBackStatus, Location, NodeStatus, PartitionCounts, PartitionMap, PartitionState,
     PeerStatus, Role, TimingStatus, TrafficStatus, UpgradeStatus, VerificationStatus,

@@ -1,8 +1,8 @@
 //! Levels: which rules and messages a cluster uses, so that it can be upgraded one node at a time.
 //!
 //! A cluster has one [`Level`], kept in its log. A node knows every level up to its newest one and tells the others
-//! ([`Speech`]). A message, log command or rule of a later release counts only from its level on. Until then, nodes of
-//! the earlier release may still be there.
+//! ([`SupportedLevels`]). A message, log command or rule of a later release counts only from its level on. Until then,
+//! nodes of the earlier release may still be there.
 
 use std::fmt;
 
@@ -74,7 +74,7 @@ pub struct Release {
 }
 
 impl Release {
-    /// The first release. Its nodes don't send a [`Speech`], so a node without one runs this release.
+    /// The first release. Its nodes don't send a [`SupportedLevels`], so a node without one runs this release.
     pub const FIRST: Self = Self { major: 0, minor: 1, patch: 0 };
     /// The release that brought level 2.
     pub const SECOND: Self = Self { major: 0, minor: 2, patch: 0 };
@@ -102,9 +102,9 @@ const fn number(digits: &str) -> u16 {
     value
 }
 
-/// What a node says about its program.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Speech {
+/// The levels that a node supports, as it tells its peers.
+#[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct SupportedLevels {
     /// The highest level that it knows.
     pub newest: Level,
     /// Its release.
@@ -113,7 +113,9 @@ pub struct Speech {
     pub cluster: Level,
 }
 
-impl Speech {
+crate::debug_as!(SupportedLevels { newest, release, cluster }, "Speech");
+
+impl SupportedLevels {
     /// The message of this program if it knows levels up to `newest`, in a cluster of level `cluster`.
     #[must_use]
     pub fn new(newest: Level, cluster: Level) -> Self {

@@ -13,7 +13,7 @@
 //! | `table` | [`PartitionTable`], the records of all partitions |
 //! | `blob` | [`Blob`], shared bytes |
 //! | [`zero_copy`] | passes large values through the encoding without a copy |
-//! | `level` | [`Level`]: which rules and messages a cluster uses; [`Speech`]: which levels a node knows |
+//! | `level` | [`Level`]: which rules and messages a cluster uses; [`SupportedLevels`]: which levels a node knows |
 //! | `priority` | [`Priority`], priorities of messages between nodes |
 //! | `time` | [`Instant`] |
 //! | `duration` | [`parse_duration`], durations as people write them |
@@ -52,7 +52,7 @@ pub use ids::{
     ChangeNumber, ClusterId, Epoch, Generation, Incarnation, LogIndex, NodeId, PartitionId, Position, RequestId, Seq,
     ShardId, Slot, Term, Version,
 };
-pub use level::{Level, Release, Speech};
+pub use level::{Level, Release, SupportedLevels};
 pub use options::{FollowerMode, Options, Timing, WhenFull};
 pub use priority::Priority;
 pub use record::{InSyncChange, PartitionRecord, Reserve};

@@ -20,13 +20,14 @@
 //! | rule | implied by |
 //! |---|---|
 //! | A lease counts only after its holder has applied the entry that gave it its roles (`NodeUp`). | A node is declared up only when its log reaches that entry. |
-//! | A lease ends with the leader's quorum contact. | A leader without contact steps down, and its successor declares no node dead before the lease has ended. `src/core/control/lease.rs` tests that a leader without recent contact grants nothing. |
+//! | A lease ends with the leader's quorum contact. | A leader without contact steps down, and its successor declares no node dead before the lease has ended. `crates/core/src/control/lease.rs` tests that a leader without recent contact grants nothing. |
 //! | The death of a slot's earlier node changes nothing for the present one. | The present one is let in only after twice the time in which the earlier one's death is proposed. |
 //! | The leader answers from its backup only by the newest record that it knows. | A primary learns of a record from the control log, and the leader's shards learn of it first. |
 //! | A leader that answers from its backup has a lease. | A leader whose lease has ended steps down before another one is elected. |
 //! | Leases and promises allow for clocks that drift by 0.1 %. | With the default times, 10 to 20 ms lie between them, which is more. |
 
-/// Declares the rules. Each doc comment says what goes wrong without the rule; `examples/mutants.rs` prints it.
+/// Declares the rules. Each doc comment says what goes wrong without the rule; `crates/sim/examples/mutants.rs` prints
+/// it.
 macro_rules! rules {
     ($($(#[doc = $breach:literal])+ $rule:ident,)+) => {
         /// A rule of the protocol. Its comment says what happens without it.
@@ -107,9 +108,9 @@ rules! {
     StarvingNodesLeave,
     /// A node that fails again and again returns at once each time.
     FailingNodesReturnLater,
-    /// A primary doesn't wait for a copy that it has proposed to evict.
+    /// A primary doesn't wait for a copy that it has proposed to expel.
     EvictedCopiesAckUntilCommitted,
-    /// A primary evicts other nodes although its own stream may be dead.
+    /// A primary expels other nodes although its own stream may be dead.
     EvictionNeedsProof,
     /// Unresponsive nodes replace each other without end.
     ReplacementsGetTime,
@@ -233,7 +234,7 @@ rules! {
     NewerRecordsStay,
     /// Deletes during a scan are forgotten at once.
     ScansRememberDeletes,
-    /// A former primary is evicted while its old lease runs.
+    /// A former primary is expelled while its old lease runs.
     FormerLeaseEndsFirst,
     /// A former primary gets a valid lease before it knows that it was replaced.
     FormerPrimaryKnowsFirst,
@@ -403,22 +404,23 @@ mod switch {
             (Self::VersionsCloseAfterCommit, "Feed"),
         ];
 
-        /// Only `tests/targets.rs` notices these. Two need a lease longer than the time after which a copy is evicted,
-        /// or a change of the roster at the right moment. With the third, clients get `unknown`, which most seeds of
-        /// the simulator cause anyway.
+        /// Only `crates/sim/tests/clusters/targets.rs` notices these. Two need a lease longer than the time after which
+        /// a copy is expelled, or a change of the roster at the right moment. With the third, clients get `unknown`,
+        /// which most seeds of the simulator cause anyway.
         pub const OF_TARGETS: [Self; 3] =
             [Self::FormerLeaseEndsFirst, Self::SuccessorServesFirst, Self::NoWritesWhileGivingBack];
 
         /// Rules of reads at the leader that the simulator can't notice. The first needs two clocks that are read at
-        /// the same moment, and `src/core/replica/tests/reads.rs` notices it. The second has no effect if a node's
-        /// parts are told one after the other in no time, and `tests/authentication/cores.rs` notices it.
+        /// the same moment, and `crates/core/src/replica/tests/reads.rs` notices it. The second has no effect if a
+        /// node's parts are told one after the other in no time, and `tests/servers/authentication/cores.rs` notices
+        /// it.
         pub const OF_LEADER_READS: [Self; 2] = [Self::PrimaryDecidesExpiry, Self::OwnShardsKnowFirst];
 
-        /// `tests/timing.rs` notices these. Nothing goes wrong, but everything is slow.
+        /// `crates/sim/tests/clusters/timing.rs` notices these. Nothing goes wrong, but everything is slow.
         pub const OF_TIMING: [Self; 2] = [Self::StarvingNodesLeave, Self::FailingNodesReturnLater];
 
-        /// Rules of stopping nodes that only `tests/stopping.rs` notices. All data is right afterwards, but there is
-        /// no leader, or a stopped process causes another failover.
+        /// Rules of stopping nodes that only `crates/sim/tests/clusters/stopping.rs` notices. All data is right
+        /// afterwards, but there is no leader, or a stopped process causes another failover.
         pub const OF_STOPPING: [Self; 4] = [
             Self::StopsLeaveMajority,
             Self::StoppedNodesStayAway,
@@ -426,39 +428,41 @@ mod switch {
             Self::QuorumWithoutStoppingNodes,
         ];
 
-        /// `tests/authentication/pulses.rs` notices this. It needs a majority that seemed lost, is alive, and has gone
-        /// through more terms than the survivors. Then two nodes may serve one partition, which the simulator's seeds
-        /// must avoid.
+        /// `tests/servers/authentication/pulses.rs` notices this. It needs a majority that seemed lost, is alive, and
+        /// has gone through more terms than the survivors. Then two nodes may serve one partition, which the
+        /// simulator's seeds must avoid.
         pub const OF_RECOVERY: [Self; 1] = [Self::MessagesNameGeneration];
 
-        /// `tests/membership/firewalls.rs` notices this. No data is wrong, but none can be written.
+        /// `crates/sim/tests/clusters/membership/firewalls.rs` notices this. No data is wrong, but none can be written.
         pub const OF_FIREWALLS: [Self; 1] = [Self::LeaderNeedsStreamAnswers];
 
-        /// `tests/membership/lost_majority.rs` notices these. They need more failures than the simulator's seeds allow.
+        /// `crates/sim/tests/clusters/membership/lost_majority.rs` notices these. They need more failures than the
+        /// simulator's seeds allow.
         pub const OF_LOST_MAJORITY: [Self; 3] =
             [Self::StoppingNodesYieldVotes, Self::CompleteNeedsEveryQuorum, Self::LostVotersHaveEnded];
 
-        /// `src/core/control/state/tests.rs` notices this. It needs a process that ends while the proposal to count it
-        /// is under way, and a successor that registers before the first one is declared down.
+        /// `crates/core/src/control/state/tests.rs` notices this. It needs a process that ends while the proposal to
+        /// count it is under way, and a successor that registers before the first one is declared down.
         pub const OF_LIVES: [Self; 1] = [Self::RestartChangesTheRecord];
 
-        /// `tests/simulation.rs` notices this. It needs two clocks that drift for minutes, and a primary that dies just
-        /// after a client was told that a value has expired.
+        /// `crates/sim/tests/clusters/simulation.rs` notices this. It needs two clocks that drift for minutes, and a
+        /// primary that dies just after a client was told that a value has expired.
         pub const OF_EXPIRY: [Self; 1] = [Self::ExpiryIsCommitted];
 
-        /// `tests/simulation.rs` notices this. It needs a process that is paused for longer than idempotency keys are
-        /// remembered.
+        /// `crates/sim/tests/clusters/simulation.rs` notices this. It needs a process that is paused for longer than
+        /// idempotency keys are remembered.
         pub const OF_WAITING: [Self; 1] = [Self::LateRequestsAreDropped];
 
-        /// `src/core/replica/tests/batch.rs` notices these. They need batches of megabytes.
+        /// `crates/core/src/replica/tests/batch.rs` notices these. They need batches of megabytes.
         pub const OF_BATCHES: [Self; 2] = [Self::BatchesTravelWhole, Self::EffectsFitIntoFrames];
 
-        /// `src/core/replica/tests/reserve.rs` notices these. Each needs a second failure within a round trip.
+        /// `crates/core/src/replica/tests/reserve.rs` notices these. Each needs a second failure within a round trip.
         pub const OF_RESERVE: [Self; 3] =
             [Self::CalledBackCopiesStayInReserve, Self::ScansFollowTheStream, Self::LeftoversCommitWithEpochStart];
 
-        /// Rules of the feed. `tests/feed.rs` breaks them, too, because all its clusters have returning viewers. Only that
-        /// test notices a breach of `NumbersRiseAfterLoss`, because an operator has to run `accept-loss` first.
+        /// Rules of the feed. `crates/sim/tests/clusters/feed.rs` breaks them, too, because all its clusters have
+        /// returning viewers. Only that test notices a breach of `NumbersRiseAfterLoss`, because an operator has to run
+        /// `accept-loss` first.
         pub const OF_FEED: [Self; 5] = [
             Self::EveryCopyHasRing,
             Self::FeedGapsAreNoticed,
@@ -467,11 +471,11 @@ mod switch {
             Self::VersionsCloseAfterCommit,
         ];
 
-        /// The rule that `src/core/replica/tests/eviction.rs` breaks. To clients it looks as if the written value had been
-        /// evicted.
+        /// The rule that `crates/core/src/replica/tests/eviction.rs` breaks. To clients it looks as if the written
+        /// value had been evicted.
         pub const OF_EVICTION: [Self; 1] = [Self::PendingValuesStay];
 
-        /// `tests/eviction.rs` notices these. They need a cache that is full.
+        /// `crates/sim/tests/clusters/eviction.rs` notices these. They need a cache that is full.
         pub const OF_FULL_CACHES: [Self; 5] = [
             Self::OldestPartitionEvicts,
             Self::OtherShardsEvict,
@@ -480,7 +484,7 @@ mod switch {
             Self::WritesAwaitRoom,
         ];
 
-        /// More rules of anti-entropy, which `src/core/replica/tests/verify.rs` breaks. Each needs damage at a
+        /// More rules of anti-entropy, which `crates/core/src/replica/tests/verify.rs` breaks. Each needs damage at a
         /// particular moment.
         pub const OF_ANTI_ENTROPY: [Self; 4] = [
             Self::ScansSendSoundRecords,

@@ -14,7 +14,8 @@ impl ControlState {
     pub(super) fn on_found(
         &mut self,
         epoch: Epoch,
-        (settings, key_hash): (Settings, KeyHash),
+        settings: Settings,
+        key_hash: KeyHash,
         slots: SlotSet,
         founders: &[NodeId],
     ) -> bool {
@@ -65,7 +66,8 @@ impl ControlState {
     pub(super) fn on_resumed(
         &mut self,
         epoch: Epoch,
-        (in_sync, complete): (&[SlotSet], &[SlotSet]),
+        in_sync: &[SlotSet],
+        complete: &[SlotSet],
         found: &Recovery,
     ) -> bool {
         let up = self.up();

@@ -107,8 +107,8 @@ impl ControlCore {
         let (waited, keeps) = (now.since(departure.since), self.options.keeps);
         if member.state().settings().is_none() && keeps && holds(Rule::StoppedFoundersKeepData) {
             departure.useful_at = now;
-            let patience = if member.is_being_founded() { HAND_OVER_TIMEOUT } else { FOUNDING_AWAITED_FOR };
-            return (waited >= patience).then(|| self.exit(Ending::Unfounded));
+            let timeout = if member.is_being_founded() { HAND_OVER_TIMEOUT } else { FOUNDING_AWAITED_FOR };
+            return (waited >= timeout).then(|| self.exit(Ending::Unfounded));
         }
         let refusal = match member.let_go(now, departure.since) {
             Some(Ok(())) => return Some(Step::Lingering(LINGERS_FOR, Ending::LetGo)),

@@ -21,7 +21,7 @@ use jumpgate_types::base::{Generation, Instant, Level, LogIndex, NodeId, Partiti
 
 use super::{ControlCore, ControlOutput, HostAction, Phase};
 use crate::control::Announcement;
-use crate::keep::{FileName, Folder, Offer, Report, Word};
+use crate::keep::{FileName, Folder, KeptData, Offer, Report};
 use crate::node::member::Member;
 use crate::node::message::{FolderNote, SetAside};
 use crate::node::{ControlEvent, KeptEvent, View};
@@ -48,7 +48,7 @@ pub(super) struct Keeper {
     /// Whether an older file is there as [`FileName::Used`].
     has_older: bool,
     age: Duration,
-    fate: Fate,
+    file_state: FileState,
     /// When the process began to look for a cluster with this file.
     since: Option<Instant>,
     looks_at: Instant,
@@ -62,7 +62,7 @@ pub(super) struct Keeper {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-enum Fate {
+enum FileState {
     /// No founded cluster is known.
     #[default]
     Offered,
@@ -95,17 +95,18 @@ impl Keeper {
 
     /// Whether a file is there whose copies the shards have given up for a cluster.
     pub(super) const fn has_to_reload(&self) -> bool {
-        matches!(self.fate, Fate::Rejoining | Fate::Continued { .. })
+        matches!(self.file_state, FileState::Rejoining | FileState::Continued { .. })
     }
 
     /// Whether a file is deleted once enough nodes have its data.
     pub(super) const fn awaits_deletion(&self) -> bool {
-        matches!(self.fate, Fate::Continued { .. })
+        matches!(self.file_state, FileState::Continued { .. })
     }
 
     /// What other nodes should know; `None` if there is nothing.
     pub(super) fn note(&self) -> Option<FolderNote> {
-        let offer = self.report.offer().filter(|_| matches!(self.fate, Fate::Offered) && !self.report.is_outdated());
+        let offer =
+            self.report.offer().filter(|_| matches!(self.file_state, FileState::Offered) && !self.report.is_outdated());
         let note = FolderNote { loaded: offer.map(|offer| (offer.cluster, offer.life)), set_aside: self.set_aside };
         (note != FolderNote::default()).then_some(note)
     }
@@ -138,9 +139,9 @@ impl ControlCore {
     }
 
     /// Like [`ControlCore::handle_folder`] at the start, for a folder with at most one file of format 1.
-    pub fn handle_kept(&mut self, word: Word) {
-        let read = (word != Word::Nothing).then_some(FileName::Kept);
-        self.take_folder(Folder { report: word.into(), read, ..Folder::default() });
+    pub fn handle_kept(&mut self, data: KeptData) {
+        let read = (data != KeptData::Nothing).then_some(FileName::Kept);
+        self.take_folder(Folder { report: data.into(), read, ..Folder::default() });
     }
 
     fn take_folder(&mut self, Folder { report, read, has_used, age }: Folder) {
@@ -247,7 +248,7 @@ impl ControlCore {
     }
 
     fn can_resume(&self, node: NodeId) -> bool {
-        self.keeper.report.word == Word::Nothing || self.releases.of(node).newest >= self.keeper.report.level
+        self.keeper.report.data == KeptData::Nothing || self.releases.of(node).newest >= self.keeper.report.level
     }
 
     /// Why this process, which has a file and no cluster, finds none.
@@ -300,25 +301,26 @@ impl ControlCore {
 
 impl ControlCore {
     /// Decides what becomes of the files, by a new view.
-    pub(super) fn judge_files(&mut self) {
+    pub(super) fn update_file_state(&mut self) {
         let view = Arc::clone(&self.view);
         let Some(member) = self.member().filter(|_| view.settings.is_some()) else { return };
         let report = Arc::clone(&self.keeper.report);
-        let continued = Fate::Continued { generation: view.generation, since: view.applied, checked: view.applied };
-        match self.keeper.fate {
-            Fate::Offered => {
+        let continued =
+            FileState::Continued { generation: view.generation, since: view.applied, checked: view.applied };
+        match self.keeper.file_state {
+            FileState::Offered => {
                 let is_whole = member.state().recovery().is_some_and(|it| it.lossy.is_empty() && it.lost.is_empty());
                 let is_taken = report.offer().is_some_and(|offer| is_whole && is_taken(&view, offer));
-                self.judge_loaded(&view, requires(Rule::UnusedFilesAreSetAside, is_taken), continued);
+                self.decide_on_loaded_file(&view, requires(Rule::UnusedFilesAreSetAside, is_taken), continued);
             }
-            Fate::Rejoining if view.registered(view.me.slot) == Some(view.me) => {
+            FileState::Rejoining if view.registered(view.me.slot) == Some(view.me) => {
                 if report.offer().is_some_and(|offer| has_outlived(&view, offer)) {
-                    self.keeper.fate = continued;
+                    self.keeper.file_state = continued;
                 } else {
                     self.set_aside("the cluster went on without this node, and may lack some of its data");
                 }
             }
-            Fate::Continued { generation, since, checked } => {
+            FileState::Continued { generation, since, checked } => {
                 let is_lost = |partition| view.record(partition).is_none_or(PartitionRecord::is_lost);
                 let has_lost = generation != view.generation
                     || member.may_have_accepted_loss(checked)
@@ -326,24 +328,24 @@ impl ControlCore {
                 if forbids(Rule::UnusedFilesAreSetAside, has_lost) {
                     self.set_aside("the cluster has lost data that may be in it");
                 } else {
-                    self.keeper.fate = Fate::Continued { generation, since, checked: view.applied };
+                    self.keeper.file_state = FileState::Continued { generation, since, checked: view.applied };
                 }
             }
-            Fate::Rejoining | Fate::Decided => {}
+            FileState::Rejoining | FileState::Decided => {}
         }
     }
 
     /// Decides by the first view of a founded cluster.
-    fn judge_loaded(&mut self, view: &View, is_taken: bool, continued: Fate) {
+    fn decide_on_loaded_file(&mut self, view: &View, is_taken: bool, continued: FileState) {
         if std::mem::take(&mut self.keeper.has_older) {
             self.actions.push_back(HostAction::SetAside { file: FileName::Used, why: "the node has a newer file" });
         }
-        let Some(file) = self.keeper.file else { return self.keeper.fate = Fate::Decided };
+        let Some(file) = self.keeper.file else { return self.keeper.file_state = FileState::Decided };
         let offer = self.keeper.report.offer();
         if file == FileName::Kept && offer.is_some_and(|offer| offer.cluster == view.cluster) {
             // At the next founding, the newer files of this cluster outrank it. So it needn't be renamed.
-            self.keeper.fate = Fate::Rejoining;
-            return self.judge_files();
+            self.keeper.file_state = FileState::Rejoining;
+            return self.update_file_state();
         }
         let is_usable = offer.is_some();
         if file == FileName::Kept && (is_usable || is_taken) {
@@ -352,7 +354,7 @@ impl ControlCore {
         }
         self.outputs.push_back(ControlOutput::Event(ControlEvent::Kept(KeptEvent::OutOfUse)));
         if is_taken {
-            self.keeper.fate = continued;
+            self.keeper.file_state = continued;
             self.outputs.push_back(ControlOutput::Event(ControlEvent::Kept(KeptEvent::Continued(self.keeper.age))));
         } else {
             self.set_aside(if is_usable { "the cluster may lack some or all of its data" } else { "it can't be used" });
@@ -369,12 +371,15 @@ impl ControlCore {
         if self.keeper.file.take() == Some(FileName::Used) {
             superseded.extend(self.keeper.report.offer().map(|offer| offer.cluster));
         }
-        (self.keeper.report, self.keeper.fate) = (Arc::new(Report { superseded, ..Report::default() }), Fate::Decided);
+        (self.keeper.report, self.keeper.file_state) =
+            (Arc::new(Report { superseded, ..Report::default() }), FileState::Decided);
     }
 
     /// Deletes the file once enough nodes have its data.
     fn maybe_delete(&mut self) {
-        let (Fate::Continued { since, .. }, Some(member)) = (self.keeper.fate, self.member()) else { return };
+        let (FileState::Continued { since, .. }, Some(member)) = (self.keeper.file_state, self.member()) else {
+            return;
+        };
         let view = &self.view;
         let informed = informed(member, view, since);
         let min_copies = view.settings.map_or(1, |settings| settings.min_copies.min(settings.replicas).max(1));
@@ -413,7 +418,7 @@ impl ControlCore {
         {
             return;
         }
-        if matches!(keeper.fate, Fate::Rejoining) {
+        if matches!(keeper.file_state, FileState::Rejoining) {
             // The copies that count are still those in its file.
             self.end_and_reload();
         } else {

@@ -52,8 +52,10 @@ use super::load::LoadWatch;
 use super::member::{ADMIN_REQUESTS_MAX, Member, PendingRequest, slot_of};
 use super::message::{ControlMessage, PulseMessage};
 use super::{ControlEvent, Load, Shortage, View};
-use crate::control::{Announcement, Bootstrap, BootstrapOutput, ControlState, FillingWord, GossipView, HeldWord};
-use crate::keep::Word;
+use crate::control::{
+    Announcement, Bootstrap, BootstrapOutput, ControlState, FillingReport, GossipView, HeldBackReport,
+};
+use crate::keep::KeptData;
 use crate::placement::KeyPlaces;
 use crate::raft::Raft;
 
@@ -196,7 +198,7 @@ impl ControlCore {
         match admitted {
             Ok(Admitted::Pulses(envelope, messages)) => {
                 for message in messages {
-                    match self.judge(now, &envelope) {
+                    match self.check_envelope(now, &envelope) {
                         Ok(()) => self.on_pulse(now, &envelope, message),
                         Err(reason) => self.reject(reason),
                     }
@@ -217,7 +219,7 @@ impl ControlCore {
 
     /// Handles a control message of the stream plane. `envelope` comes from its frame.
     pub fn handle_message(&mut self, now: Instant, envelope: &Envelope, message: ControlMessage) {
-        let taken = match (self.judge(now, envelope), &mut self.phase) {
+        let taken = match (self.check_envelope(now, envelope), &mut self.phase) {
             (Ok(()), Phase::Member(member)) if envelope.cluster == member.cluster() => {
                 let mut out = Vec::new();
                 let taken = member.handle_message(now, &self.options, envelope.from, message, &mut out);
@@ -249,8 +251,8 @@ impl ControlCore {
         match &mut self.phase {
             Phase::Member(member) => member.handle_admin(now, &self.options, ticket, request, &mut out),
             Phase::Bootstrapping(bootstrap) => {
-                let has_file = self.keeper.report().word != Word::Nothing;
-                out.extend(self.founding.handle(now, (&self.options, has_file), bootstrap, ticket, request));
+                let has_file = self.keeper.report().data != KeptData::Nothing;
+                out.extend(self.founding.handle(now, &self.options, has_file, bootstrap, ticket, request));
             }
             Phase::Ended => {
                 let result = Err(Error::NoQuorum("this node is shutting down".to_owned()));
@@ -275,7 +277,7 @@ impl ControlCore {
     /// Notes the load of this node's tables, for the status of all nodes.
     pub fn handle_load(&mut self, now: Instant, load: Load) {
         self.has_news_of_memory = true;
-        let event = self.load.handle(now, load, (self.options.memory_bytes_max, self.options.when_full));
+        let event = self.load.handle(now, load, self.options.memory_bytes_max, self.options.when_full);
         self.outputs.extend(event.map(ControlOutput::Event));
     }
 
@@ -334,7 +336,7 @@ impl ControlCore {
     }
 
     /// The nodes that the leader keeps out of the in-sync sets, and when it said so ([`Instant::FAR`]: just now).
-    pub(super) fn held(&self) -> Option<(&[HeldWord], Instant)> {
+    pub(super) fn held(&self) -> Option<(&[HeldBackReport], Instant)> {
         self.member().and_then(Member::held)
     }
 
@@ -379,7 +381,7 @@ impl ControlCore {
     }
 
     /// The progress of the learners that this node fills.
-    pub(super) fn filling(&self) -> Option<FillingWord> {
+    pub(super) fn filling(&self) -> Option<FillingReport> {
         self.load.filling()
     }
 
@@ -418,8 +420,8 @@ impl ControlCore {
             self.concerns_me(&envelope)?;
             let is_hello = envelope.to.incarnation == Incarnation::default();
             // A hello may come from an ended incarnation, which must not replace the live one.
-            let is_judged = !is_hello || self.replays.knows(envelope.from);
-            if forbids(Rule::DatagramsCountOnce, is_judged && !self.replays.accept(envelope.from, sequence)) {
+            let is_checked = !is_hello || self.replays.knows(envelope.from);
+            if forbids(Rule::DatagramsCountOnce, is_checked && !self.replays.accept(envelope.from, sequence)) {
                 return Err("replayed");
             }
             if is_hello {
@@ -431,7 +433,7 @@ impl ControlCore {
 
     /// Checks an envelope. A process without a cluster that is addressed by its incarnation was let in by a leader. It
     /// becomes a learner of that cluster.
-    fn judge(&mut self, now: Instant, envelope: &Envelope) -> Result<(), &'static str> {
+    fn check_envelope(&mut self, now: Instant, envelope: &Envelope) -> Result<(), &'static str> {
         self.concerns_me(envelope)?;
         let Envelope { cluster, generation, from, .. } = *envelope;
         if cluster == ClusterId::NONE {
@@ -495,7 +497,7 @@ impl ControlCore {
         let from = envelope.from;
         let is_outside = envelope.cluster == ClusterId::NONE;
         match message {
-            PulseMessage::Speaks(speech) => return self.on_speech(now, from, speech),
+            PulseMessage::Speaks(levels) => return self.on_supported_levels(now, from, levels),
             PulseMessage::Folder(note) => return self.keeper.handle_note(now, from, note),
             PulseMessage::Announce(announcement) if is_outside => self.note_announcement(now, from, announcement),
             _ => {}
@@ -506,7 +508,7 @@ impl ControlCore {
             }
             (Phase::Member(member), PulseMessage::Announce(announcement)) if is_outside => {
                 let to_slot = envelope.to.incarnation == Incarnation::default();
-                member.handle_announcement(now, (from, to_slot), announcement, &self.load, &mut self.pulses);
+                member.handle_announcement(now, from, to_slot, announcement, &self.load, &mut self.pulses);
                 self.speak_to(ClusterId::NONE, from);
             }
             (Phase::Member(member), message) if !is_outside => {
@@ -627,7 +629,7 @@ impl ControlCore {
         if is_new_phase || has_changed {
             self.view = Arc::new(self.make_view(now));
             // Rename the files before anything that follows from this view is acknowledged.
-            self.judge_files();
+            self.update_file_state();
             self.outputs.push_back(ControlOutput::View(Arc::clone(&self.view)));
         }
     }
@@ -696,12 +698,13 @@ impl FoundingRequests {
     pub(super) fn handle(
         &mut self,
         now: Instant,
-        (options, has_file): (&Options, bool),
+        options: &Options,
+        has_file: bool,
         bootstrap: &mut Bootstrap,
         ticket: u64,
         request: &AdminRequest,
     ) -> Option<ControlOutput> {
-        let result = match found_by_force(now, (options, has_file), bootstrap, request) {
+        let result = match found_by_force(now, options, has_file, bootstrap, request) {
             Ok(report) if !request.dry_run && self.0.len() < ADMIN_REQUESTS_MAX => {
                 self.0.push(PendingRequest::founding(now, ticket, report));
                 return None;
@@ -733,7 +736,8 @@ impl FoundingRequests {
 /// all files, and so what that would cost.
 fn found_by_force(
     now: Instant,
-    (options, has_file): (&Options, bool),
+    options: &Options,
+    has_file: bool,
     bootstrap: &mut Bootstrap,
     request: &AdminRequest,
 ) -> Result<AdminReport, Error> {

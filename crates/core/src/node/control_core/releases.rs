@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jumpgate_types::base::{ClusterId, Instant, Level, NodeId, Slot, Speech};
+use jumpgate_types::base::{ClusterId, Instant, Level, NodeId, Slot, SupportedLevels};
 
 use super::{ControlCore, ControlOutput, Phase};
 use crate::control::ControlState;
@@ -14,22 +14,22 @@ use crate::node::message::PulseMessage;
 /// The programs that nodes have reported, for the last process of each slot. A node without a report runs release
 /// 0.1.0.
 #[derive(Clone, Debug, Default)]
-pub struct Releases(BTreeMap<Slot, (NodeId, Speech)>);
+pub struct Releases(BTreeMap<Slot, (NodeId, SupportedLevels)>);
 
 impl Releases {
     /// Notes the program of `from`. Returns whether it is new.
-    pub fn note(&mut self, from: NodeId, speech: Speech) -> bool {
-        self.0.insert(from.slot, (from, speech)) != Some((from, speech))
+    pub fn note(&mut self, from: NodeId, levels: SupportedLevels) -> bool {
+        self.0.insert(from.slot, (from, levels)) != Some((from, levels))
     }
 
     /// The program that `node` has reported.
-    pub fn said_by(&self, node: NodeId) -> Option<Speech> {
-        self.0.get(&node.slot).filter(|(known, _)| *known == node).map(|(_, speech)| *speech)
+    pub fn said_by(&self, node: NodeId) -> Option<SupportedLevels> {
+        self.0.get(&node.slot).filter(|(known, _)| *known == node).map(|(_, levels)| *levels)
     }
 
     /// The program of `node`.
-    pub fn of(&self, node: NodeId) -> Speech {
-        self.said_by(node).unwrap_or(Speech::FIRST)
+    pub fn of(&self, node: NodeId) -> SupportedLevels {
+        self.said_by(node).unwrap_or(SupportedLevels::FIRST)
     }
 
     /// The highest level that all `nodes` know; `None` without nodes.
@@ -41,7 +41,7 @@ impl Releases {
 // ---- announcing releases --------------------------------------------------------------------------------------------
 // What nodes tell each other about their programs.
 //
-// Each `Speech` has its own datagram, because release 0.1.0 doesn't know it and refuses the whole datagram.
+// Each `SupportedLevels` has its own datagram, because release 0.1.0 doesn't know it and refuses the whole datagram.
 
 /// How often a member repeats it. Datagrams get lost, and restarted nodes forget what they knew.
 const SPEAKS_EVERY: Duration = Duration::from_secs(2);
@@ -52,27 +52,27 @@ const ANSWERS_WITHIN: Duration = Duration::from_millis(20);
 
 impl ControlCore {
     /// What this node says about its program.
-    pub(in crate::node) fn speech(&self) -> Speech {
+    pub(in crate::node) fn levels(&self) -> SupportedLevels {
         let cluster = self.state().map_or(Level::FIRST, ControlState::level);
-        Speech::new(self.options.speaks, cluster)
+        SupportedLevels::new(self.options.speaks, cluster)
     }
 
     /// The program of `node`, as far as this node knows.
-    pub(in crate::node) fn speech_of(&self, node: NodeId) -> Speech {
-        if node == self.me { self.speech() } else { self.releases.of(node) }
+    pub(in crate::node) fn levels_of(&self, node: NodeId) -> SupportedLevels {
+        if node == self.me { self.levels() } else { self.releases.of(node) }
     }
 
     /// Notes another node's program.
-    pub(super) fn on_speech(&mut self, now: Instant, from: NodeId, speech: Speech) {
+    pub(super) fn on_supported_levels(&mut self, now: Instant, from: NodeId, levels: SupportedLevels) {
         let known = self.releases.said_by(from);
-        if known != Some(speech) {
-            Arc::make_mut(&mut self.releases).note(from, speech);
+        if known != Some(levels) {
+            Arc::make_mut(&mut self.releases).note(from, levels);
         }
         if known.is_none() {
             self.speaks_at = self.speaks_at.min(now + ANSWERS_WITHIN);
         }
-        if speech.cluster > self.options.speaks && !std::mem::replace(&mut self.is_too_old, true) {
-            let event = ControlEvent::OutOfDate { needed: speech.cluster, release: speech.release };
+        if levels.cluster > self.options.speaks && !std::mem::replace(&mut self.is_too_old, true) {
+            let event = ControlEvent::OutOfDate { needed: levels.cluster, release: levels.release };
             self.outputs.push_back(ControlOutput::Event(event));
         }
     }
@@ -102,8 +102,8 @@ impl ControlCore {
     pub(super) fn speak_to(&mut self, cluster: ClusterId, node: NodeId) {
         // Release 0.1.0 doesn't know this message.
         if self.options.speaks > Level::FIRST {
-            let speech = self.speech();
-            self.pulses.push(cluster, node, PulseMessage::Speaks(speech));
+            let levels = self.levels();
+            self.pulses.push(cluster, node, PulseMessage::Speaks(levels));
         }
         let is_understood = self.options.speaks.min(self.releases.of(node).newest) >= Level::THIRD;
         if let Some(note) = self.keeper.note().filter(|_| is_understood) {
@@ -122,10 +122,10 @@ mod tests {
     fn a_process_without_a_report_runs_the_first_release() {
         let [before, after] = [1, 2].map(|life| NodeId::new(Slot(1), Incarnation(life)));
         let other = NodeId::new(Slot(0), Incarnation(1));
-        let speech = Speech { newest: Level::SECOND, release: Release::THIS, cluster: Level::FIRST };
+        let levels = SupportedLevels { newest: Level::SECOND, release: Release::THIS, cluster: Level::FIRST };
         let mut releases = Releases::default();
-        assert!(releases.note(before, speech) && !releases.note(before, speech));
-        assert_eq!((releases.of(before), releases.of(after)), (speech, Speech::FIRST));
+        assert!(releases.note(before, levels) && !releases.note(before, levels));
+        assert_eq!((releases.of(before), releases.of(after)), (levels, SupportedLevels::FIRST));
         assert_eq!(releases.common([before, other]), Some(Level::FIRST));
         assert_eq!(releases.common([before]), Some(Level::SECOND));
         assert_eq!(releases.common([]), None);

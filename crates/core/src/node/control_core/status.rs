@@ -9,7 +9,7 @@ use jumpgate_types::api::{
 use jumpgate_types::base::{ClusterId, Instant, NodeId, Slot, Term, WhenFull};
 
 use super::Phase;
-use crate::control::{NodeKind, PeerWord};
+use crate::control::{NodeKind, PeerReport};
 use crate::node::ControlCore;
 use crate::node::member::node_kind;
 use crate::node::supervisor::Upgrade;
@@ -112,10 +112,10 @@ impl ControlCore {
         let told = told.filter(|(_, at)| now.since(*at) <= DEAD_AFTER).filter_map(|(entry, _)| entry.filling);
         let bytes = |kib: u32| u64::from(kib) << 10;
         let mut healing = HealingStatus { partitions, ..HealingStatus::default() };
-        for word in told.chain(self.filling()) {
-            healing.done_bytes += bytes(word.done_kib);
-            healing.left_bytes += bytes(word.left_kib);
-            healing.bytes_per_second += bytes(word.kib_per_second);
+        for report in told.chain(self.filling()) {
+            healing.done_bytes += bytes(report.done_kib);
+            healing.left_bytes += bytes(report.left_kib);
+            healing.bytes_per_second += bytes(report.kib_per_second);
         }
         let rate = healing.bytes_per_second;
         healing.seconds_left = (rate > 0).then(|| healing.left_bytes.div_ceil(rate));
@@ -159,7 +159,7 @@ impl ControlCore {
         status.short_of_memory = self.view().shortage.tight.contains(slot);
         if let Some(node) = self.node_in(slot) {
             status.incarnation = format!("{:032x}", node.incarnation.0);
-            status.release = Some(self.speech_of(node).release.to_string());
+            status.release = Some(self.levels_of(node).release.to_string());
             status.voter = self.raft().is_some_and(|raft| raft.membership().voters.contains(&node));
         }
         if slot == options.me.slot {
@@ -169,7 +169,7 @@ impl ControlCore {
         }
         // A second process beside a live one may be silent because no answer reaches it.
         let refused = self.refused(now).into_iter().find(|node| node.slot == slot && status.role == Role::Dead);
-        status.too_old = refused.map(|node| self.speech_of(node).release.to_string());
+        status.too_old = refused.map(|node| self.levels_of(node).release.to_string());
         self.describe_outsider(now, slot, &mut status);
         status
     }
@@ -195,7 +195,7 @@ impl ControlCore {
     /// The next level, if a node knows one, and the nodes that don't.
     fn upgrade_status(&self) -> Option<UpgradeStatus> {
         let state = self.state().filter(|state| state.settings().is_some())?;
-        let upgrade = Upgrade::of(state, |node| self.speech_of(node).newest);
+        let upgrade = Upgrade::of(state, |node| self.levels_of(node).newest);
         let behind = upgrade.behind.iter().map(|slot| self.options().name(*slot).to_owned()).collect();
         (upgrade.to > state.level()).then_some(UpgradeStatus { to: upgrade.to.0, behind })
     }
@@ -204,10 +204,10 @@ impl ControlCore {
     fn held_back(&self, now: Instant, slot: Slot) -> Option<HeldBackStatus> {
         let (held, said_at) = self.held()?;
         let age = now.since(said_at);
-        let word = held.iter().find(|word| word.slot == slot).filter(|_| age <= TOLD_WITHIN)?;
-        let left_ms = u64::from(word.for_ms).saturating_sub(age.as_millis() as u64);
-        let is_over = left_ms == 0 && word.late_percent.is_none();
-        let (falls, late_percent) = (u32::from(word.falls), word.late_percent.map(u32::from));
+        let report = held.iter().find(|report| report.slot == slot).filter(|_| age <= TOLD_WITHIN)?;
+        let left_ms = u64::from(report.for_ms).saturating_sub(age.as_millis() as u64);
+        let is_over = left_ms == 0 && report.late_percent.is_none();
+        let (falls, late_percent) = (u32::from(report.falls), report.late_percent.map(u32::from));
         (!is_over && !self.view().up.contains(slot)).then_some(HeldBackStatus { falls, left_ms, late_percent })
     }
 
@@ -227,7 +227,7 @@ impl ControlCore {
             repairs: self.load().repairs,
         });
         if let Some(measurements) = self.measurements() {
-            status.peers = self.peers(&measurements.words(now), Duration::ZERO);
+            status.peers = self.peers(&measurements.peer_reports(now), Duration::ZERO);
             status.workers_stalled_ms = worth_telling(measurements.stalled(now));
         }
         let Some(raft) = self.raft() else { return };
@@ -280,14 +280,14 @@ impl ControlCore {
         }
     }
 
-    /// How well the node hears the others by its report `words`, `age` later.
-    fn peers(&self, words: &[PeerWord], age: Duration) -> Vec<PeerStatus> {
-        let known = words.iter().filter(|word| word.slot.index() < self.options().slots);
-        let peer = |word: &PeerWord| PeerStatus {
-            name: self.options().name(word.slot).to_owned(),
-            last_heard_ms: Some(u64::from(word.heard_ms) + age.as_millis() as u64),
-            round_trip_us: word.round_trip_us.map(u64::from),
-            loss: word.lost_percent.map(|percent| f64::from(percent.min(100)) / 100.0),
+    /// How well the node hears the others by its report `reports`, `age` later.
+    fn peers(&self, reports: &[PeerReport], age: Duration) -> Vec<PeerStatus> {
+        let known = reports.iter().filter(|report| report.slot.index() < self.options().slots);
+        let peer = |report: &PeerReport| PeerStatus {
+            name: self.options().name(report.slot).to_owned(),
+            last_heard_ms: Some(u64::from(report.heard_ms) + age.as_millis() as u64),
+            round_trip_us: report.round_trip_us.map(u64::from),
+            loss: report.lost_percent.map(|percent| f64::from(percent.min(100)) / 100.0),
         };
         known.map(peer).collect()
     }

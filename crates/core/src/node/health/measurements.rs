@@ -26,7 +26,7 @@ use jumpgate_types::base::rule::{Rule, requires};
 use jumpgate_types::base::{Instant, NodeId, Slot, SlotSet, Timing};
 
 use super::adaptive_timeouts::{Advisor, Cause, Link, Losses, Need, Peaks, STOPPED_AFTER, silence};
-use crate::control::PeerWord;
+use crate::control::PeerReport;
 use crate::node::view::Clocks;
 
 /// How often a node measures how late it wakes up, and evaluates all measurements.
@@ -94,7 +94,7 @@ pub struct Measurements {
     /// Nothing is measured before this time.
     measures_from: Instant,
     late: Peaks,
-    tardiness: Tardiness,
+    wakeup_delay: WakeupDelay,
     /// The nodes that get too little CPU time while most voters get enough.
     starving: SlotSet,
     workers: Peaks,
@@ -113,7 +113,7 @@ impl Measurements {
             clocks: Arc::default(),
             measures_from: now,
             late: Peaks::default(),
-            tardiness: Tardiness::default(),
+            wakeup_delay: WakeupDelay::default(),
             starving: SlotSet::EMPTY,
             workers: Peaks::default(),
             workers_at: None,
@@ -137,7 +137,7 @@ impl Measurements {
             self.measures_from = now + SETTLES_WITHIN;
         } else if self.measures(now) {
             self.late.note(now, late);
-            self.tardiness.note(late);
+            self.wakeup_delay.note(late);
         }
         true
     }
@@ -209,7 +209,7 @@ impl Measurements {
             echo: None,
             lost_percent: 0,
             stalled_ms: u32::try_from(stalled.as_millis()).unwrap_or(u32::MAX),
-            late_percent: self.tardiness.percent(),
+            late_percent: self.wakeup_delay.percent(),
             need,
         };
         if let Some(pair) = self.pair_mut(to) {
@@ -224,16 +224,16 @@ impl Measurements {
     }
 
     /// The gossip about each peer.
-    pub fn words(&self, now: Instant) -> Vec<PeerWord> {
-        let word = |pair: &Pair| {
-            Some(PeerWord {
+    pub fn peer_reports(&self, now: Instant) -> Vec<PeerReport> {
+        let peer_report = |pair: &Pair| {
+            Some(PeerReport {
                 slot: pair.node.slot,
                 heard_ms: u16::try_from(now.since(pair.heard_at?).as_millis()).unwrap_or(u16::MAX),
                 round_trip_us: pair.trip.map(|trip| u32::try_from(trip.as_micros()).unwrap_or(u32::MAX)),
                 lost_percent: pair.losses.share(now).map(|share| (share * 100.0).round() as u8),
             })
         };
-        self.pairs.iter().flatten().filter_map(word).collect()
+        self.pairs.iter().flatten().filter_map(peer_report).collect()
     }
 
     // ---- effects -----------------------------------------------------------------------------------------------
@@ -317,7 +317,7 @@ impl Measurements {
     /// How late `node` wakes up on average, in percent of the intended pause; `None` if it hasn't reported lately.
     pub fn late_percent(&self, now: Instant, node: NodeId) -> Option<u8> {
         if node == self.me {
-            return Some(self.tardiness.percent());
+            return Some(self.wakeup_delay.percent());
         }
         let (report, at) = self.pair(node)?.told?;
         (now.since(at) < FRESH).then_some(report.late_percent)
@@ -393,11 +393,11 @@ const MEMORY: u32 = 8;
 
 /// How late a node wakes up on average.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Tardiness {
+pub struct WakeupDelay {
     mean: Duration,
 }
 
-impl Tardiness {
+impl WakeupDelay {
     /// Adds a measurement. It counts for at most one interval.
     pub fn note(&mut self, late: Duration) {
         self.mean = (self.mean * (MEMORY - 1) + late.min(LOOK_EVERY)) / MEMORY;
@@ -455,8 +455,13 @@ mod tests {
         }
         assert_eq!(here.round_trip(Slot(1)), Some(HOP * 2));
         assert_eq!(there.round_trip(Slot(0)), Some(HOP * 2), "the time between arrival and answer doesn't count");
-        let words = here.words(at(3020));
-        let told = (words[0].slot, words[0].heard_ms, words[0].round_trip_us, words[0].lost_percent);
+        let peer_reports = here.peer_reports(at(3020));
+        let told = (
+            peer_reports[0].slot,
+            peer_reports[0].heard_ms,
+            peer_reports[0].round_trip_us,
+            peer_reports[0].lost_percent,
+        );
         assert_eq!(told, (Slot(1), 30, Some(20_000), Some(0)));
     }
 
@@ -529,9 +534,9 @@ mod tests {
     }
 
     fn percent(looks: &[u64]) -> u8 {
-        let mut tardiness = Tardiness::default();
-        looks.iter().for_each(|late_ms| tardiness.note(Duration::from_millis(*late_ms)));
-        tardiness.percent()
+        let mut wakeup_delay = WakeupDelay::default();
+        looks.iter().for_each(|late_ms| wakeup_delay.note(Duration::from_millis(*late_ms)));
+        wakeup_delay.percent()
     }
 
     #[test]

@@ -20,8 +20,8 @@ const STALL_ELECTIONS: u32 = 4;
 /// The same for the previous leader, in half election timeouts. It stepped down after two election timeouts without any
 /// confirmation, so its own stream plane may be the cause.
 const STALL_HALVES_OF_PREDECESSOR: u32 = 5;
-/// How recently a primary's stream must have worked for its evictions to count. A primary waits longer than this before
-/// it evicts a copy, so this proves that it could have received the answer.
+/// How recently a primary's stream must have worked for its expulsions to count. A primary waits longer than this
+/// before it expels a copy, so this proves that it could have received the answer.
 const HEARD_WITHIN: Duration = Duration::from_millis(400);
 
 /// What a leader knows about the others' streams.
@@ -49,12 +49,12 @@ impl Streams {
     pub fn stalls(&self, now: Instant, node: NodeId, timing: &Timing) -> bool {
         forbids(
             Rule::StreamsMustMove,
-            self.waits.get(&node).is_some_and(|(_, since)| now.since(*since) > self.patience(node, timing)),
+            self.waits.get(&node).is_some_and(|(_, since)| now.since(*since) > self.timeout(node, timing)),
         )
     }
 
     /// How long the stream to `node` may confirm nothing.
-    fn patience(&self, node: NodeId, timing: &Timing) -> Duration {
+    fn timeout(&self, node: NodeId, timing: &Timing) -> Duration {
         match self.predecessor == Some(node) {
             true => timing.election * STALL_HALVES_OF_PREDECESSOR / 2,
             false => timing.election * STALL_ELECTIONS,
@@ -103,7 +103,7 @@ impl Streams {
             }
         }
         let timing = raft.timing();
-        let stands = |node: NodeId, since: Instant| now.since(since) > self.patience(node, &timing) / 2;
+        let stands = |node: NodeId, since: Instant| now.since(since) > self.timeout(node, &timing) / 2;
         let still = self.waits.iter().filter(|(node, (_, since))| stands(**node, *since));
         self.falter = still.map(|(node, _)| *node).collect();
     }

@@ -17,7 +17,7 @@ use jumpgate_types::codec;
 pub(super) use operators::{ADMIN_REQUESTS_MAX, PendingRequest, slot_of};
 use recovery::Recovering;
 use restarts::Restarts;
-use stopping::{Handover, Keeping};
+use stopping::{Handover, KeptReporter};
 use validation::validate;
 
 use super::control_core::datagrams::PulseOutbox;
@@ -29,8 +29,8 @@ use super::message::{ControlMessage, PulseMessage};
 use super::supervisor::Supervisor;
 use super::{ControlEvent, ControlOutput, KeptEvent, Shortage};
 use crate::control::{
-    Announcement, Command, ControlState, Fullness, FullnessWord, GOSSIP_EVERY, GossipEntry, GossipView, HeldWord,
-    LeaseGrant, LeaseGranter, LeaseHolder, NodeKind,
+    Announcement, Command, ControlState, Fullness, FullnessReport, GOSSIP_EVERY, GossipEntry, GossipView,
+    HeldBackReport, LeaseGrant, LeaseGranter, LeaseHolder, NodeKind,
 };
 use crate::raft::PulseMessage::{PreVote, Vote};
 use crate::raft::{self, Entry, LogPosition, Membership, Payload, Raft, RaftOptions, RaftRole, Snapshot};
@@ -77,20 +77,20 @@ pub(super) struct Member {
     abdicate_at: Instant,
     requests: Vec<PendingRequest>,
     /// The nodes that this leader keeps out of the in-sync sets, for the status.
-    held: Vec<HeldWord>,
+    held: Vec<HeldBackReport>,
     /// When it next tells the leader that it stops; `None` if it wasn't told to stop.
     stops_told_at: Option<Instant>,
     /// The leader has told this node that it was removed.
     is_removed: bool,
     recovering: Recovering,
     restarts: Restarts,
-    keeping: Keeping,
+    keeping: KeptReporter,
     /// It was called into this generation from the one before, and still has its data.
     holds_from_before: bool,
     supervise_at: Instant,
     gossip_at: Instant,
     /// How full its memory is, as the others were last told.
-    fullness_told: FullnessWord,
+    fullness_told: FullnessReport,
     /// When it next announces itself to all configured addresses, if it hears no leader.
     call_at: Instant,
     reborn_at: Instant,
@@ -159,12 +159,12 @@ impl Member {
             is_removed: false,
             recovering: Recovering::default(),
             restarts: Restarts::default(),
-            keeping: Keeping::default(),
+            keeping: KeptReporter::default(),
             holds_from_before: false,
             supervise_at: now,
             call_at: now + CALLS_AFTER,
             gossip_at: now + rng.duration(GOSSIP_EVERY),
-            fullness_told: FullnessWord::default(),
+            fullness_told: FullnessReport::default(),
             reborn_at: now + LEADER_AWAITED_FOR + rng.duration(LEADER_AWAITED_FOR),
             changed: true,
             announced: Term::ZERO,
@@ -218,7 +218,7 @@ impl Member {
     }
 
     /// The nodes that the leader keeps out of the in-sync sets, and when it said so.
-    pub(super) fn held(&self) -> Option<(&[HeldWord], Instant)> {
+    pub(super) fn held(&self) -> Option<(&[HeldBackReport], Instant)> {
         let leader = self.raft.leader()?;
         if leader == self.me {
             return Some((&self.held, Instant::FAR));
@@ -320,7 +320,7 @@ impl Member {
             }
             ControlMessage::ConfirmRecovery { number } => self.confirm_recovery(now, from, number, out),
             ControlMessage::NotRecovered { why } => self.handle_not_recovered(why, out),
-            ControlMessage::Kept(word) => self.supervisor.handle_kept(from, word.into()),
+            ControlMessage::Kept(data) => self.supervisor.handle_kept(from, data.into()),
             ControlMessage::KeptReport(report) => self.supervisor.handle_kept(from, report),
             ControlMessage::FoundingWaits { slots, why } => self.handle_founding_waits(from, slots, why),
         }
@@ -562,7 +562,7 @@ impl Member {
             verified_s: load.load().verified_s(now),
             damage: load.load().damage(),
             held: self.held.clone(),
-            peers: self.measurements.words(now),
+            peers: self.measurements.peer_reports(now),
             age: Duration::ZERO,
         }
     }
@@ -653,9 +653,9 @@ impl Member {
         if !self.measurements.handle_input(now) {
             return;
         }
-        let patience = self.measurements.weigh(now, &options.timing, &self.raft.membership().voters);
+        let extended = self.measurements.weigh(now, &options.timing, &self.raft.membership().voters);
         if options.timing_adapts {
-            self.raft.be_patient(patience);
+            self.raft.extend_timeouts(extended);
         }
         self.maybe_change_timing(now, options, out);
         self.maybe_resign(now, out);
@@ -733,7 +733,8 @@ impl Member {
     pub(super) fn handle_announcement(
         &mut self,
         now: Instant,
-        (from, to_slot): (NodeId, bool),
+        from: NodeId,
+        to_slot: bool,
         announcement: Announcement,
         load: &LoadWatch,
         out: &mut PulseOutbox,

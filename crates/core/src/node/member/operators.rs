@@ -13,7 +13,9 @@
 use std::time::Duration;
 
 use jumpgate_types::api::{AdminAction, AdminReport, AdminRequest, Error};
-use jumpgate_types::base::{Generation, Instant, Level, LogIndex, NodeId, Options, Slot, SlotSet, Speech, Term};
+use jumpgate_types::base::{
+    Generation, Instant, Level, LogIndex, NodeId, Options, Slot, SlotSet, SupportedLevels, Term,
+};
 
 use super::Member;
 use crate::control::Roster;
@@ -223,7 +225,9 @@ impl Member {
                 let voter = self.raft.membership().voters.iter().find(|node| node.slot == slot).copied();
                 voter.ok_or_else(|| Error::Conflict(format!("{name} has no vote at the moment")))?
             }
-            None => self.heir(now).ok_or_else(|| Error::Conflict("no other voter has answered lately".to_owned()))?,
+            None => {
+                self.successor(now).ok_or_else(|| Error::Conflict("no other voter has answered lately".to_owned()))?
+            }
         };
         let (from, name) = (options.name(self.me.slot), options.name(to.slot));
         if to == self.me {
@@ -372,15 +376,15 @@ impl Member {
     fn begin_next_level(&mut self, now: Instant, options: &Options, dry_run: bool) -> Begun {
         self.require_leadership(options)?;
         let level = self.state.level();
-        let own = Speech::new(options.speaks, level);
+        let own = SupportedLevels::new(options.speaks, level);
         let (releases, me) = (&self.supervisor.releases, self.me);
-        let speech = |node: NodeId| if node == me { own } else { releases.of(node) };
-        let upgrade = Upgrade::of(&self.state, |node| speech(node).newest);
+        let levels = |node: NodeId| if node == me { own } else { releases.of(node) };
+        let upgrade = Upgrade::of(&self.state, |node| levels(node).newest);
         let describe = |slot: Slot| {
             let name = options.name(slot);
-            self.state.node(slot).node.map(speech).map_or_else(
+            self.state.node(slot).node.map(levels).map_or_else(
                 || format!("{name} has never joined"),
-                |Speech { release, newest, .. }| format!("{name} runs {release}, which speaks level {newest}"),
+                |SupportedLevels { release, newest, .. }| format!("{name} runs {release}, which speaks level {newest}"),
             )
         };
         let mut steps: Vec<String> = self.state.roster().slots.iter().map(describe).collect();

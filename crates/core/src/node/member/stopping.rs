@@ -62,7 +62,7 @@ impl Member {
             }
             // During a transfer no partition could be given away. Without a successor, the leader stops together with
             // the others.
-            Some(_) if self.state.settings().is_none() || self.handover.is_none() && self.heir(now).is_none() => {
+            Some(_) if self.state.settings().is_none() || self.handover.is_none() && self.successor(now).is_none() => {
                 self.supervisor.handle_stopping(self.me);
                 self.supervise_at = now;
             }
@@ -125,7 +125,7 @@ impl Member {
 
     /// The best successor: of the voters heard lately, the one with the longest log. Nodes that stay in the cluster
     /// come first.
-    pub(super) fn heir(&self, now: Instant) -> Option<NodeId> {
+    pub(super) fn successor(&self, now: Instant) -> Option<NodeId> {
         let stays = |node: NodeId| self.state.settings().is_none() || self.state.roster().stays(node.slot);
         let is_heard = |node: &NodeId| {
             self.raft.peer_acked_at(*node).is_some_and(|acked| now.since(acked) < self.raft.timing().election)
@@ -189,11 +189,11 @@ impl Member {
         }
         if (!self.state.roster().stays(self.me.slot) || self.stops())
             && now >= self.abdicate_at
-            && let Some(heir) = self.heir(now)
+            && let Some(successor) = self.successor(now)
         {
             // If the successor doesn't take over, try again later.
             self.abdicate_at = now + self.raft.timing().election * 5;
-            let _ = self.begin_handover(now, heir);
+            let _ = self.begin_handover(now, successor);
         }
     }
 }
@@ -206,7 +206,7 @@ const TELL_KEPT_EVERY: Duration = Duration::from_millis(200);
 
 /// What this process kept before it knew the cluster, and what it knows about the founding.
 #[derive(Debug, Default)]
-pub(super) struct Keeping {
+pub(super) struct KeptReporter {
     report: Arc<Report>,
     /// When it next tells the leader, or as the leader the other founders.
     tell_at: Instant,
@@ -263,7 +263,7 @@ impl Member {
         } else if common(leader) >= Level::THIRD {
             out.push(ControlOutput::Stream { to: leader, message: ControlMessage::KeptReport(Report::clone(report)) });
         } else if releases.of(leader).newest >= Level::SECOND {
-            out.push(ControlOutput::Stream { to: leader, message: ControlMessage::Kept(report.to_word()) });
+            out.push(ControlOutput::Stream { to: leader, message: ControlMessage::Kept(report.for_second_level()) });
         } else {
             return;
         }

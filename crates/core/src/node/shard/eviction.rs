@@ -314,7 +314,7 @@ impl ShardCore {
     fn evict(&mut self, now: Instant, candidate: Candidate, idle: Duration) -> u64 {
         let (unix_micros, level, mut bytes) = (self.unix_micros(now), self.view.level, None);
         self.with_replica(now, self.partition(candidate.index), |replica, out| {
-            bytes = replica.evict_value((now, unix_micros), level, candidate.key, out);
+            bytes = replica.evict(now, unix_micros, level, candidate.key, out);
         });
         let Some(bytes) = bytes else { return 0 };
         let (evictor, idle) = (&mut self.evictor, LastUse::steps_in(idle));

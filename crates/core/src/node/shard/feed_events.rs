@@ -27,14 +27,15 @@ impl ShardCore {
         now: Instant,
         from: NodeId,
         id: RequestId,
-        (floor, restart): (Version, &[u16]),
+        floor: Version,
+        restart: &[u16],
     ) {
         let restart = restart.contains(&self.id.0);
         let begins = self.source.handle_wanted(now, from, id, floor, restart);
         let clock = self.clock_micros(now);
         let closed = self.source.close(clock, self.replicas.iter());
         let body = if begins {
-            let led = self.replicas.iter().filter(|replica| replica.is_in_office());
+            let led = self.replicas.iter().filter(|replica| replica.is_primary());
             let heads = led.map(|replica| (replica.partition(), replica.ring().last())).collect();
             FeedBody::Heads { shards: self.options.shards, heads, closed }
         } else {
@@ -45,7 +46,7 @@ impl ShardCore {
 
     /// A follower lacks changes.
     pub(super) fn on_feed_fetch(&mut self, from: NodeId, partition: PartitionId, after: Option<Seq>) {
-        if self.owns(partition) && self.replicas[self.index(partition)].is_in_office() {
+        if self.owns(partition) && self.replicas[self.index(partition)].is_primary() {
             let events = events_after(&self.replicas[self.index(partition)], after, true);
             self.say(Some(from), &FeedBody::Events(events));
         }
@@ -53,7 +54,7 @@ impl ShardCore {
 
     /// A replica has applied the effects after `before`. A primary sends them to all subscribers.
     pub(super) fn on_applied(&mut self, now: Instant, index: usize, mut before: Seq) {
-        if !self.source.is_empty() && self.replicas[index].is_in_office() {
+        if !self.source.is_empty() && self.replicas[index].is_primary() {
             // If many large writes waited for one ack, they are committed together and don't fit into one message.
             while before < self.replicas[index].ring().last() {
                 let events = events_after(&self.replicas[index], Some(before), false);

@@ -396,7 +396,7 @@ const SEARCHED_AT_ONCE: usize = 16;
 
 /// The first committed keys of `replicas`.
 pub fn first_keys<'a>(now: Instant, scan: &'a Scan, bytes_max: usize, replicas: &[&'a Replica]) -> Scanned {
-    merge(now, (scan, bytes_max), committed(now, scan, replicas))
+    merge(now, scan, bytes_max, committed(now, scan, replicas))
 }
 
 /// The first keys of `replicas`, uncommitted writes included.
@@ -406,7 +406,8 @@ pub fn first_keys_degraded<'a>(now: Instant, scan: &'a Scan, bytes_max: usize, r
     let rows = committed(now, scan, replicas).zip(&uncommitted);
     merge(
         now,
-        (scan, bytes_max),
+        scan,
+        bytes_max,
         rows.map(|((partition, committed), above)| (partition, overlaid(committed, above, scan))),
     )
 }
@@ -446,7 +447,8 @@ fn overlaid<'a>(
 /// the number of partitions and keys on the page, not on the size of the store.
 fn merge<'a, K>(
     now: Instant,
-    (scan, bytes_max): (&Scan, usize),
+    scan: &Scan,
+    bytes_max: usize,
     partitions: impl Iterator<Item = (PartitionId, K)>,
 ) -> Scanned
 where

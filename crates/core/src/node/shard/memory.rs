@@ -64,11 +64,11 @@ impl ShardCore {
             // A write that was done before needs no more memory.
             _ if work.request.once.is_some_and(|once| self.replicas[index].remembers(&once)) => Admission::Now,
             WhenFull::Refuse => Admission::Never,
-            WhenFull::Evict => self.evict_for(now, (index, operation), bytes),
+            WhenFull::Evict => self.evict_for(now, index, operation, bytes),
         }
     }
 
-    fn evict_for(&mut self, now: Instant, (index, operation): (usize, &Operation), bytes: u64) -> Admission {
+    fn evict_for(&mut self, now: Instant, index: usize, operation: &Operation, bytes: u64) -> Admission {
         let too_full = self.too_full_for(index, bytes, FITS_PERCENT);
         if too_full.is_empty() && !self.is_short() && !self.is_any_holder_tight(index) {
             return Admission::Now;

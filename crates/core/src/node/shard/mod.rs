@@ -51,7 +51,7 @@ use jumpgate_types::api::{Consistency, Error, FeedEvent, FeedPart, Operation, Re
 use jumpgate_types::base::rule::{Rule, holds};
 use jumpgate_types::base::{Epoch, InSyncChange, Instant, NodeId, Options, PartitionId, RequestId, ShardId};
 use listings::Gather;
-use partitions::{Keeping, Unresponsive};
+use partitions::{KeptCopies, Unresponsive};
 use requests::{InFlight, Origin, Work};
 use rustc_hash::FxHashMap;
 use scans::Scans;
@@ -189,7 +189,7 @@ pub struct ShardCore {
     unsent: VecDeque<(NodeId, PeerMessage, Instant)>,
     scratch: Vec<replica::Output>,
     verifier: Verifier,
-    keeping: Keeping,
+    keeping: KeptCopies,
     evictor: Evictor,
     candidates: Candidates,
     rejected: BTreeMap<&'static str, u64>,
@@ -240,7 +240,7 @@ impl ShardCore {
             unflushed_since: Instant::ZERO,
             unsent: VecDeque::new(),
             scratch: Vec::new(),
-            keeping: Keeping::default(),
+            keeping: KeptCopies::default(),
             evictor: Evictor::default(),
             candidates: Candidates::new(seed ^ 0x0e71_c7ed),
             rejected: BTreeMap::new(),
@@ -302,8 +302,8 @@ impl ShardCore {
                     self.reject("other_shard");
                 }
             }
-            ShardMessage::Forward(forward) => self.on_forward(now, from, partition, (*forward, None)),
-            ShardMessage::Asked { at, forward } => self.on_forward(now, from, partition, (*forward, Some(Instant(at)))),
+            ShardMessage::Forward(forward) => self.on_forward(now, from, partition, *forward, None),
+            ShardMessage::Asked { at, forward } => self.on_forward(now, from, partition, *forward, Some(Instant(at))),
             ShardMessage::Evict(order) => self.on_eviction_order(now, from, order),
         }
         self.go_on_scanning(now);
@@ -317,7 +317,7 @@ impl ShardCore {
                 let part = self.scan(now, &scan);
                 self.answer(from, scan.id, AnswerMessage::Scanned(part));
             }
-            NodeMessage::FeedWanted { id, floor, restart } => self.on_feed_wanted(now, from, id, (floor, &restart)),
+            NodeMessage::FeedWanted { id, floor, restart } => self.on_feed_wanted(now, from, id, floor, &restart),
             NodeMessage::FeedFetch { partition, after } => self.on_feed_fetch(from, partition, after),
             NodeMessage::FeedSince(since) => {
                 let part = self.since(now, &since);

@@ -56,7 +56,7 @@ impl ShardCore {
         replica.set_level(self.view.level);
         let changes = replica.change(|replica| {
             act(replica, &mut out);
-            if let Some(since) = replica.in_office_since() {
+            if let Some(since) = replica.primary_since() {
                 let unresponsive = self.unresponsive.known(now, since, |slot| self.view.registered(slot));
                 if !unresponsive.is_empty() {
                     replica.handle_unresponsive(now, unresponsive, &mut out);
@@ -76,7 +76,8 @@ impl ShardCore {
         self.table_keys = self.table_keys.wrapping_add_signed(changes.records);
         self.table_bytes = self.table_bytes.wrapping_add_signed(changes.bytes);
         self.ring_bytes = self.ring_bytes.wrapping_add_signed(changes.ring_bytes);
-        self.scans.note(now, index, changes.scan_bytes, self.replicas[index].waits_to_scan());
+        let (before, after) = changes.scan_bytes;
+        self.scans.note(now, index, before, after, self.replicas[index].waits_to_scan());
         if changes.serves_more || changes.applied > 0 && self.deletes_awaited.remove(&partition) {
             self.retry_in.push(partition);
         }
@@ -376,7 +377,7 @@ impl ShardCore {
             let partition = self.partition(index);
             let to = match hurried {
                 true => Self::leaving_to(&view, partition),
-                false => Self::giving_to(&view, partition),
+                false => Self::handback_target(&view, partition),
             };
             let Some(to) = to else { continue };
             let may_at = self.replicas[index].may_give_back_at(hurried);
@@ -392,7 +393,7 @@ impl ShardCore {
 
     /// The target primary that may get `partition` from this node. `None` unless all owners are in sync and no change
     /// of the record is expected.
-    fn giving_to(view: &View, partition: PartitionId) -> Option<Slot> {
+    fn handback_target(view: &View, partition: PartitionId) -> Option<Slot> {
         let record = view.record(partition)?;
         let to = view
             .targets
@@ -417,8 +418,8 @@ impl ShardCore {
             let waits = view.level >= Level::SECOND && view.up != view.stopping;
             there.lowest().filter(|slot| waits && *slot < view.me.slot)
         };
-        let heir = view.targets.owners(partition).iter().find(|slot| others.contains(*slot));
-        heir.or_else(|| others.lowest()).or_else(ends_last).filter(|_| holds(Rule::StoppingNodesLeadNothing))
+        let successor = view.targets.owners(partition).iter().find(|slot| others.contains(*slot));
+        successor.or_else(|| others.lowest()).or_else(ends_last).filter(|_| holds(Rule::StoppingNodesLeadNothing))
     }
 }
 
@@ -427,7 +428,7 @@ impl ShardCore {
 
 /// The kept copies of a shard without a cluster.
 #[derive(Debug, Default)]
-pub(super) struct Keeping {
+pub(super) struct KeptCopies {
     /// Copies from before the start. They count if the founded cluster continues with them.
     given: BTreeMap<PartitionId, KeptCopy>,
     /// Replicas of a cluster that this process has left. They do nothing more.
@@ -502,9 +503,9 @@ impl ShardCore {
 ///
 /// It is also forgotten after a while without requests, because a node can't answer if it isn't asked:
 ///
-/// 1. A primary is cut off from n3 and evicts it. The link is repaired, and nothing needs n3 for a while.
+/// 1. A primary is cut off from n3 and expels it. The link is repaired, and nothing needs n3 for a while.
 /// 2. The primary can only send now, and not receive. It writes to a partition where n3 is in sync.
-/// 3. If n3 still counted as unresponsive, it would be evicted at once, while the proof of the primary's own stream is
+/// 3. If n3 still counted as unresponsive, it would be expelled at once, while the proof of the primary's own stream is
 ///    still fresh. The last in-sync copy would be one that can't fill others.
 #[derive(Debug, Default)]
 pub(super) struct Unresponsive(BTreeMap<Slot, Silence>);
@@ -521,7 +522,7 @@ struct Silence {
 }
 
 impl Unresponsive {
-    /// Notes nodes that partitions want to evict. They are unresponsive since now, or since the first such note.
+    /// Notes nodes that partitions want to expel. They are unresponsive since now, or since the first such note.
     pub(super) fn note(&mut self, now: Instant, slots: SlotSet, registered: impl Fn(Slot) -> Option<NodeId>) {
         for (slot, node) in slots.iter().filter_map(|slot| Some((slot, registered(slot)?))) {
             if self.0.get(&slot).is_none_or(|known| known.node != node || known.has_lapsed(now)) {

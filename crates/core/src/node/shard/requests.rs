@@ -190,7 +190,7 @@ impl ShardCore {
                 self.note_in_flight(now, id, InFlight::Writing { origin: work.origin, deadline: work.deadline });
                 let unix_micros = self.unix_micros(now);
                 self.with_replica(now, partition, |replica, out| {
-                    replica.handle_write_once(now, unix_micros, (id, once), operation, out);
+                    replica.handle_idempotent_write(now, unix_micros, id, once, operation, out);
                 });
             }
         }
@@ -259,7 +259,8 @@ impl ShardCore {
         now: Instant,
         from: NodeId,
         partition: PartitionId,
-        (forward, at): (Forward, Option<Instant>),
+        forward: Forward,
+        at: Option<Instant>,
     ) {
         let passed_on_at = at.filter(|_| holds(Rule::LateRequestsAreDropped)).map_or(now, |at| at.min(now));
         let deadline = passed_on_at + Duration::from_millis(u64::from(forward.request.timeout_ms));

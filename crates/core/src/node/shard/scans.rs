@@ -52,7 +52,7 @@ const OWES_AT_MOST: Duration = Duration::from_secs(1);
 pub(super) struct Scans {
     under_way_max: u64,
     under_way: u64,
-    allowance: Allowance,
+    allowance: RateLimiter,
     turn: Option<Turn>,
     /// When the next urgent turn may begin.
     hurried_at: Instant,
@@ -99,7 +99,7 @@ impl Scans {
             turn: None,
             hurried_at: Instant::ZERO,
             asked_at: None,
-            allowance: Allowance { per_second, spent_until: Instant::ZERO },
+            allowance: RateLimiter { per_second, spent_until: Instant::ZERO },
             partitions: Vec::new(),
             hurried: VecDeque::new(),
             unhurried: VecDeque::new(),
@@ -159,7 +159,7 @@ impl Scans {
 
     /// Notes that the bytes under way of the replica at `index` have changed from `before` to `after`, and whether it
     /// waits.
-    pub(super) fn note(&mut self, now: Instant, index: usize, (before, after): (u64, u64), waits: Option<ScanWaits>) {
+    pub(super) fn note(&mut self, now: Instant, index: usize, before: u64, after: u64, waits: Option<ScanWaits>) {
         self.under_way = self.under_way - before + after;
         if after == 0 {
             self.leave_turn(now, index);
@@ -267,13 +267,13 @@ impl Scans {
 /// A limit of bytes a second that allows advances (the "virtual scheduling" form of a leaky bucket, ITU-T I.371, the
 /// generic cell rate algorithm).
 #[derive(Debug)]
-struct Allowance {
+struct RateLimiter {
     per_second: u64,
     /// The time at which everything taken so far is paid off.
     spent_until: Instant,
 }
 
-impl Allowance {
+impl RateLimiter {
     fn is_left(&mut self, now: Instant) -> bool {
         self.spent_until = self.spent_until.clamp(now - SAVES_UP_FOR, now + OWES_AT_MOST);
         self.spent_until <= now
@@ -319,7 +319,7 @@ mod tests {
         let mut sent = Vec::new();
         while let Some(index) = scans.next(now) {
             assert!(scans.permit(now, index, 0).may_send, "it is its turn");
-            scans.note(now, index, (0, CHUNK), None);
+            scans.note(now, index, 0, CHUNK, None);
             sent.push(index);
         }
         sent
@@ -327,7 +327,7 @@ mod tests {
 
     fn wait(scans: &mut Scans, indices: impl IntoIterator<Item = usize>) {
         let waits = ScanWaits { has_begun: false, bytes: TURN_COSTS };
-        indices.into_iter().for_each(|index| scans.note(at(0), index, (0, 0), Some(waits)));
+        indices.into_iter().for_each(|index| scans.note(at(0), index, 0, 0, Some(waits)));
     }
 
     #[test]
@@ -339,10 +339,10 @@ mod tests {
         assert!(send(&mut scans, at(900)).is_empty(), "it is under way");
         // Its next chunk waits like all others, but before scans that haven't begun.
         assert!(!scans.permit(at(900), 0, CHUNK).may_send);
-        scans.note(at(1000), 0, (CHUNK, 0), Some(GOES_ON));
+        scans.note(at(1000), 0, CHUNK, 0, Some(GOES_ON));
         assert_eq!((send(&mut scans, at(2999)), scans.go_on_at()), (vec![], at(3000)));
         assert_eq!(send(&mut scans, at(3000)), [0]);
-        scans.note(at(3100), 0, (CHUNK, 0), None);
+        scans.note(at(3100), 0, CHUNK, 0, None);
         assert_eq!((send(&mut scans, at(3299)), send(&mut scans, at(3300))), (vec![], vec![1]));
     }
 
@@ -350,15 +350,15 @@ mod tests {
     fn small_partitions_share_a_turn_and_a_large_one_has_its_own() {
         let mut scans = scans(u64::MAX);
         let small = ScanWaits { has_begun: false, bytes: TURN_COSTS / 3 - GREETING_COSTS - CHUNK_COSTS };
-        (0..5).for_each(|index| scans.note(at(0), index, (0, 0), Some(small)));
+        (0..5).for_each(|index| scans.note(at(0), index, 0, 0, Some(small)));
         assert_eq!(send(&mut scans, at(0)), [0, 1, 2]);
-        scans.note(at(100), 1, (CHUNK, 0), None);
+        scans.note(at(100), 1, CHUNK, 0, None);
         assert!(send(&mut scans, at(100)).is_empty(), "completed scans still count in the turn");
-        scans.note(at(200), 0, (CHUNK, 0), None);
+        scans.note(at(200), 0, CHUNK, 0, None);
         // The last one is larger than expected. Its rest comes first in the next turn, alone.
-        scans.note(at(1000), 2, (CHUNK, 0), Some(GOES_ON));
+        scans.note(at(1000), 2, CHUNK, 0, Some(GOES_ON));
         assert_eq!((send(&mut scans, at(2999)), send(&mut scans, at(3000))), (vec![], vec![2]));
-        scans.note(at(3000), 2, (CHUNK, 0), None);
+        scans.note(at(3000), 2, CHUNK, 0, None);
         assert_eq!(send(&mut scans, at(3000)), [3, 4]);
     }
 
@@ -368,10 +368,10 @@ mod tests {
         wait(&mut scans, 0..3);
         scans.note_request(at(0));
         assert_eq!(send(&mut scans, at(0)), [0]);
-        scans.note(at(1000), 0, (CHUNK, 0), None);
+        scans.note(at(1000), 0, CHUNK, 0, None);
         assert_eq!((send(&mut scans, at(32_999)), send(&mut scans, at(33_000))), (vec![], vec![1]));
         let later = 1_000_000;
-        scans.note(at(later), 1, (CHUNK, 0), None);
+        scans.note(at(later), 1, CHUNK, 0, None);
         let rested = later + 50_000;
         assert_eq!((send(&mut scans, at(rested - 1)), send(&mut scans, at(rested))), (vec![], vec![2]));
     }
@@ -384,7 +384,7 @@ mod tests {
         for millis in 0..1000 {
             for index in send(&mut scans, at(1000 * millis)) {
                 scans.allowance.take(CHUNK);
-                scans.note(at(1000 * millis), index, (CHUNK, 0), None);
+                scans.note(at(1000 * millis), index, CHUNK, 0, None);
                 sent += 1;
             }
         }
@@ -401,7 +401,7 @@ mod tests {
             !scans.permit(at(0), 1, 0).may_send && scans.permit(at(0), 1, CHUNK).may_send,
             "its own chunk is just being acked"
         );
-        scans.note(at(1), 1, (CHUNK, 0), None);
+        scans.note(at(1), 1, CHUNK, 0, None);
         assert_eq!(send(&mut scans, at(1)), [5]);
         // It is complete again. Further copies aren't urgent.
         scans.note_copies(6, Some(&with_copies(1)), &with_copies(2), 2);
@@ -416,10 +416,10 @@ mod tests {
         assert_eq!(send(&mut scans, at(0)), [0]);
         scans.note_request(at(0));
         (1..3).for_each(|index| scans.note_copies(index, Some(&with_copies(2)), &with_copies(1), 2));
-        (1..4).for_each(|index| scans.note(at(0), index, (0, 0), Some(GOES_ON)));
+        (1..4).for_each(|index| scans.note(at(0), index, 0, 0, Some(GOES_ON)));
         assert_eq!(send(&mut scans, at(0)), [2], "it doesn't wait for turns that aren't urgent");
-        scans.note(at(1000), 0, (CHUNK, 0), None);
-        scans.note(at(1000), 2, (CHUNK, 0), None);
+        scans.note(at(1000), 0, CHUNK, 0, None);
+        scans.note(at(1000), 2, CHUNK, 0, None);
         assert_eq!((send(&mut scans, at(7999)), scans.go_on_at()), (vec![], at(8000)));
         assert_eq!(send(&mut scans, at(8000)), [1]);
     }

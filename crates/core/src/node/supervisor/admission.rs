@@ -21,7 +21,7 @@ use jumpgate_types::base::rule::{Rule, holds};
 use jumpgate_types::base::{Instant, NodeId, Options, Slot};
 
 use super::{Supervisor, propose};
-use crate::control::{Command, ControlState, HeldWord, LeaseGranter};
+use crate::control::{Command, ControlState, HeldBackReport, LeaseGranter};
 use crate::node::ControlEvent;
 use crate::node::health::measurements::Measurements;
 use crate::raft::{Membership, Raft};
@@ -33,17 +33,17 @@ const HELD_MAX: usize = 8;
 
 /// How often each node has failed lately.
 #[derive(Debug, Default)]
-pub(super) struct Falls(BTreeMap<Slot, Fallen>);
+pub(super) struct FailureHistory(BTreeMap<Slot, Failures>);
 
 #[derive(Clone, Copy, Debug)]
-struct Fallen {
+struct Failures {
     node: NodeId,
     count: u8,
     fell_at: Instant,
     returned_at: Option<Instant>,
 }
 
-impl Fallen {
+impl Failures {
     /// How long it must stay out.
     fn waits_for(&self, replace_after: Duration) -> Duration {
         let (first, longest) = (replace_after / 10, replace_after * 6);
@@ -54,7 +54,7 @@ impl Fallen {
     }
 }
 
-impl Falls {
+impl FailureHistory {
     /// Notes that `node` is declared down.
     pub(super) fn note_fall(&mut self, now: Instant, node: NodeId, replace_after: Duration) {
         let count = self.of(node).map_or(0, |fallen| {
@@ -63,7 +63,7 @@ impl Falls {
             if was_calm { 0 } else { fallen.count }
         });
         let count = (count + 1).min(FALLS_MAX);
-        self.0.insert(node.slot, Fallen { node, count, fell_at: now, returned_at: None });
+        self.0.insert(node.slot, Failures { node, count, fell_at: now, returned_at: None });
     }
 
     /// Notes that `node` is declared up.
@@ -92,7 +92,7 @@ impl Falls {
         Some(self.of(node)?.fell_at)
     }
 
-    fn of(&self, node: NodeId) -> Option<&Fallen> {
+    fn of(&self, node: NodeId) -> Option<&Failures> {
         self.0.get(&node.slot).filter(|fallen| fallen.node == node)
     }
 }
@@ -150,7 +150,7 @@ impl Supervisor {
         state: &ControlState,
         measurements: &Measurements,
         options: &Options,
-    ) -> Vec<HeldWord> {
+    ) -> Vec<HeldBackReport> {
         let Some(leadership) = &self.leadership else { return Vec::new() };
         let down = state.nodes().iter().filter(|entry| !entry.up).filter_map(|entry| entry.node);
         let held = down.filter_map(|node| {
@@ -158,7 +158,7 @@ impl Supervisor {
             let late_percent = measurements.late_percent(now, node).filter(|_| measurements.starves(node));
             let for_ms = until.map_or(0, |until| u32::try_from(until.since(now).as_millis()).unwrap_or(u32::MAX));
             let falls = leadership.falls.of(node).map_or(0, |fallen| fallen.count);
-            let word = HeldWord { slot: node.slot, falls, for_ms, late_percent };
+            let word = HeldBackReport { slot: node.slot, falls, for_ms, late_percent };
             (until.is_some() || late_percent.is_some()).then_some(word)
         });
         held.take(HELD_MAX).collect()
@@ -259,7 +259,7 @@ mod tests {
 
     #[test]
     fn each_further_failure_doubles_the_wait_up_to_a_minute() {
-        let (mut falls, mut now) = (Falls::default(), at(0));
+        let (mut falls, mut now) = (FailureHistory::default(), at(0));
         let node = NodeId::new(Slot(1), Incarnation(1));
         let mut waits = Vec::new();
         for _ in 0..10 {
@@ -283,7 +283,7 @@ mod tests {
 
     #[test]
     fn a_restarted_process_begins_without_failures() {
-        let mut falls = Falls::default();
+        let mut falls = FailureHistory::default();
         let [before, after] = [1, 2].map(|life| NodeId::new(Slot(1), Incarnation(life)));
         falls.note_fall(at(0), before, REPLACE_AFTER);
         falls.note_fall(at(1), before, REPLACE_AFTER);

@@ -8,7 +8,7 @@ use jumpgate_types::base::{Instant, Level, LogIndex, NodeId, Options, Slot, Slot
 
 use super::{Supervisor, propose};
 use crate::control::{Command, ControlState, Recovery, Roster, Settings};
-use crate::keep::{Choice, Plan, Report, Word};
+use crate::keep::{Choice, KeptData, Plan, Report};
 use crate::node::event::{found, is_settled};
 use crate::node::{ControlEvent, KeptEvent};
 use crate::raft::Raft;
@@ -101,7 +101,7 @@ impl Supervisor {
     }
 
     /// Takes removed nodes out of the cluster once they hold nothing.
-    pub(super) fn see_off(&mut self, now: Instant, raft: &mut Raft, state: &ControlState, options: &Options) {
+    pub(super) fn remove_drained(&mut self, now: Instant, raft: &mut Raft, state: &ControlState, options: &Options) {
         let roster = state.roster();
         let is_gone = |slot: &Slot| !state.holds_anything(*slot) && *slot != options.me.slot;
         if let Some(slot) = roster.leaving.iter().find(is_gone) {
@@ -259,7 +259,7 @@ const PLANS_EVERY: Duration = Duration::from_millis(100);
 
 /// What the first leader knows about kept data.
 #[derive(Debug, Default)]
-pub(super) struct Keeping {
+pub(super) struct KeptReports {
     /// The last report from each slot.
     reports: BTreeMap<Slot, (NodeId, Report)>,
     /// The slots whose kept data an operator has given up, and what the operator was told would be left.
@@ -284,7 +284,7 @@ impl Supervisor {
 
     /// The founders that have reported a file.
     pub(in crate::node) fn founders_with_files(&self, raft: &Raft) -> SlotSet {
-        self.reports(raft).filter(|(_, report)| report.word != Word::Nothing).map(|(node, _)| node.slot).collect()
+        self.reports(raft).filter(|(_, report)| report.data != KeptData::Nothing).map(|(node, _)| node.slot).collect()
     }
 
     /// The founders that haven't said what they have kept. If there are files, also those that are silent or stop: the
@@ -330,7 +330,8 @@ impl Supervisor {
         now: Instant,
         raft: &mut Raft,
         state: &ControlState,
-        (founders, common): (Vec<NodeId>, Level),
+        founders: Vec<NodeId>,
+        common: Level,
         options: &Options,
     ) -> Option<(Level, Command)> {
         let leadership = self.leadership.as_ref()?;

@@ -14,7 +14,7 @@
 //! | a node that was told to stop | `Stopping`; `NodeDown`, once it leads nothing and the others can do without it |
 //! | a stopping node whose vote the others need | a joint change to the nodes that answer and stay |
 //! | a leaving node that holds nothing | `SetRoster` without its slot; then a joint change without it |
-//! | proposals of primaries | `ChangeInSync`, many in one entry; it drops gifts to dead nodes and delays evictions that are in doubt |
+//! | proposals of primaries | `ChangeInSync`, many in one entry; it drops gifts to dead nodes and delays expulsions that are in doubt |
 //!
 //! Any of these may be proposed twice without harm, because commands are judged when they are applied. The supervisor
 //! remembers proposals under way to keep the log short, and to withhold leases from nodes that an entry will replace.
@@ -28,8 +28,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use admission::{Falls, ReplacedProcesses, SecondProcesses};
-use departures::Keeping;
+use admission::{FailureHistory, ReplacedProcesses, SecondProcesses};
+use departures::KeptReports;
 use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
 use jumpgate_types::base::{
     Blob, Epoch, InSyncChange, Instant, Level, LogIndex, NodeId, Options, PartitionId, Slot, SlotSet, Term,
@@ -52,9 +52,9 @@ const CHANGES_PER_ENTRY: usize = 512;
 const GATHERED_FOR: Duration = Duration::from_millis(40);
 /// Proposals that are kept. Further ones are dropped, and their primaries propose again.
 const PROPOSALS_MAX: usize = 1 << 14;
-/// How long an eviction waits for proof that its primary's stream works both ways. Then the primary must propose it
+/// How long an expulsion waits for proof that its primary's stream works both ways. Then the primary must propose it
 /// again.
-const EVICTION_KEPT_FOR: Duration = Duration::from_secs(2);
+const EXPULSION_KEPT_FOR: Duration = Duration::from_secs(2);
 /// A process that wants to join is forgotten this long after its last announcement.
 const JOINER_HEARD_FOR: Duration = Duration::from_millis(500);
 /// A process that was replaced in its slot is let in again once it has been heard for this long.
@@ -69,14 +69,14 @@ pub(super) struct Supervisor {
     second_processes: SecondProcesses,
     replaced: ReplacedProcesses,
     proposals: VecDeque<InSyncChange>,
-    /// Proposed evictions by partition, and when each was first examined.
-    evictions: BTreeMap<PartitionId, (InSyncChange, Option<Instant>)>,
+    /// Proposed expulsions by partition, and when each was first examined.
+    expulsions: BTreeMap<PartitionId, (InSyncChange, Option<Instant>)>,
     /// A node that gave a partition back may hold an older lease until this time. The epoch is the one that the change
     /// began.
     former_read_until: BTreeMap<(Slot, Epoch), Instant>,
     /// Nodes that said that they were told to stop.
     stopping: BTreeSet<NodeId>,
-    keeping: Keeping,
+    keeping: KeptReports,
     /// The programs of all nodes.
     pub(super) releases: Arc<Releases>,
     leadership: Option<Leadership>,
@@ -112,7 +112,7 @@ struct Leadership {
     changed_at: Instant,
     roster: Option<LogIndex>,
     streams: Streams,
-    falls: Falls,
+    falls: FailureHistory,
     /// Slots that were never used, and since when a process is awaited there.
     awaited: BTreeMap<Slot, Instant>,
     /// Stopping nodes, and the entry that says so.
@@ -166,30 +166,30 @@ impl Supervisor {
         if self.leadership.is_none() {
             return;
         }
-        let (evictions, others): (Vec<_>, Vec<_>) = changes.into_iter().partition(|change| !change.remove.is_empty());
+        let (expulsions, others): (Vec<_>, Vec<_>) = changes.into_iter().partition(|change| !change.remove.is_empty());
         let free = PROPOSALS_MAX.saturating_sub(self.proposals.len());
         self.proposals.extend(others.into_iter().take(free));
-        for change in evictions {
-            let known = self.evictions.get(&change.partition).is_some_and(|(known, _)| *known == change);
-            if !known && self.evictions.len() < PROPOSALS_MAX {
-                self.evictions.insert(change.partition, (change, None));
+        for change in expulsions {
+            let known = self.expulsions.get(&change.partition).is_some_and(|(known, _)| *known == change);
+            if !known && self.expulsions.len() < PROPOSALS_MAX {
+                self.expulsions.insert(change.partition, (change, None));
             }
         }
     }
 
     /// Whether clients wait for one of the proposed changes. It must be proposed at once then.
     pub(super) fn is_awaited(&self) -> bool {
-        !self.evictions.is_empty() || self.proposals.iter().any(is_awaited)
+        !self.expulsions.is_empty() || self.proposals.iter().any(is_awaited)
     }
 
-    /// The evictions that may be proposed: their primary's stream has just worked in both directions. A primary that
-    /// can only send would take healthy nodes for dead, and evict a majority.
-    fn proven_evictions(&mut self, now: Instant, state: &ControlState) -> Vec<InSyncChange> {
+    /// The expulsions that may be proposed: their primary's stream has just worked in both directions. A primary that
+    /// can only send would take healthy nodes for dead, and expel a majority.
+    fn proven_expulsions(&mut self, now: Instant, state: &ControlState) -> Vec<InSyncChange> {
         let Some(leadership) = &self.leadership else { return Vec::new() };
         let mut proven = Vec::new();
         let mut former_read_until = std::mem::take(&mut self.former_read_until);
         former_read_until.retain(|_, until| now <= *until);
-        self.evictions.retain(|_, (change, looked_at)| {
+        self.expulsions.retain(|_, (change, looked_at)| {
             let since = *looked_at.get_or_insert(now);
             let is_proven =
                 requires(Rule::EvictionNeedsProof, leadership.streams.has_moved(now, change.proposer, since))
@@ -197,7 +197,7 @@ impl Supervisor {
             if is_proven {
                 proven.push(*change);
             }
-            !is_proven && now.since(since) < EVICTION_KEPT_FOR
+            !is_proven && now.since(since) < EXPULSION_KEPT_FOR
         });
         self.former_read_until = former_read_until;
         proven
@@ -227,7 +227,7 @@ impl Supervisor {
 
     /// Whether no change of an in-sync set waits here.
     pub(super) fn is_at_rest(&self) -> bool {
-        self.proposals.is_empty() && self.evictions.is_empty()
+        self.proposals.is_empty() && self.expulsions.is_empty()
     }
 
     /// The events since the last call.
@@ -240,12 +240,12 @@ impl Supervisor {
         if !raft.is_leader() {
             self.leadership = None;
             self.proposals.clear();
-            self.evictions.clear();
+            self.expulsions.clear();
             // The next leader was elected after all leases of this term had ended.
             self.former_read_until.clear();
             // The nodes tell the next leader again.
             self.stopping.clear();
-            self.keeping = Keeping::default();
+            self.keeping = KeptReports::default();
         } else if self.leadership.as_ref().is_none_or(|leadership| leadership.term != raft.term()) {
             self.leadership = Some(Leadership {
                 term: raft.term(),
@@ -258,7 +258,7 @@ impl Supervisor {
                 changed_at: Instant::ZERO,
                 roster: None,
                 streams: Streams::new(now, predecessor.map(|(node, _)| node)),
-                falls: Falls::default(),
+                falls: FailureHistory::default(),
                 awaited: BTreeMap::new(),
                 stopping: BTreeMap::new(),
                 told_at: BTreeMap::new(),
@@ -302,7 +302,7 @@ impl Supervisor {
         self.demote_silent(now, raft, state, options);
         self.shrink_voters(now, raft, state, options);
         self.replace_absent(now, raft, state, options);
-        self.see_off(now, raft, state, options);
+        self.remove_drained(now, raft, state, options);
     }
 
     /// Proposes the first command of a cluster. It names all founders.
@@ -313,7 +313,7 @@ impl Supervisor {
         }
         let founders: Vec<NodeId> = raft.membership().voters.iter().copied().collect();
         let Some(level) = self.founding_level(now, &founders, options) else { return };
-        let Some((level, first)) = self.first_command(now, raft, state, (founders, level), options) else { return };
+        let Some((level, first)) = self.first_command(now, raft, state, founders, level, options) else { return };
         // Raise the level first. If this leader dies in between, the next one founds at the same level.
         if level > state.level() && self.raise_level(now, raft, level).is_none() {
             return;
@@ -395,9 +395,9 @@ impl Supervisor {
     /// Proposes collected changes, one entry at a time. Changes that no client waits for are held back for a while, or
     /// go with an urgent one.
     fn propose_changes(&mut self, now: Instant, raft: &mut Raft, state: &ControlState) {
-        let proven = self.proven_evictions(now, state);
+        let proven = self.proven_expulsions(now, state);
         self.proposals.extend(proven);
-        self.drop_unfit_givings(now, raft);
+        self.drop_unfit_handbacks(now, raft);
         let Some(leadership) = &mut self.leadership else { return };
         let is_gathering = now < leadership.changed_at + GATHERED_FOR && !self.proposals.iter().any(is_awaited);
         let is_under_way = leadership.changing.is_some_and(|index| state.applied() < index);
@@ -513,13 +513,13 @@ fn propose(now: Instant, raft: &mut Raft, command: &Command) -> Option<LogIndex>
 // Primaries that give partitions back: which nodes may get them, and how long the former primary's leases last.
 //
 // The new primary waits for the ack of the former one, which answers no reads from then on. But it might have the
-// former primary evicted:
+// former primary expelled:
 //
 // 1. n1 gives a partition to n2. The leader applies this. n1 hasn't heard of it, and its lease continues.
-// 2. n1 is slow, so n2 has it evicted. A write is acknowledged that n1 doesn't have.
+// 2. n1 is slow, so n2 has it expelled. A write is acknowledged that n1 doesn't have.
 // 3. n1 answers a read with the old value.
 //
-// So n1 can't be evicted until the leases that it had at step 1 have ended. Later leases count only once it has
+// So n1 can't be expelled until the leases that it had at step 1 have ended. Later leases count only once it has
 // applied step 1. A leader that is elected later needn't wait, because all leases have ended by then.
 
 impl Supervisor {
@@ -531,7 +531,7 @@ impl Supervisor {
     }
 
     /// Drops proposals to give partitions to nodes that may be dead. Their primaries continue, and try again later.
-    fn drop_unfit_givings(&mut self, now: Instant, raft: &Raft) {
+    fn drop_unfit_handbacks(&mut self, now: Instant, raft: &Raft) {
         let Some(leadership) = &self.leadership else { return };
         let is_well = |node: NodeId| acked_lately(now, raft, node) && !leadership.streams.falters(node);
         let leader = raft.leader();
@@ -543,7 +543,7 @@ impl Supervisor {
     }
 }
 
-/// Whether `change` evicts a former primary that may still have a lease.
+/// Whether `change` expels a former primary that may still have a lease.
 fn may_read(
     now: Instant,
     state: &ControlState,
@@ -553,7 +553,7 @@ fn may_read(
     let Some(record) = state.table().get(change.partition.index()) else { return false };
     let former = record.former.filter(|former| change.remove.contains(*former));
     // Wait only for the leases from before this partition's epoch began. The node may give away hundreds of partitions,
-    // and this eviction must not wait for the last of them.
+    // and this expulsion must not wait for the last of them.
     let given =
         former.and_then(|former| former_read_until.range((former, Epoch::ZERO)..=(former, record.epoch)).next_back());
     forbids(Rule::FormerLeaseEndsFirst, given.is_some_and(|(_, until)| now <= *until))

@@ -19,7 +19,7 @@ use crate::raft::Raft;
 /// How long the first leader waits for founders that haven't named their levels. Release 0.1.0 never does.
 const FOUNDERS_AWAITED_FOR: Duration = Duration::from_millis(500);
 /// A process names its levels with its announcements. After this time without them it is taken for release 0.1.0.
-const SPEECH_AWAITED_FOR: Duration = Duration::from_secs(1);
+const LEVELS_AWAITED_FOR: Duration = Duration::from_secs(1);
 
 /// What is missing for the next level.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,8 +84,8 @@ impl Supervisor {
     /// Processes that announce themselves and are too old for the cluster.
     pub(in crate::node) fn refused(&self, now: Instant, state: &ControlState) -> impl Iterator<Item = NodeId> {
         let announces = move |joiner: &&super::Joiner| {
-            let is_unresponsive = now.since(joiner.since) > SPEECH_AWAITED_FOR;
-            is_unresponsive && !joiner.is_second && now.since(joiner.heard_at) < SPEECH_AWAITED_FOR
+            let is_unresponsive = now.since(joiner.since) > LEVELS_AWAITED_FOR;
+            is_unresponsive && !joiner.is_second && now.since(joiner.heard_at) < LEVELS_AWAITED_FOR
         };
         let joiners = self.joiners.values().filter(announces).map(|joiner| joiner.node);
         joiners.filter(move |node| self.is_too_old(state, *node))

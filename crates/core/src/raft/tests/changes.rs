@@ -488,24 +488,24 @@ fn a_node_does_not_campaign_before_its_own_promise_has_ended() {
 #[test]
 fn a_leader_whose_followers_promise_less_than_it_keeps_itself_grants_by_what_they_promise() {
     let mut lone = Lone::ready_leader(&[1, 2, 3]);
-    lone.raft.be_patient(Some(timing(300)));
+    lone.raft.extend_timeouts(Some(timing(300)));
     let kept = lone.raft.timing();
     assert_eq!((kept.election, kept.lease), (milliseconds(300), milliseconds(80)), "patience makes no lease longer");
     assert_eq!((lone.raft.promised(), lone.raft.lease()), (milliseconds(100), milliseconds(80)));
     lone.wait(milliseconds(250));
     assert_eq!(lone.raft.role(), RaftRole::Leader, "it waits longer for acks");
-    lone.raft.be_patient(None);
+    lone.raft.extend_timeouts(None);
     assert_eq!(lone.raft.timing(), Timing::default());
 }
 
 #[test]
 fn a_patient_follower_waits_longer_and_says_so_in_its_promise() {
     let mut lone = Lone::follower(&[1, 2, 3], &[1], 1);
-    lone.raft.be_patient(Some(timing(300)));
+    lone.raft.extend_timeouts(Some(timing(300)));
     lone.heartbeat(2, 1, 1);
     let heard_at = lone.now;
     assert!(lone.raft.poll_timeout() >= heard_at + milliseconds(300));
-    lone.raft.be_patient(None);
+    lone.raft.extend_timeouts(None);
     lone.now = heard_at + milliseconds(299);
     assert_eq!(lone.vote(3, 2, (1, 1), false), ["n3 <- vote-answer promised term=1 asked=2"], "a promise is kept");
 }

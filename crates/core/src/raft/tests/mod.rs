@@ -3,7 +3,7 @@
 //! These are the claims of the Raft paper (Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm",
 //! extended version, 2014). Where the section has a `D`, they are from Ongaro's dissertation (2014). Each claim has the
 //! tests that fail if it is broken. Tests in this folder are named by file and function, and others by module.
-//! `tests/tidy.rs` checks that all of them exist. Claims about stable storage have no test, because an identity here is
+//! `tests/tidy` checks that all of them exist. Claims about stable storage have no test, because an identity here is
 //! one run of a process.
 //!
 //! | section | claim | test |

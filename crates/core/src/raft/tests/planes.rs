@@ -361,14 +361,14 @@ fn with_a_third_of_the_datagrams_lost_doubled_and_reordered_the_first_leader_sta
 fn transfer_the_successor_takes_over_at_once_with_everything_despite_promises() {
     let mut network = Network::founded(6, 3);
     let old = network.elect();
-    let heir = others(&network, old)[0];
+    let successor = others(&network, old)[0];
     network.propose(old, "x");
-    network.call(old, |raft, now| raft.transfer(now, heir)).expect("a transfer");
+    network.call(old, |raft, now| raft.transfer(now, successor)).expect("a transfer");
     let refused = network.call(old, |raft, now| raft.propose(now, command("y")));
     assert_eq!(refused, Err(ProposeError::Busy));
-    assert_eq!(network.raft(old).transferring(), Some(heir));
+    assert_eq!(network.raft(old).transferring(), Some(successor));
     network.run_for(milliseconds(20));
-    assert_eq!((network.leader(), network.commands(heir)), (Some(heir), vec!["x".to_owned()]));
+    assert_eq!((network.leader(), network.commands(successor)), (Some(successor), vec!["x".to_owned()]));
     assert_eq!(network.raft(old).role(), RaftRole::Follower);
 }
 
@@ -409,10 +409,10 @@ fn a_transfer_is_given_up_after_an_election_timeout_and_its_late_messages_are_vo
 fn a_leader_whose_successor_falls_silent_steps_down_so_that_a_new_term_ends_the_transfer() {
     let mut network = Network::founded(6, 3);
     let old = network.elect();
-    let heir = others(&network, old)[0];
+    let successor = others(&network, old)[0];
     // The successor is told, and then cut off before it can do anything.
-    network.call(old, |raft, now| raft.transfer(now, heir)).expect("a transfer");
-    network.isolate(heir);
+    network.call(old, |raft, now| raft.transfer(now, successor)).expect("a transfer");
+    network.isolate(successor);
     network.run_for(milliseconds(290));
     assert_eq!((network.raft(old).role(), network.raft(old).quorum_contact()), (RaftRole::Leader, None));
     network.run_for(milliseconds(30));

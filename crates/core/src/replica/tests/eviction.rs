@@ -9,7 +9,7 @@ use crate::store::LastUse;
 /// Whether the eviction of `key` was ordered.
 fn evict(net: &mut Net, name: &str, level: Level) -> bool {
     let mut bytes = None;
-    net.run(0, |replica, now, out| bytes = replica.evict_value((now, CLOCK), level, key(name), out));
+    net.run(0, |replica, now, out| bytes = replica.evict(now, CLOCK, level, key(name), out));
     bytes.is_some()
 }
 

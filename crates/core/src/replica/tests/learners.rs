@@ -33,7 +33,7 @@ fn remembered_writes_count_among_the_bytes_under_way() {
     for nth in 0..100 {
         let once = Once { key: IdempotencyKey(u128::from(nth).to_le_bytes()), request: api::Fingerprint(nth) };
         net.run(0, |replica, now, out| {
-            replica.handle_write_once(now, CLOCK, (RequestId(nth), Some(once)), put("a", "v"), out);
+            replica.handle_idempotent_write(now, CLOCK, RequestId(nth), Some(once), put("a", "v"), out);
         });
         net.deliver();
     }

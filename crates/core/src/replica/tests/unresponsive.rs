@@ -10,29 +10,29 @@ impl Net {
         self.tell(0);
     }
 
-    /// Tells the primary that both others are unresponsive. Returns the copies that it proposes to evict.
+    /// Tells the primary that both others are unresponsive. Returns the copies that it proposes to expel.
     fn unresponsive(&mut self) -> Vec<SlotSet> {
         self.run(0, |replica, now, out| replica.handle_unresponsive(now, set(&[1, 2]), out));
         self.proposals.drain(..).map(|change| change.remove).collect()
     }
 }
 
-/// The only in-sync copy has a write that needs a learner. Returns whether the next learner is evicted as soon as it
+/// The only in-sync copy has a write that needs a learner. Returns whether the next learner is expelled as soon as it
 /// replaces the previous one.
-fn is_evicted_at_once() -> bool {
+fn is_expelled_at_once() -> bool {
     let mut net = Net::new(3, &[0], 2);
     net.learner_counts(1);
     net.write(0, 1, put("a", "v"));
     assert_eq!(net.unresponsive(), [set(&[1])]);
     net.learner_counts(2);
-    let is_evicted = net.unresponsive() == [set(&[2])];
+    let is_expelled = net.unresponsive() == [set(&[2])];
     net.now = net.now + Duration::from_millis(150);
-    assert!(is_evicted || net.unresponsive() == [set(&[2])], "it is never evicted");
-    is_evicted
+    assert!(is_expelled || net.unresponsive() == [set(&[2])], "it is never expelled");
+    is_expelled
 }
 
 #[test]
 fn a_replacement_of_an_unresponsive_copy_has_time_to_answer() {
-    assert!(!is_evicted_at_once());
-    assert!(with_broken(Rule::ReplacementsGetTime, is_evicted_at_once));
+    assert!(!is_expelled_at_once());
+    assert!(with_broken(Rule::ReplacementsGetTime, is_expelled_at_once));
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jumpgate_sim::{Cut, World, WorldOptions, is_whole, judge_data, judge_orders, misplaced};
+use jumpgate_sim::{Cut, World, WorldOptions, check_data, check_linearizability, is_whole, misplaced};
 use jumpgate_types::api::{AdminAction, AdminRequest};
 use jumpgate_types::base::rule::{Rule, with_broken};
 use jumpgate_types::base::{Rng, Slot};
@@ -91,8 +91,8 @@ fn finish(world: &mut World) {
     world.run_until(PATIENCE, |world| is_whole(world) && misplaced(world) == 0 && world.clients.are_idle());
     if !world.is_broken() {
         world.run(Duration::from_millis(700));
-        judge_data(world);
-        judge_orders(world);
+        check_data(world);
+        check_linearizability(world);
     }
 }
 

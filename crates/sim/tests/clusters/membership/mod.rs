@@ -87,16 +87,16 @@ fn a_leader_hands_over_to_the_named_node_in_one_term() {
     let mut world = formed(3, 1);
     fill(&mut world, Slot(0));
     let leader = world.leader().expect("one leads");
-    let heir = other_than(leader, 3);
+    let successor = other_than(leader, 3);
     let before = term(&world, leader);
-    let report = admin(&mut world, leader, AdminAction::Transfer { to: Some(name(heir)) }).expect("it hands over");
-    assert!(report.steps.last().is_some_and(|step| step.starts_with(&name(heir))), "{report:?}");
-    assert_eq!(term(&world, heir), before.next(), "one election, and no other campaign");
+    let report = admin(&mut world, leader, AdminAction::Transfer { to: Some(name(successor)) }).expect("it hands over");
+    assert!(report.steps.last().is_some_and(|step| step.starts_with(&name(successor))), "{report:?}");
+    assert_eq!(term(&world, successor), before.next(), "one election, and no other campaign");
     assert!(world.run_until(PATIENCE, is_whole));
-    assert_eq!(world.leader(), Some(heir));
+    assert_eq!(world.leader(), Some(successor));
     assert_all_there(&mut world, leader);
     let refused = admin(&mut world, leader, AdminAction::Transfer { to: None });
-    assert!(matches!(&refused, Err(Error::Conflict(why)) if why.contains(&name(heir))), "{refused:?}");
+    assert!(matches!(&refused, Err(Error::Conflict(why)) if why.contains(&name(successor))), "{refused:?}");
 }
 
 #[test]
@@ -164,8 +164,8 @@ fn a_removed_node_leaves_starts_over_and_stays_outside_until_it_is_added() {
 fn a_node_removed_while_it_was_cut_off_is_told_by_a_new_leader() {
     let mut world = formed(4, 6);
     let leader = world.leader().expect("one leads");
-    let (removed, heir) = (other_than(leader, 4), Slot((other_than(leader, 4).0 + 1) % 4));
-    assert_ne!(heir, leader);
+    let (removed, successor) = (other_than(leader, 4), Slot((other_than(leader, 4).0 + 1) % 4));
+    assert_ne!(successor, leader);
     let before = world.node(removed).map(|node| node.view().me).expect("it runs");
     cut_off(&mut world, removed, 4);
     admin(&mut world, leader, AdminAction::RemoveNode { node: name(removed) }).expect("it leaves");
@@ -175,12 +175,13 @@ fn a_node_removed_while_it_was_cut_off_is_told_by_a_new_leader() {
         world.node(leader).is_some_and(|node| !holds(node, removed) && !is_voter(node, removed) && !is_joint(node))
     };
     assert!(world.run_until(PATIENCE, has_left), "it is still there");
-    world.kill(heir);
+    world.kill(successor);
     world.run(Duration::from_millis(300));
-    world.start(heir);
-    let is_back = |world: &World| world.node(leader).is_some_and(|node| is_voter(node, heir) && holds(node, heir));
-    assert!(world.run_until(PATIENCE, is_back), "{heir} did not come back");
-    admin(&mut world, leader, AdminAction::Transfer { to: Some(name(heir)) }).expect("it hands over");
+    world.start(successor);
+    let is_back =
+        |world: &World| world.node(leader).is_some_and(|node| is_voter(node, successor) && holds(node, successor));
+    assert!(world.run_until(PATIENCE, is_back), "{successor} did not come back");
+    admin(&mut world, leader, AdminAction::Transfer { to: Some(name(successor)) }).expect("it hands over");
     world.network.cuts.clear();
     let starts_anew = |world: &World| world.node(removed).is_some_and(|node| node.view().me != before);
     assert!(world.run_until(PATIENCE, starts_anew), "it still takes itself for a member");
@@ -482,9 +483,9 @@ fn a_survivor_that_was_called_into_a_new_generation_keeps_what_it_holds_until_it
 fn a_transfer_to_a_silent_node_is_answered_in_time() {
     let mut world = formed(3, 28);
     let leader = world.leader().expect("one leads");
-    let heir = name(other_than(leader, 3));
+    let successor = name(other_than(leader, 3));
     cut_off(&mut world, leader, 3);
-    let request = AdminRequest { action: AdminAction::Transfer { to: Some(heir) }, dry_run: false };
+    let request = AdminRequest { action: AdminAction::Transfer { to: Some(successor) }, dry_run: false };
     let answer = world.request(leader, &request, PATIENCE);
     assert!(matches!(answer, Some(Err(_))), "{answer:?}");
 }

@@ -80,10 +80,12 @@ fn a_new_cluster_begins_at_the_highest_level_that_all_founders_speak() {
 
 #[test]
 fn an_upgrade_goes_node_by_node_back_and_forth_and_ends_when_all_nodes_know_the_level() {
-    RELEASED.into_iter().for_each(upgrade_back_and_forth);
+    for (level, release) in RELEASED {
+        upgrade_back_and_forth(level, release);
+    }
 }
 
-fn upgrade_back_and_forth((earlier, release): (Level, &str)) {
+fn upgrade_back_and_forth(earlier: Level, release: &str) {
     let mut world = world([earlier; NODES], 1);
     for (round, speaks) in [Level::NEWEST, earlier, Level::NEWEST].into_iter().enumerate() {
         for slot in (0..NODES as u8).map(Slot) {
@@ -111,11 +113,13 @@ fn upgrade_back_and_forth((earlier, release): (Level, &str)) {
 
 #[test]
 fn a_process_that_is_too_old_is_refused_and_named() {
-    RELEASED.into_iter().for_each(come_back_too_old);
+    for (level, release) in RELEASED {
+        come_back_too_old(level, release);
+    }
 }
 
 /// An old process replaces n3 after the upgrade was finished. It must be refused and reported.
-fn come_back_too_old((earlier, release): (Level, &str)) {
+fn come_back_too_old(earlier: Level, release: &str) {
     let mut world = world([Level::NEWEST; NODES], 2);
     replace(&mut world, Slot(2), earlier);
     world.run(Duration::from_secs(5));

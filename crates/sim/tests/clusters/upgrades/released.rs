@@ -11,7 +11,7 @@
 //! | `log-*.txt` | an entry's index, its command in hexadecimal or `-`, and from 0.2.0 on the XXH3 of the state after it |
 //! | | or `snapshot`, and the state at that point in hexadecimal |
 //!
-//! `tests/cli/released.rs` reads the kept files and exports in these folders.
+//! `tests/servers/cli/released.rs` reads the kept files and exports in these folders.
 //!
 //! If a test fails here, a released format has changed. Add new messages, commands and fields after the old ones, with
 //! their own level: see CONTRIBUTING.md.

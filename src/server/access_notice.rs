@@ -11,17 +11,17 @@ pub(super) fn log_access(config: &Config, slot: Slot) {
     let own = [("Redis clients", node.redis.clone()), ("FTP clients", config.ftp_address(slot))];
     let own = own.iter().filter_map(|(what, address)| Some((*what, address.as_ref()?)));
     for (what, address) in [("clients", &node.bind_gateway)].into_iter().chain(own) {
-        let words = access_in_words(config, what, address);
+        let message = describe_access(config, what, address);
         if config.security.tokens_file.is_none() && !address.is_loopback() {
-            warn!("{words}; set [security] tokens_file unless that is intended");
+            warn!("{message}; set [security] tokens_file unless that is intended");
         } else {
-            info!("{words}");
+            info!("{message}");
         }
     }
 }
 
 /// Describes the access of these clients.
-fn access_in_words(config: &Config, clients: &str, bound: &Address) -> String {
+fn describe_access(config: &Config, clients: &str, bound: &Address) -> String {
     let access = match (&config.security.tokens_file, bound.is_loopback()) {
         (Some(_), _) => "a token is needed",
         (None, true) => "every user of this machine has full access",
@@ -46,14 +46,14 @@ mod tests {
         let local = config.nodes[0].bind_gateway.clone();
         let anywhere = Address { host: "0.0.0.0".to_owned(), port: 3 };
         assert_eq!(
-            access_in_words(&config, "clients", &local),
+            describe_access(&config, "clients", &local),
             "clients at 127.0.0.1:3 (unencrypted): every user of this machine has full access"
         );
-        assert!(access_in_words(&config, "clients", &anywhere).contains("EVERY CLIENT that reaches this address"));
+        assert!(describe_access(&config, "clients", &anywhere).contains("EVERY CLIENT that reaches this address"));
         config.security.tokens_file = Some("tokens".into());
         config.security.tls_cert = Some("cert".into());
-        assert_eq!(access_in_words(&config, "clients", &anywhere), "clients at 0.0.0.0:3 (TLS): a token is needed");
+        assert_eq!(describe_access(&config, "clients", &anywhere), "clients at 0.0.0.0:3 (TLS): a token is needed");
         config.gateway.http = Some(true);
-        assert!(access_in_words(&config, "clients", &anywhere).contains("(TLS, or unencrypted)"));
+        assert!(describe_access(&config, "clients", &anywhere).contains("(TLS, or unencrypted)"));
     }
 }

@@ -17,7 +17,7 @@ const COMPLAIN_EVERY_MAX: Duration = Duration::from_secs(60);
 
 /// Logs what a node without a cluster may be waiting for. Possibly it is the second process with its id. Then the
 /// others know only the first one, and never answer.
-pub(super) async fn complain_until_ready(server: &Server, node: &NodeConfig) {
+pub(super) async fn warn_until_ready(server: &Server, node: &NodeConfig) {
     let (name, pulse) = (&node.id, node.pulse.to_string());
     let mut pause = COMPLAIN_AFTER;
     loop {
@@ -42,7 +42,7 @@ pub(super) async fn complain_until_ready(server: &Server, node: &NodeConfig) {
 }
 
 /// Logs settings that were fixed with other values when the cluster was founded.
-pub(super) async fn tell_ignored(server: &Server, config: &Config) {
+pub(super) async fn warn_of_ignored_settings(server: &Server, config: &Config) {
     for setting in ignored(config, &server.engine.status().await) {
         warn!("the configuration says {setting}: this was fixed when the cluster was founded");
     }

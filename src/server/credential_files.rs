@@ -95,9 +95,9 @@ const fn mode(_: &Metadata) -> u32 {
 
 /// Accepts a value after two equal reads, so that a half-written file never takes effect.
 #[derive(Debug)]
-pub(super) struct Twice<T>(Option<T>);
+pub(super) struct Debounce<T>(Option<T>);
 
-impl<T: PartialEq> Twice<T> {
+impl<T: PartialEq> Debounce<T> {
     pub(super) const fn new() -> Self {
         Self(None)
     }
@@ -120,14 +120,14 @@ impl<T: PartialEq> Twice<T> {
 
 /// Reports a problem once, and again only if it changes.
 #[derive(Debug, Default)]
-pub(super) struct Complaint(Option<String>);
+pub(super) struct LastWarning(Option<String>);
 
-impl Complaint {
+impl LastWarning {
     /// Whether this message is new.
-    pub(super) fn is_new(&mut self, words: &str) -> bool {
-        let is_new = self.0.as_deref() != Some(words);
+    pub(super) fn is_new(&mut self, message: &str) -> bool {
+        let is_new = self.0.as_deref() != Some(message);
         if is_new {
-            self.0 = Some(words.to_owned());
+            self.0 = Some(message.to_owned());
         }
         is_new
     }
@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn what_was_read_twice_the_same_is_believed() {
-        let mut twice = Twice::new();
+        let mut twice = Debounce::new();
         let found = [1, 2, 1, 1].map(|found| twice.confirm(found));
         assert_eq!(found, [None, None, None, Some(1)]);
         assert_eq!(twice.confirm(2), None);
@@ -154,9 +154,9 @@ mod tests {
 
     #[test]
     fn the_same_complaint_is_made_once() {
-        let mut complaint = Complaint::default();
-        assert_eq!(["a", "a", "b", "a"].map(|words| complaint.is_new(words)), [true, false, true, true]);
-        complaint.settle();
-        assert!(complaint.is_new("a"));
+        let mut last_warning = LastWarning::default();
+        assert_eq!(["a", "a", "b", "a"].map(|message| last_warning.is_new(message)), [true, false, true, true]);
+        last_warning.settle();
+        assert!(last_warning.is_new("a"));
     }
 }

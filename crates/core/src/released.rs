@@ -1,0 +1,51 @@
+//! The names that methods had in release 0.2.0. Those of types and modules are in the crate `jumpgate`.
+
+use jumpgate_types::api::{Key, Once, Operation};
+use jumpgate_types::base::{Instant, Level, RequestId, Timing};
+
+use crate::raft::Raft;
+use crate::replica::{Output, Replica};
+
+#[doc(hidden)]
+impl Raft {
+    #[deprecated = "use `extend_timeouts`"]
+    pub fn be_patient(&mut self, timing: Option<Timing>) {
+        self.extend_timeouts(timing);
+    }
+}
+
+#[doc(hidden)]
+impl Replica {
+    #[deprecated = "use `is_primary`"]
+    pub const fn is_in_office(&self) -> bool {
+        self.is_primary()
+    }
+
+    #[deprecated = "use `primary_since`"]
+    pub fn in_office_since(&self) -> Option<Instant> {
+        self.primary_since()
+    }
+
+    #[deprecated = "use `handle_idempotent_write`"]
+    pub fn handle_write_once(
+        &mut self,
+        now: Instant,
+        unix_micros: u64,
+        (request, once): (RequestId, Option<Once>),
+        operation: Operation,
+        out: &mut Vec<Output>,
+    ) {
+        self.handle_idempotent_write(now, unix_micros, request, once, operation, out);
+    }
+
+    #[deprecated = "use `evict`"]
+    pub fn evict_value(
+        &mut self,
+        (now, unix_micros): (Instant, u64),
+        level: Level,
+        key: Key,
+        out: &mut Vec<Output>,
+    ) -> Option<u64> {
+        self.evict(now, unix_micros, level, key, out)
+    }
+}
