@@ -6,6 +6,8 @@
 /// Keys, values, requests, answers and errors, and their JSON forms.
 pub mod api {
     pub use jumpgate_types::api::*;
+    #[doc(hidden)]
+    pub use jumpgate_types::api::{HashSlotMap as SlotMap, HashSlotRange as SlotRange, Idempotency as Once};
 
     /// The JSON forms of a batch.
     pub mod batch {

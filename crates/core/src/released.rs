@@ -1,6 +1,6 @@
 //! The names that methods had in release 0.2.0. Those of types and modules are in the crate `jumpgate`.
 
-use jumpgate_types::api::{Key, Once, Operation};
+use jumpgate_types::api::{Idempotency, Key, Operation};
 use jumpgate_types::base::{Instant, Level, RequestId, Timing};
 
 use crate::raft::Raft;
@@ -31,7 +31,7 @@ impl Replica {
         &mut self,
         now: Instant,
         unix_micros: u64,
-        (request, once): (RequestId, Option<Once>),
+        (request, once): (RequestId, Option<Idempotency>),
         operation: Operation,
         out: &mut Vec<Output>,
     ) {

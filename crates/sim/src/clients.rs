@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use jumpgate_core::placement::KeyPlaces;
 use jumpgate_types::api::{
-    Change, Consistency, Done, Error, Key, Match, Once, Operation, Outcome, Page, Precondition, PutMode, Request,
-    Response, Returns,
+    Change, Consistency, Done, Error, Idempotency, Key, Match, Operation, Outcome, Page, Precondition, PutMode,
+    Request, Response, Returns,
 };
 use jumpgate_types::base::{Blob, Instant, PartitionId, RequestId, Rng, ShardId, Slot, Version};
 
@@ -222,7 +222,7 @@ impl Clients {
         };
         // Every second write has an idempotency key, and is repeated if its outcome is unknown.
         let has_key = operation.is_write() && self.writes.is_multiple_of(2);
-        let once = has_key.then(|| Once::new(&format!("write-{}", self.writes), &operation)).flatten();
+        let once = has_key.then(|| Idempotency::new(&format!("write-{}", self.writes), &operation)).flatten();
         let request = Request { operation, once, timeout_ms: TIMEOUT_MS };
         let under_way =
             UnderWay { kind, request: request.clone(), began_at: now, attempts: 0, waits_for: None, left: None };

@@ -7,8 +7,8 @@ use std::time::Duration;
 use jumpgate_core::node::Destination;
 use jumpgate_gateway::service::{Answer, BoxFuture, Core, FeedSubscription, Health, Leadership, stopped};
 use jumpgate_types::api::{
-    AdminAction, AdminReport, AdminRequest, ClusterStatus, Error, FeedCursor, FeedPart, KeptStatus, Key, LastCopies,
-    Location, PartitionMap, Request, SlotMap, Value,
+    AdminAction, AdminReport, AdminRequest, ClusterStatus, Error, FeedCursor, FeedPart, HashSlotMap, KeptStatus, Key,
+    LastCopies, Location, PartitionMap, Request, Value,
 };
 use jumpgate_types::base::{Instant, KeyHash, Level, PartitionId, ShardId};
 use tokio::sync::oneshot;
@@ -100,7 +100,7 @@ impl Core for Engine {
         self.view.load().key_hash()
     }
 
-    fn slot_map(&self) -> Option<SlotMap> {
+    fn slot_map(&self) -> Option<HashSlotMap> {
         self.view.load().slot_map()
     }
 

@@ -9,8 +9,8 @@ use jumpgate_gateway::service::{
 };
 use jumpgate_types::api::{
     AdminReport, AdminRequest, BatchPart, Change, ClusterStatus, ContentType, Decimal, Done, Error, EventKind,
-    FeedCursor, FeedEvent, FeedPart, Item, Key, NodeStatus, Operation, Page, Precondition, PutMode, Request, Response,
-    Returns, SlotMap, Value,
+    FeedCursor, FeedEvent, FeedPart, HashSlotMap, Item, Key, NodeStatus, Operation, Page, Precondition, PutMode,
+    Request, Response, Returns, Value,
 };
 use jumpgate_types::base::{Blob, KeyHash, Level, PartitionId, Version};
 use tokio::sync::watch;
@@ -56,7 +56,7 @@ pub struct State {
     pub leadership: Leadership,
     pub level: Level,
     /// The nodes of hash slots; none in a cluster that has none.
-    pub slot_map: Option<SlotMap>,
+    pub slot_map: Option<HashSlotMap>,
     pub degraded: bool,
     pub subscriptions: usize,
     /// The parts for returning viewers, one each. After them comes a gap.
@@ -348,7 +348,7 @@ impl Core for MockCore {
         Some(if self.state().slot_map.is_some() { KeyHash::Crc16 } else { KeyHash::Xxh3 })
     }
 
-    fn slot_map(&self) -> Option<SlotMap> {
+    fn slot_map(&self) -> Option<HashSlotMap> {
         self.state().slot_map.clone()
     }
 

@@ -278,7 +278,7 @@ fn checksum(number: u64, payload: &[u8]) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use jumpgate_types::api::{ContentType, Done, Fingerprint, IdempotencyKey, Once};
+    use jumpgate_types::api::{ContentType, Done, Fingerprint, Idempotency, IdempotencyKey};
     use jumpgate_types::base::{Blob, ClusterId, Epoch, Seq};
 
     use super::*;
@@ -298,7 +298,7 @@ mod tests {
             };
             table.insert_newer(&format!("key {nth:05}").parse().expect("a key"), record);
         }
-        let once = Once { key: IdempotencyKey([7; 16]), request: Fingerprint(9) };
+        let once = Idempotency { key: IdempotencyKey([7; 16]), request: Fingerprint(9) };
         let done = Remembered { marked: IdempotentWrite { once, done: Done::Created }, version: Version(1001) };
         table.remember(NOW - Duration::from_secs(5), done);
         KeptCopy { table, last: Position::new(Epoch(8), Seq(99)), version_max: Version(9999) }

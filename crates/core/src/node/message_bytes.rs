@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bincode::Encode;
 use bincode::enc::Encoder;
 use bincode::error::EncodeError;
-use jumpgate_types::api::{ContentType, Done, Fingerprint, IdempotencyKey, Key, Once};
+use jumpgate_types::api::{ContentType, Done, Fingerprint, Idempotency, IdempotencyKey, Key};
 use jumpgate_types::base::zero_copy::LENT_BYTES_MIN;
 use jumpgate_types::base::{Blob, Epoch, PartitionId, Position, Seq, Version};
 use jumpgate_types::codec::{CodecError, Frame, PartReader, PartWriter};
@@ -156,7 +156,7 @@ fn read_effect(parts: &mut PartReader<'_>) -> Option<Effect> {
 }
 
 fn read_marked(parts: &mut PartReader<'_>) -> Option<IdempotentWrite> {
-    let once = Once { key: IdempotencyKey(parts.array()?), request: Fingerprint(parts.int()?) };
+    let once = Idempotency { key: IdempotencyKey(parts.array()?), request: Fingerprint(parts.int()?) };
     let done = match parts.byte()? {
         0 => Done::Created,
         1 => Done::Replaced,
@@ -190,7 +190,7 @@ mod tests {
     }
 
     fn put(length: usize, kind: Option<&str>, ttl_ms: Option<u64>, done: Option<Done>) -> Effect {
-        let once = Once { key: IdempotencyKey([9; 16]), request: Fingerprint(u64::MAX) };
+        let once = Idempotency { key: IdempotencyKey([9; 16]), request: Fingerprint(u64::MAX) };
         Effect::Put {
             key: "Grüße".parse().expect("a key"),
             value: Blob::from(vec![7; length]),

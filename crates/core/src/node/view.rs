@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-use jumpgate_types::api::{Key, Location, PartitionMap, PartitionState, Prospect, SlotMap};
+use jumpgate_types::api::{HashSlotMap, Key, Location, PartitionMap, PartitionState, Prospect};
 use jumpgate_types::base::rule::{Rule, forbids};
 use jumpgate_types::base::{
     ClusterId, Generation, Instant, KeyHash, Level, LogIndex, NodeId, PartitionId, PartitionRecord, PartitionTable,
@@ -316,10 +316,14 @@ impl View {
     ///
     /// There is a node for every hash slot, also while a partition has no primary: any node takes requests for any key.
     #[must_use]
-    pub fn slot_map(&self) -> Option<SlotMap> {
+    pub fn slot_map(&self) -> Option<HashSlotMap> {
         let partitions = self.keys.as_ref()?.by_hash_slot()?;
-        let ranges = SlotMap::ranges_of(partitions.map(|partition| self.server_of(partition)));
-        Some(SlotMap { me: self.me, nodes: self.up.iter().filter_map(|slot| self.registered(slot)).collect(), ranges })
+        let ranges = HashSlotMap::ranges_of(partitions.map(|partition| self.server_of(partition)));
+        Some(HashSlotMap {
+            me: self.me,
+            nodes: self.up.iter().filter_map(|slot| self.registered(slot)).collect(),
+            ranges,
+        })
     }
 
     /// The primary of `partition`; while there is none, the node that would be next, so that neighbours stay together.

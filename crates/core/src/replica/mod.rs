@@ -90,7 +90,7 @@ use std::time::Duration;
 
 use backup::{AttachLearner, Following, Prepare, ScanChunk};
 pub use history::History;
-use jumpgate_types::api::{Error, Once, Operation, Response};
+use jumpgate_types::api::{Error, Idempotency, Operation, Response};
 use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
 use jumpgate_types::base::{
     ChangeNumber, Epoch, InSyncChange, Instant, Level, NodeId, PartitionId, PartitionRecord, Position, RequestId, Seq,
@@ -456,7 +456,7 @@ impl Replica {
         now: Instant,
         unix_micros: u64,
         request: RequestId,
-        once: Option<Once>,
+        once: Option<Idempotency>,
         operation: Operation,
         out: &mut Vec<Output>,
     ) {

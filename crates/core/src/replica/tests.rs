@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jumpgate_types::api::{self, EventKind, FeedEvent, IdempotencyKey, Key, Match, Once, Precondition, PutMode};
+use jumpgate_types::api::{self, EventKind, FeedEvent, Idempotency, IdempotencyKey, Key, Match, Precondition, PutMode};
 use jumpgate_types::base::{Blob, Incarnation, Rng, Slot, SlotSet};
 
 use super::simulation::committed_since;
@@ -492,7 +492,7 @@ fn a_record_of_a_forced_recovery_counts_despite_later_change_numbers() {
 #[test]
 fn a_retry_of_a_write_that_is_not_committed_is_not_told_that_it_did_not_happen() {
     let mut net = Net::new(2, &[0, 1], 2);
-    let once = Some(Once { key: IdempotencyKey([7; 16]), request: api::Fingerprint(7) });
+    let once = Some(Idempotency { key: IdempotencyKey([7; 16]), request: api::Fingerprint(7) });
     for request in [1, 2] {
         net.run(0, |replica, now, out| {
             replica.handle_idempotent_write(now, CLOCK, RequestId(request), once, put("k", "v"), out);

@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use jumpgate_types::api::{
-    BatchPart, Change, ContentType, Decimal, Done, Error, IdempotencyKey, Key, Once, Operation, PutMode, Response,
-    Returns, Value,
+    BatchPart, Change, ContentType, Decimal, Done, Error, Idempotency, IdempotencyKey, Key, Operation, PutMode,
+    Response, Returns, Value,
 };
 use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
 use jumpgate_types::base::{Blob, Instant, Level, RequestId, Version, limits};
@@ -77,7 +77,7 @@ impl Replica {
         now: Instant,
         unix_micros: u64,
         request: RequestId,
-        once: Option<Once>,
+        once: Option<Idempotency>,
         operation: Operation,
         out: &mut Vec<Output>,
     ) {
@@ -146,7 +146,7 @@ impl Replica {
         change: Change,
         version: Version,
         returns: Returns,
-        once: Option<Once>,
+        once: Option<Idempotency>,
     ) -> Result<(Decided, Done, Option<Value>), Error> {
         let before = self.current(now, &key);
         let done = if before.is_some() { Done::Replaced } else { Done::Created };
@@ -282,7 +282,7 @@ impl Replica {
         now: Instant,
         unix_micros: u64,
         request: RequestId,
-        once: Option<Once>,
+        once: Option<Idempotency>,
         parts: Vec<BatchPart>,
         out: &mut Vec<Output>,
     ) {
@@ -320,7 +320,7 @@ impl Replica {
         now: Instant,
         first: Version,
         parts: Vec<BatchPart>,
-        once: Option<Once>,
+        once: Option<Idempotency>,
     ) -> Result<BatchPlan, Error> {
         let (mut version, mut effects, mut told) = (first, Vec::with_capacity(parts.len() + 1), Vec::new());
         let start = |count| Effect::BatchStart { version: first, count };
@@ -392,7 +392,7 @@ pub(super) struct InDoubtWrites(pub(super) Vec<(Instant, IdempotencyKey)>);
 impl Replica {
     /// Whether this write was ordered before and is remembered.
     #[must_use]
-    pub fn remembers(&self, once: &Once) -> bool {
+    pub fn remembers(&self, once: &Idempotency) -> bool {
         self.find_done(once).is_some()
     }
 
@@ -413,7 +413,7 @@ impl Replica {
     }
 
     /// Answers a write that was ordered before with its first answer. Returns false if this one isn't known.
-    fn maybe_replay(&mut self, request: RequestId, once: &Once, out: &mut Vec<Output>) -> bool {
+    fn maybe_replay(&mut self, request: RequestId, once: &Idempotency, out: &mut Vec<Output>) -> bool {
         if !self.is_serving() {
             return false;
         }
@@ -430,7 +430,7 @@ impl Replica {
 
     /// Answers that the outcome is unknown, if the write may have happened before this copy became primary. Executing
     /// it could do it twice.
-    fn maybe_admit_doubt(&self, request: RequestId, once: &Once, out: &mut Vec<Output>) -> bool {
+    fn maybe_admit_doubt(&self, request: RequestId, once: &Idempotency, out: &mut Vec<Output>) -> bool {
         let is_unsure = self.unsure.iter().flat_map(|unsure| &unsure.0).any(|(_, key)| *key == once.key);
         if is_unsure {
             let detail = "the copies that knew whether an earlier attempt was done are gone".to_owned();
@@ -440,7 +440,7 @@ impl Replica {
     }
 
     /// The write with this idempotency key, and whether it is still uncommitted.
-    fn find_done(&self, once: &Once) -> Option<(Remembered, bool)> {
+    fn find_done(&self, once: &Idempotency) -> Option<(Remembered, bool)> {
         if let Some(known) = self.table.recent().and_then(|recent| recent.find(once)) {
             return Some((known, false));
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bincode::{Decode, Encode};
-use jumpgate_types::api::{ContentType, Done, Key, Once};
+use jumpgate_types::api::{ContentType, Done, Idempotency, Key};
 use jumpgate_types::base::{Blob, Level, Version};
 
 /// What replicas remember of a write with an idempotency key. It is replicated with the write, so no replica has one
@@ -12,7 +12,7 @@ use jumpgate_types::base::{Blob, Level, Version};
 #[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct IdempotentWrite {
     /// The key and a fingerprint of the request.
-    pub once: Once,
+    pub once: Idempotency,
     /// What the write did.
     pub done: Done,
 }

@@ -1,12 +1,12 @@
 //! Recent writes whose idempotency keys a gateway made for its own retries. Every write of a Redis client has one.
 //!
-//! A gateway [numbers](Once::of_gateway) its writes, and they arrive nearly in that order. So each gateway has a sorted queue
-//! here, and a new write only touches its two ends. In a hash map it would wait for cold memory twice.
+//! A gateway [numbers](Idempotency::of_gateway) its writes, and they arrive nearly in that order. So each gateway has a
+//! sorted queue here, and a new write only touches its two ends. In a hash map it would wait for cold memory twice.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use jumpgate_types::api::{Done, Once};
+use jumpgate_types::api::{Done, Idempotency};
 use jumpgate_types::base::{Instant, Version, shrink_if_sparse};
 
 use super::effect::{IdempotentWrite, Remembered};
@@ -58,7 +58,7 @@ impl Queue {
     }
 
     fn remembered(&self, write: &Write) -> Remembered {
-        let once = Once::of_gateway(self.gateway, write.number);
+        let once = Idempotency::of_gateway(self.gateway, write.number);
         Remembered { marked: IdempotentWrite { once, done: write.done }, version: write.version }
     }
 
@@ -156,7 +156,7 @@ mod tests {
             expected.insert(id, (now, Version(nth + 1)));
             writes.check_invariants();
             for (id, (_, version)) in expected.iter().filter(|(_, (at, _))| now.since(*at) <= KEPT_FOR) {
-                let marked = IdempotentWrite { once: Once::of_gateway(id.0, id.1), done: Done::Created };
+                let marked = IdempotentWrite { once: Idempotency::of_gateway(id.0, id.1), done: Done::Created };
                 assert_eq!(writes.find(id.0, id.1), Some(Remembered { marked, version: *version }));
             }
             assert!(writes.iter().all(|(at, _)| now.since(at) < 2 * KEPT_FOR), "old writes stay");

@@ -11,7 +11,7 @@ use std::hint::black_box;
 use std::time::Duration;
 
 use bincode::{Decode, Encode};
-use jumpgate_types::api::{Decimal, Done, Fingerprint, IdempotencyKey, Once};
+use jumpgate_types::api::{Decimal, Done, Fingerprint, Idempotency, IdempotencyKey};
 use jumpgate_types::base::{Instant, Version, shrink_if_sparse};
 use rustc_hash::FxHashMap;
 
@@ -74,7 +74,7 @@ enum Kind {
 
 impl Recent {
     /// The write with the idempotency key of `once`. Another request may have used that key.
-    pub fn find(&self, once: &Once) -> Option<Remembered> {
+    pub fn find(&self, once: &Idempotency) -> Option<Remembered> {
         match once.gateway_and_number() {
             Some((gateway, number)) => self.of_gateways.find(gateway, number),
             None => self.of_client(once.key),
@@ -89,11 +89,11 @@ impl Recent {
             Kind::Deleted => Done::Deleted,
             Kind::Added => Done::Added(self.sums[&key]),
         };
-        Some(Remembered { marked: IdempotentWrite { once: Once { key, request }, done }, version })
+        Some(Remembered { marked: IdempotentWrite { once: Idempotency { key, request }, done }, version })
     }
 
     /// Brings the places of new writes into the processor's cache, and those of as many old ones, which they will replace.
-    pub fn prefetch(&self, new: impl Iterator<Item = Once>) {
+    pub fn prefetch(&self, new: impl Iterator<Item = Idempotency>) {
         let pairs = self.order.iter().zip(new.filter(|once| once.gateway_and_number().is_none()));
         black_box(
             pairs.flat_map(|((_, old), new)| [*old, new.key]).filter(|key| self.by_key.contains_key(key)).count(),
@@ -120,7 +120,7 @@ impl Recent {
         if let Some((gateway, number)) = once.gateway_and_number() {
             return self.of_gateways.remember(at, gateway, number, version, done);
         }
-        let Once { key, request } = once;
+        let Idempotency { key, request } = once;
         let kind = match done {
             Done::Created => Kind::Created,
             Done::Replaced => Kind::Replaced,
@@ -203,14 +203,14 @@ fn is_old(order: &Order, now: Instant) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use jumpgate_types::api::{Done, Fingerprint, Once};
+    use jumpgate_types::api::{Done, Fingerprint, Idempotency};
 
     use super::*;
 
     fn done(nth: u64) -> Remembered {
         let mut key = [0; 16];
         key[..8].copy_from_slice(&nth.to_le_bytes());
-        let once = Once { key: IdempotencyKey(key), request: Fingerprint(nth + 1) };
+        let once = Idempotency { key: IdempotencyKey(key), request: Fingerprint(nth + 1) };
         Remembered { marked: IdempotentWrite { once, done: Done::Created }, version: Version(nth) }
     }
 

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-use jumpgate_types::api::{ContentType, Error, Item, Key, Once, Operation, Page, Response, Value};
+use jumpgate_types::api::{ContentType, Error, Idempotency, Item, Key, Operation, Page, Response, Value};
 use jumpgate_types::base::limits::KEY_BYTES_MAX;
 use jumpgate_types::base::{Blob, Version};
 
@@ -58,7 +58,7 @@ impl MapStore {
 }
 
 impl Store for MapStore {
-    async fn ask(&self, operation: Operation, _: Option<Once>) -> Result<Response, Error> {
+    async fn ask(&self, operation: Operation, _: Option<Idempotency>) -> Result<Response, Error> {
         let is_chunk = operation.key().is_some_and(|key| key.is_reserved() && key.as_str().contains("files/"));
         if is_chunk {
             let mut map = self.map();

@@ -1,7 +1,8 @@
 //! How this module uses the store.
 
 use jumpgate_types::api::{
-    Consistency, ContentType, Done, Error, Key, Match, Once, Operation, Page, Precondition, PutMode, Response, Value,
+    Consistency, ContentType, Done, Error, Idempotency, Key, Match, Operation, Page, Precondition, PutMode, Response,
+    Value,
 };
 use jumpgate_types::base::{Blob, Version};
 
@@ -13,7 +14,11 @@ use super::path::{FilePath, FolderPath};
 pub trait Store: Clone + Send + Sync + 'static {
     /// Sends a request. It may be repeated if the first answer was lost. Reads, deletes and unconditional puts are safe
     /// to repeat, and all others have an idempotency key.
-    fn ask(&self, operation: Operation, once: Option<Once>) -> impl Future<Output = Result<Response, Error>> + Send;
+    fn ask(
+        &self,
+        operation: Operation,
+        once: Option<Idempotency>,
+    ) -> impl Future<Output = Result<Response, Error>> + Send;
 }
 
 /// The requests of one operation. It gives each conditional write an idempotency key, so that a repeated one is done
@@ -129,9 +134,9 @@ impl<S: Store> StoreClient<S> {
         }
     }
 
-    fn once(&mut self, operation: &Operation) -> Option<Once> {
+    fn once(&mut self, operation: &Operation) -> Option<Idempotency> {
         self.writes += 1;
-        Once::new(&format!("{:032x}-{}", self.nonce, self.writes), operation)
+        Idempotency::new(&format!("{:032x}-{}", self.nonce, self.writes), operation)
     }
 }
 

@@ -17,8 +17,8 @@ use std::time::Duration;
 
 pub use answers::{Answer, Completion, LaterAnswer, stopped};
 use jumpgate_types::api::{
-    AdminReport, AdminRequest, ClusterStatus, Error, FeedCursor, FeedPart, KeptStatus, Key, LastCopies, Location,
-    PartitionMap, Request, SlotMap, Value,
+    AdminReport, AdminRequest, ClusterStatus, Error, FeedCursor, FeedPart, HashSlotMap, KeptStatus, Key, LastCopies,
+    Location, PartitionMap, Request, Value,
 };
 use jumpgate_types::base::{FollowerMode, KeyHash, Level};
 pub use subscribers::{FeedEnd, FeedItem, FeedSender, FeedSubscription};
@@ -76,7 +76,7 @@ pub trait Core: Send + Sync + 'static {
     }
 
     /// The node that serves each hash slot, as this node knows it; `None` if keys have none.
-    fn slot_map(&self) -> Option<SlotMap> {
+    fn slot_map(&self) -> Option<HashSlotMap> {
         None
     }
 

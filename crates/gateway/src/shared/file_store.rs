@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use jumpgate_types::api::{ContentType, Error, Once, Operation, Outcome, Request, Response, Retry, UPLOADS};
+use jumpgate_types::api::{ContentType, Error, Idempotency, Operation, Outcome, Request, Response, Retry, UPLOADS};
 use tokio::time::{Instant as Moment, sleep};
 
 use super::clock::{millis_now, now};
@@ -57,7 +57,7 @@ impl CoreStore {
 }
 
 impl Store for CoreStore {
-    async fn ask(&self, operation: Operation, once: Option<Once>) -> Result<Response, Error> {
+    async fn ask(&self, operation: Operation, once: Option<Idempotency>) -> Result<Response, Error> {
         let ends = Moment::now() + self.timeout;
         // If a later attempt never began, the first one's outcome is still unknown.
         let mut unknown = None;

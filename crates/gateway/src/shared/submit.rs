@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jumpgate_types::api::{self, Error, Once, Operation, Outcome};
+use jumpgate_types::api::{self, Error, Idempotency, Operation, Outcome};
 use tokio::time::Instant;
 
 use super::Shared;
@@ -69,7 +69,7 @@ impl Shared {
     pub(crate) async fn submit_once(
         &self,
         operation: Operation,
-        once: Option<Once>,
+        once: Option<Idempotency>,
         arrival: Arrival,
         timeout: Duration,
     ) -> Result<api::Response, Error> {
@@ -84,7 +84,7 @@ impl Shared {
     pub(crate) async fn submit_again(
         &self,
         operation: Operation,
-        once: Once,
+        once: Idempotency,
         (begun, timeout): (Instant, Duration),
         first: Result<api::Response, Error>,
     ) -> Result<api::Response, Error> {
@@ -108,7 +108,7 @@ impl Shared {
     async fn attempt(
         &self,
         operation: Operation,
-        once: Option<Once>,
+        once: Option<Idempotency>,
         timeout: Duration,
     ) -> Result<api::Response, Error> {
         let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);

@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use jumpgate_sim::{World, is_whole};
-use jumpgate_types::api::{Consistency, Done, Error, Match, Once, Operation, Precondition, PutMode, Request, Response};
+use jumpgate_types::api::{
+    Consistency, Done, Error, Idempotency, Match, Operation, Precondition, PutMode, Request, Response,
+};
 use jumpgate_types::base::rule::{Rule, with_broken};
 use jumpgate_types::base::{Blob, Slot, Version};
 
@@ -24,7 +26,7 @@ fn delete(nth: usize, version: Version) -> Operation {
 }
 
 fn ask(world: &mut World, slot: Slot, text: &str, operation: Operation) -> Result<Response, Error> {
-    let once = Once::new(text, &operation);
+    let once = Idempotency::new(text, &operation);
     world.ask(slot, Request { operation, once, timeout_ms: 1900 }).expect("an answer within the deadline")
 }
 
@@ -124,7 +126,7 @@ fn new_primaries_and_filled_copies_know_earlier_writes() {
 fn two_attempts_at_the_same_time_are_one_write() {
     let mut world = formed(3, 4);
     let operation = || put(0, "first", PutMode::Upsert);
-    let request = || Request { once: Once::new("twice", &operation()), ..Request::new(operation(), 1900) };
+    let request = || Request { once: Idempotency::new("twice", &operation()), ..Request::new(operation(), 1900) };
     let asked: Vec<_> =
         (0..3).map(|slot| (Slot(slot), world.submit(Slot(slot), request()).expect("it runs"))).collect();
     world.run(Duration::from_millis(50));

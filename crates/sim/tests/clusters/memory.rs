@@ -6,7 +6,7 @@ use std::time::Duration;
 use jumpgate_core::replica::Replica;
 use jumpgate_sim::{Cut, World, WorldOptions, is_whole};
 use jumpgate_types::api::{
-    Error, Fingerprint, IdempotencyKey, Key, Once, Operation, Precondition, PutMode, Request, Response,
+    Error, Fingerprint, Idempotency, IdempotencyKey, Key, Operation, Precondition, PutMode, Request, Response,
 };
 use jumpgate_types::base::{Blob, PartitionId, PartitionRecord, Slot};
 
@@ -57,7 +57,7 @@ fn record(world: &World, nth: usize) -> PartitionRecord {
 fn remembered_writes_are_forgotten_without_new_writes() {
     let mut world = formed(WorldOptions { memory_bytes: Some(128 << 10), ..WorldOptions::default() });
     let write = |nth: u64| {
-        let once = Once { key: IdempotencyKey(u128::from(nth).to_le_bytes()), request: Fingerprint(nth) };
+        let once = Idempotency { key: IdempotencyKey(u128::from(nth).to_le_bytes()), request: Fingerprint(nth) };
         Request { once: Some(once), ..put(nth as usize % 16, 16) }
     };
     let written = (0..10_000).take_while(|nth| is_done(&mut world, write(*nth))).count();

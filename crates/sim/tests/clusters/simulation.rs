@@ -6,7 +6,8 @@ use std::time::Duration;
 use jumpgate_core::node::Submitted;
 use jumpgate_sim::{Cut, Scenario, World, WorldOptions, is_whole};
 use jumpgate_types::api::{
-    Change, Consistency, Error, EventKind, Key, Once, Operation, Outcome, Precondition, PutMode, Request, Response,
+    Change, Consistency, Error, EventKind, Idempotency, Key, Operation, Outcome, Precondition, PutMode, Request,
+    Response,
 };
 use jumpgate_types::base::rule::{Rule, with_broken};
 use jumpgate_types::base::{Blob, Slot, SlotSet};
@@ -368,7 +369,7 @@ fn after_a_request_that_waited_for(pause: Duration, seed: u64) -> Option<Vec<u8>
         mode: PutMode::Upsert,
         precondition: Precondition::NONE,
     };
-    let once = Once::new("the first", &operation);
+    let once = Idempotency::new("the first", &operation);
     let first = Request { once, ..request(operation) };
     world.pause(leader, pause);
     let begin = world.now;
@@ -396,7 +397,7 @@ fn once_more(name: &str) -> Request {
         mode: PutMode::Upsert,
         precondition: Precondition::NONE,
     };
-    Request { once: Once::new(name, &operation), ..request(operation) }
+    Request { once: Idempotency::new(name, &operation), ..request(operation) }
 }
 
 #[test]

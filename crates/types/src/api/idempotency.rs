@@ -22,14 +22,16 @@ impl Fingerprint {
     pub const OF_GATEWAY: Self = Self(0);
 }
 
-/// An idempotency key with its request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Once {
-    /// The key.
+/// What makes a write happen only once: an idempotency key, and the request that it is for.
+#[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct Idempotency {
+    /// The same for all attempts of the write.
     pub key: IdempotencyKey,
-    /// The request.
+    /// Tells a repetition from another request with the same key.
     pub request: Fingerprint,
 }
+
+crate::debug_as!(Idempotency { key, request }, "Once");
 
 /// What a write did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -47,7 +49,7 @@ pub enum Done {
 /// The longest text of an idempotency key, in bytes.
 const TEXT_BYTES_MAX: usize = 255;
 
-impl Once {
+impl Idempotency {
     /// A key that a gateway makes for its own retries, which last for seconds. `gateway` is a random number of its process,
     /// and `number` rises with each write.
     #[must_use]
@@ -56,7 +58,7 @@ impl Once {
         Self { key: IdempotencyKey(key.to_le_bytes()), request: Fingerprint::OF_GATEWAY }
     }
 
-    /// The arguments of [`Once::of_gateway`]; `None` for the key of a client.
+    /// The arguments of [`Idempotency::of_gateway`]; `None` for the key of a client.
     #[must_use]
     pub fn gateway_and_number(&self) -> Option<(u64, u64)> {
         let key = u128::from_le_bytes(self.key.0);
@@ -187,11 +189,11 @@ mod tests {
     fn a_key_is_visible_ascii() {
         let long = "k".repeat(255);
         for text in ["a", "!~", "4f9e-11", &long] {
-            assert!(Once::new(text, &put("a", "")).is_some(), "{text}");
+            assert!(Idempotency::new(text, &put("a", "")).is_some(), "{text}");
         }
         let too_long = "k".repeat(256);
         for text in ["", "a b", "\t", "ä", &too_long] {
-            assert!(Once::new(text, &put("a", "")).is_none(), "{text}");
+            assert!(Idempotency::new(text, &put("a", "")).is_none(), "{text}");
         }
     }
 

@@ -10,12 +10,12 @@
 //! | `content` | the headers that are stored with a content type |
 //! | `request` | [`Request`], [`Operation`], [`Precondition`] |
 //! | `decimal` | [`Decimal`]: the value of a counter |
-//! | `idempotency` | [`Once`]: idempotency keys |
+//! | `idempotency` | [`Idempotency`]: idempotency keys |
 //! | `response` | [`Response`], [`Value`], [`Page`] |
 //! | `error` | [`Error`], with its [`Outcome`] and [`Retry`] class |
 //! | `feed`, `cursor` | [`FeedEvent`], [`FeedCursor`] |
 //! | `status` | [`ClusterStatus`]: `/v1/cluster` and `jumpgate status` |
-//! | `hash_slot_map` | [`SlotMap`]: the nodes that serve hash slots, for clients of Redis Cluster |
+//! | `hash_slot_map` | [`HashSlotMap`]: the nodes that serve hash slots, for clients of Redis Cluster |
 //! | `admin` | [`AdminRequest`], [`AdminReport`]: operations |
 //! | `json` | the JSON forms |
 //! | `batch`, `change` | the JSON forms of a batch and of a change |
@@ -43,8 +43,8 @@ pub use cursor::{BadCursor, FeedCursor};
 pub use decimal::Decimal;
 pub use error::{Error, Outcome, Retry};
 pub use feed::{EventKind, FeedEvent, FeedPart};
-pub use hash_slot_map::{SlotMap, SlotRange};
-pub use idempotency::{Done, Fingerprint, IdempotencyKey, Once};
+pub use hash_slot_map::{HashSlotMap, HashSlotRange};
+pub use idempotency::{Done, Fingerprint, Idempotency, IdempotencyKey};
 pub use kept::{KeptStatus, SetAsideStatus, StatusWithKept};
 pub use key::{ContentType, FILES, Key, KeyError, RESERVED, UPLOADS};
 pub use request::{BatchPart, Change, Consistency, Match, Operation, Precondition, PutMode, Request, Returns};

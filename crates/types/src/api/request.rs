@@ -2,7 +2,7 @@
 
 use bincode::{Decode, Encode};
 
-use super::{ContentType, Decimal, Key, Once};
+use super::{ContentType, Decimal, Idempotency, Key};
 use crate::base::{Blob, Level, Version};
 
 /// An operation and its deadline.
@@ -11,7 +11,7 @@ pub struct Request {
     /// What is asked.
     pub operation: Operation,
     /// The idempotency key of a write.
-    pub once: Option<Once>,
+    pub once: Option<Idempotency>,
     /// Milliseconds until the deadline. An operation that can't begin by then is refused.
     pub timeout_ms: u32,
 }

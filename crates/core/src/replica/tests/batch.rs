@@ -122,7 +122,7 @@ fn a_batch_that_fills_a_frame_travels_alone() {
 #[test]
 fn no_effect_takes_more_on_the_wire_than_is_counted() {
     let (key, version) = (key(&"k".repeat(1024)), Version(u64::MAX));
-    let once = Once::of_gateway(u64::MAX, u64::MAX);
+    let once = Idempotency::of_gateway(u64::MAX, u64::MAX);
     let marked =
         Some(crate::store::IdempotentWrite { once, done: Done::Added(jumpgate_types::api::Decimal::whole(i64::MIN)) });
     let content_type = Some(api::ContentType::new(&format!("text/{}", "x".repeat(250))).expect("a content type"));

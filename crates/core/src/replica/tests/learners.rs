@@ -31,7 +31,7 @@ fn with_learner(mut net: Net) -> Net {
 fn remembered_writes_count_among_the_bytes_under_way() {
     let mut net = Net::new(3, &[0, 1], 2);
     for nth in 0..100 {
-        let once = Once { key: IdempotencyKey(u128::from(nth).to_le_bytes()), request: api::Fingerprint(nth) };
+        let once = Idempotency { key: IdempotencyKey(u128::from(nth).to_le_bytes()), request: api::Fingerprint(nth) };
         net.run(0, |replica, now, out| {
             replica.handle_idempotent_write(now, CLOCK, RequestId(nth), Some(once), put("a", "v"), out);
         });

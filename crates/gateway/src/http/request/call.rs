@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Buf;
 use futures_util::Stream;
-use jumpgate_types::api::{Error, Key, KeyError, Once, Operation};
+use jumpgate_types::api::{Error, Idempotency, Key, KeyError, Operation};
 use jumpgate_types::base::FollowerMode;
 use warp::Filter;
 use warp::http::header::{HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH, UPGRADE};
@@ -154,9 +154,9 @@ pub(crate) fn ttl_too_long() -> Problem {
 }
 
 /// The idempotency key of a request.
-pub(crate) fn once_of(headers: &HeaderMap, operation: &Operation) -> Result<Option<Once>, Problem> {
+pub(crate) fn once_of(headers: &HeaderMap, operation: &Operation) -> Result<Option<Idempotency>, Problem> {
     let mut lines = headers.get_all(IDEMPOTENCY_KEY).iter();
     let Some(line) = lines.next() else { return Ok(None) };
-    let once = line.to_str().ok().filter(|_| lines.next().is_none()).and_then(|text| Once::new(text, operation));
+    let once = line.to_str().ok().filter(|_| lines.next().is_none()).and_then(|text| Idempotency::new(text, operation));
     once.map(Some).ok_or_else(|| Problem::bad_idempotency_key("Idempotency-Key"))
 }

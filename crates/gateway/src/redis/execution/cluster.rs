@@ -16,7 +16,7 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use jumpgate_commands::command::Command;
 use jumpgate_commands::reply::{ErrorCode, Failure, Reply};
-use jumpgate_types::api::{Key, SlotMap};
+use jumpgate_types::api::{HashSlotMap, Key};
 use jumpgate_types::base::{HASH_SLOTS, KeyHash, NodeId, Slot, hash_slot};
 use tokio::time::Instant;
 
@@ -84,7 +84,7 @@ fn id(node: NodeId) -> String {
 
 /// The nodes that clients can reach, and the hash slots that each serves.
 struct Nodes<'a> {
-    map: SlotMap,
+    map: HashSlotMap,
     addresses: &'a [Option<RedisAddress>],
 }
 
@@ -94,7 +94,7 @@ impl<'a> Nodes<'a> {
         let (mut map, addresses) = (core.slot_map()?, options.redis_addresses.as_slice());
         let has_address = |slot: Slot| addresses.get(slot.index()).is_some_and(Option::is_some);
         let me = Some(map.me.slot).filter(|me| has_address(*me))?;
-        map.ranges = SlotMap::ranges_of(map.by_hash_slot().map(|node| if has_address(node) { node } else { me }));
+        map.ranges = HashSlotMap::ranges_of(map.by_hash_slot().map(|node| if has_address(node) { node } else { me }));
         map.nodes.retain(|node| has_address(node.slot));
         Some(Self { map, addresses })
     }
@@ -110,7 +110,7 @@ impl<'a> Nodes<'a> {
     }
 
     fn slots(&self) -> Reply {
-        let entry = |range: &jumpgate_types::api::SlotRange| {
+        let entry = |range: &jumpgate_types::api::HashSlotRange| {
             let (host, port) = self.address(range.node);
             let node =
                 [Reply::text(host), Reply::number(port), Reply::text(self.id(range.node)), Reply::List(Vec::new())];
@@ -190,7 +190,7 @@ struct Seen {
 }
 
 impl Seen {
-    fn next(before: Option<&Self>, map: &SlotMap, now: Instant) -> Self {
+    fn next(before: Option<&Self>, map: &HashSlotMap, now: Instant) -> Self {
         let since = |slot: usize, node: Slot| {
             let known = before.and_then(|before| before.nodes.get(slot)).filter(|(known, _)| *known == node);
             known.map_or(now, |(_, since)| *since)
@@ -248,10 +248,10 @@ fn the_only_slot(command: &Command) -> Option<u16> {
 mod tests {
     use super::*;
 
-    fn map(nodes: [u8; 2]) -> SlotMap {
+    fn map(nodes: [u8; 2]) -> HashSlotMap {
         let half = HASH_SLOTS / 2;
         let nodes = (0..HASH_SLOTS).map(|slot| Slot(nodes[usize::from(slot >= half)]));
-        SlotMap { ranges: SlotMap::ranges_of(nodes), ..SlotMap::default() }
+        HashSlotMap { ranges: HashSlotMap::ranges_of(nodes), ..HashSlotMap::default() }
     }
 
     #[test]

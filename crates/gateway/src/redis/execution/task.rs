@@ -25,8 +25,8 @@ use jumpgate_commands::reply::{ErrorCode, Failure, Reply};
 use jumpgate_commands::retry::{self, Attempts, Decision, PAUSE, Policy};
 use jumpgate_commands::strings::{SetReply, StringEdit};
 use jumpgate_types::api::{
-    Change, Consistency, Done, Error, Key, Match, Once, Operation, Precondition, PutMode, Response, Retry, Returns,
-    Value,
+    Change, Consistency, Done, Error, Idempotency, Key, Match, Operation, Precondition, PutMode, Response, Retry,
+    Returns, Value,
 };
 use jumpgate_types::base::{Instant, Level, Rng, Version};
 use smallvec::SmallVec;
@@ -72,7 +72,7 @@ pub(super) struct Task {
 #[derive(Debug)]
 struct Write {
     operation: Operation,
-    once: Once,
+    once: Idempotency,
 }
 
 /// Writes are boxed, to keep the stage of a read small and cheap to move.
@@ -106,7 +106,7 @@ pub(super) enum TaskResult {
 )]
 pub(super) enum Next {
     /// A request to the store.
-    Send(Operation, Option<Once>),
+    Send(Operation, Option<Idempotency>),
     Done,
 }
 
@@ -134,8 +134,8 @@ impl IdempotencyKeys {
         Self { gateway, count: AtomicU64::new(0) }
     }
 
-    pub(super) fn next(&self) -> Once {
-        Once::of_gateway(self.gateway, self.count.fetch_add(1, Ordering::Relaxed))
+    pub(super) fn next(&self) -> Idempotency {
+        Idempotency::of_gateway(self.gateway, self.count.fetch_add(1, Ordering::Relaxed))
     }
 }
 

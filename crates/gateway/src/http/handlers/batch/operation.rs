@@ -2,7 +2,7 @@
 
 use jumpgate_types::api::batch::{BatchOpJson, BatchOpKind};
 use jumpgate_types::api::json::from_base64;
-use jumpgate_types::api::{Consistency, Error, Key, Match, Once, Operation, Precondition, PutMode};
+use jumpgate_types::api::{Consistency, Error, Idempotency, Key, Match, Operation, Precondition, PutMode};
 use jumpgate_types::base::{Blob, Version};
 
 use crate::http::answers::content::headers_to_store_of_json;
@@ -16,7 +16,7 @@ pub(crate) struct Op {
     pub(crate) key: Key,
     /// `None` once it has begun.
     pub(crate) operation: Option<Operation>,
-    pub(crate) once: Option<Once>,
+    pub(crate) once: Option<Idempotency>,
     pub(crate) is_write: bool,
 }
 
@@ -72,7 +72,7 @@ pub(crate) fn validate(shared: &Shared, op: BatchOpJson) -> Result<Op, Problem> 
     let once = match idempotency_key {
         Some(_) if !is_write => return Err(Problem::bad_request("idempotency_key is for writes")),
         Some(text) => {
-            Some(Once::new(&text, &operation).ok_or_else(|| Problem::bad_idempotency_key("idempotency_key"))?)
+            Some(Idempotency::new(&text, &operation).ok_or_else(|| Problem::bad_idempotency_key("idempotency_key"))?)
         }
         None => None,
     };

@@ -21,7 +21,7 @@ struct Store {
 }
 
 impl Store {
-    fn execute(&mut self, operation: Operation, once: Option<Once>) -> Result<Response, Error> {
+    fn execute(&mut self, operation: Operation, once: Option<Idempotency>) -> Result<Response, Error> {
         let known = once.and_then(|once| self.results.get(&once.key));
         if let Some(&(version, done)) = known {
             return Ok(Response::Replayed { version, done, copies: 2 });
