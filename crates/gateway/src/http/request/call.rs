@@ -117,7 +117,7 @@ impl Call {
     }
 }
 
-/// The request, which `request_checks` has taken apart, and its body.
+/// The request, which `transport::dispatch` has taken apart, and its body.
 pub(crate) fn call() -> impl Filter<
     Extract = (Arc<Call>, Body<impl Stream<Item = Result<impl Buf, warp::Error>> + Send + Unpin + 'static>),
     Error = warp::Rejection,
