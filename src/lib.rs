@@ -74,6 +74,7 @@
 //! | crate | contents |
 //! |---|---|
 //! | [`jumpgate_types`] | ids, wire formats; requests, answers and errors ([`api`]) |
+//! | `jumpgate_commands` | Redis' commands and replies; when a failed write is repeated; no I/O |
 //! | [`jumpgate_core`] | consensus, placement, the table, replication, a node's decisions; no I/O |
 //! | `jumpgate_sim` | the simulator |
 //! | [`jumpgate_gateway`] | HTTP, WebSocket, Redis and FTP |

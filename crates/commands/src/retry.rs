@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! answer ─┬─ unknown outcome ────────────────────▶ repeat
-//!         ├─ transient error ────────────────────▶ repeat, if the policy says so or an outcome is unknown
+//!         ├─ transient error ────────────────────▶ repeat, if the policy says so
 //!         ├─ other error, after an unknown one ──▶ see AfterUnknown
 //!         └─ anything else ──────────────────────▶ accept
 //! ```
@@ -41,7 +41,7 @@ pub struct Policy {
 impl Policy {
     /// Commands on one key: the client has no idempotency key, so an error is of little use to it.
     pub const REDIS: Self = Self { repeats_transient: true, after_unknown: AfterUnknown::Verify };
-    /// Single writes with an idempotency key: those of HTTP, whose client can repeat them, and atomic batches.
+    /// HTTP's writes with an idempotency key, whose client can repeat them, and Redis' commands on several keys.
     pub const SINGLE_WRITE: Self = Self { repeats_transient: false, after_unknown: AfterUnknown::Repeat };
     /// A file takes many requests, and shouldn't fail because one node dies.
     pub const FILES: Self = Self { repeats_transient: true, after_unknown: AfterUnknown::Accept };
@@ -133,7 +133,6 @@ impl Attempts {
     }
 
     fn decide(&mut self, write: &Operation, answer: &Result<Response, Error>, now: Instant) -> Decision {
-        let is_open = self.unknown.is_some();
         match (answer, self.policy.after_unknown) {
             (Err(error), _) if error.outcome() == Outcome::Unknown => {
                 // The attempt's time limit began when a node got the request, so before now.
@@ -142,10 +141,8 @@ impl Attempts {
                 self.unknown.get_or_insert_with(first).until = until;
                 self.repeat_after(PAUSE, now)
             }
-            (Err(error), _) if is_transient(error) && (is_open || self.policy.repeats_transient) => {
-                self.repeat_after(PAUSE, now)
-            }
-            _ if !is_open => Decision::Accept,
+            (Err(error), _) if is_transient(error) && self.policy.repeats_transient => self.repeat_after(PAUSE, now),
+            _ if self.unknown.is_none() => Decision::Accept,
             (
                 Ok(Response::NotFound) | Err(Error::Exists { .. } | Error::PreconditionFailed { .. }),
                 AfterUnknown::Verify,

@@ -4,25 +4,24 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use jumpgate_types::api::{ContentType, Error, Idempotency, Operation, Outcome, Request, Response, Retry, UPLOADS};
-use tokio::time::{Instant as Moment, sleep};
+use jumpgate_commands::retry::Policy;
+use jumpgate_types::api::{ContentType, Error, Idempotency, Operation, Response, UPLOADS};
+use tokio::time::Instant;
 
 use super::clock::{millis_now, now};
-use super::{Arrival, GRACE, wait};
+use super::submit::{Arrival, SentWrite, attempt};
 use crate::GatewayOptions;
 use crate::files::{
     CHUNK_BYTES, Conditions, FileError, FilePath, Placement, Store, StoreClient, Upload, UploadId, Written,
 };
 use crate::service::Core;
 
-/// Pause before a retry. A failover takes a few of them.
-const PAUSE: Duration = Duration::from_millis(25);
 /// How many chunks may wait in the buffers between a client and a paused node: 32 MiB. A client that sends more after the
 /// pause hasn't given up.
 const CHUNKS_BUFFERED_MAX: usize = (32 << 20) / CHUNK_BYTES;
 
-/// Submits requests to the core, and retries transient failures until the time-out. A file takes many requests and
-/// shouldn't fail because one node dies.
+/// Submits requests to the core, and repeats them until the time-out as [`Policy::FILES`] says. Each of them may be
+/// repeated: see [`Store::ask`].
 #[derive(Clone)]
 pub(crate) struct CoreStore {
     core: Arc<dyn Core>,
@@ -58,36 +57,12 @@ impl CoreStore {
 
 impl Store for CoreStore {
     async fn ask(&self, operation: Operation, once: Option<Idempotency>) -> Result<Response, Error> {
-        let ends = Moment::now() + self.timeout;
-        // If a later attempt never began, the first one's outcome is still unknown.
-        let mut unknown = None;
+        let (core, timeout) = (&*self.core, self.timeout);
         let arrival = self.arrival_of(&operation);
-        loop {
-            if let Some(Err(error)) = arrival.map(|arrival| arrival.check(&*self.core)) {
-                return Err(unknown.unwrap_or(error));
-            }
-            let left = ends.saturating_duration_since(Moment::now()).max(Duration::from_millis(1));
-            let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
-            let request = Request { operation: operation.clone(), once, timeout_ms };
-            let answer = wait(&*self.core, self.core.submit(request), ends + GRACE.min(self.timeout), left).await;
-            match answer {
-                Err(error) if may_go_better(&error) && Moment::now() + PAUSE < ends => {
-                    unknown = unknown.or_else(|| (error.outcome() == Outcome::Unknown).then_some(error));
-                    sleep(PAUSE).await;
-                }
-                Err(error) if error.retry() == Retry::Safe => return Err(unknown.unwrap_or(error)),
-                answer => return answer,
-            }
-        }
-    }
-}
-
-/// Whether a retry may help. Every request of files may be repeated: see [`Store::ask`].
-fn may_go_better(error: &Error) -> bool {
-    match error {
-        // Memory becomes free only if other data is deleted. The client should know now.
-        Error::MemoryFull { .. } => false,
-        error => error.retry() != Retry::Never,
+        arrival.map_or(Ok(()), |arrival| arrival.check(core))?;
+        let begun = Instant::now();
+        let first = attempt(core, operation.clone(), once, timeout.max(Duration::from_millis(1))).await;
+        SentWrite { operation, once, policy: Policy::FILES, begun, timeout, arrival }.repeat(core, first).await
     }
 }
 

@@ -30,12 +30,9 @@ use tokio_util::sync::CancellationToken;
 use self::memory::BytesInUse;
 use self::options::GatewayOptions;
 use self::pages::Pages;
-pub(crate) use self::submit::{Arrival, GRACE, is_degraded, no_quorum, wait};
+pub(crate) use self::submit::{Arrival, GRACE, SentWrite, is_degraded, no_quorum, wait};
 use crate::service::Core;
 use crate::telemetry::traffic::LogBudget;
-
-/// The longest time to live, 100 years. The sum with any clock can't overflow.
-pub(crate) const TTL_MS_MAX: u64 = 100 * 366 * 24 * 60 * 60 * 1000;
 
 /// The time-out for the core's status, which needs no other node.
 pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);

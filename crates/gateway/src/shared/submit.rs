@@ -1,8 +1,10 @@
-//! How a request reaches the core, and how long the gateway waits for its answer.
+//! How a request reaches the core, how long the gateway waits for its answer, and the loop that repeats a write.
 
 use std::time::Duration;
 
-use jumpgate_types::api::{self, Error, Idempotency, Operation, Outcome};
+use jumpgate_commands::retry::{Attempts, Decision, Policy};
+use jumpgate_types::api::{self, Error, Idempotency, Operation};
+use jumpgate_types::base;
 use tokio::time::Instant;
 
 use super::Shared;
@@ -11,10 +13,6 @@ use crate::service::{Answer, Core};
 /// How long the gateway waits beyond the request's deadline. The core answers at the deadline itself, and its answer
 /// has more detail.
 pub(crate) const GRACE: Duration = Duration::from_millis(250);
-
-/// Pause before a write with an unknown outcome is repeated. Electing a new primary takes longer; the core waits for
-/// it.
-const AGAIN_AFTER: Duration = Duration::from_millis(20);
 
 /// Limit for repeating a write: a busy partition may forget idempotency keys after 30 s.
 const AGAIN_FOR: Duration = Duration::from_secs(20);
@@ -60,7 +58,7 @@ pub(crate) const fn is_degraded(response: &api::Response) -> bool {
 impl Shared {
     /// Submits a read and waits for the answer, at most for `timeout` and a grace period.
     pub(crate) async fn submit(&self, operation: Operation, timeout: Duration) -> Result<api::Response, Error> {
-        self.attempt(operation, None, timeout).await
+        attempt(&*self.core, operation, None, timeout).await
     }
 
     /// Submits a write with an optional idempotency key. With a key, a write with an unknown outcome is repeated
@@ -74,47 +72,70 @@ impl Shared {
         timeout: Duration,
     ) -> Result<api::Response, Error> {
         arrival.check(&*self.core)?;
-        let Some(key) = once else { return self.attempt(operation, once, timeout).await };
+        let Some(key) = once else { return attempt(&*self.core, operation, once, timeout).await };
         let begun = Instant::now();
-        let first = self.attempt(operation.clone(), once, timeout).await;
-        self.submit_again(operation, key, (begun, timeout), first).await
+        let first = attempt(&*self.core, operation.clone(), once, timeout).await;
+        SentWrite::single(operation, key, begun, timeout).repeat(&*self.core, first).await
+    }
+}
+
+/// A write whose first attempt is sent, and that does no harm if it arrives twice.
+pub(crate) struct SentWrite {
+    pub(super) operation: Operation,
+    pub(super) once: Option<Idempotency>,
+    pub(super) policy: Policy,
+    /// When the first attempt was sent.
+    pub(super) begun: Instant,
+    /// The time for all attempts.
+    pub(super) timeout: Duration,
+    /// `None` if a pause of the process can't make the write harmful.
+    pub(super) arrival: Option<Arrival>,
+}
+
+impl SentWrite {
+    /// A write under [`Policy::SINGLE_WRITE`].
+    pub(crate) fn single(operation: Operation, once: Idempotency, begun: Instant, timeout: Duration) -> Self {
+        let (timeout, arrival) = (timeout.min(AGAIN_FOR), Some(Arrival(begun)));
+        Self { operation, once: Some(once), policy: Policy::SINGLE_WRITE, begun, timeout, arrival }
     }
 
-    /// Repeats a write whose first attempt ended with `first`. `begun` and `timeout` are those of the first attempt.
-    pub(crate) async fn submit_again(
-        &self,
-        operation: Operation,
-        once: Idempotency,
-        (begun, timeout): (Instant, Duration),
-        first: Result<api::Response, Error>,
+    /// Repeats it as its policy says, and returns the result. `answer` is that of the first attempt.
+    pub(crate) async fn repeat(
+        self,
+        core: &dyn Core,
+        mut answer: Result<api::Response, Error>,
     ) -> Result<api::Response, Error> {
-        if !first.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown) {
-            return first;
-        }
-        let ends = begun + timeout.min(AGAIN_FOR);
-        while Instant::now() + AGAIN_AFTER < ends {
-            tokio::time::sleep(AGAIN_AFTER).await;
-            if Arrival(begun).check(&*self.core).is_err() {
-                break;
+        let Self { operation, once, policy, begun, timeout, arrival } = self;
+        let mut attempts = Attempts::new(policy, base::Instant::ZERO + timeout);
+        loop {
+            match attempts.on_answer(&operation, &answer, base::Instant::ZERO + begun.elapsed()) {
+                Decision::Accept => return answer,
+                Decision::Unknown(error) => return Err(*error),
+                Decision::Repeat(pause) => tokio::time::sleep(pause).await,
             }
-            let left = ends.saturating_duration_since(Instant::now());
-            if let Ok(done) = self.attempt(operation.clone(), Some(once), left).await {
-                return Ok(done);
+            if let Some(Err(error)) = arrival.map(|arrival| arrival.check(core)) {
+                return Err(attempts.take_unknown().unwrap_or(error));
             }
+            let left = timeout.saturating_sub(begun.elapsed()).max(Duration::from_millis(1));
+            let request = api::Request { operation: operation.clone(), once, timeout_ms: millis(left) };
+            answer = wait(core, core.submit(request), begun + timeout + GRACE.min(timeout), left).await;
         }
-        first
     }
+}
 
-    async fn attempt(
-        &self,
-        operation: Operation,
-        once: Option<Idempotency>,
-        timeout: Duration,
-    ) -> Result<api::Response, Error> {
-        let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
-        let ends = Instant::now() + timeout + GRACE.min(timeout);
-        wait(&*self.core, self.core.submit(api::Request { operation, once, timeout_ms }), ends, timeout).await
-    }
+/// Submits a request once, and waits for the answer at most for `timeout` and a grace period.
+pub(super) async fn attempt(
+    core: &dyn Core,
+    operation: Operation,
+    once: Option<Idempotency>,
+    timeout: Duration,
+) -> Result<api::Response, Error> {
+    let ends = Instant::now() + timeout + GRACE.min(timeout);
+    wait(core, core.submit(api::Request { operation, once, timeout_ms: millis(timeout) }), ends, timeout).await
+}
+
+fn millis(timeout: Duration) -> u32 {
+    u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX)
 }
 
 /// Waits for the core's answer until `ends`. Then it asks the core once more, because an operation that never began

@@ -15,7 +15,7 @@ pub const BATCH_EFFECTS_BYTES_MAX: usize = FRAME_BYTES_MAX - 4096;
 pub const KEY_BYTES_MAX: usize = 1024;
 /// A value, whatever the configuration allows, because a value travels in one frame.
 pub const VALUE_BYTES_MAX: usize = 16 << 20;
-/// A time to live in milliseconds: a hundred years.
+/// A time to live in milliseconds: 100 years. The sum with any clock can't overflow.
 pub const TTL_MS_MAX: u64 = 100 * 366 * 24 * 60 * 60 * 1000;
 /// A content type.
 pub const CONTENT_TYPE_BYTES_MAX: usize = 255;

@@ -3,6 +3,7 @@
 use bytes::Buf;
 use futures_util::Stream;
 use jumpgate_types::api::{self, Change, Consistency, Operation, PutMode, Returns};
+use jumpgate_types::base::limits::TTL_MS_MAX;
 use warp::http::Method;
 
 use super::patch;
@@ -16,8 +17,8 @@ use crate::http::problem::Problem;
 use crate::http::request::body::Body;
 use crate::http::request::call::{Call, key_of, once_of, ttl_too_long};
 use crate::http::request::conditional::{preconditions, refuse_content_range};
+use crate::shared::Shared;
 use crate::shared::memory::count_as_download;
-use crate::shared::{Shared, TTL_MS_MAX};
 
 const ALLOWED: &str = "GET, HEAD, PUT, POST, PATCH, DELETE, OPTIONS";
 

@@ -7,6 +7,7 @@ use futures_util::Stream;
 use jumpgate_types::api::change::{MEDIA_TYPE, read};
 use jumpgate_types::api::{self, Change, Consistency, Key, Operation, Returns, Value};
 use jumpgate_types::base::Version;
+use jumpgate_types::base::limits::TTL_MS_MAX;
 use warp::http::HeaderMap;
 use warp::http::header::CONTENT_TYPE;
 
@@ -18,7 +19,7 @@ use crate::http::problem::Problem;
 use crate::http::request::body::{Body, BodyLimit};
 use crate::http::request::call::{Call, key_of, once_of, ttl_too_long};
 use crate::http::request::conditional::{preconditions, refuse_content_range};
-use crate::shared::{Shared, TTL_MS_MAX};
+use crate::shared::Shared;
 
 /// curl's default content type. Accepting it is safe, because HTML forms can't send a PATCH.
 const FORM: &str = "application/x-www-form-urlencoded";

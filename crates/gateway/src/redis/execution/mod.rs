@@ -1,10 +1,9 @@
 //! Runs parsed commands, and returns their replies. It knows no socket or session.
 //!
 //! ```text
-//! commands that treat each key alone ─▶ group ─▶ a task for each key ─────────────┬─▶ service::Core
-//! WATCH, EXEC ─▶ multi ────────────┬──▶ transaction ─▶ script                     │
-//! any other ───▶ dispatch ─────────┘         └────────────────────────────────────┘
-//!                   └─▶ scan, info, cluster
+//! commands that treat each key alone ─▶ group ─▶ a task for each key ─▶ service::Core
+//! an atomic EXEC ─▶ multi ─▶ one task, or transaction ────────────────▶ service::Core
+//! any other ─▶ dispatch ─▶ transaction (with script), scan, info or cluster
 //! ```
 //!
 //! | file | job |

@@ -37,7 +37,7 @@ use crate::http::answers::{HandlerResult, json, options};
 use crate::http::problem::Problem;
 use crate::http::request::body::{Body, BodyLimit};
 use crate::http::request::call::Call;
-use crate::shared::{GRACE, Shared, wait};
+use crate::shared::{GRACE, SentWrite, Shared, wait};
 
 const ALLOWED: &str = "POST, OPTIONS";
 
@@ -126,7 +126,7 @@ async fn execute(shared: &Shared, call: &Call, mut ops: Vec<Op>, timeout: Durati
                 let op = &ops[nth];
                 let mut answer = wait(&*shared.core, answer, ends, timeout).await;
                 if let Some((operation, once)) = again {
-                    answer = shared.submit_again(operation, once, (begun, timeout), answer).await;
+                    answer = SentWrite::single(operation, once, begun, timeout).repeat(&*shared.core, answer).await;
                 }
                 if let Ok(Response::Value(value)) = &answer {
                     largest = value.bytes.len().max(largest);

@@ -3,11 +3,12 @@
 use jumpgate_types::api::batch::{BatchOpJson, BatchOpKind};
 use jumpgate_types::api::json::from_base64;
 use jumpgate_types::api::{Consistency, Error, Idempotency, Key, Match, Operation, Precondition, PutMode};
+use jumpgate_types::base::limits::TTL_MS_MAX;
 use jumpgate_types::base::{Blob, Version};
 
 use crate::http::answers::content::headers_to_store_of_json;
 use crate::http::problem::Problem;
-use crate::shared::{Shared, TTL_MS_MAX};
+use crate::shared::Shared;
 
 /// A validated operation.
 pub(crate) struct Op {
