@@ -17,7 +17,7 @@ pub trait Store: Clone + Send + Sync + 'static {
     fn ask(
         &self,
         operation: Operation,
-        once: Option<Idempotency>,
+        idempotency: Option<Idempotency>,
     ) -> impl Future<Output = Result<Response, Error>> + Send;
 }
 
@@ -108,8 +108,8 @@ impl<S: Store> StoreClient<S> {
         let precondition = precondition(current);
         let (content_type, ttl_ms, mode) = (Some(content_type), None, PutMode::Upsert);
         let operation = Operation::Put { key, value, content_type, ttl_ms, mode, precondition };
-        let once = self.once(&operation);
-        match self.store.ask(operation, once).await {
+        let idempotency = self.next_idempotency(&operation);
+        match self.store.ask(operation, idempotency).await {
             Ok(Response::Written { version, created, copies }) => Ok(CasResult::Done { version, created, copies }),
             Ok(Response::Replayed { version, done, copies }) => {
                 Ok(CasResult::Done { version, created: done == Done::Created, copies })
@@ -123,8 +123,8 @@ impl<S: Store> StoreClient<S> {
     /// Deletes the value with this version.
     pub(super) async fn unset(&mut self, key: Key, current: Version) -> Result<CasResult, FileError> {
         let operation = Operation::Delete { key, precondition: precondition(Some(current)) };
-        let once = self.once(&operation);
-        match self.store.ask(operation, once).await {
+        let idempotency = self.next_idempotency(&operation);
+        match self.store.ask(operation, idempotency).await {
             Ok(Response::Deleted { version, copies } | Response::Replayed { version, copies, .. }) => {
                 Ok(CasResult::Done { version, created: false, copies })
             }
@@ -134,7 +134,7 @@ impl<S: Store> StoreClient<S> {
         }
     }
 
-    fn once(&mut self, operation: &Operation) -> Option<Idempotency> {
+    fn next_idempotency(&mut self, operation: &Operation) -> Option<Idempotency> {
         self.writes += 1;
         Idempotency::new(&format!("{:032x}-{}", self.nonce, self.writes), operation)
     }

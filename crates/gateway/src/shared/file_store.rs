@@ -56,13 +56,13 @@ impl CoreStore {
 }
 
 impl Store for CoreStore {
-    async fn ask(&self, operation: Operation, once: Option<Idempotency>) -> Result<Response, Error> {
+    async fn ask(&self, operation: Operation, idempotency: Option<Idempotency>) -> Result<Response, Error> {
         let (core, timeout) = (&*self.core, self.timeout);
         let arrival = self.arrival_of(&operation);
         arrival.map_or(Ok(()), |arrival| arrival.check(core))?;
         let begun = Instant::now();
-        let first = attempt(core, operation.clone(), once, timeout.max(Duration::from_millis(1))).await;
-        SentWrite { operation, once, policy: Policy::FILES, begun, timeout, arrival }.repeat(core, first).await
+        let first = attempt(core, operation.clone(), idempotency, timeout.max(Duration::from_millis(1))).await;
+        SentWrite { operation, idempotency, policy: Policy::FILES, begun, timeout, arrival }.repeat(core, first).await
     }
 }
 

@@ -64,17 +64,17 @@ impl Shared {
     /// Submits a write with an optional idempotency key. With a key, a write with an unknown outcome is repeated
     /// while there is time: it happens only once, and the client learns its result. If later attempts fail, the first
     /// result stands, because they say nothing about it.
-    pub(crate) async fn submit_once(
+    pub(crate) async fn submit_write(
         &self,
         operation: Operation,
-        once: Option<Idempotency>,
+        idempotency: Option<Idempotency>,
         arrival: Arrival,
         timeout: Duration,
     ) -> Result<api::Response, Error> {
         arrival.check(&*self.core)?;
-        let Some(key) = once else { return attempt(&*self.core, operation, once, timeout).await };
+        let Some(key) = idempotency else { return attempt(&*self.core, operation, idempotency, timeout).await };
         let begun = Instant::now();
-        let first = attempt(&*self.core, operation.clone(), once, timeout).await;
+        let first = attempt(&*self.core, operation.clone(), idempotency, timeout).await;
         SentWrite::single(operation, key, begun, timeout).repeat(&*self.core, first).await
     }
 }
@@ -82,7 +82,7 @@ impl Shared {
 /// A write whose first attempt is sent, and that does no harm if it arrives twice.
 pub(crate) struct SentWrite {
     pub(super) operation: Operation,
-    pub(super) once: Option<Idempotency>,
+    pub(super) idempotency: Option<Idempotency>,
     pub(super) policy: Policy,
     /// When the first attempt was sent.
     pub(super) begun: Instant,
@@ -94,9 +94,9 @@ pub(crate) struct SentWrite {
 
 impl SentWrite {
     /// A write under [`Policy::SINGLE_WRITE`].
-    pub(crate) fn single(operation: Operation, once: Idempotency, begun: Instant, timeout: Duration) -> Self {
+    pub(crate) fn single(operation: Operation, idempotency: Idempotency, begun: Instant, timeout: Duration) -> Self {
         let (timeout, arrival) = (timeout.min(AGAIN_FOR), Some(Arrival(begun)));
-        Self { operation, once: Some(once), policy: Policy::SINGLE_WRITE, begun, timeout, arrival }
+        Self { operation, idempotency: Some(idempotency), policy: Policy::SINGLE_WRITE, begun, timeout, arrival }
     }
 
     /// Repeats it as its policy says, and returns the result. `answer` is that of the first attempt.
@@ -105,7 +105,7 @@ impl SentWrite {
         core: &dyn Core,
         mut answer: Result<api::Response, Error>,
     ) -> Result<api::Response, Error> {
-        let Self { operation, once, policy, begun, timeout, arrival } = self;
+        let Self { operation, idempotency, policy, begun, timeout, arrival } = self;
         let mut attempts = Attempts::new(policy, base::Instant::ZERO + timeout);
         loop {
             match attempts.on_answer(&operation, &answer, base::Instant::ZERO + begun.elapsed()) {
@@ -117,7 +117,7 @@ impl SentWrite {
                 return Err(attempts.take_unknown().unwrap_or(error));
             }
             let left = timeout.saturating_sub(begun.elapsed()).max(Duration::from_millis(1));
-            let request = api::Request { operation: operation.clone(), once, timeout_ms: millis(left) };
+            let request = api::Request { operation: operation.clone(), once: idempotency, timeout_ms: millis(left) };
             answer = wait(core, core.submit(request), begun + timeout + GRACE.min(timeout), left).await;
         }
     }
@@ -127,11 +127,12 @@ impl SentWrite {
 pub(super) async fn attempt(
     core: &dyn Core,
     operation: Operation,
-    once: Option<Idempotency>,
+    idempotency: Option<Idempotency>,
     timeout: Duration,
 ) -> Result<api::Response, Error> {
     let ends = Instant::now() + timeout + GRACE.min(timeout);
-    wait(core, core.submit(api::Request { operation, once, timeout_ms: millis(timeout) }), ends, timeout).await
+    wait(core, core.submit(api::Request { operation, once: idempotency, timeout_ms: millis(timeout) }), ends, timeout)
+        .await
 }
 
 fn millis(timeout: Duration) -> u32 {

@@ -15,7 +15,7 @@ use crate::http::answers::{HandlerResult, options};
 use crate::http::problem;
 use crate::http::problem::Problem;
 use crate::http::request::body::Body;
-use crate::http::request::call::{Call, key_of, once_of, ttl_too_long};
+use crate::http::request::call::{Call, idempotency_of, key_of, ttl_too_long};
 use crate::http::request::conditional::{preconditions, refuse_content_range};
 use crate::shared::Shared;
 use crate::shared::memory::count_as_download;
@@ -102,8 +102,8 @@ where
         let change = Change::Put { value, content_type, ttl_ms, mode };
         Operation::Change { key, change, precondition, returns }
     };
-    let once = once_of(&call.headers, &operation)?;
-    write::answer(shared, shared.submit_once(operation, once, call.arrival, timeout).await?, returns)
+    let idempotency = idempotency_of(&call.headers, &operation)?;
+    write::answer(shared, shared.submit_write(operation, idempotency, call.arrival, timeout).await?, returns)
 }
 
 async fn delete(shared: &Shared, call: &Call) -> HandlerResult {
@@ -118,6 +118,6 @@ async fn delete(shared: &Shared, call: &Call) -> HandlerResult {
     } else {
         Operation::Change { key, change: Change::Delete, precondition, returns }
     };
-    let once = once_of(&call.headers, &operation)?;
-    write::answer(shared, shared.submit_once(operation, once, call.arrival, timeout).await?, returns)
+    let idempotency = idempotency_of(&call.headers, &operation)?;
+    write::answer(shared, shared.submit_write(operation, idempotency, call.arrival, timeout).await?, returns)
 }

@@ -17,7 +17,7 @@ use crate::http::answers::HandlerResult;
 use crate::http::answers::write::{self, replayed, returns};
 use crate::http::problem::Problem;
 use crate::http::request::body::{Body, BodyLimit};
-use crate::http::request::call::{Call, key_of, once_of, ttl_too_long};
+use crate::http::request::call::{Call, idempotency_of, key_of, ttl_too_long};
 use crate::http::request::conditional::{preconditions, refuse_content_range};
 use crate::shared::Shared;
 
@@ -49,8 +49,8 @@ where
     }
     let returns = returns(shared, &call.headers, Returns::After)?;
     let operation = Operation::Change { key: key.clone(), change, precondition, returns };
-    let once = once_of(&call.headers, &operation)?;
-    let answer = shared.submit_once(operation, once, call.arrival, timeout).await?;
+    let idempotency = idempotency_of(&call.headers, &operation)?;
+    let answer = shared.submit_write(operation, idempotency, call.arrival, timeout).await?;
     if returns == Returns::After
         && let api::Response::Replayed { version, done, copies } = answer
         && let Some(value) = unchanged(shared, key, version, timeout).await

@@ -154,9 +154,10 @@ pub(crate) fn ttl_too_long() -> Problem {
 }
 
 /// The idempotency key of a request.
-pub(crate) fn once_of(headers: &HeaderMap, operation: &Operation) -> Result<Option<Idempotency>, Problem> {
+pub(crate) fn idempotency_of(headers: &HeaderMap, operation: &Operation) -> Result<Option<Idempotency>, Problem> {
     let mut lines = headers.get_all(IDEMPOTENCY_KEY).iter();
     let Some(line) = lines.next() else { return Ok(None) };
-    let once = line.to_str().ok().filter(|_| lines.next().is_none()).and_then(|text| Idempotency::new(text, operation));
-    once.map(Some).ok_or_else(|| Problem::bad_idempotency_key("Idempotency-Key"))
+    let idempotency =
+        line.to_str().ok().filter(|_| lines.next().is_none()).and_then(|text| Idempotency::new(text, operation));
+    idempotency.map(Some).ok_or_else(|| Problem::bad_idempotency_key("Idempotency-Key"))
 }

@@ -223,7 +223,7 @@ async fn read_and_write(
         let (batch, once) = (Operation::Batch(parts), env.idempotency_keys.next());
         let needs = batch.level();
         let left = ends.saturating_duration_since(Instant::now());
-        match shared.submit_once(batch, Some(once), executor.arrival, left).await {
+        match shared.submit_write(batch, Some(once), executor.arrival, left).await {
             Ok(Response::Batch { copies, .. } | Response::Replayed { copies, .. }) => {
                 executor.copies = Some(copies);
                 return Ok(Some(replies));

@@ -14,7 +14,7 @@ use crate::access::Role;
 use crate::http::answers::value::unexpected;
 use crate::http::answers::{HandlerResult, json};
 use crate::http::problem::Problem;
-use crate::http::request::call::{Call, once_of};
+use crate::http::request::call::{Call, idempotency_of};
 use crate::shared::Shared;
 
 pub(crate) async fn execute(
@@ -28,7 +28,7 @@ pub(crate) async fn execute(
         let wrong = |detail: &str| Problem::bad_request(format!("ops[{index}]: {detail}"));
         let named = |problem: Problem| problem.of_operation(index);
         let op = validate(shared, op.map_err(|reason| wrong(&reason))?).map_err(named)?;
-        if op.once.is_some() {
+        if op.idempotency.is_some() {
             return Err(wrong("an atomic batch has one idempotency key, in the header Idempotency-Key"));
         }
         let part = part(op).ok_or_else(|| wrong("an atomic batch has no get"))?;
@@ -37,8 +37,8 @@ pub(crate) async fn execute(
     });
     let operation = Operation::Batch(parts.collect::<Result<_, Problem>>()?);
     call.confirm(shared)?;
-    let once = once_of(&call.headers, &operation)?;
-    let results = match shared.submit_once(operation, once, call.arrival, timeout).await? {
+    let idempotency = idempotency_of(&call.headers, &operation)?;
+    let results = match shared.submit_write(operation, idempotency, call.arrival, timeout).await? {
         Response::Batch { parts, copies } => parts.into_iter().map(|done| result(done, copies)).collect(),
         // The versions of the single changes aren't remembered.
         Response::Replayed { copies, .. } => {

@@ -118,15 +118,16 @@ async fn execute(shared: &Shared, call: &Call, mut ops: Vec<Op>, timeout: Durati
                     results[op.index] = answer_full().into_result(false);
                 } else {
                     let operation = op.operation.take().expect("each operation is in one wave");
-                    begun_now.push((nth, op.once.map(|once| (operation.clone(), once))));
-                    requests.push(Request { operation, once: op.once, timeout_ms });
+                    begun_now.push((nth, op.idempotency.map(|idempotency| (operation.clone(), idempotency))));
+                    requests.push(Request { operation, once: op.idempotency, timeout_ms });
                 }
             }
             for ((nth, again), answer) in begun_now.into_iter().zip(shared.core.submit_batch(requests)) {
                 let op = &ops[nth];
                 let mut answer = wait(&*shared.core, answer, ends, timeout).await;
-                if let Some((operation, once)) = again {
-                    answer = SentWrite::single(operation, once, begun, timeout).repeat(&*shared.core, answer).await;
+                if let Some((operation, idempotency)) = again {
+                    answer =
+                        SentWrite::single(operation, idempotency, begun, timeout).repeat(&*shared.core, answer).await;
                 }
                 if let Ok(Response::Value(value)) = &answer {
                     largest = value.bytes.len().max(largest);

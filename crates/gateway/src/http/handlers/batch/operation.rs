@@ -17,7 +17,7 @@ pub(crate) struct Op {
     pub(crate) key: Key,
     /// `None` once it has begun.
     pub(crate) operation: Option<Operation>,
-    pub(crate) once: Option<Idempotency>,
+    pub(crate) idempotency: Option<Idempotency>,
     pub(crate) is_write: bool,
 }
 
@@ -70,12 +70,12 @@ pub(crate) fn validate(shared: &Shared, op: BatchOpJson) -> Result<Op, Problem> 
         }
     };
     let is_write = kind.is_write();
-    let once = match idempotency_key {
+    let idempotency = match idempotency_key {
         Some(_) if !is_write => return Err(Problem::bad_request("idempotency_key is for writes")),
         Some(text) => {
             Some(Idempotency::new(&text, &operation).ok_or_else(|| Problem::bad_idempotency_key("idempotency_key"))?)
         }
         None => None,
     };
-    Ok(Op { index: 0, key: for_waves, operation: Some(operation), once, is_write })
+    Ok(Op { index: 0, key: for_waves, operation: Some(operation), idempotency, is_write })
 }
