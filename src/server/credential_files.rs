@@ -30,10 +30,7 @@ pub(super) enum FileError {
     #[error("it is not a file")]
     NoFile,
     #[error("it is larger than {bytes_max} bytes")]
-    TooLarge {
-        /// The maximum size.
-        bytes_max: u64,
-    },
+    TooLarge { bytes_max: u64 },
     #[error(
         "its mode is {mode:03o}: other users of this machine could read or replace it, and act as a node; make it 600, or 640 \
          if a group has to read it"

@@ -28,7 +28,6 @@ const CHUNK_BYTES: u64 = 1 << 20;
 const SAMPLE_LINES: usize = 100;
 const SAMPLE_BYTES: usize = 1 << 20;
 
-/// The input.
 pub(super) struct Source {
     reader: Reader,
     /// Its name in messages.

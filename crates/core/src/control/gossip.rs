@@ -230,7 +230,6 @@ fn keep_peers(entry: &mut GossipEntry, at: Instant, known: &GossipEntry, known_a
     }
 }
 
-/// The encoded size.
 fn size_bytes(part: &impl Encode) -> usize {
     codec::encoded_bytes(part).unwrap_or(usize::MAX)
 }

@@ -99,7 +99,6 @@ pub struct Filling {
 pub struct StreamContext<'a> {
     /// The present time.
     pub now: Instant,
-    /// The options.
     pub options: &'a ReplicaOptions,
     /// The primary's epoch.
     pub epoch: Epoch,
