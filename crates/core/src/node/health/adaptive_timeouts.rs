@@ -4,7 +4,7 @@
 //! late wake-ups of this node         ─┐
 //! hung workers of this node           ├─▶ Need: the longest normal silence between two messages ──▶ a step of FACTORS
 //! each peer: round trip, loss        ─┘                                                              │
-//!        Raft::be_patient: this node waits longer at once, by itself ◀───────────────────────────────┤
+//!        Raft::extend_timeouts: this node waits longer at once, by itself ◀──────────────────────────┤
 //!        beside every pulse: the leader takes the highest step of all nodes and commits it ◀─────────┘
 //! ```
 //!
