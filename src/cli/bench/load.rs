@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use hdrhistogram::Histogram;
 use jumpgate_client::client::{BatchOptions, Client, ClientError, PutOptions};
 use jumpgate_types::api::batch::{BatchOpJson, BatchOpKind};
 use jumpgate_types::api::{Consistency, Key};
@@ -19,8 +20,6 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-
-use super::histogram::Histogram;
 
 /// Requests at once while keys are stored before the run.
 const PREPARE_AT_ONCE: usize = 4;
@@ -59,19 +58,26 @@ pub(super) struct Pace {
 }
 
 /// The results of one kind of operation.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct Tally {
-    /// Times of answered requests.
-    pub times: Histogram,
+    /// Times of answered requests in microseconds, exact to 1 %. Those beyond 71 minutes count as that.
+    pub times: Histogram<u64>,
     /// Operations that succeeded.
     pub done: u64,
     /// Operations that failed.
     pub failed: u64,
 }
 
+impl Default for Tally {
+    fn default() -> Self {
+        let times = Histogram::new_with_max(u32::MAX.into(), 2).expect("the bounds are constants");
+        Self { times, done: 0, failed: 0 }
+    }
+}
+
 /// The results of one connection, or of all.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Seen {
+pub(super) struct Results {
     pub reads: Tally,
     pub writes: Tally,
     /// Whole batches. Their operations are counted above, without times.
@@ -82,12 +88,12 @@ pub(super) struct Seen {
     pub reasons: Vec<String>,
 }
 
-impl Seen {
+impl Results {
     pub(super) fn add(&mut self, other: &Self) {
         for (mine, more) in
             [(&mut self.reads, &other.reads), (&mut self.writes, &other.writes), (&mut self.batches, &other.batches)]
         {
-            mine.times.add(&more.times);
+            mine.times += &more.times;
             mine.done += more.done;
             mine.failed += more.failed;
         }
@@ -106,10 +112,10 @@ impl Seen {
     }
 
     /// All times, of single operations or of batches.
-    pub(super) fn times(&self) -> Histogram {
+    pub(super) fn times(&self) -> Histogram<u64> {
         let mut all = self.reads.times.clone();
-        all.add(&self.writes.times);
-        all.add(&self.batches.times);
+        all += &self.writes.times;
+        all += &self.batches.times;
         all
     }
 
@@ -120,14 +126,14 @@ impl Seen {
     }
 }
 
-/// The timetable that all connections share: each takes the next entry.
-struct TimeTable {
+/// The schedule that all connections share: each takes the next entry.
+struct Schedule {
     pace: Pace,
     start: Instant,
     next: AtomicU64,
 }
 
-impl TimeTable {
+impl Schedule {
     /// When the run ends, if that is known before.
     fn end(&self) -> Option<Instant> {
         self.pace.duration.map(|duration| self.start + duration)
@@ -160,7 +166,7 @@ struct Bell {
 impl Bell {
     /// Signals each request of `table`. At the end it signals once more for each connection, so that none waits for
     /// ever.
-    fn ring(&self, table: &TimeTable, connections: usize, stop: &CancellationToken) {
+    fn ring(&self, table: &Schedule, connections: usize, stop: &CancellationToken) {
         let (least, most) = BELL_PAUSES;
         let mut rung = 0;
         while !stop.is_cancelled() {
@@ -184,7 +190,7 @@ impl Bell {
 /// A run in progress.
 pub(super) struct Run {
     start: Instant,
-    connections: Vec<Arc<Mutex<Seen>>>,
+    connections: Vec<Arc<Mutex<Results>>>,
     tasks: JoinSet<()>,
     stop: CancellationToken,
 }
@@ -193,7 +199,7 @@ impl Run {
     /// Starts a connection with each of `clients`.
     pub(super) fn start(clients: Vec<Client>, work: &Work, pace: Pace, stop: CancellationToken) -> Self {
         let start = Instant::now();
-        let table = Arc::new(TimeTable { pace, start, next: AtomicU64::new(0) });
+        let table = Arc::new(Schedule { pace, start, next: AtomicU64::new(0) });
         let bell = pace.rate.map(|rate| Arc::new(Bell { due: Semaphore::new(0), rate }));
         if let Some(bell) = &bell {
             let (bell, table, stop, connections) = (Arc::clone(bell), Arc::clone(&table), stop.clone(), clients.len());
@@ -202,10 +208,10 @@ impl Run {
         let mut run = Self { start, connections: Vec::new(), tasks: JoinSet::new(), stop };
         let mut rng = Rng::new(work.seed);
         for client in clients {
-            let seen = Arc::new(Mutex::new(Seen::default()));
-            run.connections.push(Arc::clone(&seen));
+            let results = Arc::new(Mutex::new(Results::default()));
+            run.connections.push(Arc::clone(&results));
             let value = Bytes::from(value(work.size));
-            let connection = Connection { client, work: work.clone(), rng: rng.fork(), value, seen };
+            let connection = Connection { client, work: work.clone(), rng: rng.fork(), value, results };
             let (table, bell, stop) = (Arc::clone(&table), bell.clone(), run.stop.clone());
             run.tasks.spawn(async move { connection.drive(&table, bell.as_deref(), &stop).await });
         }
@@ -213,9 +219,9 @@ impl Run {
     }
 
     /// The results of all connections so far.
-    pub(super) fn seen(&self) -> Seen {
-        let mut all = Seen::default();
-        self.connections.iter().for_each(|seen| all.add(&lock(seen)));
+    pub(super) fn results(&self) -> Results {
+        let mut all = Results::default();
+        self.connections.iter().for_each(|results| all.add(&lock(results)));
         all
     }
 
@@ -238,11 +244,11 @@ struct Connection {
     work: Work,
     rng: Rng,
     value: Bytes,
-    seen: Arc<Mutex<Seen>>,
+    results: Arc<Mutex<Results>>,
 }
 
 impl Connection {
-    async fn drive(mut self, table: &TimeTable, bell: Option<&Bell>, stop: &CancellationToken) {
+    async fn drive(mut self, table: &Schedule, bell: Option<&Bell>, stop: &CancellationToken) {
         while !stop.is_cancelled() {
             if let Some(bell) = bell
                 && stop.run_until_cancelled(bell.heard()).await.is_none()
@@ -264,19 +270,19 @@ impl Connection {
     async fn read(&mut self, since: Instant) {
         let key = self.key();
         let result = self.client.get(&key, Consistency::Linearizable).await;
-        let mut seen = lock(&self.seen);
-        seen.missing += u64::from(matches!(result, Ok(None)));
+        let mut results = lock(&self.results);
+        results.missing += u64::from(matches!(result, Ok(None)));
         let error = result.err();
-        note_failure(&mut seen, error.as_ref());
-        note(&mut seen.reads, since.elapsed(), error.is_none());
+        note_failure(&mut results, error.as_ref());
+        note(&mut results.reads, since.elapsed(), error.is_none());
     }
 
     async fn write(&mut self, since: Instant) {
         let key = self.key();
         let error = self.client.put(&key, self.value.clone(), &PutOptions::default()).await.err();
-        let mut seen = lock(&self.seen);
-        note_failure(&mut seen, error.as_ref());
-        note(&mut seen.writes, since.elapsed(), error.is_none());
+        let mut results = lock(&self.results);
+        note_failure(&mut results, error.as_ref());
+        note(&mut results.writes, since.elapsed(), error.is_none());
     }
 
     async fn batch(&mut self, since: Instant) {
@@ -288,20 +294,20 @@ impl Connection {
             })
             .collect();
         let result = self.client.batch(&ops, &BatchOptions::default()).await;
-        let mut seen = lock(&self.seen);
-        note_failure(&mut seen, result.as_ref().err());
-        note(&mut seen.batches, since.elapsed(), result.is_ok());
-        let results = result.unwrap_or_default();
+        let mut results = lock(&self.results);
+        note_failure(&mut results, result.as_ref().err());
+        note(&mut results.batches, since.elapsed(), result.is_ok());
+        let answers = result.unwrap_or_default();
         for (nth, op) in ops.iter().enumerate() {
-            let status = results.get(nth).map_or(0, |result| result.status);
+            let status = answers.get(nth).map_or(0, |result| result.status);
             let is_read = op.op == BatchOpKind::Get;
             let is_missing = is_read && status == 404;
             let is_done = is_missing || matches!(status, 200..=299);
-            seen.missing += u64::from(is_missing);
-            if let Some(detail) = results.get(nth).filter(|_| !is_done).and_then(|result| result.detail.as_deref()) {
-                seen.note_reason(detail);
+            results.missing += u64::from(is_missing);
+            if let Some(detail) = answers.get(nth).filter(|_| !is_done).and_then(|result| result.detail.as_deref()) {
+                results.note_reason(detail);
             }
-            let tally = if is_read { &mut seen.reads } else { &mut seen.writes };
+            let tally = if is_read { &mut results.reads } else { &mut results.writes };
             *if is_done { &mut tally.done } else { &mut tally.failed } += 1;
         }
     }
@@ -313,22 +319,22 @@ impl Connection {
 
 fn note(tally: &mut Tally, time: Duration, is_done: bool) {
     if is_done {
-        tally.times.record(time);
+        tally.times.saturating_record(time.as_micros() as u64);
         tally.done += 1;
     } else {
         tally.failed += 1;
     }
 }
 
-fn note_failure(seen: &mut Seen, error: Option<&ClientError>) {
+fn note_failure(results: &mut Results, error: Option<&ClientError>) {
     if let Some(error) = error {
-        seen.note_reason(&error.to_string());
+        results.note_reason(&error.to_string());
     }
 }
 
 /// Counts from before a panic are still valid.
-fn lock(seen: &Mutex<Seen>) -> MutexGuard<'_, Seen> {
-    seen.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(results: &Mutex<Results>) -> MutexGuard<'_, Results> {
+    results.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A value of so many bytes, as readable text.
@@ -380,9 +386,9 @@ pub(super) async fn prepare(client: &Client, work: &Work, mut on_stored: impl Fn
 mod tests {
     use super::*;
 
-    fn table(requests: u64, duration: Option<Duration>, rate: Option<f64>) -> TimeTable {
+    fn table(requests: u64, duration: Option<Duration>, rate: Option<f64>) -> Schedule {
         let start = Instant::now();
-        TimeTable { pace: Pace { requests, duration, rate }, start, next: AtomicU64::new(0) }
+        Schedule { pace: Pace { requests, duration, rate }, start, next: AtomicU64::new(0) }
     }
 
     #[test]
@@ -398,7 +404,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_bell_rings_for_each_line_that_is_due_and_releases_all_waiters_at_the_end() {
-        let after = |table: &TimeTable, ms| table.start + Duration::from_millis(ms);
+        let after = |table: &Schedule, ms| table.start + Duration::from_millis(ms);
         let endless = table(u64::MAX, None, Some(100.0));
         assert_eq!(endless.due(100.0, endless.start), (1, after(&endless, 10)));
         assert_eq!(endless.due(100.0, after(&endless, 35)), (4, after(&endless, 40)));
@@ -424,11 +430,11 @@ mod tests {
 
     #[test]
     fn reasons_are_kept_once_and_not_without_a_bound() {
-        let mut seen = Seen::default();
+        let mut results = Results::default();
         for reason in ["a", "a", "b", "c", "d"] {
-            let other = Seen { reasons: vec![reason.to_owned()], ..Seen::default() };
-            seen.add(&other);
+            let other = Results { reasons: vec![reason.to_owned()], ..Results::default() };
+            results.add(&other);
         }
-        assert_eq!(seen.reasons, ["a", "b", "c"]);
+        assert_eq!(results.reasons, ["a", "b", "c"]);
     }
 }

@@ -10,11 +10,9 @@
 //! | file | what it holds |
 //! |---|---|
 //! | `mod` | the command: preparing, running, the progress line, the viewers |
-//! | `load` | the connections, their time-table, what each has seen |
-//! | `histogram` | times in buckets |
+//! | `load` | the connections, their schedule, and the results of each |
 //! | `report` | the table and the JSON |
 
-mod histogram;
 mod load;
 mod report;
 
@@ -26,8 +24,8 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use jumpgate_client::client::Client;
 use jumpgate_types::base::limits;
-use load::{Pace, Run, Seen, Work};
-use report::{Asked, Report, Viewers, time};
+use load::{Pace, Results, Run, Work};
+use report::{Report, Settings, Viewers, time};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -138,12 +136,12 @@ impl Bench {
         let stop = CancellationToken::new();
         let mut run = Run::start(clients, &work, self.pace(), stop.clone());
         self.follow(&mut run, &stop).await?;
-        let (seen, elapsed) = (run.seen(), run.elapsed());
+        let (results, elapsed) = (run.results(), run.elapsed());
         let viewers = match viewers {
-            Some(viewers) => Some(viewers.finish(seen.writes.done).await),
+            Some(viewers) => Some(viewers.finish(results.writes.done).await),
             None => None,
         };
-        self.report(&seen, elapsed, stop.is_cancelled(), viewers)
+        self.report(&results, elapsed, stop.is_cancelled(), viewers)
     }
 
     fn work(&self) -> Work {
@@ -195,14 +193,14 @@ impl Bench {
         let mut signals = Signals::new()?;
         let bar = ProgressBar::new_spinner();
         bar.set_style(style("{spinner} {elapsed} {msg}"));
-        let mut before = Seen::default();
+        let mut before = Results::default();
         let mut since = Instant::now();
         loop {
             tokio::select! {
                 () = run.ended() => break,
                 () = signals.next() => stop.cancel(),
                 () = tokio::time::sleep(TICK) => {
-                    let now = run.seen();
+                    let now = run.results();
                     bar.set_message(progress(&before, &now, since.elapsed()));
                     bar.tick();
                     (before, since) = (now, Instant::now());
@@ -213,41 +211,47 @@ impl Bench {
         Ok(())
     }
 
-    fn report(&self, seen: &Seen, elapsed: Duration, ended: bool, viewers: Option<Viewers>) -> Result<(), Failure> {
-        let asked = Asked {
+    fn report(
+        &self,
+        results: &Results,
+        elapsed: Duration,
+        ended: bool,
+        viewers: Option<Viewers>,
+    ) -> Result<(), Failure> {
+        let settings = Settings {
             rate: self.rate,
             connections: usize::from(self.connections),
             batch: self.batch,
             value_bytes: self.size as usize,
         };
-        let report = Report::new(asked, seen, elapsed, self.not_sent(seen, elapsed, ended), viewers);
+        let report = Report::new(settings, results, elapsed, self.not_sent(results, elapsed, ended), viewers);
         let text = match self.json {
             true => serde_json::to_string_pretty(&report).map_err(|error| Failure::Failed(error.to_string()))? + "\n",
             false => report.text(),
         };
         let mut output = Output::new();
         let told = output.bytes(text.as_bytes()).and_then(|()| output.flush());
-        seen.reasons.iter().for_each(|reason| note(&one_line(reason)));
-        match seen.failed() {
+        results.reasons.iter().for_each(|reason| note(&one_line(reason)));
+        match results.failed() {
             0 => told,
-            failed => Err(Failure::Failed(format!("{failed} of {} operations failed", failed + seen.done()))),
+            failed => Err(Failure::Failed(format!("{failed} of {} operations failed", failed + results.done()))),
         }
     }
 
     /// Requests of an open loop that were due and not sent.
-    fn not_sent(&self, seen: &Seen, elapsed: Duration, ended: bool) -> Option<u64> {
+    fn not_sent(&self, results: &Results, elapsed: Duration, ended: bool) -> Option<u64> {
         let Pace { requests, duration, rate } = self.pace();
         let rate = rate?;
         let lasted = if ended { elapsed } else { duration.unwrap_or(elapsed) };
         let due = ((lasted.as_secs_f64() * rate).ceil() as u64).min(requests);
-        Some(due.saturating_sub((seen.done() + seen.failed()) / self.batch))
+        Some(due.saturating_sub((results.done() + results.failed()) / self.batch))
     }
 }
 
 /// The progress since the line was last updated.
-fn progress(before: &Seen, now: &Seen, since: Duration) -> String {
+fn progress(before: &Results, now: &Results, since: Duration) -> String {
     let rate = (now.done() - before.done()) as f64 / since.as_secs_f64().max(0.001);
-    let p99 = time(now.times().quantile_us(0.99));
+    let p99 = time(now.times().value_at_quantile(0.99));
     let failed = match now.failed() {
         0 => String::new(),
         failed => format!(", {failed} failed"),
@@ -331,9 +335,9 @@ mod tests {
 
     #[test]
     fn an_open_loop_owes_what_was_due_and_not_sent() {
-        let mut seen = Seen::default();
-        (seen.reads.done, seen.writes.failed) = (6, 1);
-        let owed = |arguments: &[&str], ended| bench(arguments).not_sent(&seen, Duration::from_secs(3), ended);
+        let mut results = Results::default();
+        (results.reads.done, results.writes.failed) = (6, 1);
+        let owed = |arguments: &[&str], ended| bench(arguments).not_sent(&results, Duration::from_secs(3), ended);
         assert_eq!(owed(&["--rate", "5", "--duration", "2s"], false), Some(3));
         assert_eq!(owed(&["--rate", "5", "--duration", "10s"], true), Some(8), "it was ended after 3 s");
         assert_eq!(owed(&["--rate", "5", "--count", "7"], false), Some(0));

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use comfy_table::{Table, presets};
+use hdrhistogram::Histogram;
 use serde::Serialize;
 
-use super::histogram::Histogram;
-use super::load::{Seen, Tally};
+use super::load::{Results, Tally};
 
 /// The longest bar of the histogram, in characters.
 const BAR: usize = 40;
@@ -83,7 +83,7 @@ pub(super) struct Viewers {
 
 /// The settings of a run.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Asked {
+pub(super) struct Settings {
     /// Operations a second; none in a closed loop.
     pub rate: Option<f64>,
     pub connections: usize,
@@ -93,41 +93,37 @@ pub(super) struct Asked {
 
 impl Report {
     pub(super) fn new(
-        asked: Asked,
-        seen: &Seen,
+        settings: Settings,
+        results: &Results,
         elapsed: Duration,
         not_sent: Option<u64>,
         viewers: Option<Viewers>,
     ) -> Self {
         let seconds = elapsed.as_secs_f64().max(1e-6);
-        let (all_times, no_times) = (seen.times(), Histogram::default());
-        let row = |done: u64, failed: u64, times: &Histogram| Row {
+        let all_times = results.times();
+        let row = |done: u64, failed: u64, times: Option<&Histogram<u64>>| Row {
             done,
             failed,
             per_second: done as f64 / seconds,
-            times: (times.total() > 0).then(|| Times::of(times)),
+            times: times.filter(|times| !times.is_empty()).map(Times::of),
         };
-        let of = |tally: &Tally| row(tally.done, tally.failed, &tally.times);
+        let of = |tally: &Tally| row(tally.done, tally.failed, Some(&tally.times));
         Self {
-            kind: if asked.rate.is_some() { "open" } else { "closed" },
-            rate: asked.rate,
-            connections: asked.connections,
-            batch: asked.batch,
-            value_bytes: asked.value_bytes,
+            kind: if settings.rate.is_some() { "open" } else { "closed" },
+            rate: settings.rate,
+            connections: settings.connections,
+            batch: settings.batch,
+            value_bytes: settings.value_bytes,
             seconds,
-            reads: of(&seen.reads),
-            writes: of(&seen.writes),
-            batches: (asked.batch > 1).then(|| of(&seen.batches)),
+            reads: of(&results.reads),
+            writes: of(&results.writes),
+            batches: (settings.batch > 1).then(|| of(&results.batches)),
             // The time of a batch is not that of an operation.
-            all: row(seen.done(), seen.failed(), if asked.batch > 1 { &no_times } else { &all_times }),
-            missing: seen.missing,
+            all: row(results.done(), results.failed(), (settings.batch <= 1).then_some(&all_times)),
+            missing: results.missing,
             not_sent,
             viewers,
-            histogram: all_times
-                .doublings()
-                .into_iter()
-                .map(|(below_us, requests)| Bar { below_us, requests })
-                .collect(),
+            histogram: Bar::all_of(&all_times),
         }
     }
 
@@ -189,15 +185,25 @@ impl Report {
     }
 }
 
+impl Bar {
+    /// A bar for each power of two, from the shortest time to the longest.
+    fn all_of(times: &Histogram<u64>) -> Vec<Self> {
+        let bits = |us: u64| u64::BITS - us.leading_zeros();
+        let bar = |below_us: u64| Self { below_us, requests: times.count_between(below_us / 2, below_us - 1) };
+        let powers = bits(times.min())..=bits(times.max());
+        if times.is_empty() { Vec::new() } else { powers.map(|power| bar(1 << power)).collect() }
+    }
+}
+
 impl Times {
-    fn of(times: &Histogram) -> Self {
+    fn of(times: &Histogram<u64>) -> Self {
         Self {
-            mean_us: times.mean_us(),
-            p50_us: times.quantile_us(0.5),
-            p90_us: times.quantile_us(0.9),
-            p99_us: times.quantile_us(0.99),
-            p999_us: times.quantile_us(0.999),
-            longest_us: times.longest_us(),
+            mean_us: times.mean(),
+            p50_us: times.value_at_quantile(0.5),
+            p90_us: times.value_at_quantile(0.9),
+            p99_us: times.value_at_quantile(0.99),
+            p999_us: times.value_at_quantile(0.999),
+            longest_us: times.max(),
         }
     }
 
@@ -222,20 +228,20 @@ pub(super) fn time(us: u64) -> String {
 mod tests {
     use super::*;
 
-    fn seen() -> Seen {
-        let mut seen = Seen::default();
-        seen.reads.done = 3;
-        seen.missing = 1;
-        [100, 200, 3000].iter().for_each(|&us| seen.reads.times.record(Duration::from_micros(us)));
-        seen.writes.failed = 1;
-        seen
+    fn results() -> Results {
+        let mut results = Results::default();
+        results.reads.done = 3;
+        results.missing = 1;
+        [100, 200, 3000].iter().for_each(|&us| results.reads.times.saturating_record(us));
+        results.writes.failed = 1;
+        results
     }
 
-    const ASKED: Asked = Asked { rate: None, connections: 2, batch: 1, value_bytes: 128 };
+    const SETTINGS: Settings = Settings { rate: None, connections: 2, batch: 1, value_bytes: 128 };
 
     #[test]
     fn a_report_says_what_was_done_and_how_long_it_took() {
-        let report = Report::new(ASKED, &seen(), Duration::from_secs(2), None, None);
+        let report = Report::new(SETTINGS, &results(), Duration::from_secs(2), None, None);
         let text = report.text();
         assert!(text.contains("| reads  | 3    | 0      | 2          | 1.10 ms | 200 us |"), "{text}");
         assert!(text.contains("| writes | 0    | 1      | 0          | -"), "{text}");
@@ -250,10 +256,19 @@ mod tests {
     }
 
     #[test]
+    fn bars_begin_and_end_where_there_are_times() {
+        let mut times = Tally::default().times;
+        assert!(Bar::all_of(&times).is_empty());
+        [300, 1000, 1023, 1024, 4096].iter().for_each(|&us| times.saturating_record(us));
+        let bars: Vec<_> = Bar::all_of(&times).iter().map(|bar| (bar.below_us, bar.requests)).collect();
+        assert_eq!(bars, [(512, 1), (1024, 2), (2048, 1), (4096, 0), (8192, 1)]);
+    }
+
+    #[test]
     fn what_could_not_be_sent_is_said() {
-        let asked = Asked { rate: Some(5000.0), ..ASKED };
+        let settings = Settings { rate: Some(5000.0), ..SETTINGS };
         let viewers = Viewers { viewers: 2, events: 10, fewest: 4, ended: 1 };
-        let text = Report::new(asked, &seen(), Duration::from_secs(1), Some(7), Some(viewers)).text();
+        let text = Report::new(settings, &results(), Duration::from_secs(1), Some(7), Some(viewers)).text();
         assert!(text.contains("open loop at 5000/s") && text.contains("7 requests were due and not sent"), "{text}");
         assert!(text.contains("2 viewers were sent 10 changes (10 a second), each at least 4"), "{text}");
     }
