@@ -1,4 +1,4 @@
-//! The only use of bincode.
+//! Runs bincode's encoder and decoder, with limits.
 //!
 //! bincode allocates memory for a length before it has seen the bytes. Without a limit, a message of 12 bytes makes
 //! it request a terabyte, and the process aborts. Its limit is a constant, but one that suits a frame of megabytes

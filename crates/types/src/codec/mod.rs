@@ -1,4 +1,9 @@
-//! The wire formats: datagrams, frames, and the only use of bincode.
+//! The wire formats: datagrams, frames, and the limits under which bincode runs.
+//!
+//! Messages and stored types derive or implement bincode's traits where they are defined, in this crate and in
+//! `jumpgate_core`. So the order of their fields and variants is part of the format. Outside of tests, only this module
+//! starts bincode's encoder or decoder. An encoding has at most the length of a frame, 32 MiB. [`decode`] may claim
+//! 16 KiB and 64 bytes for each byte of its input, 256 MiB at most. Tighter limits, such as a key's, are the types' own.
 //!
 //! Three layers, each of which refuses invalid input with a reason ([`CodecError`]):
 //!
