@@ -89,6 +89,7 @@
 //! | [`runtime`] | runs the core on threads, with the clock |
 //! | [`net`] | sockets between nodes: UDP, TCP and QUIC |
 //! | [`logging`] | the log |
+//! | `harness` | starts and breaks nodes, for drills and tests |
 //!
 //! To change the code, see `CONTRIBUTING.md`.
 
@@ -96,6 +97,8 @@
 pub mod allocator;
 pub mod cli;
 pub mod config;
+#[doc(hidden)]
+pub mod harness;
 pub mod logging;
 pub mod net;
 mod released;

@@ -27,17 +27,17 @@ const WRITE_IF_OWNER: &str = "if redis.call('GET', KEYS[1]) ~= ARGV[1] then retu
 
 /// How several commands become one step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum Atomicity {
     Multi,
     Script,
 }
 
 /// What all clients have seen.
 #[derive(Debug, Default)]
-pub struct Bank(Mutex<Seen>);
+pub struct Bank(Mutex<Ledger>);
 
 #[derive(Debug, Default)]
-struct Seen {
+struct Ledger {
     /// Acknowledged operations, by kind.
     done: BTreeMap<&'static str, u64>,
     refused: u64,
@@ -63,13 +63,13 @@ impl Bank {
     pub fn transfer(
         &self,
         redis: &mut Redis,
-        way: Way,
+        atomicity: Atomicity,
         tag: &str,
         [from, to]: [usize; 2],
         amount: i64,
     ) -> Result<(), Failure> {
         let (from, to) = (&account(tag, from), &account(tag, to));
-        if way == Way::Script {
+        if atomicity == Atomicity::Script {
             redis.eval(TRANSFER, &[from, to], &[&amount.to_string()])?;
             self.count("transfers by script");
             return Ok(());
@@ -84,12 +84,12 @@ impl Bank {
     }
 
     /// Reads all accounts of a tag in one step, and checks their sum. A `MULTI` is one step only if it also writes.
-    pub fn audit(&self, redis: &mut Redis, way: Way, tag: &str) -> Result<(), Failure> {
+    pub fn audit(&self, redis: &mut Redis, atomicity: Atomicity, tag: &str) -> Result<(), Failure> {
         let accounts: Vec<String> = (0..ACCOUNTS).map(|nth| account(tag, nth)).collect();
         let accounts: Vec<&str> = accounts.iter().map(String::as_str).collect();
-        let reply = match way {
-            Way::Script => redis.eval(READ_ALL, &accounts, &[])?,
-            Way::Multi => {
+        let reply = match atomicity {
+            Atomicity::Script => redis.eval(READ_ALL, &accounts, &[])?,
+            Atomicity::Multi => {
                 let (reads, audits): (Vec<_>, _) =
                     (accounts.iter().map(|key| ["GET", key]).collect(), key(tag, "audits"));
                 let write = ["INCR", &audits];
@@ -99,19 +99,24 @@ impl Bank {
         };
         let balances: Vec<i64> = reply.numbers()?.into_iter().take(ACCOUNTS).collect();
         if balances.len() < ACCOUNTS || balances.iter().sum::<i64>() != 0 {
-            self.breach(format!("the accounts of {tag} don't add up to 0: {balances:?}, read by {way:?}"));
+            self.breach(format!("the accounts of {tag} don't add up to 0: {balances:?}, read by {atomicity:?}"));
         }
         self.count("audits");
         Ok(())
     }
 
     /// Adds 1 to a counter that no other client changes, by a plain `INCR` or in one of the ways.
-    pub fn increment(&self, redis: &mut Redis, way: Option<Way>, counter: &mut Counter) -> Result<(), Failure> {
+    pub fn increment(
+        &self,
+        redis: &mut Redis,
+        atomicity: Option<Atomicity>,
+        counter: &mut Counter,
+    ) -> Result<(), Failure> {
         let key = counter.key.as_str();
-        let value = match way {
+        let value = match atomicity {
             None => redis.ask(&["INCR", key]).and_then(|reply| reply.number()),
-            Some(Way::Script) => redis.eval(INCREMENT, &[key], &[]).and_then(|reply| reply.number()),
-            Some(Way::Multi) => {
+            Some(Atomicity::Script) => redis.eval(INCREMENT, &[key], &[]).and_then(|reply| reply.number()),
+            Some(Atomicity::Multi) => {
                 redis.transaction(&[&["INCR", key]]).and_then(|reply| Ok(reply.numbers()?.iter().sum()))
             }
         };
@@ -124,9 +129,9 @@ impl Bank {
     /// Takes the lock of a tag if it is free, and reads the value that it guards.
     pub fn lock(&self, redis: &mut Redis, tag: &str) -> Result<Option<Owner>, Failure> {
         let token = {
-            let mut seen = self.seen();
-            seen.tokens += 1;
-            seen.tokens.to_string()
+            let mut ledger = self.ledger();
+            ledger.tokens += 1;
+            ledger.tokens.to_string()
         };
         let [lock, guarded, owners] = ["lock", "guarded", "owners"].map(|name| key(tag, name));
         if redis.ask(&["SET", &lock, &token, "NX", "PX", &LOCK_LASTS.as_millis().to_string()])? == Reply::Nil {
@@ -137,7 +142,7 @@ impl Bank {
             return Ok(None);
         }
         let [number, value] = reply.numbers()?[..] else { return Err(Failure::Other(format!("{reply:?} is no pair"))) };
-        if self.seen().locks.entry(tag.to_owned()).or_default().read.insert(number, value).is_some() {
+        if self.ledger().locks.entry(tag.to_owned()).or_default().read.insert(number, value).is_some() {
             self.breach(format!("two owners of the lock of {tag} have the number {number}"));
         }
         self.count("locks");
@@ -145,11 +150,11 @@ impl Bank {
     }
 
     /// Writes the owner's number to the guarded key, if it still holds the lock.
-    pub fn write_if_owner(&self, redis: &mut Redis, way: Way, owner: &Owner) -> Result<(), Failure> {
+    pub fn write_if_owner(&self, redis: &mut Redis, atomicity: Atomicity, owner: &Owner) -> Result<(), Failure> {
         let (lock, guarded, number) = (key(&owner.tag, "lock"), key(&owner.tag, "guarded"), owner.number.to_string());
-        let reply = match way {
-            Way::Script => redis.eval(WRITE_IF_OWNER, &[&lock, &guarded], &[&owner.token, &number])?,
-            Way::Multi => {
+        let reply = match atomicity {
+            Atomicity::Script => redis.eval(WRITE_IF_OWNER, &[&lock, &guarded], &[&owner.token, &number])?,
+            Atomicity::Multi => {
                 redis.ask(&["WATCH", &lock])?;
                 if redis.ask(&["GET", &lock])? != Reply::Text(owner.token.clone()) {
                     return redis.ask(&["UNWATCH"]).map(drop);
@@ -158,7 +163,7 @@ impl Bank {
             }
         };
         if reply != Reply::Nil {
-            self.seen().locks.entry(owner.tag.clone()).or_default().written.insert(owner.number);
+            self.ledger().locks.entry(owner.tag.clone()).or_default().written.insert(owner.number);
             self.count("writes under a lock");
         }
         Ok(())
@@ -166,16 +171,16 @@ impl Bank {
 
     /// One random operation on the keys of `tag`.
     pub fn act(&self, redis: &mut Redis, tag: &str, counter: &mut Counter, rng: &mut Rng) -> Result<(), Failure> {
-        let way = if rng.below(2) == 0 { Way::Multi } else { Way::Script };
+        let atomicity = if rng.below(2) == 0 { Atomicity::Multi } else { Atomicity::Script };
         match rng.below(8) {
             0..=2 => {
                 let from = rng.below(ACCOUNTS as u64) as usize;
                 let to = (from + 1 + rng.below(ACCOUNTS as u64 - 1) as usize) % ACCOUNTS;
-                self.transfer(redis, way, tag, [from, to], 1 + rng.below(1000) as i64)
+                self.transfer(redis, atomicity, tag, [from, to], 1 + rng.below(1000) as i64)
             }
-            3 => self.audit(redis, way, tag),
+            3 => self.audit(redis, atomicity, tag),
             4 => self.increment(redis, None, counter),
-            5 => self.increment(redis, Some(way), counter),
+            5 => self.increment(redis, Some(atomicity), counter),
             _ => {
                 let Some(owner) = self.lock(redis, tag)? else { return Ok(()) };
                 // Some owners are slow, so that their lock expires just before or after their write.
@@ -184,7 +189,7 @@ impl Bank {
                 }
                 // A write hides a late one of an earlier owner, so some owners only read.
                 if rng.below(3) > 0 {
-                    self.write_if_owner(redis, way, &owner)?;
+                    self.write_if_owner(redis, atomicity, &owner)?;
                 }
                 redis.ask(&["DELIFEQ", &key(tag, "lock"), &owner.token]).map(drop)
             }
@@ -193,50 +198,50 @@ impl Bank {
 
     /// Counts an operation that has failed.
     pub fn note_failure(&self, failure: Failure) {
-        let mut seen = self.seen();
+        let mut ledger = self.ledger();
         match failure {
-            Failure::Refused => seen.refused += 1,
-            Failure::Unknown => seen.unknown += 1,
-            Failure::Other(error) => *seen.other_errors.entry(error).or_default() += 1,
+            Failure::Refused => ledger.refused += 1,
+            Failure::Unknown => ledger.unknown += 1,
+            Failure::Other(error) => *ledger.other_errors.entry(error).or_default() += 1,
         }
     }
 
     /// All broken invariants so far.
     pub fn breaches(&self) -> Vec<String> {
-        let seen = self.seen();
+        let ledger = self.ledger();
         let of_locks =
-            seen.locks.iter().filter_map(|(tag, owners)| Some(format!("lock of {tag}: {}", owners.breach()?)));
-        of_locks.chain(seen.breaches.iter().cloned()).collect()
+            ledger.locks.iter().filter_map(|(tag, owners)| Some(format!("lock of {tag}: {}", owners.breach()?)));
+        of_locks.chain(ledger.breaches.iter().cloned()).collect()
     }
 
     /// The numbers of acknowledged writes and of audits.
     pub fn totals(&self) -> (u64, u64) {
-        let done = &self.seen().done;
+        let done = &self.ledger().done;
         let audits = done.get("audits").copied().unwrap_or_default();
         (done.values().sum::<u64>() - audits, audits)
     }
 
     /// What was done and what has failed, for the report.
     pub fn summary(&self) -> String {
-        let Seen { done, refused, unknown, .. } = &*self.seen();
+        let Ledger { done, refused, unknown, .. } = &*self.ledger();
         let done: Vec<String> = done.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
         format!("{}; {refused} refused, {unknown} with an unknown outcome", done.join(", "))
     }
 
     /// The errors that no fault explains, and how often each came.
     pub fn other_errors(&self) -> BTreeMap<String, u64> {
-        self.seen().other_errors.clone()
+        self.ledger().other_errors.clone()
     }
 
     fn count(&self, kind: &'static str) {
-        *self.seen().done.entry(kind).or_default() += 1;
+        *self.ledger().done.entry(kind).or_default() += 1;
     }
 
     fn breach(&self, what: String) {
-        self.seen().breaches.push(what);
+        self.ledger().breaches.push(what);
     }
 
-    fn seen(&self) -> MutexGuard<'_, Seen> {
+    fn ledger(&self) -> MutexGuard<'_, Ledger> {
         self.0.lock().expect("no client panics")
     }
 }

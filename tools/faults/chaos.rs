@@ -11,14 +11,14 @@ use jumpgate_types::base::Rng;
 
 use super::report::{Row, Times, Verdict};
 use super::say;
-use super::stage::{NODES, Setting, Stage};
+use super::stage::{NODES, Settings, Stage};
 
 const PAUSE_MAX: Duration = Duration::from_secs(3);
 const AWAY_MAX: Duration = Duration::from_millis(1500);
 
 /// The fault of one round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Harm {
+enum Fault {
     Kill,
     KillAndCut,
     Pause,
@@ -27,15 +27,15 @@ enum Harm {
     Cut,
 }
 
-const HARMS: [(Harm, &str); 8] = [
-    (Harm::Kill, "kill"),
-    (Harm::KillAndCut, "kill and cut at once"),
-    (Harm::Pause, "pause"),
-    (Harm::PauseAndCut, "pause and cut at once"),
-    (Harm::Restart, "restart in order"),
-    (Harm::Cut, "cut"),
-    (Harm::Cut, "cut"),
-    (Harm::Cut, "cut"),
+const FAULTS: [(Fault, &str); 8] = [
+    (Fault::Kill, "kill"),
+    (Fault::KillAndCut, "kill and cut at once"),
+    (Fault::Pause, "pause"),
+    (Fault::PauseAndCut, "pause and cut at once"),
+    (Fault::Restart, "restart in order"),
+    (Fault::Cut, "cut"),
+    (Fault::Cut, "cut"),
+    (Fault::Cut, "cut"),
 ];
 
 /// Runs rounds for `time`. A process is killed only while all copies are there, because each value has two.
@@ -43,7 +43,7 @@ pub fn run(time: Duration, seed: u64) -> Row {
     let done =
         format!("kills, pauses, restarts and cuts by chance between hosts of their own for {time:?}, seed {seed}");
     let mut row = Row::new("chaos", done, "every history in order, nothing lost");
-    let mut stage = match Stage::set_on_hosts(&Setting::everywhere(seed)) {
+    let mut stage = match Stage::set_on_hosts(&Settings::everywhere(seed)) {
         Ok(stage) => stage,
         Err(why) => {
             row.require(false, Verdict::Skipped, || format!("no network namespaces here: {why}"));
@@ -53,9 +53,9 @@ pub fn run(time: Duration, seed: u64) -> Row {
     let (mut rng, end) = (Rng::new(seed), Instant::now() + time);
     let (mut counts, mut times) = (BTreeMap::<&str, usize>::new(), Vec::new());
     while Instant::now() < end {
-        let (harm, name) = HARMS[rng.below(HARMS.len() as u64) as usize];
+        let (fault, name) = FAULTS[rng.below(FAULTS.len() as u64) as usize];
         *counts.entry(name).or_default() += 1;
-        let what = one_round(&mut stage, harm, &mut rng);
+        let what = one_round(&mut stage, fault, &mut rng);
         let healed = Instant::now();
         until("keys of all owners are written", || stage.load.all_written_since(healed).then_some(()));
         let writable = healed.elapsed();
@@ -77,20 +77,20 @@ pub fn run(time: Duration, seed: u64) -> Row {
     row
 }
 
-fn one_round(stage: &mut Stage, harm: Harm, rng: &mut Rng) -> String {
+fn one_round(stage: &mut Stage, fault: Fault, rng: &mut Rng) -> String {
     // The leader in half of the rounds.
     let victim = if rng.below(2) == 0 { stage.cluster.leader() } else { rng.below(NODES as u64) as usize };
     let round = weather::round(rng, NODES);
     let hosts = stage.hosts().clone();
     let cut = |cuts: &[_]| hosts.cut(cuts).expect("the packet filter worked a moment ago");
-    match harm {
-        Harm::Kill => {
+    match fault {
+        Fault::Kill => {
             stage.cluster.kill(&[victim]);
             thread::sleep(rng.duration(AWAY_MAX));
             stage.cluster.spawn(victim);
             format!("n{}", victim + 1)
         }
-        Harm::KillAndCut => {
+        Fault::KillAndCut => {
             // Kill first: a node that was cut off and evicted before would be a second loss, and each value has two
             // copies.
             stage.cluster.kill(&[victim]);
@@ -100,22 +100,22 @@ fn one_round(stage: &mut Stage, harm: Harm, rng: &mut Rng) -> String {
             stage.cluster.spawn(victim);
             format!("n{}; {}", victim + 1, round.what)
         }
-        Harm::Pause | Harm::PauseAndCut => {
-            if harm == Harm::PauseAndCut {
+        Fault::Pause | Fault::PauseAndCut => {
+            if fault == Fault::PauseAndCut {
                 cut(&round.cuts);
             }
             let time = rng.duration(PAUSE_MAX);
-            stage.stand_still(victim, time);
+            stage.pause(victim, time);
             cut(&[]);
             format!("n{} for {} ms", victim + 1, time.as_millis())
         }
-        Harm::Restart => {
+        Fault::Restart => {
             stage.cluster.stop(victim);
             thread::sleep(rng.duration(AWAY_MAX));
             stage.cluster.spawn(victim);
             format!("n{}", victim + 1)
         }
-        Harm::Cut => {
+        Fault::Cut => {
             cut(&round.cuts);
             thread::sleep(round.lasts);
             cut(&[]);

@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::report::{Row, Times, Verdict};
 use super::say;
-use super::stage::{Setting, Stage};
+use super::stage::{Settings, Stage};
 
 /// How often a slow client sends a byte.
 const BYTE_EVERY: Duration = Duration::from_secs(1);
@@ -31,7 +31,7 @@ const ARRIVAL: Duration = Duration::from_secs(3);
 
 /// Shared by all slow clients.
 #[derive(Default)]
-struct Seen {
+struct CrowdStats {
     stop: AtomicBool,
     inside: AtomicUsize,
     /// How long the clients with slow headers were tolerated.
@@ -41,14 +41,14 @@ struct Seen {
 
 /// The slow clients, on a thread of their own.
 struct Crowd {
-    seen: Arc<Seen>,
+    stats: Arc<CrowdStats>,
     thread: JoinHandle<()>,
 }
 
 impl Crowd {
     fn start(port: u16, clients: usize) -> Self {
-        let seen = Arc::new(Seen::default());
-        let shared = Arc::clone(&seen);
+        let stats = Arc::new(CrowdStats::default());
+        let shared = Arc::clone(&stats);
         let thread = thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
             runtime.block_on(async {
@@ -59,37 +59,37 @@ impl Crowd {
                 }
             });
         });
-        Self { seen, thread }
+        Self { stats, thread }
     }
 
-    fn stop(self) -> Arc<Seen> {
-        self.seen.stop.store(true, Ordering::Relaxed);
+    fn stop(self) -> Arc<CrowdStats> {
+        self.stats.stop.store(true, Ordering::Relaxed);
         self.thread.join().expect("the crowd works");
-        self.seen
+        self.stats
     }
 }
 
-async fn keep_crawling(port: u16, nth: usize, seen: Arc<Seen>) {
-    while !seen.stop.load(Ordering::Relaxed) {
+async fn keep_crawling(port: u16, nth: usize, stats: Arc<CrowdStats>) {
+    while !stats.stop.load(Ordering::Relaxed) {
         let Ok(mut stream) = TcpStream::connect(("127.0.0.1", port)).await else {
             sleep(BYTE_EVERY).await;
             continue;
         };
-        seen.inside.fetch_add(1, Ordering::Relaxed);
+        stats.inside.fetch_add(1, Ordering::Relaxed);
         let begin = Instant::now();
-        crawl(&mut stream, nth % 3, &seen).await;
-        seen.inside.fetch_sub(1, Ordering::Relaxed);
-        if !seen.stop.load(Ordering::Relaxed) {
-            seen.cut_off.fetch_add(1, Ordering::Relaxed);
+        crawl(&mut stream, nth % 3, &stats).await;
+        stats.inside.fetch_sub(1, Ordering::Relaxed);
+        if !stats.stop.load(Ordering::Relaxed) {
+            stats.cut_off.fetch_add(1, Ordering::Relaxed);
             if nth.is_multiple_of(3) {
-                seen.heads.lock().unwrap_or_else(PoisonError::into_inner).push(begin.elapsed());
+                stats.heads.lock().unwrap_or_else(PoisonError::into_inner).push(begin.elapsed());
             }
         }
     }
 }
 
 /// Runs until this client is disconnected or the drill ends.
-async fn crawl(stream: &mut TcpStream, kind: usize, seen: &Seen) {
+async fn crawl(stream: &mut TcpStream, kind: usize, stats: &CrowdStats) {
     let begin = match kind {
         0 => "GET /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nX-Crawls: ".to_owned(),
         1 => "PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100000\r\n\r\n".to_owned(),
@@ -100,7 +100,7 @@ async fn crawl(stream: &mut TcpStream, kind: usize, seen: &Seen) {
         return;
     }
     let mut answer = [0; 512];
-    while !seen.stop.load(Ordering::Relaxed) {
+    while !stats.stop.load(Ordering::Relaxed) {
         if kind == 2 {
             sleep(BYTE_EVERY).await;
             if stream.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n").await.is_err() {
@@ -121,7 +121,7 @@ pub fn run(clients: usize, time: Duration, seed: u64) -> Row {
          {time:?} without them and {time:?} with them, twice"
     );
     let mut row = Row::new("crowd", done, "headers are given 5 s; p99 of others' writes ≤ 2 × quiet");
-    let stage = Stage::set(&Setting { pause: Duration::from_millis(2), ..Setting::light(seed) });
+    let stage = Stage::set(&Settings { pause: Duration::from_millis(2), ..Settings::light(seed) });
     let stored = stage.cluster.http(0).ask(&format!("PUT /v1/kv/{LARGE}"), &vec![b'x'; LARGE_BYTES]);
     assert!(stored.is_ok_and(|answer| answer.status < 300), "a large value is stored");
     let (mut quiet, mut crowded, mut heads) = (Vec::new(), Vec::new(), Vec::new());
@@ -131,17 +131,17 @@ pub fn run(clients: usize, time: Duration, seed: u64) -> Row {
         quiet.push(stage.load.take_latencies());
         let crowd = Crowd::start(stage.cluster.port(0), clients);
         thread::sleep(ARRIVAL);
-        let inside = crowd.seen.inside.load(Ordering::Relaxed);
+        let inside = crowd.stats.inside.load(Ordering::Relaxed);
         say(&format!("crowd: {inside} of {clients} clients are inside"));
         row.require(inside * 10 >= clients * 9, Verdict::Missed, || format!("only {inside} clients came in"));
         let _ = stage.load.take_latencies();
         thread::sleep(time);
         crowded.push(stage.load.take_latencies());
-        let seen = crowd.stop();
-        row.notes.push(format!("{} of the crowd were cut off", seen.cut_off.load(Ordering::Relaxed)));
-        heads.append(&mut seen.heads.lock().unwrap_or_else(PoisonError::into_inner));
+        let stats = crowd.stop();
+        row.notes.push(format!("{} of the crowd were cut off", stats.cut_off.load(Ordering::Relaxed)));
+        heads.append(&mut stats.heads.lock().unwrap_or_else(PoisonError::into_inner));
     }
-    judge(&mut row, &quiet, &crowded, heads.iter().max().copied());
+    check_latencies(&mut row, &quiet, &crowded, heads.iter().max().copied());
     for (what, runs) in [("writes without the crowd", &quiet), ("writes beside the crowd", &crowded)] {
         runs.iter().for_each(|run| row.times.extend(Times::of_distribution(what, run)));
     }
@@ -149,7 +149,7 @@ pub fn run(clients: usize, time: Duration, seed: u64) -> Row {
     row
 }
 
-fn judge(row: &mut Row, quiet: &[Distribution], crowded: &[Distribution], longest_head: Option<Duration>) {
+fn check_latencies(row: &mut Row, quiet: &[Distribution], crowded: &[Distribution], longest_head: Option<Duration>) {
     // The better one of the runs, because other work on the machine only makes it worse.
     let p99 = |runs: &[Distribution]| {
         runs.iter().map(|run| run.percentile(99).unwrap_or(Duration::MAX)).min().unwrap_or(Duration::MAX)
@@ -173,7 +173,7 @@ mod tests {
         let verdict = |crowded_ms, head_ms: Option<u64>| {
             let of = |millis| [Distribution::of(vec![Duration::from_millis(millis)])];
             let mut row = Row::new("a", String::new(), "");
-            judge(&mut row, &of(3), &of(crowded_ms), head_ms.map(Duration::from_millis));
+            check_latencies(&mut row, &of(3), &of(crowded_ms), head_ms.map(Duration::from_millis));
             row.verdict
         };
         assert_eq!(verdict(6, Some(5100)), Verdict::Met);

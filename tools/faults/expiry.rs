@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 
 use super::report::{Row, Times, Verdict};
 use super::say;
-use super::stage::{NODES, Setting, Stage};
+use super::stage::{NODES, Settings, Stage};
 
 const BATCH: usize = 500;
 /// Requests under way at once.
@@ -29,7 +29,7 @@ const WINDOW: Duration = Duration::from_secs(3);
 pub fn run(keys: usize, seed: u64) -> Row {
     let done = format!("{keys} keys run out at the same moment, under load");
     let mut row = Row::new("expiry", done, "no failover; other keys' writes at most 250 apart; all are gone");
-    let stage = Stage::set(&Setting::everywhere(seed));
+    let stage = Stage::set(&Settings::everywhere(seed));
     let runs_out = Instant::now() + STORED_WITHIN * keys.div_ceil(1000) as u32 + BESIDE;
     let stored = store(&stage, keys, runs_out);
     say(&format!("{stored} keys are stored, {} ms before they run out", left(runs_out).as_millis()));

@@ -17,7 +17,7 @@ use jumpgate_testing::processes::until;
 use jumpgate_types::base::{Options, PartitionId, Slot, SlotSet};
 
 use super::report::{Row, Times};
-use super::stage::{NODES, PARTITIONS, Setting, Stage, partition_of};
+use super::stage::{NODES, PARTITIONS, Settings, Stage, partition_of};
 use super::{Fault, say};
 
 const PROBE_EVERY: Duration = Duration::from_millis(10);
@@ -67,7 +67,7 @@ pub fn owners(partition: u16) -> Vec<usize> {
 
 /// The measurements of all trials.
 #[derive(Default)]
-struct Seen {
+struct Measurements {
     affected: Vec<Duration>,
     others: Vec<Duration>,
     settled: Vec<Duration>,
@@ -81,10 +81,11 @@ pub fn run(trials: usize, fault: Fault, pause: Duration, seed: u64) -> Row {
     };
     let bar = "T: median ≤ 130, p99 ≤ 250; 0 lost, 0 stale";
     let mut row = Row::new(name, format!("{what}; {trials} trials"), bar);
-    let setting = Setting { pinned: fault == Fault::Pause, ..Setting::light(seed) };
-    let (mut stage, primaries, mut seen) = (Stage::set(&setting), Primaries::targets(), Seen::default());
+    let settings = Settings { pinned: fault == Fault::Pause, ..Settings::light(seed) };
+    let (mut stage, primaries, mut measurements) =
+        (Stage::set(&settings), Primaries::targets(), Measurements::default());
     for trial in 0..trials {
-        seen.settled.push(settle(&stage, &primaries));
+        measurements.settled.push(settle(&stage, &primaries));
         let [affected, others] = one_trial(&mut stage, &primaries, fault, pause, trial);
         let millis = |time: Option<Duration>| time.map_or("?".to_owned(), |time| format!("{} ms", time.as_millis()));
         say(&format!(
@@ -93,12 +94,12 @@ pub fn run(trials: usize, fault: Fault, pause: Duration, seed: u64) -> Row {
             millis(affected),
             millis(others)
         ));
-        seen.affected.extend(affected);
-        seen.others.extend(others);
+        measurements.affected.extend(affected);
+        measurements.others.extend(others);
     }
-    row.require_times(Times::of("keys of the victim", seen.affected), &BOUNDS_MS);
-    row.times.extend(Times::of("other keys", seen.others));
-    row.times.extend(Times::of("from whole to every partition led by its target", seen.settled));
+    row.require_times(Times::of("keys of the victim", measurements.affected), &BOUNDS_MS);
+    row.times.extend(Times::of("other keys", measurements.others));
+    row.times.extend(Times::of("from whole to every partition led by its target", measurements.settled));
     stage.end(&mut row);
     row
 }
@@ -133,7 +134,7 @@ fn one_trial(
     let at = Instant::now();
     let measure = |stage: &Stage| probe(&stage.history, &survivors, trial, at, |key| primaries.of(key) == victim);
     let times = if fault == Fault::Pause {
-        let times = stage.stand_still_while(victim, || {
+        let times = stage.pause_while(victim, || {
             let times = measure(stage);
             thread::sleep((at + pause).saturating_duration_since(Instant::now()));
             times

@@ -12,7 +12,7 @@ use jumpgate_testing::processes::{Cluster, until};
 use super::failover::{Primaries, settle};
 use super::report::{Row, Times, Verdict};
 use super::say;
-use super::stage::{NODES, PARTITIONS, Setting, Stage};
+use super::stage::{NODES, PARTITIONS, Settings, Stage};
 
 const CLIENTS: usize = 8;
 const KEY_BYTES: usize = 16;
@@ -101,7 +101,7 @@ pub fn refill(mebibytes: usize, rounds: usize, elsewhere: bool) -> Row {
 pub fn give_back(rounds: usize, seed: u64) -> Row {
     let done = format!("{rounds} restarts under light load; the node's partitions are given back to it");
     let mut row = Row::new("give back", done, "no failed write while they go back");
-    let (mut stage, primaries) = (Stage::set(&Setting::everywhere(seed)), Primaries::targets());
+    let (mut stage, primaries) = (Stage::set(&Settings::everywhere(seed)), Primaries::targets());
     let (mut times, mut gaps) = (Vec::new(), Vec::new());
     for round in 0..rounds {
         settle(&stage, &primaries);

@@ -30,20 +30,20 @@ const RESIDENT_MAX: u64 = 2;
 
 /// The answer to a write.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Said {
+enum WriteOutcome {
     Stored,
     Full,
     /// Any other answer.
     Other(String),
 }
 
-fn judge(status: u16, body: &[u8]) -> Said {
+fn classify(status: u16, body: &[u8]) -> WriteOutcome {
     let problem: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
     let (name, outcome) = (problem["type"].as_str().unwrap_or("no problem"), &problem["outcome"]);
     match status {
-        201 | 204 => Said::Stored,
-        507 if name == "urn:jumpgate:problem:memory-full" && outcome == "definite" => Said::Full,
-        _ => Said::Other(format!("{status} {name} {outcome}")),
+        201 | 204 => WriteOutcome::Stored,
+        507 if name == "urn:jumpgate:problem:memory-full" && outcome == "definite" => WriteOutcome::Full,
+        _ => WriteOutcome::Other(format!("{status} {name} {outcome}")),
     }
 }
 
@@ -53,7 +53,7 @@ struct WriterState {
     stored: Vec<String>,
     refused_in_a_row: usize,
     last_stored: Option<Instant>,
-    said: BTreeMap<Said, u64>,
+    said: BTreeMap<WriteOutcome, u64>,
 }
 
 /// A writer of keys with the same primary.
@@ -76,12 +76,12 @@ fn keep_writing(mut http: Http, keys: impl Iterator<Item = String>, state: &Mute
             return;
         }
         let said = match http.ask(&format!("PUT /v1/kv/{key}?timeout=2s"), &value(&key)) {
-            Ok(answer) => judge(answer.status, &answer.body),
-            Err(error) => Said::Other(format!("no answer: {}", error.kind())),
+            Ok(answer) => classify(answer.status, &answer.body),
+            Err(error) => WriteOutcome::Other(format!("no answer: {}", error.kind())),
         };
         let mut state = lock(state);
         *state.said.entry(said.clone()).or_default() += 1;
-        if said == Said::Stored {
+        if said == WriteOutcome::Stored {
             state.stored.push(key);
             (state.refused_in_a_row, state.last_stored) = (0, Some(Instant::now()));
         } else {
@@ -228,7 +228,7 @@ fn delete_some(cluster: &Cluster, writers: &[Writer], row: &mut Row) -> Vec<Stri
 /// Judges the values at the end, and the answers to writes.
 fn end(row: &mut Row, cluster: &mut Cluster, states: &[Arc<Mutex<WriterState>>], deleted: &[String]) {
     let mut http = cluster.http(0);
-    let mut said = BTreeMap::<Said, u64>::new();
+    let mut said = BTreeMap::<WriteOutcome, u64>::new();
     for state in states {
         let state = lock(state);
         state.stored.iter().for_each(|key| read(&mut http, key, row));
@@ -238,10 +238,10 @@ fn end(row: &mut Row, cluster: &mut Cluster, states: &[Arc<Mutex<WriterState>>],
         let found = ask(&mut http, &format!("GET /v1/kv/{key}?timeout=2s")).map(|said| said.status);
         row.require(found == Some(404), Verdict::Broken, || format!("{key} was deleted, and then: {found:?}"));
     }
-    row.acknowledged = said.get(&Said::Stored).copied().unwrap_or_default();
-    row.notes.push(format!("{} refusals by name", said.get(&Said::Full).copied().unwrap_or_default()));
+    row.acknowledged = said.get(&WriteOutcome::Stored).copied().unwrap_or_default();
+    row.notes.push(format!("{} refusals by name", said.get(&WriteOutcome::Full).copied().unwrap_or_default()));
     for (what, count) in &said {
-        if let Said::Other(what) = what {
+        if let WriteOutcome::Other(what) = what {
             row.require(false, Verdict::Missed, || format!("{count} writes were answered {what}"));
         }
     }
@@ -263,10 +263,10 @@ mod tests {
         let body = |name: &str, outcome: &str| {
             format!(r#"{{"type":"urn:jumpgate:problem:{name}","outcome":"{outcome}"}}"#).into_bytes()
         };
-        assert_eq!((judge(201, b""), judge(204, b"")), (Said::Stored, Said::Stored));
-        assert_eq!(judge(507, &body("memory-full", "definite")), Said::Full);
-        assert!(matches!(judge(507, &body("memory-full", "unknown")), Said::Other(_)));
-        assert!(matches!(judge(507, b"no json"), Said::Other(_)));
-        assert!(matches!(judge(503, &body("memory-full", "definite")), Said::Other(_)));
+        assert_eq!((classify(201, b""), classify(204, b"")), (WriteOutcome::Stored, WriteOutcome::Stored));
+        assert_eq!(classify(507, &body("memory-full", "definite")), WriteOutcome::Full);
+        assert!(matches!(classify(507, &body("memory-full", "unknown")), WriteOutcome::Other(_)));
+        assert!(matches!(classify(507, b"no json"), WriteOutcome::Other(_)));
+        assert!(matches!(classify(503, &body("memory-full", "definite")), WriteOutcome::Other(_)));
     }
 }

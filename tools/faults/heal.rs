@@ -11,7 +11,7 @@ use super::figures::fill;
 use super::members::LOOK_EVERY;
 use super::report::{Row, Times, Verdict};
 use super::say;
-use super::stage::{Setting, Stage};
+use super::stage::{Settings, Stage};
 
 const KEY_BYTES: usize = 16;
 const VALUE_BYTES: usize = 64 << 10;
@@ -25,7 +25,7 @@ pub fn run(nodes: usize, mebibytes: usize, rounds: usize, seed: u64) -> Row {
         "{nodes} nodes, {mebibytes} MiB; {rounds} times one is killed, and is back when others hold its copies"
     );
     let mut row = Row::new("heal", done, "p99 of writes while copies are made ≤ 2 × quiet");
-    let mut stage = Stage::set(&Setting { nodes, ..Setting::everywhere(seed) });
+    let mut stage = Stage::set(&Settings { nodes, ..Settings::everywhere(seed) });
     let keys = (mebibytes << 20) / VALUE_BYTES;
     let stored = fill(&stage.cluster, 0..keys, KEY_BYTES, VALUE_BYTES);
     row.require(stored == keys, Verdict::Broken, || format!("only {stored} of {keys} values could be stored"));

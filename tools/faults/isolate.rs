@@ -16,7 +16,7 @@ use jumpgate_testing::weather::{Cut, around};
 use super::failover::{Primaries, settle};
 use super::report::{Row, Times, Verdict};
 use super::say;
-use super::stage::{NODES, Setting, Stage};
+use super::stage::{NODES, Settings, Stage};
 
 const WRITERS: usize = 3;
 const READERS: usize = 3;
@@ -112,7 +112,7 @@ pub fn run(rounds: usize, seed: u64) -> Row {
     );
     let bar = "its last acknowledgement, and last read without a mark, ≤ 300 after the cut; 0 lost";
     let mut row = Row::new("isolate", done, bar);
-    let (mut stage, primaries) = (Stage::set(&Setting::relayed(seed)), Primaries::targets());
+    let (mut stage, primaries) = (Stage::set(&Settings::relayed(seed)), Primaries::targets());
     let (mut writes, mut reads) = (Vec::new(), Vec::new());
     for round in 0..rounds {
         settle(&stage, &primaries);

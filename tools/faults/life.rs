@@ -11,7 +11,7 @@ use super::failover::{Primaries, probe, settle};
 use super::network::{require_no_failover, watch};
 use super::report::{Row, Times, Verdict};
 use super::say;
-use super::stage::{NODES, Setting, Stage};
+use super::stage::{NODES, Settings, Stage};
 
 /// Processes that only use up processor time. They end when this value is dropped.
 struct BusyLoops(Vec<Child>);
@@ -41,7 +41,7 @@ pub fn busy(time: Duration, loops: usize, seed: u64) -> Row {
     let cores = thread::available_parallelism().map_or(0, std::num::NonZero::get);
     let done = format!("full load and {loops} busy loops on {cores} cores for {time:?}");
     let mut row = Row::new("busy machine", done, "no leader change");
-    let stage = Stage::set(&Setting { deadline: Duration::from_secs(5), ..Setting::full(seed) });
+    let stage = Stage::set(&Settings { deadline: Duration::from_secs(5), ..Settings::full(seed) });
     let busy = BusyLoops::start(loops);
     watch(&stage, "busy machine", time);
     drop(busy);
@@ -56,7 +56,7 @@ pub fn rolling(rounds: usize, every: Duration, seed: u64) -> Row {
     let kills = rounds * NODES;
     let done = format!("{kills} nodes killed in turn and started again, {every:?} apart");
     let mut row = Row::new("rolling kills", done, "nothing lost; writable throughout but for T");
-    let (mut stage, primaries) = (Stage::set(&Setting::everywhere(seed)), Primaries::targets());
+    let (mut stage, primaries) = (Stage::set(&Settings::everywhere(seed)), Primaries::targets());
     let (mut gaps, mut times, mut unready) = (Vec::new(), Vec::new(), 0);
     for nth in 0..kills {
         let victim = nth % NODES;
@@ -95,7 +95,7 @@ pub fn restart(rounds: usize, seed: u64) -> Row {
         format!("{rounds} restarts in turn, at once after the kill"),
         "never two leaders a term; back as another incarnation, without a vote at first",
     );
-    let mut stage = Stage::set(&Setting::light(seed));
+    let mut stage = Stage::set(&Settings::light(seed));
     let (mut back, mut non_voting) = (Vec::new(), 0);
     for nth in 0..rounds {
         // The leader in half of the rounds, because it must not vote twice in its term.
@@ -168,7 +168,7 @@ pub fn clock(faketime: Option<&Path>, time: Duration, seed: u64) -> Row {
     }
     row.done = format!("{}; {time:?}, then each node is killed and started again", done.join("; "));
     row.require(!starts.is_empty(), Verdict::Skipped, || "nothing was tried".to_owned());
-    let mut stage = Stage::set(&Setting { starts, ..Setting::everywhere(seed) });
+    let mut stage = Stage::set(&Settings { starts, ..Settings::everywhere(seed) });
     watch(&stage, "clocks", time);
     require_quiet(&mut row, &stage);
     if moves_wall_clock {

@@ -24,7 +24,7 @@ use super::failover::{Primaries, settle};
 use super::figures::{fill, name_of};
 use super::report::{Row, Times, Verdict};
 use super::say;
-use super::stage::{PARTITIONS, Setting, Stage, partition_of};
+use super::stage::{PARTITIONS, Settings, Stage, partition_of};
 use super::steal::{STEAL_MAX, Ticks};
 
 const FIRST: usize = 3;
@@ -114,13 +114,13 @@ pub fn run(mebibytes: usize, pause: Duration, rounds: usize, seed: u64) -> Row {
     row.require(rounds > 0, Verdict::Skipped, || "no round in peace: what writes take wasn't judged".to_owned());
     for with_kills in [false, true] {
         let grouping = Grouping::Partitions(WATCHED);
-        let setting = Setting { later: MOST - FIRST, grouping, pause, ..Setting::light(seed) };
-        let mut stage = Stage::set(&setting);
+        let settings = Settings { later: MOST - FIRST, grouping, pause, ..Settings::light(seed) };
+        let mut stage = Stage::set(&settings);
         tell_all_of_all(&mut stage);
         let stored = fill(&stage.cluster, 0..keys, KEY_BYTES, VALUE_BYTES);
         row.require(stored == keys, Verdict::Broken, || format!("only {stored} of {keys} values could be stored"));
         row.acknowledged += stored as u64;
-        let mut writes = Slowdowns { in_peace: Seen::in_peace(&mut stage, &mut row, FIRST), of: BTreeMap::new() };
+        let mut writes = Slowdowns { in_peace: Latencies::in_peace(&mut stage, &mut row, FIRST), of: BTreeMap::new() };
         let victims = if with_kills { [Victim::Itself, Victim::Old, Victim::Leader] } else { [Victim::None; 3] };
         for _ in 0..if with_kills { 1 } else { rounds } {
             let up = (FIRST..MOST).map(|nodes| (nodes, nodes + 1));
@@ -129,7 +129,7 @@ pub fn run(mebibytes: usize, pause: Duration, rounds: usize, seed: u64) -> Row {
                 carry_out(&mut stage, &mut row, Change { before, after, victim }, keys, &mut writes);
             }
         }
-        writes.judge(&mut row);
+        writes.check(&mut row);
         let missing = count_missing(&stage, keys);
         row.lost += missing;
         row.require(missing == 0, Verdict::Broken, || format!("{missing} of {keys} values are gone"));
@@ -140,13 +140,13 @@ pub fn run(mebibytes: usize, pause: Duration, rounds: usize, seed: u64) -> Row {
 
 /// How long writes took during some time.
 #[derive(Clone, Copy, Default)]
-struct Seen {
+struct Latencies {
     p99: Duration,
     /// The share of the processors that the machine's host took meanwhile, in per cent.
     stolen: f64,
 }
 
-impl Seen {
+impl Latencies {
     /// Adds the times of writes since `before` to the row.
     fn enter(row: &mut Row, what: &str, writes: &Distribution, before: Ticks) -> Self {
         let stolen = Ticks::now().stolen_since(before);
@@ -180,13 +180,13 @@ impl Seen {
 /// fast.
 struct Slowdowns {
     /// The last measurement without changes.
-    in_peace: Seen,
+    in_peace: Latencies,
     of: BTreeMap<String, Vec<f64>>,
 }
 
 impl Slowdowns {
     /// Compares nothing if the machine's host was busy.
-    fn enter(&mut self, what: &str, seen: Seen, afterwards: Seen) {
+    fn enter(&mut self, what: &str, seen: Latencies, afterwards: Latencies) {
         let before = mem::replace(&mut self.in_peace, afterwards);
         let times = seen.p99.as_secs_f64() / before.p99.max(afterwards.p99).as_secs_f64();
         let stolen = seen.stolen.max(before.stolen).max(afterwards.stolen);
@@ -198,7 +198,7 @@ impl Slowdowns {
     }
 
     /// Judges the median of all rounds.
-    fn judge(self, row: &mut Row) {
+    fn check(self, row: &mut Row) {
         for (what, mut times) in self.of {
             times.sort_by(f64::total_cmp);
             let Some(median) = times.get(times.len() / 2) else {
@@ -259,9 +259,9 @@ fn carry_out(stage: &mut Stage, row: &mut Row, change: Change, keys: usize, writ
     let what = change.name();
     say(&format!("{what}: {} ms", took.as_millis()));
     row.notes.push(format!("{what}: {} ms until all is where it belongs", took.as_millis()));
-    let seen = Seen::enter(row, &format!("writes, {what}"), &moving, ticks);
+    let seen = Latencies::enter(row, &format!("writes, {what}"), &moving, ticks);
     if change.victim == Victim::None {
-        writes.enter(&what, seen, Seen::in_peace(stage, row, change.after));
+        writes.enter(&what, seen, Latencies::in_peace(stage, row, change.after));
         let record_bytes = (KEY_BYTES + VALUE_BYTES) as u64 + OVERHEAD_BYTES;
         let moved = sent_after.saturating_sub(sent_before) as f64 / record_bytes as f64;
         let (planned, ideal, share) = change.keys(keys);

@@ -1,25 +1,21 @@
-//! A host for each node: a network namespace with its own address, connected by a bridge. A cut is a rule of the
-//! kernel's packet filter in the receiving namespace.
-//!
-//! The bridge has its own namespace, so that the machine's own rules don't affect its traffic. Clients use ports of
-//! loopback, which are forwarded. Everything is removed when this value is dropped.
+//! A host of the harness for each node, with cuts in one direction or of one plane. A cut is a rule of the kernel's
+//! packet filter in the receiving namespace. Clients use ports of loopback, which are forwarded.
 
 use std::fmt::Write as _;
-use std::io::{self, Write as _};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::process::{Command, Stdio};
+use std::io;
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use jumpgate::harness::{Network, run};
 use jumpgate_testing::weather::Cut;
 
 /// The namespaces of one cluster.
 pub struct Namespaces {
-    /// The prefix of all their names.
-    name: String,
-    net: u8,
-    nodes: usize,
+    network: Network,
+    addresses: Vec<Ipv4Addr>,
     stop: Arc<AtomicBool>,
     ports: Vec<u16>,
 }
@@ -30,35 +26,31 @@ impl Namespaces {
     /// # Errors
     /// If this machine or user may not do that. Then nothing is left behind.
     pub fn make(ports: &[u16]) -> Result<Self, String> {
-        let id = std::process::id() % 10_000;
-        let made = Self {
-            name: format!("jg{id}"),
-            net: (id % 250) as u8,
-            nodes: ports.len(),
-            stop: Arc::default(),
-            ports: ports.to_vec(),
-        };
-        made.build()?;
+        let net = (std::process::id() % 250) as u8;
+        let addresses: Vec<Ipv4Addr> = (11..).take(ports.len()).map(|host| [10, 77, net, host].into()).collect();
+        let network = Network::new(&addresses).map_err(|error| error.to_string())?;
+        let made = Self { network, addresses, stop: Arc::default(), ports: ports.to_vec() };
+        made.cut(&[])?;
         for (node, port) in ports.iter().enumerate() {
             let listener = TcpListener::bind(("127.0.0.1", *port)).map_err(|error| format!("port {port}: {error}"))?;
-            pass_on(listener, SocketAddr::new(made.host(node).into(), *port), Arc::clone(&made.stop));
+            forward(listener, SocketAddr::new(made.host(node).into(), *port), Arc::clone(&made.stop));
         }
         Ok(made)
     }
 
     /// The address of a node.
-    pub fn host(&self, node: usize) -> std::net::Ipv4Addr {
-        [10, 77, self.net, 11 + node as u8].into()
+    pub fn host(&self, node: usize) -> Ipv4Addr {
+        self.addresses[node]
     }
 
-    /// The command that starts a program in a node's namespace, without the environment's help.
+    /// The command that starts a program in a node's namespace.
     pub fn prefix(&self, node: usize) -> Vec<String> {
-        ["/sbin/ip", "netns", "exec", &self.of(node)].map(str::to_owned).to_vec()
+        self.network.prefix(node).to_vec()
     }
 
     /// Cuts these connections, and restores all others.
     pub fn cut(&self, cuts: &[(usize, usize, Cut)]) -> Result<(), String> {
-        for to in 0..self.nodes {
+        for to in 0..self.addresses.len() {
             let mut rules =
                 "flush ruleset\ntable inet cut {\nchain in {\ntype filter hook input priority 0;\n".to_owned();
             for (from, _, cut) in cuts.iter().filter(|(_, cut_to, _)| *cut_to == to) {
@@ -69,42 +61,10 @@ impl Namespaces {
                 }
             }
             rules += "}\n}\n";
-            let mut nft = Command::new("ip");
-            nft.args(["netns", "exec", &self.of(to), "nft", "-f", "-"]).stdin(Stdio::piped()).stderr(Stdio::piped());
-            let mut child = nft.spawn().map_err(|error| format!("nft: {error}"))?;
-            let fed = child.stdin.take().map_or(Ok(()), |mut stdin| stdin.write_all(rules.as_bytes()));
-            let ended = child.wait_with_output().map_err(|error| format!("nft: {error}"))?;
-            if fed.is_err() || !ended.status.success() {
-                return Err(format!("nft: {}", String::from_utf8_lossy(&ended.stderr)));
-            }
+            let [nsenter, namespace] = self.network.prefix(to);
+            run(Command::new(nsenter).args([&namespace, "nft", &rules])).map_err(|error| error.to_string())?;
         }
         Ok(())
-    }
-
-    fn of(&self, node: usize) -> String {
-        format!("{}n{}", self.name, node + 1)
-    }
-
-    fn build(&self) -> Result<(), String> {
-        let (name, net) = (&self.name, self.net);
-        let switch = format!("{name}sw");
-        ip(&format!("netns add {switch}"))?;
-        ip(&format!("-n {switch} link add name bridge type bridge"))?;
-        ip(&format!("-n {switch} link set bridge up"))?;
-        ip(&format!("link add name {name} type veth peer name host netns {switch}"))?;
-        ip(&format!("addr add 10.77.{net}.1/24 dev {name}"))?;
-        ip(&format!("link set {name} up"))?;
-        ip(&format!("-n {switch} link set host master bridge up"))?;
-        for node in 0..self.nodes {
-            let (own, host) = (self.of(node), self.host(node));
-            ip(&format!("netns add {own}"))?;
-            ip(&format!("link add name v{node} netns {switch} type veth peer name eth0 netns {own}"))?;
-            ip(&format!("-n {switch} link set v{node} master bridge up"))?;
-            ip(&format!("-n {own} addr add {host}/24 dev eth0"))?;
-            ip(&format!("-n {own} link set eth0 up"))?;
-            ip(&format!("-n {own} link set lo up"))?;
-        }
-        self.cut(&[])
     }
 }
 
@@ -113,20 +73,11 @@ impl Drop for Namespaces {
         self.stop.store(true, Ordering::Relaxed);
         // A forwarding thread notices the end when the next connection comes.
         self.ports.iter().for_each(|port| drop(TcpStream::connect(("127.0.0.1", *port))));
-        let _ = ip(&format!("link del {}", self.name));
-        (0..self.nodes).for_each(|node| drop(ip(&format!("netns del {}", self.of(node)))));
-        let _ = ip(&format!("netns del {}sw", self.name));
     }
 }
 
-fn ip(arguments: &str) -> Result<(), String> {
-    let ended = Command::new("ip").args(arguments.split(' ')).output().map_err(|error| format!("ip: {error}"))?;
-    let words = String::from_utf8_lossy(&ended.stderr);
-    if ended.status.success() { Ok(()) } else { Err(format!("ip {arguments}: {}", words.trim())) }
-}
-
 /// Forwards connections from `listener`.
-fn pass_on(listener: TcpListener, to: SocketAddr, stop: Arc<AtomicBool>) {
+fn forward(listener: TcpListener, to: SocketAddr, stop: Arc<AtomicBool>) {
     thread::spawn(move || {
         for client in listener.incoming().flatten() {
             if stop.load(Ordering::Relaxed) {

@@ -12,7 +12,7 @@ use jumpgate_types::base::Rng;
 
 use super::report::{Row, Times, Verdict};
 use super::say;
-use super::stage::{NODES, Setting, Stage};
+use super::stage::{NODES, Settings, Stage};
 
 /// Datagrams are lost, repeated and reordered.
 pub fn loss(time: Duration, loss_percent: u32, duplicate_percent: u32, seed: u64) -> Row {
@@ -21,7 +21,7 @@ pub fn loss(time: Duration, loss_percent: u32, duplicate_percent: u32, seed: u64
         "{loss_percent} % of datagrams lost, {duplicate_percent} % doubled, {reorder_percent} % late, for {time:?}"
     );
     let mut row = Row::new("bad datagrams", done, "no failover");
-    let stage = Stage::set(&Setting::relayed(seed));
+    let stage = Stage::set(&Settings::relayed(seed));
     let weather = Weather { loss_percent, duplicate_percent, reorder_percent, ..Weather::default() };
     let (all_before, lost_before, doubled_before) = stage.relays().datagrams.counts();
     stage.relays().set_weather(weather);
@@ -47,7 +47,7 @@ pub fn delay(time: Duration, settle: Duration, wide: bool, seed: u64) -> Row {
     let done = format!("75 ± 50 ms on all ways, {profile}; {time:?} counted after {settle:?}");
     let mut row = Row::new("delay", done, "no failover once the timing fits; a warning before");
     let deadline = Duration::from_secs(3);
-    let stage = Stage::set(&Setting { timing, deadline, ..Setting::relayed(seed) });
+    let stage = Stage::set(&Settings { timing, deadline, ..Settings::relayed(seed) });
     let (delay_min, delay_spread) = (Duration::from_millis(25), Duration::from_millis(100));
     stage.relays().set_weather(Weather { delay_min, delay_spread, ..Weather::default() });
     watch(&stage, "delay, settling", settle);
@@ -77,7 +77,7 @@ fn warning_of_slow_links(stage: &Stage) -> Option<String> {
 pub fn cuts(each: Duration, only: &str, seed: u64) -> Row {
     let mut row =
         Row::new("cuts", String::new(), "T ≤ 1000; at most one leader change a minute; bridge: ≥ 99 % of writes");
-    let stage = Stage::set(&Setting::relayed(seed));
+    let stage = Stage::set(&Settings::relayed(seed));
     let mut gaps = Vec::new();
     let planes = [("both planes", Cut::BOTH), ("pulse only", Cut::PULSE), ("stream only", Cut::STREAM)];
     // The leader may change with every cut, so the nodes are chosen when its turn comes.
@@ -186,7 +186,7 @@ fn keep_writing_to(stage: &Stage, node: usize, what: &str, end: Instant) -> Opti
 pub fn clogs(rounds: usize, seed: u64) -> Row {
     let mut row =
         Row::new("clog and heal", format!("{rounds} rounds, seed {seed}"), "writable within 1000 of each heal");
-    let stage = Stage::set(&Setting::relayed(seed));
+    let stage = Stage::set(&Settings::relayed(seed));
     let mut rng = Rng::new(seed);
     let mut times = Vec::new();
     for nth in 0..rounds {

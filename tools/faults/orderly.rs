@@ -13,7 +13,7 @@ use jumpgate_testing::load::Grouping;
 use super::failover::{Primaries, settle};
 use super::report::{Row, Times, Verdict};
 use super::say;
-use super::stage::{Setting, Stage};
+use super::stage::{Settings, Stage};
 
 /// The longest allowed time for each partition.
 const GAP_MAX_MS: u128 = 100;
@@ -29,8 +29,8 @@ pub fn run(nodes: usize, rounds: usize, partitions: u16, seed: u64) -> Row {
     let mut row =
         Row::new("orderly restart", done, "no error after a retry; ≤ 100 ms without a write of any partition");
     let grouping = Grouping::Partitions(partitions);
-    let setting = Setting { nodes, grouping, readers: nodes, retries: true, ..Setting::light(seed) };
-    let (mut stage, primaries) = (Stage::set(&setting), Primaries::targets_of(nodes));
+    let settings = Settings { nodes, grouping, readers: nodes, retries: true, ..Settings::light(seed) };
+    let (mut stage, primaries) = (Stage::set(&settings), Primaries::targets_of(nodes));
     let (mut gaps, mut ways_out, mut stops, mut ways_back) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for nth in 0..restarts {
         let victim = nth % nodes;

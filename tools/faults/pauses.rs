@@ -10,7 +10,7 @@ use jumpgate_types::base::Rng;
 use super::figures::{fill, name_of};
 use super::report::{Row, Times, Verdict};
 use super::say;
-use super::stage::{NODES, Setting, Stage};
+use super::stage::{NODES, Settings, Stage};
 use super::viewers::Watch;
 
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -34,7 +34,7 @@ pub fn run(time: Duration, mebibytes: usize, seed: u64) -> Row {
          {time:?}, seed {seed}"
     );
     let mut row = Row::new("pauses", done, "nothing lost, stale or unseen; led within 2 s whenever two of three run");
-    let mut stage = Stage::set(&Setting::everywhere(seed));
+    let mut stage = Stage::set(&Settings::everywhere(seed));
     let keys = (mebibytes << 20) / VALUE_BYTES;
     let stored = fill(&stage.cluster, 0..keys, KEY_BYTES, VALUE_BYTES);
     row.require(stored == keys, Verdict::Broken, || format!("only {stored} of {keys} values could be stored"));
@@ -47,7 +47,7 @@ pub fn run(time: Duration, mebibytes: usize, seed: u64) -> Row {
         let dies = (rng.below(2) == 0).then(|| (late + 1 + rng.below(2) as usize) % NODES);
         pauses += 1;
         deaths += usize::from(dies.is_some());
-        led.extend(one_round(&mut stage, (late, pause), dies, &mut rng));
+        led.extend(one_round(&mut stage, late, pause, dies, &mut rng));
         stage.wait_until_writable();
         stage.cluster.wait_until_whole();
         stage.check_keys(false);
@@ -69,12 +69,7 @@ pub fn run(time: Duration, mebibytes: usize, seed: u64) -> Row {
 }
 
 /// One node is paused, and another one may die. If none dies, returns how long the two others took to continue.
-fn one_round(
-    stage: &mut Stage,
-    (late, pause): (usize, Duration),
-    dies: Option<usize>,
-    rng: &mut Rng,
-) -> Option<Duration> {
+fn one_round(stage: &mut Stage, late: usize, pause: Duration, dies: Option<usize>, rng: &mut Rng) -> Option<Duration> {
     stage.load.note_standstill(late, true);
     stage.cluster.process(late).signal("STOP");
     let begin = Instant::now();

@@ -19,7 +19,7 @@ use jumpgate_testing::statistics::Distribution;
 use super::failover::{Primaries, owners, settle};
 use super::report::{Row, Times, Verdict};
 use super::say;
-use super::stage::{NODES, Setting, Stage, partition_of};
+use super::stage::{NODES, Settings, Stage, partition_of};
 
 const VICTIM: usize = NODES - 1;
 const WRITERS: usize = 4;
@@ -145,7 +145,7 @@ pub fn backup(time: Duration, seed: u64) -> Row {
     );
     let mut row = Row::new("slow backup", done, "p99 ≤ 3 × quiet, or out of all in-sync sets within 2 s");
     let (stage, primaries) =
-        (Stage::set(&Setting { avoided: Some(VICTIM), ..Setting::light(seed) }), Primaries::targets());
+        (Stage::set(&Settings { avoided: Some(VICTIM), ..Settings::light(seed) }), Primaries::targets());
     settle(&stage, &primaries);
     if stage.cluster.leader() == VICTIM {
         let head = "POST /v1/admin/transfer\r\nContent-Type: application/json";
@@ -171,12 +171,12 @@ pub fn backup(time: Duration, seed: u64) -> Row {
     drop(throttle);
     let slow = writers.take();
     writers.stop();
-    judge(&mut row, quiet, slow, &membership);
+    check_slowdown(&mut row, quiet, slow, &membership);
     stage.end(&mut row);
     row
 }
 
-fn judge(row: &mut Row, quiet: Vec<Duration>, slow: Vec<Duration>, membership: &Membership) {
+fn check_slowdown(row: &mut Row, quiet: Vec<Duration>, slow: Vec<Duration>, membership: &Membership) {
     let (quiet, slow) = (Distribution::of(quiet), Distribution::of(slow));
     let [before, after] = [&quiet, &slow].map(|times| times.percentile(99).unwrap_or(DEADLINE));
     let Membership { out_after, late, late_and_out } = membership;
@@ -203,7 +203,7 @@ mod tests {
     fn verdict(slow_ms: u64, looks: &[(u64, u32)]) -> Verdict {
         let (mut row, mut membership) = (Row::new("a", String::new(), ""), Membership::default());
         looks.iter().for_each(|(at, in_sync)| membership.note(Duration::from_millis(*at), *in_sync));
-        judge(&mut row, vec![Duration::from_millis(2)], vec![Duration::from_millis(slow_ms)], &membership);
+        check_slowdown(&mut row, vec![Duration::from_millis(2)], vec![Duration::from_millis(slow_ms)], &membership);
         row.verdict
     }
 

@@ -18,8 +18,8 @@ use super::churn::Churn;
 use super::figures;
 use super::report::{Row, Times, Verdict};
 use super::say;
-use super::stage::{NODES, Setting, Stage};
-use super::vitals::{Life, Vitals, descriptors};
+use super::stage::{NODES, Settings, Stage};
+use super::vitals::{ProcessHistory, Vitals, descriptors};
 
 /// Idempotency keys are kept for ten minutes. The feed's history is full sooner, with `MEMORY_BYTES`.
 const WARM_UP: Duration = Duration::from_secs(12 * 60);
@@ -50,7 +50,7 @@ const KILLED_AT_FIRST: usize = 1;
 const KILLED_ALWAYS: usize = 2;
 
 #[derive(Default)]
-struct Harms {
+struct FaultCounts {
     kills: usize,
     pauses: usize,
     cuts: usize,
@@ -61,22 +61,22 @@ pub fn run(time: Duration, seed: u64) -> Row {
     let warm_up = WARM_UP.min(time / 3);
     let bar = format!("memory of a process: at most {PERCENT_AN_HOUR_MAX} %/h more; descriptors flat; nothing lost");
     let mut row = Row::new("soak", String::new(), &bar);
-    let setting = Setting {
+    let settings = Settings {
         memory_bytes: Some(MEMORY_BYTES),
         pause: Duration::from_millis(20),
-        ..Setting { relayed: true, ..Setting::light(seed) }
+        ..Settings { relayed: true, ..Settings::light(seed) }
     };
-    let mut stage = Stage::set(&setting);
+    let mut stage = Stage::set(&settings);
     let held = figures::fill(&stage.cluster, 0..HELD, KEY_BYTES, HELD_BYTES);
     row.require(held == HELD, Verdict::Broken, || format!("only {held} of {HELD} values were taken"));
     let keys_at_first = stage.history.len();
     let ports: Vec<u16> = (0..NODES).map(|node| stage.cluster.port(node)).collect();
     let (churn, mut vitals) = (Churn::start(&ports, seed), Vitals::new(NODES));
     (0..NODES).for_each(|node| vitals.set_process(node, Some(stage.cluster.process(node).id())));
-    let (mut rng, begin, mut harms, mut times) = (Rng::new(seed), Instant::now(), Harms::default(), Vec::new());
+    let (mut rng, begin, mut faults, mut times) = (Rng::new(seed), Instant::now(), FaultCounts::default(), Vec::new());
     while begin.elapsed() < time {
         thread::sleep(REST_MIN + rng.duration(REST_SPREAD));
-        let what = one_harm(&mut stage, &mut vitals, &mut harms, begin.elapsed() < time / 4, &mut rng);
+        let what = inject_fault(&mut stage, &mut vitals, &mut faults, begin.elapsed() < time / 4, &mut rng);
         times.push(stage.wait_until_writable());
         stage.cluster.wait_until_whole();
         stage.check_keys(false);
@@ -86,12 +86,12 @@ pub fn run(time: Duration, seed: u64) -> Row {
     row.done = format!(
         "{} kills, {} pauses, {} cuts in {time:?}, beside clients, viewers and connections that come and go; the first \
          {warm_up:?} of each process don't count",
-        harms.kills, harms.pauses, harms.cuts
+        faults.kills, faults.pauses, faults.cuts
     );
     let keys_left = stage.history.len() - keys_at_first;
     row.notes.push(format!("the load gave up {keys_left} keys whose value is unknown, and continued with others"));
     end_clients(&mut row, &mut stage, churn);
-    judge(&mut row, vitals.lives(), warm_up);
+    check_growth(&mut row, vitals.lives(), warm_up);
     row.times.extend(Times::of("from the end of a fault to writes of all keys", times));
     stage.end(&mut row);
     row
@@ -107,11 +107,17 @@ fn newest(vitals: &Vitals) -> String {
 }
 
 /// Does one fault and ends it.
-fn one_harm(stage: &mut Stage, vitals: &mut Vitals, harms: &mut Harms, is_early: bool, rng: &mut Rng) -> String {
+fn inject_fault(
+    stage: &mut Stage,
+    vitals: &mut Vitals,
+    faults: &mut FaultCounts,
+    is_early: bool,
+    rng: &mut Rng,
+) -> String {
     match rng.below(4) {
         0 => {
             let victim = if is_early && rng.chance(500_000) { KILLED_AT_FIRST } else { KILLED_ALWAYS };
-            harms.kills += 1;
+            faults.kills += 1;
             vitals.set_process(victim, None);
             stage.cluster.kill(&[victim]);
             thread::sleep(rng.duration(AWAY_MAX));
@@ -121,13 +127,13 @@ fn one_harm(stage: &mut Stage, vitals: &mut Vitals, harms: &mut Harms, is_early:
         }
         1 => {
             let (victim, time) = (rng.below(NODES as u64) as usize, rng.duration(PAUSE_MAX));
-            harms.pauses += 1;
-            stage.stand_still(victim, time);
+            faults.pauses += 1;
+            stage.pause(victim, time);
             format!("n{} stopped for {} ms", victim + 1, time.as_millis())
         }
         _ => {
             let round = weather::round(rng, NODES);
-            harms.cuts += 1;
+            faults.cuts += 1;
             stage.relays().cut(&round.cuts);
             thread::sleep(round.lasts);
             stage.relays().heal();
@@ -164,7 +170,7 @@ fn end_clients(row: &mut Row, stage: &mut Stage, churn: Churn) {
     row.require(old <= young + DESCRIPTORS_MORE_MAX, Verdict::Missed, || "the oldest one keeps descriptors".to_owned());
 }
 
-fn judge(row: &mut Row, lives: &[Life], warm_up: Duration) {
+fn check_growth(row: &mut Row, lives: &[ProcessHistory], warm_up: Duration) {
     let mut judged = 0;
     for life in lives {
         let (Some(memory), Some(open)) = (life.memory(warm_up), life.descriptors(warm_up)) else { continue };

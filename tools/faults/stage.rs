@@ -35,7 +35,7 @@ pub fn partition_of(key: &str) -> PartitionId {
 }
 
 /// The settings of a scenario's cluster and clients.
-pub struct Setting {
+pub struct Settings {
     pub seed: u64,
     pub nodes: usize,
     /// Nodes that may join later.
@@ -59,7 +59,7 @@ pub struct Setting {
     pub deadline: Duration,
 }
 
-impl Setting {
+impl Settings {
     /// A light load, so that the cluster is measured and not the machine.
     pub fn light(seed: u64) -> Self {
         Self {
@@ -117,32 +117,32 @@ pub struct Stage {
 
 impl Stage {
     /// Founds a cluster and starts the clients.
-    pub fn set(setting: &Setting) -> Self {
-        let mut cluster = Cluster::prepare((setting.nodes + setting.later) as u16, |config| {
-            config.timing = setting.timing;
+    pub fn set(settings: &Settings) -> Self {
+        let mut cluster = Cluster::prepare((settings.nodes + settings.later) as u16, |config| {
+            config.timing = settings.timing;
             config.cluster.partitions = PARTITIONS;
-            config.limits.memory_bytes = setting.memory_bytes.unwrap_or(config.limits.memory_bytes);
+            config.limits.memory_bytes = settings.memory_bytes.unwrap_or(config.limits.memory_bytes);
         });
-        if setting.later > 0 {
-            cluster.set_views(|_, config| config.nodes.truncate(setting.nodes));
+        if settings.later > 0 {
+            cluster.set_views(|_, config| config.nodes.truncate(settings.nodes));
         }
-        let relays = setting.relayed.then(|| Relays::start(&cluster.node_ports(), setting.seed));
+        let relays = settings.relayed.then(|| Relays::start(&cluster.node_ports(), settings.seed));
         if let Some(relays) = &relays {
             cluster.set_views(|node, config| relays.view(node, config));
         }
-        for (node, start) in &setting.starts {
+        for (node, start) in &settings.starts {
             cluster.start_by(*node, start.clone());
         }
-        Self::begin(setting, cluster, relays, None)
+        Self::begin(settings, cluster, relays, None)
     }
 
     /// The same with a network namespace for each node, and a shared secret.
     ///
     /// # Errors
     /// If this machine can't make them.
-    pub fn set_on_hosts(setting: &Setting) -> Result<Self, String> {
+    pub fn set_on_hosts(settings: &Settings) -> Result<Self, String> {
         let mut cluster = Cluster::prepare(NODES as u16, |config| {
-            config.timing = setting.timing;
+            config.timing = settings.timing;
             config.cluster.partitions = PARTITIONS;
         });
         let ports: Vec<u16> = (0..NODES).map(|node| cluster.port(node)).collect();
@@ -161,26 +161,31 @@ impl Stage {
         for node in 0..NODES {
             cluster.start_by(node, Start { prefix: hosts.prefix(node), ..Start::default() });
         }
-        Ok(Self::begin(setting, cluster, None, Some(Arc::new(hosts))))
+        Ok(Self::begin(settings, cluster, None, Some(Arc::new(hosts))))
     }
 
-    fn begin(setting: &Setting, mut cluster: Cluster, relays: Option<Relays>, hosts: Option<Arc<Namespaces>>) -> Self {
-        let nodes = setting.nodes;
+    fn begin(
+        settings: &Settings,
+        mut cluster: Cluster,
+        relays: Option<Relays>,
+        hosts: Option<Arc<Namespaces>>,
+    ) -> Self {
+        let nodes = settings.nodes;
         (0..nodes).for_each(|node| cluster.spawn(node));
         cluster.wait_until_whole();
         let history = Arc::new(History::default());
         let options = LoadOptions {
             ports: (0..nodes).map(|node| cluster.port(node)).collect(),
-            avoided: setting.avoided,
+            avoided: settings.avoided,
             partitions: PARTITIONS,
             replicas: Options::replicas_auto(nodes),
-            grouping: setting.grouping,
-            writers_per_class: setting.writers_per_class,
-            readers: setting.readers,
-            pinned: setting.pinned,
-            retries: setting.retries,
-            pause: setting.pause,
-            deadline: setting.deadline,
+            grouping: settings.grouping,
+            writers_per_class: settings.writers_per_class,
+            readers: settings.readers,
+            pinned: settings.pinned,
+            retries: settings.retries,
+            pause: settings.pause,
+            deadline: settings.deadline,
             name: "load".to_owned(),
         };
         let load = Load::start(options, &history);
@@ -206,12 +211,12 @@ impl Stage {
     }
 
     /// Pauses a node's process for `time`.
-    pub fn stand_still(&self, node: usize, time: Duration) {
-        self.stand_still_while(node, || thread::sleep(time));
+    pub fn pause(&self, node: usize, time: Duration) {
+        self.pause_while(node, || thread::sleep(time));
     }
 
     /// Pauses a node's process until `meanwhile` has ended.
-    pub fn stand_still_while<T>(&self, node: usize, meanwhile: impl FnOnce() -> T) -> T {
+    pub fn pause_while<T>(&self, node: usize, meanwhile: impl FnOnce() -> T) -> T {
         self.load.note_standstill(node, true);
         self.cluster.process(node).signal("STOP");
         let result = meanwhile();
@@ -299,11 +304,11 @@ mod tests {
 
     #[test]
     fn a_request_that_outlives_twice_its_deadline_breaks_a_promise_and_a_shorter_one_is_told() {
-        let judge = |deadlines| {
+        let verdict = |deadlines| {
             let mut row = Row::new("a", String::new(), "");
             require_ends(&mut row, &Longest { took: Duration::from_millis(10), deadlines, what: "a read".to_owned() });
             (row.verdict, row.notes.len())
         };
-        assert_eq!((judge(2.0), judge(2.01)), ((Verdict::Met, 1), (Verdict::Broken, 1)));
+        assert_eq!((verdict(2.0), verdict(2.01)), ((Verdict::Met, 1), (Verdict::Broken, 1)));
     }
 }

@@ -64,13 +64,13 @@ fn is_gone(key: &str, dead: &[usize]) -> bool {
 }
 
 /// A cluster for one round.
-struct Five {
+struct FiveNodes {
     cluster: Cluster,
     history: Arc<History>,
     load: Load,
 }
 
-impl Five {
+impl FiveNodes {
     fn start(round: usize) -> Self {
         let cluster = Cluster::start_with(FIVE as u16, |config| {
             config.timing = TimingConfig::default();
@@ -131,7 +131,7 @@ pub fn run(rounds: usize) -> Row {
     let bar = "two: 0 lost, everything read; three: what is gone is said by name, never 404 or a fresh write";
     let (mut row, mut times) = (Row::new("too many", done, bar), Vec::new());
     for round in 0..rounds {
-        let mut five = Five::start(round);
+        let mut five = FiveNodes::start(round);
         let leader = five.cluster.leader();
         let first = if round / 2 % 2 == 0 { leader } else { (leader + 1) % FIVE };
         let dead: Vec<usize> = (0..2 + round % 2).map(|nth| (first + nth * (1 + round / 4)) % FIVE).collect();
@@ -149,7 +149,7 @@ pub fn run(rounds: usize) -> Row {
 }
 
 /// Nothing may be lost. Returns the longest time without a write of some keys.
-fn two_die(five: &mut Five, dead: &[usize]) -> Duration {
+fn two_die(five: &mut FiveNodes, dead: &[usize]) -> Duration {
     let at = Instant::now();
     five.cluster.kill(dead);
     until("keys of all owners are written", || five.load.all_written_since(at + AFTER).then_some(()));
@@ -161,7 +161,7 @@ fn two_die(five: &mut Five, dead: &[usize]) -> Duration {
     longest
 }
 
-fn three_die(five: &mut Five, dead: &[usize], row: &mut Row) {
+fn three_die(five: &mut FiveNodes, dead: &[usize], row: &mut Row) {
     five.cluster.kill(dead);
     thread::sleep(AFTER);
     five.load.stop();
@@ -226,7 +226,7 @@ fn three_die(five: &mut Five, dead: &[usize], row: &mut Row) {
 
 /// While empty nodes return, any refusal is fine, even with an unknown outcome: a node that has just started may
 /// forward a write to one that isn't there. But no node may say that the key doesn't exist, or start it again.
-fn ask_beside_blanks(five: &Five, gone: &[Arc<Entry>], row: &mut Row) {
+fn ask_beside_blanks(five: &FiveNodes, gone: &[Arc<Entry>], row: &mut Row) {
     let (end, mut unclear) = (Instant::now() + WATCH, 0);
     while Instant::now() < end {
         for node in 0..FIVE {
@@ -291,7 +291,7 @@ fn read_degraded(http: &mut Http, key: &str) -> Option<u64> {
 }
 
 /// The survivors continue without the dead nodes.
-fn recover(five: &Five, node: usize) {
+fn recover(five: &FiveNodes, node: usize) {
     let said = until("a survivor recovers by force", || {
         let head = "POST /v1/admin/unsafe-recover\r\nContent-Type: application/json";
         let said = five.cluster.http(node).ask(head, b"{}").ok()?;

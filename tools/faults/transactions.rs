@@ -14,7 +14,7 @@ use jumpgate_testing::weather::{Cut, Cuts, Weather, around, between};
 use jumpgate_types::api::Location;
 use jumpgate_types::base::Rng;
 
-use super::bank::{self, Bank, Counter, Way};
+use super::bank::{self, Atomicity, Bank, Counter};
 use super::redis::{Failure, Redis};
 use super::report::{Row, Verdict};
 use super::say;
@@ -237,18 +237,19 @@ impl<'a> Drill<'a> {
         let third = (0..NODES).find(|node| ![first, second].contains(node)).expect("there are three nodes");
         let [mut at_first, mut also_at_first, mut at_second] =
             [first, first, second].map(|node| Redis::new(self.ports[node]));
-        until("the primary answers", || bank.audit(&mut also_at_first, Way::Multi, CALLED_BACK).ok());
+        until("the primary answers", || bank.audit(&mut also_at_first, Atomicity::Multi, CALLED_BACK).ok());
         let owner = until("the lock is taken", || bank.lock(&mut at_first, CALLED_BACK).ok().flatten());
         let is_uncommitted = thread::scope(|scope| {
             // With its heartbeats the primary keeps its lease, which it needs to order the writes.
             self.relays.cut(&around(first, NODES, Cut::STREAM));
-            let write = scope.spawn(|| bank.write_if_owner(&mut at_first, Way::Script, &owner));
-            let transfer = scope.spawn(|| bank.transfer(&mut also_at_first, Way::Script, CALLED_BACK, [0, 1], 10));
+            let write = scope.spawn(|| bank.write_if_owner(&mut at_first, Atomicity::Script, &owner));
+            let transfer =
+                scope.spawn(|| bank.transfer(&mut also_at_first, Atomicity::Script, CALLED_BACK, [0, 1], 10));
             thread::sleep(ORDERED_WITHIN);
             self.relays.cut(&around(first, NODES, Cut::BOTH));
             self.relays.set_weather(Weather { delay_min: FILLING_DELAY, ..Weather::default() });
             until("the successor transfers", || {
-                bank.transfer(&mut at_second, Way::Script, CALLED_BACK, [0, 2], 1).ok()
+                bank.transfer(&mut at_second, Atomicity::Script, CALLED_BACK, [0, 2], 1).ok()
             });
             until("the next owner reads", || bank.lock(&mut at_second, CALLED_BACK).ok().flatten());
             self.cluster.kill(&[second]);
@@ -282,7 +283,9 @@ impl<'a> Drill<'a> {
     fn check_all(&self) {
         let mut redis = Redis::new(self.ports[0]);
         for tag in TAGS.into_iter().chain([CALLED_BACK]) {
-            until(&format!("the accounts of {tag} are read"), || self.bank.audit(&mut redis, Way::Multi, tag).ok());
+            until(&format!("the accounts of {tag} are read"), || {
+                self.bank.audit(&mut redis, Atomicity::Multi, tag).ok()
+            });
         }
         until("the lock is taken", || self.bank.lock(&mut redis, CALLED_BACK).ok().flatten());
     }

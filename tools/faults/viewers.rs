@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 
 use super::report::{Row, Times, Verdict};
 use super::say;
-use super::stage::{NODES, Setting, Stage};
+use super::stage::{NODES, Settings, Stage};
 
 /// The prefix of the watched keys. The load writes others.
 const PREFIX: &str = "viewed/";
@@ -84,7 +84,7 @@ impl Watch {
     }
 
     /// Stops the writers. Every viewer must see all acknowledged changes, or be told of a gap.
-    pub fn end(mut self, row: &mut Row) -> Shown {
+    pub fn end(mut self, row: &mut Row) -> FeedStats {
         self.shared.stop_writing.store(true, Ordering::Relaxed);
         self.runtime.block_on(async { while self.writers.join_next().await.is_some() {} });
         let acknowledged = lock(&self.shared.acknowledged).clone();
@@ -96,7 +96,7 @@ impl Watch {
         if let Err(missing) = all_equal {
             row.require(false, Verdict::Broken, || missing);
         }
-        Shown {
+        FeedStats {
             gaps: self.shared.gaps.load(Ordering::Relaxed),
             repeats: self.viewers.iter().map(|viewer| viewer.repeats.load(Ordering::Relaxed)).sum(),
             back_after: self.viewers.iter().filter_map(|viewer| *lock(&viewer.back_after)).collect(),
@@ -105,7 +105,7 @@ impl Watch {
 }
 
 /// What the viewers saw.
-pub struct Shown {
+pub struct FeedStats {
     /// How often a viewer was told of a gap.
     pub gaps: usize,
     /// Events that a viewer had seen before.
@@ -121,7 +121,7 @@ pub fn run(count: usize, time: Duration, seed: u64) -> Row {
         format!("SIGKILL of the leader with {count} viewers of the feed at it, {time:?} of writes before and after"),
         "all resume from their cursors; each is shown every committed change, and all the same; no gap",
     );
-    let mut stage = Stage::set(&Setting::light(seed));
+    let mut stage = Stage::set(&Settings::light(seed));
     let leader = stage.cluster.leader();
     let watch = Watch::begin(&stage, count, leader);
     say(&format!("{count} viewers are live at n{}", leader + 1));
@@ -129,7 +129,7 @@ pub fn run(count: usize, time: Duration, seed: u64) -> Row {
     *lock(&watch.shared.killed_at) = Some(Instant::now());
     stage.cluster.kill(&[leader]);
     thread::sleep(time);
-    let Shown { gaps, repeats, back_after } = watch.end(&mut row);
+    let FeedStats { gaps, repeats, back_after } = watch.end(&mut row);
     stage.cluster.spawn(leader);
     row.require(gaps == 0, Verdict::Broken, || format!("{gaps} gaps"));
     row.require(back_after.len() == count, Verdict::Broken, || {

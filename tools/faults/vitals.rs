@@ -23,7 +23,7 @@ pub struct Sample {
 
 /// One process.
 #[derive(Clone, Debug)]
-pub struct Life {
+pub struct ProcessHistory {
     pub node: usize,
     process: u32,
     began: Instant,
@@ -61,20 +61,20 @@ fn trend(points: &[(f64, f64)]) -> Option<Trend> {
     Some(Trend { mean, per_hour: slope * HOUR_S, error_per_hour: error * HOUR_S })
 }
 
-impl Life {
+impl ProcessHistory {
     /// The samples after the warm-up.
-    fn judged(&self, warm_up: Duration) -> &[Sample] {
+    fn after_warm_up(&self, warm_up: Duration) -> &[Sample] {
         &self.samples[self.samples.partition_point(|sample| sample.at < warm_up)..]
     }
 
     /// How long it was watched after the warm-up.
     pub fn watched(&self, warm_up: Duration) -> Duration {
-        let judged = self.judged(warm_up);
-        judged.last().zip(judged.first()).map_or(Duration::ZERO, |(last, first)| last.at - first.at)
+        let after_warm_up = self.after_warm_up(warm_up);
+        after_warm_up.last().zip(after_warm_up.first()).map_or(Duration::ZERO, |(last, first)| last.at - first.at)
     }
 
     fn trend_of(&self, warm_up: Duration, of: impl Fn(&Sample) -> u64) -> Option<Trend> {
-        let points = self.judged(warm_up).iter().map(|sample| (sample.at.as_secs_f64(), of(sample) as f64));
+        let points = self.after_warm_up(warm_up).iter().map(|sample| (sample.at.as_secs_f64(), of(sample) as f64));
         trend(&points.collect::<Vec<_>>())
     }
 
@@ -88,7 +88,7 @@ impl Life {
     /// left out.
     pub fn middles(&self, warm_up: Duration) -> Vec<(Duration, u64)> {
         let window = |sample: &Sample| sample.at.as_secs() / MIDDLE_OF.as_secs();
-        let windows = self.judged(warm_up).chunk_by(|one, next| window(one) == window(next));
+        let windows = self.after_warm_up(warm_up).chunk_by(|one, next| window(one) == window(next));
         let mut middles: Vec<_> = windows
             .map(|samples| {
                 let mut bytes: Vec<u64> = samples.iter().map(|sample| sample.resident_bytes).collect();
@@ -121,7 +121,7 @@ pub fn descriptors(process: u32) -> Option<u64> {
 pub struct Vitals {
     /// The process of each running node.
     processes: Vec<Option<u32>>,
-    lives: Vec<Life>,
+    lives: Vec<ProcessHistory>,
 }
 
 impl Vitals {
@@ -136,7 +136,7 @@ impl Vitals {
 
     /// The latest sample of each running process.
     pub fn newest(&self) -> Vec<(usize, Sample)> {
-        let is_current = |life: &&Life| self.processes[life.node] == Some(life.process);
+        let is_current = |life: &&ProcessHistory| self.processes[life.node] == Some(life.process);
         let lives = self.lives.iter().filter(is_current);
         let mut newest: Vec<_> = lives.filter_map(|life| Some((life.node, *life.samples.last()?))).collect();
         newest.sort_by_key(|(node, _)| *node);
@@ -144,7 +144,7 @@ impl Vitals {
     }
 
     /// All lives, in the order of their start.
-    pub fn lives(&self) -> &[Life] {
+    pub fn lives(&self) -> &[ProcessHistory] {
         &self.lives
     }
 
@@ -158,7 +158,7 @@ impl Vitals {
             };
             let known = self.lives.iter().rposition(|life| life.process == process);
             let place = known.unwrap_or_else(|| {
-                self.lives.push(Life { node, process, began: Instant::now(), samples: Vec::new() });
+                self.lives.push(ProcessHistory { node, process, began: Instant::now(), samples: Vec::new() });
                 self.lives.len() - 1
             });
             let life = &mut self.lives[place];
@@ -171,10 +171,15 @@ impl Vitals {
 mod tests {
     use super::*;
 
-    fn life(samples: impl IntoIterator<Item = (u64, u64, u64)>) -> Life {
+    fn life(samples: impl IntoIterator<Item = (u64, u64, u64)>) -> ProcessHistory {
         let sample =
             |(at, resident_bytes, descriptors)| Sample { at: Duration::from_secs(at), resident_bytes, descriptors };
-        Life { node: 0, process: 1, began: Instant::now(), samples: samples.into_iter().map(sample).collect() }
+        ProcessHistory {
+            node: 0,
+            process: 1,
+            began: Instant::now(),
+            samples: samples.into_iter().map(sample).collect(),
+        }
     }
 
     #[test]

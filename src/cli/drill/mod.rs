@@ -7,34 +7,47 @@
 //! The drill fails if an acknowledged value is lost or altered, if a key can't be read after a fault, or if the copies
 //! aren't in sync again after a repair.
 //!
+//! The drills in `deploy/` are this command with hidden options ([`Script`]).
+//!
 //! | file | what it holds |
 //! |---|---|
-//! | `mod` | the command, the steps, the report |
-//! | `nodes` | containers and processes: kill, start, pause, cut off |
+//! | `mod` | the command, its cluster, the report |
+//! | `steps` | faults and restarts, and the checks around each |
+//! | `compose` | the steps that only a Compose project has |
+//! | `upgrade` | from an earlier release to this one, and back |
 //! | `probe` | the load, the probes and the comparison |
 
-mod nodes;
+mod compose;
 mod probe;
+mod steps;
+mod upgrade;
 
-use std::time::{Duration, Instant};
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{env, fs, io};
 
 use clap::Args;
 use comfy_table::{Table, presets};
-use jumpgate_client::client::Client;
-use jumpgate_types::api::{ClusterStatus, NodeStatus, Role};
-use nodes::{Fault, Nodes};
-use probe::Probe;
+use jumpgate_client::client::ClientError;
 use serde::Serialize;
+use steps::{Runner, Step};
 
-use super::output::{Output, note};
+use super::output::Output;
 use super::signals::Signals;
 use super::target::duration;
 use super::{Failure, Target};
+use crate::config::{Config, Ports};
+use crate::harness::{Containers, Network, Nodes, Processes};
 
-/// How often the status is polled during a wait.
-const ASK_EVERY: Duration = Duration::from_millis(100);
-/// How long a node stays paused or cut off: several times as long as it takes to be declared down.
-const AWAY: Duration = Duration::from_secs(3);
+/// Any error of a drill.
+type Error = Box<dyn std::error::Error>;
+
+/// The client's errors have their usual exit codes, all others 1.
+fn failure(error: Error) -> Failure {
+    error.downcast::<ClientError>().map_or_else(|other| Failure::Failed(other.to_string()), |error| (*error).into())
+}
 
 /// The arguments of `drill`.
 #[derive(Debug, Args)]
@@ -61,7 +74,7 @@ pub struct Drill {
     #[arg(long, value_name = "N", default_value_t = 5000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     pub keys: u64,
     /// Bytes of each value
-    #[arg(long, value_name = "BYTES", default_value_t = 1024, value_parser = clap::value_parser!(u32).range(1..=1_048_576))]
+    #[arg(long, value_name = "BYTES", default_value_t = 1024, value_parser = clap::value_parser!(u32).range(1..=16 << 20))]
     pub size: u32,
     /// How long the cluster may take after each step until everything is in sync
     #[arg(long, value_name = "TIME", default_value = "90s", value_parser = duration)]
@@ -72,11 +85,42 @@ pub struct Drill {
     /// The cluster. With --processes the drill uses its own.
     #[command(flatten)]
     pub target: Target,
+    #[command(flatten)]
+    script: Script,
+}
+
+/// The options for the scripts in `deploy/`. They are hidden, and may change with the scripts.
+#[derive(Debug, Args)]
+struct Script {
+    /// With these the drill is stricter: it uses import and export, asks every gateway, and requires that faults are noticed.
+    #[arg(long, hide = true, value_delimiter = ',')]
+    steps: Vec<Step>,
+    /// How long a node stays paused or cut off: several times as long as it takes to be declared down.
+    #[arg(long, hide = true, default_value = "3s", value_parser = humantime::parse_duration)]
+    away: Duration,
+    /// The folder with docker-compose.yml.
+    #[arg(long, hide = true, default_value = ".")]
+    repository: PathBuf,
+    /// Starts the nodes of this file as processes.
+    #[arg(long, hide = true)]
+    config: Option<PathBuf>,
+    /// Gives each process a network namespace, with the address of its gateway.
+    #[arg(long, hide = true)]
+    namespaces: bool,
+    /// The program for nodes and commands, instead of this one.
+    #[arg(long, hide = true)]
+    program: Option<PathBuf>,
+    /// The program with which the nodes begin.
+    #[arg(long, hide = true)]
+    old: Option<PathBuf>,
+    /// An upgrade drains each node before it stops.
+    #[arg(long, hide = true)]
+    drain: bool,
 }
 
 /// The result of one step.
 #[derive(Debug, Default, Serialize)]
-struct Step {
+struct Row {
     /// The action and its nodes.
     step: String,
     /// The longest time without a read that succeeded, in milliseconds.
@@ -97,174 +141,112 @@ struct Step {
     in_sync_after_ms: Option<u64>,
 }
 
-impl Step {
-    const fn kept(&self) -> bool {
+impl Row {
+    const fn passed(&self) -> bool {
         self.lost == 0 && self.unreadable == 0 && self.in_sync_after_ms.is_some()
+    }
+}
+
+/// A temporary folder, which is made only if it is needed: the drill may run in a read-only container.
+struct WorkFolder(PathBuf);
+
+impl WorkFolder {
+    fn path(&self) -> io::Result<&Path> {
+        fs::create_dir_all(&self.0).map(|()| self.0.as_path())
+    }
+}
+
+impl Drop for WorkFolder {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.0);
     }
 }
 
 impl Drill {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let credentials = self.target.credentials()?;
-        let (mut nodes, gateways) = match self.processes {
-            Some(count) => Nodes::processes(count)?,
-            None => (Nodes::containers(self.docker.clone(), self.project.clone()), self.target.gateways()),
-        };
-        let client = self.target.client_of(gateways, &credentials)?;
-        if self.processes.is_none() {
-            // If no gateway answers, this gives the same error as every command.
-            client.status().await?;
-        }
-        self.whole(&client)
-            .await
-            .map_err(|why| Failure::Failed(format!("the cluster was not whole to begin with: {why}")))?;
-        let gateways = client.status().await?.nodes.iter().map(|node| node.url.clone()).collect();
-        let client = self.target.client_of(gateways, &credentials)?;
-        note(&format!("loading {} keys of {} bytes", self.keys, self.size));
         let mut signals = Signals::new()?;
-        let probe = Probe::start(client.clone(), self.size);
-        let mut steps = Vec::new();
-        let mut done = tokio::select! {
-            done = async {
-                probe.load(self.keys).await?;
-                self.steps(&client, &probe, &mut nodes, &mut steps).await
-            } => done,
-            () = signals.next() => Err(Failure::Failed("interrupted".to_owned())),
+        let work = WorkFolder(env::temp_dir().join(format!("jumpgate-drill-{}", std::process::id())));
+        let (nodes, gateways) = if self.processes.is_some() || self.script.config.is_some() {
+            self.start_processes(&work)
+                .map_err(|error| Failure::Failed(format!("cannot start the processes: {error}")))?
+        } else {
+            // If no gateway answers, this gives the same error as every command.
+            self.target.client_of(self.target.gateways(), &credentials)?.status().await?;
+            (Nodes::Containers(Containers::new(&self.docker, &self.project)), self.target.gateways())
         };
-        probe.stop().await;
-        if done.is_err() {
-            done = nodes.repair().and(done);
-        }
-        nodes.end();
-        let told = if steps.is_empty() { Ok(()) } else { self.report(&steps) };
-        done.and(told)
-    }
-
-    async fn steps(
-        &self,
-        client: &Client,
-        probe: &Probe,
-        nodes: &mut Nodes,
-        steps: &mut Vec<Step>,
-    ) -> Result<(), Failure> {
-        let (names, leader) = members(client).await?;
-        if minority(names.len()) == 0 {
-            return Err(Failure::Failed("a drill needs three nodes: of fewer none can fail".to_owned()));
-        }
-        let followers = names.iter().rev().filter(|name| **name != leader);
-        let killed: Vec<String> = followers.take(minority(names.len())).cloned().collect();
-        steps.push(self.step(client, probe, nodes, Fault::Kill, &killed).await?);
-        for fault in [Fault::Pause, Fault::CutOff] {
-            if matches!(fault, Fault::CutOff) && !nodes.can_cut_off() {
-                note("skipped: processes on loopback have no network of their own to be cut off from");
-                continue;
-            }
-            let (names, leader) = members(client).await?;
-            let one: Vec<String> = names.into_iter().filter(|name| *name != leader).take(1).collect();
-            steps.push(self.step(client, probe, nodes, fault, &one).await?);
-        }
-        let (names, leader) = members(client).await?;
-        // As many again, this time with the leader.
-        let others = names.iter().filter(|name| **name != leader).take(minority(names.len()).saturating_sub(1));
-        let killed: Vec<String> = std::iter::once(&leader).chain(others).cloned().collect();
-        steps.push(self.step(client, probe, nodes, Fault::Kill, &killed).await?);
-        Ok(())
-    }
-
-    async fn step(
-        &self,
-        client: &Client,
-        probe: &Probe,
-        nodes: &mut Nodes,
-        fault: Fault,
-        which: &[String],
-    ) -> Result<Step, Failure> {
-        let verb = match fault {
-            Fault::Kill => "kill",
-            Fault::Pause => "pause",
-            Fault::CutOff => "cut off",
+        let interrupted = || Failure::Failed("interrupted".to_owned());
+        let mut runner = tokio::select! {
+            runner = Runner::start(&self, &work, nodes, gateways, &credentials) => runner?,
+            () = signals.next() => return Err(interrupted()),
         };
-        let mut step = Step { step: format!("{verb} {}", which.join(", ")), ..Step::default() };
-        note(&step.step);
-        probe.begin();
-        nodes.harm(fault, which)?;
-        if !matches!(fault, Fault::Kill) {
-            tokio::time::sleep(AWAY).await;
-        }
-        let compared = probe.compare(self.keys).await;
-        nodes.repair()?;
-        step.in_sync_after_ms = self.whole(client).await.ok().map(|time| time.as_millis() as u64);
-        let again = probe.compare(self.keys).await;
-        (step.reads_gap_ms, step.writes_gap_ms) = probe.gaps();
-        (step.reads_failed, step.writes_failed) = probe.failures();
-        step.compared = compared.compared + again.compared;
-        step.lost = compared.lost + again.lost;
-        step.unreadable = compared.unreadable + again.unreadable;
-        note(&format!("{}: {} of {} compared values lost", step.step, step.lost, step.compared));
-        Ok(step)
+        let result = tokio::select! {
+            result = runner.run() => result.map_err(failure),
+            () = signals.next() => Err(interrupted()),
+        };
+        let result = runner.repair().map_err(failure).and(result);
+        result.and(if runner.rows.is_empty() { Ok(()) } else { self.report(&runner.rows) })
     }
 
-    /// Waits until every node takes part and every partition is full. Returns how long that took, or why it didn't happen.
-    async fn whole(&self, client: &Client) -> Result<Duration, String> {
-        let start = Instant::now();
-        loop {
-            let missing = match client.status().await {
-                Ok(status) => match missing(&status) {
-                    None => return Ok(start.elapsed()),
-                    Some(missing) => missing,
-                },
-                Err(error) => error.to_string(),
-            };
-            if start.elapsed() >= self.patience {
-                return Err(missing);
-            }
-            tokio::time::sleep(ASK_EVERY).await;
-        }
+    const fn is_strict(&self) -> bool {
+        !self.script.steps.is_empty()
     }
 
-    fn report(&self, steps: &[Step]) -> Result<(), Failure> {
+    fn program(&self) -> io::Result<PathBuf> {
+        self.script.program.clone().map_or_else(env::current_exe, Ok)
+    }
+
+    /// Returns the nodes and the URLs of their gateways.
+    fn start_processes(&self, work: &WorkFolder) -> Result<(Nodes, Vec<String>), Error> {
+        let text = match &self.script.config {
+            Some(file) => fs::read_to_string(file)?,
+            None => Config::loopback("drill", &free_ports(self.processes.unwrap_or_default())?).to_toml(),
+        };
+        let (config, _) = Config::parse("cluster.toml", &text, std::iter::empty())?;
+        fs::write(work.path()?.join("cluster.toml"), text)?;
+        let addresses: Result<Vec<Ipv4Addr>, _> = config.nodes.iter().map(|node| node.gateway.host.parse()).collect();
+        let mut processes = Processes {
+            program: self.script.old.clone().map_or_else(|| self.program(), Ok)?,
+            folder: work.path()?.to_owned(),
+            names: config.nodes.iter().map(|node| node.id.clone()).collect(),
+            running: BTreeMap::new(),
+            network: if self.script.namespaces { Some(Network::new(&addresses?)?) } else { None },
+        };
+        config.nodes.iter().try_for_each(|node| processes.start(&node.id))?;
+        Ok((Nodes::Processes(processes), config.nodes.into_iter().map(|node| node.advertise).collect()))
+    }
+
+    fn report(&self, steps: &[Row]) -> Result<(), Failure> {
         let text = match self.json {
             true => serde_json::to_string_pretty(steps).map_err(|error| Failure::Failed(error.to_string()))?,
             false => table(steps).to_string(),
         };
         let mut output = Output::new();
-        let told = output.line(text).and_then(|()| output.flush());
-        match steps.iter().filter(|step| !step.kept()).count() {
-            0 => told,
+        let printed = output.line(text).and_then(|()| output.flush());
+        match steps.iter().filter(|step| !step.passed()).count() {
+            0 => printed,
             broken => Err(Failure::Failed(format!("in {broken} of {} steps a promise was broken", steps.len()))),
         }
     }
 }
 
-/// How many of these nodes can die at once: the others need a majority.
-const fn minority(nodes: usize) -> usize {
-    nodes.saturating_sub(1) / 2
-}
-
-/// What a cluster lacks that isn't whole.
-fn missing(status: &ClusterStatus) -> Option<String> {
-    let takes_part =
-        |node: &NodeStatus| node.voter && node.learning == 0 && matches!(node.role, Role::Leader | Role::Follower);
-    let counts = status.partitions;
-    if status.leader.is_none() {
-        Some("it has no leader".to_owned())
-    } else if let Some(node) = status.nodes.iter().find(|node| !takes_part(node)) {
-        Some(format!("{} doesn't take part yet", node.name))
-    } else if counts.total == 0 || counts.full < counts.total {
-        Some(format!("{} of {} partitions have all copies", counts.full, counts.total))
-    } else {
-        None
+/// Ports of loopback for `nodes` nodes.
+fn free_ports(nodes: u16) -> io::Result<Vec<Ports>> {
+    // Hold all sockets until every port is chosen, so that none is chosen twice.
+    let (any, mut held, mut ports) = ((Ipv4Addr::LOCALHOST, 0), Vec::new(), Vec::new());
+    for _ in 0..nodes {
+        let (pulse, stream, gateway) = (UdpSocket::bind(any)?, TcpListener::bind(any)?, TcpListener::bind(any)?);
+        ports.push(Ports {
+            pulse: pulse.local_addr()?.port(),
+            stream: stream.local_addr()?.port(),
+            gateway: gateway.local_addr()?.port(),
+        });
+        held.push((pulse, stream, gateway));
     }
+    Ok(ports)
 }
 
-/// The names of all nodes, and the leader's.
-async fn members(client: &Client) -> Result<(Vec<String>, String), Failure> {
-    let status = client.status().await?;
-    let leader = status.leader.ok_or_else(|| Failure::Failed("the cluster has no leader".to_owned()))?;
-    Ok((status.nodes.into_iter().map(|node| node.name).collect(), leader))
-}
-
-fn table(steps: &[Step]) -> String {
+fn table(steps: &[Row]) -> String {
     let mut table = Table::new();
     table.load_style(presets::ASCII_MARKDOWN);
     table.set_header([
@@ -300,19 +282,11 @@ mod tests {
 
     #[test]
     fn a_step_keeps_the_promise_only_if_nothing_is_missing() {
-        let good = || Step { in_sync_after_ms: Some(5), writes_failed: 3, ..Step::default() };
-        assert!(good().kept());
-        assert!(!Step { lost: 1, ..good() }.kept());
-        assert!(!Step { unreadable: 1, ..good() }.kept());
-        assert!(!Step { in_sync_after_ms: None, ..good() }.kept());
+        let good = || Row { in_sync_after_ms: Some(5), writes_failed: 3, ..Row::default() };
+        assert!(good().passed());
+        assert!(!Row { lost: 1, ..good() }.passed());
+        assert!(!Row { unreadable: 1, ..good() }.passed());
+        assert!(!Row { in_sync_after_ms: None, ..good() }.passed());
         assert!(table(&[good()]).contains("5 ms"));
-    }
-
-    #[test]
-    fn the_survivors_of_a_kill_are_a_majority() {
-        for nodes in 1..=9 {
-            let left = nodes - minority(nodes);
-            assert!(2 * left > nodes && 2 * (left - 1) <= nodes, "{left} of {nodes}");
-        }
     }
 }

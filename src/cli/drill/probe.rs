@@ -1,28 +1,27 @@
 //! The load of a drill: values that follow from their keys, a writer and a reader that never stop, and the comparison.
 
+use std::collections::BTreeMap;
+use std::io::{self, BufRead};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, stream};
-use jumpgate_client::client::{Client, PutOptions};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use jumpgate_client::client::{Client, ClientError, PutOptions};
+use jumpgate_types::api::json::to_base64;
 use jumpgate_types::api::{Consistency, Key};
-use tokio::task::JoinHandle;
-use tokio_util::sync::CancellationToken;
-
-use crate::cli::Failure;
+use tokio::sync::Mutex;
+use tokio::task::JoinSet;
 
 /// How long the probes wait between two requests.
-const PACE: Duration = Duration::from_millis(10);
-/// When a probe's request gives up.
-const GIVE_UP: Duration = Duration::from_secs(2);
+const INTERVAL: Duration = Duration::from_millis(10);
 /// Requests at once while loading and comparing.
-const AT_ONCE: usize = 32;
+const CONCURRENCY: usize = 32;
 
-/// What one probe saw.
+/// The failures and pauses of one probe since the last reset.
 #[derive(Debug)]
-struct Seen {
+pub(super) struct Availability {
     start: Instant,
     /// When it last succeeded, in milliseconds after `start`.
     last_ms: AtomicU64,
@@ -30,7 +29,7 @@ struct Seen {
     failed: AtomicU64,
 }
 
-impl Seen {
+impl Availability {
     fn new() -> Self {
         Self { start: Instant::now(), last_ms: AtomicU64::new(0), gap_ms: AtomicU64::new(0), failed: AtomicU64::new(0) }
     }
@@ -45,13 +44,17 @@ impl Seen {
         self.gap_ms.fetch_max(now.saturating_sub(last), Relaxed);
     }
 
-    fn reset(&self) {
+    pub(super) fn reset(&self) {
         self.gap_ms.store(0, Relaxed);
         self.failed.store(0, Relaxed);
     }
 
-    /// The longest time without a success, including the present one.
-    fn gap(&self) -> u64 {
+    pub(super) fn failed(&self) -> u64 {
+        self.failed.load(Relaxed)
+    }
+
+    /// The longest time without a success in milliseconds, including the present one.
+    pub(super) fn gap(&self) -> u64 {
         let open = (self.start.elapsed().as_millis() as u64).saturating_sub(self.last_ms.load(Relaxed));
         self.gap_ms.load(Relaxed).max(open)
     }
@@ -59,155 +62,154 @@ impl Seen {
 
 /// What a comparison found.
 #[derive(Debug, Default)]
-pub(super) struct Compared {
+pub(super) struct Comparison {
     pub compared: u64,
+    /// Values that are missing, altered, or back after a delete.
     pub lost: u64,
     pub unreadable: u64,
 }
 
-/// The load of one drill.
-pub(super) struct Probe {
-    client: Client,
-    size: u32,
+/// What a drill writes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Workload {
     /// Distinguishes this drill's keys from those of earlier ones.
-    run: u32,
-    reads: Arc<Seen>,
-    writes: Arc<Seen>,
-    /// The numbers of acknowledged writes.
-    acknowledged: Arc<tokio::sync::Mutex<Vec<u64>>>,
-    stop: CancellationToken,
-    tasks: Vec<JoinHandle<()>>,
+    pub run: u32,
+    /// The keys that are loaded first.
+    pub keys: u64,
+    pub loaded_bytes: u32,
+    /// The size of the values that are written all the time.
+    pub live_bytes: u32,
+    /// When a probe's request gives up.
+    pub timeout: Duration,
+}
+
+impl Workload {
+    /// What all its keys begin with.
+    pub(super) fn prefix(&self) -> String {
+        format!("drill/{:08x}/", self.run)
+    }
+
+    pub(super) fn loaded(&self, number: u64) -> Record {
+        Record { key: format!("{}data/{number}", self.prefix()), bytes: self.loaded_bytes }
+    }
+
+    fn live(&self, number: u64) -> Record {
+        Record { key: format!("{}live/{number}", self.prefix()), bytes: self.live_bytes }
+    }
+}
+
+/// A key, and the size of its value.
+#[derive(Clone, Debug)]
+pub(super) struct Record {
+    pub key: String,
+    bytes: u32,
+}
+
+impl Record {
+    /// The only value that the key can have.
+    fn value(&self) -> Bytes {
+        let mut value = vec![0; self.bytes as usize];
+        blake3::Hasher::new().update(self.key.as_bytes()).finalize_xof().fill(&mut value);
+        value.into()
+    }
+
+    /// Its line in an export.
+    pub(super) fn line(&self) -> String {
+        format!(r#"{{"key":"{}","value":"{}"}}"#, self.key, to_base64(&self.value()))
+    }
+
+    fn parsed_key(&self) -> Key {
+        Key::new(&self.key).expect("a drill's keys are short")
+    }
+
+    async fn put(&self, client: &Client) -> Result<(), ClientError> {
+        client.put(&self.parsed_key(), self.value(), &PutOptions::default()).await.map(drop)
+    }
+
+    async fn is_stored(&self, client: &Client) -> Result<bool, ClientError> {
+        let value = client.get(&self.parsed_key(), Consistency::Linearizable).await?;
+        Ok(value.is_some_and(|value| *value.bytes == *self.value()))
+    }
+}
+
+/// A writer and a reader. They stop when this value is dropped.
+pub(super) struct Probe {
+    pub workload: Workload,
+    pub reads: Arc<Availability>,
+    pub writes: Arc<Availability>,
+    acknowledged: Arc<Mutex<Vec<Record>>>,
+    _tasks: JoinSet<()>,
 }
 
 impl Probe {
-    /// Starts the writer and the reader.
-    pub(super) fn start(client: Client, size: u32) -> Self {
-        let mut probe = Self {
-            client: client.clone(),
-            size,
-            run: rand::random(),
-            reads: Arc::new(Seen::new()),
-            writes: Arc::new(Seen::new()),
-            acknowledged: Arc::default(),
-            stop: CancellationToken::new(),
-            tasks: Vec::new(),
-        };
-        let client = client.with_timeout(GIVE_UP);
-        let (run, seen, acknowledged) = (probe.run, Arc::clone(&probe.writes), Arc::clone(&probe.acknowledged));
-        let writer = client.clone();
-        probe.spawn(async move {
-            for number in 0.. {
-                let written = put(&writer, &key(run, "live", number), size).await.is_ok();
-                seen.note(written);
-                if written {
-                    acknowledged.lock().await.push(number);
-                }
-                tokio::time::sleep(PACE).await;
+    pub(super) fn start(client: &Client, workload: Workload) -> Self {
+        let (reads, writes) = (Arc::new(Availability::new()), Arc::new(Availability::new()));
+        let (acknowledged, mut tasks) = (Arc::new(Mutex::new(Vec::new())), JoinSet::new());
+        let reader = client.clone().with_timeout(workload.timeout);
+        let (writer, availability, records) = (reader.clone(), Arc::clone(&writes), Arc::clone(&acknowledged));
+        tasks.spawn(async move {
+            for record in (0..).map(|number| workload.live(number)) {
+                let is_written = record.put(&writer).await.is_ok();
+                availability.note(is_written);
+                records.lock().await.extend(is_written.then_some(record));
+                tokio::time::sleep(INTERVAL).await;
             }
         });
-        let (run, seen) = (probe.run, Arc::clone(&probe.reads));
-        probe.spawn(async move {
-            for number in 0.. {
-                let name = key(run, "data", number % 1000);
-                let read = match Key::new(name) {
-                    Ok(key) => client.get(&key, Consistency::Linearizable).await.is_ok(),
-                    Err(_) => false,
-                };
-                seen.note(read);
-                tokio::time::sleep(PACE).await;
+        let availability = Arc::clone(&reads);
+        tasks.spawn(async move {
+            for record in (0..1000).cycle().map(|number| workload.loaded(number)) {
+                availability.note(record.is_stored(&reader).await.is_ok());
+                tokio::time::sleep(INTERVAL).await;
             }
         });
-        probe
+        Self { workload, reads, writes, acknowledged, _tasks: tasks }
     }
 
-    fn spawn(&mut self, work: impl Future<Output = ()> + Send + 'static) {
-        let stop = self.stop.clone();
-        self.tasks.push(tokio::spawn(async move { stop.run_until_cancelled(work).await.unwrap_or(()) }));
+    /// The writer's acknowledged records, oldest first.
+    pub(super) async fn acknowledged(&self) -> Vec<Record> {
+        self.acknowledged.lock().await.clone()
     }
 
-    /// Writes the keys that are compared later.
-    pub(super) async fn load(&self, keys: u64) -> Result<(), Failure> {
-        let mut puts = stream::iter((0..keys).map(|number| {
-            let (client, name) = (self.client.clone(), key(self.run, "data", number));
-            let size = self.size;
-            async move { put(&client, &name, size).await }
-        }))
-        .buffer_unordered(AT_ONCE);
-        while let Some(done) = puts.next().await {
-            done?;
-        }
-        Ok(())
-    }
-
-    /// Reads every key that was loaded or acknowledged, and checks its value.
-    pub(super) async fn compare(&self, keys: u64) -> Compared {
-        let live = self.acknowledged.lock().await.clone();
-        let (run, size) = (self.run, self.size);
-        let names = (0..keys).map(|number| key(run, "data", number));
-        let names = names.chain(live.into_iter().map(|number| key(run, "live", number)));
-        let mut reads = stream::iter(names.map(|name| {
-            let client = self.client.clone();
-            async move {
-                let key = Key::new(&name).ok()?;
-                let value = client.get(&key, Consistency::Linearizable).await.ok()?;
-                Some(value.is_some_and(|value| *value.bytes == *value_of(&name, size)))
-            }
-        }))
-        .buffer_unordered(AT_ONCE);
-        let mut found = Compared::default();
-        while let Some(read) = reads.next().await {
-            match read {
-                Some(true) => found.compared += 1,
-                Some(false) => {
-                    found.compared += 1;
-                    found.lost += 1;
-                }
-                None => found.unreadable += 1,
-            }
-        }
-        found
-    }
-
-    /// Starts counting gaps and failures again.
-    pub(super) fn begin(&self) {
-        self.reads.reset();
-        self.writes.reset();
-    }
-
-    /// The longest times without a read and without a write, in milliseconds.
-    pub(super) fn gaps(&self) -> (u64, u64) {
-        (self.reads.gap(), self.writes.gap())
-    }
-
-    /// Reads and writes that gave up.
-    pub(super) fn failures(&self) -> (u64, u64) {
-        (self.reads.failed.load(Relaxed), self.writes.failed.load(Relaxed))
-    }
-
-    pub(super) async fn stop(self) {
-        self.stop.cancel();
-        for task in self.tasks {
-            let _ = task.await;
-        }
+    /// Every record that the cluster must have now.
+    pub(super) async fn expected(&self) -> impl Iterator<Item = Record> + use<> {
+        let workload = self.workload;
+        (0..workload.keys).map(move |number| workload.loaded(number)).chain(self.acknowledged().await)
     }
 }
 
-fn key(run: u32, kind: &str, number: u64) -> String {
-    format!("drill/{run:08x}/{kind}/{number}")
+/// Writes the keys that are compared later.
+pub(super) async fn load(client: &Client, workload: Workload) -> Result<(), ClientError> {
+    let puts = (0..workload.keys).map(|number| async move { workload.loaded(number).put(client).await });
+    stream::iter(puts).buffer_unordered(CONCURRENCY).try_collect().await
 }
 
-/// The only value that a key of the drill can have.
-fn value_of(key: &str, size: u32) -> Bytes {
-    let mut value = vec![0; size as usize];
-    blake3::Hasher::new().update(key.as_bytes()).finalize_xof().fill(&mut value);
-    value.into()
+/// Reads each record on its own.
+pub(super) async fn compare(client: &Client, expected: impl Iterator<Item = Record>) -> Comparison {
+    let reads = expected.map(|record| async move { record.is_stored(client).await });
+    let mut reads = stream::iter(reads).buffer_unordered(CONCURRENCY);
+    let mut found = Comparison::default();
+    while let Some(read) = reads.next().await {
+        found.compared += u64::from(read.is_ok());
+        found.lost += u64::from(read == Ok(false));
+        found.unreadable += u64::from(read.is_err());
+    }
+    found
 }
 
-async fn put(client: &Client, name: &str, size: u32) -> Result<(), Failure> {
-    let key = Key::new(name).map_err(|error| Failure::Failed(error.to_string()))?;
-    // Only the drill writes this key, and always the same value. So writing it twice is harmless.
-    let options = PutOptions::default();
-    client.put(&key, value_of(name, size), &options).await.map(drop).map_err(Failure::from)
+/// Compares the lines of an export. It may have further keys of the writer, but no others.
+pub(super) fn compare_export(export: impl BufRead, expected: impl Iterator<Item = Record>) -> io::Result<Comparison> {
+    let mut missing: BTreeMap<String, Record> = expected.map(|record| (record.key.clone(), record)).collect();
+    let mut found = Comparison { compared: missing.len() as u64, ..Comparison::default() };
+    for line in export.lines() {
+        let line: serde_json::Value = serde_json::from_str(&line?)?;
+        let key = line["key"].as_str().unwrap_or_default();
+        found.lost += u64::from(match missing.remove(key) {
+            Some(record) => line["value"] != to_base64(&record.value()),
+            None => !key.contains("/live/"),
+        });
+    }
+    found.lost += missing.len() as u64;
+    Ok(found)
 }
 
 #[cfg(test)]
@@ -215,21 +217,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_belongs_to_its_key() {
-        assert_eq!(value_of("a", 100), value_of("a", 100));
-        assert_ne!(value_of("a", 100), value_of("b", 100));
-        assert_eq!(value_of("a", 100).len(), 100);
+    fn an_export_has_to_have_every_record_and_no_deleted_one() {
+        let workload = Workload { run: 1, keys: 2, loaded_bytes: 9, live_bytes: 3, timeout: Duration::ZERO };
+        let lost = |lines: &[&str]| {
+            let expected = (0..2).map(|number| workload.loaded(number));
+            compare_export(lines.join("\n").as_bytes(), expected).expect("JSON").lost
+        };
+        let [first, second, deleted] = [0, 1, 2].map(|number| workload.loaded(number).line());
+        assert_eq!(lost(&[&first, &second, &workload.live(0).line()]), 0);
+        assert_eq!(lost(&[&first]), 1);
+        assert_eq!(lost(&[&first, &first.replace("data/0", "data/1")]), 1, "the value of another key");
+        assert_eq!(lost(&[&first, &second, &deleted]), 1);
     }
 
     #[test]
     fn a_gap_that_goes_on_counts() {
-        let seen = Seen { start: Instant::now().checked_sub(Duration::from_secs(5)).expect("a clock"), ..Seen::new() };
-        assert!(seen.gap() >= 5000);
-        seen.note(true);
-        assert!(seen.gap() >= 5000, "the gap that ended is forgotten");
-        seen.reset();
-        assert!(seen.gap() < 5000);
-        seen.note(false);
-        assert_eq!(seen.failed.load(Relaxed), 1);
+        let reads = Availability {
+            start: Instant::now().checked_sub(Duration::from_secs(5)).expect("a clock"),
+            ..Availability::new()
+        };
+        assert!(reads.gap() >= 5000);
+        reads.note(true);
+        assert!(reads.gap() >= 5000, "the gap that ended is forgotten");
+        reads.reset();
+        assert!(reads.gap() < 5000);
+        reads.note(false);
+        assert_eq!(reads.failed(), 1);
     }
 }

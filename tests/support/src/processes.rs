@@ -1,37 +1,39 @@
 //! Clusters of real processes that tests can start and kill. Each test has its own ports.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
+use std::fs;
 use std::net::{TcpListener, UdpSocket};
+use std::ops::Deref;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use jumpgate::config::{Config, Ports, TimingConfig};
+use jumpgate::harness::{self, Signal};
 use jumpgate_types::api::{ClusterStatus, Role};
 
 use crate::http::Http;
 pub use crate::scratch::Scratch;
 
 /// Longer than anything here takes on a busy machine. Reaching it is a failure.
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 /// The pause between two attempts.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The partitions of a test's cluster: enough for every node to lead many, and few enough for ten clusters on two
 /// cores.
 const PARTITIONS: u16 = 256;
 
 /// Repeats `attempt` until it returns something.
 pub fn until<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     loop {
         if let Some(found) = attempt() {
             return found;
         }
-        assert!(Instant::now() < end, "after {PATIENCE:?} it had not happened: {what}");
-        std::thread::sleep(LOOK_AGAIN);
+        assert!(Instant::now() < end, "after {TIMEOUT:?} it had not happened: {what}");
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -131,50 +133,30 @@ fn clean(mut command: Command, arguments: &[&str]) -> Command {
     command
 }
 
-/// A running program with its output in files. It is killed when this value is dropped.
-pub struct Process {
-    child: Child,
-    stdout: PathBuf,
-    stderr: PathBuf,
-}
+/// A process of the harness, whose errors fail the test.
+pub struct Process(harness::Process);
 
 impl Process {
     /// Starts `command` with output files called `name`.
-    pub fn start(mut command: Command, scratch: &Scratch, name: &str) -> Self {
-        let (stdout, stderr) = (scratch.file(&format!("{name}.out")), scratch.file(&format!("{name}.err")));
-        command.stdout(File::create(&stdout).expect("a file")).stderr(File::create(&stderr).expect("a file"));
-        Self { child: command.spawn().expect("the program starts"), stdout, stderr }
-    }
-
-    /// The process id.
-    pub fn id(&self) -> u32 {
-        self.child.id()
-    }
-
-    /// Its stdout.
-    pub fn output(&self) -> String {
-        fs::read_to_string(&self.stdout).expect("text on stdout")
-    }
-
-    /// Its log.
-    pub fn log(&self) -> String {
-        fs::read_to_string(&self.stderr).expect("text on stderr")
+    pub fn start(command: Command, scratch: &Scratch, name: &str) -> Self {
+        Self(harness::Process::start(command, scratch.folder(), name).expect("the program starts"))
     }
 
     pub fn is_running(&mut self) -> bool {
-        self.child.try_wait().expect("it is a child of this process").is_none()
-    }
-
-    /// Kills it without any warning.
-    pub fn kill(&mut self) {
-        self.child.kill().expect("it was running");
-        self.child.wait().expect("it is a child of this process");
+        self.0.exit_status().is_none()
     }
 
     /// Sends a signal by name.
     pub fn signal(&self, name: &str) {
-        let sent = Command::new("sh").arg("-c").arg(format!("kill -s {name} {}", self.child.id())).status();
-        assert!(sent.expect("a shell").success(), "no {name} was sent");
+        let signal = match name {
+            "CONT" => Signal::CONT,
+            "INT" => Signal::INT,
+            "KILL" => Signal::KILL,
+            "STOP" => Signal::STOP,
+            "TERM" => Signal::TERM,
+            _ => panic!("no test sends {name}"),
+        };
+        self.0.send(signal).expect("it is a child of this process");
     }
 
     /// Sends a signal that asks it to end, and waits for that.
@@ -185,14 +167,15 @@ impl Process {
 
     /// Waits until it has ended by itself.
     pub fn wait(&mut self) -> ExitStatus {
-        until("the process ends", || self.child.try_wait().expect("it is a child"))
+        until("the process ends", || self.0.exit_status())
     }
 }
 
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+impl Deref for Process {
+    type Target = harness::Process;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
     }
 }
 
@@ -218,8 +201,8 @@ pub struct Start {
 pub struct Cluster {
     pub config: Config,
     nodes: Vec<Option<Process>>,
-    ways_to_start: Vec<Start>,
-    lives: usize,
+    starts: Vec<Start>,
+    spawned: usize,
     scratch: Scratch,
     _ports: PortBlock,
 }
@@ -254,8 +237,8 @@ impl Cluster {
         let scratch = Scratch::new();
         fs::write(scratch.file("cluster.toml"), config.to_toml()).expect("a file");
         let processes = (0..nodes).map(|_| None).collect();
-        let ways_to_start = (0..nodes).map(|_| Start::default()).collect();
-        Self { config, nodes: processes, ways_to_start, lives: 0, scratch, _ports: ports }
+        let starts = (0..nodes).map(|_| Start::default()).collect();
+        Self { config, nodes: processes, starts, spawned: 0, scratch, _ports: ports }
     }
 
     /// Gives each node its own configuration file, which `change` makes from the common one.
@@ -273,7 +256,7 @@ impl Cluster {
 
     /// Sets how a node's process is started from now on.
     pub fn start_by(&mut self, node: usize, start: Start) {
-        self.ways_to_start[node] = start;
+        self.starts[node] = start;
     }
 
     /// The command that runs a node.
@@ -282,7 +265,7 @@ impl Cluster {
         let file = if own.exists() { own } else { self.scratch.file("cluster.toml") };
         let file = file.to_str().expect("a path of text");
         let arguments = ["serve", "--config", file, "--node", &self.config.nodes[node].id];
-        let Start { prefix, environment } = &self.ways_to_start[node];
+        let Start { prefix, environment } = &self.starts[node];
         let mut command = if prefix.is_empty() { program(&arguments) } else { program_below(prefix, &arguments) };
         command.envs(environment.iter().map(|(name, value)| (name, value)));
         command
@@ -291,18 +274,16 @@ impl Cluster {
     /// Starts a node that isn't running.
     pub fn spawn(&mut self, node: usize) {
         assert!(self.nodes[node].is_none(), "n{} runs already", node + 1);
-        self.lives += 1;
-        let name = format!("n{}-{}", node + 1, self.lives);
+        self.spawned += 1;
+        let name = format!("n{}-{}", node + 1, self.spawned);
         self.nodes[node] = Some(Process::start(self.command(node), &self.scratch, &name));
     }
 
     /// Kills these nodes at the same time. Their files stay.
     pub fn kill(&mut self, nodes: &[usize]) {
-        let mut killed: Vec<Process> =
-            nodes.iter().map(|&node| self.nodes[node].take().expect("it was running")).collect();
         let begun = Instant::now();
-        killed.iter_mut().for_each(|process| process.child.kill().expect("it was running"));
-        killed.iter_mut().for_each(Process::kill);
+        let killed = nodes.iter().map(|&node| self.nodes[node].take().expect("it was running").0);
+        harness::Process::kill_all(killed.collect());
         // Until it has ended, the process keeps its connections, and its clients notice nothing. A thread that waits
         // for a disk can't end.
         let took = begun.elapsed();

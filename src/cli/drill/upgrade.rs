@@ -1,0 +1,103 @@
+//! An upgrade of processes under load. Besides the records, a file has to stay, and `watch` has to print every
+//! acknowledged write.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::process::Command;
+use std::time::Duration;
+
+use super::Error;
+use super::steps::{Runner, poll};
+use crate::harness::{Fault, Process, run};
+
+/// How long `status` and `watch` may take to show something.
+const SHOWN_WITHIN: Duration = Duration::from_secs(10);
+const FINISH: [&str; 3] = ["upgrade", "--finish", "--yes"];
+
+impl Runner<'_> {
+    /// Replaces the old nodes by new ones and finishes the upgrade. Unless `once`, it goes there and back first.
+    pub(super) async fn upgrade(&mut self, once: bool) -> Result<(), Error> {
+        let (old, new) = (self.processes()?.program.clone(), self.drill.program()?);
+        self.upload_file()?;
+        let watch = self.jumpgate(&["watch", "--json", &format!("{}live/", self.probe.workload.prefix())])?;
+        let watch = Process::start(watch, self.work.path()?, "watch")?;
+        poll(SHOWN_WITHIN, async || watch.output().find('\n').ok_or("watch prints nothing".into())).await?;
+        // One more write may have been on its way.
+        let unwatched = self.probe.acknowledged().await.len() + 1;
+
+        let mut rounds = vec![("all nodes become new", &new)];
+        if !once {
+            let row = self.begin("n1 and n2 become new");
+            self.processes()?.program.clone_from(&new);
+            for name in ["n1", "n2"] {
+                self.restart(name).await?;
+                self.until_healthy().await?;
+            }
+            self.finish(row).await?;
+            self.processes()?.program.clone_from(&old);
+            self.fault(Fault::Kill, vec!["n4".to_owned()]).await?;
+            if run(&mut self.jumpgate(&FINISH)?).is_ok() {
+                return Err("the upgrade could be finished while nodes of the earlier release were there".into());
+            }
+            rounds.extend([("all nodes become old again", &old), ("all nodes become new again", &new)]);
+        }
+        for (name, program) in rounds {
+            let row = self.begin(name);
+            self.processes()?.program.clone_from(program);
+            self.restart_processes(self.drill.script.drain).await?;
+            self.finish(row).await?;
+        }
+
+        let row = self.begin("finish the upgrade");
+        self.until_status_says("ends the upgrade").await?;
+        run(&mut self.jumpgate(&FINISH)?)?;
+        self.finish(row).await?;
+
+        let row = self.begin("an old n5 is refused");
+        self.processes()?.program = old;
+        self.restart("n5").await?;
+        self.until_status_says("too old to join").await?;
+        self.processes()?.program = new;
+        self.restart("n5").await?;
+        self.finish(row).await?;
+
+        let acknowledged = self.probe.acknowledged().await;
+        let all_watched = async || {
+            let output = watch.output();
+            let strings: BTreeSet<&str> = output.split('"').collect();
+            match acknowledged.iter().skip(unwatched).filter(|record| !strings.contains(&*record.key)).count() {
+                0 => Ok(()),
+                unseen => Err(format!("watch has not printed {unseen} acknowledged writes. {}", watch.log()).into()),
+            }
+        };
+        poll(SHOWN_WITHIN, all_watched).await
+    }
+
+    async fn until_status_says(&self, words: &str) -> Result<(), Error> {
+        let mut status = self.jumpgate(&["status"])?;
+        let says = async || run(&mut status)?.find(words).ok_or(format!("status doesn't say \"{words}\"").into());
+        poll(SHOWN_WITHIN, says).await.map(drop)
+    }
+
+    fn upload_file(&mut self) -> Result<(), Error> {
+        let (mut file, path) = (vec![0; 5_000_000], self.work.path()?.join("upload"));
+        rand::fill(&mut file[..]);
+        fs::write(&path, &file)?;
+        run(self.curl_file(1).arg("--upload-file").arg(path))?;
+        self.file = Some(file);
+        Ok(())
+    }
+
+    pub(super) fn download_file(&self) -> Result<Vec<u8>, Error> {
+        let path = self.work.path()?.join("download");
+        run(self.curl_file(0).stdout(fs::File::create(&path)?))?;
+        Ok(fs::read(path)?)
+    }
+
+    /// The Rust client has no calls for files.
+    fn curl_file(&self, gateway: usize) -> Command {
+        let mut curl = Command::new("curl");
+        curl.args(["-fsS", &format!("{}/v1/files/drill/file", self.gateways[gateway])]);
+        curl
+    }
+}
