@@ -52,6 +52,7 @@ impl Process {
     /// Kills all at the same time, and waits until they have ended: only then are their ports free.
     pub fn kill_all(mut processes: Vec<Self>) {
         processes.iter_mut().for_each(|process| drop(process.child.kill()));
+        drop(processes);
     }
 }
 

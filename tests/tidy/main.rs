@@ -190,7 +190,7 @@ fn check_without_http(source: &Source) -> Vec<String> {
 
 /// The program names its own modules through `crate`, and everything else through the crate that has it.
 fn check_released_paths(source: &Source) -> Vec<String> {
-    const OWN: [&str; 7] = ["allocator", "cli", "config", "logging", "net", "runtime", "server"];
+    const OWN: [&str; 8] = ["allocator", "cli", "config", "harness", "logging", "net", "runtime", "server"];
     if !source.path.starts_with("src/") || source.path.starts_with("src/released") {
         return Vec::new();
     }
