@@ -86,7 +86,7 @@ pub struct Drill {
     #[command(flatten)]
     pub target: Target,
     #[command(flatten)]
-    script: Script,
+    script: Box<Script>,
 }
 
 /// The options for the scripts in `deploy/`. They are hidden, and may change with the scripts.

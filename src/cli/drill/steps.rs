@@ -118,21 +118,24 @@ impl<'a> Runner<'a> {
         let followers: Vec<String> = members.filter(|name| *name != leader).collect();
         // The survivors have to be a majority.
         let minority = followers.len() / 2;
+        let last_first: Vec<String> = followers.iter().rev().cloned().collect();
+        // Commands ask the first gateway, which should be among those that notice a fault.
+        let (victims, cut) = if self.drill.is_strict() { (&last_first, 1) } else { (&followers, 0) };
         match step {
             Step::Roll | Step::RollDrain => self.roll(step == Step::RollDrain).await,
             Step::Scale => self.scale().await,
             Step::Recreate => self.recreate().await,
             Step::Upgrade | Step::UpgradeOnce => self.upgrade(step == Step::UpgradeOnce).await,
             _ if minority == 0 => Err("a drill needs three nodes: of fewer none can fail".into()),
-            Step::Kill => self.fault(Fault::Kill, followers.into_iter().rev().take(minority).collect()).await,
-            Step::Pause => self.fault(Fault::Pause, followers[..1].to_vec()).await,
-            Step::Cut if self.nodes.can_cut_off() => self.fault(Fault::CutOff, followers[..1].to_vec()).await,
+            Step::Kill => self.fault(Fault::Kill, last_first[..minority].to_vec()).await,
+            Step::Pause => self.fault(Fault::Pause, victims[..1].to_vec()).await,
+            Step::Cut if self.nodes.can_cut_off() => self.fault(Fault::CutOff, victims[cut..=cut].to_vec()).await,
             Step::Cut => {
                 note("skipped: processes on loopback have no network of their own to be cut off from");
                 Ok(())
             }
             Step::Leader => self.fault(Fault::Kill, vec![leader]).await,
-            Step::LeadersHalf => self.fault(Fault::Kill, [&[leader], &followers[..minority - 1]].concat()).await,
+            Step::LeadersHalf => self.fault(Fault::Kill, [&[leader], &victims[..minority - 1]].concat()).await,
         }
     }
 
