@@ -24,7 +24,7 @@ impl Runner<'_> {
     /// Runs `deploy/rolling-restart.sh`, perhaps with another Compose file.
     pub(super) fn restart_containers(&self, drains: bool, file: Option<&Path>) -> Result<(), Error> {
         let mut script = self.in_project("deploy/rolling-restart.sh", file)?;
-        script.args(drains.then_some("--drain")).stdout(io::stderr());
+        script.args(drains.then_some("--drain")).stdout(io::stderr()).stderr(io::stderr());
         script.env("JUMPGATE", self.drill.program()?).env("JUMPGATE_URL", self.gateways.join(","));
         run(script.env("PATIENCE", self.drill.patience.as_secs().to_string()))?;
         Ok(())
