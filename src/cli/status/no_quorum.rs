@@ -35,7 +35,9 @@ pub(super) fn advice(status: &ClusterStatus) -> Option<String> {
     if !restarted.is_empty() {
         lines.push(format!("restarted, and without a vote until a leader lets them in: {}", names(&restarted)));
     }
-    let is_half = 2 * alive.len() == count;
+    // Earlier releases always wait for an operator.
+    let is_earlier = |node: &&NodeStatus| matches!(node.release.as_deref(), Some("0.1.0" | "0.2.0"));
+    let is_half = 2 * alive.len() == count && !alive.iter().any(is_earlier);
     let may_return = 2 * (alive.len() + silent.len()) > count;
     if may_return {
         lines.push(format!("silent: {}. If they are cut off or paused, bring them back as they are", names(&silent)));
@@ -99,6 +101,13 @@ mod tests {
             assert_eq!(named, expected, "{roles:?}: {text}");
         }
         assert_eq!(advice(&ClusterStatus { quorum: true, ..seen_by_n1(&[Follower, Follower, Dead]) }), None);
+    }
+
+    #[test]
+    fn a_survivor_of_an_earlier_release_is_not_said_to_go_on_by_itself() {
+        let mut status = seen_by_n1(&[Candidate, Starting]);
+        status.nodes[0].release = Some("0.2.0".to_owned());
+        assert!(advice(&status).is_some_and(|text| !text.contains("by themselves") && text.contains("unsafe-recover")));
     }
 
     #[test]

@@ -171,6 +171,7 @@ impl ControlCore {
         let refused = self.refused(now).into_iter().find(|node| node.slot == slot && status.role == Role::Dead);
         status.too_old = refused.map(|node| self.levels_of(node).release.to_string());
         self.describe_outsider(now, slot, &mut status);
+        self.describe_stranded_learner(slot, &mut status);
         status
     }
 
@@ -190,6 +191,16 @@ impl ControlCore {
         (status.term, status.last_index, status.commit_index) = (None, None, None);
         (status.keys, status.memory_bytes, status.round_trip_us, status.workers_stalled_ms) = (None, None, None, None);
         status.peers.clear();
+    }
+
+    /// Shows a process that a leader let in just before it lost its majority like one that still waits outside. The
+    /// vote of its ended predecessor is missed all the same.
+    fn describe_stranded_learner(&self, slot: Slot, status: &mut NodeStatus) {
+        let Some(raft) = self.raft().filter(|raft| raft.leader().is_none() && !status.voter) else { return };
+        status.voter = raft.membership().voters.iter().any(|voter| voter.slot == slot);
+        if status.voter && status.role != Role::Dead {
+            (status.role, status.last_heard_ms) = (Role::Starting, status.last_heard_ms.or(Some(0)));
+        }
     }
 
     /// The next level, if a node knows one, and the nodes that don't.

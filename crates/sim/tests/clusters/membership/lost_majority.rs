@@ -239,6 +239,24 @@ fn restart_a_majority(world: &mut World) -> Slot {
 
 /// To the survivor, this looks the same as if it had been cut off while the others took writes.
 #[test]
+fn a_voter_counts_although_its_successor_was_let_in_just_before_the_majority_was_lost() {
+    let mut world = formed(3, 7);
+    let [leader, first, second] = from_leader(&world);
+    kill_all(&mut world, &[first]);
+    world.run(Duration::from_secs(1));
+    kill_all(&mut world, &[second]);
+    [first, second].into_iter().for_each(|slot| world.start(slot));
+    world.run(Duration::from_secs(2));
+    let learners = world.node(leader).and_then(|node| node.control().raft()).map(|it| it.membership().learners.len());
+    assert_eq!(learners, Some(1), "the leader has let a new process in");
+    let nodes = status(&world, leader).nodes;
+    assert_eq!(
+        [first, second].map(|slot| (nodes[slot.index()].voter, nodes[slot.index()].role)),
+        [(true, Role::Starting); 2]
+    );
+}
+
+#[test]
 fn a_minority_waits_for_an_operator_and_shows_the_restarted_nodes() {
     let mut world = formed(3, 68);
     let survivor = restart_a_majority(&mut world);
