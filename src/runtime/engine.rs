@@ -41,7 +41,8 @@ pub type EventSink = Arc<dyn Fn(&ControlEvent, &Options) + Send + Sync>;
 /// The process around a node.
 pub trait Host: Send + Sync {
     /// Carries out an order of the control core. The pulse waits meanwhile, so slow work goes to another thread.
-    fn carry_out(&self, action: HostAction);
+    /// Returns false if the node must end at once.
+    fn carry_out(&self, action: HostAction) -> bool;
 
     /// Deletes the kept files that are set aside, or only names them. It may block.
     ///
@@ -638,10 +639,8 @@ impl Engine {
         let _ = self.control.send(input).await;
     }
 
-    pub(super) fn handle_action(&self, action: HostAction) {
-        if let Some(host) = self.host.get() {
-            host.carry_out(action);
-        }
+    pub(super) fn handle_action(&self, action: HostAction) -> bool {
+        self.host.get().is_none_or(|host| host.carry_out(action))
     }
 
     pub(super) fn handle_kept_status(&self, status: KeptStatus) {

@@ -115,8 +115,8 @@ impl PulseThread {
         Ok(Self { inbox: sender, thread: Some(thread), ended })
     }
 
-    /// Waits until the thread has ended. Unless it was asked to stop, it found the core or a shard in an invalid state;
-    /// it checks them several times a second.
+    /// Waits until the thread has ended. Unless it was asked to stop, its [`super::Host`] has failed, or it found
+    /// the core or a shard in an invalid state; it checks them several times a second.
     pub async fn ended(&self) {
         self.ended.cancelled().await;
     }
@@ -141,19 +141,21 @@ struct Pulse<L> {
     next_ticket: u64,
     /// The number of elections as a candidate, and the term of the last one.
     elections: (u64, Term),
+    /// Whether the host has failed an order. Nothing that the core has said since may get out.
+    is_halted: bool,
 }
 
 impl<L: PulseTransport> Pulse<L> {
     fn new(core: ControlCore, engine: Arc<Engine>, link: L, inbox: mpsc::Receiver<ControlInput>) -> Self {
         let elections = (0, Term::ZERO);
-        Self { core, engine, link, inbox, admins: HashMap::new(), next_ticket: 0, elections }
+        Self { core, engine, link, inbox, admins: HashMap::new(), next_ticket: 0, elections, is_halted: false }
     }
 
     async fn drive(mut self) {
         let mut buffer = [0; limits::DATAGRAM_BYTES_MAX + 1];
         let mut load_at = Instant::ZERO;
         self.carry();
-        loop {
+        while !self.is_halted {
             let now = self.engine.now();
             if let Some(at) = self.engine.progress_at() {
                 self.core.handle_progress(now, at);
@@ -248,8 +250,11 @@ impl<L: PulseTransport> Pulse<L> {
 
     /// Passes on the core's outputs.
     fn carry(&mut self) {
-        while let Some(action) = self.core.poll_action() {
-            self.engine.handle_action(action);
+        while let Some(action) = self.core.poll_action().filter(|_| !self.is_halted) {
+            self.is_halted = !self.engine.handle_action(action);
+        }
+        if self.is_halted {
+            return;
         }
         while let Some(output) = self.core.poll_output() {
             match output {

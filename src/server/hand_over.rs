@@ -34,6 +34,14 @@ pub(super) fn tell_lost(last: &LastCopies, name: &str) {
     }
 }
 
+/// Logs that the file of the node `name` has these last copies, while other nodes may go on.
+pub(super) fn tell_only_kept(last: &LastCopies, name: &str) {
+    warn!(
+        "the file of {name} has {}. Only a start of all nodes reads them: a cluster that goes on has lost them",
+        LastCopiesText(last)
+    );
+}
+
 /// Logs what is lost if the node `name` ends now.
 pub(super) fn tell_cost(core: &dyn Core, name: &str) {
     let last = core.last_copies();

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use jumpgate_core::node::{Ending, HostAction};
 use jumpgate_gateway::service::Core as _;
-use jumpgate_types::api::{AdminReport, Error};
+use jumpgate_types::api::{AdminReport, Error, Prospect};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -32,9 +32,9 @@ struct Orders {
 }
 
 impl Host for Orders {
-    fn carry_out(&self, action: HostAction) {
+    fn carry_out(&self, action: HostAction) -> bool {
         match (action, &self.keeper) {
-            (HostAction::MarkUsed, Some(keeper)) => keeper.mark_used(),
+            (HostAction::MarkUsed, Some(keeper)) => return keeper.mark_used(),
             (HostAction::SetAside { file, why }, Some(keeper)) => keeper.set_aside(file, why),
             (action, _) => {
                 if let Err(refused) = self.queue.try_send(action) {
@@ -42,6 +42,7 @@ impl Host for Orders {
                 }
             }
         }
+        true
     }
 
     fn delete_set_aside(&self, dry_run: bool) -> Result<AdminReport, Error> {
@@ -139,7 +140,7 @@ impl Server {
             Ok(ending) = ending.wait_for(Option::is_some) => ending.clone(),
             () = self.broken() => None,
         };
-        let why = match ending.ok_or(ServerError::Broken)? {
+        let why = match ending.ok_or_else(|| self.failure())? {
             Ending::Unfounded => return Ok(()),
             Ending::LetGo => {
                 info!("before the stop: it led nothing any more, and the others had what it held");
@@ -152,8 +153,16 @@ impl Server {
         let kept = self.keep().await;
         if !matches!(kept, Ok(true)) {
             hand_over::tell_lost(&last, name);
+        } else if last.partitions > 0 && last.prospect == Prospect::NoTarget {
+            hand_over::tell_only_kept(&last, name);
         }
         kept.map(drop)
+    }
+
+    /// Why the node has stopped serving by itself.
+    pub(super) fn failure(&self) -> ServerError {
+        let is_unmarked = self.keeper.as_ref().is_some_and(|keeper| keeper.is_unmarked());
+        if is_unmarked { ServerError::Unmarked } else { ServerError::Broken }
     }
 
     /// Answers clients' last requests, then writes the file, if there is a folder. Returns whether it wrote one.

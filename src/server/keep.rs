@@ -1,6 +1,6 @@
 //! A node's folder for kept data. The control core decides what happens there; `jumpgate_core::keep` names the files.
 //!
-//! A file is written as `n1.kept.part`, which is never read. No rename replaces another file.
+//! A file is written as `n1.kept.part`, and renamed when it is complete. No rename replaces another file.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, BufReader, BufWriter, Read, Write as _};
@@ -50,6 +50,8 @@ pub(super) struct Keeper {
     memory_bytes_max: u64,
     /// The file is being written.
     is_writing: AtomicBool,
+    /// The file could not be marked as used.
+    is_unmarked: AtomicBool,
 }
 
 impl Keeper {
@@ -67,8 +69,9 @@ impl Keeper {
             file,
             memory_bytes_max: needed,
             is_writing: AtomicBool::new(false),
+            is_unmarked: AtomicBool::new(false),
         };
-        keeper.prepare().map_err(|error| {
+        keeper.probe(0).map_err(|error| {
             let folder = keeper.folder().display();
             ServerError::Refused(format!("[cluster] keep: {folder} can't be used: {error}"))
         })?;
@@ -115,19 +118,20 @@ impl Keeper {
         names
     }
 
-    /// Checks that a file can be created.
-    fn prepare(&self) -> io::Result<()> {
-        self.create_part()?;
-        fs::remove_file(self.part())
+    /// Checks that a file of `bytes` can be written.
+    fn probe(&self, bytes: u64) -> io::Result<()> {
+        let path = self.with_end(".probe");
+        let file = self.create(&path)?;
+        let reserved = if bytes > 0 { keep_space::reserve(&file, self.folder(), bytes) } else { Ok(()) };
+        reserved.and(fs::remove_file(path))
     }
 
-    /// Creates a file that only this user can read. It replaces the file that an earlier process may have left.
-    fn create_part(&self) -> io::Result<File> {
+    /// Creates a file that only this user can read, in the place of any that an earlier process has left.
+    fn create(&self, path: &Path) -> io::Result<File> {
         // Cleaners of temporary files remove empty folders at any time.
         DirBuilder::new().recursive(true).mode(0o700).create(self.folder())?;
-        let part = self.part();
-        fs::remove_file(&part).or_else(unless_missing)?;
-        OpenOptions::new().write(true).create_new(true).mode(0o600).open(part)
+        fs::remove_file(path).or_else(unless_missing)?;
+        OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)
     }
 
     // ---- the start ---------------------------------------------------------------------------------------------
@@ -157,11 +161,19 @@ impl Keeper {
 
     // ---- renaming and deleting ---------------------------------------------------------------------------------
 
-    /// Marks the file as used.
-    pub(super) fn mark_used(&self) {
-        if let Err(error) = self.make_way(FileName::Used).and_then(|()| self.rename(FileName::Kept, FileName::Used)) {
-            error!("{} must not be used again, but can't be renamed: move it away ({error})", self.file.display());
+    /// Marks the file as used. Returns whether it could.
+    pub(super) fn mark_used(&self) -> bool {
+        let marked = self.make_way(FileName::Used).and_then(|()| self.rename(FileName::Kept, FileName::Used));
+        if let Err(error) = &marked {
+            error!("[cluster] keep: {} can't be renamed: {error}", self.file.display());
+            self.is_unmarked.store(true, Ordering::Relaxed);
         }
+        marked.is_ok()
+    }
+
+    /// Whether [`Self::mark_used`] has failed.
+    pub(super) fn is_unmarked(&self) -> bool {
+        self.is_unmarked.load(Ordering::Relaxed)
     }
 
     /// Sets a file aside for this reason.
@@ -252,9 +264,7 @@ impl Keeper {
 
     /// Whether a file of `bytes` can be written. Logs why not.
     pub(super) fn has_room(&self, bytes: u64) -> bool {
-        let reserved = self.create_part().and_then(|file| keep_space::reserve(&file, self.folder(), bytes));
-        let _ = fs::remove_file(self.part());
-        let refusal = reserved.err();
+        let refusal = self.probe(bytes).err();
         refusal.iter().for_each(|error| error!("[cluster] keep: {} can't be written: {error}", self.file.display()));
         refusal.is_none()
     }
@@ -286,7 +296,7 @@ impl Keeper {
     }
 
     fn try_write(&self, engine: &Engine, offer: &Offer) -> io::Result<(u64, u64)> {
-        let file = self.create_part()?;
+        let file = self.create(&self.part())?;
         // Reserve first: if the data doesn't fit, no copy has been freed yet.
         keep_space::reserve(&file, self.folder(), engine.kept_bytes())?;
         let out = BufWriter::with_capacity(BUFFER_BYTES, file);
@@ -321,6 +331,15 @@ struct Loading<'a> {
 impl Storage for Loading<'_> {
     fn names(&self) -> Vec<FileName> {
         self.keeper.names()
+    }
+
+    fn rename_unfinished(&mut self, to: FileName) {
+        let (part, to) = (self.keeper.part(), self.keeper.path(to));
+        match fs::rename(&part, &to) {
+            Ok(()) => warn!("{} ended while it wrote its file, which is now {}", self.keeper.node, to.display()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => error!("[cluster] keep: {} can't be renamed: {error}", part.display()),
+        }
     }
 
     fn open(&self, name: FileName) -> Result<Box<dyn Read>, KeptError> {

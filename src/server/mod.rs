@@ -87,6 +87,11 @@ pub enum ServerError {
     /// The node has ended, but could not write its data to its file.
     #[error("this node's data could not be written to its file; the log says why")]
     Unwritten,
+    /// The node could not rename the file that it has continued with.
+    #[error(
+        "this node's kept file could not be marked as used, so it ends before it acknowledges a write; the log says why"
+    )]
+    Unmarked,
     /// A socket could not be bound.
     #[error(transparent)]
     Bind(#[from] BindError),
@@ -292,7 +297,7 @@ pub fn serve(config: Config, slot: Slot, insecure: bool, format: LogFormat) -> R
         };
         let stopped = tokio::select! {
             stopped = until_told_to_stop_beside(looks_around) => stopped,
-            () = server.broken() => return Err(ServerError::Broken),
+            () = server.broken() => return Err(server.failure()),
         };
         stopped.map_err(ServerError::system("waiting for signals"))?;
         info!("{} stops", node.id);
@@ -306,9 +311,10 @@ pub fn serve(config: Config, slot: Slot, insecure: bool, format: LogFormat) -> R
             left = ends_in_order => left?,
             told = until_told_again() => {
                 told.map_err(ServerError::system("waiting for signals"))?;
-                if !keep::tell_unwritten(keeper.as_ref()) {
-                    hand_over::tell_cost(&*core, &node.id);
+                if keep::tell_unwritten(keeper.as_ref()) {
+                    return Err(ServerError::Unwritten);
                 }
+                hand_over::tell_cost(&*core, &node.id);
             }
         }
         Ok(())

@@ -181,6 +181,56 @@ fn every_node_says_for_whose_files_the_cluster_waits_and_only_an_operator_delete
 }
 
 #[test]
+fn a_node_that_can_t_mark_its_file_as_used_ends_before_it_acknowledges_anything() {
+    let (mut cluster, scratch) = keeping(3);
+    let stored = contents("kept/", 100);
+    cluster.put_all(&[0, 1, 2], &stored);
+    stop_all(&mut cluster);
+    cluster.spawn(0);
+    until("n1 has read its file", || cluster.process(0).log().contains("has kept copies of").then_some(()));
+    // Unlike a mode, this stops root too.
+    let (folder, elsewhere) = (scratch.file("n1"), scratch.file("elsewhere"));
+    fs::rename(&folder, &elsewhere).expect("it is there");
+    (1..3).for_each(|node| cluster.spawn(node));
+    assert_eq!(cluster.wait(0).code(), Some(1));
+    assert!(cluster.texts("err").concat().contains("could not be marked as used"));
+    fs::rename(&elsewhere, &folder).expect("it is there");
+    cluster.spawn(0);
+    cluster.wait_until_whole();
+    cluster.expect(&[0, 1, 2], &stored);
+}
+
+#[test]
+fn files_that_were_complete_but_not_renamed_count() {
+    let (mut cluster, scratch) = keeping(3);
+    let stored = contents("kept/", 100);
+    cluster.put_all(&[0, 1, 2], &stored);
+    stop_all(&mut cluster);
+    for node in 0..3 {
+        fs::rename(file(&scratch, node), file(&scratch, node).with_extension("kept.part")).expect("it was written");
+        cluster.spawn(node);
+    }
+    cluster.wait_until_whole();
+    cluster.expect(&[0, 1, 2], &stored);
+}
+
+#[test]
+fn files_that_name_more_nodes_than_the_configuration_wait_for_a_command_that_works() {
+    let (mut cluster, _scratch) = keeping(3);
+    cluster.put_all(&[0, 1, 2], &contents("kept/", 100));
+    stop_all(&mut cluster);
+    cluster.set_views(|_, config| {
+        config.nodes.truncate(1);
+        config.cluster.min_copies = 1;
+    });
+    cluster.spawn(0);
+    let says_why = |text: &str| text.contains("2 more node(s) than cluster.toml") && text.contains("accept-loss");
+    let answer = || cluster.http(0).ask("GET /readyz", b"").ok();
+    until("/readyz says why", || answer().filter(|it| says_why(&String::from_utf8_lossy(&it.body))));
+    assert!(command(&cluster, 0, &["accept-loss", "--yes"]).contains("LOST"));
+}
+
+#[test]
 fn the_last_node_of_a_stopped_majority_founds_the_next_cluster_with_it() {
     let (mut cluster, _scratch) = keeping(3);
     let stored = contents("kept/", 100);

@@ -22,8 +22,10 @@ pub struct KeptFile {
 #[derive(Debug, Default)]
 pub(super) struct Host {
     files: BTreeMap<FileName, KeptFile>,
-    /// The file that is being written. It is lost if the process is killed.
+    /// The file that is being written.
     part: Option<Vec<u8>>,
+    /// What is left of it after the process was killed.
+    unfinished: Option<Vec<u8>>,
     /// Whether the next process lacks the setting, although the world has it.
     lacks_setting: bool,
     /// Whether the process was told to stop.
@@ -58,7 +60,11 @@ impl Host {
 
     /// Notes that the process has exited or was killed.
     pub(super) fn handle_exit(&mut self) {
-        (self.part, self.is_told) = (None, false);
+        self.is_told = false;
+        if let Some(mut bytes) = self.part.take() {
+            bytes.truncate(bytes.len() / 2);
+            self.unfinished = Some(bytes);
+        }
     }
 
     fn take(&mut self, name: FileName) -> Option<Vec<u8>> {
@@ -98,6 +104,12 @@ impl World {
         self.finish_writing(slot);
     }
 
+    /// Whether the process of `slot` is writing its file.
+    #[must_use]
+    pub fn is_writing(&self, slot: Slot) -> bool {
+        self.nodes[slot.index()].host.part.is_some()
+    }
+
     /// The file that the next process of `slot` reads.
     pub fn kept_file(&mut self, slot: Slot) -> &mut KeptFile {
         self.nodes[slot.index()].host.files.entry(FileName::Kept).or_default()
@@ -133,7 +145,7 @@ impl World {
         let process = &mut self.nodes[slot.index()];
         let now = process.clock.show(self.now);
         let Some(node) = process.node.as_mut().filter(|node| node.control().options().keeps) else { return };
-        let (folder, error) = Folder::load(&mut Loading { host: &process.host, node, now }, NAME, now, unix_ms);
+        let (folder, error) = Folder::load(&mut Loading { host: &mut process.host, node, now }, NAME, now, unix_ms);
         let read = folder.read;
         node.handle_folder(now, folder);
         self.note(|| format!("{slot} loads {read:?}: {error:?}"));
@@ -222,7 +234,7 @@ impl World {
 
 /// A folder that is being loaded into a node.
 struct Loading<'a> {
-    host: &'a Host,
+    host: &'a mut Host,
     node: &'a mut Node,
     now: Instant,
 }
@@ -230,6 +242,12 @@ struct Loading<'a> {
 impl Storage for Loading<'_> {
     fn names(&self) -> Vec<FileName> {
         self.host.names()
+    }
+
+    fn rename_unfinished(&mut self, to: FileName) {
+        if let Some(bytes) = self.host.unfinished.take() {
+            self.host.files.insert(to, KeptFile { bytes: Some(bytes) });
+        }
     }
 
     fn open(&self, name: FileName) -> Result<Box<dyn Read>, KeptError> {

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use jumpgate_core::node::Node;
-use jumpgate_types::api::{AdminAction, AdminReport, AdminRequest, Error};
+use jumpgate_types::api::{AdminAction, AdminReport, AdminRequest, Error, Recovered};
 use jumpgate_types::base::{Level, Rng, Slot};
 
 use super::scenario::{Outcome, outcome_of};
@@ -272,13 +272,20 @@ impl World {
         let leads = |slot: &Slot| self.node(*slot).is_some_and(|node| node.view().is_leader());
         let leader = self.leader().or_else(|| self.running().into_iter().find(leads))?;
         let status = self.node(leader)?.control().kept_status(self.clock(leader));
-        let action = match status.waiting?.contains("jumpgate accept-loss") {
+        let why = status.waiting?;
+        let action = match why.contains("jumpgate accept-loss") {
             true => AdminAction::AcceptLoss,
             false => AdminAction::InitForce { without: status.waits_for },
         };
         self.ledger.is_loss_accepted = true;
         let answer = self.request(leader, &AdminRequest { action, dry_run: false }, Duration::from_secs(5));
         self.ledger.is_loss_accepted = false;
+        if let Some(Ok(AdminReport { recovered: Some(Recovered { clean, lossy, lost }), .. })) = &answer {
+            let cost = format!(" {clean} partitions are CLEAN, {} LOSSY, {} LOST", lossy.len(), lost.len());
+            if why.contains("CLEAN") && !why.contains(&cost) {
+                self.complain(format!("kept data: the operator was told {why:?}, and{cost}"));
+            }
+        }
         answer
     }
 }

@@ -3,6 +3,7 @@
 //! | file | what it is |
 //! |---|---|
 //! | `n1.kept` | what the node had when it ended |
+//! | `n1.kept.part` | the node was killed while it wrote; a start reads it as `n1.kept` if there is no other file |
 //! | `n1.kept.used` | a cluster has run since, so it may lack writes; read only if there is no `n1.kept` |
 //! | `n1.kept.aside.1`, `n1.kept.used.aside.2` | set aside: never loaded, and deleted only by an operator |
 
@@ -75,6 +76,9 @@ pub trait Storage {
     /// The files in the folder.
     fn names(&self) -> Vec<FileName>;
 
+    /// Gives the file that a killed process was writing the name `to`, if there is such a file.
+    fn rename_unfinished(&mut self, to: FileName);
+
     /// Opens a file.
     ///
     /// # Errors
@@ -104,6 +108,12 @@ pub struct Folder {
 impl Folder {
     /// Loads the newest file of a node in the cluster `name`. Also returns why that file can't be used, if so.
     pub fn load(storage: &mut dyn Storage, name: &str, now: Instant, unix_ms: u64) -> (Self, Option<KeptError>) {
+        if holds(Rule::UnfinishedFilesCount) {
+            // Unless its end is there, it can't be used. But it shows that there was data.
+            let present = storage.names();
+            let is_alone = present.iter().all(|file| file.is_aside());
+            storage.rename_unfinished(if is_alone { FileName::Kept } else { FileName::Kept.aside(&present) });
+        }
         let mut names = storage.names();
         names.sort_unstable();
         let read = names.first().copied().filter(|file| !file.is_aside());

@@ -160,7 +160,8 @@ impl Plan {
         let known = registered.union(&newest.members.voters).copied();
         let mut plan = Self {
             key_hash: newest.key_hash,
-            missing: known.filter(|life| !is_there(*life)).map(|life| life.slot).collect(),
+            // The file of an earlier process isn't missing: it may have the only copy of a partition.
+            missing: known.map(|life| life.slot).filter(|slot| !current.contains_key(slot)).collect(),
             is_certain: requires(Rule::KeptDataNeedsMajority, newest.members.is_quorum(is_there)),
             ..Self::default()
         };

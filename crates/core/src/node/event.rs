@@ -504,6 +504,8 @@ pub enum KeptEvent {
     Absent(SlotSet),
     /// This node has kept data, and these nodes still belong to a cluster that doesn't let it in.
     StillRunning(SlotSet),
+    /// This founder has no leader, because these other founders are silent.
+    FoundersSilent(SlotSet),
     /// This node continues with a file that was written this long before its start.
     Continued(Duration),
 }
@@ -514,7 +516,7 @@ impl KeptEvent {
     pub fn is_warning(&self) -> bool {
         match self {
             Self::Resumed(found) => !(found.lossy.is_empty() && found.lost.is_empty()),
-            Self::Incomplete { .. } | Self::Superseded { .. } => true,
+            Self::Incomplete { .. } | Self::Superseded { .. } | Self::FoundersSilent(_) => true,
             Self::TooOld(_) | Self::Unheard(_) | Self::Absent(_) | Self::StillRunning(_) => true,
             Self::Nothing | Self::OutOfUse | Self::Continued(_) => false,
         }
@@ -526,6 +528,7 @@ impl KeptEvent {
         match self {
             Self::Incomplete { missing, .. } | Self::Superseded { missing, .. } => *missing,
             Self::TooOld(slots) | Self::Unheard(slots) | Self::Absent(slots) | Self::StillRunning(slots) => *slots,
+            Self::FoundersSilent(slots) => *slots,
             Self::Nothing | Self::Resumed(_) | Self::OutOfUse | Self::Continued(_) => SlotSet::EMPTY,
         }
     }
@@ -533,26 +536,21 @@ impl KeptEvent {
     /// The event as text.
     #[must_use]
     pub fn describe(&self, options: &Options) -> String {
-        let names = |slots: &SlotSet| slots.iter().map(|slot| options.name(slot)).collect::<Vec<_>>().join(",");
+        let names = |slots: &SlotSet| configured_names(*slots, options);
         match self {
             Self::Nothing => "the cluster is new and empty".to_owned(),
             Self::Resumed(found) => {
                 format!("the cluster continues with the data that its nodes have kept: {}", Found(found))
             }
-            Self::Incomplete { missing, found, .. } if missing.is_empty() => format!(
-                "nodes have kept data, and some partitions had no complete copy when they stopped: {}. To go on with that: \
-                 jumpgate accept-loss",
-                Found(found)
-            ),
+            Self::Incomplete { missing, is_certain, found } => {
+                describe_incomplete(*missing, *is_certain, found, options)
+            }
             Self::Superseded { missing, others, found } => {
                 let why = match others.is_empty() {
                     true => "the cluster has run since it was written, so newer writes may be missing".to_owned(),
                     false => format!("that of {} is from another run of the cluster", names(others)),
                 };
-                let command = match missing.is_empty() {
-                    true => "jumpgate accept-loss".to_owned(),
-                    false => format!("jumpgate init --force --without {}", names(missing)),
-                };
+                let command = command_without(*missing, options);
                 format!(
                     "nodes have kept data, and {why}. With the best of it: {}. To go on with that: {command}",
                     Found(found)
@@ -573,16 +571,11 @@ impl KeptEvent {
                  writes of that time are missing",
                 humantime::format_duration(Duration::from_secs(age.as_secs()))
             ),
-            Self::Incomplete { missing, is_certain, found } => {
-                let names = names(missing);
-                let why =
-                    if *is_certain { "" } else { ", and without a majority it is unknown which copies are the newest" };
-                format!(
-                    "nodes have kept data, and that of {names} is missing{why}. Without it: {}. Start them with their files, or \
-                     give up what only they have: jumpgate init --force --without {names}",
-                    Found(found)
-                )
-            }
+            Self::FoundersSilent(slots) => format!(
+                "the cluster isn't founded yet, and has no leader. Start {}, or restart this node to be able to go on \
+                 without them",
+                names(slots)
+            ),
             Self::Unheard(slots) => format!(
                 "the cluster isn't founded yet: its nodes may have kept data, and it waits for {names}. Start them, let their \
                  streams through, or give their data up: jumpgate init --force --without {names}",
@@ -594,6 +587,46 @@ impl KeptEvent {
             ),
             Self::OutOfUse => "this node's kept file won't be used again".to_owned(),
         }
+    }
+}
+
+/// The names of those slots that cluster.toml has. Kept files may name more.
+fn configured_names(slots: SlotSet, options: &Options) -> String {
+    let configured = slots.intersection(SlotSet::first(options.slots));
+    configured.iter().map(|slot| options.name(slot)).collect::<Vec<_>>().join(",")
+}
+
+/// The command that founds the cluster without the files of `missing`.
+fn command_without(missing: SlotSet, options: &Options) -> String {
+    match configured_names(missing, options).as_str() {
+        "" => "jumpgate accept-loss".to_owned(),
+        names => format!("jumpgate init --force --without {names}"),
+    }
+}
+
+fn describe_incomplete(missing: SlotSet, is_certain: bool, found: &Recovery, options: &Options) -> String {
+    let (names, command, cost) = (configured_names(missing, options), command_without(missing, options), Found(found));
+    let unknown = missing.difference(SlotSet::first(options.slots)).len();
+    if *found == Recovery::default() {
+        format!(
+            "nodes have kept data, and the files of {names} can't be used: their logs say why. Mend that and restart them, \
+             or set the files aside and begin empty: {command}"
+        )
+    } else if unknown > 0 {
+        format!(
+            "nodes have kept data, and their cluster had {unknown} more node(s) than cluster.toml has now. Without their \
+             files: {cost}. Put them back into cluster.toml and restart all nodes, or give up what only they have: {command}"
+        )
+    } else if missing.is_empty() {
+        format!(
+            "nodes have kept data, and some partitions had no complete copy in it: {cost}. To go on with that: {command}"
+        )
+    } else {
+        let why = if is_certain { "" } else { ", and without a majority it is unknown which copies are the newest" };
+        format!(
+            "nodes have kept data, and that of {names} is missing or can't be used{why}. Without it: {cost}. Start them with \
+             their files, or give up what only they have: {command}"
+        )
     }
 }
 

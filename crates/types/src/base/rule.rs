@@ -90,6 +90,8 @@ rules! {
     StopsEndWithoutCopying,
     /// A node that was removed is a member again after all nodes were stopped.
     RemovedNodesStayOutside,
+    /// A file that a killed process has not finished is ignored, and a cluster may be founded empty beside it.
+    UnfinishedFilesCount,
     /// A start with kept data finishes an upgrade.
     ResumingKeepsTheLevel,
     /// Conditional writes are refused without a lease.

@@ -7,7 +7,8 @@ use crate::keep::FileName;
 /// It carries orders out in their order. It renames files before it passes on the core's other outputs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HostAction {
-    /// Rename [`FileName::Kept`] to [`FileName::Used`].
+    /// Rename [`FileName::Kept`] to [`FileName::Used`]. If that fails, end at once and pass nothing on: the next start
+    /// would take the file for the newest data.
     MarkUsed,
     /// Rename the file to its [`FileName::aside`].
     SetAside {

@@ -179,11 +179,10 @@ impl ControlCore {
     #[must_use]
     pub fn kept_status(&self, now: Instant) -> KeptStatus {
         let name = |slot: Slot| self.options.name(slot).to_owned();
-        let waits = match &self.phase {
-            Phase::Member(member) => member.founding_waits(&self.options),
-            Phase::Bootstrapping(_) => self.obstacle(now).map(|event| (event.awaited(), event.describe(&self.options))),
-            Phase::Ended => None,
-        };
+        let told = self.member().and_then(|member| member.founding_waits(&self.options));
+        let own = || self.obstacle(now).or_else(|| self.silent_nodes(now));
+        let waits = told.or_else(|| own().map(|event| (event.awaited(), event.describe(&self.options))));
+        let configured = SlotSet::first(self.options.slots);
         let set_aside = |slot: Slot| {
             let told = || self.keeper.note_of(now, slot).map(|note| note.set_aside);
             let SetAside { files, bytes, leave_no_room } =
@@ -191,9 +190,9 @@ impl ControlCore {
             (files > 0).then(|| SetAsideStatus { node: name(slot), files, bytes, leave_no_room })
         };
         KeptStatus {
-            waits_for: waits.iter().flat_map(|(slots, _)| slots.iter().map(name)).collect(),
+            waits_for: waits.iter().flat_map(|(slots, _)| slots.intersection(configured).iter().map(name)).collect(),
             waiting: waits.map(|(_, why)| why),
-            set_aside: SlotSet::first(self.options.slots).iter().filter_map(set_aside).collect(),
+            set_aside: configured.iter().filter_map(set_aside).collect(),
         }
     }
 
@@ -267,6 +266,21 @@ impl ControlCore {
         [KeptEvent::StillRunning(running), KeptEvent::TooOld(too_old), KeptEvent::Absent(absent)]
             .into_iter()
             .find(|event| !event.awaited().is_empty())
+    }
+
+    /// The nodes that a process without a file, or a founder without a leader, waits for.
+    fn silent_nodes(&self, now: Instant) -> Option<KeptEvent> {
+        let has_members = self.keeper.announced(now).any(|announced| announced.is_member);
+        let event = match &self.phase {
+            Phase::Bootstrapping(bootstrap) if self.keeper.file.is_none() && !has_members => {
+                KeptEvent::Unheard(bootstrap.silent(now))
+            }
+            Phase::Member(member) if self.view.degraded_from.is_some_and(|from| now >= from) => {
+                KeptEvent::FoundersSilent(member.silent_founders(now, ANNOUNCED_FOR))
+            }
+            _ => return None,
+        };
+        (self.options.keeps && !event.awaited().is_empty()).then_some(event)
     }
 
     /// The configured slots that didn't belong to the cluster of this process's file.

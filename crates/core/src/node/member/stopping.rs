@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use jumpgate_types::api::{AdminReport, Error, Recovered};
 use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
-use jumpgate_types::base::{Instant, Level, LogIndex, NodeId, Options, PartitionId, PartitionRecord, SlotSet};
+use jumpgate_types::base::{Instant, Level, LogIndex, NodeId, Options, PartitionId, PartitionRecord, Slot, SlotSet};
 use jumpgate_types::codec;
 
 use super::Member;
@@ -284,6 +284,13 @@ impl Member {
         Some((*slots, why.clone()))
     }
 
+    /// The other founders that this one hasn't heard for `time`, before the cluster is founded.
+    pub(in crate::node) fn silent_founders(&self, now: Instant, time: Duration) -> SlotSet {
+        let is_silent = |slot: &Slot| self.measurements.heard_at(*slot).is_none_or(|at| now.since(at) >= time);
+        let founders = self.raft.membership().voters.iter().filter(|_| self.state.settings().is_none());
+        founders.map(|node| node.slot).filter(is_silent).collect::<SlotSet>().without(self.me.slot)
+    }
+
     /// The commands of the log entries after `index`, committed or not; `None` for an entry without one.
     fn commands_after(&self, index: LogIndex) -> impl Iterator<Item = (LogIndex, Option<Command>)> {
         (index.0 + 1..).map_while(|index| self.raft.entry(LogIndex(index))).map(|entry| match &entry.payload {
@@ -357,6 +364,7 @@ impl Member {
         }
         let choice = self.supervisor.choice_without(&self.raft, given_up);
         let unnamed = choice.as_ref().map_or(SlotSet::EMPTY, |choice| choice.plan.missing.difference(given_up));
+        let unnamed = unnamed.intersection(SlotSet::first(options.slots));
         if !unnamed.is_empty() {
             let why = format!(
                 "the kept data of {} is missing too: start it with its file, or name it in `jumpgate init --force --without`",

@@ -324,6 +324,60 @@ fn forcing_a_start_gives_up_no_data_before_the_cost_is_told() {
 }
 
 #[test]
+fn the_file_of_an_earlier_process_counts_in_the_cost_and_in_the_command() {
+    let mut world = running(3, 0);
+    world.expect_losses();
+    world.end(Slot(0));
+    world.kill(Slot(0));
+    world.set_keeps(Slot(0), false);
+    world.start(Slot(0));
+    world.run(ms(1000));
+    until(&mut world, "the cluster is whole", |world| is_whole(world) && misplaced(world) == 0);
+    world.kill(Slot(1));
+    world.end(Slot(2));
+    [Slot(0), Slot(2)].into_iter().for_each(|slot| world.kill(slot));
+    world.set_keeps(Slot(0), true);
+    start_all(&mut world);
+    until(&mut world, "the cluster waits", |world| why(world, Slot(0)).contains(" 0 LOST"));
+    let found = world.accept_cost().expect("it answers").expect("it does it").recovered;
+    assert_eq!((found.map(|found| found.lost), world.complaints()), (Some(Vec::new()), &[][..]));
+}
+
+#[test]
+fn a_founder_that_is_left_alone_says_whom_it_waits_for() {
+    let mut world = stopped(3, 0);
+    [Slot(1), Slot(2)].into_iter().for_each(|slot| world.kept_file(slot).bytes = None);
+    world.start(Slot(1));
+    until(&mut world, "a node without a file says it", |world| why(world, Slot(1)).contains("waits for n1,n3"));
+    start_all(&mut world);
+    until(&mut world, "the cluster waits", |world| why(world, Slot(0)).contains("n2,n3 is missing"));
+    [Slot(1), Slot(2)].into_iter().for_each(|slot| world.kill(slot));
+    until(&mut world, "it says how to go on", |world| {
+        why(world, Slot(0)).contains("Start n2,n3, or restart this node")
+    });
+}
+
+#[test]
+fn files_that_were_not_written_to_their_end_stop_an_empty_founding() {
+    check(Rule::UnfinishedFilesCount, 0..1, |seed| {
+        let mut world = running(3, seed);
+        slots(&world).into_iter().for_each(|slot| world.signal(slot));
+        while let Some(&first) = world.running().first() {
+            world.run(Duration::from_micros(100));
+            let writing: Vec<Slot> = world.running().into_iter().filter(|slot| world.is_writing(*slot)).collect();
+            writing.into_iter().for_each(|slot| world.kill(slot));
+            assert!(!world.is_broken(), "{first} doesn't end: {:?}", world.complaints());
+        }
+        start_all(&mut world);
+        world.run(ms(3000));
+        assert!(why(&world, Slot(0)).contains("n1,n2,n3 can't be used"), "{}", why(&world, Slot(0)));
+        world.accept_cost().expect("it answers").expect("it does it");
+        until(&mut world, "the cluster is whole", is_whole);
+        assert!(slots(&world).into_iter().all(|slot| world.folder(slot).iter().any(|file| file.is_aside())));
+    });
+}
+
+#[test]
 fn a_minority_of_files_is_never_called_complete() {
     check(Rule::UncertainPlansAreLossy, 0..1, |seed| {
         let mut world = running(3, seed);
