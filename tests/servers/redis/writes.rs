@@ -180,17 +180,22 @@ fn a_busy_key_ends() {
 fn transactions_that_meet_each_other_are_repeated() {
     at_levels_from(Level::SECOND, async |served| {
         let transfers = async |node| {
-            let (mut client, mut done) = (served.connect_to(node).await, 0);
+            let (mut client, mut done, mut unknown) = (served.connect_to(node).await, 0, 0);
             while done < 20 {
                 let answer = last_answer(&mut client, &["MULTI", "DECR {t}a", "INCR {t}b", "EXEC"]).await;
-                assert!(answer.starts_with("[:-") || answer.starts_with("!UNAVAILABLE "), "{answer}");
+                // On a busy machine the deadline may pass between two attempts, or during one.
+                assert!(["[:-", "!UNAVAILABLE ", "!UNKNOWN "].iter().any(|it| answer.starts_with(it)), "{answer}");
                 done += usize::from(answer.starts_with('['));
+                unknown += usize::from(answer.starts_with("!UNKNOWN "));
             }
+            unknown
         };
         assert_eq!(served.connect().await.ask("SET {t}a 0 EX 1000").await, "OK");
-        join_all((0..3).map(transfers)).await;
-        let lines = [("MGET {t}a {t}b", "[\"-60\", \"60\"]"), ("TTL {t}a", ":900..=1001")];
-        talk(&mut served.connect().await, &lines).await;
+        let unknown: usize = join_all((0..3).map(transfers)).await.into_iter().sum();
+        let mut client = served.connect().await;
+        let both = last_answer(&mut client, &["MULTI", "GET {t}a", "GET {t}b", "EXEC"]).await;
+        assert!((60..=60 + unknown).any(|moved| both == format!("[\"-{moved}\", \"{moved}\"]")), "{both}");
+        talk(&mut client, &[("TTL {t}a", ":900..=1001")]).await;
     });
 }
 
