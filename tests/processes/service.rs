@@ -213,11 +213,11 @@ fn every_viewer_on_every_node_gets_every_change() {
 
     let expected = make_changes(&cluster);
     for (at, viewer) in viewers.iter_mut().enumerate() {
-        compare(&format!("viewer {at}"), &histories(|| viewer.next(), 200), &expected);
+        compare(&format!("viewer {at}"), &histories(|| viewer.next_event(), 200), &expected);
     }
     let of_odd: Histories = expected.clone().into_iter().filter(|(key, _)| key.starts_with("odd/")).collect();
     let count = of_odd.values().map(Vec::len).sum();
-    compare("the viewer of a prefix", &histories(|| of_prefix.next(), count), &of_odd);
+    compare("the viewer of a prefix", &histories(|| of_prefix.next_event(), count), &of_odd);
     until("the watch command has seen all", || (!watch.is_running()).then_some(()));
     let output = watch.output();
     let mut lines = output.lines().map(|line| serde_json::from_str::<EventJson>(line).expect("an event"));
@@ -228,7 +228,7 @@ fn every_viewer_on_every_node_gets_every_change() {
     // No event came twice, because the next one is the next change.
     cluster.put(0, "odd/last", b"the end");
     for viewer in viewers.iter_mut().chain([&mut of_prefix]) {
-        let event = viewer.next();
+        let event = viewer.next_event();
         assert_eq!((event.kind.as_str(), event.key.as_deref()), ("put", Some("odd/last")));
     }
 }
@@ -256,7 +256,7 @@ fn a_value_with_a_time_to_live_goes_by_itself_and_viewers_hear_it() {
     }
     let mut seen: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for _ in 0..3 * expected.len() {
-        let event = viewer.next();
+        let event = viewer.next_event();
         let value = event.value.map(|value| from_base64(&value).expect("base64"));
         assert_eq!(value.as_deref(), (event.kind == "put").then_some(&b"briefly"[..]), "{}", event.kind);
         seen.entry(event.key.expect("a key")).or_default().push(event.kind);

@@ -71,7 +71,7 @@ fn a_slow_viewer_is_disconnected_and_resumes_and_delays_no_other_client() {
         let quick = scope.spawn(move || {
             let mut seen = BTreeSet::new();
             while seen.len() < CHANGES / KEYS * KEYS {
-                seen.extend(change(&quick.next()));
+                seen.extend(change(&quick.next_event()));
             }
             seen
         });
@@ -92,7 +92,7 @@ fn a_slow_viewer_is_disconnected_and_resumes_and_delays_no_other_client() {
     let mut resumed = until("the feed opens again", || Viewer::resume(cluster.port(1), &query));
     let mut had_gap = false;
     loop {
-        let event = resumed.next();
+        let event = resumed.next_event();
         had_gap |= event.kind == "gap";
         seen.extend(change(&event));
         if event.kind == "live" {

@@ -15,9 +15,6 @@ use jumpgate_testing::http::Http;
 use jumpgate_types::base::Slot;
 use tokio::runtime::Runtime;
 
-// Other tests use more of it.
-#[allow(dead_code)]
-
 pub const NODES: usize = 3;
 /// Longer than a start takes on a busy machine. Reaching it is a failure.
 const PATIENCE: Duration = Duration::from_secs(90);

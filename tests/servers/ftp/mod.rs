@@ -332,12 +332,12 @@ fn the_feed_shows_changes_made_over_ftp() {
     let mut viewer = Viewer::open(cluster.ports[2].gateway, "?prefix=files/&values=true").expect("the feed is there");
     let mut ftp = cluster.ftp(0);
     assert_eq!(ftp.give("STOR docs/a.txt", b"hello"), 226);
-    let event = viewer.next();
+    let event = viewer.next_event();
     assert_eq!((event.kind.as_str(), event.key.as_deref()), ("put", Some("files/docs/a.txt")), "{event:?}");
     assert_eq!(ftp.ask("RNFR docs/a.txt").0, 350);
     assert_eq!(ftp.ask("RNTO b.txt").0, 250);
     // The emptied folder stays. Events of different keys may come in any order.
-    let mut events = [(); 3].map(|()| viewer.next()).map(|event| (event.kind, event.key.unwrap_or_default()));
+    let mut events = [(); 3].map(|()| viewer.next_event()).map(|event| (event.kind, event.key.unwrap_or_default()));
     events.sort();
     let expected = [("delete", "files/docs/a.txt"), ("put", "files/b.txt"), ("put", "files/docs/")];
     assert_eq!(events, expected.map(|(kind, key)| (kind.to_owned(), key.to_owned())));

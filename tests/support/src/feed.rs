@@ -25,7 +25,7 @@ impl Viewer {
         let (socket, _) = client(format!("ws://localhost:{port}/v1/feed{query}"), stream).ok()?;
         socket.get_ref().set_read_timeout(Some(LOOK)).expect("a socket takes a timeout");
         let mut viewer = Self { socket };
-        let first = viewer.next();
+        let first = viewer.next_event();
         assert_eq!(first.kind, "live", "{first:?}");
         Some(viewer)
     }
@@ -51,7 +51,7 @@ impl Viewer {
     }
 
     /// The next event.
-    pub fn next(&mut self) -> EventJson {
+    pub fn next_event(&mut self) -> EventJson {
         let end = Instant::now() + PATIENCE;
         loop {
             if let Some(event) = self.poll() {

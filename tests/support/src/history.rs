@@ -198,6 +198,10 @@ impl History {
         self.entries.read().unwrap_or_else(PoisonError::into_inner).len()
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
     /// The nth key.
     pub fn entry(&self, nth: usize) -> Option<Arc<Entry>> {
         self.entries.read().unwrap_or_else(PoisonError::into_inner).get(nth).cloned()

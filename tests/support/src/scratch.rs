@@ -7,6 +7,12 @@ use std::sync::atomic::{AtomicU16, Ordering};
 /// A folder for one test. It is deleted at the end.
 pub struct Scratch(PathBuf);
 
+impl Default for Scratch {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl Scratch {
     pub fn new() -> Self {
         static NEXT: AtomicU16 = AtomicU16::new(0);

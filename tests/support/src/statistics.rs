@@ -22,6 +22,10 @@ impl Distribution {
         self.0.len()
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
     /// The smallest duration that at least `percent` of all don't exceed (the nearest-rank method); `None` if there are
     /// none.
     pub fn percentile(&self, percent: usize) -> Option<Duration> {
