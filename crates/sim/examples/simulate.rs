@@ -179,7 +179,7 @@ fn run_batch(seeds: std::ops::Range<u64>, arguments: &Arguments, sums: &mut Sums
                         let restarts = if arguments.restarts { " --restarts" } else { "" };
                         let profile = if cfg!(debug_assertions) { "" } else { "--release " };
                         println!(
-                            "again: cargo run {profile}--features sim --example simulate -- {seed} 1 {nodes}{strict}{restarts}"
+                            "again: cargo run {profile}-p jumpgate-sim --example simulate -- {seed} 1 {nodes}{strict}{restarts}"
                         );
                     }
                     shared.lock().expect("no thread panics with it").add(seed, nodes, &outcome);

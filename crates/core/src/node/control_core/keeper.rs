@@ -230,8 +230,9 @@ impl ControlCore {
     /// Notes an announcement, before the bootstrap gets it.
     pub(super) fn note_announcement(&mut self, now: Instant, node: NodeId, announcement: Announcement) {
         let is_member = matches!(announcement, Announcement::Member { .. });
-        let known =
-            self.keeper.announced.get(&node.slot).filter(|known| (known.node, known.is_member) == (node, is_member));
+        // A process that waits in vain takes a new incarnation every few seconds, and is still the same obstacle.
+        let is_same = |known: &&Announced| known.is_member == is_member && now.since(known.at) < ANNOUNCED_FOR;
+        let known = self.keeper.announced.get(&node.slot).filter(is_same);
         let since = known.map_or(now, |known| known.since);
         self.keeper.announced.insert(node.slot, Announced { node, is_member, since, at: now });
         self.hold_founding(now);

@@ -762,9 +762,15 @@ impl Member {
     /// Whether this founder holds nothing and can never have a leader: it never heard that the cluster was founded, and
     /// at least half of the founders have restarted.
     fn is_left_with_nothing(&self) -> bool {
-        let founders = &self.raft.membership().voters;
-        let left = founders.iter().filter(|founder| !self.supervisor.has_successor(**founder)).count();
-        self.state.settings().is_none() && 2 * left <= founders.len()
+        let members = self.raft.membership();
+        // A successor that was let in announces itself no more, and the change to its vote may be stuck halfway.
+        let is_replaced = |founder: NodeId| {
+            let is_successor = |node: &NodeId| node.slot == founder.slot && *node != founder;
+            members.learners.iter().any(is_successor)
+                || !members.voters.contains(&founder) && members.voters.iter().any(is_successor)
+        };
+        let is_left = |founder: NodeId| !self.supervisor.has_successor(founder) && !is_replaced(founder);
+        self.state.settings().is_none() && !members.is_quorum(is_left)
     }
 
     /// Announces this node to all configured addresses if it hears no leader for long, because all nodes that it knew

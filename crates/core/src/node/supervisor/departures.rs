@@ -398,6 +398,11 @@ impl Supervisor {
         let Some((choice, found)) = choice.zip(outcome) else {
             return (is_agreed == Some(false)).then_some(KeptEvent::Unheard(SlotSet::EMPTY));
         };
+        // This comes first, because no consent of an operator could overcome it.
+        if common < choice.level {
+            let is_old = |node: &&NodeId| **node != options.me && self.releases.of(**node).newest < choice.level;
+            return Some(KeptEvent::TooOld(founders.iter().filter(is_old).map(|node| node.slot).collect()));
+        }
         let Choice { plan, others, .. } = choice;
         let mut needs_operator = !plan.costs_nothing();
         if !holds(Rule::OnlyOperatorsGiveUpData) {
@@ -410,9 +415,7 @@ impl Supervisor {
                 KeptEvent::Incomplete { missing: plan.missing, is_certain: plan.is_certain, found }
             });
         }
-        let is_old = |node: &&NodeId| **node != options.me && self.releases.of(**node).newest < choice.level;
-        (common < choice.level)
-            .then(|| KeptEvent::TooOld(founders.iter().filter(is_old).map(|node| node.slot).collect()))
+        None
     }
 
     /// Tells operators once why the cluster isn't founded.

@@ -466,3 +466,12 @@ fn nodes_are_stopped_killed_and_started_at_any_instant() {
         assert_eq!(Restarts::of(nodes).run(seed).complaints, [] as [String; 0], "seed {seed} with {nodes} nodes");
     }
 }
+
+/// 683: a founder gets the setting during an empty founding. 876: a founder ends while another one's vote is handed over.
+/// 981: the node that is too old starts over again and again. 1644: it joins a founding that also lacks files.
+#[test]
+fn rare_foundings_end_or_say_why_not() {
+    for (seed, nodes) in [(683, 7), (876, 3), (981, 4), (1644, 3)] {
+        assert_eq!(Restarts::of(nodes).run(seed).complaints, [] as [String; 0], "seed {seed} with {nodes} nodes");
+    }
+}
