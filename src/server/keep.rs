@@ -163,7 +163,9 @@ impl Keeper {
 
     /// Marks the file as used. Returns whether it could.
     pub(super) fn mark_used(&self) -> bool {
-        let marked = self.make_way(FileName::Used).and_then(|()| self.rename(FileName::Kept, FileName::Used));
+        let renamed = self.make_way(FileName::Used).and_then(|()| self.rename(FileName::Kept, FileName::Used));
+        // No start reads a file that is gone, and this process may have the only copy of its data now.
+        let marked = renamed.or_else(unless_missing);
         if let Err(error) = &marked {
             error!("[cluster] keep: {} can't be renamed: {error}", self.file.display());
             self.is_unmarked.store(true, Ordering::Relaxed);
@@ -335,9 +337,11 @@ impl Storage for Loading<'_> {
 
     fn rename_unfinished(&mut self, to: FileName) {
         let (part, to) = (self.keeper.part(), self.keeper.path(to));
+        if !part.is_file() {
+            return;
+        }
         match fs::rename(&part, &to) {
             Ok(()) => warn!("{} ended while it wrote its file, which is now {}", self.keeper.node, to.display()),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => error!("[cluster] keep: {} can't be renamed: {error}", part.display()),
         }
     }

@@ -191,11 +191,29 @@ fn a_node_that_can_t_mark_its_file_as_used_ends_before_it_acknowledges_anything(
     // Unlike a mode, this stops root too.
     let (folder, elsewhere) = (scratch.file("n1"), scratch.file("elsewhere"));
     fs::rename(&folder, &elsewhere).expect("it is there");
+    fs::write(&folder, "a file in the place of the folder").expect("a file");
     (1..3).for_each(|node| cluster.spawn(node));
     assert_eq!(cluster.wait(0).code(), Some(1));
     assert!(cluster.texts("err").concat().contains("could not be marked as used"));
-    fs::rename(&elsewhere, &folder).expect("it is there");
+    fs::remove_file(&folder).and_then(|()| fs::rename(&elsewhere, &folder)).expect("both are there");
     cluster.spawn(0);
+    cluster.wait_until_whole();
+    cluster.expect(&[0, 1, 2], &stored);
+}
+
+#[test]
+fn files_that_are_removed_after_they_were_read_lose_nothing() {
+    let (mut cluster, scratch) = keeping(3);
+    let stored = contents("kept/", 100);
+    cluster.put_all(&[0, 1, 2], &stored);
+    stop_all(&mut cluster);
+    for node in 0..2 {
+        cluster.spawn(node);
+        let has_read = |log: &String| log.contains(&format!("n{} has kept copies of", node + 1));
+        until("it has read its file", || cluster.texts("err").into_iter().find(has_read));
+        fs::remove_file(file(&scratch, node)).expect("it is there");
+    }
+    cluster.spawn(2);
     cluster.wait_until_whole();
     cluster.expect(&[0, 1, 2], &stored);
 }

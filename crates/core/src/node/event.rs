@@ -506,6 +506,8 @@ pub enum KeptEvent {
     StillRunning(SlotSet),
     /// This founder has no leader, because these other founders are silent.
     FoundersSilent(SlotSet),
+    /// This node's cluster has lost its majority, and these nodes have restarted with the files of another one.
+    FilesOutside(SlotSet),
     /// This node continues with a file that was written this long before its start.
     Continued(Duration),
 }
@@ -516,7 +518,7 @@ impl KeptEvent {
     pub fn is_warning(&self) -> bool {
         match self {
             Self::Resumed(found) => !(found.lossy.is_empty() && found.lost.is_empty()),
-            Self::Incomplete { .. } | Self::Superseded { .. } | Self::FoundersSilent(_) => true,
+            Self::Incomplete { .. } | Self::Superseded { .. } | Self::FoundersSilent(_) | Self::FilesOutside(_) => true,
             Self::TooOld(_) | Self::Unheard(_) | Self::Absent(_) | Self::StillRunning(_) => true,
             Self::Nothing | Self::OutOfUse | Self::Continued(_) => false,
         }
@@ -528,7 +530,7 @@ impl KeptEvent {
         match self {
             Self::Incomplete { missing, .. } | Self::Superseded { missing, .. } => *missing,
             Self::TooOld(slots) | Self::Unheard(slots) | Self::Absent(slots) | Self::StillRunning(slots) => *slots,
-            Self::FoundersSilent(slots) => *slots,
+            Self::FoundersSilent(slots) | Self::FilesOutside(slots) => *slots,
             Self::Nothing | Self::Resumed(_) | Self::OutOfUse | Self::Continued(_) => SlotSet::EMPTY,
         }
     }
@@ -571,6 +573,11 @@ impl KeptEvent {
                  writes of that time are missing",
                 humantime::format_duration(Duration::from_secs(age.as_secs()))
             ),
+            Self::FilesOutside(slots) => format!(
+                "{} restarted with kept files, which unsafe-recover would set aside. To be able to go on with them, stop \
+                 the other nodes too, and start them again",
+                names(slots)
+            ),
             Self::FoundersSilent(slots) => format!(
                 "the cluster isn't founded yet, and has no leader. Start {}, or restart this node to be able to go on \
                  without them",
@@ -609,8 +616,8 @@ fn describe_incomplete(missing: SlotSet, is_certain: bool, found: &Recovery, opt
     let unknown = missing.difference(SlotSet::first(options.slots)).len();
     if *found == Recovery::default() {
         format!(
-            "nodes have kept data, and the files of {names} can't be used: their logs say why. Mend that and restart them, \
-             or set the files aside and begin empty: {command}"
+            "nodes have kept data, and the files of {names} can't be used: their logs say why. Restart them if that \
+             can be mended, or set the files aside and begin empty: {command}"
         )
     } else if unknown > 0 {
         format!(

@@ -180,7 +180,7 @@ impl ControlCore {
     pub fn kept_status(&self, now: Instant) -> KeptStatus {
         let name = |slot: Slot| self.options.name(slot).to_owned();
         let told = self.member().and_then(|member| member.founding_waits(&self.options));
-        let own = || self.obstacle(now).or_else(|| self.silent_nodes(now));
+        let own = || self.obstacle(now).or_else(|| self.awaited_nodes(now));
         let waits = told.or_else(|| own().map(|event| (event.awaited(), event.describe(&self.options))));
         let configured = SlotSet::first(self.options.slots);
         let set_aside = |slot: Slot| {
@@ -269,12 +269,17 @@ impl ControlCore {
             .find(|event| !event.awaited().is_empty())
     }
 
-    /// The nodes that a process without a file, or a founder without a leader, waits for.
-    fn silent_nodes(&self, now: Instant) -> Option<KeptEvent> {
+    /// The nodes that a process without a file, or a member without a leader, waits for.
+    fn awaited_nodes(&self, now: Instant) -> Option<KeptEvent> {
         let has_members = self.keeper.announced(now).any(|announced| announced.is_member);
         let event = match &self.phase {
             Phase::Bootstrapping(bootstrap) if self.keeper.file.is_none() && !has_members => {
                 KeptEvent::Unheard(bootstrap.silent(now))
+            }
+            Phase::Member(member) if self.view.is_degraded(now) => {
+                let loaded = |slot: &Slot| self.keeper.note_of(now, *slot).and_then(|note| note.loaded);
+                let has_other_file = |slot: &Slot| loaded(slot).is_some_and(|(cluster, _)| cluster != member.cluster());
+                KeptEvent::FilesOutside(SlotSet::first(self.options.slots).iter().filter(has_other_file).collect())
             }
             Phase::Member(member) if self.view.degraded_from.is_some_and(|from| now >= from) => {
                 KeptEvent::FoundersSilent(member.silent_founders(now, ANNOUNCED_FOR))

@@ -358,6 +358,24 @@ fn a_founder_that_is_left_alone_says_whom_it_waits_for() {
 }
 
 #[test]
+fn a_survivor_names_the_files_that_a_majority_could_not_mark_as_used() {
+    let mut world = stopped(3, 0);
+    let files = [1, 2].map(|slot| world.kept_file(Slot(slot)).bytes.clone());
+    start_all(&mut world);
+    expect_everything(&mut world);
+    world.expect_losses();
+    for (slot, file) in (1..).map(Slot).zip(files) {
+        world.kill(slot);
+        if world.folder(slot).contains(&FileName::Used) {
+            world.rename_file(slot, FileName::Used, FileName::Kept);
+        }
+        world.kept_file(slot).bytes = file;
+    }
+    start_all(&mut world);
+    until(&mut world, "it says so", |world| why(world, Slot(0)).contains("n2,n3 restarted with kept files"));
+}
+
+#[test]
 fn files_that_were_not_written_to_their_end_stop_an_empty_founding() {
     check(Rule::UnfinishedFilesCount, 0..1, |seed| {
         let mut world = running(3, seed);
