@@ -19,7 +19,8 @@ can_drill() { "$1" drill --steps kill --help >/dev/null 2>&1; }
 # Runs the drill and exits with 0 or 1: drill PROGRAM OPTION... After a signal it still repairs what it has broken.
 drill() {
     can_drill "$1" || die "$1 doesn't run, or is older than this script; JUMPGATE=path names another program"
-    "$1" drill --repository "$folder" --patience "${PATIENCE:-120}s" "${@:2}" &
+    # A closed terminal would kill it at once. It gets the SIGTERM below instead.
+    (trap '' HUP && exec "$1" drill --repository "$folder" --patience "${PATIENCE:-120}s" "${@:2}") &
     trap 'kill $! 2>/dev/null; wait; exit 1' HUP INT TERM
     wait $! || exit 1
     exit 0
