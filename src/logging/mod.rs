@@ -92,7 +92,15 @@ fn with_todays_targets(directives: &str) -> String {
         ("jumpgate::server::printed", "jumpgate::server::stdout"),
         ("jumpgate::server::waiting", "jumpgate::server::startup_warnings"),
     ];
-    MOVED.iter().fold(gateway_targets::translate(directives), |directives, (released, today)| {
+    let expand = |directive: &str| match directive.trim().split_at(directive.trim().find('=').unwrap_or(0)) {
+        ("jumpgate::", level) => format!("jumpgate{level}"),
+        ("jumpgate::adapters" | "jumpgate::adapters::", level) => {
+            format!("jumpgate::net{level},jumpgate::runtime{level},jumpgate::logging{level}")
+        }
+        _ => directive.to_owned(),
+    };
+    let expanded = directives.split(',').map(expand).collect::<Vec<_>>().join(",");
+    MOVED.iter().fold(gateway_targets::translate(&expanded), |directives, (released, today)| {
         directives.replace(released, today)
     })
 }
@@ -117,6 +125,8 @@ mod tests {
         assert_eq!(with_todays_targets(directives), today);
         assert_eq!(with_todays_targets("jumpgate::gateway::tls=off"), "jumpgate_gateway::shared::tls=off");
         assert_eq!(with_todays_targets("jumpgate::server::openness=off"), "jumpgate::server::access_notice=off");
+        let adapters = "jumpgate=warn,jumpgate::net=info,jumpgate::runtime=info,jumpgate::logging=info";
+        assert_eq!(with_todays_targets("jumpgate::=warn,jumpgate::adapters=info"), adapters);
         assert!(module_path!().starts_with(&with_todays_targets("jumpgate::adapters::telemetry")));
     }
 
