@@ -17,9 +17,6 @@
 //! | `stops` | stopping nodes that have the last copies |
 //! | `viewers` | a viewer of the feed that reads too slowly |
 //!
-//! `weather`, `relay`, `load`, `history` and `statistics` are shared with `examples/faults`, which measures the same.
-//! Their own tests run here.
-//!
 //! No test asserts how long something takes. Each waits until it has happened.
 
 mod access;

@@ -37,8 +37,8 @@
 //! | `stage` | a cluster, its clients, and the records of what they saw |
 //! | `report` | the rows of the table |
 //!
-//! `processes`, `http`, `relay`, `weather`, `load`, `history` and `statistics` are shared with tests/processes.rs,
-//! which also tests them. Other work on the machine changes the measured times.
+//! Clusters, clients and relays are those of the tests, from `tests/support`. Other work on the machine changes the
+//! measured times.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;

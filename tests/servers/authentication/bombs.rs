@@ -1,4 +1,4 @@
-//! Small inputs that ask for much memory. `tests/decoders.rs` tests wrong lengths and counts what decoders allocate.
+//! Small inputs that ask for much memory. `tests/decoders` tests wrong lengths and counts what decoders allocate.
 //! This program never decompresses anything, so compression bombs need no test.
 
 use bytes::BytesMut;

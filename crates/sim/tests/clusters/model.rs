@@ -20,7 +20,7 @@
 //!
 //! Left out: leases (the primary of the newest record answers reads), restarts, expiry, comparison of copies.
 //!
-//! `JUMPGATE_MODEL_BOUND=large cargo test --release --test cores model:: -- --nocapture` explores more, for a quarter
+//! `JUMPGATE_MODEL_BOUND=large cargo test --release -p jumpgate-sim model:: -- --nocapture` explores more, for a quarter
 //! of an hour.
 
 use std::collections::{HashSet, VecDeque};
