@@ -13,10 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use jumpgate_core::keep::{FileName, Reader};
-use jumpgate_core::node::{Node, Submitted};
+use jumpgate_core::node::{Node, Submitted, View};
 use jumpgate_core::store::Table;
 use jumpgate_types::api::Response;
-use jumpgate_types::base::{ClusterId, Instant, NodeId, PartitionId, Slot, SlotSet};
+use jumpgate_types::base::{ClusterId, Instant, Level, NodeId, PartitionId, Slot, SlotSet};
 
 use super::checks::replica;
 use super::clients::MIN_COPIES;
@@ -36,8 +36,8 @@ pub(super) struct Ledger {
     owed: BTreeMap<String, PartitionId>,
     /// The markers of processes when they ended.
     last_held: BTreeMap<(ClusterId, NodeId), BTreeSet<String>>,
-    /// The ended processes that lacked the setting, and so never read their files.
-    without_setting: BTreeSet<NodeId>,
+    /// The ended processes that lacked the setting, and so never read their files, with their clusters.
+    without_setting: BTreeSet<(ClusterId, NodeId)>,
     founded: BTreeSet<ClusterId>,
     /// Whether an operator has agreed to a loss since the last founding.
     pub(super) is_loss_accepted: bool,
@@ -96,8 +96,8 @@ impl World {
 
     /// Remembers the markers of a process that ends.
     pub(super) fn note_last_copies(&mut self, slot: Slot) {
-        let without_setting = self.node(slot).filter(|node| !node.control().options().keeps).map(|node| node.view().me);
-        self.ledger.without_setting.extend(without_setting);
+        let without_setting = self.node(slot).filter(|node| !node.control().options().keeps).map(Node::view);
+        self.ledger.without_setting.extend(without_setting.map(|view| (view.cluster, view.me)));
         if let Some(node) = self.node(slot).filter(|node| self.ledger.written > 0 && node.view().settings.is_some()) {
             let (process, held) = ((node.view().cluster, node.view().me), held_by(node));
             self.ledger.last_held.insert(process, held);
@@ -139,10 +139,7 @@ impl World {
             return self.ledger.owed.retain(|_, partition| !is_lost(*partition));
         }
         let found = node.control().state().and_then(|state| state.recovery()).cloned();
-        // A founder without the setting has said that it has no file. Its successor may come too late to say otherwise.
-        let is_unread = |slot: Slot| view.registered(slot).is_some_and(|it| self.ledger.without_setting.contains(&it));
-        let offered = |slot: Slot| if is_unread(slot) { BTreeSet::new() } else { self.loadable(slot) };
-        let files: Vec<BTreeSet<String>> = (0..self.nodes.len()).map(|slot| offered(Slot(slot as u8))).collect();
+        let files: Vec<_> = (0..self.nodes.len()).map(|slot| self.offered(Slot(slot as u8), &view)).collect();
         let is_accepted = std::mem::take(&mut self.ledger.is_loss_accepted);
         let mut complaint = None;
         self.ledger.owed.retain(|marker, partition| {
@@ -164,9 +161,19 @@ impl World {
         }
     }
 
-    /// The markers in the file that the process of `slot` has read, or that its next one will read.
-    fn loadable(&self, slot: Slot) -> BTreeSet<String> {
-        let reads = self.node(slot).map_or(self.keeps(slot), |node| node.control().options().keeps);
+    /// The markers in the file that the founder in `slot` has read, or that the next process there will read.
+    fn offered(&self, slot: Slot, founded: &View) -> BTreeSet<String> {
+        let lacked_setting = |node: NodeId| self.ledger.without_setting.contains(&(founded.cluster, node));
+        let running = self.node(slot).map(|node| (node.view().me, node.control().options().keeps));
+        let reads = match (founded.registered(slot), running) {
+            // What an ended founder has said counts. Its successor may come too late to say otherwise.
+            (Some(founder), _) if running.is_none_or(|(node, _)| node != founder) => !lacked_setting(founder),
+            (_, Some((_, keeps))) => keeps,
+            (_, None) => self.keeps(slot),
+        };
+        // Release 0.1.0 doesn't listen to a successor that has the setting.
+        let is_predecessor = |(cluster, node): &(ClusterId, NodeId)| *cluster == founded.cluster && node.slot == slot;
+        let reads = reads && !(founded.level == Level::FIRST && self.ledger.without_setting.iter().any(is_predecessor));
         let mut files = self.nodes[slot.index()].host.files();
         let file = files.find(|(name, _)| reads && matches!(name, FileName::Kept | FileName::Used));
         file.and_then(|(_, bytes)| markers_in(bytes)).unwrap_or_default()
