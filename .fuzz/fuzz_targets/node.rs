@@ -82,7 +82,7 @@ fuzz_target!(|bytes: &[u8]| {
             }
             2 => {
                 if let Ok(PeerMessage::Control(message)) = codec::decode::<PeerMessage>(bytes) {
-                    core.handle_message(now, &envelope, message);
+                    core.handle_message(now, &envelope, *message);
                 }
             }
             _ => core.handle_datagram(now, bytes),
