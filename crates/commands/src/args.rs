@@ -5,9 +5,9 @@ use std::ops::Range;
 use bytes::Bytes;
 use jumpgate_types::api::Key;
 use jumpgate_types::base::Blob;
+use jumpgate_types::redis::Failure;
 
 use crate::number;
-use crate::reply::Failure;
 
 /// Values of at least this size may share the buffer.
 const SHARED_BYTES_MIN: usize = 32 << 10;

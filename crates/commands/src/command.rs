@@ -2,11 +2,11 @@
 
 use jumpgate_types::api::Key;
 use jumpgate_types::base::Blob;
+use jumpgate_types::redis::{ErrorCode, Failure, Protocol, Reply};
 
 use crate::args::Args;
 use crate::edit::{Condition, Edit, ExpireCondition, Expiry, TtlQuery};
 use crate::number;
-use crate::reply::{ErrorCode, Failure, Protocol, Reply};
 use crate::strings::{Set, SetReply, StringEdit};
 use crate::table::{self, Entry};
 use crate::transaction::{Script, Source, Transaction, Transfer};

@@ -5,8 +5,8 @@
 use jumpgate_types::api::{ContentType, Key, Value};
 use jumpgate_types::base::Blob;
 use jumpgate_types::base::limits::TTL_MS_MAX;
+use jumpgate_types::redis::{Failure, Reply};
 
-use crate::reply::{Failure, Reply};
 use crate::strings::StringEdit;
 
 /// The content of a key, and whether it has changed.
@@ -236,7 +236,7 @@ impl Edit {
             Self::Exists => Reply::Number(i64::from(record.is_some())),
             Self::Find(reply) if record.is_some() => reply.clone(),
             Self::Find(_) => Failure::generic("no such key").into(),
-            Self::Type => Reply::Status(if record.is_some() { "string" } else { "none" }),
+            Self::Type => Reply::status(if record.is_some() { "string" } else { "none" }),
             Self::Ttl(query) => Reply::Number(record.map_or(-2, |record| query.answer(record.ttl, context.now_ms))),
             Self::Delete { condition } => {
                 let deletes = record.is_some() && condition.holds(record);

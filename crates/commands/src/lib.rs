@@ -13,7 +13,7 @@
 //! | [`command`] | parsed commands, and their syntax |
 //! | [`edit`], [`strings`] | the effect of commands on one key: of any type, and a string |
 //! | [`transaction`] | commands on several keys that change together |
-//! | [`reply`] | replies and errors |
+//! | [`script`] | what an interpreter of scripts has to do |
 //! | [`number`], [`glob`] | numbers in values, and patterns of keys |
 //! | [`retry`] | whether and when a failed write is sent again, for all protocols |
 //!
@@ -24,8 +24,8 @@ pub mod command;
 pub mod edit;
 pub mod glob;
 pub mod number;
-pub mod reply;
 pub mod retry;
+pub mod script;
 pub mod strings;
 pub mod table;
 pub mod transaction;

@@ -1,10 +1,10 @@
 //! The effect of commands on strings.
 
 use jumpgate_types::base::{Blob, limits};
+use jumpgate_types::redis::{Failure, Reply};
 
 use crate::edit::{Condition, Context, Expired, Expiry, Record, State};
 use crate::number;
-use crate::reply::{Failure, Reply};
 
 /// The effect of a command on a string.
 #[derive(Clone, Debug, PartialEq)]

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use jumpgate_types::api::Key;
 use jumpgate_types::base::{Blob, hash_slot};
+use jumpgate_types::redis::{ErrorCode, Failure};
 
 use crate::edit::Edit;
-use crate::reply::{ErrorCode, Failure};
 
 /// What is done wholly or not at all: one command, a script, or the commands between `MULTI` and `EXEC`.
 #[derive(Clone, Debug, PartialEq)]

@@ -5,10 +5,12 @@
 //! | [`base`] | ids, counters, time, random numbers, options |
 //! | [`codec`] | datagrams, frames and the handshake between nodes |
 //! | [`api`] | requests, answers and errors |
+//! | [`redis`] | Redis' commands and replies, as they travel between nodes |
 
 pub mod api;
 pub mod base;
 pub mod codec;
+pub mod redis;
 
 /// Implements `Debug` for a part of a message under the name that it had in a release. The messages recorded in
 /// `tests/upgrades` are compared by that text.

@@ -145,7 +145,7 @@ fn read_effect(parts: &mut PartReader<'_>) -> Option<Effect> {
     if parts.byte()? != PUT {
         return None;
     }
-    let key = Key::new(parts.bytes()?).ok()?;
+    let key = Key::from_stored(parts.bytes()?)?;
     // A longer value may share the frame's buffer.
     let value = Blob::from(parts.bytes().filter(|value| value.len() < LENT_BYTES_MIN)?);
     let content_type = if is_some(parts)? { Some(ContentType::from_stored_bytes(parts.bytes()?)?) } else { None };

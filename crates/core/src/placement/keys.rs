@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use jumpgate_types::api::{Database, Key};
 use jumpgate_types::base::{HASH_SLOTS, KeyHash, PartitionId, Slot, SlotSet, hash_slot};
 
 use super::hash::partition_of;
@@ -63,9 +64,13 @@ impl KeyPlaces {
         }
     }
 
-    /// The partition that `key` belongs to.
+    /// The partition of a key with these stored bytes.
     #[must_use]
     pub fn partition_of(&self, key: &[u8]) -> PartitionId {
+        if let Some(database) = Database::of_stored(key) {
+            return PartitionId(u16::from(database.number()) % self.partitions());
+        }
+        let key = Key::name_of(key);
         match self {
             Self::Xxh3(partitions) => partition_of(key, *partitions),
             Self::Crc16(order) => of_hash_slot(order, hash_slot(key)),

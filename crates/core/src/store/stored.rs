@@ -151,7 +151,7 @@ impl Stored {
     #[must_use]
     pub fn key(&self) -> Key {
         match &self.0 {
-            Form::Packed(_) => Key::new(self.key_bytes()).unwrap_or_else(|_| damaged_key(self.key_bytes())),
+            Form::Packed(_) => Key::from_stored(self.key_bytes()).unwrap_or_else(|| damaged_key(self.key_bytes())),
             Form::Shared(shared) => shared.key.clone(),
         }
     }
@@ -375,7 +375,7 @@ impl<'a> Packing<'a> {
     #[inline]
     fn of(key: &'a [u8], parts: Parts<'a>, hash: RecordHash) -> Option<Self> {
         let Parts { value, content_type, version, expires_at } = parts;
-        if value.len() > PACKED_VALUE_BYTES_MAX {
+        if value.len() > PACKED_VALUE_BYTES_MAX || key.len() >= 1 << KEY_LENGTH_BITS {
             return None;
         }
         let kind = kind_of(content_type);

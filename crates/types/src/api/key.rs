@@ -13,7 +13,7 @@ use thiserror::Error;
 
 use crate::base::{Blob, borrow_decode_bytes, decode_bytes, encode_bytes, limits};
 
-/// A key: 1 to 1024 bytes of UTF-8. Clones are cheap. Keys order by their bytes.
+/// A key: 1 to 1024 bytes of UTF-8, or [any bytes in a key space](Key::in_space). Clones are cheap. Keys order by their bytes.
 #[derive(Clone)]
 pub struct Key(Form);
 
@@ -22,8 +22,12 @@ const INLINE_BYTES_MAX: usize = 30;
 
 #[derive(Clone)]
 enum Form {
-    Inline { length: u8, bytes: [u8; INLINE_BYTES_MAX] },
-    Shared(Arc<[u8]>),
+    Inline {
+        length: u8,
+        bytes: [u8; INLINE_BYTES_MAX],
+    },
+    /// With a copy of the first byte, which a constant function can read.
+    Shared(u8, Arc<[u8]>),
 }
 
 /// The prefix of internal keys, such as chunks of files. U+10FFFF is reserved by Unicode for programs' internal use,
@@ -82,27 +86,37 @@ impl Key {
     }
 
     #[inline]
-    fn of_valid(valid: &[u8]) -> Self {
+    pub(super) fn of_valid(valid: &[u8]) -> Self {
         let mut bytes = [0; INLINE_BYTES_MAX];
-        let Some(place) = bytes.get_mut(..valid.len()) else { return Self(Form::Shared(Arc::from(valid))) };
+        let Some(place) = bytes.get_mut(..valid.len()) else { return Self(Form::Shared(valid[0], Arc::from(valid))) };
         place.copy_from_slice(valid);
         Self(Form::Inline { length: valid.len() as u8, bytes })
     }
 
-    /// Its bytes.
+    /// No key has no bytes.
+    #[inline]
+    pub(super) const fn first_byte(&self) -> u8 {
+        match &self.0 {
+            Form::Inline { bytes, .. } => bytes[0],
+            Form::Shared(first, _) => *first,
+        }
+    }
+
+    /// Its bytes as they are stored. For text in the main key space these are its [name](Key::name).
     #[must_use]
     #[inline]
     pub fn as_bytes(&self) -> &[u8] {
         match &self.0 {
             Form::Inline { length, bytes } => &bytes[..usize::from(*length).min(INLINE_BYTES_MAX)],
-            Form::Shared(bytes) => bytes,
+            Form::Shared(_, bytes) => bytes,
         }
     }
 
-    /// Whether the key is internal.
+    /// Whether listings and the feed leave the key out unless they are asked for such keys: it is internal, or no
+    /// [text of the main key space](Key::is_text).
     #[must_use]
     pub fn is_reserved(&self) -> bool {
-        self.as_bytes().starts_with(RESERVED.as_bytes())
+        self.as_bytes().starts_with(RESERVED.as_bytes()) || !self.is_text()
     }
 
     /// Whether a key with these bytes is internal, or that of a file.
@@ -111,10 +125,10 @@ impl Key {
         bytes.starts_with(FILES.as_bytes()) || bytes.starts_with(RESERVED.as_bytes())
     }
 
-    /// Its text.
+    /// The text of its [name](Key::name); U+FFFD if that is no UTF-8.
     #[must_use]
     pub fn as_str(&self) -> &str {
-        std::str::from_utf8(self.as_bytes()).expect("a key was checked to be UTF-8 when it was made")
+        std::str::from_utf8(self.name()).unwrap_or("\u{FFFD}")
     }
 }
 
@@ -163,13 +177,19 @@ impl Hash for Key {
 
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
+        match std::str::from_utf8(self.name()) {
+            Ok(text) => f.write_str(text),
+            Err(_) => self.name().escape_ascii().fmt(f),
+        }
     }
 }
 
 impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}", self.as_str())
+        match self.is_text() {
+            true => write!(f, "{:?}", self.as_str()),
+            false => write!(f, "b\"{}\"", self.as_bytes().escape_ascii()),
+        }
     }
 }
 
@@ -181,13 +201,13 @@ impl Encode for Key {
 
 impl<Context> Decode<Context> for Key {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        decode_bytes(decoder, |bytes| Self::new(bytes))?.map_err(|_| DecodeError::Other("not a key"))
+        decode_bytes(decoder, Self::from_stored)?.ok_or(DecodeError::Other("not a key"))
     }
 }
 
 impl<'de, Context> BorrowDecode<'de, Context> for Key {
     fn borrow_decode<D: BorrowDecoder<'de, Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        borrow_decode_bytes(decoder, |bytes| Self::new(bytes))?.map_err(|_| DecodeError::Other("not a key"))
+        borrow_decode_bytes(decoder, Self::from_stored)?.ok_or(DecodeError::Other("not a key"))
     }
 }
 

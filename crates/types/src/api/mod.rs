@@ -7,6 +7,7 @@
 //! | file | what it holds |
 //! |---|---|
 //! | `key` | [`Key`] and [`ContentType`], validated |
+//! | `key_space` | [`KeySpace`], [`Database`]: keys of any bytes, and how they are stored |
 //! | `content` | the headers that are stored with a content type |
 //! | `request` | [`Request`], [`Operation`], [`Precondition`] |
 //! | `decimal` | [`Decimal`]: the value of a counter |
@@ -33,6 +34,7 @@ mod idempotency;
 pub mod json;
 mod kept;
 mod key;
+mod key_space;
 mod request;
 mod response;
 mod status;
@@ -47,6 +49,7 @@ pub use hash_slot_map::{HashSlotMap, HashSlotRange};
 pub use idempotency::{Done, Fingerprint, Idempotency, IdempotencyKey};
 pub use kept::{KeptStatus, SetAsideStatus, StatusWithKept};
 pub use key::{ContentType, FILES, Key, KeyError, RESERVED, UPLOADS};
+pub use key_space::{Database, KeySpace};
 pub use request::{BatchPart, Change, Consistency, Match, Operation, Precondition, PutMode, Request, Returns};
 pub use response::{Item, Page, Response, Value};
 pub use status::{

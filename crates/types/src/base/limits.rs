@@ -13,6 +13,8 @@ pub const FRAME_BYTES_MAX: usize = 32 << 20;
 pub const BATCH_EFFECTS_BYTES_MAX: usize = FRAME_BYTES_MAX - 4096;
 /// A key, in bytes of UTF-8.
 pub const KEY_BYTES_MAX: usize = 1024;
+/// A key in a database, in any bytes.
+pub const DATABASE_KEY_BYTES_MAX: usize = 64 << 10;
 /// A value, whatever the configuration allows, because a value travels in one frame.
 pub const VALUE_BYTES_MAX: usize = 16 << 20;
 /// A time to live in milliseconds: 100 years. The sum with any clock can't overflow.
@@ -42,6 +44,7 @@ pub const HOPS_MAX: u8 = 3;
 const _: () = assert!(PARTITIONS_MAX <= 1 << 16);
 const _: () = assert!(NODES_MAX <= u64::BITS as usize);
 const _: () = assert!(
-    VALUE_BYTES_MAX + KEY_BYTES_MAX + CONTENT_TYPE_BYTES_MAX + CONTENT_HEADERS_BYTES_MAX + 4096 <= FRAME_BYTES_MAX
+    VALUE_BYTES_MAX + DATABASE_KEY_BYTES_MAX + CONTENT_TYPE_BYTES_MAX + CONTENT_HEADERS_BYTES_MAX + 4096
+        <= FRAME_BYTES_MAX
 );
 const _: () = assert!(PAGE_BYTES_MAX + VALUE_BYTES_MAX + 4096 <= FRAME_BYTES_MAX);

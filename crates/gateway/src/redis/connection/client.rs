@@ -20,8 +20,8 @@ use bytes::{Buf as _, BytesMut};
 use futures_util::FutureExt as _;
 use futures_util::stream::FuturesUnordered;
 use jumpgate_commands::command::{Command, SessionCommand, StoreCommand};
-use jumpgate_commands::reply::{ErrorCode, Failure, Reply};
 use jumpgate_types::api::Key;
+use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFuture};
@@ -308,7 +308,7 @@ impl Client {
         match Reservation::new(&shared.body_bytes, bytes, shared.options.bodies_bytes_max) {
             Ok(reservation) => {
                 self.queued.push(reservation);
-                Reply::Status("QUEUED")
+                Reply::status("QUEUED")
             }
             Err(_) => {
                 self.session.refuse(Failure::new(ErrorCode::Unavailable, "the memory for transactions is in use"))

@@ -17,11 +17,11 @@ use jumpgate_commands::args::Args;
 use jumpgate_commands::command::{Command, LocalCommand, SessionCommand, StoreCommand, parse};
 use jumpgate_commands::edit::Edit;
 use jumpgate_commands::glob;
-use jumpgate_commands::reply::{ErrorCode, Failure, Protocol, Reply};
 use jumpgate_commands::table::Entry;
 use jumpgate_commands::transaction::{Transaction, Transfer, check_slots};
 use jumpgate_types::api::Key;
 use jumpgate_types::base::{Blob, limits};
+use jumpgate_types::redis::{ErrorCode, Failure, Protocol, Reply};
 
 use crate::access::{Denied, Grant, Role};
 use crate::redis::execution::{REDIS_VERSION, Watched};
@@ -242,7 +242,7 @@ impl Session {
             }
             SessionCommand::Reset => {
                 *self = Self::new(Arc::clone(&self.guard), self.peer, self.number, self.multi_bytes_max);
-                Ok(Reply::Status("RESET"))
+                Ok(Reply::status("RESET"))
             }
             _ => Ok(Reply::OK),
         }

@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use jumpgate_commands::edit::{Context, Edit, State};
-use jumpgate_commands::reply::{ErrorCode, Failure, Reply};
 use jumpgate_types::base::Blob;
+use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 use tokio::time::Instant;
 
 /// Smaller charges aren't counted, so that counters and short values never touch the shared number.

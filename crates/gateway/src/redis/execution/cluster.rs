@@ -15,9 +15,9 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use jumpgate_commands::command::Command;
-use jumpgate_commands::reply::{ErrorCode, Failure, Reply};
 use jumpgate_types::api::{HashSlotMap, Key};
 use jumpgate_types::base::{HASH_SLOTS, KeyHash, NodeId, Slot, hash_slot};
+use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 use tokio::time::Instant;
 
 use crate::service::Core;

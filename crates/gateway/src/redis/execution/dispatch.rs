@@ -3,9 +3,9 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use jumpgate_commands::command::{Command, LocalCommand};
-use jumpgate_commands::reply::{Failure, Reply};
 use jumpgate_commands::transaction::Transaction;
 use jumpgate_types::api::ClusterStatus;
+use jumpgate_types::redis::{Failure, Reply};
 use tokio::time::timeout;
 
 use super::executor::Executor;
@@ -44,7 +44,7 @@ impl Executor {
         may_write: bool,
     ) -> Result<Reply, Failure> {
         match command {
-            LocalCommand::Ping(None) => Ok(Reply::Status("PONG")),
+            LocalCommand::Ping(None) => Ok(Reply::status("PONG")),
             LocalCommand::Ping(Some(text)) | LocalCommand::Echo(text) => Ok(Reply::Text(text)),
             LocalCommand::Script(args) => self.server.scripts.answer(&args, may_write),
             LocalCommand::Role => {

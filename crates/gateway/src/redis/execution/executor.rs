@@ -6,8 +6,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use jumpgate_commands::command::Command;
 use jumpgate_commands::edit::Context;
-use jumpgate_commands::reply::{ErrorCode, Failure};
 use jumpgate_types::base::Rng;
+use jumpgate_types::redis::{ErrorCode, Failure};
 use tokio::time::Instant;
 
 use super::budget::{Budget, Charge};

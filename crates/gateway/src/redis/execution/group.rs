@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use jumpgate_commands::command::{ANSWER_BYTES_MAX, Command, Fold};
 use jumpgate_commands::edit::Edit;
-use jumpgate_commands::reply::{ErrorCode, Failure, Reply};
 use jumpgate_types::api::{Key, Request};
+use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 use rustc_hash::FxHashMap;
 use tokio::time::Instant as Moment;
 

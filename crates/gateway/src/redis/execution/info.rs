@@ -4,10 +4,10 @@ use std::fmt::Write as _;
 
 use jumpgate_commands::glob::Pattern;
 use jumpgate_commands::number;
-use jumpgate_commands::reply::{Failure, Reply};
 use jumpgate_commands::table::{self, COMMANDS, Entry};
 use jumpgate_types::api::ClusterStatus;
 use jumpgate_types::base::WhenFull;
+use jumpgate_types::redis::{Failure, Reply};
 
 use super::scan::estimated_keys;
 use crate::GatewayOptions;
@@ -205,7 +205,7 @@ fn details(entry: &Entry) -> Reply {
     Reply::List(vec![
         Reply::fixed(entry.name),
         Reply::Number(i64::from(entry.arity)),
-        Reply::Set(words(entry.flags).map(Reply::Status).collect()),
+        Reply::Set(words(entry.flags).map(Reply::status).collect()),
         first,
         last,
         step,
@@ -236,7 +236,7 @@ fn key_specification(entry: &Entry) -> Reply {
     let way = |kind, specification| Reply::Map(vec![named("type", Reply::fixed(kind)), named("spec", specification)]);
     let flags = if entry.is_write() { "RW" } else { "RO" };
     Reply::Map(vec![
-        named("flags", Reply::Set(vec![Reply::Status(flags)])),
+        named("flags", Reply::Set(vec![Reply::status(flags)])),
         named("begin_search", way("index", Reply::Map(place))),
         named("find_keys", way(kind, Reply::Map(range.to_vec()))),
     ])

@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 
 use jumpgate_commands::command::{Command, steps};
-use jumpgate_commands::reply::{Failure, Reply};
 use jumpgate_commands::transaction::{Transaction, check_slots, edits_of};
 use jumpgate_types::api::{Consistency, Key, Operation, Response};
+use jumpgate_types::redis::{Failure, Reply};
 
 use super::executor::Executor;
 use super::group::{TIMEOUT, not_tried, run};

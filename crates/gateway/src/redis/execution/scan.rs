@@ -5,13 +5,13 @@ use std::time::Duration;
 use jumpgate_commands::command::{Scan, StoreCommand};
 use jumpgate_commands::edit::{Condition, Edit, Record, Ttl};
 use jumpgate_commands::glob::{self, Pattern};
-use jumpgate_commands::reply::{ErrorCode, Failure, Reply};
 use jumpgate_commands::retry;
 use jumpgate_commands::transaction::Transfer;
 use jumpgate_types::api::{
     Consistency, Error, Item, Key, Match, Operation, Page, Precondition, RESERVED, Request, Response,
 };
 use jumpgate_types::base::{Blob, limits};
+use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 use tokio::time::Instant as Moment;
 
 use super::budget::Charge;

@@ -14,10 +14,10 @@ use std::fmt::Write as _;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use jumpgate_commands::reply::{ErrorCode, Failure, Reply};
 use jumpgate_commands::transaction::{Script, Source};
 use jumpgate_types::api::Key;
 use jumpgate_types::base::Blob;
+use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 use mlua::chunk::ChunkMode;
 use mlua::{HookTriggers, Lua, LuaOptions, MultiValue, StdLib, Table, Value, VmState};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
@@ -339,11 +339,13 @@ fn to_lua(lua: &Lua, reply: Reply) -> mlua::Result<Value> {
         Ok(Value::Table(table))
     };
     match reply {
-        Reply::Status(word) => named("ok", word),
-        Reply::ScriptStatus(text) => named("ok", &text),
+        Reply::Status(text) => named("ok", &text),
         Reply::Error(failure) => named("err", &failure.to_string()),
         Reply::Number(number) => Ok(Value::Integer(number)),
-        Reply::Text(text) => lua.create_string(&text[..]).map(Value::String),
+        Reply::Text(text) | Reply::Double(text) | Reply::BigNumber(text) | Reply::Verbatim(_, text) => {
+            lua.create_string(&text[..]).map(Value::String)
+        }
+        Reply::Boolean(is_true) => Ok(Value::Integer(is_true.into())),
         Reply::Null | Reply::NullList => Ok(Value::Boolean(false)),
         Reply::List(items) | Reply::Set(items) => list(items),
         Reply::Map(pairs) => list(pairs.into_iter().flat_map(|(name, value)| [name, value]).collect()),
@@ -377,7 +379,7 @@ fn of_lua(value: Value, depth: usize, bytes: &mut usize, charge: &mut Charge) ->
             }
             if let Value::String(status) = table.raw_get("ok")? {
                 count(status.as_bytes().len())?;
-                return Ok(Reply::ScriptStatus(status.to_string_lossy()));
+                return Ok(Reply::Status(status.to_string_lossy().into()));
             }
             // Up to the first missing item.
             let items = table.sequence_values::<Value>().map(|item| of_lua(item?, depth + 1, bytes, charge));
@@ -424,10 +426,7 @@ mod tests {
         assert_eq!(run("return {1, 'b', true, false, nil, 3}"), {
             Ok(Reply::List(vec![Reply::Number(1), Reply::text("b"), Reply::Number(1), Reply::Null]))
         });
-        assert_eq!(
-            (run("return redis.call('OK')"), run("")),
-            (Ok(Reply::ScriptStatus("OK".to_owned())), Ok(Reply::Null))
-        );
+        assert_eq!((run("return redis.call('OK')"), run("")), (Ok(Reply::OK), Ok(Reply::Null)));
         let failed = |text: &'static str| Ok(Failure::new(ErrorCode::Custom, text).into());
         assert_eq!(run("return redis.pcall('FAIL')"), failed("ERR it failed"));
         assert_eq!(run("return redis.error_reply('MINE no')"), failed("MINE no"));

@@ -21,7 +21,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use jumpgate_commands::edit::{Condition, Context, Edit, ExpireCondition, Expiry, Record, State, Ttl};
-use jumpgate_commands::reply::{ErrorCode, Failure, Reply};
 use jumpgate_commands::retry::{self, Attempts, Decision, PAUSE, Policy};
 use jumpgate_commands::strings::{SetReply, StringEdit};
 use jumpgate_types::api::{
@@ -29,6 +28,7 @@ use jumpgate_types::api::{
     Returns, Value,
 };
 use jumpgate_types::base::{Instant, Level, Rng, Version};
+use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 use smallvec::SmallVec;
 
 use super::budget::{Budget, Charge, Refusal, own_bytes};

@@ -14,10 +14,10 @@ use std::time::Duration;
 
 use jumpgate_commands::command::{self, Command, LocalCommand, steps};
 use jumpgate_commands::edit::{Context, Record, State};
-use jumpgate_commands::reply::{ErrorCode, Failure, Reply};
 use jumpgate_commands::transaction::{Script, Transaction, Transfer, check_slots};
 use jumpgate_types::api::{BatchPart, Consistency, Error, Key, Match, Operation, Precondition, Request, Response};
 use jumpgate_types::base::{Level, Version, limits};
+use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 use tokio::time::Instant;
 
 use super::budget::{Charge, Refusal, own_bytes};

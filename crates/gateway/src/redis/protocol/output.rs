@@ -1,11 +1,12 @@
 //! Writes replies in RESP2 and RESP3, without copying large values.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::io::Write as _;
 
 use bytes::{Buf as _, Bytes};
-use jumpgate_commands::reply::{Protocol, Reply};
 use jumpgate_types::base::Blob;
+use jumpgate_types::redis::{Protocol, Reply};
 
 /// Values of at least this size are not copied.
 const LARGE_BYTES_MIN: usize = 16 << 10;
@@ -40,7 +41,7 @@ impl Output {
         }
     }
 
-    /// IdempotencyKeys the next `count` bytes as sent.
+    /// Marks the next `count` bytes as sent.
     pub(crate) fn advance(&mut self, count: usize) {
         match self.large.front_mut() {
             Some((at, value)) if *at == self.sent => {
@@ -71,8 +72,17 @@ impl Output {
     pub(crate) fn write(&mut self, protocol: Protocol, reply: &Reply) {
         let is_resp3 = protocol == Protocol::Resp3;
         match reply {
-            Reply::Status(word) => self.line(b'+', word.as_bytes()),
-            Reply::ScriptStatus(text) => self.line(b'+', text.replace(['\r', '\n'], " ").as_bytes()),
+            Reply::Status(Cow::Borrowed(word)) => self.line(b'+', word.as_bytes()),
+            Reply::Status(text) => self.line(b'+', text.replace(['\r', '\n'], " ").as_bytes()),
+            Reply::Boolean(is_true) if is_resp3 => self.line(b'#', if *is_true { b"t" } else { b"f" }),
+            Reply::Boolean(is_true) => self.head(b':', i64::from(*is_true)),
+            Reply::Double(text) if is_resp3 => self.line(b',', text),
+            Reply::BigNumber(text) if is_resp3 => self.line(b'(', text),
+            Reply::Verbatim(format, text) if is_resp3 => {
+                self.head(b'=', text.len() as i64 + 4);
+                [&format[..], b":", text, b"\r\n"].iter().for_each(|part| self.bytes.extend_from_slice(part));
+            }
+            Reply::Double(text) | Reply::BigNumber(text) | Reply::Verbatim(_, text) => self.text(text),
             Reply::Number(number) => self.head(b':', *number),
             Reply::Text(text) => self.text(text),
             Reply::Null | Reply::NullList if is_resp3 => self.bytes.extend_from_slice(b"_\r\n"),
@@ -127,7 +137,7 @@ impl Output {
 
 #[cfg(test)]
 mod tests {
-    use jumpgate_commands::reply::Failure;
+    use jumpgate_types::redis::Failure;
 
     use super::*;
 

@@ -3,11 +3,18 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use jumpgate_types::api::{self, Outcome};
-use jumpgate_types::base::Blob;
+use bincode::de::Decoder;
+use bincode::error::DecodeError;
+use bincode::{Decode, Encode};
+
+use crate::api::{self, Outcome};
+use crate::base::Blob;
+
+/// How deep lists may be nested in a reply: 128 levels of a script's tables, and those around them.
+pub const REPLY_DEPTH_MAX: usize = 136;
 
 /// The protocol version that the client has selected.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub enum Protocol {
     /// Every connection begins with this one.
     #[default]
@@ -16,13 +23,11 @@ pub enum Protocol {
     Resp3,
 }
 
-/// The answer to a command.
-#[derive(Clone, Debug, PartialEq)]
+/// The answer to a command. The order of the variants is part of the messages between nodes.
+#[derive(Clone, Debug, PartialEq, Eq, Encode)]
 pub enum Reply {
     /// A status such as `OK`.
-    Status(&'static str),
-    /// The status that a script has made.
-    ScriptStatus(String),
+    Status(Cow<'static, str>),
     /// An integer.
     Number(i64),
     /// A bulk string, which may be binary.
@@ -39,10 +44,18 @@ pub enum Reply {
     Map(Vec<(Reply, Reply)>),
     /// An error, which may also be an item of a list.
     Error(Failure),
+    /// A floating-point number, as its text. In RESP2 it is a bulk string.
+    Double(Blob),
+    /// In RESP2 it is 1 or 0.
+    Boolean(bool),
+    /// An integer of any size, as its text. In RESP2 it is a bulk string.
+    BigNumber(Blob),
+    /// Text with a format of three letters, such as `txt`. In RESP2 it is a bulk string.
+    Verbatim([u8; 3], Blob),
 }
 
 /// An error reply. It is displayed as its line in RESP.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Encode)]
 pub struct Failure {
     /// The first word, for programs.
     pub code: ErrorCode,
@@ -55,7 +68,7 @@ pub struct Failure {
 /// `UNAVAILABLE` and `UNKNOWN` don't exist in Redis. Libraries resend a command after `TRYAGAIN`, `LOADING` or
 /// `CLUSTERDOWN`, and some of them the whole pipeline, which may already be executed in part. So no command on keys gets
 /// one of those.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum ErrorCode {
     /// `ERR`, mostly for a mistake in the command.
     Generic,
@@ -89,6 +102,8 @@ pub enum ErrorCode {
     ClusterDown,
     /// An error that a script returns. The detail begins with the script's own code.
     Custom,
+    /// `ERR`: the primary can't do so much at once, and nothing has changed. The gateway may have another way.
+    TooLarge,
 }
 
 impl ErrorCode {
@@ -96,7 +111,7 @@ impl ErrorCode {
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
-            Self::Generic => "ERR",
+            Self::Generic | Self::TooLarge => "ERR",
             Self::Unavailable => "UNAVAILABLE",
             Self::Unknown => "UNKNOWN",
             Self::OutOfMemory => "OOM",
@@ -118,7 +133,12 @@ impl ErrorCode {
 
 impl Reply {
     /// The status of most writes.
-    pub const OK: Self = Self::Status("OK");
+    pub const OK: Self = Self::status("OK");
+
+    /// A status of static text.
+    pub const fn status(word: &'static str) -> Self {
+        Self::Status(Cow::Borrowed(word))
+    }
 
     /// A bulk string of UTF-8.
     pub fn text(text: impl Into<String>) -> Self {
@@ -134,12 +154,12 @@ impl Reply {
     pub fn bytes(&self) -> usize {
         size_of::<Self>()
             + match self {
-                Self::Text(text) => text.len(),
-                Self::ScriptStatus(text) => text.len(),
+                Self::Text(text) | Self::Double(text) | Self::BigNumber(text) | Self::Verbatim(_, text) => text.len(),
+                Self::Status(text) => text.len(),
                 Self::Error(failure) => failure.detail.len(),
                 Self::List(items) | Self::Set(items) => items.iter().map(Self::bytes).sum(),
                 Self::Map(pairs) => pairs.iter().map(|(name, value)| name.bytes() + value.bytes()).sum(),
-                Self::Status(_) | Self::Number(_) | Self::Null | Self::NullList => 0,
+                Self::Number(_) | Self::Boolean(_) | Self::Null | Self::NullList => 0,
             }
     }
 
@@ -147,6 +167,43 @@ impl Reply {
     pub const fn fixed(text: &'static str) -> Self {
         Self::Text(Blob::from_static(text.as_bytes()))
     }
+}
+
+impl<Context> Decode<Context> for Reply {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        decode_nested(decoder, REPLY_DEPTH_MAX)
+    }
+}
+
+bincode::impl_borrow_decode!(Reply);
+
+/// Decodes a reply with at most `depth` levels. A derived decoder would follow any depth, until the stack overflows.
+fn decode_nested<D: Decoder>(decoder: &mut D, depth: usize) -> Result<Reply, DecodeError> {
+    let inner = depth.checked_sub(1).ok_or(DecodeError::Other("a reply is nested too deeply"))?;
+    let item = |decoder: &mut D| {
+        decoder.claim_bytes_read(size_of::<Reply>())?;
+        decode_nested(decoder, inner)
+    };
+    let items = |decoder: &mut D| (0..u64::decode(decoder)?).map(|_| item(decoder)).collect::<Result<_, _>>();
+    Ok(match u32::decode(decoder)? {
+        0 => Reply::Status(String::decode(decoder)?.into()),
+        1 => Reply::Number(Decode::decode(decoder)?),
+        2 => Reply::Text(Decode::decode(decoder)?),
+        3 => Reply::Null,
+        4 => Reply::NullList,
+        5 => Reply::List(items(decoder)?),
+        6 => Reply::Set(items(decoder)?),
+        7 => {
+            let pairs = (0..u64::decode(decoder)?).map(|_| Ok((item(decoder)?, item(decoder)?)));
+            Reply::Map(pairs.collect::<Result<_, DecodeError>>()?)
+        }
+        8 => Reply::Error(Failure::new(Decode::decode(decoder)?, String::decode(decoder)?)),
+        9 => Reply::Double(Decode::decode(decoder)?),
+        10 => Reply::Boolean(Decode::decode(decoder)?),
+        11 => Reply::BigNumber(Decode::decode(decoder)?),
+        12 => Reply::Verbatim(Decode::decode(decoder)?, Decode::decode(decoder)?),
+        _ => return Err(DecodeError::Other("not a reply")),
+    })
 }
 
 impl From<Failure> for Reply {
@@ -210,6 +267,32 @@ impl From<api::Error> for Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::codec::{decode, encode_into};
+
+    fn sent(reply: &Reply) -> Option<Reply> {
+        let mut bytes = Vec::new();
+        encode_into(reply, &mut bytes).expect("it is short");
+        decode(&bytes).ok()
+    }
+
+    #[test]
+    fn every_reply_arrives_as_it_was_unless_it_is_too_deep() {
+        let text = Blob::from_static(b"1");
+        let all = Reply::List(vec![
+            Reply::OK,
+            Reply::Number(-1),
+            Reply::Set(vec![Reply::Null, Reply::NullList]),
+            Reply::Map(vec![(Reply::fixed("a"), Failure::generic("no").into())]),
+            Reply::Double(text.clone()),
+            Reply::Boolean(true),
+            Reply::BigNumber(text.clone()),
+            Reply::Verbatim(*b"txt", text),
+            Reply::List(vec![Reply::Null; 10_000]),
+        ]);
+        assert_eq!(sent(&all), Some(all));
+        let nested = |depth| (1..depth).fold(Reply::Null, |inner, _| Reply::List(vec![inner]));
+        assert!(sent(&nested(REPLY_DEPTH_MAX)).is_some() && sent(&nested(REPLY_DEPTH_MAX + 1)).is_none());
+    }
 
     #[test]
     fn no_failure_of_the_store_makes_a_library_send_a_command_again() {
