@@ -16,12 +16,13 @@ mod rolling_restart;
 mod source;
 
 /// The sources of the product.
-const FOLDERS: [&str; 7] = [
+const FOLDERS: [&str; 8] = [
     "src",
     "clients/rust/src",
     "crates/commands/src",
     "crates/core/src",
     "crates/gateway/src",
+    "crates/lua/src",
     "crates/sim/src",
     "crates/types/src",
 ];

@@ -35,10 +35,11 @@ fn cargo_finds_one_package_to_install() {
 
 #[test]
 fn crates_depend_only_on_the_layers_below_them() {
-    let layers: [(&str, &[&str]); 6] = [
+    let layers: [(&str, &[&str]); 7] = [
         ("crates/types", &["tokio"]),
         ("crates/commands", &["tokio", "jumpgate-core", "jumpgate-gateway"]),
         ("crates/core", &["tokio", "jumpgate-gateway"]),
+        ("crates/lua", &["tokio", "jumpgate-core", "jumpgate-gateway"]),
         ("crates/sim", &["tokio", "jumpgate-gateway"]),
         ("crates/gateway", &["jumpgate-core", "jumpgate-sim"]),
         ("clients/rust", &["jumpgate-core", "jumpgate-sim", "jumpgate-gateway", "warp", "quinn", "mlua", "clap"]),
