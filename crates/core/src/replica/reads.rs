@@ -128,7 +128,7 @@ impl Replica {
     }
 
     /// The committed records of several replicas, each in key order and without expired ones: those after `after` that
-    /// begin with `prefix`. Searching all replicas together is faster than one by one. The caller checks whether it may
+    /// [a listing of `prefix` has](Key::is_listed). Searching all replicas together is faster than one by one. The caller checks whether it may
     /// read ([`Replica::is_serving`], [`Replica::holds_all`]).
     pub fn scans<'a>(
         replicas: &[&'a Self],
@@ -138,6 +138,8 @@ impl Replica {
     ) -> Vec<impl Iterator<Item = &'a Stored> + use<'a>> {
         let tables: Vec<&'a Table> = replicas.iter().map(|replica| &replica.table).collect();
         let scans = Table::scans(&tables, prefix, after).into_iter();
+        // Keys that are no text sort last. The scan ends at the first one, even if that has expired.
+        let scans = scans.map(|records| records.take_while(move |stored| Key::is_listed(stored.key_bytes(), prefix)));
         scans.map(|records| records.filter(move |stored| !stored.is_expired(now))).collect()
     }
 

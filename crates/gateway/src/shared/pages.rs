@@ -100,7 +100,8 @@ pub(crate) fn with_permit(bytes: Bytes, permit: &Arc<PagePermit>) -> Bytes {
     Bytes::from_owner(PageBytes { bytes, _permit: Arc::clone(permit) })
 }
 
-/// Removes internal keys from a page. They sort last, so the listing ends at the first one.
+/// Removes internal keys, and keys that are no text, from a page of the main key space's text keys. They sort last, so
+/// the listing ends at the first one.
 pub(crate) fn hide_reserved(page: &mut Page) {
     if let Some(end) = page.items.iter().position(|item| item.key.is_reserved()) {
         page.items.truncate(end);

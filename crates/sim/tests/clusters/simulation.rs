@@ -228,6 +228,45 @@ fn a_restarted_majority_founds_no_second_cluster() {
 }
 
 #[test]
+fn a_listing_has_keys_that_are_no_text_only_if_its_prefix_names_their_form() {
+    use jumpgate_types::api::{Database, KeySpace};
+
+    let mut world = formed(3, 6);
+    let [one, two] = [1, 2].map(|number| Database::new(number).expect("a database"));
+    let mut names = vec![(KeySpace::Main, b"a".to_vec()), (KeySpace::Main, b"a\xff".to_vec())];
+    names.extend([b"".to_vec(), b"a".to_vec()].map(|name| (KeySpace::Database(one), name)));
+    names.extend((0..40).map(|nth| (KeySpace::Database(two), vec![nth; 900])));
+    let keys: Vec<Key> = names.iter().map(|(space, name)| Key::in_space(*space, name).expect("a key")).collect();
+    for key in keys.iter().cloned() {
+        let (value, mode, precondition) = (Blob::from(&b"x"[..]), PutMode::Upsert, Precondition::NONE);
+        let put = Operation::Put { key, value, content_type: None, ttl_ms: None, mode, precondition };
+        world.ask(Slot(0), request(put)).expect("an answer").expect("it is stored");
+    }
+    let listings: [(&[u8], &[Key]); 6] = [
+        (b"", &keys[..1]),
+        (&KeySpace::BINARY_PREFIX, &keys[1..2]),
+        (&one.prefix(), &keys[2..4]),
+        (&two.prefix(), &keys[4..]),
+        (&one.prefix()[..1], &[]),
+        (b"\xff", &[]),
+    ];
+    for ((prefix, expected), values) in listings.into_iter().flat_map(|listing| [(listing, false), (listing, true)]) {
+        let (mut found, mut after) = (Vec::new(), None);
+        loop {
+            let operation = Operation::List { prefix: Blob::from(prefix), after, limit: 7, values };
+            let answer = world.ask(Slot(1), request(operation)).expect("an answer");
+            let Ok(Response::Page(page)) = answer else { panic!("{answer:?}") };
+            found.extend(page.items.into_iter().map(|item| item.key));
+            after = page.next_after;
+            if after.is_none() {
+                break;
+            }
+        }
+        assert_eq!(found, expected, "{prefix:?}");
+    }
+}
+
+#[test]
 fn a_listing_has_every_key_once_and_in_order_whatever_the_page() {
     let mut world = formed(5, 6);
     let mut expected = BTreeMap::new();

@@ -184,6 +184,15 @@ impl Key {
         self.first_byte() < BINARY
     }
 
+    /// Whether a listing of the stored `prefix` has the key with the stored `bytes`. A key that is no text is listed only
+    /// if the prefix begins with [`Database::prefix`] or [`KeySpace::BINARY_PREFIX`], so older clients never meet one.
+    #[must_use]
+    #[inline]
+    pub fn is_listed(bytes: &[u8], prefix: &[u8]) -> bool {
+        bytes.starts_with(prefix)
+            && (matches!(prefix, [BINARY, ..] | [IN_DATABASE, _, ..]) || bytes.first().is_some_and(|it| *it < BINARY))
+    }
+
     /// The first level at which all nodes know its form.
     #[must_use]
     pub const fn level(&self) -> Level {

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::time::Duration;
 
-use jumpgate_types::api::{Error, Item, Key, Operation, Page, Request, Response};
+use jumpgate_types::api::{Database, Error, Item, Key, Operation, Page, Request, Response};
 use jumpgate_types::base::rule::{Rule, requires};
 use jumpgate_types::base::{Instant, PartitionId, RequestId, SlotSet, Version, limits};
 
@@ -52,15 +52,25 @@ impl ShardCore {
         let is_degraded = self.view.is_degraded(now);
         let Some(gather) = self.gathers.get_mut(&id) else { return };
         gather.ask_again_at = now + ASK_AGAIN_AFTER;
-        if self.view.settings.is_none() {
-            return;
+        let Some(settings) = self.view.settings else { return };
+        // A node of an older release could not decode the key.
+        if gather.scan.after.as_ref().is_some_and(|after| after.level() > self.view.level) {
+            let detail = "this works only after the cluster's upgrade is finished (jumpgate upgrade --finish)";
+            return self.fail_gather(id, Error::BadRequest(detail.to_owned()));
         }
+        let only = gather.database().and_then(|database| self.view.partition_of(&database.prefix()));
         if gather.scan.wanted.is_empty() {
-            gather.scan.wanted = PartitionSet::first(self.view.settings.map_or(0, |settings| settings.partitions));
+            match only {
+                Some(partition) => gather.scan.wanted.insert(partition),
+                None => gather.scan.wanted = PartitionSet::first(settings.partitions),
+            }
         }
-        let lost = self.view.table.iter().position(|record| record.is_lost());
+        let lost = match only {
+            Some(_) => only.filter(|partition| self.view.table[partition.index()].is_lost()),
+            None => self.view.table.iter().position(|record| record.is_lost()).map(|lost| PartitionId(lost as u16)),
+        };
         if let Some(lost) = lost {
-            return self.fail_gather(id, Error::PartitionLost(PartitionId(lost as u16)));
+            return self.fail_gather(id, Error::PartitionLost(lost));
         }
         gather.begin_round(now, is_degraded, SURVIVORS_AWAITED_FOR);
         // Without a quorum, a node that was declared dead may be alive and have a copy.
@@ -266,9 +276,16 @@ impl Gather {
         self.client
     }
 
+    /// The database that is listed. All its keys are in one partition.
+    fn database(&self) -> Option<Database> {
+        Database::of_stored(&self.scan.prefix)
+    }
+
     /// About how many bytes this round will bring.
     pub fn bytes(&self) -> usize {
-        let keys = (self.limit as usize).saturating_mul(Item::BYTES + KEY_BYTES_EXPECTED).min(limits::PAGE_BYTES_MAX);
+        // A few keys of a database can fill a page.
+        let key_bytes = if self.database().is_some() { limits::DATABASE_KEY_BYTES_MAX } else { KEY_BYTES_EXPECTED };
+        let keys = (self.limit as usize).saturating_mul(Item::BYTES + key_bytes).min(limits::PAGE_BYTES_MAX);
         self.chosen.as_ref().map_or(keys, |chosen| chosen.bytes)
     }
 
@@ -282,7 +299,8 @@ impl Gather {
     /// The requests of this round to single partitions. Empty if all shards get the same request.
     pub fn alone(&self) -> Vec<(PartitionId, Scan)> {
         let Some(chosen) = self.chosen.as_ref().filter(|chosen| chosen.keys.len() <= ASKED_ALONE_MAX) else {
-            return Vec::new();
+            let only = self.database().and(self.scan.wanted.lowest());
+            return only.map(|partition| (partition, self.scan.clone())).into_iter().collect();
         };
         let missing = chosen.keys.iter().filter(|(partition, _)| self.scan.wanted.contains(**partition));
         let question = |(&partition, keys): (&PartitionId, &Vec<_>)| {
@@ -430,7 +448,7 @@ fn overlaid<'a>(
     overlay: &'a BTreeMap<Key, Option<Stored>>,
     scan: &'a Scan,
 ) -> impl Iterator<Item = &'a Stored> + 'a {
-    let is_asked_for = |key: &Key| key.as_bytes().starts_with(&scan.prefix) && Some(key) > scan.after.as_ref();
+    let is_asked_for = |key: &Key| Key::is_listed(key.as_bytes(), &scan.prefix) && Some(key) > scan.after.as_ref();
     let mut below = committed.filter(|stored| !overlay.contains_key(stored.key_bytes())).peekable();
     let above = overlay.iter().filter(move |(key, _)| is_asked_for(key));
     let mut above = above.filter_map(|(_, stored)| stored.as_ref()).peekable();
