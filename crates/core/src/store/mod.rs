@@ -11,6 +11,7 @@
 //! |---|---|
 //! | `effect` | [`Effect`]: one decided change, as it is replicated |
 //! | `table` | [`Table`] and [`Record`] |
+//! | `records` | the records of one key space, and their [`Census`] |
 //! | `index` | finds records by key |
 //! | `separators` | finds the part of the index that has a key |
 //! | `stored` | [`Stored`]: the memory layout of a record |
@@ -29,6 +30,7 @@ mod expiry;
 mod gateway_writes;
 mod index;
 mod recent;
+mod records;
 mod refill;
 mod separators;
 mod stored;
@@ -41,6 +43,7 @@ mod tests;
 pub use digest::{BUCKETS, BucketSet, Buckets, Digest, RecordHash};
 pub use effect::{Effect, IdempotentWrite, Remembered};
 pub use recent::{Aged, Recent};
+pub use records::Census;
 pub use stored::{RECORD_OVERHEAD_BYTES, Stored};
 pub use table::{Record, Scrubbed, Table};
 pub use usage::LastUse;

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::time::Duration;
 
-use jumpgate_types::api::{ContentType, FILES, Key, RESERVED};
+use jumpgate_types::api::{ContentType, Database, FILES, Key, KeySpace, RESERVED};
 use jumpgate_types::base::rule::{Rule, holds};
 use jumpgate_types::base::{Blob, Instant, Version};
 
-use super::digest::{BucketSet, Buckets, Digest, RecordHash, Sums, buckets_of};
-use super::expiry::Expiry;
+use super::digest::{BucketSet, Buckets, Digest, RecordHash};
 use super::index::Index;
 use super::recent::{Aged, Recent};
+use super::records::{Census, Records};
 use super::refill::Refill;
 use super::{Effect, LastUse, Remembered, Stored};
 
@@ -83,20 +83,21 @@ const AFTER_FILES: &[u8] = b"files0";
 
 /// The committed records of one partition, in key order.
 ///
+/// Each key space has records of its own, but all are one ordered map with one digest: a database's keys begin with
+/// its prefix, and sort after those of the main key space.
+///
 /// Invariants ([`Table::check_invariants`]):
-/// - `bytes` is the sum over all records, and the digest is the sum of their stored hashes;
-/// - exactly the records with a deadline are in the expiry index;
+/// - each record is among those of its key space, and the databases are sorted;
 /// - a key has a record or a tombstone, not both. Tombstones exist only during a scan.
 #[derive(Clone, Debug, Default)]
 pub struct Table {
-    records: Index,
-    sums: Sums,
-    expiry: Expiry,
+    main: Records,
+    /// The databases that were written since they were flushed. Most tables have none.
+    databases: Vec<Records>,
     /// During a scan: the deleted keys, with the version of the delete.
     pub(super) tombstones: Option<BTreeMap<Key, Version>>,
     /// Set while a scan replaces an older copy.
     pub(super) refill: Option<Box<Refill>>,
-    bytes: usize,
     /// `None` if no write had an idempotency key.
     recent: Option<Box<Recent>>,
 }
@@ -105,38 +106,45 @@ impl Table {
     /// The record of `key`, expired or not.
     #[must_use]
     pub fn read(&self, key: &Key) -> Option<&Stored> {
-        self.records.find(key.as_bytes())
+        self.holder(key).index.find(key.as_bytes())
     }
 
     /// The records of several keys, each with its table. It takes less time than to [read](Table::read) one by one.
     #[must_use]
     pub fn read_all<'a>(searches: &[(&'a Self, &Key)]) -> Vec<Option<&'a Stored>> {
-        let searches: Vec<_> = searches.iter().map(|(table, key)| (&table.records, key.as_bytes())).collect();
+        let searches: Vec<_> = searches.iter().map(|(table, key)| (&table.holder(key).index, key.as_bytes())).collect();
         Index::find_all(&searches)
     }
 
     /// Brings the records of several keys into the processor's cache, each with its table.
     pub fn prefetch(searches: &[(&Self, &Key)]) {
-        let searches: Vec<_> = searches.iter().map(|(table, key)| (&table.records, key.as_bytes())).collect();
+        let searches: Vec<_> = searches.iter().map(|(table, key)| (&table.holder(key).index, key.as_bytes())).collect();
         Index::prefetch(&searches);
     }
 
     /// The number of records, including expired ones.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.records.len()
+        self.spaces().map(|records| records.index.len()).sum()
     }
 
     /// Whether the table is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.records.is_empty()
+        self.spaces().all(|records| records.index.is_empty())
+    }
+
+    /// How much clients have stored here in `space`. Keys that begin with [`RESERVED`] don't count. It reads no record.
+    #[must_use]
+    pub fn census(&self, space: KeySpace) -> Census {
+        self.spaces().find(|records| records.space == space).map(Records::census).unwrap_or_default()
     }
 
     /// The accounted memory: [`Stored::bytes`] of each record, and the remembered idempotency keys.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.bytes + self.recent().map_or(0, Recent::bytes)
+        let databases: usize = self.databases.iter().map(|records| records.bytes).sum();
+        self.main.bytes + databases + self.recent().map_or(0, Recent::bytes)
     }
 
     /// Recent writes with an idempotency key; `None` if there are none.
@@ -181,6 +189,8 @@ impl Table {
     ///
     /// An effect that is older than the stored version changes nothing. This happens only while a table is being
     /// filled: the scan may have brought the later state first.
+    ///
+    /// The delete of [`Key::all_of`] a database is a *flush*: it removes all records of the database that are older.
     pub fn apply(&mut self, received: Instant, effect: &Effect) {
         if let Some(marked) = effect.marked() {
             self.remember(received, Remembered { marked, version: effect.version() });
@@ -200,7 +210,10 @@ impl Table {
                 if self.newest(key).is_some_and(|known| known >= *version) {
                     return;
                 }
-                self.remove(key);
+                match key.whole_database() {
+                    Some(database) => self.flush(database, *version),
+                    None => self.remove(key),
+                }
                 if let Some(tombstones) = &mut self.tombstones {
                     tombstones.insert(key.clone(), *version);
                 }
@@ -228,50 +241,46 @@ impl Table {
     }
 
     fn insert(&mut self, key: &Key, parts: Parts<'_>, hash: RecordHash) -> bool {
-        let version = parts.version;
-        if let Some(tombstones) = &mut self.tombstones {
-            if tombstones.get(key).is_some_and(|gone| *gone >= version) {
-                return false;
-            }
-            tombstones.remove(key);
+        if self.tombstones.is_some() && !self.outdates_tombstones(key, parts.version) {
+            return false;
         }
-        // A write usually replaces an older record, and most of its cost is the search. So search once.
-        if let Some(stored) = self.records.find_mut(key.as_bytes()) {
-            if stored.version() >= version {
-                return false;
-            }
-            if let Some(replaced) = stored.overwrite(parts, hash) {
-                self.sums.replace(key.as_bytes(), replaced, hash);
-                return true;
-            }
-            let before = Share::of(stored);
-            stored.replace(key, parts, hash);
-            let share = Share::of(stored);
-            self.forget(key, before);
-            self.account(key, share);
-        } else {
-            let stored = Stored::of_parts(key, parts, hash);
-            let share = Share::of(&stored);
-            self.records.replace(stored);
-            self.account(key, share);
+        self.home(key).is_some_and(|records| records.insert(key, parts, hash))
+    }
+
+    /// Whether `version` is newer than all known deletes of `key`. If so, its tombstone goes.
+    fn outdates_tombstones(&mut self, key: &Key, version: Version) -> bool {
+        let Some(tombstones) = &mut self.tombstones else { return true };
+        let flush = key.space().database().and_then(|database| tombstones.get(&Key::all_of(database)));
+        if tombstones.get(key).max(flush).is_some_and(|gone| *gone >= version) {
+            return false;
         }
+        tombstones.remove(key);
         true
+    }
+
+    /// Removes the records of `database` that are older than `version`.
+    fn flush(&mut self, database: Database, version: Version) {
+        let Ok(place) = self.place_of(database) else { return };
+        let flushed = self.databases.remove(place);
+        // Only a scan brings records before their time.
+        if self.tombstones.is_some() {
+            self.databases.insert(place, flushed.newer_than(version));
+        }
     }
 
     /// Replaces `key` by the record of another copy, whatever is here: a repair.
     pub fn repair(&mut self, key: &Key, record: Option<Record>) {
         self.remove(key);
-        if let Some(record) = record {
-            let stored = Stored::new(key, record);
-            let share = Share::of(&stored);
-            self.records.replace(stored);
-            self.account(key, share);
+        if let Some((record, records)) = record.zip(self.home(key)) {
+            records.add(key, Stored::new(key, record));
         }
     }
 
     /// The records after `after` that begin with `prefix`, in key order. Expired ones are included.
     pub fn scan<'a>(&'a self, prefix: &'a [u8], after: Option<&'a Key>) -> impl Iterator<Item = &'a Stored> + 'a {
-        let records = self.records.range(start_of(prefix, after));
+        let start = start_of(prefix, after);
+        let (first, others) = self.spaces_from(start);
+        let records = first.index.range(start).chain(all_of(others));
         records.take_while(move |stored| stored.key_bytes().starts_with(prefix))
     }
 
@@ -281,14 +290,16 @@ impl Table {
         prefix: &'a [u8],
         after: Option<&Key>,
     ) -> Vec<impl Iterator<Item = &'a Stored> + use<'a>> {
-        let indices: Vec<&'a Index> = tables.iter().map(|table| &table.records).collect();
-        let ranges = Index::ranges(&indices, start_of(prefix, after)).into_iter();
+        let start = start_of(prefix, after);
+        let indices: Vec<&'a Index> = tables.iter().map(|table| &table.spaces_from(start).0.index).collect();
+        let ranges = Index::ranges(&indices, start).into_iter().zip(tables);
+        let ranges = ranges.map(|(first, table)| first.chain(all_of(table.spaces_from(start).1)));
         ranges.map(|records| records.take_while(|stored| stored.key_bytes().starts_with(prefix))).collect()
     }
 
     /// Notes that the record of `key` is used `now`, and returns its last use before that.
     pub fn note_use(&mut self, key: &Key, now: LastUse) -> Option<LastUse> {
-        let stored = self.records.find_mut(key.as_bytes())?;
+        let stored = self.holder_mut(key).index.find_mut(key.as_bytes())?;
         let before = stored.used();
         stored.set_used(now);
         Some(before)
@@ -297,27 +308,29 @@ impl Table {
     /// Up to `count` records from all over the table, chosen by the random `bits`. Few of them belong to files, however many
     /// files there are.
     pub fn sample(&self, bits: u64, count: usize) -> impl Iterator<Item = &Stored> {
-        self.records.sample(FILES.as_bytes()..AFTER_FILES, RESERVED.as_bytes(), bits, count)
+        self.main.index.sample(FILES.as_bytes()..AFTER_FILES, RESERVED.as_bytes(), bits, count)
     }
 
     /// The records that don't belong to files, in key order. It skips the files without reading them.
     pub fn values(&self) -> impl Iterator<Item = &Stored> {
-        let before = self.records.iter().take_while(|stored| stored.key_bytes() < FILES.as_bytes());
-        let after = self.records.range(Bound::Included(AFTER_FILES));
+        let before = self.main.index.iter().take_while(|stored| stored.key_bytes() < FILES.as_bytes());
+        let after = self.main.index.range(Bound::Included(AFTER_FILES));
         before.chain(after.take_while(|stored| stored.key_bytes() < RESERVED.as_bytes()))
     }
 
     /// The next expiry time that was not polled; [`Instant::FAR`] if there is none.
     #[must_use]
     pub fn next_deadline(&self) -> Instant {
-        self.expiry.next_deadline()
+        let deadlines = self.databases.iter().map(|records| records.expiry.next_deadline());
+        deadlines.fold(self.main.expiry.next_deadline(), Instant::min)
     }
 
     /// At most `count_max` expired records, each once. Only a primary may order their deletes.
     pub fn poll_expired(&mut self, now: Instant, count_max: usize) -> Vec<(Key, Version)> {
         let mut expired = Vec::new();
         while expired.len() < count_max
-            && let Some(key) = self.expiry.poll(now)
+            && let Some(soonest) = self.spaces_mut().min_by_key(|records| records.expiry.next_deadline())
+            && let Some(key) = soonest.expiry.poll(now)
         {
             let stored = self.read(&key).expect("the index of deadlines names records that exist");
             let version = stored.version();
@@ -329,7 +342,7 @@ impl Table {
     /// Lets [`Table::poll_expired`] return all expired records again, because this replica no longer orders their
     /// deletes.
     pub fn rearm_expiry(&mut self) {
-        self.expiry.rearm();
+        self.spaces_mut().for_each(|records| records.expiry.rearm());
     }
 
     /// Removes everything.
@@ -358,24 +371,24 @@ impl Table {
     /// The checksum of the table. Expired records are included.
     #[must_use]
     pub fn digest(&self) -> Digest {
-        Digest { sum: self.sums.sum, records: self.records.len() as u64 }
+        let sum = self.spaces().map(|records| records.sums.sum).fold(0, u64::wrapping_add);
+        Digest { sum, records: self.len() as u64 }
     }
 
     /// The sums of its buckets.
     #[must_use]
     pub fn buckets(&self) -> Buckets {
-        self.sums.buckets().copied().unwrap_or_else(|| buckets_of(self.records.iter()))
+        let mut sums = self.main.buckets();
+        for buckets in self.databases.iter().map(Records::buckets) {
+            sums.iter_mut().zip(buckets).for_each(|(sum, more)| *sum = sum.wrapping_add(more));
+        }
+        sums
     }
 
     /// Sums up the stored hashes again, and corrects the kept sums if they were wrong. Returns whether they were. It
     /// reads the whole table.
     pub fn recount(&mut self) -> bool {
-        let counted = Sums::of(self.records.len(), self.records.iter());
-        let is_wrong = !counted.agrees(&self.sums);
-        if is_wrong {
-            self.sums = counted;
-        }
-        is_wrong
+        self.spaces_mut().fold(false, |was_wrong, records| records.recount() | was_wrong)
     }
 
     /// The records after `after` whose keys fall into `buckets`, in key order.
@@ -422,15 +435,12 @@ impl Table {
 
     /// Panics if the table contradicts itself. It reads the whole table.
     pub fn check_invariants(&self) {
-        self.records.check_invariants();
-        let bytes: usize = self.records.iter().map(Stored::bytes).sum();
-        assert_eq!(self.bytes, bytes, "accounted bytes differ from the sum over the records");
-        assert!(
-            Sums::of(self.records.len(), self.records.iter()).agrees(&self.sums),
-            "the digest differs from the sum over the records"
-        );
-        let expiring = self.records.iter().filter(|stored| stored.expires_at().is_some()).count();
-        assert_eq!(self.expiry.len(), expiring, "the index of deadlines differs from the records");
+        assert!(self.spaces().is_sorted_by(|one, next| one.space < next.space), "databases out of order");
+        for records in self.spaces() {
+            records.check_invariants();
+            let is_at_home = |stored: &Stored| Database::of_stored(stored.key_bytes()) == records.space.database();
+            assert!(records.index.iter().all(is_at_home), "a record is in another key space");
+        }
         self.recent().into_iter().for_each(Recent::check_invariants);
         for (key, version) in self.tombstones.iter().flatten() {
             assert!(self.read(key).is_none(), "{key:?} has a record and a tombstone of version {version}");
@@ -444,34 +454,67 @@ impl Table {
     }
 
     pub(super) fn remove(&mut self, key: &Key) {
-        if let Some(share) = self.records.take(key.as_bytes()).as_ref().map(Share::of) {
-            if !holds(Rule::DigestsDropDeleted) {
-                self.sums.add(key.as_bytes(), share.hash);
-            }
-            self.forget(key, share);
-        }
+        self.holder_mut(key).remove(key);
     }
 
-    /// Adds a record that was just stored to the sums.
-    fn account(&mut self, key: &Key, share: Share) {
-        self.bytes += share.bytes;
-        self.sums.add(key.as_bytes(), share.hash);
-        if self.sums.lacks_buckets(self.records.len()) {
-            self.sums = Sums::of(self.records.len(), self.records.iter());
-        }
-        if let Some(deadline) = share.deadline {
-            self.expiry.insert(deadline, key.clone());
-        }
+    /// The records of all key spaces, in key order.
+    fn spaces(&self) -> impl Iterator<Item = &Records> {
+        std::iter::once(&self.main).chain(&self.databases)
     }
 
-    /// Subtracts a removed record from the sums.
-    fn forget(&mut self, key: &Key, share: Share) {
-        self.bytes -= share.bytes;
-        self.sums.remove(key.as_bytes(), share.hash);
-        if let Some(deadline) = share.deadline {
-            self.expiry.remove(deadline, key);
-        }
+    fn spaces_mut(&mut self) -> impl Iterator<Item = &mut Records> {
+        std::iter::once(&mut self.main).chain(&mut self.databases)
     }
+
+    /// The first key space that may have keys from `start` on, and those after it.
+    #[inline]
+    fn spaces_from(&self, start: Bound<&[u8]>) -> (&Records, &[Records]) {
+        let (Bound::Included(start) | Bound::Excluded(start)) = start else { return (&self.main, &self.databases) };
+        let has_begun = |records: &Records| records.space.database().is_some_and(|it| it.prefix()[..] <= *start);
+        let (begun, others) = self.databases.split_at(self.databases.partition_point(has_begun));
+        (begun.last().unwrap_or(&self.main), others)
+    }
+
+    /// Where `database` is among the databases, or would be.
+    fn place_of(&self, database: Database) -> Result<usize, usize> {
+        self.databases.binary_search_by_key(&KeySpace::Database(database), |records| records.space)
+    }
+
+    /// The place of the database of `key`, if it is here.
+    #[inline]
+    fn place_of_key(&self, key: &Key) -> Option<usize> {
+        if self.databases.is_empty() { None } else { self.place_of(key.space().database()?).ok() }
+    }
+
+    /// The records among which that of `key` is, if it has one.
+    #[inline]
+    fn holder(&self, key: &Key) -> &Records {
+        self.place_of_key(key).map_or(&self.main, |place| &self.databases[place])
+    }
+
+    #[inline]
+    fn holder_mut(&mut self, key: &Key) -> &mut Records {
+        self.place_of_key(key).map_or(&mut self.main, |place| &mut self.databases[place])
+    }
+
+    /// Where a new record of `key` belongs; `None` for the internal keys that have no record.
+    #[inline]
+    fn home(&mut self, key: &Key) -> Option<&mut Records> {
+        if key.is_text() || key.as_bytes().starts_with(&KeySpace::BINARY_PREFIX) {
+            return Some(&mut self.main);
+        }
+        let database = key.space().database().filter(|_| key.whole_database().is_none())?;
+        let place = self.place_of(database).unwrap_or_else(|place| {
+            self.databases.insert(place, Records::of(KeySpace::Database(database)));
+            place
+        });
+        Some(&mut self.databases[place])
+    }
+}
+
+/// All records of these key spaces, in order.
+fn all_of(spaces: &[Records]) -> impl Iterator<Item = &Stored> {
+    spaces.iter().flat_map(|records| records.index.iter())
 }
 
 /// The first position after `after` that may begin with `prefix`.
@@ -484,38 +527,26 @@ fn start_of<'a>(prefix: &'a [u8], after: Option<&'a Key>) -> Bound<&'a [u8]> {
     }
 }
 
-/// What one record adds to the table's sums.
-struct Share {
-    bytes: usize,
-    /// The stored hash. The sums must not follow bits that have flipped since.
-    hash: RecordHash,
-    deadline: Option<Instant>,
-}
-
-impl Share {
-    fn of(stored: &Stored) -> Self {
-        Self { bytes: stored.bytes(), hash: stored.hash(), deadline: stored.expires_at() }
-    }
-}
-
 /// Faults, for tests.
 #[cfg(any(test, feature = "sim"))]
 impl Table {
     /// Flips a bit of the value of `key` in this copy. Returns false if the value is empty.
     pub fn rot(&mut self, key: &Key) -> bool {
-        let Some(stored) = self.records.take(key.as_bytes()) else { return false };
+        let index = &mut self.holder_mut(key).index;
+        let Some(stored) = index.take(key.as_bytes()) else { return false };
         let (stored, has_bits) = match stored.rotten() {
             Ok(stored) => (stored, true),
             Err(stored) => (stored, false),
         };
-        self.records.replace(stored);
+        index.replace(stored);
         has_bits
     }
 
     /// Flips a bit of the stored hash of `key`. Returns false if there is no record.
     pub fn rot_hash(&mut self, key: &Key) -> bool {
         // The sums belong to the original record.
-        let stored = self.records.take(key.as_bytes()).map(Stored::with_rotten_hash);
-        stored.is_some_and(|stored| self.records.replace(stored).is_none())
+        let index = &mut self.holder_mut(key).index;
+        let stored = index.take(key.as_bytes()).map(Stored::with_rotten_hash);
+        stored.is_some_and(|stored| index.replace(stored).is_none())
     }
 }

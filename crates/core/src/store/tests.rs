@@ -2,13 +2,23 @@
 
 use std::time::Duration;
 
-use jumpgate_types::api::{ContentType, Key};
+use jumpgate_types::api::{ContentType, Database, Key, KeySpace, RESERVED};
 use jumpgate_types::base::{Blob, Instant, Version};
 
 use super::*;
 
+/// `3:a` is in database 3, `3:*` is all of it, and `binary:a` is no text.
 fn key(text: &str) -> Key {
-    text.parse().expect("a key")
+    match text.split_once(':') {
+        Some((number, "*")) => Key::all_of(database(number)),
+        Some(("binary", name)) => Key::in_space(KeySpace::Main, &[b"\x80", name.as_bytes()].concat()).expect("a key"),
+        Some((number, name)) => Key::in_space(KeySpace::Database(database(number)), name.as_bytes()).expect("a key"),
+        None => text.parse().expect("a key"),
+    }
+}
+
+fn database(number: &str) -> Database {
+    number.parse::<u8>().ok().and_then(Database::new).expect("a database")
 }
 
 fn put(name: &str, version: u64, ttl_ms: Option<u64>) -> Effect {
@@ -274,4 +284,41 @@ fn a_digest_that_kept_what_was_deleted_would_be_seen() {
     with_broken(Rule::DigestsDropDeleted, || table.apply(at(0), &delete("b", 3)));
     assert_ne!(table.digest(), table_of(&[put("a", 1, None)]).digest());
     assert!(table.recount() && table.digest() == table_of(&[put("a", 1, None)]).digest());
+}
+
+#[test]
+fn all_key_spaces_are_one_ordered_map_with_one_digest() {
+    let names = ["a", "z", "binary:a", "0:", "0:a", "3:a", "3:b", "15:a"];
+    let effects: Vec<Effect> = names.iter().rev().zip(1..).map(|(name, version)| put(name, version, None)).collect();
+    let table = table_of(&effects);
+    let keys = names.map(key);
+    let afters = ["1:a", "3:*", "binary:b"].map(key);
+    for after in keys.iter().chain(&afters).map(Some).chain([None]) {
+        for prefix in [&[][..], b"a", &database("3").prefix(), &database("4").prefix(), &[0xFE], &[0xFF]] {
+            let is_wanted = |key: &&Key| Some(*key) > after && key.as_bytes().starts_with(prefix);
+            let wanted: Vec<Key> = keys.iter().filter(is_wanted).cloned().collect();
+            assert_eq!(table.scan(prefix, after).map(Stored::key).collect::<Vec<_>>(), wanted);
+            assert_eq!(Table::scans(&[&table], prefix, after).remove(0).map(Stored::key).collect::<Vec<_>>(), wanted);
+        }
+    }
+    assert!(Table::read_all(&keys.each_ref().map(|key| (&table, key))).iter().all(Option::is_some));
+    let sum = table.scan(&[], None).map(|stored| stored.hash().0).fold(0, u64::wrapping_add);
+    assert_eq!(table.digest(), Digest { sum, records: 8 });
+    assert_eq!(table.buckets(), digest::buckets_of(table.scan(&[], None)));
+}
+
+#[test]
+fn a_flush_empties_one_database_and_its_census() {
+    let chunk = format!("{RESERVED}files/1/0");
+    let others = [put("a", 1, Some(9)), put("binary:a", 2, None), put(&chunk, 3, Some(9)), put("1:a", 4, Some(7))];
+    let mut table = table_of(&[&others[..], &[put("0:a", 5, Some(5)), put("0:b", 6, None)]].concat());
+    let counts = |table: &Table, space| (table.census(space).keys, table.census(space).expiring);
+    let first = KeySpace::Database(database("0"));
+    assert_eq!((counts(&table, KeySpace::Main), counts(&table, first)), ((2, 1), (2, 1)));
+    assert_eq!(table.next_deadline(), at(5));
+    let left = table.bytes() - table.census(first).bytes as usize;
+    table.apply(at(0), &delete("0:*", 7));
+    assert_eq!((table.census(first), table.bytes()), (Census::default(), left));
+    assert_eq!(table.digest(), table_of(&others).digest());
+    assert_eq!(table.poll_expired(at(8), 9), [(key("1:a"), Version(4))]);
 }

@@ -1,0 +1,185 @@
+//! The records of one key space in one table, with their sums, deadlines and size.
+
+use jumpgate_types::api::{Key, KeySpace, RESERVED};
+use jumpgate_types::base::rule::{Rule, holds};
+use jumpgate_types::base::{Instant, Version};
+
+use super::Stored;
+use super::digest::{Buckets, RecordHash, Sums, buckets_of};
+use super::expiry::Expiry;
+use super::index::Index;
+use super::table::Parts;
+
+/// How much one table holds of a key space. Records that have expired count until they are deleted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Census {
+    /// The number of keys.
+    pub keys: u64,
+    /// How many of them have an expiry.
+    pub expiring: u64,
+    /// Their accounted size.
+    pub bytes: u64,
+}
+
+/// The records of one key space. A database has its own, so that it can be emptied at once.
+///
+/// Invariants ([`Records::check_invariants`]):
+/// - `bytes` is the sum over all records, and `sums` that of their stored hashes;
+/// - exactly the records with a deadline are in `expiry`.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Records {
+    pub index: Index,
+    pub sums: Sums,
+    pub expiry: Expiry,
+    pub bytes: usize,
+    pub space: KeySpace,
+    /// The part whose keys begin with [`RESERVED`].
+    reserved: Census,
+}
+
+impl Records {
+    /// No records of `space`.
+    pub fn of(space: KeySpace) -> Self {
+        Self { space, ..Self::default() }
+    }
+
+    /// What clients have stored.
+    pub fn census(&self) -> Census {
+        Census {
+            keys: self.index.len() as u64 - self.reserved.keys,
+            expiring: (self.expiry.len() as u64).saturating_sub(self.reserved.expiring),
+            bytes: (self.bytes as u64).saturating_sub(self.reserved.bytes),
+        }
+    }
+
+    /// Stores a record unless one that is at least as new is here. Returns whether it did.
+    #[inline]
+    pub fn insert(&mut self, key: &Key, parts: Parts<'_>, hash: RecordHash) -> bool {
+        // A write usually replaces an older record, and most of its cost is the search. So search once.
+        let Some(stored) = self.index.find_mut(key.as_bytes()) else {
+            self.add(key, Stored::of_parts(key, parts, hash));
+            return true;
+        };
+        if stored.version() >= parts.version {
+            return false;
+        }
+        if let Some(replaced) = stored.overwrite(parts, hash) {
+            self.sums.replace(key.as_bytes(), replaced, hash);
+            return true;
+        }
+        let before = Share::of(stored);
+        stored.replace(key, parts, hash);
+        let share = Share::of(stored);
+        self.forget(key, before);
+        self.account(key, share);
+        true
+    }
+
+    /// Stores the record of a key that has none.
+    #[inline]
+    pub fn add(&mut self, key: &Key, stored: Stored) {
+        let share = Share::of(&stored);
+        self.index.replace(stored);
+        self.account(key, share);
+    }
+
+    /// Removes the record of `key`, if there is one.
+    pub fn remove(&mut self, key: &Key) {
+        if let Some(share) = self.index.take(key.as_bytes()).as_ref().map(Share::of) {
+            if !holds(Rule::DigestsDropDeleted) {
+                self.sums.add(key.as_bytes(), share.hash);
+            }
+            self.forget(key, share);
+        }
+    }
+
+    /// A copy of the records that are newer than `version`. It reads all.
+    pub fn newer_than(&self, version: Version) -> Self {
+        let mut newer = Self::of(self.space);
+        let records = self.index.iter().filter(|stored| stored.version() > version);
+        records.for_each(|stored| newer.add(&stored.key(), stored.clone()));
+        newer
+    }
+
+    /// The sums of the buckets.
+    pub fn buckets(&self) -> Buckets {
+        self.sums.buckets().copied().unwrap_or_else(|| buckets_of(self.index.iter()))
+    }
+
+    /// Sums up the stored hashes again, and corrects the kept sums if they were wrong. Returns whether they were.
+    pub fn recount(&mut self) -> bool {
+        let counted = Sums::of(self.index.len(), self.index.iter());
+        let is_wrong = !counted.agrees(&self.sums);
+        if is_wrong {
+            self.sums = counted;
+        }
+        is_wrong
+    }
+
+    /// Panics if the records contradict their sums. It reads all.
+    pub fn check_invariants(&self) {
+        self.index.check_invariants();
+        let bytes: usize = self.index.iter().map(Stored::bytes).sum();
+        assert_eq!(self.bytes, bytes, "accounted bytes differ from the sum over the records");
+        assert!(
+            Sums::of(self.index.len(), self.index.iter()).agrees(&self.sums),
+            "the digest differs from the sum over the records"
+        );
+        let expiring = self.index.iter().filter(|stored| stored.expires_at().is_some()).count();
+        assert_eq!(self.expiry.len(), expiring, "the index of deadlines differs from the records");
+        let reserved = self.index.iter().filter(|stored| is_reserved(stored.key_bytes())).count();
+        assert_eq!(self.reserved.keys, reserved as u64, "reserved keys were miscounted");
+    }
+
+    /// Adds a record that was just stored to the sums.
+    fn account(&mut self, key: &Key, share: Share) {
+        self.bytes += share.bytes;
+        self.sums.add(key.as_bytes(), share.hash);
+        if self.sums.lacks_buckets(self.index.len()) {
+            self.sums = Sums::of(self.index.len(), self.index.iter());
+        }
+        if let Some(deadline) = share.deadline {
+            self.expiry.insert(deadline, key.clone());
+        }
+        if is_reserved(key.as_bytes()) {
+            self.reserved.keys += 1;
+            self.reserved.expiring += u64::from(share.deadline.is_some());
+            self.reserved.bytes += share.bytes as u64;
+        }
+    }
+
+    /// Subtracts a removed record from the sums.
+    fn forget(&mut self, key: &Key, share: Share) {
+        self.bytes -= share.bytes;
+        self.sums.remove(key.as_bytes(), share.hash);
+        if let Some(deadline) = share.deadline {
+            self.expiry.remove(deadline, key);
+        }
+        if is_reserved(key.as_bytes()) {
+            // Damaged memory may have changed the record since it was counted.
+            let Census { keys, expiring, bytes } = &mut self.reserved;
+            *keys = keys.saturating_sub(1);
+            *expiring = expiring.saturating_sub(u64::from(share.deadline.is_some()));
+            *bytes = bytes.saturating_sub(share.bytes as u64);
+        }
+    }
+}
+
+#[inline]
+fn is_reserved(key: &[u8]) -> bool {
+    key.starts_with(RESERVED.as_bytes())
+}
+
+/// What one record adds to the sums.
+struct Share {
+    bytes: usize,
+    /// The stored hash. The sums must not follow bits that have flipped since.
+    hash: RecordHash,
+    deadline: Option<Instant>,
+}
+
+impl Share {
+    fn of(stored: &Stored) -> Self {
+        Self { bytes: stored.bytes(), hash: stored.hash(), deadline: stored.expires_at() }
+    }
+}
