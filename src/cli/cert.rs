@@ -246,7 +246,8 @@ fn gateway_names(config: &Config) -> Vec<String> {
     };
     let advertised = config.nodes.iter().map(|node| host(&node.advertise));
     let listening = config.nodes.iter().map(|node| node.gateway.host.clone());
-    let redis = config.nodes.iter().filter_map(|node| Some(node.redis_address()?.host));
+    let redis = config.nodes.iter().flat_map(|node| [node.redis_address(), node.redis_standalone_address()]);
+    let redis = redis.flatten().map(|address| address.host);
     let further = config.gateway.hosts.iter().cloned();
     let local = ["localhost", "127.0.0.1"].map(str::to_owned);
     let all: BTreeSet<String> = advertised.chain(listening).chain(redis).chain(further).chain(local).collect();
@@ -424,7 +425,7 @@ mod tests {
         let address = |host: &str| Some(crate::config::Address { host: host.to_owned(), port: 6379 });
         config.nodes[0].redis = address("0.0.0.0");
         config.nodes[0].advertise_redis = address("redis.example.org");
-        config.nodes[1].redis = address("10.0.0.2");
+        config.nodes[1].redis_standalone = address("10.0.0.2");
         let names = ["10.0.0.2", "127.0.0.1", "localhost", "redis.example.org", "store.example.org", "two.example.org"];
         assert_eq!(gateway_names(&config), names);
     }

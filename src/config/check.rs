@@ -238,17 +238,21 @@ fn node(table: &Table<'_>, transport: Transport, scheme: &str, taken: &mut Taken
         bind_gateway: table.optional("bind_gateway", values::address)?.unwrap_or_else(|| gateway.clone()),
         redis: table.optional("redis", values::address)?,
         advertise_redis: table.optional("advertise_redis", values::address)?,
+        redis_standalone: table.optional("redis_standalone", values::address)?,
+        advertise_redis_standalone: table.optional("advertise_redis_standalone", values::address)?,
         id,
         pulse,
         stream,
         gateway,
     };
-    let streams = Some(&node.bind_stream).filter(|_| transport == Transport::Tcp);
-    let others = [("gateway", Some(&node.bind_gateway)), ("stream", streams)];
-    if let Some(redis) = &node.redis
-        && let Some((other, _)) = others.iter().find(|(_, other)| other.is_some_and(|other| redis.overlaps(other)))
-    {
-        return Err(table.error("redis", format!("port {} is that of the {other} too; write another one", redis.port)));
+    let mut others = vec![("the gateway", &node.bind_gateway)];
+    others.extend((transport == Transport::Tcp).then_some(("the stream", &node.bind_stream)));
+    for (key, address) in [("redis", &node.redis), ("redis_standalone", &node.redis_standalone)] {
+        let Some(address) = address else { continue };
+        if let Some((other, _)) = others.iter().find(|(_, other)| address.overlaps(other)) {
+            return Err(table.error(key, format!("port {} is that of {other} too; write another one", address.port)));
+        }
+        others.push((key, address));
     }
     match transport {
         Transport::Quic if node.bind_stream.overlaps(&node.bind_pulse) => Err(table.error(
@@ -297,8 +301,8 @@ fn doubts(config: &Config) -> Vec<Warning> {
     if config.security.tokens_file.is_some()
         && config.speaks_http()
         && config.nodes.iter().any(|node| {
-            let listens = [Some(&node.bind_gateway), node.redis.as_ref(), config.gateway.ftp.as_ref()];
-            !listens.into_iter().flatten().all(Address::is_loopback)
+            let listens = [Some(&node.bind_gateway), config.gateway.ftp.as_ref()];
+            !listens.into_iter().flatten().chain(node.redis_binds()).all(Address::is_loopback)
         })
     {
         warnings.push(Warning(

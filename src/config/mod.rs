@@ -217,10 +217,14 @@ pub struct NodeConfig {
     pub bind_stream: Address,
     /// The address on which it listens for clients: `gateway`, unless `bind_gateway` is set.
     pub bind_gateway: Address,
-    /// The address on which it listens for Redis clients, if any.
+    /// The address on which it listens for Redis clients as a node of a Redis Cluster, if any.
     pub redis: Option<Address>,
     /// The address that Redis clients are given; by default see [`NodeConfig::redis_address`].
     pub advertise_redis: Option<Address>,
+    /// The address on which it listens for Redis clients as one Redis server with databases, if any.
+    pub redis_standalone: Option<Address>,
+    /// The address that clients are given for that port; by default see [`NodeConfig::redis_standalone_address`].
+    pub advertise_redis_standalone: Option<Address>,
 }
 
 /// The ports of one node on loopback.
@@ -448,6 +452,8 @@ impl NodeConfig {
             bind_gateway: gateway.clone(),
             redis: None,
             advertise_redis: None,
+            redis_standalone: None,
+            advertise_redis_standalone: None,
             pulse,
             stream,
             gateway,
@@ -457,16 +463,30 @@ impl NodeConfig {
     /// The address that Redis clients are given. A node that listens on all addresses has the host of `advertise`.
     #[must_use]
     pub fn redis_address(&self) -> Option<Address> {
-        let listens = self.redis.clone()?;
-        let host = if listens.is_any() { values::host_of(&self.advertise).to_owned() } else { listens.host };
-        Some(self.advertise_redis.clone().unwrap_or(Address { host, port: listens.port }))
+        Some(self.advertised(self.redis.as_ref()?, self.advertise_redis.as_ref()))
+    }
+
+    /// Like [`Self::redis_address`], for the standalone port.
+    #[must_use]
+    pub fn redis_standalone_address(&self) -> Option<Address> {
+        Some(self.advertised(self.redis_standalone.as_ref()?, self.advertise_redis_standalone.as_ref()))
+    }
+
+    fn advertised(&self, listens: &Address, set: Option<&Address>) -> Address {
+        let host = if listens.is_any() { values::host_of(&self.advertise) } else { &listens.host };
+        set.cloned().unwrap_or_else(|| Address { host: host.to_owned(), port: listens.port })
+    }
+
+    /// The addresses on which it listens for Redis clients.
+    fn redis_binds(&self) -> impl Iterator<Item = &Address> {
+        self.redis.iter().chain(&self.redis_standalone)
     }
 
     /// Whether only processes on the same machine can reach it.
     #[must_use]
     pub fn is_loopback(&self) -> bool {
-        let listens = [&self.bind_pulse, &self.bind_stream, &self.bind_gateway].into_iter().chain(&self.redis);
-        listens.into_iter().all(Address::is_loopback)
+        let listens = [&self.bind_pulse, &self.bind_stream, &self.bind_gateway];
+        listens.into_iter().chain(self.redis_binds()).all(Address::is_loopback)
     }
 }
 

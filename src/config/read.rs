@@ -34,6 +34,8 @@ const TABLES: [(&str, &[&str]); 7] = [
             "bind_gateway",
             "redis",
             "advertise_redis",
+            "redis_standalone",
+            "advertise_redis_standalone",
         ],
     ),
 ];

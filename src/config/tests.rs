@@ -317,7 +317,7 @@ fn each_mistake_has_its_message() {
         ),
         (
             "[[node]]\nid = 'a'\nport = 1",
-            "3: [[node]] 1 port: there is no such setting; allowed are id, pulse, stream, gateway, advertise, bind_pulse, bind_stream, bind_gateway, redis, advertise_redis",
+            "3: [[node]] 1 port: there is no such setting; allowed are id, pulse, stream, gateway, advertise, bind_pulse, bind_stream, bind_gateway, redis, advertise_redis, redis_standalone, advertise_redis_standalone",
         ),
         (
             "[[node]]\nid = 'a'\npulse = 'a:1'\nstream = 'a:2'\ngateway = 'a:2'",
@@ -340,7 +340,8 @@ fn redis_clients_are_given_an_address_that_they_can_reach() {
         "[[node]]\nid = 'a'\npulse = 'a:1'\nstream = 'a:2'\ngateway = 'a:3'\nadvertise = 'http://[fd00::1]:80'\n";
     let given = |settings: &str| {
         let (config, _) = parse(&format!("{node}{settings}")).expect(settings);
-        config.nodes[0].redis_address().map(|address| address.to_string())
+        let node = &config.nodes[0];
+        [node.redis_address(), node.redis_standalone_address()].map(|given| given.map(|address| address.to_string()))
     };
     for (settings, expected) in [
         ("", None),
@@ -348,7 +349,22 @@ fn redis_clients_are_given_an_address_that_they_can_reach() {
         ("redis = '0.0.0.0:6379'", Some("[fd00::1]:6379")),
         ("redis = '0.0.0.0:6379'\nadvertise_redis = 'c:7441'", Some("c:7441")),
     ] {
-        assert_eq!(given(settings).as_deref(), expected, "{settings}");
+        let expected = expected.map(str::to_owned);
+        assert_eq!(given(settings), [expected.clone(), None], "{settings}");
+        assert_eq!(given(&settings.replace("redis", "redis_standalone")), [None, expected], "{settings}");
+    }
+}
+
+#[test]
+fn a_port_for_redis_clients_is_no_other_port_of_its_node() {
+    let node = "[[node]]\nid = 'a'\npulse = 'a:1'\nstream = 'a:2'\ngateway = 'a:3'\n";
+    for (settings, message) in [
+        ("redis = 'a:3'", "redis: port 3 is that of the gateway too"),
+        ("redis_standalone = '0.0.0.0:2'", "redis_standalone: port 2 is that of the stream too"),
+        ("redis = 'a:4'\nredis_standalone = 'a:4'", "redis_standalone: port 4 is that of redis too"),
+    ] {
+        let error = parse(&format!("{node}{settings}")).expect_err(settings).to_string();
+        assert!(error.contains(message), "{error}");
     }
 }
 

@@ -151,10 +151,17 @@ fn write_node(out: &mut String, node: &NodeConfig, scheme: &str) -> fmt::Result 
     }
     // Release 0.1.0 refuses a file with this setting.
     if let Some(redis) = &node.redis {
-        setting(out, "redis", quoted(redis), "Redis clients")?;
+        setting(out, "redis", quoted(redis), "Redis clients: a Redis Cluster")?;
     }
     if let Some(address) = &node.advertise_redis {
         setting(out, "advertise_redis", quoted(address), "the address that Redis clients are given")?;
+    }
+    // Releases before 0.3.0 refuse a file with this setting.
+    if let Some(address) = &node.redis_standalone {
+        setting(out, "redis_standalone", quoted(address), "Redis clients: one server with databases")?;
+    }
+    if let Some(address) = &node.advertise_redis_standalone {
+        setting(out, "advertise_redis_standalone", quoted(address), "the address that they are given")?;
     }
     let binds = [
         ("bind_pulse", &node.bind_pulse, &node.pulse),

@@ -8,7 +8,11 @@ use crate::config::{Address, Config};
 /// Logs the access to the node in `slot`; as a warning if clients on other machines need no token.
 pub(super) fn log_access(config: &Config, slot: Slot) {
     let node = &config.nodes[slot.index()];
-    let own = [("Redis clients", node.redis.clone()), ("FTP clients", config.ftp_address(slot))];
+    let own = [
+        ("Redis clients", node.redis.clone()),
+        ("Redis clients", node.redis_standalone.clone()),
+        ("FTP clients", config.ftp_address(slot)),
+    ];
     let own = own.iter().filter_map(|(what, address)| Some((*what, address.as_ref()?)));
     for (what, address) in [("clients", &node.bind_gateway)].into_iter().chain(own) {
         let message = describe_access(config, what, address);

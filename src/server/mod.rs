@@ -30,6 +30,7 @@ mod streams;
 mod tokens;
 
 use std::io;
+use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -37,7 +38,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use certificates::Source;
 use jumpgate_core::node::{ControlCore, Ending};
 use jumpgate_gateway::service::Core;
-use jumpgate_gateway::{Gateway, GatewayOptions, Guard, PeerGateway, RedisAddress};
+use jumpgate_gateway::{Gateway, GatewayOptions, Guard, Listeners, PeerGateway, RedisAddress};
 use jumpgate_types::base::{self, Incarnation, NodeId, Options, ShardId, Slot, limits};
 use jumpgate_types::codec::frame::Frame;
 use jumpgate_types::codec::{Keyring, NameHash};
@@ -209,8 +210,8 @@ impl Server {
 
         let gateway_shutdown = CancellationToken::new();
         let gateway = TaskTracker::new();
-        let listener = tokio::net::TcpListener::from_std(sockets.gateway)
-            .map_err(ServerError::system("watching the gateway's listener"))?;
+        let listeners = listeners(sockets.gateway, sockets.redis, sockets.redis_standalone)
+            .map_err(ServerError::system("watching the gateway's listeners"))?;
         let core: Arc<dyn Core> = Arc::<Engine>::clone(&engine);
         let mut gateway_options = GatewayOptions { guard: Arc::clone(&guard), tls, ..gateway_options(config) };
         let (traffic, counted) = (Arc::clone(&gateway_options.traffic), Arc::clone(&counters));
@@ -221,9 +222,7 @@ impl Server {
             ftp::start(listener, config, core, options, gateway_shutdown.clone(), &gateway)?;
         }
         let leaving = Arc::clone(&gateway_options.leaving);
-        let redis = sockets.redis.map(tokio::net::TcpListener::from_std).transpose();
-        let redis = redis.map_err(ServerError::system("watching the listener for Redis clients"))?;
-        gateway.spawn(Gateway::serve_with_redis(listener, redis, core, gateway_options, gateway_shutdown.clone()));
+        gateway.spawn(Gateway::serve_all(listeners, core, gateway_options, gateway_shutdown.clone()));
         Ok(Self { engine, pulse, counters, leaving, gateway_shutdown, gateway, shutdown, tasks, keeper, ending })
     }
 
@@ -254,6 +253,20 @@ impl Server {
         self.tasks.close();
         self.tasks.wait().await;
     }
+}
+
+/// Registers the gateway's sockets with the runtime.
+fn listeners(
+    http: TcpListener,
+    redis: Option<TcpListener>,
+    redis_standalone: Option<TcpListener>,
+) -> io::Result<Listeners> {
+    let register = tokio::net::TcpListener::from_std;
+    Ok(Listeners {
+        http: register(http)?,
+        redis: redis.map(register).transpose()?,
+        redis_standalone: redis_standalone.map(register).transpose()?,
+    })
 }
 
 /// Checks the certificate that the configuration names for the node in `slot`.
@@ -337,12 +350,23 @@ pub fn add_redis(config: &mut Config, port: u16) {
     (1..).zip(&mut config.nodes).for_each(|(nth, node)| node.redis = Some(loopback(port + DEV_REDIS_ABOVE + nth)));
 }
 
+/// How far the standalone ports are above the gateways of such a cluster.
+const DEV_REDIS_STANDALONE_ABOVE: u16 = 60;
+
+/// Lets a loopback cluster whose gateways are above `port` be one Redis server with databases.
+pub fn add_redis_standalone(config: &mut Config, port: u16) {
+    for (nth, node) in (1..).zip(&mut config.nodes) {
+        node.redis_standalone = Some(loopback(port + DEV_REDIS_STANDALONE_ABOVE + nth));
+    }
+}
+
 fn loopback(port: u16) -> Address {
     Address { host: "127.0.0.1".to_owned(), port }
 }
 
 /// Runs a cluster on loopback until SIGINT or SIGTERM. Node i has its gateway at `port` + i, its optional FTP server 20
-/// ports above, and its port for Redis clients 40 above if that is free. `change` may alter the default settings.
+/// ports above, and its ports for Redis clients 40 and 60 above if those are free. `change` may alter the default
+/// settings.
 ///
 /// # Errors
 /// If it can't start.
@@ -358,7 +382,9 @@ pub fn dev(
     open_files::raise();
     let (out, _printed) = Lines::to_stdout();
     let bind = |node| {
-        let sockets = Sockets::bind_loopback(port + node)?.with_redis_if_free(port + DEV_REDIS_ABOVE + node);
+        let gateway = port + node;
+        let sockets = Sockets::bind_loopback(gateway)?
+            .with_redis_if_free(gateway + DEV_REDIS_ABOVE, gateway + DEV_REDIS_STANDALONE_ABOVE);
         if ftp { sockets.with_ftp(port + DEV_FTP_ABOVE + node) } else { Ok(sockets) }
     };
     let sockets = (1..=nodes).map(bind).collect::<Result<Vec<Sockets>, BindError>>()?;
@@ -367,8 +393,10 @@ pub fn dev(
     if ftp {
         add_ftp(&mut config, port);
     }
-    let redis = sockets.iter().map(Sockets::redis_port);
-    config.nodes.iter_mut().zip(redis).for_each(|(node, port)| node.redis = port.map(loopback));
+    for (node, sockets) in config.nodes.iter_mut().zip(&sockets) {
+        node.redis = sockets.redis_port().map(loopback);
+        node.redis_standalone = sockets.redis_standalone_port().map(loopback);
+    }
     change(&mut config)?;
     run(async move {
         let leaders = Arc::new(LeaderLines::to(out.clone(), format));
@@ -456,12 +484,16 @@ fn gateway_options(config: &Config) -> GatewayOptions {
     let names = config.nodes.iter().flat_map(|node| [node.advertise.clone(), node.gateway.to_string()]);
     let peer =
         |node: &NodeConfig| PeerGateway { advertised: node.advertise.clone(), address: node.gateway.to_string() };
-    let redis = |node: &NodeConfig| {
-        let Address { host, port } = node.redis_address()?;
-        Some(RedisAddress { host, port })
+    let redis = |address: fn(&NodeConfig) -> Option<Address>| {
+        config
+            .nodes
+            .iter()
+            .map(|node| address(node).map(|Address { host, port }| RedisAddress { host, port }))
+            .collect()
     };
     GatewayOptions {
-        redis_addresses: config.nodes.iter().map(redis).collect(),
+        redis_addresses: redis(NodeConfig::redis_address),
+        redis_standalone_addresses: redis(NodeConfig::redis_standalone_address),
         peers: config.nodes.iter().map(peer).collect(),
         value_bytes_max: config.limits.value_bytes,
         key_bytes_max: config.limits.key_bytes,

@@ -7,7 +7,7 @@ use jumpgate_types::base::Slot;
 
 use super::streams::StreamSocket;
 use super::{ServerError, ftp};
-use crate::config::{Config, Ports, Transport};
+use crate::config::{Address, Config, Ports, Transport};
 use crate::net::listen::{self, BindError};
 
 /// The bound sockets of one node.
@@ -18,6 +18,7 @@ pub struct Sockets {
     pub(super) gateway: TcpListener,
     pub(super) ftp: Option<TcpListener>,
     pub(super) redis: Option<TcpListener>,
+    pub(super) redis_standalone: Option<TcpListener>,
 }
 
 impl Sockets {
@@ -28,12 +29,16 @@ impl Sockets {
     pub fn bind(config: &Config, slot: Slot) -> Result<Self, BindError> {
         let node = &config.nodes[slot.index()];
         let what = |plane: &str| format!("{plane} of node {}, setting [[node]] {plane}", node.id);
+        let optional = |plane: &str, address: Option<&Address>| {
+            address.map(|address| listen::tcp(&what(plane), &address.to_string())).transpose()
+        };
         Ok(Self {
             pulse: listen::udp(&what("pulse"), &node.bind_pulse.to_string())?,
             stream: StreamSocket::bind(config.stream.transport, &what("stream"), &node.bind_stream.to_string())?,
             gateway: listen::tcp(&what("gateway"), &node.bind_gateway.to_string())?,
             ftp: ftp::bind(config, slot)?,
-            redis: node.redis.as_ref().map(|redis| listen::tcp(&what("redis"), &redis.to_string())).transpose()?,
+            redis: optional("redis", node.redis.as_ref())?,
+            redis_standalone: optional("redis_standalone", node.redis_standalone.as_ref())?,
         })
     }
 
@@ -49,6 +54,7 @@ impl Sockets {
             gateway: listen::tcp("gateway, --port", &format!("127.0.0.1:{gateway}"))?,
             ftp: None,
             redis: None,
+            redis_standalone: None,
         })
     }
 
@@ -68,10 +74,25 @@ impl Sockets {
         Ok(Self { redis: Some(listen::tcp("redis", &format!("127.0.0.1:{port}"))?), ..self })
     }
 
-    /// Adds a port for Redis clients on loopback if it is free.
+    /// Adds the standalone port for Redis clients on loopback. 0 selects a free one.
+    ///
+    /// # Errors
+    /// If the port is taken.
+    pub fn with_redis_standalone(self, port: u16) -> Result<Self, BindError> {
+        Ok(Self { redis_standalone: Some(listen::tcp("redis_standalone", &format!("127.0.0.1:{port}"))?), ..self })
+    }
+
+    /// Adds those of the two ports for Redis clients on loopback that are free.
     #[must_use]
-    pub(super) fn with_redis_if_free(self, port: u16) -> Self {
-        Self { redis: listen::tcp("redis", &format!("127.0.0.1:{port}")).ok(), ..self }
+    pub(super) fn with_redis_if_free(self, cluster: u16, standalone: u16) -> Self {
+        let bind = |port: u16| listen::tcp("redis", &format!("127.0.0.1:{port}")).ok();
+        Self { redis: bind(cluster), redis_standalone: bind(standalone), ..self }
+    }
+
+    /// The standalone port for Redis clients, if there is one.
+    #[must_use]
+    pub fn redis_standalone_port(&self) -> Option<u16> {
+        self.redis_standalone.as_ref()?.local_addr().ok().map(|address| address.port())
     }
 
     /// The port for Redis clients, if there is one.

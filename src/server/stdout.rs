@@ -28,6 +28,9 @@ pub(super) fn introduction(config: &Config) -> String {
     if let Some(redis) = &config.nodes[0].redis {
         text += &format!("     redis-cli -p {} set greeting hello\n", redis.port);
     }
+    if let Some(address) = &config.nodes[0].redis_standalone {
+        text += &format!("applications that expect one Redis server, with databases 0 to 15, use redis://{address}\n");
+    }
     text + "Ctrl-C ends the cluster and everything in it"
 }
 

@@ -106,7 +106,7 @@ def free_port():
     """A port such that the next NODES ports are free, and those that --print-config uses for the planes, too."""
     for _ in range(200):
         port = random.randrange(12000, 28000)
-        wanted = [port + nth + plane for nth in range(1, NODES + 1) for plane in (0, 1000, 2000)]
+        wanted = [port + nth + plane for nth in range(1, NODES + 1) for plane in (0, 40, 60, 1000, 2000)]
         taken = []
         try:
             for one in wanted:

@@ -47,6 +47,7 @@ fn dev_is_a_cluster_that_says_where_it_is_and_ends_when_it_is_told() {
             );
             assert!(output.contains(&line), "{line:?} is not in {output}");
         }
+        assert!(output.contains(&format!(" use redis://127.0.0.1:{}\n", first + 61)), "{output}");
         let url = format!("http://127.0.0.1:{}", first + 1);
         assert!(output.contains(&format!("try  curl -X PUT --data-binary 'hello' {url}/v1/kv/greeting\n")), "{output}");
         put(&mut Http::new(first + 1), "greeting", b"hello");

@@ -40,7 +40,7 @@ def free_port():
         first = random.randrange(10_000, 28_000)
         sockets = []
         try:
-            for above in (1, 41, 1001, 2001):
+            for above in (1, 41, 61, 1001, 2001):
                 for port in range(first + above, first + above + 3):
                     sockets.append(socket.socket())
                     sockets[-1].bind(("127.0.0.1", port))

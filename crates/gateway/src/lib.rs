@@ -45,7 +45,7 @@ pub mod telemetry;
 pub use access::Refused;
 #[cfg(feature = "ftp")]
 pub use ftp::{Ftp, FtpOptions};
-pub use listen::Gateway;
+pub use listen::{Gateway, Listeners};
 pub use shared::guard::Guard;
 pub use shared::options::{GatewayOptions, PeerGateway, RedisAddress};
 pub use shared::tls::{Tls, TlsError, TlsFile, TlsIdentity, TlsPems};

@@ -16,6 +16,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::join_all;
 use jumpgate_types::base::limits;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
@@ -47,11 +48,22 @@ const REFUSALS_MAX: usize = 64;
 #[derive(Debug)]
 pub struct Gateway;
 
+/// The sockets that a gateway accepts clients on.
+#[derive(Debug)]
+pub struct Listeners {
+    /// For HTTP and WebSockets.
+    pub http: TcpListener,
+    /// For Redis clients, to which the nodes are a Redis Cluster over the main key space.
+    pub redis: Option<TcpListener>,
+    /// For Redis clients, to which every node is one Redis server with databases.
+    pub redis_standalone: Option<TcpListener>,
+}
+
 /// The protocol of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Protocol {
     Http,
-    Redis,
+    Redis(redis::Port),
 }
 
 impl Gateway {
@@ -78,16 +90,28 @@ impl Gateway {
         options: GatewayOptions,
         shutdown: CancellationToken,
     ) -> BoxFuture<'static, ()> {
+        Self::serve_all(Listeners { http: listener, redis, redis_standalone: None }, core, options, shutdown)
+    }
+
+    /// Like [`Self::serve`], on all of `listeners`. They share the connection and memory limits.
+    #[must_use]
+    pub fn serve_all(
+        listeners: Listeners,
+        core: Arc<dyn Core>,
+        options: GatewayOptions,
+        shutdown: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let collecting = collector::run(Arc::clone(&core), options.clone(), shutdown.clone());
             let acceptor = Acceptor::new(core, options, shutdown);
             acceptor.tracker.spawn(collecting);
-            let accept_redis = async {
-                if let Some(redis) = redis {
-                    acceptor.accept(redis, Protocol::Redis).await;
-                }
-            };
-            tokio::join!(acceptor.accept(listener, Protocol::Http), accept_redis);
+            let all = [
+                (Some(listeners.http), Protocol::Http),
+                (listeners.redis, Protocol::Redis(redis::Port::Cluster)),
+                (listeners.redis_standalone, Protocol::Redis(redis::Port::Standalone)),
+            ];
+            join_all(all.into_iter().filter_map(|(listener, protocol)| Some(acceptor.accept(listener?, protocol))))
+                .await;
             acceptor.drain().await;
         })
     }
@@ -162,7 +186,7 @@ impl Acceptor {
         // The spare connections are for health checks, which use HTTP.
         let (spares, refusal) = match protocol {
             Protocol::Http => (Some(&self.spares), http::REFUSAL),
-            Protocol::Redis => (None, redis::REFUSAL),
+            Protocol::Redis(_) => (None, redis::REFUSAL),
         };
         let Ok(permit) =
             permit.or_else(|full| spares.map_or(Err(full), |spares| Arc::clone(spares).try_acquire_owned()))
@@ -179,7 +203,9 @@ impl Acceptor {
         let connection = Connection::new(Arc::clone(&self.shared), peer.ip(), permit, &self.tracker);
         match protocol {
             Protocol::Http => tokio::spawn(Arc::clone(&self.http).serve(stream, peer, connection, is_spare)),
-            Protocol::Redis => tokio::spawn(redis::serve(stream, peer, Arc::new(connection), Arc::clone(&self.redis))),
+            Protocol::Redis(port) => {
+                tokio::spawn(redis::serve(stream, peer, Arc::new(connection), Arc::clone(&self.redis), port))
+            }
         };
     }
 

@@ -287,6 +287,15 @@ async fn one_client_too_many_is_told_so() {
 }
 
 #[tokio::test]
+async fn both_ports_share_the_limit_on_connections() {
+    let served = Served::cluster(1, jumpgate_types::base::Level::NEWEST, |config| config.limits.connections = 1).await;
+    let mut first = served.connect_standalone(0).await;
+    assert_eq!(first.ask("PING").await, "PONG");
+    assert_eq!(served.connect().await.answer().await, "!ERR max number of clients reached");
+    assert_eq!(served.connect_standalone(0).await.answer().await, "!ERR max number of clients reached");
+}
+
+#[tokio::test]
 async fn what_fails_is_told_in_words_that_no_library_takes_for_try_again() {
     let served = Mocked::new().await;
     let mut client = served.connect().await;

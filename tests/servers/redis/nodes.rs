@@ -62,12 +62,18 @@ impl Served {
 
     /// A cluster of which only the sockets exist.
     pub fn unstarted(nodes: usize, level: Level, change: impl FnOnce(&mut Config)) -> Self {
-        let bind = |_| Sockets::bind_loopback(0).and_then(|sockets| sockets.with_redis(0)).expect("free ports");
+        let bind = |_| {
+            Sockets::bind_loopback(0)
+                .and_then(|sockets| sockets.with_redis(0)?.with_redis_standalone(0))
+                .expect("free ports")
+        };
         let sockets: Vec<Sockets> = (0..nodes).map(bind).collect();
         let ports: Vec<Ports> = sockets.iter().map(|sockets| sockets.ports().expect("they are bound")).collect();
         let mut config = Config::loopback("redis", &ports);
         for (node, sockets) in config.nodes.iter_mut().zip(&sockets) {
-            node.redis = sockets.redis_port().map(|port| Address { host: Ipv4Addr::LOCALHOST.to_string(), port });
+            let address = |port| Address { host: Ipv4Addr::LOCALHOST.to_string(), port };
+            node.redis = sockets.redis_port().map(address);
+            node.redis_standalone = sockets.redis_standalone_port().map(address);
         }
         config.cluster.partitions = 16;
         // Long times, so that a busy machine causes no failover.
@@ -118,6 +124,15 @@ impl Served {
 
     pub async fn connect_to(&self, node: usize) -> Resp {
         Resp::connect(redis_address(&self.config, node)).await
+    }
+
+    /// The address at which `node` is one Redis server.
+    pub fn standalone_address(&self, node: usize) -> SocketAddr {
+        (Ipv4Addr::LOCALHOST, self.config.nodes[node].redis_standalone.as_ref().expect("it has the port").port).into()
+    }
+
+    pub async fn connect_standalone(&self, node: usize) -> Resp {
+        Resp::connect(self.standalone_address(node)).await
     }
 
     /// The answer of the store itself.

@@ -10,7 +10,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
-use jumpgate::config::{Config, Ports, TimingConfig};
+use jumpgate::config::{Address, Config, Ports, TimingConfig};
 use jumpgate::harness::{self, Signal};
 use jumpgate_types::api::{ClusterStatus, Role};
 
@@ -47,11 +47,13 @@ pub struct PortBlock {
 }
 
 /// The ports of a block, including the first.
-const BLOCK_PORTS: u16 = 50;
+const BLOCK_PORTS: u16 = 100;
 /// `dev --print-config` puts the pulse plane and the stream plane 1000 and 2000 above the gateways.
 const PRINTED_BLOCKS: [u16; 3] = [0, 1000 / BLOCK_PORTS, 2000 / BLOCK_PORTS];
 const FIRST_PORT: u16 = 10_000;
-const BLOCKS: u16 = 400;
+const BLOCKS: u16 = 200;
+/// How far a node's standalone port is above its gateway, as with `jumpgate dev`.
+const REDIS_STANDALONE_ABOVE: u16 = 60;
 
 impl PortBlock {
     /// Claims a block for one cluster.
@@ -85,13 +87,21 @@ impl PortBlock {
 
     /// The ports of `nodes` nodes.
     pub fn of_nodes(&self, nodes: u16) -> Vec<Ports> {
-        assert!(3 * nodes < BLOCK_PORTS, "{nodes} nodes don't fit a block");
+        assert!(3 * nodes < REDIS_STANDALONE_ABOVE, "{nodes} nodes don't fit a block");
         let ports = |node: u16| Ports {
             gateway: self.first + node,
             pulse: self.first + nodes + node,
             stream: self.first + 2 * nodes + node,
         };
         (1..=nodes).map(ports).collect()
+    }
+}
+
+/// Gives each node of a [`Cluster`] a standalone port. Released programs refuse the setting, so it is no default.
+pub fn add_redis_standalone(config: &mut Config) {
+    for node in &mut config.nodes {
+        node.redis_standalone =
+            Some(Address { port: node.gateway.port + REDIS_STANDALONE_ABOVE, ..node.gateway.clone() });
     }
 }
 
@@ -319,6 +329,11 @@ impl Cluster {
     /// The port of a node's gateway.
     pub fn port(&self, node: usize) -> u16 {
         self.config.nodes[node].gateway.port
+    }
+
+    /// The standalone port of a node, after [`add_redis_standalone`].
+    pub fn redis_standalone_port(&self, node: usize) -> u16 {
+        self.config.nodes[node].redis_standalone.as_ref().expect("the node has a standalone port").port
     }
 
     /// The ports for traffic between nodes.

@@ -33,6 +33,15 @@ mod protocol;
 pub(crate) use connection::{REFUSAL, serve};
 pub(crate) use execution::ServerState;
 
+/// The port that a client has connected to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Port {
+    /// `redis`: the nodes are a Redis Cluster over the main key space.
+    Cluster,
+    /// `redis_standalone`: every node is one Redis server with databases.
+    Standalone,
+}
+
 /// Entry point for the fuzz target.
 #[cfg(fuzzing)]
 pub mod fuzzing {

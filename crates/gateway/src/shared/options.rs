@@ -33,8 +33,10 @@ pub struct GatewayOptions {
     pub hosts: Vec<String>,
     /// The gateways of all nodes, to pass operators' requests to the leader.
     pub peers: Vec<PeerGateway>,
-    /// Where clients reach the nodes with Redis' protocol, in the order of `cluster.toml`.
+    /// Where clients reach the nodes as a Redis Cluster, in the order of `cluster.toml`.
     pub redis_addresses: Vec<Option<RedisAddress>>,
+    /// Where clients reach the nodes as one Redis server with databases, in the same order.
+    pub redis_standalone_addresses: Vec<Option<RedisAddress>>,
     /// Time for a request's headers, from their first byte, or from the start of a new connection.
     pub header_timeout: Duration,
     /// How long a connection may be idle between two requests. Longer than the longest request.
@@ -100,6 +102,7 @@ impl Default for GatewayOptions {
             hosts: Vec::new(),
             peers: Vec::new(),
             redis_addresses: Vec::new(),
+            redis_standalone_addresses: Vec::new(),
             header_timeout: Duration::from_secs(5),
             idle_timeout: Duration::from_secs(75),
             body_timeout: Duration::from_secs(10),

@@ -1,4 +1,5 @@
-//! Counters of requests ([`traffic`]), and the text format of Prometheus ([`metrics`]).
+//! Counters of requests ([`traffic`], [`redis`]), and the text format of Prometheus ([`metrics`]).
 
 pub mod metrics;
+pub mod redis;
 pub mod traffic;

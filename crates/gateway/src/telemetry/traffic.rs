@@ -9,8 +9,10 @@ use std::cell::Cell;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
+use super::redis::RedisTraffic;
+
 /// Sets of counters. With more threads, some share a set.
-const SHARDS: usize = 8;
+pub(super) const SHARDS: usize = 8;
 
 /// The upper limits of the latency buckets in microseconds. The last bucket has none.
 pub const LATENCY_BOUNDS_US: [u32; 16] = [
@@ -236,6 +238,8 @@ pub struct Traffic {
     pub viewers_begun: Gauge,
     /// Requests slower than the log's threshold.
     pub slow_requests: Gauge,
+    /// What Redis clients do.
+    pub redis: RedisTraffic,
     cut_off: [Gauge; CutOff::ALL.len()],
 }
 
@@ -269,6 +273,12 @@ thread_local! {
     static LAST_ID: Cell<u64> = Cell::new(rand::random());
 }
 
+/// The set of counters that this thread uses.
+#[inline]
+pub(super) fn shard_of_thread() -> usize {
+    SHARD.with(|shard| *shard)
+}
+
 /// An id for a request without one. Each thread counts from a random start, so ids differ.
 #[must_use]
 pub fn next_request_id() -> u64 {
@@ -280,7 +290,7 @@ pub fn next_request_id() -> u64 {
 
 impl Traffic {
     fn shard(&self) -> &Shard {
-        &self.shards[SHARD.with(|shard| *shard)]
+        &self.shards[shard_of_thread()]
     }
 
     /// Counts a new request.

@@ -28,6 +28,7 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFuture};
 
 use super::outgoing::{BYTES_PER_SECOND_MIN, Outgoing};
 use super::session::{Admission, Session, no_token};
+use crate::redis::Port;
 use crate::redis::execution::{Charge, Executor, Group, Refusal, ServerState, TimeSlice, Watched, loading, not_tried};
 use crate::redis::protocol::{Parser, ProtocolError};
 use crate::shared::connection::Connection;
@@ -101,11 +102,17 @@ enum KeepOpen {
 }
 
 impl Client {
-    pub(super) fn new(connection: &Connection, server: Arc<ServerState>, socket: Socket, peer: SocketAddr) -> Self {
+    pub(super) fn new(
+        connection: &Connection,
+        server: Arc<ServerState>,
+        socket: Socket,
+        peer: SocketAddr,
+        port: Port,
+    ) -> Self {
         let shared = Arc::clone(&connection.shared);
         let options = &shared.options;
         let command_bytes_max = options.value_bytes_max.saturating_mul(COMMAND_VALUES).max(COMMAND_BYTES_MIN);
-        let executor = Executor::new(server, options.value_bytes_max);
+        let executor = Executor::new(server, port, options.value_bytes_max);
         let session = Session::new(Arc::clone(&options.guard), peer, executor.client, command_bytes_max);
         Self {
             socket,

@@ -17,6 +17,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 
 use self::client::{Client, cancelled};
+use super::Port;
 use super::execution::ServerState;
 use crate::shared::connection::Connection;
 use crate::shared::tls::{self, AcceptOptions};
@@ -29,7 +30,13 @@ const PLAIN_REFUSAL: &[u8] = b"-ERR this port speaks TLS only: use rediss://\r\n
 const KEEP_ALIVE: Duration = Duration::from_secs(300);
 
 /// Serves one connection.
-pub(crate) async fn serve(stream: TcpStream, peer: SocketAddr, connection: Arc<Connection>, server: Arc<ServerState>) {
+pub(crate) async fn serve(
+    stream: TcpStream,
+    peer: SocketAddr,
+    connection: Arc<Connection>,
+    server: Arc<ServerState>,
+    port: Port,
+) {
     let keep_alive = socket2::TcpKeepalive::new().with_time(KEEP_ALIVE);
     if let Err(error) = socket2::SockRef::from(&stream).set_tcp_keepalive(&keep_alive) {
         tracing::debug!(%peer, %error, "a connection's socket can't be tuned");
@@ -45,7 +52,7 @@ pub(crate) async fn serve(stream: TcpStream, peer: SocketAddr, connection: Arc<C
             () = shared.shutdown.cancelled() => None,
         };
         match accepted {
-            Some(socket) => Client::new(&connection, server, socket, peer).serve().await,
+            Some(socket) => Client::new(&connection, server, socket, peer, port).serve().await,
             None => Ok(()),
         }
     };

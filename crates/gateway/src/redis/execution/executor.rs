@@ -15,6 +15,7 @@ use super::cluster::{self, Redirects};
 use super::cursors::Cursors;
 use super::script::Scripts;
 use super::task::{Environment, IdempotencyKeys};
+use crate::redis::Port;
 use crate::service::Core;
 use crate::shared::clock::now;
 use crate::shared::{Arrival, Shared};
@@ -53,6 +54,9 @@ impl ServerState {
 /// Runs the commands of one client.
 pub(crate) struct Executor {
     pub(super) server: Arc<ServerState>,
+    /// The port that the client has connected to.
+    #[allow(dead_code)]
+    pub(crate) port: Port,
     /// The client's number on this node.
     pub(crate) client: u64,
     /// What the current command has built, unless it belongs to a group.
@@ -69,7 +73,7 @@ pub(crate) struct Executor {
 
 impl Executor {
     /// For a new client.
-    pub(crate) fn new(server: Arc<ServerState>, value_bytes_max: usize) -> Self {
+    pub(crate) fn new(server: Arc<ServerState>, port: Port, value_bytes_max: usize) -> Self {
         Self {
             client: server.clients.fetch_add(1, Ordering::Relaxed) + 1,
             charge: Charge::new(&server.budget),
@@ -78,6 +82,7 @@ impl Executor {
             arrival: Arrival::now(),
             gave_up: false,
             copies: None,
+            port,
             server,
         }
     }

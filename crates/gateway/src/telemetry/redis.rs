@@ -1,0 +1,162 @@
+//! Counts what the Redis clients of one gateway do, for `INFO` and `/metrics`.
+//!
+//! This happens for every command, so it takes no lock and allocates nothing. As in [`traffic`](super::traffic), each
+//! thread mostly has its own set of counters.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use super::traffic::{Gauge, SHARDS, shard_of_thread};
+
+/// The most commands that the table of commands may have.
+pub const COMMANDS_MAX: usize = 512;
+
+/// How a command ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CommandResult {
+    /// It ran and succeeded.
+    Done,
+    /// It ran and answered with an error.
+    Failed,
+    /// It was refused before it ran, for example for its number of arguments or for the client's token.
+    Rejected,
+}
+
+/// The counts of one command.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CommandCounts {
+    /// How often it ran, with or without success.
+    pub calls: u64,
+    /// The time of these calls in nanoseconds.
+    pub took_ns: u64,
+    /// The calls that answered with an error.
+    pub failed: u64,
+    /// How often it was refused before it ran.
+    pub rejected: u64,
+}
+
+/// The keys that reading commands have looked up.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Lookups {
+    /// Those that existed.
+    pub hits: u64,
+    /// Those that didn't.
+    pub misses: u64,
+}
+
+#[derive(Debug, Default)]
+struct CommandCounters {
+    /// By [`CommandResult`].
+    results: [AtomicU64; 3],
+    took_ns: AtomicU64,
+}
+
+/// One set of counters. Aligned so that two sets never share a cache line.
+#[repr(align(128))]
+#[derive(Debug)]
+struct Shard {
+    hits: AtomicU64,
+    misses: AtomicU64,
+    commands: Box<[CommandCounters]>,
+}
+
+impl Default for Shard {
+    fn default() -> Self {
+        let commands = (0..COMMANDS_MAX).map(|_| CommandCounters::default()).collect();
+        Self { hits: AtomicU64::new(0), misses: AtomicU64::new(0), commands }
+    }
+}
+
+/// The commands of a gateway's Redis clients, at both ports.
+#[derive(Debug)]
+pub struct RedisTraffic {
+    shards: [Shard; SHARDS],
+    /// The name of each command that has been counted.
+    names: Box<[OnceLock<&'static str>]>,
+    /// Transactions over several hash tags that ran command by command.
+    pub split_transactions: Gauge,
+}
+
+impl Default for RedisTraffic {
+    fn default() -> Self {
+        let names = (0..COMMANDS_MAX).map(|_| OnceLock::new()).collect();
+        Self { shards: Default::default(), names, split_transactions: Gauge::default() }
+    }
+}
+
+impl RedisTraffic {
+    /// Counts the keys that a reading command has found and not found.
+    #[inline]
+    pub fn on_lookups(&self, hits: u64, misses: u64) {
+        let shard = &self.shards[shard_of_thread()];
+        for (counter, count) in [(&shard.hits, hits), (&shard.misses, misses)] {
+            if count > 0 {
+                counter.fetch_add(count, Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// Counts a command. `index` is its number in the table of commands, below [`COMMANDS_MAX`].
+    #[inline]
+    pub fn on_command(&self, name: &'static str, index: usize, took: Duration, result: CommandResult) {
+        self.on_commands(name, index, took, result, 1);
+    }
+
+    /// Counts `count` commands that are alike, and took `took` together.
+    #[inline]
+    pub fn on_commands(&self, name: &'static str, index: usize, took: Duration, result: CommandResult, count: u64) {
+        debug_assert!(index < COMMANDS_MAX, "{name} is beyond the counters");
+        let Some(counters) = self.shards[shard_of_thread()].commands.get(index) else { return };
+        self.names[index].get_or_init(|| name);
+        counters.results[result as usize].fetch_add(count, Ordering::Relaxed);
+        if result != CommandResult::Rejected && !took.is_zero() {
+            counters.took_ns.fetch_add(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
+        }
+    }
+
+    /// The lookups so far.
+    #[must_use]
+    pub fn lookups(&self) -> Lookups {
+        Lookups { hits: self.sum(|shard| &shard.hits), misses: self.sum(|shard| &shard.misses) }
+    }
+
+    /// The counts of each command that has occurred.
+    pub fn commands(&self) -> impl Iterator<Item = (&'static str, CommandCounts)> {
+        self.names.iter().enumerate().filter_map(|(index, name)| {
+            let name = *name.get()?;
+            let count = |result: CommandResult| self.sum(|shard| &shard.commands[index].results[result as usize]);
+            let failed = count(CommandResult::Failed);
+            let took_ns = self.sum(|shard| &shard.commands[index].took_ns);
+            let (calls, rejected) = (count(CommandResult::Done) + failed, count(CommandResult::Rejected));
+            Some((name, CommandCounts { calls, took_ns, failed, rejected }))
+        })
+    }
+
+    fn sum(&self, counter: impl Fn(&Shard) -> &AtomicU64) -> u64 {
+        self.shards.iter().map(|shard| counter(shard).load(Ordering::Relaxed)).fold(0, u64::wrapping_add)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_counted_on_many_threads_is_read_as_one_sum() {
+        let traffic = RedisTraffic::default();
+        std::thread::scope(|scope| {
+            for _ in 0..10 {
+                scope.spawn(|| {
+                    traffic.on_lookups(2, 1);
+                    for result in [CommandResult::Done, CommandResult::Failed, CommandResult::Rejected] {
+                        traffic.on_command("get", COMMANDS_MAX - 1, Duration::from_nanos(5), result);
+                    }
+                });
+            }
+        });
+        assert_eq!(traffic.lookups(), Lookups { hits: 20, misses: 10 });
+        let counts = CommandCounts { calls: 20, took_ns: 100, failed: 10, rejected: 10 };
+        assert_eq!(traffic.commands().collect::<Vec<_>>(), [("get", counts)]);
+    }
+}
