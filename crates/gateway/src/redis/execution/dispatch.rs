@@ -9,8 +9,7 @@ use jumpgate_types::redis::{Failure, Reply};
 use tokio::time::timeout;
 
 use super::executor::Executor;
-use super::info::{self, NodeFacts};
-use super::{cluster, scan, transaction};
+use super::{cluster, config, describe, info, scan, transaction};
 use crate::shared::{STATUS_TIMEOUT, Shared};
 
 impl Executor {
@@ -62,13 +61,9 @@ impl Executor {
                 };
                 Ok(Reply::Number(i64::from(copies.saturating_sub(1))))
             }
-            LocalCommand::Info(sections) => {
-                let uptime_s = self.server.uptime().as_secs();
-                let node = NodeFacts { uptime_s, has_hash_slots: self.has_hash_slots(&*shared.core).await };
-                Ok(info::info(&status(shared).await, &shared.options, node, &sections))
-            }
-            LocalCommand::Config(args) => info::config(&args, &shared.options),
-            LocalCommand::Describe(args) => info::describe(&args),
+            LocalCommand::Info(sections) => Ok(info::answer(shared, self, &sections).await),
+            LocalCommand::Config(args) => config::answer(shared, self, &args, may_write).await,
+            LocalCommand::Describe(args) => describe::describe(&args),
             LocalCommand::Cluster(args) => cluster::answer(&*shared.core, &shared.options, &args),
         }
     }

@@ -17,14 +17,16 @@
 //! | `transaction` | reads several keys, and writes them as one atomic batch |
 //! | `script` | Lua |
 //! | `scan`, `cursors` | commands on all keys, and where listings continue |
-//! | `info` | commands that describe the node |
+//! | `info`, `config`, `describe` | `INFO`, `CONFIG` and `COMMAND` |
 //! | `cluster` | the map of hash slots for clients of Redis Cluster, and redirections |
 //! | `budget` | the memory for what commands build |
 //! | `time_slice` | shares a worker thread during long work |
 
 mod budget;
 mod cluster;
+mod config;
 mod cursors;
+mod describe;
 mod dispatch;
 mod executor;
 mod expiry;
