@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use jumpgate_types::base::{ClusterId, FollowerMode, Generation, Incarnation, Instant, NodeId, Options, Slot, Timing, WhenFull};
+use jumpgate_types::base::{EvictInDatabases, ClusterId, FollowerMode, Generation, Incarnation, Instant, NodeId, Options, Slot, Timing, WhenFull};
 use jumpgate_types::codec::{self, Envelope, Keyring, NameHash, datagram};
 use jumpgate_core::node::message::{PeerMessage, PulseMessage};
 use jumpgate_core::node::{ControlCore, ControlOutput};
@@ -45,6 +45,7 @@ fn options() -> Options {
         key_bytes_max: 1024,
         memory_bytes_max: 1 << 30,
         when_full: WhenFull::Refuse,
+        evict_in_databases: EvictInDatabases::Expiring,
         requests_max: 64,
         tail_effects_max: 64,
         filling_bytes_max: 1 << 20,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use jumpgate_types::base::{FollowerMode, WhenFull, limits};
+use jumpgate_types::base::{EvictInDatabases, FollowerMode, WhenFull, limits};
 use toml::de::DeTable;
 
 use super::read::{Raw, Settings, Source, Table, is_ours};
@@ -16,6 +16,9 @@ use super::{
 pub(super) const FOLLOWERS: [(&str, FollowerMode); 3] =
     [("relay", FollowerMode::Relay), ("redirect", FollowerMode::Redirect), ("route", FollowerMode::Route)];
 
+/// The words for [`EvictInDatabases`].
+pub(super) const EVICT_IN_DATABASES: [(&str, EvictInDatabases); 2] =
+    [("expiring", EvictInDatabases::Expiring), ("all", EvictInDatabases::All)];
 /// The words for [`WhenFull`].
 pub(super) const WHEN_FULL: [(&str, WhenFull); 2] = [("refuse", WhenFull::Refuse), ("evict", WhenFull::Evict)];
 
@@ -164,12 +167,14 @@ fn limits(table: &Table<'_>) -> Result<LimitsConfig, ConfigError> {
     let value = table.optional("value", |raw| values::size(raw, 1..=limits::VALUE_BYTES_MAX as u64))?;
     let memory = table.optional("memory", |raw| values::size(raw, MEMORY_BYTES_MIN..=1 << 50))?;
     let connections = table.optional("connections", |raw| values::number(raw, 1..=CONNECTIONS_MAX))?;
+    let evict_in_databases = table.optional("evict_in_databases", |raw| values::choice(raw, &EVICT_IN_DATABASES))?;
     Ok(LimitsConfig {
         // The upper limits are of type usize, so they fit.
         key_bytes: key.map_or(default.key_bytes, |bytes| bytes as usize),
         value_bytes: value.map_or(default.value_bytes, |bytes| bytes as usize),
         memory_bytes: memory.unwrap_or(default.memory_bytes),
         when_full: table.optional("when_full", |raw| values::choice(raw, &WHEN_FULL))?.unwrap_or_default(),
+        evict_in_databases: evict_in_databases.unwrap_or_default(),
         connections: connections.map_or(default.connections, |number| number as usize),
     })
 }

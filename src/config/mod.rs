@@ -38,7 +38,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub use error::{ConfigError, Place, Warning};
-use jumpgate_types::base::{FollowerMode, Options, Slot, Timing, WhenFull, limits};
+use jumpgate_types::base::{EvictInDatabases, FollowerMode, Options, Slot, Timing, WhenFull, limits};
 pub use values::Address;
 
 /// A valid configuration of a whole cluster.
@@ -179,6 +179,8 @@ pub struct LimitsConfig {
     pub memory_bytes: u64,
     /// What happens to writes when memory is full.
     pub when_full: WhenFull,
+    /// Which keys of databases may be evicted then.
+    pub evict_in_databases: EvictInDatabases,
     /// The most simultaneous connections of clients.
     pub connections: usize,
 }
@@ -435,6 +437,7 @@ impl Default for LimitsConfig {
             value_bytes: 8 << 20,
             memory_bytes: 2 << 30,
             when_full: WhenFull::default(),
+            evict_in_databases: EvictInDatabases::default(),
             connections: 10_000,
         }
     }

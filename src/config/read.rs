@@ -19,7 +19,7 @@ const TABLES: [(&str, &[&str]); 7] = [
     ("timing", &["heartbeat", "election", "lease", "down"]),
     ("gateway", &["followers", "hosts", "http", "slow_request", "idle_timeout", "ftp", "ftp_passive_ports"]),
     ("stream", &["transport", "certificate", "key", "authority"]),
-    ("limits", &["key", "value", "memory", "when_full", "connections"]),
+    ("limits", &["key", "value", "memory", "when_full", "evict_in_databases", "connections"]),
     ("security", &["secret_file", "tls_cert", "tls_key", "tls_authority", "tokens_file"]),
     (
         NODE,

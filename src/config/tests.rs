@@ -55,6 +55,7 @@ fn nodes_alone_make_a_configuration_with_the_documented_defaults() {
         value_bytes: 8 << 20,
         memory_bytes: 2 << 30,
         when_full: WhenFull::Refuse,
+        evict_in_databases: EvictInDatabases::Expiring,
         connections: 10_000,
     };
     assert_eq!(config.limits, limits);
@@ -97,6 +98,7 @@ fn every_setting_is_read() {
         value = 4096
         memory = "1GiB"
         when_full = "evict"
+        evict_in_databases = "all"
         connections = 7
         [security]
         secret_file = "/run/secret"
@@ -137,6 +139,7 @@ fn every_setting_is_read() {
         value_bytes: 4096,
         memory_bytes: 1 << 30,
         when_full: WhenFull::Evict,
+        evict_in_databases: EvictInDatabases::All,
         connections: 7,
     };
     assert_eq!(config.limits, limits);

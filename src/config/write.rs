@@ -4,9 +4,9 @@ use std::fmt::{self, Display, Write};
 use std::path::Path;
 use std::time::Duration;
 
-use jumpgate_types::base::WhenFull;
+use jumpgate_types::base::{EvictInDatabases, WhenFull};
 
-use super::check::{FOLLOWERS, SWITCH, TRANSPORTS, WHEN_FULL, show_duration};
+use super::check::{EVICT_IN_DATABASES, FOLLOWERS, SWITCH, TRANSPORTS, WHEN_FULL, show_duration};
 use super::values::show_size;
 use super::{ClusterConfig, Config, GatewayConfig, NodeConfig, Replicas, SecurityConfig, StreamConfig};
 
@@ -55,6 +55,10 @@ fn write_to(out: &mut String, config: &Config) -> fmt::Result {
     if config.limits.when_full != WhenFull::default() {
         let when_full = quoted(word(config.limits.when_full, &WHEN_FULL));
         setting(out, "when_full", when_full, "refuse writes | evict what was used least recently")?;
+    }
+    if config.limits.evict_in_databases != EvictInDatabases::default() {
+        let scope = quoted(word(config.limits.evict_in_databases, &EVICT_IN_DATABASES));
+        setting(out, "evict_in_databases", scope, "keys with an expiry | all keys")?;
     }
     setting(out, "connections", config.limits.connections, "clients at once, on each node")?;
 

@@ -361,6 +361,7 @@ impl Engine {
                     deferred.proposals.push(change);
                 }
                 ShardOutput::Notice(event) => self.handle_event(&event),
+                ShardOutput::Garbage(garbage) => super::garbage::free(garbage),
             }
         }
         deferred
@@ -707,7 +708,9 @@ mod tests {
     use jumpgate_core::placement::KeyPlaces;
     use jumpgate_gateway::service::Core as _;
     use jumpgate_types::api::{Operation, Precondition, PutMode};
-    use jumpgate_types::base::{Epoch, FollowerMode, Level, NodeId, PartitionRecord, SlotSet, Timing, WhenFull};
+    use jumpgate_types::base::{
+        Epoch, EvictInDatabases, FollowerMode, Level, NodeId, PartitionRecord, SlotSet, Timing, WhenFull,
+    };
 
     use super::*;
 
@@ -747,6 +750,7 @@ mod tests {
             key_bytes_max: 1024,
             memory_bytes_max: 1 << 20,
             when_full: WhenFull::Refuse,
+            evict_in_databases: EvictInDatabases::Expiring,
             requests_max: 10,
             tail_effects_max: 10,
             filling_bytes_max: 1 << 20,

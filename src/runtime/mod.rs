@@ -25,11 +25,13 @@
 //! |---|---|
 //! | `clock` | [`Clock`]: a monotonic clock that includes suspend |
 //! | `engine` | [`Engine`]: the shards behind their locks; implements [`jumpgate_gateway::service::Core`] |
+//! | `garbage` | the thread that frees what the shards have dropped |
 //! | `pulse` | the control core's thread |
 //! | `transport` | [`StreamTransport`], [`PulseTransport`]: the network as the runtime needs it |
 
 mod clock;
 mod engine;
+mod garbage;
 mod pulse;
 mod transport;
 

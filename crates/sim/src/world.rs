@@ -9,8 +9,8 @@ use jumpgate_core::node::{ControlEvent, KeptEvent, Node, NodeOutput};
 use jumpgate_types::api::{AdminAction, AdminReport, Error, FeedEvent, Request, Response};
 use jumpgate_types::base::rule::{Rule, holds};
 use jumpgate_types::base::{
-    FollowerMode, Incarnation, Instant, Level, NodeId, Options, PartitionId, Priority, RequestId, Rng, ShardId, Slot,
-    Timing, WhenFull,
+    EvictInDatabases, FollowerMode, Incarnation, Instant, Level, NodeId, Options, PartitionId, Priority, RequestId,
+    Rng, ShardId, Slot, Timing, WhenFull,
 };
 use jumpgate_types::codec::{Keyring, NameHash, Payload, frame};
 
@@ -59,6 +59,8 @@ pub struct WorldOptions {
     pub memory_bytes: Option<u64>,
     /// Whether nodes evict values when they run short of memory.
     pub evicts: bool,
+    /// Which keys of databases they evict.
+    pub evict_in_databases: EvictInDatabases,
     /// The highest level that the program of each slot knows; empty for this release everywhere.
     pub releases: Vec<Level>,
     /// Whether a node's shards learn of a new view one after the other.
@@ -80,6 +82,7 @@ impl Default for WorldOptions {
             recording: false,
             memory_bytes: None,
             evicts: false,
+            evict_in_databases: EvictInDatabases::default(),
             releases: Vec::new(),
             is_staggered: true,
         }
@@ -356,6 +359,7 @@ impl World {
             value_bytes_max: 1 << 20,
             key_bytes_max: 1024,
             memory_bytes_max: self.options.memory_bytes.unwrap_or(1 << 30),
+            evict_in_databases: self.options.evict_in_databases,
             when_full: match self.options.evicts && self.releases[slot.index()] >= Level::SECOND {
                 true => WhenFull::Evict,
                 false => WhenFull::Refuse,

@@ -7,7 +7,8 @@ use jumpgate_core::node::{ControlCore, ControlOutput};
 use jumpgate_core::raft::{self, Entry, LogPosition, Membership, Payload, Snapshot, StreamMessage};
 use jumpgate_types::base::rule::{Rule, with_broken};
 use jumpgate_types::base::{
-    Blob, FollowerMode, Incarnation, Instant, LogIndex, NodeId, Options, Rng, Slot, Term, Timing, WhenFull,
+    Blob, EvictInDatabases, FollowerMode, Incarnation, Instant, LogIndex, NodeId, Options, Rng, Slot, Term, Timing,
+    WhenFull,
 };
 use jumpgate_types::codec::{Envelope, Keyring, NameHash, datagram};
 
@@ -143,6 +144,7 @@ fn options(slot: Slot) -> Options {
         key_bytes_max: 1024,
         memory_bytes_max: 1 << 30,
         when_full: WhenFull::Refuse,
+        evict_in_databases: EvictInDatabases::Expiring,
         requests_max: 64,
         tail_effects_max: 64,
         filling_bytes_max: 1 << 20,

@@ -484,6 +484,7 @@ impl Node {
                 self.outputs.push_back(NodeOutput::FeedPart { request, result });
             }
             ShardOutput::Notice(event) => self.outputs.push_back(NodeOutput::Event(event)),
+            ShardOutput::Garbage(garbage) => drop(garbage),
             ShardOutput::Propose(change) => self.control.handle_proposals(now, vec![change]),
         }
     }

@@ -138,6 +138,7 @@ impl ControlMessage {
 impl NodeMessage {
     const fn level(&self) -> Level {
         match self {
+            Self::Scan(Scan { after: Some(key), .. }) => key.level(),
             Self::Scan(_)
             | Self::FeedWanted { .. }
             | Self::FeedFetch { .. }
@@ -150,7 +151,9 @@ impl NodeMessage {
 
 impl AnswerMessage {
     fn level(&self) -> Level {
-        let newest = |events: &mut dyn Iterator<Item = &FeedEvent>| events.map(|event| event.kind.level()).max();
+        let newest = |events: &mut dyn Iterator<Item = &FeedEvent>| {
+            events.map(|event| event.kind.level().max(event.key.level())).max()
+        };
         match self {
             Self::Feed(FeedMessage { body: FeedBody::Events(told), .. }) => {
                 newest(&mut told.events.iter().map(|(_, event)| event)).unwrap_or(Level::FIRST)
@@ -159,7 +162,8 @@ impl AnswerMessage {
             Self::Forwarded(
                 Ok(Response::Changed { .. } | Response::Batch { .. }) | Err(Error::BatchRefused { .. }),
             ) => Level::SECOND,
-            Self::Forwarded(_) | Self::Scanned(_) | Self::Feed(_) => Level::FIRST,
+            Self::Scanned(part) => replica::level_of(part.items.iter().map(|item| &item.key)),
+            Self::Forwarded(_) | Self::Feed(_) => Level::FIRST,
             Self::EvictionOffer(_) => Level::THIRD,
         }
     }

@@ -285,9 +285,10 @@ impl View {
         let record = self.record(partition)?;
         let name = |slot: Slot| names.get(slot.index()).cloned().unwrap_or_else(|| slot.to_string());
         let all = |slots: SlotSet| slots.iter().map(name).collect();
+        let has_hash_slot = self.key_hash() == Some(KeyHash::Crc16) && key.space().database().is_none();
         Some(Location {
             key: key.as_str().to_owned(),
-            hash_slot: (self.key_hash() == Some(KeyHash::Crc16)).then(|| hash_slot(key.as_bytes())),
+            hash_slot: has_hash_slot.then(|| hash_slot(key.name())),
             partition: partition.0,
             primary: record.primary.map(name),
             in_sync: all(record.in_sync),

@@ -14,6 +14,11 @@ const ORDERED_BY: u8 = 64;
 /// In clusters of up to this number of nodes, partitions with the same first backup also lie side by side. It must never
 /// change either. One more would double the ranges of larger clusters.
 const ORDERED_BY_BACKUP: u8 = 5;
+/// The partition of each database, modulo the number of partitions; the last one is [`Database::SCRIPTS`]. It must never
+/// change either. With 3, 4 or 5 nodes, the first 3, 4 or 5 databases have different primaries, and the 16 are spread
+/// evenly. Each number is that of its database modulo 16, which spreads them over shards.
+const OF_DATABASES: [u16; Database::COUNT as usize + 1] =
+    [0, 113, 194, 83, 4, 85, 166, 7, 216, 153, 10, 27, 188, 253, 14, 95, 16];
 
 /// The partition of each key of one cluster.
 ///
@@ -68,7 +73,7 @@ impl KeyPlaces {
     #[must_use]
     pub fn partition_of(&self, key: &[u8]) -> PartitionId {
         if let Some(database) = Database::of_stored(key) {
-            return PartitionId(u16::from(database.number()) % self.partitions());
+            return PartitionId(OF_DATABASES[usize::from(database.number())] % self.partitions());
         }
         let key = Key::name_of(key);
         match self {
@@ -125,6 +130,8 @@ fn divide(order: &mut [(u128, PartitionId)], question: impl Fn(PartitionId) -> b
 
 #[cfg(test)]
 mod tests {
+    use jumpgate_types::api::KeySpace;
+
     use super::*;
     use crate::placement::PlacementMap;
 
@@ -141,6 +148,51 @@ mod tests {
         assert_eq!(mixed, 9_754_902_446_348_376_598);
         let places = KeyPlaces::new(KeyHash::Crc16, 4096);
         assert_eq!(places.partition_of(b"user:42"), PartitionId(3150));
+    }
+
+    fn of_databases(places: &KeyPlaces) -> Vec<PartitionId> {
+        let of = |database| {
+            let key = Key::in_space(KeySpace::Database(database), b"{any} name").expect("a key");
+            assert_eq!(places.partition_of(key.as_bytes()), places.partition_of(Key::all_of(database).as_bytes()));
+            places.partition_of(key.as_bytes())
+        };
+        Database::all().chain([Database::SCRIPTS]).map(of).collect()
+    }
+
+    /// Any change would move the databases of running clusters.
+    #[test]
+    fn the_partitions_of_databases_never_change() {
+        for hash in [KeyHash::Xxh3, KeyHash::Crc16] {
+            let numbers = |partitions| of_databases(&KeyPlaces::new(hash, partitions)).into_iter().map(|it| it.0);
+            assert!(numbers(4096).eq([0, 113, 194, 83, 4, 85, 166, 7, 216, 153, 10, 27, 188, 253, 14, 95, 16]));
+            assert!(numbers(16).eq((0..16).chain([0])) && numbers(1).all(|number| number == 0));
+        }
+    }
+
+    #[test]
+    fn databases_are_spread_over_nodes_and_shards() {
+        let partitions = &of_databases(&KeyPlaces::new(KeyHash::Crc16, 4096))[..16];
+        let is_even = |places: &[usize], count| {
+            let shares = || (0..count).map(|place| places.iter().filter(|it| **it == place).count());
+            shares().all(|share| (places.len() / count..=places.len().div_ceil(count)).contains(&share))
+        };
+        for nodes in 2..=5 {
+            let primary = |partition| owners(partition, SlotSet::first(nodes), 1).primary().expect("a node").index();
+            let primaries: Vec<usize> = partitions.iter().copied().map(primary).collect();
+            assert!(is_even(&primaries, nodes), "{nodes} nodes: {primaries:?}");
+            assert!(nodes == 2 || is_even(&primaries[..nodes], nodes), "{nodes} nodes: {primaries:?}");
+        }
+        for shards in [2, 4, 8, 16] {
+            assert!(is_even(&partitions.iter().map(|it| it.index() % shards).collect::<Vec<_>>(), shards));
+        }
+    }
+
+    #[test]
+    fn a_binary_key_is_placed_by_its_name() {
+        let places = KeyPlaces::new(KeyHash::Crc16, 4096);
+        let key = Key::in_space(KeySpace::Main, b"\xac\xed{user:42}").expect("a key");
+        assert_eq!(places.partition_of(key.as_bytes()), places.partition_of(b"user:42"));
+        assert_eq!(KeyPlaces::Xxh3(4096).partition_of(key.as_bytes()), partition_of(key.name(), 4096));
     }
 
     #[test]

@@ -234,20 +234,29 @@ impl Message {
             | Self::Reject { .. }
             | Self::Commit { .. }
             | Self::AttachLearner { .. }
-            | Self::ScanChunk { .. }
-            | Self::ScanAck { .. }
-            | Self::Detached { .. }
-            | Self::Check { .. }
-            | Self::Finding { .. }
-            | Self::Fetch { .. }
-            | Self::Fetched { .. } => Level::FIRST,
-            Self::AskNewer { .. } | Self::Newer { .. } => Level::SECOND,
+            | Self::Detached { .. } => Level::FIRST,
+            Self::ScanChunk { after, records, .. } => level_of(records.iter().map(|it| &it.key).chain(after)),
+            Self::ScanAck { after, .. } => level_of(after),
+            Self::Check { check, .. } => check.level(),
+            Self::Finding { finding, .. } => finding.level(),
+            Self::Fetch { key, .. } => key.level(),
+            Self::Fetched { record, .. } => record.key.level(),
+            Self::AskNewer { after, .. } => level_of(after).max(Level::SECOND),
+            Self::Newer { after, records, deleted, reached, .. } => {
+                let keys = records.iter().map(|it| &it.key).chain(deleted.iter().map(|(key, _)| key));
+                level_of(keys.chain(&**after).chain(&**reached)).max(Level::SECOND)
+            }
             Self::AttachWithHistory { .. }
             | Self::AskHistory { .. }
             | Self::History { .. }
             | Self::AskNewerIn { .. } => Level::THIRD,
         }
     }
+}
+
+/// The first level that knows all these keys.
+pub(crate) fn level_of<'a>(keys: impl IntoIterator<Item = &'a Key>) -> Level {
+    keys.into_iter().map(Key::level).max().unwrap_or(Level::FIRST)
 }
 
 /// What a primary sends about its table for a comparison.
@@ -279,6 +288,18 @@ pub enum Check {
     },
 }
 
+impl Check {
+    fn level(&self) -> Level {
+        match self {
+            Self::Digest(_) | Self::Buckets(_) => Level::FIRST,
+            Self::Keys { after, through, entries, .. } => {
+                level_of(entries.iter().map(|it| &it.key).chain(after).chain(through))
+            }
+            Self::Records { reached, records, .. } => level_of(records.iter().map(|(key, _)| key).chain(reached)),
+        }
+    }
+}
+
 /// What a backup has found.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Finding {
@@ -305,6 +326,14 @@ pub enum Finding {
 }
 
 impl Finding {
+    fn level(&self) -> Level {
+        match self {
+            Self::Differs | Self::Buckets(_) => Level::FIRST,
+            Self::Keys { keys, reached, .. } => level_of(keys.iter().chain(reached)),
+            Self::Done { reached, .. } => level_of(reached),
+        }
+    }
+
     /// Whether the comparison is complete.
     #[must_use]
     pub const fn is_end(&self) -> bool {

@@ -93,9 +93,10 @@ pub use history::History;
 use jumpgate_types::api::{Error, Idempotency, Operation, Response};
 use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
 use jumpgate_types::base::{
-    ChangeNumber, Epoch, InSyncChange, Instant, Level, NodeId, PartitionId, PartitionRecord, Position, RequestId, Seq,
-    SlotSet, Version,
+    ChangeNumber, Epoch, EvictInDatabases, InSyncChange, Instant, Level, NodeId, PartitionId, PartitionRecord,
+    Position, RequestId, Seq, SlotSet, Version,
 };
+pub(crate) use message::level_of;
 pub use message::{AttachId, Check, Finding, Fingerprint, Message, ScannedRecord};
 pub use peer_copies::{CHUNK_COSTS, ScanPermit, ScanWaits};
 use primary::{Ack, Primary, ScanAck};
@@ -107,7 +108,7 @@ use verify::Verifying;
 pub use verify::{Damage, Fault};
 use writes::InDoubtWrites;
 
-use crate::store::Table;
+use crate::store::{Garbage, Table};
 
 /// Sequence numbers, versions and filling numbers from peers must be lower. Otherwise counting on from them could
 /// overflow.
@@ -544,6 +545,17 @@ impl Replica {
         self.ring.evict().unwrap_or(0)
     }
 
+    /// From now on it leaves large data that it drops to [`Replica::take_garbage`].
+    pub fn collect_garbage(&mut self) {
+        self.table.collect_garbage();
+    }
+
+    /// What it has dropped and not freed, if anything.
+    #[inline]
+    pub fn take_garbage(&mut self) -> Option<Garbage> {
+        self.table.take_garbage()
+    }
+
     fn counters(&self) -> Counters {
         Counters {
             records: self.table.len(),
@@ -731,6 +743,8 @@ pub struct ReplicaOptions {
     pub expire_max: usize,
     /// The largest value that a change may produce.
     pub value_bytes_max: usize,
+    /// Which keys of databases may be evicted.
+    pub evict_in_databases: EvictInDatabases,
 }
 
 impl ReplicaOptions {
@@ -750,6 +764,7 @@ impl ReplicaOptions {
             prepare_bytes: 1 << 20,
             expire_max: 128,
             value_bytes_max: 16 << 20,
+            evict_in_databases: EvictInDatabases::Expiring,
         }
     }
 }

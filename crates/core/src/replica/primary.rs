@@ -473,9 +473,14 @@ impl Replica {
         }
     }
 
-    /// The last uncommitted effect on `key`.
+    /// The last uncommitted effect on `key`. That may be a flush of its database.
     pub(super) fn last_ordered(&self, key: &Key) -> Option<&Entry> {
-        self.tail.entry(*self.primary.as_ref()?.pending.get(key)?)
+        let pending = &self.primary.as_ref()?.pending;
+        if key.is_text() {
+            return self.tail.entry(*pending.get(key)?);
+        }
+        let database = key.space().database().filter(|_| holds(Rule::PendingFlushesCount));
+        self.tail.entry(*pending.get(key).max(database.and_then(|it| pending.get(&Key::all_of(it))))?)
     }
 
     /// The next version: the clock, or the last version plus one if that is higher.

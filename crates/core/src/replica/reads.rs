@@ -8,7 +8,7 @@ use jumpgate_types::api::{Key, Value};
 use jumpgate_types::base::rule::{Rule, forbids, holds};
 use jumpgate_types::base::{Instant, Seq, touch};
 
-use super::{NotServing, Replica, ReplicaRole, tail};
+use super::{NotServing, Replica, ReplicaRole};
 use crate::store::{Effect, Record, Stored, Table};
 
 /// A backup with more uncommitted effects refuses reads instead of searching all of them.
@@ -69,7 +69,7 @@ impl Replica {
     /// Whether an effect on `key` may be uncommitted.
     fn may_be_pending(&self, key: &Key) -> bool {
         let mut pending = self.uncommitted_entries();
-        self.uncommitted() > PENDING_LOOKED_AT_MAX || pending.any(|(_, entry)| entry.effect.key() == Some(key))
+        self.uncommitted() > PENDING_LOOKED_AT_MAX || pending.any(|(_, entry)| concerns(&entry.effect, key))
     }
 
     /// A committed value of `key`, marked as stale. It may have been replaced since.
@@ -101,7 +101,7 @@ impl Replica {
         }
         let mut newest = Table::default();
         let uncommitted = self.uncommitted_entries();
-        let of_key = uncommitted.filter(|(_, entry)| entry.effect.key() == Some(key)).last();
+        let of_key = uncommitted.filter(|(_, entry)| concerns(&entry.effect, key)).last();
         let table = match of_key {
             Some((_, entry)) => {
                 newest.apply(entry.received, &entry.effect);
@@ -115,16 +115,19 @@ impl Replica {
     }
 
     /// The last uncommitted effect on each key, as a record or `None` for a delete. It is for the same use as
-    /// [`Replica::read_degraded`].
+    /// [`Replica::read_degraded`]. If it has [`Key::all_of`] a database, none of its committed records count.
     #[must_use]
     pub fn uncommitted_records(&self, now: Instant) -> BTreeMap<Key, Option<Stored>> {
-        let entries = self.uncommitted_entries();
-        let of_key = |entry: &tail::Entry| {
-            let key = entry.effect.key()?;
+        let mut records = BTreeMap::new();
+        for (_, entry) in self.uncommitted_entries() {
+            let Some(key) = entry.effect.key() else { continue };
+            if key.whole_database().is_some() {
+                records.retain(|earlier, _| !key.covers(earlier));
+            }
             let stored = Record::of(entry.received, &entry.effect).map(|record| Stored::new(key, record));
-            Some((key.clone(), stored.filter(|stored| !stored.is_expired(now))))
-        };
-        entries.filter_map(|(_, entry)| of_key(entry)).collect()
+            records.insert(key.clone(), stored.filter(|stored| !stored.is_expired(now)));
+        }
+        records
     }
 
     /// The committed records of several replicas, each in key order and without expired ones: those after `after` that
@@ -147,6 +150,11 @@ impl Replica {
         let record = self.table.read(key)?;
         (!record.is_expired(now)).then(|| record.to_value(now, stale))
     }
+}
+
+/// Whether `effect` changes `key`, or flushes its database.
+fn concerns(effect: &Effect, key: &Key) -> bool {
+    effect.key().is_some_and(|it| if holds(Rule::PendingFlushesCount) { it.covers(key) } else { it == key })
 }
 
 // ---- prefetch -------------------------------------------------------------------------------------------------------

@@ -308,7 +308,7 @@ impl Replica {
         // Effects that aren't applied yet, as a separate table.
         let mut pending = Table::default();
         pending.begin_scan();
-        entries.iter().for_each(|entry| pending.apply(entry.received, &entry.effect));
+        entries.iter().for_each(|entry| pending.merge(entry.received, &entry.effect));
         // The newest state of each key above that version, up to the end of the table's part.
         let (mut newest, mut bytes, mut reached) = (BTreeMap::new(), 0, None);
         for stored in self.table.scan(&[], after.as_ref()) {
@@ -391,6 +391,12 @@ impl Replica {
         // A node of release 0.2.0 also sends older effects, whose keys may have been deleted since.
         let through = self.kept.as_ref().map_or(Version::ZERO, |kept| kept.through);
         let is_newer = |version: Version| version > through && is_sane(version);
+        // Deletes first: a flush is quick while its database has no newer records.
+        for (key, version) in deleted.into_iter().filter(|(_, version)| is_newer(*version)) {
+            self.version_max = self.version_max.max(version);
+            self.table.merge(now, &Effect::Delete { key: key.clone(), version, expired: false, marked: None });
+            name(key, version);
+        }
         let mut rotten = Vec::new();
         for scanned in records.into_iter().filter(|scanned| is_newer(scanned.version)) {
             let record = scanned.to_record(now);
@@ -400,11 +406,6 @@ impl Replica {
             self.version_max = self.version_max.max(scanned.version);
             self.table.insert_hashed(&scanned.key, record, scanned.hash);
             name(scanned.key, scanned.version);
-        }
-        for (key, version) in deleted.into_iter().filter(|(_, version)| is_newer(*version)) {
-            self.version_max = self.version_max.max(version);
-            self.table.apply(now, &Effect::Delete { key: key.clone(), version, expired: false, marked: None });
-            name(key, version);
         }
         let sane = recent.into_iter().rev().filter(|aged| is_sane(aged.done.version));
         sane.for_each(|aged| self.table.remember_aged(now, aged));
@@ -432,7 +433,9 @@ impl Replica {
         effects.into_iter().partition(|it| {
             let is_placed =
                 forbids(Rule::ReserveKeepsOneHistory, reconciliation.history.contains(it.position).is_some());
-            let is_overwritten = it.entry.effect.key().is_some_and(|key| overwritten.contains(key));
+            let is_flushed =
+                |key: &Key| key.space().database().is_some_and(|it| overwritten.contains(&Key::all_of(it)));
+            let is_overwritten = it.entry.effect.key().is_some_and(|key| overwritten.contains(key) || is_flushed(key));
             (is_overwritten && !(is_placed && reconciliation.comparison == Comparison::Done))
                 || (it.is_refilled && !is_placed)
         })
@@ -452,7 +455,7 @@ impl Replica {
         let learnt = learnt.into_iter().filter(|it| !it.is_refilled && is_kept(it));
         for Uncommitted { entry, .. } in own.into_iter().chain(learnt) {
             self.version_max = self.version_max.max(entry.effect.version());
-            self.table.apply(entry.received, &entry.effect);
+            self.table.merge(entry.received, &entry.effect);
         }
         for marked in superseded.iter().filter_map(|it| it.entry.effect.marked()) {
             // The key has a later write, so it is unknown whether this one took effect before it.

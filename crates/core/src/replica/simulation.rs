@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use jumpgate_types::api::{FeedEvent, Key, Match, Precondition, PutMode};
+use jumpgate_types::api::{Database, FeedEvent, Key, KeySpace, Match, Precondition, PutMode};
 use jumpgate_types::base::{Blob, Incarnation, Rng, Slot, SlotSet};
 use jumpgate_types::codec;
 
@@ -16,6 +16,22 @@ use crate::store::{Effect, Stored};
 const PARTITION: PartitionId = PartitionId(7);
 /// The number of keys.
 const KEYS: u64 = 12;
+
+/// The key with this number. Half of them are in two databases, and one is binary.
+fn key_of(number: u64) -> Key {
+    let name = format!("key-{number}").into_bytes();
+    let key = match number {
+        0 => Key::in_space(KeySpace::Main, &[0x80]),
+        _ if number < KEYS / 2 => Key::new(name),
+        _ => Key::in_space(Database::new(number % 2).map_or(KeySpace::Main, KeySpace::Database), &name),
+    };
+    key.expect("a key")
+}
+
+/// Whether `effect` changes `key`, or flushes its database.
+fn changes(effect: &Effect, key: &Key) -> bool {
+    effect.key().is_some_and(|it| it.covers(key))
+}
 
 /// The record at one entry of the control log.
 #[derive(Clone)]
@@ -115,7 +131,7 @@ impl World {
         let options = ReplicaOptions {
             min_copies: self.min_copies,
             tail_effects_max: 4 + self.rng.below(40) as usize,
-            scan_chunk_bytes: 1 + self.rng.below(300) as usize,
+            scan_chunk_bytes: 1 + self.rng.below(900) as usize,
             prepare_bytes: 1 + self.rng.below(600) as usize,
             ..ReplicaOptions::new(id)
         };
@@ -206,8 +222,12 @@ impl World {
         assert_eq!(message, decoded);
         let link = self.links.entry((from.slot, to.slot)).or_default();
         if self.nodes[to.slot.index()].id == to && self.nodes[to.slot.index()].up {
-            let at = self.now + self.rng.duration(Duration::from_millis(4));
-            link.push_back((at, decoded));
+            // Parts of a table have a lower priority, so other messages overtake them.
+            let is_bulk = matches!(decoded, Message::ScanChunk { .. });
+            let at = self.now + self.rng.duration(Duration::from_millis(if is_bulk { 40 } else { 4 }));
+            let waits = |(due, it): &&(Instant, Message)| matches!(it, Message::ScanChunk { .. }) && *due > at;
+            let overtaken = if is_bulk { 0 } else { link.iter().rev().take_while(waits).count() };
+            link.insert(link.len() - overtaken, (at, decoded));
         }
     }
 
@@ -220,8 +240,10 @@ impl World {
         assert!(copies >= self.min_copies, "{copies} copies were enough");
         self.acked += 1;
         self.version_acked = self.version_acked.max(version);
-        let floor = self.floor.entry(key).or_default();
-        *floor = version.max(*floor);
+        for key in (0..KEYS).map(key_of).filter(|it| key.covers(it)) {
+            let floor = self.floor.entry(key).or_default();
+            *floor = version.max(*floor);
+        }
     }
 
     fn step(&mut self, faults: bool) {
@@ -238,7 +260,8 @@ impl World {
             55..70 => self.ring(),
             70..82 if faults => self.write(),
             82..84 => self.apply_proposal(),
-            84..90 => self.read(),
+            84..88 => self.read(),
+            88..90 => self.read_backups(),
             90..94 => self.break_link(),
             94..96 => self.duplicate(),
             // Some seeds are calm enough to complete fillings. In others none is ever completed.
@@ -293,7 +316,7 @@ impl World {
     }
 
     fn key(&mut self) -> Key {
-        format!("key-{}", self.rng.below(KEYS)).parse().expect("a key")
+        key_of(self.rng.below(KEYS))
     }
 
     /// A write on a replica that believes that it serves, perhaps a deposed primary.
@@ -305,6 +328,7 @@ impl World {
         }
         let slot = up[self.rng.below(up.len() as u64) as usize];
         let (key, known) = (self.key(), self.floor.values().next().copied().unwrap_or_default());
+        let key = key.space().database().filter(|_| self.rng.below(4) == 0).map_or(key, Key::all_of);
         self.requests += 1;
         let request = RequestId(self.requests);
         let precondition = match self.rng.below(6) {
@@ -313,7 +337,7 @@ impl World {
             _ => Precondition::NONE,
         };
         self.ttl_ms = (self.rng.below(6) == 0).then(|| self.rng.below(400));
-        let operation = if self.rng.below(3) == 0 {
+        let operation = if self.rng.below(3) == 0 || key.whole_database().is_some() {
             Operation::Delete { key: key.clone(), precondition }
         } else {
             Operation::Put {
@@ -340,7 +364,7 @@ impl World {
         let Ok(value) = node.replica.read(self.now + node.clock, &key) else { return };
         self.reads += 1;
         let floor = self.floor.get(&key).copied().unwrap_or_default();
-        let orders = self.ordered.iter().filter(|(_, effect)| effect.key() == Some(&key));
+        let orders = self.ordered.iter().filter(|(_, effect)| changes(effect, &key));
         match value {
             Some(value) => {
                 assert!(value.version >= floor, "{key}: read {}, but {floor} was seen before", value.version);
@@ -362,6 +386,17 @@ impl World {
                         Effect::EpochStart { .. } | Effect::BatchStart { .. } | Effect::Evict { .. } => false,
                     });
                 assert!(may_be_gone, "{key}: version {floor} is gone without a delete");
+            }
+        }
+    }
+
+    /// Reads on the in-sync backups of the newest record. None may show what clients know to be replaced.
+    fn read_backups(&mut self) {
+        let (key, record) = (self.key(), self.latest().record);
+        let floor = self.floor.get(&key).copied().unwrap_or_default();
+        for node in self.nodes.iter().filter(|node| node.up && node.replica.record == record) {
+            if let Ok(Some(value)) = node.replica.read_backup(self.now + node.clock, &key) {
+                assert!(value.version >= floor, "{key}: {} read {}, but {floor} was seen", node.id, value.version);
             }
         }
     }
@@ -483,7 +518,7 @@ impl World {
         let replica = &self.nodes[slot.index()].replica;
         let stored = replica.table.read(key).map(Stored::version);
         let entries = replica.tail.range(replica.tail.base().seq..=replica.tail.last().seq);
-        let ordered = entries.filter(|(_, entry)| entry.effect.key() == Some(key)).map(|(_, entry)| entry);
+        let ordered = entries.filter(|(_, entry)| changes(&entry.effect, key)).map(|(_, entry)| entry);
         stored.max(ordered.map(|entry| entry.effect.version()).max())
     }
 
@@ -503,7 +538,7 @@ impl World {
                     continue;
                 }
                 let gone = self.ordered.iter().any(|((_, version), effect)| {
-                    version >= floor && effect.key() == Some(key) && matches!(effect, Effect::Delete { .. })
+                    version >= floor && changes(effect, key) && matches!(effect, Effect::Delete { .. })
                 });
                 assert!(gone && newest.is_none(), "{key}: {floor} was acked, {slot} has {newest:?}");
             }
@@ -532,8 +567,7 @@ impl World {
             assert!(!self.nodes[node.slot.index()].up, "{request} was never answered: {record:?}");
         }
         for slot in 0..self.nodes.len() {
-            for number in 0..12 {
-                let key = format!("key-{number}").parse().expect("a key");
+            for key in (0..KEYS).map(key_of) {
                 let read = self.nodes[slot].replica.read_stale(self.now + self.nodes[slot].clock, &key);
                 assert!(read.is_ok(), "{slot} is in sync");
             }

@@ -2,6 +2,7 @@
 
 mod batch;
 mod changes;
+mod databases;
 mod eviction;
 mod flush;
 mod learners;
@@ -20,6 +21,7 @@ use jumpgate_types::base::{Blob, Incarnation, Rng, Slot, SlotSet};
 
 use super::simulation::committed_since;
 use super::*;
+use crate::store::tests::key;
 use crate::store::{Effect, Stored};
 
 /// The replicas of one partition. Their messages are delivered when a test says so.
@@ -45,10 +47,6 @@ fn node(slot: u8) -> NodeId {
 
 fn set(slots: &[u8]) -> SlotSet {
     slots.iter().map(|slot| Slot(*slot)).collect()
-}
-
-fn key(text: &str) -> Key {
-    text.parse().expect("a key")
 }
 
 fn put_with(key: &str, value: &'static str, mode: PutMode, precondition: Precondition) -> Operation {

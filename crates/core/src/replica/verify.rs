@@ -40,6 +40,8 @@ use crate::store::{BucketSet, Digest, Record, RecordHash, Stored, Table};
 
 /// Keys in one message of the primary.
 const KEYS_MAX: usize = 512;
+/// The size of the keys in one message, except for the last one. Only keys of databases reach it.
+const KEYS_BYTES_MAX: usize = 1 << 20;
 /// Keys that a backup asks for in one message.
 const DIFFERENCES_MAX: usize = 256;
 /// Checks that wait for an effect. The next one replaces the oldest, which ends that comparison.
@@ -183,10 +185,18 @@ impl Replica {
     }
 
     fn tell_keys(&self, to: NodeId, buckets: BucketSet, after: Option<&Key>, out: &mut Vec<Output>) {
-        let known = self.table.in_buckets(buckets, after).take(KEYS_MAX);
+        let mut bytes = 0;
+        let known = self.table.in_buckets(buckets, after).take(KEYS_MAX).take_while(|stored| {
+            let fits = bytes < KEYS_BYTES_MAX;
+            bytes += stored.key_bytes().len();
+            fits
+        });
         let of = |stored: &Stored| Fingerprint { key: stored.key(), version: stored.version(), hash: stored.hash() };
         let entries: Vec<Fingerprint> = known.map(of).collect();
-        let through = entries.last().filter(|_| entries.len() == KEYS_MAX).map(|last| last.key.clone());
+        let through = entries
+            .last()
+            .filter(|_| entries.len() == KEYS_MAX || bytes >= KEYS_BYTES_MAX)
+            .map(|last| last.key.clone());
         self.check_at(to, Check::Keys { buckets, after: after.cloned(), through, entries }, out);
     }
 
@@ -337,8 +347,8 @@ impl Replica {
             |stored: &&Stored| through.as_ref().is_none_or(|through| stored.key_bytes() <= through.as_bytes());
         let mut mine = self.table.in_buckets(buckets, after).take_while(is_within).peekable();
         let mut theirs = theirs.iter().peekable();
-        let mut keys: Vec<Key> = Vec::new();
-        while keys.len() < DIFFERENCES_MAX {
+        let (mut keys, mut bytes): (Vec<Key>, _) = (Vec::new(), 0);
+        while keys.len() < DIFFERENCES_MAX && bytes < KEYS_BYTES_MAX {
             let order = match (mine.peek(), theirs.peek()) {
                 (None, None) => break,
                 (Some(_), None) => Ordering::Less,
@@ -349,6 +359,7 @@ impl Replica {
             let their = if order.is_ge() { theirs.next() } else { None };
             let is_same = my.map(|my| (my.version(), my.hash())) == their.map(|their| (their.version, their.hash));
             if let Some(key) = my.map(Stored::key).or_else(|| Some(their?.key.clone())).filter(|_| !is_same) {
+                bytes += key.as_bytes().len();
                 keys.push(key);
             }
         }

@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use jumpgate_types::api::{
-    BatchPart, Change, ContentType, Decimal, Done, Error, Idempotency, IdempotencyKey, Key, Operation, PutMode,
-    Response, Returns, Value,
+    BatchPart, Change, ContentType, Database, Decimal, Done, Error, Idempotency, IdempotencyKey, Key, Operation,
+    PutMode, Response, Returns, Value,
 };
 use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
-use jumpgate_types::base::{Blob, Instant, Level, RequestId, Version, limits};
+use jumpgate_types::base::{Blob, EvictInDatabases, Instant, Level, RequestId, Version, limits};
 
 use super::primary::Answer;
 use super::{Output, Replica};
@@ -252,7 +252,8 @@ pub(super) fn refusal(operation: &Operation, current: Option<Version>) -> Option
     match current {
         Some(current) if mode == PutMode::Create => Some(Err(Error::Exists { current })),
         _ if !precondition.holds(current) => Some(Err(Error::PreconditionFailed { current })),
-        None if needs_value => Some(Ok(Response::NotFound)),
+        // A flush has no record.
+        None if needs_value && operation.key().is_some_and(Key::is_storable) => Some(Ok(Response::NotFound)),
         _ => None,
     }
 }
@@ -479,7 +480,7 @@ impl Replica {
         let free = self.options.tail_effects_max - self.uncommitted();
         for (key, _) in self.table.poll_expired(now, free.min(self.options.expire_max)) {
             // A pending effect replaces or deletes the record anyway.
-            if self.primary.as_ref().is_some_and(|primary| !primary.pending.contains_key(&key)) {
+            if self.last_ordered(&key).is_none() {
                 self.order_expiry(now, key, unix_micros);
             }
         }
@@ -488,7 +489,7 @@ impl Replica {
 
     /// A client asks for `key`, which has expired. Orders its delete now, unless another effect on the key is pending.
     pub fn delete_expired(&mut self, now: Instant, unix_micros: u64, key: &Key, out: &mut Vec<Output>) {
-        let is_free = self.primary.as_ref().is_some_and(|primary| !primary.pending.contains_key(key));
+        let is_free = self.is_primary() && self.last_ordered(key).is_none();
         if is_free && self.has_run_out(now, key) && self.check_writable().is_ok() {
             self.order_expiry(now, key.clone(), unix_micros);
             self.stream_and_commit(now, out);
@@ -508,7 +509,8 @@ impl Replica {
 // then clients can read the value. The shard decides when memory is needed, and how much.
 //
 // A value with an uncommitted write stays, because the eviction would remove the new value. Files stay, because their chunks
-// and manifests need each other.
+// and manifests need each other. In databases, keys without an expiry stay unless the setting says otherwise: they may be a
+// queue, and the write that needs the memory may belong to a cache.
 
 /// The leader answers reads from its own copy, without the primary. It passes one on if the value's last known use is older
 /// than a quarter of the time after which unused values are evicted.
@@ -521,22 +523,25 @@ impl Replica {
         self.check_writable().is_ok()
     }
 
-    /// Up to `count` random records from all over the table, without those that must stay.
+    /// About `count` random records from all over each key space, without those that must stay.
     pub fn evictable(&self, random: u64, count: usize) -> impl Iterator<Item = &Stored> {
-        self.table.sample(random, count).filter(|stored| self.may_evict(stored.key_bytes()))
+        let in_databases = self.table.databases().flat_map(move |it| self.table.sample_of(it, random, count));
+        self.table.sample(random, count).chain(in_databases).filter(|stored| self.may_evict(stored))
     }
 
     /// The first record that may be evicted, for a table in which a sample finds none. Only uncommitted writes make the
     /// search longer.
     #[must_use]
     pub fn first_evictable(&self) -> Option<&Stored> {
-        self.table.values().find(|stored| self.may_evict(stored.key_bytes()))
+        let databases = self.table.databases().filter(|database| !self.is_being_flushed(*database));
+        let in_databases = databases.flat_map(|it| self.table.values_of(it, self.options.evict_in_databases));
+        self.table.values().chain(in_databases).find(|stored| self.may_evict(stored))
     }
 
     /// The record of `key`, if it can be evicted now.
     #[must_use]
     pub fn read_evictable(&self, key: &Key) -> Option<&Stored> {
-        self.table.read(key).filter(|_| self.can_evict() && self.may_evict(key.as_bytes()))
+        self.table.read(key).filter(|stored| self.can_evict() && self.may_evict(stored))
     }
 
     /// The size of the committed value of `key`, which a write frees if it replaces the value.
@@ -545,17 +550,34 @@ impl Replica {
         self.table.read(key).map_or(0, |stored| stored.value().len())
     }
 
-    /// Whether a value that isn't part of a file has an uncommitted effect. Its memory can be freed after the commit.
+    /// Whether a value of a kind that is evicted has an uncommitted effect. Its memory can be freed after the commit.
     #[must_use]
     pub fn has_pending_values(&self) -> bool {
-        self.uncommitted_entries()
-            .filter_map(|(_, entry)| entry.effect.key())
-            .any(|key| !Key::is_of_file(key.as_bytes()))
+        self.uncommitted_entries().any(|(_, entry)| match &*entry.effect {
+            Effect::Put { key, ttl_ms, .. } => self.is_cached(key.as_bytes(), ttl_ms.is_some()),
+            Effect::Delete { key, .. } => self.is_cached(key.as_bytes(), key.whole_database().is_some()),
+            other => matches!(other, Effect::Evict { .. }),
+        })
     }
 
-    fn may_evict(&self, key: &[u8]) -> bool {
-        let is_pending = self.primary.as_ref().is_some_and(|primary| primary.pending.contains_key(key));
-        !Key::is_of_file(key) && requires(Rule::PendingValuesStay, !is_pending)
+    /// Whether values are evicted that have this key, with an expiry or without.
+    fn is_cached(&self, key: &[u8], expires: bool) -> bool {
+        match Database::of_stored(key) {
+            None => !Key::is_of_file(key),
+            Some(Database::SCRIPTS) => false,
+            Some(_) => expires || self.options.evict_in_databases == EvictInDatabases::All,
+        }
+    }
+
+    fn is_being_flushed(&self, database: Database) -> bool {
+        self.last_ordered(&Key::all_of(database)).is_some()
+    }
+
+    fn may_evict(&self, stored: &Stored) -> bool {
+        let key = stored.key_bytes();
+        let is_pending = self.primary.as_ref().is_some_and(|primary| primary.pending.contains_key(key))
+            || Database::of_stored(key).is_some_and(|database| self.is_being_flushed(database));
+        self.is_cached(key, stored.expires_at().is_some()) && requires(Rule::PendingValuesStay, !is_pending)
     }
 
     /// Orders the eviction of `key`, if that is still possible. Returns the accounted size of its record.

@@ -131,7 +131,9 @@ impl Effect {
     #[must_use]
     pub const fn level(&self) -> Level {
         match self {
-            Self::Put { .. } | Self::Delete { .. } | Self::EpochStart { .. } => Level::FIRST,
+            Self::Put { key, .. } | Self::Delete { key, .. } => key.level(),
+            Self::Evict { key, .. } if !key.is_text() => key.level(),
+            Self::EpochStart { .. } => Level::FIRST,
             Self::BatchStart { .. } | Self::Evict { .. } => Level::SECOND,
         }
     }

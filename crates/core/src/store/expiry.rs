@@ -10,7 +10,10 @@ use jumpgate_types::base::Instant;
 /// [`Expiry::poll`] returns each key once, because its caller then replicates the delete. If that fails, for example
 /// because the caller is no longer primary, [`Expiry::rearm`] makes all keys available again.
 #[derive(Clone, Debug, Default)]
-pub struct Expiry {
+pub struct Expiry(Option<Box<Deadlines>>);
+
+#[derive(Clone, Debug, Default)]
+struct Deadlines {
     due: BTreeSet<(Instant, Key)>,
     polled: BTreeSet<(Instant, Key)>,
 }
@@ -18,22 +21,23 @@ pub struct Expiry {
 impl Expiry {
     /// `key` expires at `deadline`.
     pub fn insert(&mut self, deadline: Instant, key: Key) {
-        self.due.insert((deadline, key));
+        self.0.get_or_insert_default().due.insert((deadline, key));
     }
 
     /// Removes `key`, which was to expire at `deadline`. If damaged memory has changed the deadline, this searches all
     /// entries for the key.
     pub fn remove(&mut self, deadline: Instant, key: &Key) {
+        let Some(Deadlines { due, polled }) = self.0.as_deref_mut() else { return };
         let entry = (deadline, key.clone());
-        if !self.due.remove(&entry) && !self.polled.remove(&entry) {
-            self.due.retain(|(_, other)| other != key);
-            self.polled.retain(|(_, other)| other != key);
+        if !due.remove(&entry) && !polled.remove(&entry) {
+            due.retain(|(_, other)| other != key);
+            polled.retain(|(_, other)| other != key);
         }
     }
 
     /// The soonest deadline that wasn't polled.
     pub fn next_deadline(&self) -> Instant {
-        self.due.first().map_or(Instant::FAR, |(deadline, _)| *deadline)
+        self.0.as_ref().and_then(|all| all.due.first()).map_or(Instant::FAR, |(deadline, _)| *deadline)
     }
 
     /// The next key that has expired `now`, once.
@@ -41,19 +45,39 @@ impl Expiry {
         if self.next_deadline() > now {
             return None;
         }
-        let entry = self.due.pop_first()?;
+        let all = self.0.as_mut()?;
+        let entry = all.due.pop_first()?;
         let key = entry.1.clone();
-        self.polled.insert(entry);
+        all.polled.insert(entry);
         Some(key)
     }
 
     /// Makes all polled keys available again.
     pub fn rearm(&mut self) {
-        self.due.append(&mut self.polled);
+        self.0.iter_mut().for_each(|all| all.due.append(&mut all.polled));
     }
 
     /// The number of keys with a deadline.
     pub fn len(&self) -> usize {
-        self.due.len() + self.polled.len()
+        self.0.as_ref().map_or(0, |all| all.due.len() + all.polled.len())
+    }
+
+    /// The keys that weren't polled, soonest first.
+    pub fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.0.iter().flat_map(|all| &all.due).map(|(_, key)| key)
+    }
+
+    /// Up to `count` of those keys, some perhaps twice. Half of them expire next, and were written first if times to live
+    /// are alike. The others follow times at even distances, of which the random `bits` choose the first.
+    pub fn sample(&self, bits: u64, count: usize) -> impl Iterator<Item = &Key> {
+        let spread = (0..count as u64 / 2).filter_map(move |nth| {
+            let due = &self.0.as_ref()?.due;
+            let (first, last) = (due.first()?.0, due.last()?.0);
+            let stretch = (last.0 - first.0) / (count as u64 / 2);
+            let at = Instant(first.0 + nth * stretch + bits % stretch.max(1));
+            // The lowest key that there is.
+            due.range((at, Key::new([0]).ok()?)..).next().map(|(_, key)| key)
+        });
+        self.keys().take(count.div_ceil(2)).chain(spread)
     }
 }

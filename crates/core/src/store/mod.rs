@@ -17,7 +17,9 @@
 //! | `stored` | [`Stored`]: the memory layout of a record |
 //! | `expiry` | expiry times |
 //! | `usage` | [`LastUse`]: when a record was used last |
+//! | `sampling` | finds records that may be evicted |
 //! | `refill` | fills a table over an older copy |
+//! | `garbage` | [`Garbage`]: dropped data that takes long to free |
 //! | `digest` | [`Digest`]: checksums that copies compare |
 //! | `recent` | [`Recent`]: writes with an idempotency key |
 //! | `gateway_writes` | those of them whose keys a gateway made |
@@ -27,21 +29,24 @@
 mod digest;
 mod effect;
 mod expiry;
+mod garbage;
 mod gateway_writes;
 mod index;
 mod recent;
 mod records;
 mod refill;
+mod sampling;
 mod separators;
 mod stored;
 mod table;
 mod usage;
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub use digest::{BUCKETS, BucketSet, Buckets, Digest, RecordHash};
 pub use effect::{Effect, IdempotentWrite, Remembered};
+pub use garbage::Garbage;
 pub use recent::{Aged, Recent};
 pub use records::Census;
 pub use stored::{RECORD_OVERHEAD_BYTES, Stored};

@@ -33,8 +33,10 @@ pub(super) struct Records {
     pub expiry: Expiry,
     pub bytes: usize,
     pub space: KeySpace,
-    /// The part whose keys begin with [`RESERVED`].
-    reserved: Census,
+    /// In a database: no record has a higher version.
+    pub version_max: Version,
+    /// The part whose keys begin with [`RESERVED`]; `None` if there never was one.
+    reserved: Option<Box<Census>>,
 }
 
 impl Records {
@@ -45,10 +47,11 @@ impl Records {
 
     /// What clients have stored.
     pub fn census(&self) -> Census {
+        let reserved = self.reserved();
         Census {
-            keys: self.index.len() as u64 - self.reserved.keys,
-            expiring: (self.expiry.len() as u64).saturating_sub(self.reserved.expiring),
-            bytes: (self.bytes as u64).saturating_sub(self.reserved.bytes),
+            keys: (self.index.len() as u64).saturating_sub(reserved.keys),
+            expiring: (self.expiry.len() as u64).saturating_sub(reserved.expiring),
+            bytes: (self.bytes as u64).saturating_sub(reserved.bytes),
         }
     }
 
@@ -95,7 +98,7 @@ impl Records {
 
     /// A copy of the records that are newer than `version`. It reads all.
     pub fn newer_than(&self, version: Version) -> Self {
-        let mut newer = Self::of(self.space);
+        let mut newer = Self { version_max: self.version_max, ..Self::of(self.space) };
         let records = self.index.iter().filter(|stored| stored.version() > version);
         records.for_each(|stored| newer.add(&stored.key(), stored.clone()));
         newer
@@ -128,7 +131,11 @@ impl Records {
         let expiring = self.index.iter().filter(|stored| stored.expires_at().is_some()).count();
         assert_eq!(self.expiry.len(), expiring, "the index of deadlines differs from the records");
         let reserved = self.index.iter().filter(|stored| is_reserved(stored.key_bytes())).count();
-        assert_eq!(self.reserved.keys, reserved as u64, "reserved keys were miscounted");
+        assert_eq!(self.reserved().keys, reserved as u64, "reserved keys were miscounted");
+    }
+
+    fn reserved(&self) -> Census {
+        self.reserved.as_deref().copied().unwrap_or_default()
     }
 
     /// Adds a record that was just stored to the sums.
@@ -142,9 +149,10 @@ impl Records {
             self.expiry.insert(deadline, key.clone());
         }
         if is_reserved(key.as_bytes()) {
-            self.reserved.keys += 1;
-            self.reserved.expiring += u64::from(share.deadline.is_some());
-            self.reserved.bytes += share.bytes as u64;
+            let reserved = self.reserved.get_or_insert_default();
+            reserved.keys += 1;
+            reserved.expiring += u64::from(share.deadline.is_some());
+            reserved.bytes += share.bytes as u64;
         }
     }
 
@@ -157,7 +165,7 @@ impl Records {
         }
         if is_reserved(key.as_bytes()) {
             // Damaged memory may have changed the record since it was counted.
-            let Census { keys, expiring, bytes } = &mut self.reserved;
+            let Census { keys, expiring, bytes } = &mut **self.reserved.get_or_insert_default();
             *keys = keys.saturating_sub(1);
             *expiring = expiring.saturating_sub(u64::from(share.deadline.is_some()));
             *bytes = bytes.saturating_sub(share.bytes as u64);

@@ -2,12 +2,13 @@
 //!
 //! A learner that was in sync a moment ago keeps its records during the primary's scan, because it may have to take
 //! over if the primary dies. A record is *old* until the scan or the live stream has named its key. Anything that the
-//! primary sends replaces an old record, whatever their versions.
+//! primary sends replaces an old record, whatever their versions. Only a flush leaves newer ones to the scan.
 
 use std::collections::BTreeSet;
 
 use jumpgate_types::api::Key;
 use jumpgate_types::base::Version;
+use jumpgate_types::base::rule::{Rule, holds};
 
 use super::{RecordHash, Stored, Table};
 
@@ -18,6 +19,8 @@ pub(super) struct Refill {
     reached: Option<Key>,
     /// Keys after that which the live stream has named.
     named: BTreeSet<Key>,
+    /// No old record of a database has a higher version.
+    old_version_max: Version,
 }
 
 impl Refill {
@@ -30,12 +33,15 @@ impl Table {
     /// Begins a scan whose records replace the present ones.
     pub fn begin_refill(&mut self) {
         self.begin_scan();
-        self.refill = Some(Box::default());
+        self.end_refill();
+        self.refill = Some(Box::new(Refill { old_version_max: self.databases_version_max(), ..Refill::default() }));
     }
 
     /// Ends the replacement. The present records count as they are.
     pub fn end_refill(&mut self) {
-        self.refill = None;
+        if let Some(refill) = self.refill.take() {
+            self.discard(refill.named.len(), 0, refill);
+        }
     }
 
     /// Whether a scan replaces the present records.
@@ -50,8 +56,14 @@ impl Table {
         self.refill.as_ref().is_some_and(|refill| refill.is_old(key))
     }
 
+    /// Whether an old record of a database may be newer than `version`. This copy may be the only one that has applied it.
+    pub(super) fn may_have_old_after(&self, version: Version) -> bool {
+        self.refill.as_ref().is_some_and(|refill| refill.old_version_max > version)
+    }
+
     /// Drops the old record of `key`, because the live stream brings an effect on it.
-    pub(super) fn name(&mut self, key: &Key) {
+    pub(super) fn name(&mut self, key: &Key, version: Version) {
+        self.forget_old_flush(key, version);
         if self.is_old(key) {
             self.forget_old(key);
             if let Some(refill) = &mut self.refill {
@@ -62,6 +74,7 @@ impl Table {
 
     /// Drops the old record of `key`, unless the scan brings the same one.
     pub fn make_way(&mut self, key: &Key, version: Version, hash: RecordHash) {
+        self.forget_old_flush(key, version);
         let is_same = |stored: &Stored| (stored.version(), stored.hash()) == (version, hash);
         if self.is_old(key) && !self.read(key).is_some_and(is_same) {
             self.forget_old(key);
@@ -82,6 +95,16 @@ impl Table {
                 refill.reached = Some(through.clone());
             }
             (refill, _) => *refill = None,
+        }
+    }
+
+    /// Forgets an old flush that would remove this version of `key`. The primary's history doesn't have it, or not yet.
+    fn forget_old_flush(&mut self, key: &Key, version: Version) {
+        let Some(all) = key.space().database().map(Key::all_of).filter(|all| self.is_old(all)) else { return };
+        if let Some(tombstones) = self.tombstones.as_mut().filter(|_| holds(Rule::RefillsReplaceFlushes))
+            && tombstones.get(&all).is_some_and(|flush| *flush >= version)
+        {
+            tombstones.remove(&all);
         }
     }
 

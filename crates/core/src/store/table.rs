@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::panic::RefUnwindSafe;
 use std::time::Duration;
 
-use jumpgate_types::api::{ContentType, Database, FILES, Key, KeySpace, RESERVED};
+use jumpgate_types::api::{ContentType, Database, Key, KeySpace};
 use jumpgate_types::base::rule::{Rule, holds};
 use jumpgate_types::base::{Blob, Instant, Version};
 
 use super::digest::{BucketSet, Buckets, Digest, RecordHash};
+use super::garbage::{Garbage, is_slow_to_free};
 use super::index::Index;
 use super::recent::{Aged, Recent};
 use super::records::{Census, Records};
@@ -78,8 +80,6 @@ pub struct Scrubbed {
 
 /// How many records are fetched from memory before they are hashed.
 const SCRUBBED_AT_ONCE: usize = 16;
-/// The first key after all that begin with [`FILES`].
-const AFTER_FILES: &[u8] = b"files0";
 
 /// The committed records of one partition, in key order.
 ///
@@ -91,15 +91,18 @@ const AFTER_FILES: &[u8] = b"files0";
 /// - a key has a record or a tombstone, not both. Tombstones exist only during a scan.
 #[derive(Clone, Debug, Default)]
 pub struct Table {
-    main: Records,
+    pub(super) main: Records,
     /// The databases that were written since they were flushed. Most tables have none.
-    databases: Vec<Records>,
-    /// During a scan: the deleted keys, with the version of the delete.
-    pub(super) tombstones: Option<BTreeMap<Key, Version>>,
+    pub(super) databases: Box<[Records]>,
+    /// During a scan: the deleted keys, with the version of the delete. A flush leaves one for [`Key::all_of`].
+    #[expect(clippy::box_collection, reason = "thousands of tables have none")]
+    pub(super) tombstones: Option<Box<BTreeMap<Key, Version>>>,
     /// Set while a scan replaces an older copy.
     pub(super) refill: Option<Box<Refill>>,
     /// `None` if no write had an idempotency key.
     recent: Option<Box<Recent>>,
+    /// `None` if nobody [takes it](Table::take_garbage). Then everything is freed at once.
+    garbage: Option<Garbage>,
 }
 
 impl Table {
@@ -134,7 +137,7 @@ impl Table {
         self.spaces().all(|records| records.index.is_empty())
     }
 
-    /// How much clients have stored here in `space`. Keys that begin with [`RESERVED`] don't count. It reads no record.
+    /// How much clients have stored here in `space`. The chunks of files and other reserved keys don't count. It reads no record.
     #[must_use]
     pub fn census(&self, space: KeySpace) -> Census {
         self.spaces().find(|records| records.space == space).map(Records::census).unwrap_or_default()
@@ -190,7 +193,8 @@ impl Table {
     /// An effect that is older than the stored version changes nothing. This happens only while a table is being
     /// filled: the scan may have brought the later state first.
     ///
-    /// The delete of [`Key::all_of`] a database is a *flush*: it removes all records of the database that are older.
+    /// The delete of [`Key::all_of`] a database is a *flush*: it removes the database's records without reading them.
+    /// That includes newer ones from a scan, because their effects are still to come.
     pub fn apply(&mut self, received: Instant, effect: &Effect) {
         if let Some(marked) = effect.marked() {
             self.remember(received, Remembered { marked, version: effect.version() });
@@ -198,7 +202,7 @@ impl Table {
         if self.refill.is_some()
             && let Some(key) = effect.key()
         {
-            self.name(key);
+            self.name(key, effect.version());
         }
         match effect {
             Effect::Put { key, value, content_type, version, ttl_ms, .. } => {
@@ -207,11 +211,9 @@ impl Table {
                 self.insert(key, parts, RecordHash::of_borrowed(key, parts));
             }
             Effect::Delete { key, version, .. } | Effect::Evict { key, version } => {
-                if self.newest(key).is_some_and(|known| known >= *version) {
-                    return;
-                }
                 match key.whole_database() {
-                    Some(database) => self.flush(database, *version),
+                    Some(database) => self.flush(database, *version, self.may_have_old_after(*version)),
+                    None if self.newest(key).is_some_and(|known| known >= *version) => return,
                     None => self.remove(key),
                 }
                 if let Some(tombstones) = &mut self.tombstones {
@@ -219,6 +221,21 @@ impl Table {
                 }
             }
             Effect::EpochStart { .. } | Effect::BatchStart { .. } => {}
+        }
+    }
+
+    /// Like [`Table::apply`] during a scan, for effects that come in any order, so that the higher version wins. A flush
+    /// has to read its database if that has newer records.
+    pub fn merge(&mut self, received: Instant, effect: &Effect) {
+        match (effect.key().and_then(Key::whole_database), effect) {
+            (Some(database), Effect::Delete { key, version, marked, .. }) => {
+                marked.iter().for_each(|&marked| self.remember(received, Remembered { marked, version: *version }));
+                if self.newest(key).is_none_or(|known| known < *version) {
+                    self.flush(database, *version, holds(Rule::NewerRecordsOutliveFlushes));
+                    self.tombstones.get_or_insert_default().insert(key.clone(), *version);
+                }
+            }
+            _ => self.apply(received, effect),
         }
     }
 
@@ -244,13 +261,14 @@ impl Table {
         if self.tombstones.is_some() && !self.outdates_tombstones(key, parts.version) {
             return false;
         }
-        self.home(key).is_some_and(|records| records.insert(key, parts, hash))
+        self.home(key, parts.version).is_some_and(|records| records.insert(key, parts, hash))
     }
 
     /// Whether `version` is newer than all known deletes of `key`. If so, its tombstone goes.
     fn outdates_tombstones(&mut self, key: &Key, version: Version) -> bool {
         let Some(tombstones) = &mut self.tombstones else { return true };
         let flush = key.space().database().and_then(|database| tombstones.get(&Key::all_of(database)));
+        let flush = flush.filter(|_| holds(Rule::ScansRememberFlushes));
         if tombstones.get(key).max(flush).is_some_and(|gone| *gone >= version) {
             return false;
         }
@@ -258,20 +276,24 @@ impl Table {
         true
     }
 
-    /// Removes the records of `database` that are older than `version`.
-    fn flush(&mut self, database: Database, version: Version) {
+    /// Removes the records of `database`, if it `spares_newer` only those up to `version`.
+    fn flush(&mut self, database: Database, version: Version, spares_newer: bool) {
         let Ok(place) = self.place_of(database) else { return };
-        let flushed = self.databases.remove(place);
-        // Only a scan brings records before their time.
-        if self.tombstones.is_some() {
-            self.databases.insert(place, flushed.newer_than(version));
+        let mut databases = std::mem::take(&mut self.databases).into_vec();
+        let flushed = databases.remove(place);
+        if spares_newer && flushed.version_max > version {
+            databases.insert(place, flushed.newer_than(version));
         }
+        self.databases = databases.into();
+        self.discard(flushed.index.len(), flushed.bytes, flushed);
     }
 
     /// Replaces `key` by the record of another copy, whatever is here: a repair.
     pub fn repair(&mut self, key: &Key, record: Option<Record>) {
         self.remove(key);
-        if let Some((record, records)) = record.zip(self.home(key)) {
+        if let Some(record) = record
+            && let Some(records) = self.home(key, record.version)
+        {
             records.add(key, Stored::new(key, record));
         }
     }
@@ -305,19 +327,6 @@ impl Table {
         Some(before)
     }
 
-    /// Up to `count` records from all over the table, chosen by the random `bits`. Few of them belong to files, however many
-    /// files there are.
-    pub fn sample(&self, bits: u64, count: usize) -> impl Iterator<Item = &Stored> {
-        self.main.index.sample(FILES.as_bytes()..AFTER_FILES, RESERVED.as_bytes(), bits, count)
-    }
-
-    /// The records that don't belong to files, in key order. It skips the files without reading them.
-    pub fn values(&self) -> impl Iterator<Item = &Stored> {
-        let before = self.main.index.iter().take_while(|stored| stored.key_bytes() < FILES.as_bytes());
-        let after = self.main.index.range(Bound::Included(AFTER_FILES));
-        before.chain(after.take_while(|stored| stored.key_bytes() < RESERVED.as_bytes()))
-    }
-
     /// The next expiry time that was not polled; [`Instant::FAR`] if there is none.
     #[must_use]
     pub fn next_deadline(&self) -> Instant {
@@ -347,7 +356,28 @@ impl Table {
 
     /// Removes everything.
     pub fn clear(&mut self) {
-        *self = Self::default();
+        let garbage = self.garbage.take();
+        let cleared = std::mem::replace(self, Self { garbage, ..Self::default() });
+        let deleted = cleared.tombstones.as_deref().map_or(0, BTreeMap::len);
+        self.discard(cleared.len() + deleted, cleared.bytes(), cleared);
+    }
+
+    /// From now on large parts that are dropped wait for [`Table::take_garbage`]. The accounts drop at once.
+    pub fn collect_garbage(&mut self) {
+        self.garbage.get_or_insert_default();
+    }
+
+    /// What was dropped since the last call and isn't freed yet, if anything.
+    #[inline]
+    pub fn take_garbage(&mut self) -> Option<Garbage> {
+        self.garbage.as_mut().filter(|garbage| !garbage.is_empty()).map(std::mem::take)
+    }
+
+    /// Drops `part`, which has `count` records or keys, and these accounted `bytes`.
+    pub(super) fn discard(&mut self, count: usize, bytes: usize, part: impl RefUnwindSafe + Send + Sync + 'static) {
+        if let Some(garbage) = self.garbage.as_mut().filter(|_| is_slow_to_free(count, bytes)) {
+            garbage.add(part);
+        }
     }
 
     /// From now on deletes leave tombstones, because a scan brings records that may be older.
@@ -359,12 +389,15 @@ impl Table {
 
     /// Ends the scan: no older records arrive any more.
     pub fn end_scan(&mut self) {
-        (self.tombstones, self.refill) = (None, None);
+        self.end_refill();
+        if let Some(tombstones) = self.tombstones.take() {
+            self.discard(tombstones.len(), 0, tombstones);
+        }
     }
 
     /// The keys after `after` that were deleted while scanning, and by which version.
     pub fn deleted<'a>(&'a self, after: Option<&'a Key>) -> impl Iterator<Item = (&'a Key, Version)> + 'a {
-        let deleted = self.tombstones.iter().flatten().map(|(key, version)| (key, *version));
+        let deleted = self.tombstones.as_deref().into_iter().flatten().map(|(key, version)| (key, *version));
         deleted.filter(move |(key, _)| Some(*key) > after)
     }
 
@@ -442,7 +475,7 @@ impl Table {
             assert!(records.index.iter().all(is_at_home), "a record is in another key space");
         }
         self.recent().into_iter().for_each(Recent::check_invariants);
-        for (key, version) in self.tombstones.iter().flatten() {
+        for (key, version) in self.tombstones.as_deref().into_iter().flatten() {
             assert!(self.read(key).is_none(), "{key:?} has a record and a tombstone of version {version}");
         }
     }
@@ -455,6 +488,11 @@ impl Table {
 
     pub(super) fn remove(&mut self, key: &Key) {
         self.holder_mut(key).remove(key);
+    }
+
+    /// No record of a database has a higher version.
+    pub(super) fn databases_version_max(&self) -> Version {
+        self.databases.iter().map(|records| records.version_max).max().unwrap_or_default()
     }
 
     /// The records of all key spaces, in key order.
@@ -497,18 +535,22 @@ impl Table {
         self.place_of_key(key).map_or(&mut self.main, |place| &mut self.databases[place])
     }
 
-    /// Where a new record of `key` belongs; `None` for the internal keys that have no record.
+    /// Where a record of `key` with this version is put; `None` for the internal keys that have no record.
     #[inline]
-    fn home(&mut self, key: &Key) -> Option<&mut Records> {
+    fn home(&mut self, key: &Key, version: Version) -> Option<&mut Records> {
         if key.is_text() || key.as_bytes().starts_with(&KeySpace::BINARY_PREFIX) {
             return Some(&mut self.main);
         }
         let database = key.space().database().filter(|_| key.whole_database().is_none())?;
         let place = self.place_of(database).unwrap_or_else(|place| {
-            self.databases.insert(place, Records::of(KeySpace::Database(database)));
+            let mut databases = std::mem::take(&mut self.databases).into_vec();
+            databases.insert(place, Records::of(KeySpace::Database(database)));
+            self.databases = databases.into();
             place
         });
-        Some(&mut self.databases[place])
+        let records = &mut self.databases[place];
+        records.version_max = records.version_max.max(version);
+        Some(records)
     }
 }
 

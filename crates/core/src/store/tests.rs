@@ -8,7 +8,7 @@ use jumpgate_types::base::{Blob, Instant, Version};
 use super::*;
 
 /// `3:a` is in database 3, `3:*` is all of it, and `binary:a` is no text.
-fn key(text: &str) -> Key {
+pub(crate) fn key(text: &str) -> Key {
     match text.split_once(':') {
         Some((number, "*")) => Key::all_of(database(number)),
         Some(("binary", name)) => Key::in_space(KeySpace::Main, &[b"\x80", name.as_bytes()].concat()).expect("a key"),
@@ -321,4 +321,29 @@ fn a_flush_empties_one_database_and_its_census() {
     assert_eq!((table.census(first), table.bytes()), (Census::default(), left));
     assert_eq!(table.digest(), table_of(&others).digest());
     assert_eq!(table.poll_expired(at(8), 9), [(key("1:a"), Version(4))]);
+}
+
+#[test]
+fn large_parts_are_freed_by_whoever_takes_the_garbage() {
+    let value = Blob::from(vec![7; 2000]);
+    let filled = |count: u64| {
+        let mut table = Table::default();
+        table.collect_garbage();
+        table.begin_scan();
+        for nth in 0..count {
+            let record = Record { value: value.clone(), content_type: None, version: Version(1), expires_at: None };
+            table.insert_newer(&key(&format!("0:{nth}")), record);
+            table.apply(at(0), &delete(&format!("gone {nth}"), 2));
+        }
+        table
+    };
+    let drops: [fn(&mut Table); 3] = [|table| table.apply(at(0), &delete("0:*", 3)), Table::clear, Table::end_scan];
+    for (drop, keeps_records) in drops.into_iter().zip([false, false, true]) {
+        for count in [10, 300] {
+            let mut table = filled(count);
+            drop(&mut table);
+            assert_eq!((table.bytes() > 0, table.take_garbage().is_some()), (keeps_records, count > 10));
+            assert!(table.take_garbage().is_none());
+        }
+    }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use jumpgate_types::base::{WhenFull, limits};
+use jumpgate_types::base::{EvictInDatabases, WhenFull, limits};
 
 use super::guard::Guard;
 use super::tls::Tls;
@@ -28,6 +28,8 @@ pub struct GatewayOptions {
     pub connections_max: usize,
     /// What the node does when memory runs short, for Redis clients that ask.
     pub when_full: WhenFull,
+    /// Which keys of databases it may evict then.
+    pub evict_in_databases: EvictInDatabases,
     /// Accepted host names besides IP literals and `localhost`. `name`, `name:port` and `http://name:port` all mean
     /// the name.
     pub hosts: Vec<String>,
@@ -99,6 +101,7 @@ impl Default for GatewayOptions {
             head_bytes_max: 64 << 10,
             connections_max: 10_000,
             when_full: WhenFull::default(),
+            evict_in_databases: EvictInDatabases::default(),
             hosts: Vec::new(),
             peers: Vec::new(),
             redis_addresses: Vec::new(),

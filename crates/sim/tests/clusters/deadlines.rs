@@ -10,8 +10,8 @@ use jumpgate_core::node::{ShardCore, ShardOutput, Submitted, View};
 use jumpgate_core::placement::KeyPlaces;
 use jumpgate_types::api::{Consistency, Error, Operation, Outcome, Precondition, PutMode, Request, Response, Value};
 use jumpgate_types::base::{
-    Blob, ChangeNumber, ClusterId, Epoch, FollowerMode, Incarnation, Instant, NodeId, Options, PartitionRecord,
-    ShardId, Slot, SlotSet, Timing, WhenFull,
+    Blob, ChangeNumber, ClusterId, Epoch, EvictInDatabases, FollowerMode, Incarnation, Instant, NodeId, Options,
+    PartitionRecord, ShardId, Slot, SlotSet, Timing, WhenFull,
 };
 
 const TIMEOUT_MS: u32 = 500;
@@ -50,6 +50,7 @@ fn options(slot: u8) -> Options {
         key_bytes_max: 1024,
         memory_bytes_max: 1 << 30,
         when_full: WhenFull::Refuse,
+        evict_in_databases: EvictInDatabases::Expiring,
         filling_bytes_max: 1 << 20,
         moving_bytes_per_second: 16 << 20,
         requests_max: 64,

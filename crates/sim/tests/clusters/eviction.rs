@@ -5,10 +5,11 @@ use std::time::Duration;
 use jumpgate_core::node::Submitted;
 use jumpgate_sim::{World, WorldOptions, is_whole};
 use jumpgate_types::api::{
-    BatchPart, Change, Consistency, Error, Key, Operation, Precondition, PutMode, RESERVED, Request, Response,
+    BatchPart, Change, Consistency, Database, Error, Key, KeySpace, Operation, Precondition, PutMode, RESERVED,
+    Request, Response,
 };
 use jumpgate_types::base::rule::{Rule, with_broken};
-use jumpgate_types::base::{Blob, Level, Rng, Slot};
+use jumpgate_types::base::{Blob, EvictInDatabases, Level, Rng, Slot};
 
 const MEMORY: u64 = 2 << 20;
 const VALUE_BYTES: usize = 1000;
@@ -27,8 +28,17 @@ fn cache_with(options: WorldOptions) -> World {
     world
 }
 
+/// `3:a` is in database 3, and `binary:a` is no text.
 fn key(name: &str) -> Key {
-    name.parse().expect("a key")
+    let key = match name.split_once(':') {
+        Some(("binary", name)) => Key::in_space(KeySpace::Main, &[b"\x80", name.as_bytes()].concat()),
+        Some((number, name)) => {
+            let database = number.parse::<u8>().ok().and_then(Database::new).expect("a database");
+            Key::in_space(KeySpace::Database(database), name.as_bytes())
+        }
+        None => name.parse(),
+    };
+    key.expect("a key")
 }
 
 fn put_of(name: &str, bytes: usize) -> Operation {
@@ -316,4 +326,51 @@ fn each_broken_rule_loses_new_values_or_refuses_writes() {
         });
         assert!(harm > 0, "nothing went wrong without {rule:?}");
     }
+}
+
+/// Fills database 0 with jobs that never expire, and then writes twice what fits to `cache`. Returns the jobs that are left.
+fn jobs_beside(cache: &str, ttl_ms: Option<u64>, evict_in_databases: EvictInDatabases) -> usize {
+    let mut world = cache_with(WorldOptions { evict_in_databases, ..WorldOptions::default() });
+    (0..300).for_each(|nth| put(&mut world, &format!("0:job {nth}"), VALUE_BYTES));
+    for nth in 0..2 * FITTING {
+        let mut operation = put_of(&format!("{cache}:page {nth}"), VALUE_BYTES);
+        if let Operation::Put { ttl_ms: ttl, .. } = &mut operation {
+            *ttl = ttl_ms;
+        }
+        let answer = world.ask(Slot(0), Request::new(operation, 5000)).expect("it runs");
+        assert!(matches!(answer, Ok(Response::Written { .. })), "{nth}: {answer:?}, with {:?} % taken", taken(&world));
+    }
+    let pages = |world: &mut World, from| {
+        (from..from + 100).filter(|nth| is_there(world, &format!("{cache}:page {nth}"))).count()
+    };
+    let (old, new) = (pages(&mut world, 0), pages(&mut world, 2 * FITTING - 100));
+    assert!(old < 10 && new > 90, "{old} of the first 100 pages are there, and {new} of the last");
+    assert!(!world.is_broken(), "{:?}", world.complaints());
+    (0..300).filter(|nth| is_there(&mut world, &format!("0:job {nth}"))).count()
+}
+
+#[test]
+fn a_cache_evicts_no_queue_in_a_database() {
+    for (cache, ttl_ms) in [("1", Some(3_600_000)), ("0", Some(3_600_000)), ("binary", None)] {
+        assert_eq!(jobs_beside(cache, ttl_ms, EvictInDatabases::Expiring), 300, "the cache is in {cache}");
+    }
+}
+
+#[test]
+fn keys_of_databases_without_an_expiry_go_if_the_setting_says_so() {
+    assert!(jobs_beside("0", None, EvictInDatabases::All) < 30);
+}
+
+#[test]
+fn a_database_that_is_full_of_lasting_keys_refuses_writes_until_it_is_flushed() {
+    let mut world = cache();
+    let mut ask = |operation| world.ask(Slot(0), Request::new(operation, 5000)).expect("it runs");
+    let refusal = (0..2 * FITTING).find_map(|nth| ask(put_of(&format!("0:job {nth}"), VALUE_BYTES)).err());
+    assert!(matches!(refusal, Some(Error::MemoryFull { .. })), "{refusal:?}");
+    let flush = Operation::Delete { key: Key::all_of(Database::default()), precondition: Precondition::NONE };
+    assert!(matches!(ask(flush), Ok(Response::Deleted { .. })));
+    world.run(Duration::from_secs(1));
+    assert!(taken(&world).iter().all(|percent| *percent < 20), "{:?}", taken(&world));
+    put(&mut world, "0:next", VALUE_BYTES);
+    assert!(!is_there(&mut world, "0:job 0") && !world.is_broken(), "{:?}", world.complaints());
 }

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use jumpgate_core::node::{Node, NodeOutput, Submitted};
 use jumpgate_types::api::{Operation, Precondition, PutMode, Request};
-use jumpgate_types::base::{FollowerMode, Incarnation, Instant, NodeId, Options, Slot, Timing, WhenFull};
+use jumpgate_types::base::{
+    EvictInDatabases, FollowerMode, Incarnation, Instant, NodeId, Options, Slot, Timing, WhenFull,
+};
 
 const KEYS: usize = 20_000;
 /// The most keys that one call may delete. It holds the shard's lock, so other requests wait.
@@ -86,6 +88,7 @@ fn options() -> Options {
         key_bytes_max: 1024,
         memory_bytes_max: 1 << 30,
         when_full: WhenFull::Refuse,
+        evict_in_databases: EvictInDatabases::Expiring,
         filling_bytes_max: 1 << 20,
         moving_bytes_per_second: 16 << 20,
         requests_max: 64,

@@ -124,6 +124,20 @@ impl Key {
         Database::of_stored(self.as_bytes()).filter(|_| self.as_bytes()[0] == INTERNAL)
     }
 
+    /// Whether an effect on this key is one on `key`: both are the same, or this is [all of](Self::all_of) its database.
+    #[must_use]
+    #[inline]
+    pub fn covers(&self, key: &Self) -> bool {
+        self == key || !self.is_text() && self.whole_database().is_some_and(|it| key.space() == KeySpace::Database(it))
+    }
+
+    /// Whether it can have a value. [`Self::all_of`] and [`Self::of_reply`] can't.
+    #[must_use]
+    #[inline]
+    pub const fn is_storable(&self) -> bool {
+        self.first_byte() != INTERNAL
+    }
+
     /// The key under which the stored reply with this gateway and number is sent. It sorts after all other keys.
     #[must_use]
     pub fn of_reply(gateway: u64, number: u64) -> Self {

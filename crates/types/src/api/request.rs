@@ -168,12 +168,20 @@ impl Operation {
     #[must_use]
     pub const fn level(&self) -> Level {
         match self {
-            Self::Get { .. } | Self::Put { .. } | Self::Delete { .. } | Self::List { .. } => Level::FIRST,
+            Self::Get { key, .. }
+            | Self::Put { key, .. }
+            | Self::Delete { key, .. }
+            | Self::List { after: Some(key), .. } => key.level(),
+            Self::List { .. } => Level::FIRST,
+            Self::Change { key, .. } if !key.is_text() => key.level(),
             Self::Change { change, .. } => change.level(),
             Self::Batch(parts) => {
                 // A constant function can't use an iterator.
                 let (mut level, mut rest) = (Level::SECOND, parts.as_slice());
                 while let [part, others @ ..] = rest {
+                    if part.key.level().0 > level.0 {
+                        level = part.key.level();
+                    }
                     if let Some(change) = &part.change
                         && change.level().0 > level.0
                     {

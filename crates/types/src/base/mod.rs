@@ -53,7 +53,7 @@ pub use ids::{
     ShardId, Slot, Term, Version,
 };
 pub use level::{Level, Release, SupportedLevels};
-pub use options::{FollowerMode, Options, Timing, WhenFull};
+pub use options::{EvictInDatabases, FollowerMode, Options, Timing, WhenFull};
 pub use priority::Priority;
 pub use record::{InSyncChange, PartitionRecord, Reserve};
 pub use rng::Rng;

@@ -65,6 +65,16 @@ pub enum WhenFull {
     Evict,
 }
 
+/// Which keys of the numbered databases [`WhenFull::Evict`] may remove.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum EvictInDatabases {
+    /// Only those with an expiry. So a cache in one database never evicts a queue in another.
+    #[default]
+    Expiring,
+    /// Any, as in the main key space.
+    All,
+}
+
 /// The options of every core of one process. The server takes them from the configuration, the simulator from a seed.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -112,6 +122,8 @@ pub struct Options {
     pub memory_bytes_max: u64,
     /// What this node's primaries do when memory runs short.
     pub when_full: WhenFull,
+    /// Which keys of databases they may evict.
+    pub evict_in_databases: EvictInDatabases,
     /// Requests that may wait in one shard. The next one is refused.
     pub requests_max: usize,
     /// Uncommitted effects of one partition. The next write is refused.

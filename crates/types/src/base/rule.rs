@@ -236,6 +236,14 @@ rules! {
     NewerRecordsStay,
     /// Deletes during a scan are forgotten at once.
     ScansRememberDeletes,
+    /// A scan or another copy brings records back that a flush has removed.
+    ScansRememberFlushes,
+    /// Keys are read and judged as if an uncommitted flush of their database weren't there.
+    PendingFlushesCount,
+    /// A primary from the reserve lets a flush remove newer records that have reached it earlier.
+    NewerRecordsOutliveFlushes,
+    /// A flush that came to nothing keeps the primary's records out of a late copy.
+    RefillsReplaceFlushes,
     /// A former primary is expelled while its old lease runs.
     FormerLeaseEndsFirst,
     /// A former primary gets a valid lease before it knows that it was replaced.
@@ -461,6 +469,15 @@ mod switch {
         /// `crates/core/src/replica/tests/reserve.rs` notices these. Each needs a second failure within a round trip.
         pub const OF_RESERVE: [Self; 3] =
             [Self::CalledBackCopiesStayInReserve, Self::ScansFollowTheStream, Self::LeftoversCommitWithEpochStart];
+
+        /// `crates/core/src/replica/tests/databases.rs` notices these, the first two also in the simulation of one
+        /// partition.
+        pub const OF_FLUSHES: [Self; 4] = [
+            Self::ScansRememberFlushes,
+            Self::PendingFlushesCount,
+            Self::NewerRecordsOutliveFlushes,
+            Self::RefillsReplaceFlushes,
+        ];
 
         /// Rules of the feed. `crates/sim/tests/clusters/feed.rs` breaks them, too, because all its clusters have
         /// returning viewers. Only that test notices a breach of `NumbersRiseAfterLoss`, because an operator has to run

@@ -54,7 +54,7 @@ enum State {
     Elsewhere,
     /// It has to be sampled.
     Unsampled,
-    /// It has nothing but files.
+    /// It has nothing but files, and keys of databases that stay.
     Empty,
     /// It has values, but can't evict any now.
     Busy,

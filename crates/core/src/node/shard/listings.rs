@@ -449,6 +449,9 @@ fn overlaid<'a>(
     scan: &'a Scan,
 ) -> impl Iterator<Item = &'a Stored> + 'a {
     let is_asked_for = |key: &Key| Key::is_listed(key.as_bytes(), &scan.prefix) && Some(key) > scan.after.as_ref();
+    // A listing has one key space, so a flush hides all that is committed.
+    let is_flushed = Database::of_stored(&scan.prefix).is_some_and(|it| overlay.contains_key(&Key::all_of(it)));
+    let committed = committed.take_while(move |_| !is_flushed);
     let mut below = committed.filter(|stored| !overlay.contains_key(stored.key_bytes())).peekable();
     let above = overlay.iter().filter(move |(key, _)| is_asked_for(key));
     let mut above = above.filter_map(|(_, stored)| stored.as_ref()).peekable();

@@ -61,6 +61,7 @@ use super::feed::{Follower, Resume, Source};
 use super::message::{AnswerMessage, EvictionOrder, NodeMessage, PeerMessage, ShardMessage};
 use super::{ControlEvent, Load, View};
 use crate::replica::{self, Replica};
+use crate::store::Garbage;
 
 /// About how many expired records are deleted at a time, in less than a millisecond. Then other work of the shard gets
 /// its turn.
@@ -113,6 +114,8 @@ pub enum ShardOutput {
     Propose(InSyncChange),
     /// An event for operators.
     Notice(ControlEvent),
+    /// Drop this on a thread for which nothing waits.
+    Garbage(Garbage),
 }
 
 impl ShardOutput {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hint::black_box;
+use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use super::{ShardCore, ShardOutput};
 use crate::node::View;
 use crate::node::message::{PeerMessage, ShardMessage};
 use crate::replica::{self, Changes, KeptCopy, Message, Replica, ReplicaOptions, ScanPermit};
+use crate::store::Garbage;
 
 /// How many replicas are told a deferred record in one step. Each value that a replica must drop counts like a replica.
 /// A step takes some tenths of a millisecond, and then other work gets its turn.
@@ -54,6 +56,7 @@ impl ShardCore {
         let shut_out = self.view.shut_out(partition);
         replica.set_scan_permit(ScanPermit { shut_out, ..self.scans.permit(now, index, replica.scans_under_way()) });
         replica.set_level(self.view.level);
+        replica.collect_garbage();
         let changes = replica.change(|replica| {
             act(replica, &mut out);
             if let Some(since) = replica.primary_since() {
@@ -63,6 +66,9 @@ impl ShardCore {
                 }
             }
         });
+        if let Some(garbage) = replica.take_garbage() {
+            self.outputs.push_back(ShardOutput::Garbage(garbage));
+        }
         self.on_replica_changes(now, index, &changes);
         for output in out.drain(..) {
             self.on_replica_output(now, partition, output);
@@ -159,6 +165,7 @@ impl ShardCore {
             tail_effects_max: self.options.tail_effects_max,
             min_copies: settings.min_copies,
             value_bytes_max: self.options.value_bytes_max,
+            evict_in_databases: self.options.evict_in_databases,
             ..ReplicaOptions::new(self.view.me)
         });
         let mine = self.id.owned(settings.partitions, self.options.shards);
@@ -243,9 +250,19 @@ impl ShardCore {
         });
     }
 
+    /// Hands `data` out, so that it isn't freed while the shard is in use.
+    fn discard(&mut self, data: impl RefUnwindSafe + Send + Sync + 'static) {
+        let mut garbage = Garbage::default();
+        garbage.add(data);
+        self.outputs.push_back(ShardOutput::Garbage(garbage));
+    }
+
     /// Drops everything, because the cluster or this node's incarnation is another one.
     pub(super) fn forget_cluster(&mut self) {
-        self.replicas.clear();
+        if !self.replicas.is_empty() {
+            let replicas = std::mem::take(&mut self.replicas);
+            self.discard(replicas);
+        }
         self.armed.clear();
         self.timers.clear();
         self.with_learners.clear();
@@ -443,7 +460,9 @@ impl ShardCore {
 
     /// Drops the copies from [`Self::give_kept`].
     pub fn drop_given(&mut self) {
-        self.keeping.given.clear();
+        for copy in std::mem::take(&mut self.keeping.given).into_values() {
+            self.discard(copy);
+        }
     }
 
     /// The partitions with a copy after this process has ended, and the last effect in each.
@@ -482,6 +501,7 @@ impl ShardCore {
             let is_named =
                 self.view.registered(me.slot) == Some(me) && self.view.record(partition).is_some_and(is_copy);
             if !self.view.goes_on || !self.owns(partition) || !is_named {
+                self.discard(copy);
                 continue;
             }
             let index = self.index(partition);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jumpgate_types::api::{BatchPart, Change, Consistency, Error, Key, Operation, Request, Response, Value};
+use jumpgate_types::api::{BatchPart, Change, Consistency, Error, Key, KeySpace, Operation, Request, Response, Value};
 use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
 use jumpgate_types::base::{
     Epoch, FollowerMode, Instant, KeyHash, Level, NodeId, PartitionId, RequestId, ShardId, SlotSet, limits,
@@ -27,12 +27,9 @@ const IN_FLIGHT_KEPT: usize = 512;
 impl ShardCore {
     pub(super) fn check(&self, request: &Request) -> Result<(), Error> {
         let options = &self.options;
-        if let Some(key) = request.operation.key() {
-            let bytes = key.as_bytes().len();
-            if bytes > options.key_bytes_max {
-                let most = options.key_bytes_max;
-                return Err(Error::BadRequest(format!("the key has {bytes} bytes; at most {most} are allowed")));
-            }
+        if let Some(key) = request.operation.key().filter(|key| self.is_too_long(key)) {
+            let (bytes, most) = (key.name().len(), options.key_bytes_max);
+            return Err(Error::BadRequest(format!("the key has {bytes} bytes; at most {most} are allowed")));
         }
         match &request.operation {
             operation if value_bytes(operation) > options.value_bytes_max => {
@@ -42,7 +39,13 @@ impl ShardCore {
             Operation::Change { key, change: Change::Rewrite { expiry_of, .. }, .. } if expiry_of != key => {
                 Err(foreign_expiry(expiry_of))
             }
+            Operation::Put { key, .. } | Operation::Change { key, .. } if !key.is_storable() => Err(no_value()),
+            Operation::Delete { key, .. } if !key.is_storable() && key.whole_database().is_none() => Err(no_value()),
             Operation::Batch(parts) => self.check_batch(parts),
+            list @ Operation::List { .. } if list.level() > self.view.level => match self.view.settings {
+                Some(_) => Err(needs_upgrade()),
+                None => Err(Error::NoQuorum("this node knows no cluster yet".to_owned())),
+            },
             Operation::List { limit, .. } if *limit == 0 || *limit as usize > limits::PAGE_ITEMS_MAX => {
                 let most = limits::PAGE_ITEMS_MAX;
                 Err(Error::BadRequest(format!("limit is {limit}; a page has 1 to {most} keys")))
@@ -52,6 +55,13 @@ impl ShardCore {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Whether `key` is beyond the configured limit. That holds only for the main key space.
+    #[inline]
+    fn is_too_long(&self, key: &Key) -> bool {
+        let most = self.options.key_bytes_max;
+        key.as_bytes().len() > most && key.space() == KeySpace::Main && key.name().len() > most
     }
 
     /// Executes, forwards, delays or refuses `work`. Each way ends in [`Self::reply`], now or later.
@@ -70,8 +80,7 @@ impl ShardCore {
             return self.wait(work);
         }
         if work.request.operation.level() > self.view.level {
-            let detail = "this works only after the cluster's upgrade is finished (jumpgate upgrade --finish)";
-            return self.reply(work.origin, Err(Error::BadRequest(detail.to_owned())));
+            return self.reply(work.origin, Err(needs_upgrade()));
         }
         if let Err(error) = self.check_places(partition, &work.request.operation) {
             return self.reply(work.origin, Err(error));
@@ -420,6 +429,14 @@ impl ShardCore {
     }
 }
 
+fn needs_upgrade() -> Error {
+    Error::BadRequest("this works only after the cluster's upgrade is finished (jumpgate upgrade --finish)".to_owned())
+}
+
+fn no_value() -> Error {
+    Error::BadRequest("this key is internal, and has no value".to_owned())
+}
+
 /// The answer to a read.
 pub(super) fn found(value: Option<Value>) -> Response {
     value.map_or(Response::NotFound, Response::Value)
@@ -518,7 +535,11 @@ impl ShardCore {
 
     /// The index of the replica that answers reads of `key`. The conditions are those of a request.
     fn place_led(&mut self, now: Instant, key: &Key) -> Option<usize> {
-        if now >= self.lease_until || self.view.is_degraded(now) || key.as_bytes().len() > self.options.key_bytes_max {
+        if now >= self.lease_until
+            || self.view.is_degraded(now)
+            || self.is_too_long(key)
+            || key.level() > self.view.level
+        {
             return None;
         }
         let partition = self.view.partition_of(key.as_bytes()).filter(|partition| self.owns(*partition))?;
@@ -537,7 +558,7 @@ impl ShardCore {
         let options = &self.options;
         let mut keys = BTreeSet::new();
         let twice = parts.iter().find(|part| !keys.insert(part.key.as_bytes()));
-        let longest = keys.iter().map(|key| key.len()).max().unwrap_or(0);
+        let too_long = parts.iter().filter(|part| self.is_too_long(&part.key)).map(|part| part.key.name().len()).max();
         let foreign = parts.iter().find_map(|part| match &part.change {
             Some(Change::Rewrite { expiry_of, .. }) if !keys.contains(expiry_of.as_bytes()) => Some(expiry_of),
             _ => None,
@@ -547,9 +568,11 @@ impl ShardCore {
             Err(Error::BadRequest(format!("an atomic batch has 1 to {most} operations, and this one {}", parts.len())))
         } else if let Some(part) = twice {
             Err(Error::BadRequest(format!("an atomic batch has each key once, and this one has {} twice", part.key)))
-        } else if longest > options.key_bytes_max {
+        } else if let Some(longest) = too_long {
             let most = options.key_bytes_max;
             Err(Error::BadRequest(format!("a key has {longest} bytes; at most {most} are allowed")))
+        } else if !parts.iter().all(|part| part.key.is_storable()) {
+            Err(no_value())
         } else if let Some(key) = foreign {
             Err(foreign_expiry(key))
         } else if self.in_flight.len() + self.waiting.len() + self.gathers.len() >= options.requests_max {
@@ -562,7 +585,12 @@ impl ShardCore {
     /// Checks that all keys of a batch are in `partition`. Keys of different partitions can't change atomically.
     fn check_places(&self, partition: PartitionId, operation: &Operation) -> Result<(), Error> {
         let Operation::Batch(parts) = operation else { return Ok(()) };
-        if self.view.key_hash() == Some(KeyHash::Xxh3) {
+        // Key spaces may share a partition, but only by chance.
+        let space = parts.first().map(|part| part.key.space()).unwrap_or_default();
+        if parts.iter().any(|part| part.key.space() != space) {
+            return Err(Error::BadRequest("an atomic batch has keys of one database, or of none".to_owned()));
+        }
+        if space == KeySpace::Main && self.view.key_hash() == Some(KeyHash::Xxh3) {
             let why = "this cluster was founded by 0.1.0, and can't keep keys together: atomic batches need a new one";
             return Err(Error::BadRequest(why.to_owned()));
         }

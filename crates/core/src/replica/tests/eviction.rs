@@ -1,10 +1,11 @@
 //! Values that make room for others.
 
+use jumpgate_types::api::{Database, KeySpace};
 use jumpgate_types::base::Level;
 use jumpgate_types::base::rule::{Rule, with_broken};
 
 use super::*;
-use crate::store::LastUse;
+use crate::store::{LastUse, Record};
 
 /// Whether the eviction of `key` was ordered.
 fn evict(net: &mut Net, name: &str, level: Level) -> bool {
@@ -56,7 +57,7 @@ fn files_and_values_that_are_being_written_stay() {
 
 #[test]
 fn the_only_value_is_found_among_many_files() {
-    for name in ["a", "files", "files0", "z"] {
+    for name in ["a", "files", "files0", "z", "binary:a"] {
         let mut net = Net::new(2, &[0, 1], 2);
         for nth in 0..200 {
             let folder = if nth % 2 == 0 { api::FILES } else { api::RESERVED };
@@ -92,4 +93,27 @@ fn reads_count_as_use_and_the_leader_reports_them_now_and_then() {
     let reported = (1000..2000).filter(|second| reports(*second, Some(idle))).count();
     assert!((9..=11).contains(&reported), "every 100 s, if values go after 400 s: {reported}");
     assert!(!backup.reports_use(&key("other"), None));
+}
+
+#[test]
+fn the_few_expiring_keys_of_a_database_are_in_every_sample_and_no_others() {
+    let mut net = Net::new(2, &[0, 1], 2);
+    let mut store = |key: &Key, expires_at| {
+        let record = Record { value: Blob::default(), content_type: None, version: Version(1), expires_at };
+        net.replicas[0].forge(key, Some(record));
+    };
+    (0..5000).for_each(|nth| store(&key(&format!("0:{nth}")), None));
+    let script = Key::in_space(KeySpace::Database(Database::SCRIPTS), b"sha").expect("a key");
+    let expiring = ["0:17", "0:4242"].map(key);
+    expiring.iter().chain([&script]).for_each(|key| store(key, Some(Instant(u64::MAX / 2))));
+    for bits in [0, 1 << 40, u64::MAX] {
+        let sample: std::collections::BTreeSet<Key> = net.replicas[0].evictable(bits, 16).map(Stored::key).collect();
+        assert_eq!(sample, expiring.clone().into());
+    }
+    assert_eq!(net.replicas[0].first_evictable().map(Stored::key), Some(key("0:17")));
+    assert!(!evict(&mut net, "0:1", Level::THIRD) && net.replicas[0].read_evictable(&script).is_none());
+    net.write(0, 1, put("0:job", "v"));
+    assert!(!net.replicas[0].has_pending_values(), "no write should wait for this one's memory");
+    net.write(0, 2, delete("0:*"));
+    assert!(net.replicas[0].first_evictable().is_none() && net.replicas[0].has_pending_values());
 }

@@ -14,7 +14,7 @@ fn net_with_learner() -> Net {
     with_learner(net)
 }
 
-fn with_learner(mut net: Net) -> Net {
+pub(super) fn with_learner(mut net: Net) -> Net {
     net.settle();
     net.change(|record| record.learners = set(&[2]));
     net.tell_all();

@@ -7,11 +7,11 @@ use jumpgate_types::base::rule::with_broken;
 use super::*;
 
 /// The copy that is called back, its successor as primary, and the learner that counts meanwhile.
-const LATE: u8 = 0;
-const SUCCESSOR: u8 = 1;
-const LEARNER: u8 = 2;
+pub(super) const LATE: u8 = 0;
+pub(super) const SUCCESSOR: u8 = 1;
+pub(super) const LEARNER: u8 = 2;
 /// A third in-sync copy.
-const THIRD: u8 = 3;
+pub(super) const THIRD: u8 = 3;
 
 const LEVELS: [Level; 2] = [Level::SECOND, Level::THIRD];
 
@@ -26,7 +26,7 @@ fn transfer(from: &str, to: &str, amount: i64) -> Operation {
 
 impl Net {
     /// Three accounts with 100 each, on the copies `in_sync`. The first one leads.
-    fn with_accounts(level: Level, in_sync: &[u8]) -> Self {
+    pub(super) fn with_accounts(level: Level, in_sync: &[u8]) -> Self {
         let mut net = Self::unfounded(4, in_sync, 2);
         net.replicas.iter_mut().for_each(|replica| replica.set_level(level));
         net.record.primary = Some(Slot(in_sync[0]));
@@ -41,7 +41,7 @@ impl Net {
     }
 
     /// Delivers the messages for which `arrives` holds with their receiver, and loses the others.
-    fn deliver_if(&mut self, arrives: impl Fn(u8, &Message) -> bool) {
+    pub(super) fn deliver_if(&mut self, arrives: impl Fn(u8, &Message) -> bool) {
         while let Some((from, to, message)) = self.wire.pop_front() {
             if arrives(to.slot.0, &message) {
                 self.message(from.slot.0, to.slot.index(), message);
@@ -50,7 +50,7 @@ impl Net {
     }
 
     /// Only the successor stays in sync. `learner` counts, and the late copy isn't told.
-    fn fail_over(&mut self, learner: u8) {
+    pub(super) fn fail_over(&mut self, learner: u8) {
         self.wire.clear();
         self.promote(SUCCESSOR, &[SUCCESSOR]);
         self.change(|record| {
@@ -63,7 +63,7 @@ impl Net {
     }
 
     /// The successor acknowledges `operation`, long before the learner has its table.
-    fn acknowledge(&mut self, operation: Operation) {
+    pub(super) fn acknowledge(&mut self, operation: Operation) {
         let is_live = |to, message: &Message| to != LATE && !matches!(message, Message::ScanChunk { .. });
         self.deliver_if(is_live);
         self.write(usize::from(SUCCESSOR), 99, operation);
@@ -84,7 +84,7 @@ impl Net {
     }
 
     /// Lets the late copy take over, and returns the values of these keys.
-    fn values_after_call_back<const N: usize>(&mut self, names: [&str; N]) -> [Option<String>; N] {
+    pub(super) fn values_after_call_back<const N: usize>(&mut self, names: [&str; N]) -> [Option<String>; N] {
         self.decide_call_back();
         self.tell(usize::from(LEARNER));
         self.tell(usize::from(LATE));
