@@ -71,7 +71,7 @@ import schemathesis
 
 @schemathesis.hook
 def before_call(context, case, kwargs):
-    if case.method in ("PUT", "POST") and case.path.startswith(("/v1/kv/{key}", "/v1/files/{path}")):
+    if case.method in ("PUT", "POST") and case.path.endswith(("/kv/{key}", "/v1/files/{path}")):
         case.headers["Content-Type"] = "application/octet-stream"
 PYTHON
 export SCHEMATHESIS_HOOKS=hooks PYTHONPATH=$work
@@ -82,7 +82,7 @@ draw() {
         --request-timeout 60 --generation-database none --warnings off \
         --exclude-checks unsupported_method,positive_data_acceptance,negative_data_rejection,missing_required_header "$@"
 }
-draw --exclude-path-regex '^/v1/(admin|feed)'
+draw --exclude-path-regex '^/v1/admin|/feed'
 # Some of these move the leadership, and then there is none for a moment.
 printf '[checks.not_a_server_error]\nexpected-statuses = ["2xx", "3xx", "4xx", "503"]\n' >schemathesis.toml
-draw --include-path-regex '^/v1/(admin|feed$)'
+draw --include-path-regex '^/v1/admin|/feed$'

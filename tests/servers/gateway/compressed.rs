@@ -32,7 +32,7 @@ async fn long_pages_are_compressed_for_clients_that_accept_it() {
         if is_long {
             assert_eq!([packed.header("content-encoding"), packed.header("vary")], ["gzip", "accept-encoding"]);
             assert_eq!(plain.header("vary"), "accept-encoding", "a cache must tell them apart");
-            assert_eq!(plain.body.len() > 64 << 10, target == whole, "{target}: {} bytes", plain.body.len());
+            assert_eq!(plain.body.len() > 64 << 10, target != page, "{target}: {} bytes", plain.body.len());
             assert!(packed.body.len() * 2 < plain.body.len(), "{target}: {} bytes", packed.body.len());
             assert_eq!(unpacked(&packed), plain.body);
             let head = client.ask(&format!("HEAD {target}{TAKES}"), b"").await;

@@ -1,14 +1,30 @@
 //! Paths that the checks treat specially.
 
-/// The path of the feed over WebSockets.
-pub(crate) const FEED_PATH: &str = "/v1/feed";
-/// The path of the feed as server-sent events.
-pub(crate) const EVENTS_PATH: &str = "/v1/feed/sse";
+use jumpgate_types::api::Scope;
+
+/// The feed over WebSockets, below the root of a scope.
+pub(crate) const FEED: &str = "/feed";
+/// The feed as server-sent events.
+pub(crate) const EVENTS: &str = "/feed/sse";
+/// Batches.
+pub(crate) const BATCH: &str = "/batch";
+/// A listing whose parameters are too long for a URL.
+pub(crate) const LIST: &str = "/list";
 
 /// Paths that need no token.
 const OPEN: [&str; 7] = ["/", "/healthz", "/readyz", "/readyz/copies", "/leaderz", "/servez", "/openapi.json"];
 /// Paths that work under any host name and at the connection limit.
 const MONITORING: [&str; 6] = ["/healthz", "/readyz", "/readyz/copies", "/leaderz", "/servez", "/metrics"];
+
+/// The rest of a path after the root of its scope; empty if it has none.
+pub(crate) fn route_of(path: &str) -> &str {
+    Scope::split(path).map_or("", |(_, route)| route)
+}
+
+/// Whether a path is that of [`LIST`], which only reads although its method is POST.
+pub(crate) fn is_posted_listing(path: &str) -> bool {
+    matches!(Scope::split(path), Some((Scope::Binary | Scope::Database(_), LIST)))
+}
 
 /// Whether a path needs no token.
 pub(crate) fn is_open(path: &str) -> bool {

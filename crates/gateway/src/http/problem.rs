@@ -148,6 +148,25 @@ impl Problem {
         Self::new(StatusCode::NOT_FOUND, "no-such-path", "No such path", detail.into(), Extra::Nothing)
     }
 
+    /// No route of a database has this path.
+    pub(crate) fn no_such_database_path() -> Self {
+        let detail = "there is nothing at this path; the values of the databases 0 to 15 are below /v1/db/{n}/kv/";
+        Self { detail: detail.into(), ..Self::no_such_path() }
+    }
+
+    /// The cluster's level has no databases or binary keys.
+    pub(crate) fn level_too_low() -> Self {
+        let detail =
+            "databases and binary keys work only after the cluster's upgrade is finished (jumpgate upgrade --finish)";
+        Self::new(
+            StatusCode::BAD_REQUEST,
+            "level-too-low",
+            "The upgrade is not finished",
+            detail.into(),
+            Extra::Nothing,
+        )
+    }
+
     /// The route doesn't support the method.
     pub(crate) fn method_not_allowed(allowed: &'static str) -> Self {
         let detail = Cow::Owned(format!("allowed here: {allowed}"));

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Buf;
 use futures_util::Stream;
+use jumpgate_types::api::Scope;
 use warp::Filter;
 use warp::http::Method;
 use warp::http::header::{CONNECTION, HeaderValue};
@@ -22,6 +23,7 @@ use super::connection::HttpConnection;
 use super::handlers::feed::{sse, websocket};
 use super::handlers::{admin, batch, delete_prefix, files, kv, list, local};
 use super::headers::finalize;
+use super::paths::{BATCH, EVENTS, FEED, LIST};
 use super::problem::Problem;
 use super::request::body::Body;
 use super::request::call::{Call, call};
@@ -36,7 +38,7 @@ pub(crate) fn routes(
     let values = warp::path("v1").and(warp::path("kv")).and(call()).then(move |call: Arc<Call>, mut body: Body<_>| {
         let connection = Arc::clone(&for_values);
         async move {
-            let reply = kv_or_listing(&connection.shared, &call, &mut body).await;
+            let reply = kv_or_listing(&connection.shared, &call, &mut body, call.path() == "/v1/kv").await;
             finish(&call, body, reply).await
         }
     });
@@ -80,14 +82,33 @@ where
 {
     let shared = &connection.shared;
     let path = call.path();
-    match path.strip_suffix('/').unwrap_or(path) {
-        "/v1/batch" => batch::handle(shared, call, body).await,
-        "/v1/feed" => websocket::handle(connection, call, handshake).await,
-        "/v1/feed/sse" => sse::handle(connection, call).await,
+    let (scope, route) = Scope::split(path).unwrap_or_default();
+    let is_text = scope == Scope::Text;
+    if !is_text {
+        require_level(shared, scope)?;
+    }
+    match route.strip_suffix('/').unwrap_or(route) {
+        BATCH => batch::handle(shared, call, body).await,
+        FEED => websocket::handle(connection, call, handshake).await,
+        EVENTS => sse::handle(connection, call).await,
+        _ if route.starts_with(local::LOCATE) => local::locate(shared, call),
+        _ if route == LIST && !is_text => list::handle_posted(shared, call, body).await,
+        _ if is_below("/kv", route) => kv_or_listing(shared, call, body, route == "/kv").await,
+        _ if is_below("/v1/db", path) => Err(Problem::no_such_database_path()),
         _ if is_below("/v1/files", path) => files::handle(shared, call, body).await,
         _ if is_below("/v1/admin", path) => admin::handle(shared, call, body).await,
         _ => local::handle(shared, &connection.origins, call).await,
     }
+}
+
+/// Refuses a scope that the cluster doesn't have yet.
+fn require_level(shared: &Shared, scope: Scope) -> Result<(), Problem> {
+    if shared.core.level() >= scope.level() {
+        return Ok(());
+    }
+    // A node that is starting doesn't know the level. An export must not conclude that there are no databases.
+    let is_known = shared.core.serves_reads();
+    Err(if is_known { Problem::level_too_low() } else { Problem::not_ready("this node can't answer reads yet") })
 }
 
 /// Adds `Connection: close` if the node is about to stop or the connection exceeds the limit. A WebSocket handshake
@@ -99,17 +120,17 @@ fn closing_if_last(connection: &HttpConnection, mut response: Response) -> Respo
     response
 }
 
-/// `/v1/kv/{key}` and `/v1/kv`.
-async fn kv_or_listing<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>) -> HandlerResult
+/// `/kv/{key}` of any scope, or `/kv` if `is_listing`.
+async fn kv_or_listing<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>, is_listing: bool) -> HandlerResult
 where
     S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
     B: Buf,
 {
-    match call.path().strip_prefix("/v1/kv") {
+    match is_listing {
         // Boxed to keep the future of reads and writes small.
-        Some("") if call.method == Method::DELETE => Box::pin(delete_prefix::handle(shared, call)).await,
-        Some("") => list::handle(shared, call).await,
-        _ => kv::handle(shared, call, body).await,
+        true if call.method == Method::DELETE => Box::pin(delete_prefix::handle(shared, call)).await,
+        true => list::handle(shared, call).await,
+        false => kv::handle(shared, call, body).await,
     }
 }
 

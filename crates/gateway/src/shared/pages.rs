@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use jumpgate_types::api::{Error, Item, Page};
+use jumpgate_types::api::{Error, Item, Page, Scope};
 use jumpgate_types::base::limits;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
@@ -66,6 +66,18 @@ impl Pages {
         }
     }
 
+    /// The same for keys of `scope`. A few keys of a database can fill a page.
+    pub(crate) async fn reserve_in(
+        &self,
+        scope: Scope,
+        limit: u32,
+        values: bool,
+        wait: Duration,
+    ) -> Result<PagePermit, Error> {
+        let weight = if matches!(scope, Scope::Database(_)) { limits::DATABASE_KEY_BYTES_MAX / KEY_BYTES } else { 1 };
+        self.reserve(limit.saturating_mul(weight as u32), values, wait).await
+    }
+
     /// Adjusts the reservation to the actual size of the page.
     pub(crate) fn settle(&self, permit: &mut PagePermit, values: bool, bytes: usize) {
         let pool = if values { &self.values } else { &self.keys };
@@ -107,6 +119,7 @@ pub(crate) fn hide_reserved(page: &mut Page) {
         page.items.truncate(end);
         page.next_after = None;
     }
+    page.next_after.take_if(|after| !after.is_text());
 }
 
 #[cfg(test)]

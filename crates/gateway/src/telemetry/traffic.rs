@@ -9,6 +9,8 @@ use std::cell::Cell;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
+use jumpgate_types::api::Scope;
+
 use super::redis::RedisTraffic;
 
 /// Sets of counters. With more threads, some share a set.
@@ -122,7 +124,7 @@ impl Route {
     /// The route of a raw path.
     #[must_use]
     pub fn of(path: &str) -> Self {
-        let Some(rest) = path.strip_prefix("/v1/") else {
+        let Some((scope, rest)) = Scope::split(path) else {
             return match path {
                 "/healthz" | "/readyz" | "/readyz/copies" | "/leaderz" | "/servez" => Self::Health,
                 "/metrics" => Self::Metrics,
@@ -130,15 +132,19 @@ impl Route {
                 _ => Self::Other,
             };
         };
+        let rest = &rest[1..];
         let first = rest.split_once('/').map_or(rest, |(first, _)| first);
         match first {
             "kv" if rest.len() == first.len() => Self::List,
             "kv" => Self::Kv,
             "batch" => Self::Batch,
             "feed" => Self::Feed,
+            "locate" => Self::Cluster,
+            "list" if scope != Scope::Text => Self::List,
+            _ if scope != Scope::Text => Self::Other,
             "files" => Self::Files,
             "admin" => Self::Admin,
-            "cluster" | "locate" => Self::Cluster,
+            "cluster" => Self::Cluster,
             _ => Self::Other,
         }
     }
@@ -432,6 +438,9 @@ mod tests {
             ("/v1/kv/", Route::Kv),
             ("/v1/kv", Route::List),
             ("/v1/kvx", Route::Other),
+            ("/v1/db/3/kv/a", Route::Kv),
+            ("/v1/binary/feed", Route::Feed),
+            ("/v1/db/3/admin", Route::Other),
             ("/v1/feed/sse", Route::Feed),
             ("/v1/cluster", Route::Cluster),
             ("/v1/cluster/map", Route::Cluster),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::de::{Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::json::{read_body, to_base64, whole_number};
+use super::json::{Keyed, from_base64, read_body, text_name, to_base64, whole_number};
 use super::{ContentType, HeadersJson, Key};
 use crate::base::{Version, limits};
 
@@ -20,7 +20,7 @@ pub struct BatchJson {
     pub ops: Vec<BatchOpJson>,
 }
 
-/// One operation of a batch.
+/// One operation of a batch. For a key of a database, or a binary key, it needs [`Self::keyed`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BatchOpJson {
@@ -50,7 +50,7 @@ pub struct BatchOpJson {
 
 impl BatchOpJson {
     fn of(op: BatchOpKind, key: &Key) -> Self {
-        let (key, headers) = (key.as_str().to_owned(), HeadersJson::new());
+        let (key, headers) = (if key.is_text() { key.as_str() } else { "" }.to_owned(), HeadersJson::new());
         Self { op, key, value: None, content_type: None, headers, if_match: None, ttl_ms: None, idempotency_key: None }
     }
 
@@ -78,6 +78,13 @@ impl BatchOpJson {
         Self::of(BatchOpKind::Delete, key)
     }
 
+    /// The same with the name of `key`, for a batch in the key's [scope](super::Scope). Without this, an operation on a key
+    /// that isn't [text](Key::is_text) names no key, so that it can't change the main key space by mistake.
+    #[must_use]
+    pub fn keyed(self, key: &Key) -> Keyed<Self> {
+        Keyed::new(key, Self { key: text_name(key).to_owned(), ..self })
+    }
+
     /// The same, only if the key has this version.
     #[must_use]
     pub fn if_match(self, version: Version) -> Self {
@@ -95,6 +102,14 @@ impl BatchOpJson {
     #[must_use]
     pub fn ttl(self, ttl: Duration) -> Self {
         Self { ttl_ms: Some(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1)), ..self }
+    }
+}
+
+impl Keyed<BatchOpJson> {
+    /// The name of its key.
+    #[must_use]
+    pub fn name(&self) -> &[u8] {
+        self.binary_key.as_deref().unwrap_or(self.json.key.as_bytes())
     }
 }
 
@@ -208,6 +223,15 @@ pub struct BatchRequest {
     pub ops: Vec<Result<BatchOpJson, String>>,
 }
 
+/// A [`BatchRequest`] whose keys may be binary.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyedBatchRequest {
+    /// Whether either all operations are to be done or none.
+    pub atomic: bool,
+    /// The operations, or the reasons why they are invalid.
+    pub ops: Vec<Result<Keyed<BatchOpJson>, String>>,
+}
+
 /// A request body. `T` is a parsed operation, or its raw JSON.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -225,22 +249,45 @@ struct Body<T> {
 /// If the body is no list of operations or has too many, or if one has an unknown `op` or field. Ignoring that could
 /// change the meaning of a request.
 pub fn read(body: &[u8]) -> Result<BatchRequest, String> {
+    let KeyedBatchRequest { atomic, ops } = read_keyed(body, false)?;
+    Ok(BatchRequest { atomic, ops: ops.into_iter().map(|op| op.map(|op| op.json)).collect() })
+}
+
+/// Parses a body. Its operations may have `key_base64` instead of `key` if `takes_binary`.
+///
+/// # Errors
+/// As for [`read`].
+pub fn read_keyed(body: &[u8], takes_binary: bool) -> Result<KeyedBatchRequest, String> {
     let error = match read_body::<Body<BatchOpJson>>(body) {
-        Ok(Body { atomic, ops }) => return Ok(BatchRequest { atomic, ops: ops.into_iter().map(Ok).collect() }),
+        Ok(Body { atomic, ops }) => {
+            return Ok(KeyedBatchRequest { atomic, ops: ops.into_iter().map(Keyed::text).map(Ok).collect() });
+        }
         Err(error) => error,
     };
     let unread: Body<serde_json::Value> = read_body(body).map_err(|_| error)?;
-    let read = |(nth, op): (usize, serde_json::Value)| {
+    let read = |(nth, mut op): (usize, serde_json::Value)| {
         let is_operation = op.get("op").is_some();
+        let binary_key = if takes_binary { take_binary_key(&mut op) } else { Ok(None) };
         match serde_json::from_value(op).map_err(|error| error.to_string()) {
             Err(error) if !is_operation || error.starts_with("unknown ") => {
                 Err(format!("the body: ops[{nth}]: {error}"))
             }
-            read => Ok(read),
+            json => Ok(binary_key.and_then(|binary_key| Ok(Keyed { binary_key, json: json? }))),
         }
     };
     let ops = unread.ops.into_iter().enumerate().map(read).collect::<Result<_, String>>()?;
-    Ok(BatchRequest { atomic: unread.atomic, ops })
+    Ok(KeyedBatchRequest { atomic: unread.atomic, ops })
+}
+
+/// Replaces `key_base64` by an empty `key`, and returns its bytes.
+fn take_binary_key(op: &mut serde_json::Value) -> Result<Option<Vec<u8>>, String> {
+    let Some(fields) = op.as_object_mut() else { return Ok(None) };
+    let Some(encoded) = fields.remove("key_base64") else { return Ok(None) };
+    if fields.insert("key".to_owned(), "".into()).is_some_and(|key| key != "") {
+        return Err("it has key and key_base64; write one of them".to_owned());
+    }
+    let encoded = encoded.as_str().ok_or("key_base64 is not a string")?;
+    from_base64(encoded).map(Some).map_err(|reason| format!("key_base64 is {reason}"))
 }
 
 /// Reads operations up to the limit, and names an invalid one. Operations beyond the limit aren't read.

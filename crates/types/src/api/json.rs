@@ -5,9 +5,9 @@ use base64::alphabet;
 use base64::engine::general_purpose::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use serde::de::{DeserializeOwned, Error as _};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{ContentType, EventKind, FeedEvent, HeadersJson, Item, Page};
+use super::{ContentType, EventKind, FeedEvent, HeadersJson, Item, Key, Location, Page};
 use crate::base::text;
 
 /// A page of a listing: `{"items":[…],"cursor":…|null}`.
@@ -22,7 +22,8 @@ pub struct PageJson {
 /// One key of a listing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ItemJson {
-    /// The key.
+    /// The key; empty if it is [binary](Keyed).
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub key: String,
     /// The version of its value.
     pub version: u64,
@@ -41,6 +42,71 @@ pub struct ItemJson {
     pub value: Option<String>,
 }
 
+/// A JSON form whose key may be binary, that is empty or not UTF-8. Then it has `key_base64` instead of `key`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Keyed<T> {
+    /// The name of the key, if it is binary.
+    #[serde(default, rename = "key_base64", skip_serializing_if = "Option::is_none")]
+    #[serde(serialize_with = "write_base64", deserialize_with = "read_base64")]
+    pub binary_key: Option<Vec<u8>>,
+    /// The other fields.
+    #[serde(flatten)]
+    pub json: T,
+}
+
+impl<T> Keyed<T> {
+    /// `json`, which was made for `key`.
+    pub fn new(key: &Key, json: T) -> Self {
+        let is_binary = !key.is_text() && key.whole_database().is_none() && text_name(key).is_empty();
+        Self { binary_key: is_binary.then(|| key.name().to_vec()), json }
+    }
+
+    /// `json`, whose key is text or missing.
+    pub const fn text(json: T) -> Self {
+        Self { binary_key: None, json }
+    }
+}
+
+impl Keyed<ItemJson> {
+    /// The name of its key.
+    #[must_use]
+    pub fn name(&self) -> &[u8] {
+        self.binary_key.as_deref().unwrap_or(self.json.key.as_bytes())
+    }
+}
+
+impl Keyed<EventJson> {
+    /// The name of its key; `None` in a flush, and in messages about the feed itself.
+    #[must_use]
+    pub fn name(&self) -> Option<&[u8]> {
+        self.binary_key.as_deref().or(self.json.key.as_deref().map(str::as_bytes))
+    }
+}
+
+impl Keyed<Location> {
+    /// The JSON form of the location of `key`.
+    #[must_use]
+    pub fn location(key: &Key, location: Location) -> Self {
+        Self::new(key, Location { key: text_name(key).to_owned(), ..location })
+    }
+}
+
+/// The field `key`: the name, or nothing if that is binary.
+#[must_use]
+pub fn text_name(key: &Key) -> &str {
+    std::str::from_utf8(key.name()).unwrap_or_default()
+}
+
+fn write_base64<S: Serializer>(bytes: &Option<Vec<u8>>, serializer: S) -> Result<S::Ok, S::Error> {
+    bytes.as_deref().map(to_base64).serialize(serializer)
+}
+
+fn read_base64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<u8>>, D::Error> {
+    let text = Option::<String>::deserialize(deserializer)?;
+    text.map(|text| from_base64(&text).map_err(|reason| D::Error::custom(format!("key_base64 is {reason}"))))
+        .transpose()
+}
+
 /// What one request to delete a prefix did.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeletedJson {
@@ -55,10 +121,11 @@ pub struct DeletedJson {
 /// One message of the feed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventJson {
-    /// `put`, `delete`, `expire` or `snapshot`; `live`, `gap` or `end` for messages about the feed itself.
+    /// `put`, `delete`, `expire` or `snapshot`; `flush` if a database was emptied; `live`, `gap` or `end` for messages
+    /// about the feed itself.
     #[serde(rename = "type")]
     pub kind: String,
-    /// The key; `None` in messages about the feed itself.
+    /// The key; `None` if it is [binary](Keyed), in a flush, and in messages about the feed itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
     /// The version of the new value or of the removal.
@@ -180,7 +247,7 @@ impl From<&Item> for ItemJson {
     fn from(item: &Item) -> Self {
         let (content_type, headers) = ContentType::to_json(item.content_type.as_ref());
         Self {
-            key: item.key.as_str().to_owned(),
+            key: text_name(&item.key).to_owned(),
             version: item.version.0,
             size: item.value_bytes,
             content_type,
@@ -200,11 +267,16 @@ impl From<&Page> for PageJson {
     }
 }
 
+fn event_key(key: &Key) -> Option<String> {
+    Some(text_name(key)).filter(|name| !name.is_empty()).map(str::to_owned)
+}
+
 impl EventJson {
     /// The JSON form of a change, optionally with its value.
     #[must_use]
     pub fn of(event: &FeedEvent, values: bool) -> Self {
         let kind = match event.kind {
+            _ if event.key.whole_database().is_some() => "flush",
             EventKind::Put => "put",
             EventKind::Delete => "delete",
             EventKind::Expire | EventKind::Evict => "expire",
@@ -212,7 +284,7 @@ impl EventJson {
         let (content_type, headers) = ContentType::to_json(event.content_type.as_ref());
         Self {
             kind: kind.to_owned(),
-            key: Some(event.key.as_str().to_owned()),
+            key: event_key(&event.key),
             version: Some(event.version.0),
             content_type,
             headers,
@@ -229,7 +301,7 @@ impl EventJson {
         let (content_type, headers) = ContentType::to_json(item.content_type.as_ref());
         Self {
             kind: "snapshot".to_owned(),
-            key: Some(item.key.as_str().to_owned()),
+            key: event_key(&item.key),
             version: Some(item.version.0),
             content_type,
             headers,

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `key` | [`Key`] and [`ContentType`], validated |
 //! | `key_space` | [`KeySpace`], [`Database`]: keys of any bytes, and how they are stored |
+//! | `scope` | [`Scope`]: the keys that a route, a listing or a feed is about |
 //! | `content` | the headers that are stored with a content type |
 //! | `request` | [`Request`], [`Operation`], [`Precondition`] |
 //! | `decimal` | [`Decimal`]: the value of a counter |
@@ -37,6 +38,7 @@ mod key;
 mod key_space;
 mod request;
 mod response;
+mod scope;
 mod status;
 
 pub use admin::{AdminAction, AdminReport, AdminRequest, LastCopies, Prospect, Recovered};
@@ -52,6 +54,7 @@ pub use key::{ContentType, FILES, Key, KeyError, RESERVED, UPLOADS};
 pub use key_space::{Database, KeySpace};
 pub use request::{BatchPart, Change, Consistency, Match, Operation, Precondition, PutMode, Request, Returns};
 pub use response::{Item, Page, Response, Value};
+pub use scope::Scope;
 pub use status::{
     ClusterStatus, HealingStatus, HeldBackStatus, Location, NodeStatus, PartitionCounts, PartitionMap, PartitionState,
     PeerStatus, Role, TimingStatus, TrafficStatus, UpgradeStatus, VerificationStatus,

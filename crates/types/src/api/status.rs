@@ -254,7 +254,8 @@ pub struct PartitionMap {
 /// The location of a key: `/v1/locate/{key}`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Location {
-    /// The key.
+    /// The key; empty if it is [binary](super::json::Keyed).
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub key: String,
     /// Its hash slot, from 0 to 16383, as Redis Cluster counts them; `None` in clusters that were founded by 0.1.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]

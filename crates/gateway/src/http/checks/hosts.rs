@@ -15,7 +15,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use warp::http::header::{HOST, HeaderName, ORIGIN, UPGRADE};
 use warp::http::{Method, Request, Version};
 
-use crate::http::paths::{EVENTS_PATH, is_monitoring};
+use crate::http::paths::{EVENTS, is_monitoring, route_of};
 use crate::http::problem::Problem;
 
 /// The browser's statement about the page that sends a request.
@@ -75,7 +75,7 @@ impl Hosts {
             return Ok(());
         };
         let may_change = !matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
-        let watches = request.headers().contains_key(UPGRADE) || request.uri().path() == EVENTS_PATH;
+        let watches = request.headers().contains_key(UPGRADE) || route_of(request.uri().path()).starts_with(EVENTS);
         if !may_change && !watches {
             return Ok(());
         }

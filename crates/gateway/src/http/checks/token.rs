@@ -6,7 +6,7 @@ use warp::http::Method;
 use warp::http::header::{AUTHORIZATION, HeaderMap, SEC_WEBSOCKET_PROTOCOL, UPGRADE};
 
 use crate::access::Role;
-use crate::http::paths::FEED_PATH;
+use crate::http::paths::{BATCH, FEED, is_posted_listing, route_of};
 use crate::http::problem::Problem;
 use crate::http::request::target::is_below;
 
@@ -19,7 +19,9 @@ const SCHEME: &str = "bearer ";
 /// The minimum role for a request. Handlers check keys. A batch needs `read` here, because each of its operations is
 /// checked by itself.
 pub(crate) fn role_of(method: &Method, path: &str) -> Role {
-    let reads = matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS) || path == "/v1/batch";
+    let reads = matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS)
+        || route_of(path) == BATCH
+        || is_posted_listing(path);
     if is_below("/v1/admin", path) {
         Role::Admin
     } else if reads {
@@ -40,7 +42,7 @@ pub(crate) fn token_of<'a>(headers: &'a HeaderMap, path: &str) -> Result<Option<
         let (scheme, token) = line.as_bytes().split_at(line.len().min(SCHEME.len()));
         return Ok(scheme.eq_ignore_ascii_case(SCHEME.as_bytes()).then(|| token.trim_ascii()));
     }
-    if path != FEED_PATH || !headers.contains_key(UPGRADE) {
+    if route_of(path) != FEED || !headers.contains_key(UPGRADE) {
         return Ok(None);
     }
     Ok(subprotocols(headers).find_map(|offered| offered.strip_prefix(SUBPROTOCOL_TOKEN)).map(str::as_bytes))
@@ -68,6 +70,9 @@ mod tests {
             (Method::DELETE, "/v1/kv/v1/admin", Role::Write),
             (Method::POST, "/v1/batch", Role::Read),
             (Method::POST, "/v1/batch/", Role::Write),
+            (Method::POST, "/v1/db/2/batch", Role::Read),
+            (Method::POST, "/v1/db/2/list", Role::Read),
+            (Method::POST, "/v1/db/2/kv/list", Role::Write),
             (Method::GET, "/v1/cluster", Role::Read),
             (Method::GET, "/v1/admin/transfer", Role::Admin),
             (Method::POST, "/v1/admin", Role::Admin),
@@ -94,6 +99,7 @@ mod tests {
         }
         let offered = "jumpgate.feed, bearer.abc";
         assert_eq!(shown("sec-websocket-protocol", offered, "/v1/feed"), some("abc"));
+        assert_eq!(shown("sec-websocket-protocol", offered, "/v1/db/2/feed"), some("abc"));
         assert_eq!(shown("sec-websocket-protocol", offered, "/v1/feed/sse"), None);
         let mut twice = HeaderMap::new();
         twice.append(AUTHORIZATION, HeaderValue::from_static("Bearer a"));

@@ -7,10 +7,11 @@
 use std::time::Duration;
 
 use jumpgate_types::api::json::{DeletedJson, to_base64};
-use jumpgate_types::api::{Error, Item, Key, Match, Operation, Outcome, Precondition, Request, Response};
+use jumpgate_types::api::{Error, Item, Key, Match, Operation, Outcome, Precondition, Request, Response, Scope};
+use jumpgate_types::base::limits;
 use tokio::time::Instant;
 
-use super::list::{PageRequest, fetch_page, prefix_of};
+use super::list::{PageRequest, cursor_of, fetch_page, prefix_of};
 use crate::access::Role;
 use crate::http::answers::value::unexpected;
 use crate::http::answers::{HandlerResult, json};
@@ -22,25 +23,29 @@ use crate::shared::{Arrival, GRACE, Shared, no_quorum, wait};
 const PARAMETERS: [&str; 4] = ["prefix", "limit", "cursor", "timeout"];
 /// Deletes under way at once.
 const DELETES_AT_ONCE: usize = 250;
+/// Only keys of databases are longer.
+const CURSOR_BYTES_MAX: usize = 4 * limits::KEY_BYTES_MAX;
 
 pub(crate) async fn handle(shared: &Shared, call: &Call) -> HandlerResult {
     let query = call.query();
     query.only(&PARAMETERS)?;
-    let prefix = prefix_of(query)?;
+    let scope = call.scope();
+    let prefix = prefix_of(scope, query)?;
     if prefix.is_empty() {
         return Err(Problem::bad_request("a DELETE without a key needs a prefix: ?prefix=sessions/"));
     }
     call.refuse_conditions("If-Match and If-None-Match are for a single key, not for a prefix")?;
     call.may_below(shared, Role::Write, &prefix)?;
     let limit = query.limit()?;
-    let after = query.cursor(|bytes| Key::new(bytes).ok())?;
+    let after = cursor_of(scope, query)?;
     let timeout = call.timeout(&shared.options)?;
     call.redirect(shared)?;
     let begun = Instant::now();
-    let _permit = shared.pages.reserve(limit, false, timeout).await?;
+    let _permit = shared.pages.reserve_in(scope, limit, false, timeout).await?;
     let left = timeout.saturating_sub(begun.elapsed()).max(Duration::from_millis(1));
     let page =
-        fetch_page(shared, PageRequest { prefix: &prefix, after: after.clone(), limit, values: false }, left).await?;
+        fetch_page(shared, PageRequest { scope, prefix: &prefix, after: after.clone(), limit, values: false }, left)
+            .await?;
     call.confirm(shared)?;
     if page.degraded {
         return Err(no_quorum().into());
@@ -57,8 +62,10 @@ pub(crate) async fn handle(shared: &Shared, call: &Call) -> HandlerResult {
     let is_over = progress.complete == page.items.len() && resume.is_none();
     // The cursor for "from the start". Many languages treat an empty string as no cursor, so it is NUL, which sorts
     // before every key with the prefix unless the prefix begins with NUL.
-    let beginning = if prefix.starts_with(b"\0") { &b""[..] } else { b"\0" };
-    let cursor = to_base64(resume.as_ref().map_or(beginning, Key::as_bytes));
+    let beginning = if scope == Scope::Text && prefix.starts_with(b"\0") { &b""[..] } else { b"\0" };
+    let resume = resume.as_ref().map_or(beginning, Key::as_bytes);
+    // A long key doesn't fit into a URL. Its beginning sorts before it, and the keys between the two are deleted.
+    let cursor = to_base64(&resume[..resume.len().min(CURSOR_BYTES_MAX)]);
     json(&DeletedJson {
         deleted: progress.deleted,
         changed: progress.changed,

@@ -45,7 +45,7 @@ where
 
 pub(crate) async fn read(shared: &Shared, call: &Call) -> HandlerResult {
     let key = key_of(call.path(), shared.options.key_bytes_max)?;
-    call.may_key(shared, Role::Read, key.as_bytes())?;
+    call.may_key(shared, Role::Read, key.name())?;
     let consistency = match call.query().text("consistency")?.as_deref() {
         None | Some("linearizable") => Consistency::Linearizable,
         Some("stale") => Consistency::Stale,
@@ -78,7 +78,7 @@ where
     B: Buf,
 {
     let key = key_of(call.path(), shared.options.key_bytes_max)?;
-    call.may_key(shared, Role::Write, key.as_bytes())?;
+    call.may_key(shared, Role::Write, key.name())?;
     refuse_content_range(&call.headers)?;
     let ttl_ms = match call.query().duration("ttl")? {
         None => None,
@@ -108,7 +108,7 @@ where
 
 async fn delete(shared: &Shared, call: &Call) -> HandlerResult {
     let key = key_of(call.path(), shared.options.key_bytes_max)?;
-    call.may_key(shared, Role::Write, key.as_bytes())?;
+    call.may_key(shared, Role::Write, key.name())?;
     let timeout = call.timeout(&shared.options)?;
     let precondition = preconditions(&call.headers)?;
     call.redirect(shared)?;

@@ -3,8 +3,10 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use jumpgate_types::api::json::{ItemJson, to_base64};
-use jumpgate_types::api::{self, Key, Operation, Page, RESERVED};
+use bytes::Buf;
+use futures_util::Stream;
+use jumpgate_types::api::json::{ItemJson, Keyed, to_base64};
+use jumpgate_types::api::{self, Key, Operation, Page, RESERVED, Scope};
 use jumpgate_types::base::{Blob, limits};
 use tokio::time::Instant;
 use warp::http::Method;
@@ -15,12 +17,14 @@ use crate::http::answers::value::unexpected;
 use crate::http::answers::{HandlerResult, options};
 use crate::http::headers::{DEGRADED, TRUE};
 use crate::http::problem::Problem;
+use crate::http::request::body::{Body, BodyLimit};
 use crate::http::request::call::Call;
 use crate::http::request::target::Query;
 use crate::shared::Shared;
 use crate::shared::pages::hide_reserved;
 
 const ALLOWED: &str = "GET, HEAD, DELETE, OPTIONS";
+const ALLOWED_POSTED: &str = "POST, OPTIONS";
 
 pub(crate) async fn handle(shared: &Shared, call: &Call) -> HandlerResult {
     match call.method {
@@ -28,18 +32,42 @@ pub(crate) async fn handle(shared: &Shared, call: &Call) -> HandlerResult {
         Method::OPTIONS => return Ok(options(ALLOWED)),
         _ => return Err(Problem::method_not_allowed(ALLOWED)),
     }
-    let query = call.query();
-    let prefix = prefix_of(query)?;
+    list(shared, call, call.query()).await
+}
+
+/// A listing whose parameters are a form in the body. The prefix or the cursor of a long key doesn't fit into a URL.
+pub(crate) async fn handle_posted<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>) -> HandlerResult
+where
+    S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
+    B: Buf,
+{
+    match call.method {
+        Method::POST => {}
+        Method::OPTIONS => return Ok(options(ALLOWED_POSTED)),
+        _ => return Err(Problem::method_not_allowed(ALLOWED_POSTED)),
+    }
+    call.query().only(&["timeout"])?;
+    let limit = BodyLimit::Batch(limits::BATCH_BYTES_MIN);
+    let (bytes, _charge) = body.read_within(limit, &shared.options, &shared.body_bytes).await?;
+    let form = std::str::from_utf8(&bytes).map_err(|_| Problem::bad_request("the body is not percent-encoded"))?;
+    // JSON would otherwise count as an unknown parameter, and list everything.
+    Query(form).only(&["prefix", "limit", "cursor", "values"])?;
+    list(shared, call, Query(form)).await
+}
+
+async fn list(shared: &Shared, call: &Call, query: Query<'_>) -> HandlerResult {
+    let scope = call.scope();
+    let prefix = prefix_of(scope, query)?;
     call.may_below(shared, Role::Read, &prefix)?;
     let limit = query.limit()?;
-    let after = query.cursor(|bytes| Key::new(bytes).ok())?;
+    let after = cursor_of(scope, query)?;
     let values = query.switch("values")?;
     let timeout = call.timeout(&shared.options)?;
     call.redirect(shared)?;
     let begun = Instant::now();
-    let mut permit = shared.pages.reserve(limit, values, timeout).await?;
+    let mut permit = shared.pages.reserve_in(scope, limit, values, timeout).await?;
     let timeout = timeout.saturating_sub(begun.elapsed()).max(Duration::from_millis(1));
-    let page = fetch_page(shared, PageRequest { prefix: &prefix, after, limit, values }, timeout).await?;
+    let page = fetch_page(shared, PageRequest { scope, prefix: &prefix, after, limit, values }, timeout).await?;
     call.confirm(shared)?;
     let degraded = page.degraded;
     let body = page_json(page);
@@ -52,17 +80,23 @@ pub(crate) async fn handle(shared: &Shared, call: &Call) -> HandlerResult {
 }
 
 /// The parameter `prefix`; empty by default.
-pub(crate) fn prefix_of(query: Query<'_>) -> Result<Cow<'_, [u8]>, Problem> {
+pub(crate) fn prefix_of(scope: Scope, query: Query<'_>) -> Result<Cow<'_, [u8]>, Problem> {
     let prefix = query.bytes("prefix")?.unwrap_or_default();
-    if prefix.len() > limits::KEY_BYTES_MAX {
-        let bytes_max = limits::KEY_BYTES_MAX;
+    let bytes_max = scope.name_bytes_max();
+    if prefix.len() > bytes_max {
         return Err(Problem::bad_request(format!("the prefix is longer than any key can be ({bytes_max} bytes)")));
     }
     Ok(prefix)
 }
 
-/// Up to `limit` keys with `prefix`, behind `after`.
+/// The parameter `cursor`: the stored bytes of the key after which the page begins.
+pub(crate) fn cursor_of(scope: Scope, query: Query<'_>) -> Result<Option<Key>, Problem> {
+    query.cursor(|bytes| Key::from_stored(&bytes).filter(|key| key.is_text() || Scope::of(key) == scope))
+}
+
+/// Up to `limit` keys whose names begin with `prefix`, behind `after`.
 pub(crate) struct PageRequest<'a> {
+    pub(crate) scope: Scope,
     pub(crate) prefix: &'a [u8],
     pub(crate) after: Option<Key>,
     pub(crate) limit: u32,
@@ -72,13 +106,13 @@ pub(crate) struct PageRequest<'a> {
 
 /// One page of keys. Internal keys are included only if the prefix begins as they do.
 pub(crate) async fn fetch_page(shared: &Shared, request: PageRequest<'_>, timeout: Duration) -> Result<Page, Problem> {
-    let PageRequest { prefix, after, limit, values } = request;
-    let list = Operation::List { prefix: Blob::from(prefix), after, limit, values };
+    let PageRequest { scope, prefix, after, limit, values } = request;
+    let list = Operation::List { prefix: Blob::from(scope.stored_prefix(prefix)), after, limit, values };
     let mut page = match shared.submit(list, timeout).await? {
         api::Response::Page(page) => page,
         other => return Err(unexpected(&other)),
     };
-    if !prefix.starts_with(RESERVED.as_bytes()) {
+    if scope == Scope::Text && !prefix.starts_with(RESERVED.as_bytes()) {
         hide_reserved(&mut page);
     }
     Ok(page)
@@ -94,7 +128,7 @@ fn page_json(page: Page) -> Vec<u8> {
         if nth > 0 {
             json.push(b',');
         }
-        write_json(&mut json, &ItemJson::from(&item));
+        write_json(&mut json, &Keyed::new(&item.key, ItemJson::from(&item)));
     }
     json.extend_from_slice(b"],\"cursor\":");
     write_json(&mut json, &page.next_after.map(|key| to_base64(key.as_bytes())));

@@ -1,14 +1,12 @@
 //! What every node answers itself, leader or not: the dashboard, the cluster's state, metrics, health checks, and 404
 //! for unknown paths.
 
-use std::sync::LazyLock;
-
+use jumpgate_types::api::json::Keyed;
 use jumpgate_types::api::{ClusterStatus, StatusWithKept, TrafficStatus};
 use warp::http::Method;
 use warp::http::header::{ALLOW, HeaderValue};
-use warp::reply::Response;
 
-use super::dashboard;
+use super::{dashboard, openapi};
 use crate::access::Role;
 use crate::http::answers::compress;
 use crate::http::answers::{HandlerResult, json, options};
@@ -32,13 +30,11 @@ const MAP: &str = "/v1/cluster/map";
 /// Whether this node has all its copies. A rolling restart waits for this before the next node.
 const FILLED: &str = "/readyz/copies";
 
-const LOCATE: &str = "/v1/locate/";
+/// Below the root of any scope.
+pub(crate) const LOCATE: &str = "/locate/";
 
 pub(crate) async fn handle(shared: &Shared, origins: &Origins, call: &Call) -> HandlerResult {
     let path = call.path();
-    if path.starts_with(LOCATE) {
-        return locate(shared, call);
-    }
     let is_known = matches!(path, "/" | "/v1/cluster" | MAP | "/metrics" | OPENAPI);
     if !is_known && !HEALTH.contains(&path) {
         return Err(Problem::no_such_path());
@@ -65,7 +61,7 @@ pub(crate) async fn handle(shared: &Shared, origins: &Origins, call: &Call) -> H
             Ok(text) => Ok(compress::answer(PROMETHEUS_TEXT, text)),
             Err(_) => Err(Problem::not_ready("this node's metrics were not available in time")),
         },
-        OPENAPI => Ok(openapi()),
+        OPENAPI => Ok(openapi::answer()),
         _ => health_check(shared, path),
     }
 }
@@ -104,25 +100,21 @@ fn with_traffic(shared: &Shared, mut status: ClusterStatus) -> ClusterStatus {
 }
 
 /// The location of a key, whether or not it exists.
-fn locate(shared: &Shared, call: &Call) -> HandlerResult {
+pub(crate) fn locate(shared: &Shared, call: &Call) -> HandlerResult {
     match call.method {
         Method::GET | Method::HEAD => {}
         Method::OPTIONS => return Ok(options(ALLOWED)),
         _ => return Err(Problem::method_not_allowed(ALLOWED)),
     }
     let key = key_below(LOCATE, call.path(), shared.options.key_bytes_max)?;
-    call.may_key(shared, Role::Read, key.as_bytes())?;
+    call.may_key(shared, Role::Read, key.name())?;
     let located = shared.core.locate(&key);
-    located.map_or_else(|| Err(Problem::not_ready("this node knows no cluster yet")), |location| json(&location))
+    located.map_or_else(
+        || Err(Problem::not_ready("this node knows no cluster yet")),
+        |location| json(&Keyed::location(&key, location)),
+    )
 }
 
 fn health_answer(is_healthy: bool, otherwise: &'static str) -> HandlerResult {
     if is_healthy { Ok(compress::answer(TEXT, "ok\n")) } else { Err(Problem::not_ready(otherwise)) }
-}
-
-/// The OpenAPI 3.1 description.
-fn openapi() -> Response {
-    static DESCRIPTION: LazyLock<String> =
-        LazyLock::new(|| include_str!("openapi.json").replacen("VERSION", env!("CARGO_PKG_VERSION"), 1));
-    compress::answer("application/json", DESCRIPTION.as_str())
 }

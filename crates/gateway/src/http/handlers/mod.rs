@@ -8,8 +8,11 @@
 //! | `/v1/files/{path}` | `files` |
 //! | `/v1/feed`, `/v1/feed/sse` | `feed` |
 //! | `/v1/admin/…` | `admin`; `relay` passes a request to the leader's gateway |
-//! | the cluster's state, health checks, metrics, `/openapi.json` | `local` |
+//! | the cluster's state, health checks, metrics | `local` |
+//! | `/openapi.json` | `openapi`, through `local` |
 //! | `/` | `dashboard`, through `local` |
+//!
+//! The routes of keys, batches and the feed are also below `/v1/db/{n}` and `/v1/binary`: see [`jumpgate_types::api::Scope`].
 
 pub(super) mod admin;
 pub(super) mod batch;
@@ -20,5 +23,6 @@ pub(super) mod files;
 pub(super) mod kv;
 pub(super) mod list;
 pub(super) mod local;
+mod openapi;
 mod patch;
 mod relay;

@@ -30,7 +30,7 @@ where
     B: Buf,
 {
     let key = key_of(call.path(), shared.options.key_bytes_max)?;
-    call.may_key(shared, Role::Write, key.as_bytes())?;
+    call.may_key(shared, Role::Write, key.name())?;
     refuse_content_range(&call.headers)?;
     refuse_other_types(&call.headers)?;
     if call.query().bytes("ttl")?.is_some() {

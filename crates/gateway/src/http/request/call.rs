@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Buf;
 use futures_util::Stream;
-use jumpgate_types::api::{Error, Idempotency, Key, KeyError, Operation};
+use jumpgate_types::api::{Error, Idempotency, Key, KeyError, Operation, Scope};
 use jumpgate_types::base::FollowerMode;
 use warp::Filter;
 use warp::http::header::{HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH, UPGRADE};
@@ -16,7 +16,7 @@ use super::body::Body;
 use super::target::{Plus, Query, percent_decode};
 use crate::GatewayOptions;
 use crate::access::{Grant, Role};
-use crate::http::paths::FEED_PATH;
+use crate::http::paths::{FEED, is_posted_listing, route_of};
 use crate::http::problem::Problem;
 use crate::shared::{Arrival, Shared};
 
@@ -45,6 +45,11 @@ impl Call {
         self.uri.path()
     }
 
+    /// The keys that the request is about.
+    pub(crate) fn scope(&self) -> Scope {
+        Scope::split(self.path()).map_or(Scope::Text, |(scope, _)| scope)
+    }
+
     /// The path and the query exactly as they came.
     pub(crate) fn target(&self) -> &str {
         self.uri.path_and_query().map_or("/", PathAndQuery::as_str)
@@ -54,7 +59,7 @@ impl Call {
         Query(self.uri.query().unwrap_or_default())
     }
 
-    /// Refuses the request unless the client has the role `needed` for `key`.
+    /// Refuses the request unless the client has the role `needed` for the key with this name, in any database.
     pub(crate) fn may_key(&self, shared: &Shared, needed: Role, key: &[u8]) -> Result<(), Problem> {
         shared.options.guard.require(self.grant.may_key(needed, key)).map_err(Problem::forbidden)
     }
@@ -98,7 +103,9 @@ impl Call {
             return Ok(());
         }
         let Some(leader_url) = leadership.leader_url else {
-            let is_read = matches!(self.method, Method::GET | Method::HEAD) && !self.path().starts_with(FEED_PATH);
+            let is_read = (matches!(self.method, Method::GET | Method::HEAD)
+                && !route_of(self.path()).starts_with(FEED))
+                || is_posted_listing(self.path());
             let no_leader = || Error::NoQuorum("this node sends clients to the leader and knows none".to_owned());
             return if is_read { Ok(()) } else { Err(no_leader().into()) };
         };
@@ -132,21 +139,29 @@ pub(crate) fn call() -> impl Filter<
 /// A write with this key happens once, however often it is sent.
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
-/// The key in a path: everything after `/v1/kv/`, decoded once.
+/// The key in a path: everything after `/kv/`, decoded once.
 pub(crate) fn key_of(path: &str, key_bytes_max: usize) -> Result<Key, Problem> {
-    key_below("/v1/kv/", path, key_bytes_max)
+    key_below("/kv/", path, key_bytes_max)
 }
 
-/// The key in a path below `root`.
-pub(crate) fn key_below(root: &str, path: &str, key_bytes_max: usize) -> Result<Key, Problem> {
-    let raw = path.strip_prefix(root).ok_or_else(Problem::no_such_path)?;
+/// The key in a path, after the root of its scope and `route`.
+#[inline]
+pub(crate) fn key_below(route: &str, path: &str, key_bytes_max: usize) -> Result<Key, Problem> {
+    let (scope, rest) = Scope::split(path).ok_or_else(Problem::no_such_path)?;
+    let raw = rest.strip_prefix(route).ok_or_else(Problem::no_such_path)?;
     let decoded = percent_decode(raw, Plus::Itself).map_err(|at| {
         Problem::bad_key(format!("the % at {at} of the key is not followed by two hexadecimal digits"))
     })?;
-    if decoded.len() > key_bytes_max {
-        return Err(KeyError::TooLong { bytes: decoded.len(), bytes_max: key_bytes_max }.into());
+    key_named(scope, &decoded, key_bytes_max)
+}
+
+/// The key with this name. `key_bytes_max` is the setting, which is for the main key space.
+#[inline]
+pub(crate) fn key_named(scope: Scope, name: &[u8], key_bytes_max: usize) -> Result<Key, Problem> {
+    if name.len() > key_bytes_max && !matches!(scope, Scope::Database(_)) {
+        return Err(KeyError::TooLong { bytes: name.len(), bytes_max: key_bytes_max }.into());
     }
-    Ok(Key::new(&decoded)?)
+    Ok(scope.key(name)?)
 }
 
 pub(crate) fn ttl_too_long() -> Problem {

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use jumpgate_types::api::batch::{BatchOpJson, BatchResultJson, BatchResultsJson};
+use jumpgate_types::api::json::Keyed;
 use jumpgate_types::api::{BatchPart, Change, Done, Operation, Response};
 use jumpgate_types::base::Version;
 
@@ -20,19 +21,19 @@ use crate::shared::Shared;
 pub(crate) async fn execute(
     shared: &Shared,
     call: &Call,
-    ops: Vec<Result<BatchOpJson, String>>,
+    ops: Vec<Result<Keyed<BatchOpJson>, String>>,
     timeout: Duration,
 ) -> HandlerResult {
     let count = ops.len();
     let parts = ops.into_iter().enumerate().map(|(index, op)| {
         let wrong = |detail: &str| Problem::bad_request(format!("ops[{index}]: {detail}"));
         let named = |problem: Problem| problem.of_operation(index);
-        let op = validate(shared, op.map_err(|reason| wrong(&reason))?).map_err(named)?;
+        let op = validate(shared, call.scope(), op.map_err(|reason| wrong(&reason))?).map_err(named)?;
         if op.idempotency.is_some() {
             return Err(wrong("an atomic batch has one idempotency key, in the header Idempotency-Key"));
         }
         let part = part(op).ok_or_else(|| wrong("an atomic batch has no get"))?;
-        call.may_key(shared, Role::Write, part.key.as_bytes()).map_err(named)?;
+        call.may_key(shared, Role::Write, part.key.name()).map_err(named)?;
         Ok(part)
     });
     let operation = Operation::Batch(parts.collect::<Result<_, Problem>>()?);

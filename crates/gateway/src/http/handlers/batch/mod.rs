@@ -23,7 +23,7 @@ use bytes::Buf;
 use futures_util::Stream;
 use jumpgate_types::api::batch::{self, BatchResultJson, BatchResultsJson};
 use jumpgate_types::api::json::to_base64;
-use jumpgate_types::api::{ContentType, Done, Error, Key, Outcome, Request, Response};
+use jumpgate_types::api::{ContentType, Done, Error, Key, Outcome, Request, Response, Scope};
 use jumpgate_types::base::{Version, limits};
 use tokio::time::Instant;
 use warp::http::Method;
@@ -68,7 +68,8 @@ where
     call.redirect(shared)?;
     let bytes_max = body_bytes_max(shared);
     let (bytes, _charge) = body.read_within(BodyLimit::Batch(bytes_max), &shared.options, &shared.body_bytes).await?;
-    let request = batch::read(&bytes).map_err(Problem::bad_request)?;
+    let scope = call.scope();
+    let request = batch::read_keyed(&bytes, scope != Scope::Text).map_err(Problem::bad_request)?;
     drop(bytes);
     if request.atomic {
         return atomic::execute(shared, call, request.ops, timeout).await;
@@ -76,8 +77,8 @@ where
     let mut results = vec![BatchResultJson::default(); request.ops.len()];
     let mut ops = Vec::with_capacity(request.ops.len());
     for (index, op) in request.ops.into_iter().enumerate() {
-        let is_write = op.as_ref().map_or(true, |op| op.op.is_write());
-        match op.map_err(Problem::bad_request).and_then(|op| validate(shared, op)) {
+        let is_write = op.as_ref().map_or(true, |op| op.json.op.is_write());
+        match op.map_err(Problem::bad_request).and_then(|op| validate(shared, scope, op)) {
             Ok(op) => ops.push(Op { index, ..op }),
             Err(problem) => results[index] = problem.into_result(is_write),
         }
@@ -157,7 +158,7 @@ fn fitting(ops: &[Op], places: &[usize], reads_at_once: usize) -> usize {
 /// Checks the client's permissions, and a write's arrival, when the operation is about to begin.
 fn may(shared: &Shared, call: &Call, op: &Op) -> Result<(), Problem> {
     let needed = if op.is_write { Role::Write } else { Role::Read };
-    call.may_key(shared, needed, op.key.as_bytes())?;
+    call.may_key(shared, needed, op.key.name())?;
     if op.is_write {
         call.arrival.check(&*shared.core)?;
     }

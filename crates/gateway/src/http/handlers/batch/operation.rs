@@ -1,13 +1,14 @@
 //! One operation of a batch, from its JSON.
 
 use jumpgate_types::api::batch::{BatchOpJson, BatchOpKind};
-use jumpgate_types::api::json::from_base64;
-use jumpgate_types::api::{Consistency, Error, Idempotency, Key, Match, Operation, Precondition, PutMode};
+use jumpgate_types::api::json::{Keyed, from_base64};
+use jumpgate_types::api::{Consistency, Error, Idempotency, Key, Match, Operation, Precondition, PutMode, Scope};
 use jumpgate_types::base::limits::TTL_MS_MAX;
 use jumpgate_types::base::{Blob, Version};
 
 use crate::http::answers::content::headers_to_store_of_json;
 use crate::http::problem::Problem;
+use crate::http::request::call::key_named;
 use crate::shared::Shared;
 
 /// A validated operation.
@@ -21,13 +22,9 @@ pub(crate) struct Op {
     pub(crate) is_write: bool,
 }
 
-pub(crate) fn validate(shared: &Shared, op: BatchOpJson) -> Result<Op, Problem> {
-    let BatchOpJson { op: kind, key, value, content_type, headers, if_match, ttl_ms, idempotency_key } = op;
-    let key_bytes_max = shared.options.key_bytes_max;
-    if key.len() > key_bytes_max {
-        return Err(jumpgate_types::api::KeyError::TooLong { bytes: key.len(), bytes_max: key_bytes_max }.into());
-    }
-    let key = Key::new(key)?;
+pub(crate) fn validate(shared: &Shared, scope: Scope, op: Keyed<BatchOpJson>) -> Result<Op, Problem> {
+    let key = key_named(scope, op.name(), shared.options.key_bytes_max)?;
+    let BatchOpJson { op: kind, key: _, value, content_type, headers, if_match, ttl_ms, idempotency_key } = op.json;
     let is_put = matches!(kind, BatchOpKind::Put | BatchOpKind::Create);
     let names = [
         ("value", value.is_some()),

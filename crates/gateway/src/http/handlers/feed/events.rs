@@ -16,9 +16,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use jumpgate_types::api::json::EventJson;
-use jumpgate_types::api::{self, Error, FeedCursor, FeedEvent, Item, Key, Operation, RESERVED};
-use jumpgate_types::base::{Blob, PartitionId, Version, limits};
+use jumpgate_types::api::json::{EventJson, Keyed};
+use jumpgate_types::api::{self, Error, FeedCursor, FeedEvent, Item, Key, Operation, Scope};
+use jumpgate_types::base::{Blob, PartitionId, Version};
 
 use crate::http::problem::Problem;
 use crate::http::request::target::Query;
@@ -34,8 +34,12 @@ const PASSED_MAX: usize = 1 << 14;
 /// The time-out for one page or part.
 const PART_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// One message for the client.
+pub(crate) type Event = Keyed<EventJson>;
+
 /// The client's parameters.
 pub(crate) struct Parameters {
+    scope: Scope,
     pub(crate) prefix: Vec<u8>,
     pub(crate) values: bool,
     since: Option<Since>,
@@ -49,9 +53,9 @@ struct Since {
 
 impl Parameters {
     /// Reads the parameters. `last`, a cursor from a header, takes precedence over `since=`.
-    pub(crate) fn read(query: Query<'_>, last: Option<&str>) -> Result<Self, Problem> {
+    pub(crate) fn read(scope: Scope, query: Query<'_>, last: Option<&str>) -> Result<Self, Problem> {
         let prefix = query.bytes("prefix")?.unwrap_or_default().into_owned();
-        if prefix.len() > limits::KEY_BYTES_MAX {
+        if prefix.len() > scope.name_bytes_max() {
             return Err(Problem::bad_request("the prefix is longer than any key can be".to_owned()));
         }
         let given = query.text("since")?;
@@ -60,7 +64,7 @@ impl Parameters {
             let cursor = FeedCursor::from_text(text).map_err(|error| Problem::bad_request(error.to_string()))?;
             Ok::<_, Problem>(Since { text: text.to_owned(), cursor })
         });
-        Ok(Self { prefix, values: query.switch("values")?, since: since.transpose()? })
+        Ok(Self { scope, prefix, values: query.switch("values")?, since: since.transpose()? })
     }
 }
 
@@ -97,7 +101,7 @@ pub(crate) struct EventStream {
     subscription: FeedSubscription,
     parameters: Parameters,
     stage: Stage,
-    ready: VecDeque<EventJson>,
+    ready: VecDeque<Event>,
     /// The reservation of the snapshot page in `ready`.
     permit: Option<PagePermit>,
     /// How many waiting changes are passed on before the next page of a snapshot.
@@ -133,7 +137,7 @@ impl EventStream {
     }
 
     /// The next event. Dropping the future loses nothing.
-    pub(crate) async fn next(&mut self) -> Result<EventJson, End> {
+    pub(crate) async fn next(&mut self) -> Result<Event, End> {
         self.find_next().await.map_err(|end| self.cut_off(end))
     }
 
@@ -150,12 +154,12 @@ impl EventStream {
     }
 
     /// The next event if it is available at once.
-    pub(crate) fn next_ready(&mut self) -> Option<Result<EventJson, End>> {
+    pub(crate) fn next_ready(&mut self) -> Option<Result<Event, End>> {
         let is_there = !self.ready.is_empty() || matches!(self.stage, Stage::Live);
         if is_there { self.next().now_or_never() } else { None }
     }
 
-    async fn find_next(&mut self) -> Result<EventJson, End> {
+    async fn find_next(&mut self) -> Result<Event, End> {
         loop {
             if let Some(event) = self.ready.pop_front() {
                 return Ok(event);
@@ -164,7 +168,7 @@ impl EventStream {
                 Stage::Live => {
                     self.permit = None;
                     let item = self.subscription.next().await.map_err(End::Feed)?;
-                    if let Some(event) = self.on_item(&item) {
+                    if let Some(event) = self.on_item(&item, item.cursor.as_ref()) {
                         return Ok(event);
                     }
                 }
@@ -183,9 +187,9 @@ impl EventStream {
                     {
                         self.passes -= 1;
                         let item = item.map_err(End::Feed)?;
-                        let event = self.on_item(&item);
-                        let cursor = self.parameters.since.as_ref().map(|since| since.text.clone()).unwrap_or_default();
-                        self.ready.extend(event.map(|event| event.with_cursor(cursor)));
+                        let cursor = self.parameters.since.as_ref().map_or("", |since| &since.text);
+                        let event = self.on_item(&item, cursor);
+                        self.ready.extend(event);
                         continue;
                     }
                     self.passes = PASSED_MAX;
@@ -195,21 +199,22 @@ impl EventStream {
         }
     }
 
-    fn on_item(&mut self, item: &FeedItem) -> Option<EventJson> {
+    fn on_item(&self, item: &FeedItem, cursor: &str) -> Option<Event> {
         let event = &item.event;
         let was_sent = self.last_sent.get(&event.partition).is_some_and(|last_sent| event.version <= *last_sent);
-        (!was_sent && self.wants(event))
-            .then(|| EventJson::of(event, self.parameters.values).with_cursor(item.cursor.as_ref().to_owned()))
+        (!was_sent && self.wants(event)).then(|| self.json_of(event, cursor))
+    }
+
+    fn json_of(&self, event: &FeedEvent, cursor: &str) -> Event {
+        Keyed::new(&event.key, EventJson::of(event, self.parameters.values).with_cursor(cursor.to_owned()))
     }
 
     fn wants(&self, event: &FeedEvent) -> bool {
         self.wants_key(&event.key)
     }
 
-    /// Internal keys are sent only if the prefix asks for them.
     fn wants_key(&self, key: &Key) -> bool {
-        let prefix = self.parameters.prefix.as_slice();
-        key.as_bytes().starts_with(prefix) && (!key.is_reserved() || prefix.starts_with(RESERVED.as_bytes()))
+        self.parameters.scope.shows(key, &self.parameters.prefix)
     }
 
     async fn fetch_missed(&mut self, remaining: Vec<u64>) -> Result<(), End> {
@@ -221,7 +226,7 @@ impl EventStream {
         let part = fetching.await.map_err(|_| later())?.map_err(|error| End::Later(error.to_string()))?;
         if part.gap {
             let detail = "some changes since the cursor are no longer kept; a snapshot follows".to_owned();
-            self.ready.push_back(EventJson::notice("gap", Some(detail)));
+            self.ready.push_back(Keyed::text(EventJson::notice("gap", Some(detail))));
             self.stage = Stage::Snapshot { after: None };
             // These changes are older than the snapshot, and must not hide later ones.
             self.last_sent.clear();
@@ -231,7 +236,7 @@ impl EventStream {
             let last_sent = self.last_sent.entry(event.partition).or_default();
             *last_sent = event.version.max(*last_sent);
             if self.wants(&event) {
-                self.ready.push_back(EventJson::of(&event, self.parameters.values).with_cursor(since.text.clone()));
+                self.ready.push_back(self.json_of(&event, &since.text));
             }
         }
         if part.remaining.is_empty() {
@@ -243,7 +248,7 @@ impl EventStream {
     }
 
     async fn fetch_page(&mut self, after: Option<Key>) -> Result<(), End> {
-        let prefix = Blob::from(self.parameters.prefix.as_slice());
+        let prefix = Blob::from(self.parameters.scope.stored_prefix(&self.parameters.prefix));
         let values = self.parameters.values;
         let pages = &self.shared.snapshots;
         let mut permit = pages.reserve(SNAPSHOT_LIMIT, values, PART_TIMEOUT).await.map_err(|_| later())?;
@@ -255,8 +260,8 @@ impl EventStream {
         };
         pages.settle(&mut permit, values, page.items.iter().map(Item::bytes).sum::<usize>() / 3 * 4);
         self.permit = Some(permit);
-        let wanted: Vec<_> =
-            page.items.iter().filter(|item| self.wants_key(&item.key)).map(EventJson::snapshot).collect();
+        let wanted = page.items.iter().filter(|item| self.wants_key(&item.key));
+        let wanted: Vec<_> = wanted.map(|item| Keyed::new(&item.key, EventJson::snapshot(item))).collect();
         self.ready.extend(wanted);
         // Internal keys, with the chunks of all files, sort last.
         let wants_rest = |after: &Key| !after.is_reserved() || self.wants_key(after);
@@ -269,7 +274,7 @@ impl EventStream {
 
     fn go_live(&mut self) {
         let cursor = self.subscription.cursor().as_ref().to_owned();
-        self.ready.push_back(EventJson::notice("live", None).with_cursor(cursor));
+        self.ready.push_back(Keyed::text(EventJson::notice("live", None).with_cursor(cursor)));
         self.stage = Stage::Live;
     }
 }

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use futures_util::stream;
 use jumpgate_types::api::Error;
-use jumpgate_types::api::json::EventJson;
+use jumpgate_types::api::json::{EventJson, Keyed};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use warp::http::Method;
@@ -54,7 +54,7 @@ pub(crate) async fn handle(connection: &Arc<HttpConnection>, call: &Call) -> Han
     }
     let shared = &connection.shared;
     let last = call.headers.get(LAST_EVENT_ID).map(|last| last.to_str().unwrap_or("not ASCII"));
-    let parameters = Parameters::read(call.query(), last)?;
+    let parameters = Parameters::read(call.scope(), call.query(), last)?;
     call.may_below(shared, Role::Read, &parameters.prefix)?;
     let wait = call.timeout(&shared.options)?;
     let begun = match call.redirect(shared) {
@@ -127,7 +127,7 @@ async fn serve(
         };
         let (event, is_last) = match next {
             Ok(event) => (event_of(&event), false),
-            Err(end) => (event_of(&EventJson::notice("end", Some(end.to_string()))).event("end"), true),
+            Err(end) => (event_of(&Keyed::text(EventJson::notice("end", Some(end.to_string())))).event("end"), true),
         };
         let sent = tokio::select! {
             sent = sender.send(event) => sent,
@@ -140,10 +140,10 @@ async fn serve(
     }
 }
 
-fn event_of(event: &EventJson) -> Event {
+fn event_of(event: &Keyed<EventJson>) -> Event {
     let text = serde_json::to_string(event).expect("an event of strings and numbers is always JSON");
     let data = Event::default().data(text);
-    match &event.cursor {
+    match &event.json.cursor {
         Some(cursor) => data.id(cursor.as_str()),
         None => data,
     }
