@@ -34,7 +34,7 @@ enums! {
         Unreachable { urls: String, reason: String }, NoAnswer { url: String, reason: String },
         OutcomeUnknown { url: String, reason: String }, NotFound { key: String },
         Refused { url: String, problem: Box<ProblemJson> }, Unexpected { url: String, reason: String },
-        FeedEnded { url: String, reason: String } }
+        FeedEnded { url: String, reason: String }, TooLongForUrl { bytes: usize } }
 }
 
 functions! { ClientError:

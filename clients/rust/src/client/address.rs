@@ -4,8 +4,8 @@ use std::fmt;
 
 use hyper::Uri;
 use hyper::http::uri::{Authority, PathAndQuery, Scheme};
-use jumpgate_types::api::Key;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use jumpgate_types::api::{Key, Scope};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
 use super::ClientError;
 
@@ -19,25 +19,33 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b
 /// The same without the dot, for keys that would be a dot segment (RFC 3986, section 5.2.4).
 const RESERVED_AND_DOT: &AsciiSet = &RESERVED.add(b'.');
 
-/// Encodes text as a value of a query.
-pub(super) fn encode_query(text: &str) -> impl fmt::Display + '_ {
-    utf8_percent_encode(text, RESERVED)
+/// The longest path of a key. Gateways accept 64 KiB for it and all headers.
+const PATH_BYTES_MAX: usize = 56 << 10;
+
+/// Encodes bytes as a value of a query.
+pub(super) fn encode_query(bytes: &(impl AsRef<[u8]> + ?Sized)) -> impl fmt::Display + '_ {
+    percent_encode(bytes.as_ref(), RESERVED)
 }
 
-/// Encodes text as one segment of a path.
-pub(super) fn encode_segment(text: &str) -> impl fmt::Display + '_ {
-    let dots_only = text.bytes().all(|byte| byte == b'.');
-    utf8_percent_encode(text, if dots_only { RESERVED_AND_DOT } else { RESERVED })
+/// Encodes bytes as one segment of a path.
+pub(super) fn encode_segment(bytes: &(impl AsRef<[u8]> + ?Sized)) -> impl fmt::Display + '_ {
+    let dots_only = bytes.as_ref().iter().all(|byte| *byte == b'.');
+    percent_encode(bytes.as_ref(), if dots_only { RESERVED_AND_DOT } else { RESERVED })
 }
 
-/// The path of a key, `/v1/kv/{key}`.
-pub(super) fn key_path(key: &Key) -> String {
-    format!("/v1/kv/{}", encode_segment(key.as_str()))
+/// The path of a key, such as `/v1/kv/{key}`.
+pub(super) fn key_path(key: &Key) -> Result<String, ClientError> {
+    path_of("kv", key)
 }
 
 /// The path that tells where a key is stored.
-pub(super) fn locate_path(key: &Key) -> String {
-    format!("/v1/locate/{}", encode_segment(key.as_str()))
+pub(super) fn locate_path(key: &Key) -> Result<String, ClientError> {
+    path_of("locate", key)
+}
+
+fn path_of(route: &str, key: &Key) -> Result<String, ClientError> {
+    let path = format!("{}/{route}/{}", Scope::of(key).root(), encode_segment(key.name()));
+    if path.len() <= PATH_BYTES_MAX { Ok(path) } else { Err(ClientError::TooLongForUrl { bytes: key.name().len() }) }
 }
 
 /// A URL for messages. The part before an `@` may be a password, so it is left out.
@@ -153,7 +161,7 @@ mod tests {
     use super::*;
 
     fn path(key: &str) -> String {
-        key_path(&key.parse().expect("a key"))
+        key_path(&key.parse().expect("a key")).expect("it is short")
     }
 
     #[test]

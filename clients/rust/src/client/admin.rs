@@ -15,7 +15,7 @@ impl Client {
     /// # Errors
     /// If no gateway answered in time, or one refused.
     pub async fn status_with_kept(&self) -> Result<(ClusterStatus, KeptStatus), ClientError> {
-        let (both, _): (StatusWithKept, _) = self.read_json("/v1/cluster".to_owned()).await?;
+        let (both, _): (StatusWithKept, _) = self.read_json(&Call::read("/v1/cluster".to_owned())).await?;
         Ok((both.status, both.kept))
     }
 

@@ -6,8 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Method, StatusCode};
-use jumpgate_types::api::Outcome;
-use jumpgate_types::api::batch::{BatchJson, BatchOpJson, BatchResultJson, BatchResultsJson};
+use jumpgate_types::api::batch::{BatchOpJson, BatchResultJson, BatchResultsJson};
+use jumpgate_types::api::json::Keyed;
+use jumpgate_types::api::{Outcome, Scope};
+use serde::Serialize;
 use tokio::time::Instant;
 
 use super::exchange::PROBLEM_LOST;
@@ -17,6 +19,14 @@ use super::{Call, Client, ClientError, Safety, random_key};
 /// The first and the longest pause before a retry. A failover takes a few of them.
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
 const PAUSE_LONGEST: Duration = Duration::from_secs(1);
+
+type Op = Keyed<BatchOpJson>;
+
+/// The body of a request.
+#[derive(Serialize)]
+struct Body<'a> {
+    ops: &'a [Op],
+}
 
 /// The options of a batch.
 #[derive(Clone, Copy, Debug, Default)]
@@ -41,17 +51,41 @@ impl Client {
         ops: &[BatchOpJson],
         options: &BatchOptions,
     ) -> Result<Vec<BatchResultJson>, ClientError> {
-        let ops: Vec<BatchOpJson> = ops.iter().cloned().map(with_idempotency_key).collect();
+        self.run_batch(Scope::Text, ops.iter().cloned().map(Keyed::text).collect(), options).await
+    }
+
+    /// The same in `scope`. [`BatchOpJson::keyed`] makes the operations.
+    ///
+    /// # Errors
+    /// As for [`Client::batch`].
+    pub async fn batch_in(
+        &self,
+        scope: Scope,
+        ops: &[Keyed<BatchOpJson>],
+        options: &BatchOptions,
+    ) -> Result<Vec<BatchResultJson>, ClientError> {
+        self.run_batch(scope, ops.to_vec(), options).await
+    }
+
+    async fn run_batch(
+        &self,
+        scope: Scope,
+        mut ops: Vec<Op>,
+        options: &BatchOptions,
+    ) -> Result<Vec<BatchResultJson>, ClientError> {
+        for op in ops.iter_mut().filter(|op| op.json.op.is_write()) {
+            op.json.idempotency_key.get_or_insert_with(random_key);
+        }
         let ends = Instant::now() + options.timeout.unwrap_or(self.timeout);
-        let mut on_key: HashMap<&str, usize> = HashMap::with_capacity(ops.len());
-        ops.iter().for_each(|op| *on_key.entry(&op.key).or_default() += 1);
+        let mut on_key: HashMap<&[u8], usize> = HashMap::with_capacity(ops.len());
+        ops.iter().for_each(|op| *on_key.entry(op.name()).or_default() += 1);
         // For each operation: the start of the first attempt that may have happened, or else of the last one.
         let mut begun = vec![Instant::now(); ops.len()];
-        let mut results = self.ask_batch(&ops, ends).await?;
+        let mut results = self.ask_batch(scope, &ops, ends).await?;
         let mut pause = PAUSE_FIRST;
         loop {
             let again: Vec<usize> = (0..ops.len())
-                .filter(|&index| on_key[ops[index].key.as_str()] == 1)
+                .filter(|&index| on_key[ops[index].name()] == 1)
                 .filter(|&index| may_be_repeated(&results[index]))
                 .filter(|&index| Instant::now() + pause < repeats_end(&results[index], begun[index], ends))
                 .collect();
@@ -60,13 +94,13 @@ impl Client {
             }
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(PAUSE_LONGEST);
-            let repeated: Vec<BatchOpJson> = again.iter().map(|&index| ops[index].clone()).collect();
+            let repeated: Vec<Op> = again.iter().map(|&index| ops[index].clone()).collect();
             let until =
                 again.iter().map(|&index| repeats_end(&results[index], begun[index], ends)).fold(ends, Instant::min);
             for &index in again.iter().filter(|&&index| !is_unknown(&results[index])) {
                 begun[index] = Instant::now();
             }
-            match self.ask_batch(&repeated, until).await {
+            match self.ask_batch(scope, &repeated, until).await {
                 Ok(newer) => {
                     again.into_iter().zip(newer).for_each(|(index, newer)| replace(&mut results[index], newer))
                 }
@@ -80,12 +114,12 @@ impl Client {
         }
     }
 
-    async fn ask_batch(&self, ops: &[BatchOpJson], ends: Instant) -> Result<Vec<BatchResultJson>, ClientError> {
-        let body = serde_json::to_vec(&BatchJson { ops: ops.to_vec() }).expect("strings and numbers are JSON");
-        let is_write = ops.iter().any(|op| op.op.is_write());
+    async fn ask_batch(&self, scope: Scope, ops: &[Op], ends: Instant) -> Result<Vec<BatchResultJson>, ClientError> {
+        let body = serde_json::to_vec(&Body { ops }).expect("strings and numbers are JSON");
+        let is_write = ops.iter().any(|op| op.json.op.is_write());
         let safety = if is_write { Safety::IdempotentWrite } else { Safety::Read };
         let headers = vec![(CONTENT_TYPE, HeaderValue::from_static("application/json"))];
-        let (method, target) = (Method::POST, "/v1/batch".to_owned());
+        let (method, target) = (Method::POST, format!("{}/batch", scope.root()));
         let call = Call { method, target, headers, body: Bytes::from(body), safety };
         let reply = self.call(&call, ends.saturating_duration_since(Instant::now())).await?;
         if reply.status != StatusCode::OK {
@@ -101,11 +135,6 @@ impl Client {
         }
         Ok(answer.results)
     }
-}
-
-fn with_idempotency_key(op: BatchOpJson) -> BatchOpJson {
-    let is_needed = op.op.is_write() && op.idempotency_key.is_none();
-    BatchOpJson { idempotency_key: if is_needed { Some(random_key()) } else { op.idempotency_key }, ..op }
 }
 
 /// Whether a retry may succeed. An unknown outcome doesn't matter, because each write has an idempotency key.
@@ -135,8 +164,8 @@ fn replace(result: &mut BatchResultJson, newer: BatchResultJson) {
 }
 
 /// Another attempt at `op` may have happened, so this refusal doesn't prove that it did not.
-fn mark_unknown(result: &mut BatchResultJson, op: &BatchOpJson) {
-    if op.op.is_write() && !result.is_done() {
+fn mark_unknown(result: &mut BatchResultJson, op: &Op) {
+    if op.json.op.is_write() && !result.is_done() {
         result.outcome = Some("unknown".to_owned());
     }
 }

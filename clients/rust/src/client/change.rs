@@ -7,7 +7,7 @@ use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use hyper::{Method, StatusCode};
 use jumpgate_types::api::change::{MEDIA_TYPE, write};
 use jumpgate_types::api::json::DeletedJson;
-use jumpgate_types::api::{Change, Decimal, Key, Precondition, PutMode, Value};
+use jumpgate_types::api::{Change, Decimal, Key, Precondition, PutMode, Scope, Value};
 use jumpgate_types::base::Version;
 
 use super::exchange::{Call, Reply, Safety};
@@ -55,7 +55,7 @@ impl Client {
     pub async fn change(&self, key: &Key, change: Change, options: &ChangeOptions) -> Result<Changed, ClientError> {
         let is_addition = matches!(change, Change::Add(_));
         let (method, mut target, mut headers) =
-            (method(&change), key_path(key), precondition_headers(&options.precondition));
+            (method(&change), key_path(key)?, precondition_headers(&options.precondition));
         headers.push(idempotency_header(options.idempotency_key.as_deref())?);
         if options.with_value {
             let returns_old = matches!(change, Change::Put { .. } | Change::Delete);
@@ -80,7 +80,7 @@ impl Client {
         let reply = self.call(&call, options.timeout.unwrap_or(self.timeout)).await?;
         match reply.status {
             StatusCode::OK | StatusCode::CREATED | StatusCode::NO_CONTENT => changed(reply, is_addition),
-            _ if reply.is_missing() => Err(ClientError::NotFound { key: key.as_str().to_owned() }),
+            _ if reply.is_missing() => Err(ClientError::NotFound { key: key.to_string() }),
             _ => Err(reply.refusal()),
         }
     }
@@ -91,7 +91,20 @@ impl Client {
     /// # Errors
     /// If `prefix` is empty, or nothing was deleted in time.
     pub async fn delete_prefix(&self, prefix: &str, cursor: Option<&str>) -> Result<DeletedJson, ClientError> {
-        let mut target = format!("/v1/kv?prefix={}", encode_query(prefix));
+        self.delete_prefix_in(Scope::Text, prefix.as_bytes(), cursor).await
+    }
+
+    /// The same for the keys of `scope`.
+    ///
+    /// # Errors
+    /// As for [`Client::delete_prefix`].
+    pub async fn delete_prefix_in(
+        &self,
+        scope: Scope,
+        prefix: &[u8],
+        cursor: Option<&str>,
+    ) -> Result<DeletedJson, ClientError> {
+        let mut target = format!("{}/kv?prefix={}", scope.root(), encode_query(prefix));
         target.extend(cursor.map(|cursor| format!("&cursor={}", encode_query(cursor))));
         // A repetition deletes what is left.
         let (method, headers, body, safety) = (Method::DELETE, Vec::new(), Bytes::new(), Safety::IdempotentWrite);

@@ -27,6 +27,14 @@ pub enum ClientError {
         /// The problem.
         reason: String,
     },
+    /// The call needs the key in a URL, and it doesn't fit.
+    #[error(
+        "a key of {bytes} bytes doesn't fit into a URL; such a key can only be read, stored and deleted, with a version as its only condition"
+    )]
+    TooLongForUrl {
+        /// The length of its name.
+        bytes: usize,
+    },
     /// No gateway could be reached.
     #[error("cannot connect to {urls}: {reason}")]
     Unreachable {
@@ -105,7 +113,14 @@ impl ClientError {
     /// Whether the caller's input is wrong: a URL, an idempotency key, a token or a certificate.
     #[must_use]
     pub const fn is_usage(&self) -> bool {
-        matches!(self, Self::BadUrl { .. } | Self::BadIdempotencyKey | Self::BadToken | Self::BadAuthority { .. })
+        matches!(
+            self,
+            Self::BadUrl { .. }
+                | Self::BadIdempotencyKey
+                | Self::BadToken
+                | Self::BadAuthority { .. }
+                | Self::TooLongForUrl { .. }
+        )
     }
 
     /// Whether the failed write happened.

@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{SinkExt as _, StreamExt as _};
 use hyper::Uri;
 use hyper::header::{AUTHORIZATION, LOCATION};
-use jumpgate_types::api::json::{EventJson, ProblemJson};
+use jumpgate_types::api::json::{EventJson, Keyed, ProblemJson};
 use jumpgate_types::base::limits;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Interval, MissedTickBehavior, timeout, timeout_at};
@@ -30,7 +30,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(16);
 /// The largest message: a value in base64, its key in escapes, and the other fields.
 const MESSAGE_BYTES_MAX: usize = 32 << 20;
 
-const _: () = assert!(limits::VALUE_BYTES_MAX / 3 * 4 + limits::KEY_BYTES_MAX * 6 + 4096 < MESSAGE_BYTES_MAX);
+const _: () = assert!(limits::VALUE_BYTES_MAX / 3 * 4 + limits::DATABASE_KEY_BYTES_MAX * 6 + 4096 < MESSAGE_BYTES_MAX);
 
 /// The changes of a cluster as they happen. It ends only with an error. After [`ClientError::FeedEnded`] you can watch
 /// again.
@@ -59,6 +59,14 @@ impl Feed {
     /// # Errors
     /// If the feed ended or its gateway is silent. [`ClientError::Unexpected`] if the gateway sent no valid event.
     pub async fn next(&mut self) -> Result<EventJson, ClientError> {
+        self.next_keyed().await.map(|event| event.json)
+    }
+
+    /// The same with the name of a binary key.
+    ///
+    /// # Errors
+    /// As for [`Feed::next`].
+    pub async fn next_keyed(&mut self) -> Result<Keyed<EventJson>, ClientError> {
         loop {
             tokio::select! {
                 // Read waiting messages before checking for silence.
@@ -84,7 +92,7 @@ impl Feed {
         }
     }
 
-    fn event(&self, text: &str) -> Result<EventJson, ClientError> {
+    fn event(&self, text: &str) -> Result<Keyed<EventJson>, ClientError> {
         serde_json::from_str(text).map_err(|error| ClientError::Unexpected {
             url: self.url.clone(),
             reason: format!("a message of the feed is not as agreed: {error}"),

@@ -19,6 +19,22 @@
 //! failed write says whether it happened ([`ClientError::outcome`]). After an attempt that may have happened, no later
 //! refusal proves that it did not.
 //!
+//! A key knows its key space, so [`Client::get`] and the other calls on one key reach databases and keys of any bytes. Calls
+//! on many keys have a form that takes a [`Scope`]: [`Client::pages_in`], [`Client::watch_in`], [`Client::batch_in`] and
+//! [`Client::delete_prefix_in`]. All this needs a cluster of level 3.
+//!
+//! ```no_run
+//! # use jumpgate_client::api::{Consistency, Database, Scope};
+//! # async fn example(client: jumpgate_client::client::Client) -> Result<(), Box<dyn std::error::Error>> {
+//! let cache = Scope::Database(Database::new(1).ok_or("no such database")?);
+//! let value = client.get(&cache.key(b"\xac\xed user")?, Consistency::Linearizable).await?;
+//! let mut pages = client.pages_in(cache, b"", 1000, false);
+//! while let Some(items) = pages.next_keyed().await? {
+//!     items.iter().for_each(|item| println!("{}", item.name().escape_ascii()));
+//! }
+//! # Ok(()) }
+//! ```
+//!
 //! | file | what it holds |
 //! |---|---|
 //! | `address` | URLs of gateways, and paths of keys |
@@ -26,6 +42,7 @@
 //! | `exchange` | one request and its answer over HTTP |
 //! | `batch` | [`Client::batch`]: many operations in one request |
 //! | `change` | [`Client::change`]: a change in one step; [`Client::delete_prefix`] |
+//! | `long_keys` | keys that don't fit into a URL |
 //! | `feed` | [`Feed`]: changes as they happen, over WebSocket |
 //! | `admin` | [`Client::admin`]: operations |
 //! | `tls` | connections, with TLS or without |
@@ -41,6 +58,7 @@ mod change;
 mod error;
 mod exchange;
 mod feed;
+mod long_keys;
 mod rounds;
 mod tls;
 
@@ -61,12 +79,13 @@ use hyper::{Method, StatusCode};
 use hyper_util::client::legacy;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
-use jumpgate_types::api::json::{ItemJson, PageJson};
+use jumpgate_types::api::json::{ItemJson, Keyed, PageJson};
 use jumpgate_types::api::{
-    ClusterStatus, Consistency, ContentType, Key, Location, Match, Precondition, PutMode, Value,
+    ClusterStatus, Consistency, ContentType, Key, Location, Match, Precondition, PutMode, Scope, Value,
 };
 use jumpgate_types::base::{Blob, Version};
 use rounds::{Failure, Rounds};
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tls::{Connector, Trust};
 
@@ -77,6 +96,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long an unused connection is kept. Servers keep theirs for longer, so a write rarely meets a connection that is
 /// just being closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longer parameters of a listing are sent as a body. Proxies often refuse URLs of 8 KiB.
+const QUERY_BYTES_MAX: usize = 4 << 10;
 
 /// A client of one cluster. Clones share its connections.
 #[derive(Clone, Debug)]
@@ -196,7 +217,7 @@ impl Client {
     /// # Errors
     /// If no gateway answered in time, or one refused.
     pub async fn get(&self, key: &Key, consistency: Consistency) -> Result<Option<Value>, ClientError> {
-        let mut target = key_path(key);
+        let Ok(mut target) = key_path(key) else { return Box::pin(self.get_long(key)).await };
         if consistency == Consistency::Stale {
             target.push_str("?consistency=stale");
         }
@@ -213,7 +234,7 @@ impl Client {
     /// # Errors
     /// If it was refused, did not happen in time, or may have happened.
     pub async fn put(&self, key: &Key, value: Bytes, options: &PutOptions) -> Result<Written, ClientError> {
-        let mut target = key_path(key);
+        let Ok(mut target) = key_path(key) else { return Box::pin(self.put_long(key, &value, options)).await };
         if let Some(ttl) = options.ttl {
             // A shorter time to live counts as one millisecond, because zero is refused.
             target.push_str(&format!("?ttl={}ms", ttl.as_millis().max(1)));
@@ -238,14 +259,15 @@ impl Client {
     /// # Errors
     /// [`ClientError::NotFound`] if there is none; otherwise as for [`Client::put`].
     pub async fn delete(&self, key: &Key, precondition: &Precondition) -> Result<(), ClientError> {
+        let Ok(target) = key_path(key) else { return Box::pin(self.delete_long(key, precondition)).await };
         let mut headers = precondition_headers(precondition);
         headers.push(idempotency_header(None)?);
         let safety = Safety::IdempotentWrite;
-        let call = Call { method: Method::DELETE, target: key_path(key), headers, body: Bytes::new(), safety };
+        let call = Call { method: Method::DELETE, target, headers, body: Bytes::new(), safety };
         let reply = self.call(&call, self.timeout).await?;
         match reply.status {
             StatusCode::NO_CONTENT | StatusCode::OK => Ok(()),
-            _ if reply.is_missing() => Err(ClientError::NotFound { key: key.as_str().to_owned() }),
+            _ if reply.is_missing() => Err(ClientError::NotFound { key: key.to_string() }),
             _ => Err(reply.refusal()),
         }
     }
@@ -263,14 +285,21 @@ impl Client {
         limit: u32,
         values: bool,
     ) -> Result<PageJson, ClientError> {
-        self.read_json(list_target(prefix, cursor, limit, values)).await.map(|(page, _)| page)
+        self.read_json(&list_call(Scope::Text, prefix.as_bytes(), cursor, limit, values)).await.map(|(page, _)| page)
     }
 
     /// All keys that begin with `prefix`, in pages of at most `limit` keys.
     #[must_use]
     pub fn pages(&self, prefix: &str, limit: u32, values: bool) -> Pages {
+        self.pages_in(Scope::Text, prefix.as_bytes(), limit, values)
+    }
+
+    /// The same for the keys of `scope`. [`Pages::next_keyed`] has the names of binary keys.
+    #[must_use]
+    pub fn pages_in(&self, scope: Scope, prefix: &[u8], limit: u32, values: bool) -> Pages {
         Pages {
             client: self.clone(),
+            scope,
             prefix: prefix.to_owned(),
             limit,
             values,
@@ -285,7 +314,7 @@ impl Client {
     /// # Errors
     /// If no gateway answered in time, or one refused.
     pub async fn status(&self) -> Result<ClusterStatus, ClientError> {
-        self.read_json("/v1/cluster".to_owned()).await.map(|(status, _)| status)
+        self.read_json(&Call::read("/v1/cluster".to_owned())).await.map(|(status, _)| status)
     }
 
     /// The nodes that store `key`, whether or not it has a value.
@@ -293,7 +322,7 @@ impl Client {
     /// # Errors
     /// If no gateway answered in time.
     pub async fn locate(&self, key: &Key) -> Result<Location, ClientError> {
-        self.read_json(address::locate_path(key)).await.map(|(location, _)| location)
+        self.read_json(&Call::read(address::locate_path(key)?)).await.map(|(location, _)| location)
     }
 
     /// Checks whether the node of the first gateway is ready to serve. Asks it once, and no other gateway.
@@ -336,7 +365,21 @@ impl Client {
     /// # Errors
     /// If no gateway opened its feed in time, or `since` is not a cursor.
     pub async fn watch(&self, prefix: &str, values: bool, since: Option<&str>) -> Result<Feed, ClientError> {
-        let mut target = format!("/v1/feed?prefix={}", encode_query(prefix));
+        self.watch_in(Scope::Text, prefix.as_bytes(), values, since).await
+    }
+
+    /// The same for the keys of `scope`. [`Feed::next_keyed`] has the names of binary keys.
+    ///
+    /// # Errors
+    /// As for [`Client::watch`].
+    pub async fn watch_in(
+        &self,
+        scope: Scope,
+        prefix: &[u8],
+        values: bool,
+        since: Option<&str>,
+    ) -> Result<Feed, ClientError> {
+        let mut target = format!("{}/feed?prefix={}", scope.root(), encode_query(prefix));
         if values {
             target.push_str("&values=true");
         }
@@ -387,9 +430,9 @@ impl Client {
         }
     }
 
-    /// The JSON at `target`, and whether it came from surviving copies without a quorum.
-    async fn read_json<T: DeserializeOwned>(&self, target: String) -> Result<(T, bool), ClientError> {
-        let reply = self.call(&Call::read(target), self.timeout).await?;
+    /// The JSON that answers `call`, and whether it came from surviving copies without a quorum.
+    async fn read_json<T: DeserializeOwned>(&self, call: &Call) -> Result<(T, bool), ClientError> {
+        let reply = self.call(call, self.timeout).await?;
         if reply.status != StatusCode::OK {
             return Err(reply.refusal());
         }
@@ -399,11 +442,22 @@ impl Client {
     }
 }
 
-fn list_target(prefix: &str, cursor: Option<&str>, limit: u32, values: bool) -> String {
-    let mut target = format!("/v1/kv?prefix={}&limit={limit}", encode_query(prefix));
-    target.extend(cursor.map(|cursor| format!("&cursor={}", encode_query(cursor))));
-    target.push_str(if values { "&values=true" } else { "" });
-    target
+fn list_call(scope: Scope, prefix: &[u8], cursor: Option<&str>, limit: u32, values: bool) -> Call {
+    let mut query = format!("prefix={}&limit={limit}", encode_query(prefix));
+    query.extend(cursor.map(|cursor| format!("&cursor={}", encode_query(cursor))));
+    query.push_str(if values { "&values=true" } else { "" });
+    if scope == Scope::Text || query.len() <= QUERY_BYTES_MAX {
+        return Call::read(format!("{}/kv?{query}", scope.root()));
+    }
+    let headers = vec![(CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded"))];
+    Call { method: Method::POST, headers, body: query.into(), ..Call::read(format!("{}/list", scope.root())) }
+}
+
+/// A [`PageJson`] whose keys may be binary.
+#[derive(Deserialize)]
+struct KeyedPage {
+    items: Vec<Keyed<ItemJson>>,
+    cursor: Option<String>,
 }
 
 impl Inner {
@@ -420,7 +474,8 @@ impl Inner {
 #[derive(Debug)]
 pub struct Pages {
     client: Client,
-    prefix: String,
+    scope: Scope,
+    prefix: Vec<u8>,
     limit: u32,
     values: bool,
     cursor: Option<String>,
@@ -435,16 +490,30 @@ impl Pages {
         self.degraded
     }
 
+    /// Whether another page follows.
+    #[must_use]
+    pub const fn has_more(&self) -> bool {
+        !self.ended
+    }
+
     /// The keys of the next page; `None` after the last.
     ///
     /// # Errors
     /// As for [`Client::list`]. Also if the gateway returns the same cursor twice, which would never end.
     pub async fn next(&mut self) -> Result<Option<Vec<ItemJson>>, ClientError> {
+        Ok(self.next_keyed().await?.map(|items| items.into_iter().map(|item| item.json).collect()))
+    }
+
+    /// The same with the names of binary keys.
+    ///
+    /// # Errors
+    /// As for [`Pages::next`].
+    pub async fn next_keyed(&mut self) -> Result<Option<Vec<Keyed<ItemJson>>>, ClientError> {
         if self.ended {
             return Ok(None);
         }
-        let target = list_target(&self.prefix, self.cursor.as_deref(), self.limit, self.values);
-        let (page, is_degraded): (PageJson, bool) = self.client.read_json(target).await?;
+        let call = list_call(self.scope, &self.prefix, self.cursor.as_deref(), self.limit, self.values);
+        let (page, is_degraded): (KeyedPage, bool) = self.client.read_json(&call).await?;
         self.degraded |= is_degraded;
         if page.cursor.is_some() && page.cursor == self.cursor {
             return Err(ClientError::Unexpected {
