@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use clap::Args;
 use jumpgate_client::client::{ChangeOptions, Changed};
-use jumpgate_types::api::{Change, Decimal, Key, Match, Precondition};
+use jumpgate_types::api::{Change, Decimal, Match, Precondition};
 use jumpgate_types::base::Blob;
 
-use super::output::{Output, printable};
+use super::output::Output;
 use super::target::duration;
 use super::values::{copies, milliseconds, value_to_put, version_match};
-use super::{Failure, Target};
+use super::{Failure, KeyOptions, Target};
 
 /// The arguments of `touch`.
 #[derive(Debug, Args)]
@@ -23,13 +23,16 @@ Examples:
   jumpgate touch lock --ttl 30s --if-match 116204518401  only if that is still its version")]
 pub struct Touch {
     /// The key
-    pub key: Key,
+    pub key: String,
     /// Forget the value after this time, such as 30s or 2h; `none` keeps it for ever
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     pub ttl: Ttl,
     /// Only if the current value has this version
     #[arg(long, value_name = "VERSION", value_parser = version_match)]
     pub if_match: Option<Match>,
+    /// Which keys it means.
+    #[command(flatten)]
+    pub keys: KeyOptions,
     /// The cluster.
     #[command(flatten)]
     pub target: Target,
@@ -45,16 +48,17 @@ fn ttl(text: &str) -> Result<Ttl, String> {
 
 impl Touch {
     pub(super) async fn run(self) -> Result<(), Failure> {
+        let key = self.keys.key(&self.key)?;
         let failure = if self.if_match.is_some() { Failure::of_conditional } else { Failure::from };
         let precondition = Precondition { if_match: self.if_match, if_none_match: None };
         let options = ChangeOptions { precondition, ..ChangeOptions::default() };
         let change = Change::Ttl(self.ttl.0.map(milliseconds));
-        let changed = self.target.client()?.change(&self.key, change, &options).await.map_err(failure)?;
+        let changed = self.target.client()?.change(&key, change, &options).await.map_err(failure)?;
         let expiry = self.ttl.0.map_or_else(
             || "never expires".to_owned(),
             |ttl| format!("expires in {}", humantime::format_duration(ttl)),
         );
-        tell(&format!("touched {}: {expiry}, ", printable(self.key.as_str())), &changed)
+        tell(&format!("touched {}: {expiry}, ", self.keys.printable(key.name())), &changed)
     }
 }
 
@@ -68,10 +72,13 @@ Examples:
   jumpgate add balance -0.5")]
 pub struct Add {
     /// The key
-    pub key: Key,
+    pub key: String,
     /// What to add, such as 5 or -0.5
     #[arg(allow_negative_numbers = true, value_parser = number)]
     pub number: Decimal,
+    /// Which keys it means.
+    #[command(flatten)]
+    pub keys: KeyOptions,
     /// The cluster.
     #[command(flatten)]
     pub target: Target,
@@ -83,8 +90,9 @@ fn number(text: &str) -> Result<Decimal, String> {
 
 impl Add {
     pub(super) async fn run(self) -> Result<(), Failure> {
+        let key = self.keys.key(&self.key)?;
         let client = self.target.client()?;
-        let changed = client.change(&self.key, Change::Add(self.number), &ChangeOptions::default()).await?;
+        let changed = client.change(&key, Change::Add(self.number), &ChangeOptions::default()).await?;
         let mut output = Output::new();
         if let Some(number) = changed.number {
             output.line(number.to_string())?;
@@ -103,13 +111,16 @@ Examples:
   date | jumpgate append log/today")]
 pub struct Append {
     /// The key
-    pub key: Key,
+    pub key: String,
     /// What to append; `-` reads stdin
     #[arg(allow_negative_numbers = true)]
     pub value: Option<OsString>,
     /// Read it from a file; `-` reads stdin
     #[arg(long, short, value_name = "FILE", conflicts_with = "value")]
     pub file: Option<PathBuf>,
+    /// Which keys it means.
+    #[command(flatten)]
+    pub keys: KeyOptions,
     /// The cluster.
     #[command(flatten)]
     pub target: Target,
@@ -117,11 +128,12 @@ pub struct Append {
 
 impl Append {
     pub(super) async fn run(self) -> Result<(), Failure> {
+        let key = self.keys.key(&self.key)?;
         let client = self.target.client()?;
         let change = Change::Append(Blob(value_to_put(self.value, self.file)?));
-        let changed = client.change(&self.key, change, &ChangeOptions::default()).await?;
+        let changed = client.change(&key, change, &ChangeOptions::default()).await?;
         let verb = if changed.created { "created" } else { "appended to" };
-        tell(&format!("{verb} {}: ", printable(self.key.as_str())), &changed)
+        tell(&format!("{verb} {}: ", self.keys.printable(key.name())), &changed)
     }
 }
 

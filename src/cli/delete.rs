@@ -3,13 +3,13 @@
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use jumpgate_client::client::{ChangeOptions, Client};
-use jumpgate_types::api::{Change, Key, Match, Precondition};
+use jumpgate_types::api::{Change, Match, Precondition, Scope};
 use jumpgate_types::base::limits;
 
 use super::operation::ask;
-use super::output::{Output, note, printable};
+use super::output::{Output, note};
 use super::values::{version_match, write_old};
-use super::{Failure, Target};
+use super::{Failure, KeyOptions, Target};
 
 /// The arguments of `delete`.
 #[derive(Debug, Args)]
@@ -21,11 +21,12 @@ Examples:
   jumpgate delete greeting
   jumpgate delete lock --if-match 116204518401      only if that is still its version
   jumpgate delete job/17 --old > job                writes the deleted value to stdout
-  jumpgate delete --prefix sessions/                every key that begins with sessions/")]
+  jumpgate delete --prefix sessions/                every key that begins with sessions/
+  jumpgate delete --prefix cache: --db 1            the same in database 1")]
 pub struct Delete {
     /// The key
     #[arg(required_unless_present = "prefix")]
-    pub key: Option<Key>,
+    pub key: Option<String>,
     /// Only if the current value has this version
     #[arg(long, value_name = "VERSION", value_parser = version_match)]
     pub if_match: Option<Match>,
@@ -38,6 +39,9 @@ pub struct Delete {
     /// Delete the keys with a prefix without asking
     #[arg(long, short, requires = "prefix")]
     pub yes: bool,
+    /// Which keys it means.
+    #[command(flatten)]
+    pub keys: KeyOptions,
     /// The cluster.
     #[command(flatten)]
     pub target: Target,
@@ -50,8 +54,8 @@ impl Delete {
         }
         let client = self.target.client()?;
         let key = match (self.key, self.prefix) {
-            (Some(key), _) => key,
-            (None, Some(prefix)) => return delete_prefix(&client, &prefix, self.yes).await,
+            (Some(key), _) => self.keys.key(&key)?,
+            (None, Some(prefix)) => return delete_prefix(&client, self.keys, &prefix, self.yes).await,
             (None, None) => return Err(Failure::Usage("no key is given".to_owned())),
         };
         let failure = if self.if_match.is_some() { Failure::of_conditional } else { Failure::from };
@@ -63,26 +67,26 @@ impl Delete {
         }
         client.delete(&key, &precondition).await.map_err(failure)?;
         let mut output = Output::new();
-        output.line(format!("deleted {}", printable(key.as_str())))?;
+        output.line(format!("deleted {}", self.keys.printable(key.name())))?;
         output.flush()
     }
 }
 
 /// Deletes every key with `prefix`, page by page.
-async fn delete_prefix(client: &Client, prefix: &str, is_sure: bool) -> Result<(), Failure> {
+async fn delete_prefix(client: &Client, options: KeyOptions, prefix: &str, is_sure: bool) -> Result<(), Failure> {
+    let (scope, prefix) = (options.scope(), options.bytes(prefix)?);
     if !is_sure {
-        let page = client.list(prefix, None, limits::PAGE_ITEMS_MAX as u32, false).await?;
-        let more = if page.cursor.is_some() { "more than " } else { "" };
-        note(&format!(
-            "{more}{} will be deleted: those that begin with {}",
-            keys(page.items.len() as u64),
-            printable(prefix)
-        ));
+        let mut pages = client.pages_in(scope, &prefix, limits::PAGE_ITEMS_MAX as u32, false);
+        let count = pages.next().await?.map_or(0, |items| items.len() as u64);
+        let more = if pages.has_more() { "more than " } else { "" };
+        let place = if scope == Scope::Text { String::new() } else { format!(" in {scope}") };
+        let prefix = options.printable(&prefix);
+        note(&format!("{more}{} will be deleted: those{place} that begin with {prefix}", keys(count)));
         ask()?;
     }
     let (mut deleted, mut changed, mut cursor) = (0, 0, None);
     loop {
-        let step = client.delete_prefix(prefix, cursor.as_deref()).await.inspect_err(|_| {
+        let step = client.delete_prefix_in(scope, &prefix, cursor.as_deref()).await.inspect_err(|_| {
             note(&format!("{} were deleted before this failed; run it again to delete the rest", keys(deleted)));
         })?;
         deleted += step.deleted;

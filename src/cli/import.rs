@@ -38,8 +38,8 @@ use clap::Args;
 use futures_util::{StreamExt as _, stream};
 use indicatif::{ProgressBar, ProgressStyle};
 use jumpgate_client::client::{BatchOptions, Client, ClientError};
-use jumpgate_types::api::batch::{BatchOpJson, BatchResultJson};
-use jumpgate_types::api::{Key, PutMode};
+use jumpgate_types::api::batch::BatchResultJson;
+use jumpgate_types::api::{Database, Key, PutMode, Scope};
 use jumpgate_types::base::limits;
 pub(super) use lines::LINE_BYTES_MAX;
 #[cfg(fuzzing)]
@@ -51,6 +51,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::export::unix_ms;
+use super::key_options::database;
 use super::output::{Output, note, one_line};
 use super::{Failure, Target};
 
@@ -76,7 +77,7 @@ JSON has records on one line each, indented, or in a list: {\"key\":…,\"value\
 in each row, with the header `key,value` or none.
 
 Records and rows may have content_type, ttl_ms, which counts from now, and expires_at_ms, in milliseconds since 1970. What has
-expired by this machine's clock is left out.
+expired by this machine's clock is left out. A record may have key_base64 instead of key, and db, the number of its database.
 
 Examples:
   jumpgate import store.ndjson
@@ -84,11 +85,15 @@ Examples:
   jumpgate import store.ndjson --create                 only missing keys: newer values stay
   jumpgate import store.ndjson --continue-on-error      report bad lines and continue
   jumpgate import store.ndjson --relative-ttl           expired values live again
+  jumpgate import prices.csv --db 2                     into database 2
   jumpgate import prices.csv                            commas, semicolons or tabs
   jumpgate import shop.csv --header --columns key,-,value    the first and third of three columns")]
 pub struct Import {
     /// The file to read; stdin by default
     pub file: Option<PathBuf>,
+    /// Store records without db in this database, from 0 to 15, instead of the main key space
+    #[arg(long, value_name = "N", value_parser = database)]
+    pub db: Option<Database>,
     /// Number of requests under way at once, each with up to 1000 values
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=4096))]
     pub concurrency: u16,
@@ -134,7 +139,7 @@ impl Import {
             doubtful: 0,
             stopped: false,
         };
-        importer.store_all(&mut source.read(self.table)).await;
+        importer.store_all(&mut source.read(self.table, self.db)).await;
         importer.finish()
     }
 }
@@ -149,7 +154,7 @@ fn progress_bar(bytes_total: Option<u64>) -> ProgressBar {
     bar
 }
 
-/// Records of different keys that are sent together, with their lines.
+/// Records of different keys in one scope that are sent together, with their lines.
 #[derive(Default)]
 struct Gathered {
     records: Vec<(u64, Record)>,
@@ -161,6 +166,7 @@ impl Gathered {
     fn has_room_for(&self, record: &Record) -> bool {
         self.records.len() < limits::BATCH_OPS_MAX
             && self.batch_bytes + record.batch_bytes() <= BATCH_BYTES_MAX
+            && self.records.first().is_none_or(|(_, first)| Scope::of(&first.key) == Scope::of(&record.key))
             && !self.keys.contains(&record.key)
     }
 
@@ -204,8 +210,8 @@ impl NotStored {
 /// Stores records of different keys, and returns the result of each.
 async fn store(client: &Client, records: Vec<Record>) -> Vec<Result<Stored, NotStored>> {
     if records.len() > 1 {
-        let ops: Vec<BatchOpJson> = records.iter().map(Record::to_op).collect();
-        match client.batch(&ops, &BatchOptions::default()).await {
+        let ops: Vec<_> = records.iter().map(Record::to_op).collect();
+        match client.batch_in(Scope::of(&records[0].key), &ops, &BatchOptions::default()).await {
             Ok(results) => {
                 let classify = |(result, record): (BatchResultJson, &Record)| match result {
                     result if result.is_done() => Ok(Stored::Now),

@@ -4,11 +4,11 @@ use std::io::{self, IsTerminal as _};
 
 use clap::Args;
 use indicatif::BinaryBytes;
-use jumpgate_types::api::json::{ItemJson, from_base64};
+use jumpgate_types::api::json::{ItemJson, Keyed, from_base64};
 
 use super::export::SURVIVORS;
 use super::output::{Output, note, printable, value_for_people};
-use super::{Failure, Target};
+use super::{Failure, KeyOptions, Target};
 
 /// Keys in one request.
 const PAGE_ITEMS: u32 = 1000;
@@ -19,12 +19,14 @@ const PAGE_ITEMS_WITH_VALUES: u32 = 200;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 In a pipe each line is one key. On a terminal its size and content type come first. Keys are sorted by their bytes. For keys
-with line breaks use --json.
+with line breaks use --json. Keys that aren't text are printed in the form that --binary reads.
 
 Examples:
   jumpgate list
   jumpgate list users/ | wc -l
   jumpgate list users/ --values --limit 10
+  jumpgate list --db 0                           the keys of database 0
+  jumpgate list --binary                         the main key space's keys that aren't text
   jumpgate list --json                           one JSON object a line")]
 pub struct List {
     /// Only keys with this prefix
@@ -39,6 +41,9 @@ pub struct List {
     /// One JSON object a line: key, version, size, content type, and the value in base64 with --values
     #[arg(long)]
     pub json: bool,
+    /// Which keys it means.
+    #[command(flatten)]
+    pub keys: KeyOptions,
     /// The cluster.
     #[command(flatten)]
     pub target: Target,
@@ -49,11 +54,12 @@ impl List {
         let mut left = self.limit.unwrap_or(u64::MAX);
         let page_items = if self.values { PAGE_ITEMS_WITH_VALUES } else { PAGE_ITEMS };
         let page_items = u32::try_from(left).unwrap_or(u32::MAX).min(page_items);
-        let mut pages = self.target.client()?.pages(&self.prefix, page_items, self.values);
+        let prefix = self.keys.bytes(&self.prefix)?;
+        let mut pages = self.target.client()?.pages_in(self.keys.scope(), &prefix, page_items, self.values);
         let mut output = Output::new();
         let (for_people, mut is_degraded) = (io::stdout().is_terminal(), false);
         while left > 0
-            && let Some(items) = pages.next().await?
+            && let Some(items) = pages.next_keyed().await?
         {
             for item in items.iter().take(usize::try_from(left).unwrap_or(usize::MAX)) {
                 output.line(self.line(item, for_people)?)?;
@@ -69,20 +75,21 @@ impl List {
         output.flush()
     }
 
-    fn line(&self, item: &ItemJson, for_people: bool) -> Result<String, Failure> {
+    fn line(&self, keyed: &Keyed<ItemJson>, for_people: bool) -> Result<String, Failure> {
         if self.json {
-            return Ok(serde_json::to_string(item).expect("a listing's item has a JSON form"));
+            return Ok(serde_json::to_string(keyed).expect("a listing's item has a JSON form"));
         }
+        let (item, name) = (&keyed.json, keyed.name());
         let mut line = if for_people {
             let size = BinaryBytes(item.size).to_string();
             let content_type = item.content_type.as_deref().unwrap_or("-");
-            format!("{size:>11}  {:<24}  {}", printable(content_type), printable(&item.key))
+            format!("{size:>11}  {:<24}  {}", printable(content_type), self.keys.printable(name))
         } else {
-            item.key.clone()
+            self.keys.plain(name).into_owned()
         };
         if self.values {
             let value = from_base64(item.value.as_deref().unwrap_or_default())
-                .map_err(|reason| Failure::Failed(format!("the value of {} is {reason}", item.key)))?;
+                .map_err(|reason| Failure::Failed(format!("the value of {} is {reason}", self.keys.printable(name))))?;
             line.push('\t');
             line.push_str(&value_for_people(&value));
         }

@@ -1,10 +1,11 @@
 //! `jumpgate locate`: shows where a key is stored.
 
 use clap::Args;
-use jumpgate_types::api::{Key, Location};
+use jumpgate_types::api::Location;
+use jumpgate_types::api::json::Keyed;
 
-use super::output::{Output, printable};
-use super::{Failure, Target};
+use super::output::Output;
+use super::{Failure, KeyOptions, Target};
 
 /// The arguments of `locate`.
 #[derive(Debug, Args)]
@@ -13,6 +14,7 @@ Clients don't need this, because any node takes any request. It shows which node
 
 Examples:
   jumpgate locate users/ada
+  jumpgate locate celery --db 0
   jumpgate locate users/ada --json | jq -r .primary")]
 pub struct Locate {
     /// The key, whether or not it has a value
@@ -20,6 +22,9 @@ pub struct Locate {
     /// Print the answer as JSON
     #[arg(long)]
     pub json: bool,
+    /// Which keys it means.
+    #[command(flatten)]
+    pub keys: KeyOptions,
     /// The cluster.
     #[command(flatten)]
     pub target: Target,
@@ -27,13 +32,14 @@ pub struct Locate {
 
 impl Locate {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let key = Key::new(self.key).map_err(|error| Failure::Usage(error.to_string()))?;
+        let key = self.keys.key(&self.key)?;
         let location = self.target.client()?.locate(&key).await?;
         let mut output = Output::new();
         if self.json {
-            output.line(serde_json::to_string(&location).expect("a location has a JSON form"))?;
+            output
+                .line(serde_json::to_string(&Keyed::location(&key, location)).expect("a location has a JSON form"))?;
         } else {
-            for line in told(&location) {
+            for line in told(&self.keys.printable(key.name()), &location) {
                 output.line(line)?;
             }
         }
@@ -41,9 +47,9 @@ impl Locate {
     }
 }
 
-fn told(location: &Location) -> Vec<String> {
+fn told(name: &str, location: &Location) -> Vec<String> {
     let slot = location.hash_slot.map_or_else(String::new, |slot| format!(", hash slot {slot}"));
-    let mut lines = vec![format!("{} is in partition {}{slot}", printable(&location.key), location.partition)];
+    let mut lines = vec![format!("{name} is in partition {}{slot}", location.partition)];
     lines.push(match (&location.primary, location.lost) {
         (Some(primary), _) => format!("led by  {primary}"),
         (None, true) => "led by  no node: no copy is left".to_owned(),
@@ -75,10 +81,10 @@ mod tests {
             lost: false,
         };
         let lines = ["a is in partition 7", "led by  n2", "in sync n1, n2", "filling n3", "belongs to n2, n1"];
-        assert_eq!(told(&location), lines);
+        assert_eq!(told("a", &location), lines);
         location.hash_slot = Some(15_495);
-        assert_eq!(told(&location)[0], "a is in partition 7, hash slot 15495");
+        assert_eq!(told("a", &location)[0], "a is in partition 7, hash slot 15495");
         location = Location { primary: None, in_sync: vec![], learners: vec![], lost: true, ..location };
-        assert_eq!(told(&location)[1..3], ["led by  no node: no copy is left", "in sync no node"]);
+        assert_eq!(told("a", &location)[1..3], ["led by  no node: no copy is left", "in sync no node"]);
     }
 }

@@ -29,6 +29,7 @@
 //! | `bench` | `bench`: measures throughput and latency of a running cluster |
 //! | `drill` | `drill`: kills as many nodes as the cluster survives, under load, and compares every key |
 //! | `target` | the options that all client commands share |
+//! | `key_options` | `--db` and `--binary` |
 //! | `operation`, `moving` | an operation's plan, question and report; waiting until copies have moved |
 //! | `pairs` | the part of `status` that shows how the nodes hear each other |
 //! | `failure`, `output`, `draft` | exit codes; stdout and stderr; files that appear complete |
@@ -46,6 +47,7 @@ mod export;
 mod failure;
 mod import;
 mod kept;
+mod key_options;
 mod list;
 mod locate;
 mod moving;
@@ -78,6 +80,7 @@ pub use failure::Failure;
 use futures_util::future::LocalBoxFuture;
 pub use import::Import;
 pub use kept::DeleteSetAside;
+pub use key_options::KeyOptions;
 pub use list::List;
 pub use locate::Locate;
 pub use operation::Operating;
@@ -102,6 +105,7 @@ Examples:
   jumpgate dev                         a cluster of three nodes on this machine, nothing to configure
   jumpgate put greeting hello          store a value
   jumpgate get greeting                read it back
+  jumpgate list --db 0                 the keys of a Redis application in database 0
   jumpgate watch                       see every change as it happens
   jumpgate status                      see the nodes and what they hold
   jumpgate node drain n2               move a node's copies to others before it stops for long
@@ -237,6 +241,11 @@ pub mod fuzzing {
     #[must_use]
     pub fn import(input: &[u8], piece_bytes: usize) -> Vec<String> {
         super::import::found_in_pieces(input, piece_bytes)
+    }
+
+    /// Prints `input` as a binary key and reads it back, and reads it as an argument of `--binary`.
+    pub fn key_escapes(input: &[u8]) {
+        super::key_options::check_escapes(input);
     }
 }
 

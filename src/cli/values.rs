@@ -8,14 +8,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use jumpgate_client::client::{ChangeOptions, Changed, ClientError, PutOptions};
-use jumpgate_types::api::json::{ItemJson, to_base64};
+use jumpgate_types::api::json::{ItemJson, Keyed, text_name, to_base64};
 use jumpgate_types::api::{Change, Consistency, ContentType, Key, Match, Precondition, PutMode, Value};
 use jumpgate_types::base::{Blob, Version, limits};
 
 use super::output::{Output, note, printable};
 use super::sink::Sink;
 use super::target::duration;
-use super::{Failure, Target};
+use super::{Failure, KeyOptions, Target};
 
 /// The arguments of `get`.
 #[derive(Debug, Args)]
@@ -26,10 +26,12 @@ Examples:
   jumpgate get greeting
   jumpgate get pictures/cat.png --output cat.png
   jumpgate get greeting --json                     with its version, content type and expiry
+  jumpgate get session:42 --db 1                   from database 1
+  jumpgate get --binary '\\xac\\xed\\x00\\x05user'     a key that isn't text
   jumpgate get lock || echo \"exit code $?\"         3 means: no such key")]
 pub struct Get {
     /// The key
-    pub key: Key,
+    pub key: String,
     /// Write the value to a file instead of stdout, which `-` means
     #[arg(long, short, value_name = "FILE", conflicts_with = "json")]
     pub output: Option<PathBuf>,
@@ -39,6 +41,9 @@ pub struct Get {
     /// Let any in-sync copy answer, which may be slightly outdated
     #[arg(long)]
     pub stale: bool,
+    /// Which keys it means.
+    #[command(flatten)]
+    pub keys: KeyOptions,
     /// The cluster.
     #[command(flatten)]
     pub target: Target,
@@ -46,17 +51,18 @@ pub struct Get {
 
 impl Get {
     pub(super) async fn run(self) -> Result<(), Failure> {
+        let key = self.keys.key(&self.key)?;
         let consistency = if self.stale { Consistency::Stale } else { Consistency::Linearizable };
-        let value = self.target.client()?.get(&self.key, consistency).await?;
+        let value = self.target.client()?.get(&key, consistency).await?;
         let Some(value) = value else {
-            return Err(ClientError::NotFound { key: self.key.as_str().to_owned() }.into());
+            return Err(ClientError::NotFound { key: key.to_string() }.into());
         };
         if value.degraded {
             note("the cluster has no quorum: this is the newest value that the surviving nodes know");
         }
         let mut sink = Sink::open_for_one(self.output.as_deref())?;
         if self.json {
-            sink.line(&described(&self.key, &value))?;
+            sink.line(&described(&key, &value))?;
         } else {
             sink.bytes(&value.bytes)?;
         }
@@ -68,7 +74,7 @@ impl Get {
 fn described(key: &Key, value: &Value) -> String {
     let (content_type, headers) = ContentType::to_json(value.content_type.as_ref());
     let item = ItemJson {
-        key: key.as_str().to_owned(),
+        key: text_name(key).to_owned(),
         version: value.version.0,
         size: value.bytes.len() as u64,
         content_type,
@@ -76,7 +82,7 @@ fn described(key: &Key, value: &Value) -> String {
         expires_in_ms: value.expires_in_ms,
         value: Some(to_base64(&value.bytes)),
     };
-    serde_json::to_string(&item).expect("a listing's item has a JSON form")
+    serde_json::to_string(&Keyed::new(key, item)).expect("a listing's item has a JSON form")
 }
 
 /// The arguments of `put`.
@@ -90,12 +96,13 @@ Examples:
   jumpgate put pictures/cat.png --file cat.png --content-type image/png
   date | jumpgate put now
   jumpgate put session/42 token --ttl 30s                gone after half a minute
+  jumpgate put greeting hello --db 0                     in database 0
   jumpgate put lock mine --create                        fails if the key exists
   jumpgate put job/next 17 --old                         writes the old value to stdout
   jumpgate put counter 8 --if-match 116204518401         only if that is still its version")]
 pub struct Put {
     /// The key
-    pub key: Key,
+    pub key: String,
     /// The value; `-` reads stdin
     #[arg(allow_negative_numbers = true)]
     pub value: Option<OsString>,
@@ -117,6 +124,9 @@ pub struct Put {
     /// Write the replaced value to stdout
     #[arg(long, conflicts_with = "create")]
     pub old: bool,
+    /// Which keys it means.
+    #[command(flatten)]
+    pub keys: KeyOptions,
     /// The cluster.
     #[command(flatten)]
     pub target: Target,
@@ -124,6 +134,7 @@ pub struct Put {
 
 impl Put {
     pub(super) async fn run(self) -> Result<(), Failure> {
+        let key = self.keys.key(&self.key)?;
         let client = self.target.client()?;
         let options = PutOptions {
             content_type: self.content_type,
@@ -141,14 +152,14 @@ impl Put {
             let ttl_ms = ttl.map(milliseconds);
             let change = Change::Put { value: Blob(value), content_type, ttl_ms, mode };
             let options = ChangeOptions { precondition, with_value: true, ..ChangeOptions::default() };
-            let changed = client.change(&self.key, change, &options).await.map_err(failure)?;
-            return write_old(&self.key, changed);
+            let changed = client.change(&key, change, &options).await.map_err(failure)?;
+            return write_old(&key, changed);
         }
-        let written = client.put(&self.key, value, &options).await.map_err(failure)?;
+        let written = client.put(&key, value, &options).await.map_err(failure)?;
         let verb = if written.created { "created" } else { "replaced" };
         let mut output = Output::new();
         let copies = copies(written.copies);
-        let line = format!("{verb} {}: version {}{copies}", printable(self.key.as_str()), written.version);
+        let line = format!("{verb} {}: version {}{copies}", self.keys.printable(key.name()), written.version);
         output.line(line).and_then(|()| output.flush()).map_err(undecided)
     }
 }
@@ -175,7 +186,7 @@ pub(super) fn write_old(key: &Key, changed: Changed) -> Result<(), Failure> {
             output.bytes(&value.bytes).and_then(|()| output.flush()).map_err(Failure::without_decision)
         }
         None if changed.created => {
-            note(&format!("{} had no value before", printable(key.as_str())));
+            note(&format!("{} had no value before", printable(&key.to_string())));
             Ok(())
         }
         None => Err(Failure::Undecided(format!("{key} was changed, but the answer with the old value is lost"))),

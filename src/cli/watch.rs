@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use clap::Args;
 use jumpgate_client::client::{Client, ClientError, Feed};
-use jumpgate_types::api::json::{EventJson, from_base64};
+use jumpgate_types::api::json::{EventJson, Keyed, from_base64};
 
 use super::output::{Output, note, one_line, printable, value_for_people};
 use super::signals::Signals;
-use super::{Failure, Target};
+use super::{Failure, KeyOptions, Target};
 
 /// How long to wait before a feed that ended is opened again. So a gateway that closes every feed at once isn't
 /// flooded.
@@ -19,11 +19,13 @@ const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 #[command(after_help = "\
 Each line is a change: put, delete or expire, the key, and its version, separated by tabs. A lost connection is opened again at
 this or another gateway and continues where it was. So no change is missed, but one may come twice. If older changes aren't kept
-any more, `gap` is printed on stderr, and all present values follow (snapshot).
+any more, `gap` is printed on stderr, and all present values follow (snapshot). `flush`, without a key, means that the
+database was emptied.
 
 Examples:
   jumpgate watch
   jumpgate watch users/ --values
+  jumpgate watch --db 0                          changes in database 0
   jumpgate watch --json | jq .key
   jumpgate watch --since CURSOR                  what has happened since, then new changes
   jumpgate watch orders/ --limit 1               wait for the next order")]
@@ -43,6 +45,9 @@ pub struct Watch {
     /// Continue after this cursor, which --json prints with each event
     #[arg(long, value_name = "CURSOR")]
     pub since: Option<String>,
+    /// Which keys it means.
+    #[command(flatten)]
+    pub keys: KeyOptions,
     /// The cluster.
     #[command(flatten)]
     pub target: Target,
@@ -60,19 +65,20 @@ impl Watch {
     async fn follow(&self) -> Result<(), Failure> {
         let client = self.target.client()?;
         let mut cursor = self.since.clone();
-        let mut feed = client.watch(&self.prefix, self.values, cursor.as_deref()).await?;
+        let prefix = self.keys.bytes(&self.prefix)?;
+        let mut feed = client.watch_in(self.keys.scope(), &prefix, self.values, cursor.as_deref()).await?;
         let mut left = self.limit.unwrap_or(u64::MAX);
         while left > 0 {
-            match feed.next().await {
+            match feed.next_keyed().await {
                 Ok(event) => {
-                    cursor = event.cursor.clone().or(cursor);
+                    cursor = event.json.cursor.clone().or(cursor);
                     if self.show(&event, feed.url())? {
                         left -= 1;
                     }
                 }
                 Err(error @ ClientError::FeedEnded { .. }) => {
                     note(&one_line(&format!("{error}; opening it again where it was")));
-                    feed = self.reopen(&client, cursor.as_deref()).await?;
+                    feed = self.reopen(&client, &prefix, cursor.as_deref()).await?;
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -81,10 +87,10 @@ impl Watch {
     }
 
     /// Opens the feed again, until that is refused for good.
-    async fn reopen(&self, client: &Client, cursor: Option<&str>) -> Result<Feed, Failure> {
+    async fn reopen(&self, client: &Client, prefix: &[u8], cursor: Option<&str>) -> Result<Feed, Failure> {
         loop {
             tokio::time::sleep(REOPEN_PAUSE).await;
-            match client.watch(&self.prefix, self.values, cursor).await {
+            match client.watch_in(self.keys.scope(), prefix, self.values, cursor).await {
                 Ok(feed) => return Ok(feed),
                 Err(error) if may_pass(&error) => note(&one_line(&format!("{error}; trying again"))),
                 Err(error) => return Err(error.into()),
@@ -93,13 +99,14 @@ impl Watch {
     }
 
     /// Prints an event. Returns whether it is a change, not a message about the feed itself.
-    fn show(&self, event: &EventJson, url: &str) -> Result<bool, Failure> {
+    fn show(&self, keyed: &Keyed<EventJson>, url: &str) -> Result<bool, Failure> {
         let mut output = Output::new();
-        let change = event.key.is_some();
+        let event = &keyed.json;
+        let change = keyed.name().is_some() || event.kind == "flush";
         if self.json {
-            output.line(serde_json::to_string(event).expect("an event has a JSON form"))?;
+            output.line(serde_json::to_string(keyed).expect("an event has a JSON form"))?;
         } else if change {
-            output.line(line_of(event)?)?;
+            output.line(line_of(keyed, self.keys)?)?;
         } else {
             let detail = event.detail.as_deref().map(|detail| format!(": {detail}")).unwrap_or_default();
             note(&one_line(&format!("{} ({url}){detail}", event.kind)));
@@ -110,10 +117,10 @@ impl Watch {
 }
 
 /// A change for people.
-fn line_of(event: &EventJson) -> Result<String, Failure> {
-    let key = event.key.as_deref().unwrap_or_default();
+fn line_of(keyed: &Keyed<EventJson>, options: KeyOptions) -> Result<String, Failure> {
+    let (event, key) = (&keyed.json, keyed.name().map(|name| options.printable(name)).unwrap_or_default());
     let version = event.version.map(|version| version.to_string()).unwrap_or_default();
-    let mut line = format!("{}\t{}\t{version}", printable(&event.kind), printable(key));
+    let mut line = format!("{}\t{key}\t{version}", printable(&event.kind));
     if let Some(value) = &event.value {
         let value = from_base64(value).map_err(|reason| Failure::Failed(format!("the value of {key} is {reason}")))?;
         line.push('\t');

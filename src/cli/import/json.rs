@@ -5,6 +5,8 @@
 
 use std::io::{self, BufRead as _};
 
+use jumpgate_types::api::Database;
+
 use super::lines::{Input, LINE_BYTES_MAX};
 use super::record::{self, Record};
 
@@ -19,7 +21,7 @@ pub(super) fn begins(text: &[u8]) -> bool {
 
 /// Reads all records.
 pub(super) fn read(input: &mut Input) {
-    let mut scanner = Scanner { line: 1, ..Scanner::default() };
+    let mut scanner = Scanner { database: input.database, line: 1, ..Scanner::default() };
     if let Err(error) = scan(input, &mut scanner) {
         return input.push_unreadable(scanner.line, &error);
     }
@@ -65,6 +67,7 @@ type Found = (u64, Result<Record, String>);
 
 #[derive(Default)]
 struct Scanner {
+    database: Option<Database>,
     place: Place,
     line: u64,
     first_line: u64,
@@ -140,7 +143,7 @@ impl Scanner {
         let record = if self.record.len() > LINE_BYTES_MAX {
             Err(format!("it is longer than any record ({LINE_BYTES_MAX} bytes)"))
         } else {
-            record::parse(&self.record)
+            record::parse(&self.record, self.database)
         };
         self.record.clear();
         self.is_in_list &= record.is_ok();

@@ -8,6 +8,7 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Cursor, Read, Seek as _};
 use std::path::PathBuf;
 
+use jumpgate_types::api::Database;
 use jumpgate_types::base::limits;
 use tokio::sync::mpsc;
 
@@ -19,7 +20,7 @@ use crate::cli::Failure;
 
 /// The longest record: the largest value in base64, its key in escapes, and the other fields.
 pub(in crate::cli) const LINE_BYTES_MAX: usize = 24 << 20;
-const _: () = assert!(limits::VALUE_BYTES_MAX / 3 * 4 + limits::KEY_BYTES_MAX * 6 + 4096 < LINE_BYTES_MAX);
+const _: () = assert!(limits::VALUE_BYTES_MAX / 3 * 4 + limits::DATABASE_KEY_BYTES_MAX * 6 + 4096 < LINE_BYTES_MAX);
 /// Chunks that are read ahead; a full queue makes the reader wait.
 const CHUNKS_AHEAD: usize = 2;
 /// The size of a chunk, without its last line.
@@ -76,10 +77,10 @@ impl Source {
 
     /// Starts to read. The thread is never joined: it may wait for a line from the terminal after the import has
     /// stopped.
-    pub(super) fn read(self, options: TableOptions) -> mpsc::Receiver<Vec<Line>> {
+    pub(super) fn read(self, options: TableOptions, database: Option<Database>) -> mpsc::Receiver<Vec<Line>> {
         let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
         std::thread::spawn(move || {
-            read_chunks(self.reader, &options, move |chunk| sender.blocking_send(chunk).is_ok())
+            read_chunks(self.reader, &options, database, move |chunk| sender.blocking_send(chunk).is_ok())
         });
         chunks
     }
@@ -94,8 +95,14 @@ fn is_packed(file: &mut File) -> io::Result<bool> {
 }
 
 /// Reads the source to its end, or until `deliver` returns false.
-pub(super) fn read_chunks(source: Reader, options: &TableOptions, deliver: impl FnMut(Vec<Line>) -> bool + 'static) {
+pub(super) fn read_chunks(
+    source: Reader,
+    options: &TableOptions,
+    database: Option<Database>,
+    deliver: impl FnMut(Vec<Line>) -> bool + 'static,
+) {
     let mut input = Input {
+        database,
         sample: Cursor::default(),
         source: BufReader::with_capacity(0, Box::new(io::empty())),
         deliver: Box::new(deliver),
@@ -144,6 +151,8 @@ fn is_table(source: &mut Reader, sample: &mut Vec<u8>, options: &TableOptions) -
 
 /// The text of the source, and the chunk of its records that is being filled. The chunk is delivered before a read waits.
 pub(super) struct Input {
+    /// For records that name none.
+    pub(super) database: Option<Database>,
     /// What was read to detect the format. It is read again before `source`.
     sample: Cursor<Vec<u8>>,
     source: Reader,
@@ -223,7 +232,7 @@ pub(in crate::cli) mod testing {
     pub(in crate::cli) fn found_in_pieces(bytes: &[u8], piece_bytes: usize) -> Vec<String> {
         let source: Reader = BufReader::with_capacity(piece_bytes, Box::new(Cursor::new(bytes.to_vec())));
         let (sender, chunks) = std::sync::mpsc::channel();
-        read_chunks(source, &TableOptions::default(), move |chunk| sender.send(chunk).is_ok());
+        read_chunks(source, &TableOptions::default(), None, move |chunk| sender.send(chunk).is_ok());
         let tell = |Line { number, content, .. }| match content {
             Content::Record(record) => format!("{number}: {}={}", record.key, String::from_utf8_lossy(&record.value)),
             Content::Bad(reason) => format!("{number}! {reason}"),
@@ -246,7 +255,7 @@ mod tests {
     use super::*;
 
     fn chunks_of(source: impl Read + Send + 'static) -> mpsc::Receiver<Vec<Line>> {
-        Source::of(Box::new(source), String::new(), None).read(TableOptions::default())
+        Source::of(Box::new(source), String::new(), None).read(TableOptions::default(), None)
     }
 
     #[test]

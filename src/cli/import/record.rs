@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `{"key":…,"value":…}` | a record, its value in base64 |
 //! | `{"key":…,"text":…}` | a record, its value as it is |
+//! | the same with `key_base64` instead of `key`, or with `db` | a record with a binary key, or of a database |
 //! | the same with `version`, `size`, `expires_in_ms` | a record as listings show it |
 
 use std::time::Duration;
@@ -12,8 +13,10 @@ use bytes::Bytes;
 use jumpgate_client::client::{Client, ClientError, PutOptions};
 use jumpgate_gateway::files::imported_record;
 use jumpgate_types::api::batch::BatchOpJson;
-use jumpgate_types::api::json::{from_base64, is_doubtful, whole_number};
-use jumpgate_types::api::{Consistency, ContentType, HeadersJson, Key, Match, Precondition, PutMode, UPLOADS};
+use jumpgate_types::api::json::{Keyed, from_base64, is_doubtful, whole_number};
+use jumpgate_types::api::{
+    Consistency, ContentType, Database, HeadersJson, Key, KeySpace, Match, Precondition, PutMode, Scope, UPLOADS,
+};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -49,7 +52,10 @@ pub(super) enum Written {
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Fields {
-    pub(super) key: String,
+    pub(super) key: Option<String>,
+    key_base64: Option<String>,
+    #[serde(default, deserialize_with = "whole_number")]
+    db: Option<u64>,
     value: Option<String>,
     pub(super) text: Option<String>,
     pub(super) content_type: Option<String>,
@@ -67,13 +73,31 @@ pub(super) struct Fields {
     _size: IgnoredAny,
 }
 
-/// The record in one object.
-pub(super) fn parse(object: &[u8]) -> Result<Record, String> {
+impl Fields {
+    /// The key, in its own database or else in `default`.
+    fn key(&self, default: Option<Database>) -> Result<Key, String> {
+        let own = |number| Database::new(number).ok_or(format!("db is {number}; databases have the numbers 0 to 15"));
+        let database = self.db.map(own).transpose()?.or(default);
+        let key = match (&self.key, &self.key_base64) {
+            (Some(name), None) => database.map_or(Scope::Text, Scope::Database).key(name.as_bytes()),
+            (None, Some(encoded)) => {
+                let name = from_base64(encoded).map_err(|reason| format!("key_base64 is {reason}"))?;
+                Key::in_space(database.map_or(KeySpace::Main, KeySpace::Database), &name)
+            }
+            (Some(_), Some(_)) => return Err("it has key and key_base64; write one of them".to_owned()),
+            (None, None) => return Err("not a record: missing field `key`".to_owned()),
+        };
+        key.map_err(|error| error.to_string())
+    }
+}
+
+/// The record in one object. `database` is for one that names none.
+pub(super) fn parse(object: &[u8], database: Option<Database>) -> Result<Record, String> {
     let object = object.trim_ascii();
     if !object.starts_with(b"{") {
         return Err(format!("not a record: {FORM}"));
     }
-    Record::of(serde_json::from_slice(object).map_err(|error| not_a_record(object, &error))?)
+    Record::of(serde_json::from_slice(object).map_err(|error| not_a_record(object, &error))?, database)
 }
 
 /// Says why an object is not a record.
@@ -94,8 +118,8 @@ fn not_a_record(object: &[u8], error: &serde_json::Error) -> String {
 }
 
 impl Record {
-    pub(super) fn of(line: Fields) -> Result<Self, String> {
-        let key = Key::new(line.key).map_err(|error| error.to_string())?;
+    pub(super) fn of(line: Fields, database: Option<Database>) -> Result<Self, String> {
+        let key = line.key(database)?;
         let (value, written) = match (line.value, line.text) {
             (Some(value), None) => {
                 let wrong = |reason: &str| {
@@ -153,7 +177,7 @@ impl Record {
         self.value.len().div_ceil(3) * 4 + self.key.as_bytes().len() * 6 + content_type * 6 + OP_BYTES
     }
 
-    pub(super) fn to_op(&self) -> BatchOpJson {
+    pub(super) fn to_op(&self) -> Keyed<BatchOpJson> {
         let mut op = match self.options.mode {
             PutMode::Create => BatchOpJson::create(&self.key, &self.value),
             PutMode::Upsert => BatchOpJson::put(&self.key, &self.value),
@@ -164,12 +188,12 @@ impl Record {
         if let Some(ttl) = self.options.ttl {
             op = op.ttl(ttl);
         }
-        op
+        op.keyed(&self.key)
     }
 
     /// Whether it is the record of a file's chunks.
     pub(super) fn is_of_upload(&self) -> bool {
-        self.key.as_str().starts_with(UPLOADS)
+        self.key.as_bytes().starts_with(UPLOADS.as_bytes())
     }
 
     /// Stores the record of a file's chunks together with what the cluster knows about them.
@@ -213,6 +237,10 @@ impl Record {
 mod tests {
     use super::*;
 
+    fn parse(object: &[u8]) -> Result<Record, String> {
+        super::parse(object, None)
+    }
+
     fn reason(line: &str) -> String {
         parse(line.as_bytes()).expect_err(line)
     }
@@ -220,7 +248,10 @@ mod tests {
     #[test]
     fn a_bad_line_is_told_what_is_wrong_with_it() {
         assert!(reason("{\"key\":\"a\"}").starts_with("a has no value"));
-        assert!(reason("{\"value\":\"\"}").starts_with("not a record: missing field `key` (column 12)"));
+        assert!(reason("{\"value\":\"\"}").starts_with("not a record: missing field `key`"));
+        assert!(reason("{\"key\":\"a\",\"key_base64\":\"\",\"text\":\"\"}").contains("one of them"));
+        assert!(reason("{\"key_base64\":\"?\",\"text\":\"\"}").starts_with("key_base64 is not base64"));
+        assert!(reason("{\"key\":\"a\",\"db\":16,\"text\":\"\"}").contains("0 to 15"));
         assert!(reason("{\"key\":\"\",\"value\":\"\"}").contains("the key is empty"));
         assert!(reason("{\"key\":\"a\",\"value\":\"\",\"ttl\":3}").contains("unknown field `ttl`"));
         assert!(reason("{\"key\":\"a\",\"value\":\"\",\"ttl_ms\":0}").contains("at least 1"));

@@ -7,6 +7,7 @@ use std::io::{self, Read};
 
 use clap::Args;
 use csv::{ByteRecord, ReaderBuilder};
+use jumpgate_types::api::{Database, KeyError};
 
 use super::lines::{Input, LINE_BYTES_MAX};
 use super::record::{self, Fields, Record};
@@ -158,7 +159,7 @@ impl Layout {
         })
     }
 
-    fn record(&self, row: &ByteRecord) -> Result<Record, String> {
+    fn record(&self, row: &ByteRecord, database: Option<Database>) -> Result<Record, String> {
         let columns = &self.columns.0;
         let is_unnamed = |(column, cell): (&Column, &[u8])| *column == Column::Empty && !is_blank(cell);
         if row.len() > columns.len() || columns.iter().zip(row).any(is_unnamed) {
@@ -183,7 +184,7 @@ impl Layout {
                 filled.map(parse).transpose()
             };
             match column {
-                Column::Key => cell.clone_into(&mut fields.key),
+                Column::Key => fields.key = Some(cell.to_owned()).filter(|key| !key.is_empty()),
                 Column::Value => fields.text = Some(cell.to_owned()),
                 Column::ContentType => fields.content_type = filled.map(str::to_owned),
                 Column::TtlMs => fields.ttl_ms = number()?,
@@ -194,7 +195,11 @@ impl Layout {
         if fields.text.is_none() {
             return Err("the row has no cell for the value".to_owned());
         }
-        Record::of(fields)
+        if fields.key.is_none() {
+            // A database would take the empty key, but in a table it is a mistake.
+            return Err(KeyError::Empty.to_string());
+        }
+        Record::of(fields, database)
     }
 }
 
@@ -295,7 +300,7 @@ pub(super) fn read(input: &mut Input, sample: &[u8], options: &TableOptions) {
             if layout.is_doubtful && nth == layout.rows_before + 1 {
                 recorder.input.push_note(line, "the first row is read as a record; --header skips it");
             }
-            recorder.input.push(line, layout.record(&row));
+            recorder.input.push(line, layout.record(&row, recorder.input.database));
         }
     }
 }
@@ -412,12 +417,12 @@ mod tests {
     fn further_columns_are_the_type_and_the_expiry() {
         let table = b"key,value,Content-Type,ttl_ms,expires_at_ms\n";
         let layout = Layout::of(table, &TableOptions::default()).expect("a header");
-        let record = layout.record(&ByteRecord::from(vec!["a", "1", "x/y", "5", "9"])).expect("a record");
+        let record = layout.record(&ByteRecord::from(vec!["a", "1", "x/y", "5", "9"]), None).expect("a record");
         assert_eq!(record.options.content_type, jumpgate_types::api::ContentType::new("x/y"));
         assert_eq!((record.options.ttl.map(|ttl| ttl.as_millis()), record.expires_at_ms), (Some(5), Some(9)));
-        let record = layout.record(&ByteRecord::from(vec!["a", "1", "", ""])).expect("a record");
+        let record = layout.record(&ByteRecord::from(vec!["a", "1", "", ""]), None).expect("a record");
         assert_eq!((record.options.content_type, record.options.ttl), (None, None));
-        let latin = layout.record(&ByteRecord::from(vec![&b"a"[..], b"Zo\xeb"]));
+        let latin = layout.record(&ByteRecord::from(vec![&b"a"[..], b"Zo\xeb"]), None);
         assert!(latin.is_err_and(|reason| reason.contains("not UTF-8")));
     }
 }

@@ -2,13 +2,15 @@
 //!
 //! `gateway.rs` tests the gateway with a mock core, and `processes.rs` tests real processes.
 
+mod databases;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use jumpgate::config::{Config, Ports, TimingConfig};
 use jumpgate::server::{Server, Sockets};
 use jumpgate_testing::http::{Answer, Http};
-use jumpgate_types::base::Slot;
+use jumpgate_types::base::{Level, Slot};
 use tokio::runtime::Runtime;
 
 const NODES: usize = 3;
@@ -24,6 +26,11 @@ struct Cluster {
 
 impl Cluster {
     fn start(change: impl FnOnce(&mut Config)) -> Self {
+        Self::start_at(None, change)
+    }
+
+    /// Its nodes know no higher level than `level`.
+    fn start_at(level: Option<Level>, change: impl FnOnce(&mut Config)) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
         let sockets: Vec<Sockets> = (0..NODES).map(|_| Sockets::bind_loopback(0).expect("free ports")).collect();
         let ports: Vec<Ports> = sockets.iter().map(|sockets| sockets.ports().expect("they are bound")).collect();
@@ -39,7 +46,10 @@ impl Cluster {
         change(&mut config);
         let servers = {
             let _inside = runtime.enter();
-            let start = |(slot, sockets)| Server::start(&config, Slot(slot as u8), sockets, Arc::new(|_, _| {}));
+            let start = |(slot, sockets)| match level {
+                Some(level) => Server::start_at_level(level, &config, Slot(slot as u8), sockets),
+                None => Server::start(&config, Slot(slot as u8), sockets, Arc::new(|_, _| {})),
+            };
             let started: Result<Vec<Server>, _> = sockets.into_iter().enumerate().map(start).collect();
             started.expect("they start")
         };
