@@ -21,6 +21,12 @@ pub trait Host {
     /// # Errors
     /// If the script must end at once. It can't catch that.
     fn call(&mut self, words: Words) -> Result<Reply, Halted>;
+
+    /// Whether the client's token allows a command, for `redis.acl_check_cmd`; `None` if there is no such command. The
+    /// default is for hosts that know no tokens.
+    fn permits(&mut self, _words: &Words) -> Option<bool> {
+        Some(true)
+    }
 }
 
 /// The host ends a script, and knows why.

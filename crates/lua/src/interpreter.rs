@@ -1,0 +1,264 @@
+//! Compiles scripts, keeps them, and runs them one after the other in the same Lua state.
+
+use std::hash::{BuildHasher, RandomState};
+use std::time::Duration;
+
+use jumpgate_commands::script::{Digest, Flags, Host, Interpreter, ScriptCall, ScriptError};
+use jumpgate_types::redis::{Failure, Reply};
+
+use crate::meter::Stop;
+use crate::run::Run;
+use crate::vm::{self, Error, Return, Slot, Stack, Value, Vm};
+use crate::{library, reply, sandbox};
+
+/// The longest run, with its commands.
+const TIME_MAX: Duration = Duration::from_millis(500);
+/// The memory for [`LuaInterpreter::compile`].
+const COMPILE_BYTES_MAX: usize = 64 << 20;
+/// The memory of the compiled scripts that are kept. When it is full, all are forgotten.
+const CACHE_BYTES_MAX: usize = 2 << 20;
+/// What a script takes in the cache at least.
+const CACHE_ENTRY_BYTES: usize = 512;
+/// What an idle state may hold beside its scripts and as much garbage.
+const IDLE_BYTES_MAX: usize = 512 << 10;
+/// Beyond this, a new state is cheaper than a collection.
+const COLLECT_BYTES_MAX: usize = 8 << 20;
+
+/// Runs scripts, one at a time. It needs a thread with 2 MiB of stack.
+#[derive(Debug)]
+pub struct LuaInterpreter {
+    /// Made for the first script, and again after a run that was stopped.
+    state: Option<State>,
+    time_max: Duration,
+    /// Gives each run another seed for `math.random`.
+    seeds: RandomState,
+    runs: u64,
+}
+
+#[derive(Debug)]
+struct State {
+    vm: Vm,
+    cached_bytes: usize,
+}
+
+impl Default for LuaInterpreter {
+    fn default() -> Self {
+        Self::with_time_max(TIME_MAX)
+    }
+}
+
+impl LuaInterpreter {
+    /// An interpreter that has no Lua state yet.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    pub(crate) fn with_time_max(time_max: Duration) -> Self {
+        Self { state: None, time_max, seeds: RandomState::new(), runs: 0 }
+    }
+
+    /// The memory that Lua holds between runs.
+    #[must_use]
+    pub fn idle_bytes(&self) -> usize {
+        self.state.as_ref().map_or(0, |state| state.vm.meter().allocated())
+    }
+
+    /// Checks a script without running it. `digest` must be that of `text`.
+    ///
+    /// # Errors
+    /// If its flags or its syntax are invalid.
+    pub fn compile(&mut self, text: &[u8], digest: &Digest) -> Result<(), Failure> {
+        let compiled = self.limited(COMPILE_BYTES_MAX, None, |stack, cached_bytes| {
+            push_script(stack, text, digest, cached_bytes).map(|compiled| compiled.map(|()| Reply::OK))
+        });
+        match compiled {
+            Ok(_) => Ok(()),
+            Err(ScriptError::Failed(failure)) => Err(failure),
+            Err(ScriptError::OutOfMemory | ScriptError::Halted) => Err(compile_failure(b"not enough memory")),
+        }
+    }
+
+    /// Does `work` within the limits, and cleans the state afterwards. If it panics, the state is dropped.
+    fn limited(
+        &mut self,
+        bytes_max: usize,
+        host: Option<&mut dyn Host>,
+        work: impl FnOnce(&mut Stack<'_>, &mut usize) -> vm::Result<Result<Reply, Failure>>,
+    ) -> Result<Reply, ScriptError> {
+        let mut state = self.state.take().unwrap_or_else(State::new);
+        state.vm.meter().start(self.time_max, bytes_max);
+        let outcome = state.vm.enter(host, |stack| {
+            let thrown = |stack: &Stack<'_>| Failure::generic(reply::line_of(message(stack)));
+            work(stack, &mut state.cached_bytes).unwrap_or_else(|_| Err(thrown(stack)))
+        });
+        match state.vm.meter().reason() {
+            None => {
+                self.state = state.cleaned();
+                outcome.map_err(ScriptError::Failed)
+            }
+            Some(Stop::OutOfTime) => {
+                let detail = format!("Error running script: it took longer than {} ms", self.time_max.as_millis());
+                Err(ScriptError::Failed(Failure::generic(detail)))
+            }
+            Some(Stop::OutOfMemory) => Err(ScriptError::OutOfMemory),
+            Some(Stop::Halted) => Err(ScriptError::Halted),
+        }
+    }
+}
+
+impl Interpreter for LuaInterpreter {
+    fn run(&mut self, call: &ScriptCall<'_>, host: &mut dyn Host) -> Result<Reply, ScriptError> {
+        self.runs += 1;
+        let run = Run { is_strict: call.has_strict_globals, random: self.seeds.hash_one(self.runs), ..Run::default() };
+        self.limited(call.memory_bytes_max, Some(host), |stack, cached_bytes| {
+            *stack.run() = run;
+            match push_script(stack, call.text, call.digest, cached_bytes)? {
+                Ok(()) => execute(stack, call),
+                Err(failure) => Ok(Err(failure)),
+            }
+        })
+    }
+}
+
+impl State {
+    fn new() -> Self {
+        let mut vm = Vm::new();
+        let opened = vm.enter(None, |stack| {
+            library::open(stack)?;
+            sandbox::seal(stack)?;
+            stack.push_function(note_failed_line)?;
+            stack.store(Slot::ErrorHandler);
+            stack.push_table(0).map(|()| stack.store(Slot::Scripts))
+        });
+        opened.expect("there is no limit yet");
+        Self { vm, cached_bytes: 0 }
+    }
+
+    /// The state without anything of the last run; `None` if it stays large.
+    fn cleaned(mut self) -> Option<Self> {
+        let bytes_max = IDLE_BYTES_MAX + 2 * self.cached_bytes;
+        self.vm.meter().finish();
+        let is_small = self.vm.enter(None, |stack| {
+            let run = std::mem::take(&mut *stack.run());
+            if run.has_touched_views {
+                sandbox::renew(stack)?;
+            }
+            stack.load(Slot::GlobalsView)?;
+            stack.set_thread_environment();
+            stack.load(Slot::Globals)?;
+            for name in ["KEYS", "ARGV"] {
+                stack.push_boolean(false)?;
+                stack.set_field(-2, name)?;
+            }
+            if (bytes_max..COLLECT_BYTES_MAX).contains(&stack.meter().allocated()) {
+                stack.collect_garbage();
+            }
+            Ok::<_, Error>(stack.meter().allocated() < bytes_max)
+        });
+        (is_small == Ok(true)).then_some(self)
+    }
+}
+
+/// Pushes the function of a script, from the cache if it is there.
+fn push_script(
+    stack: &mut Stack<'_>,
+    text: &[u8],
+    digest: &Digest,
+    cached_bytes: &mut usize,
+) -> vm::Result<Result<(), Failure>> {
+    stack.load(Slot::Scripts)?;
+    if stack.get_field(-1, digest)? == Value::Function {
+        return Ok(Ok(()));
+    }
+    if let Err(failure) = Flags::of(text) {
+        return Ok(Err(failure));
+    }
+    // The end of the line of flags stays, so that the lines keep their numbers.
+    let start = if text.starts_with(b"#!") { memchr::memchr(b'\n', text) } else { None };
+    let before = stack.meter().allocated();
+    match stack.compile(&text[start.unwrap_or(0)..], b"@user_script") {
+        Err(Error::Thrown) => return Ok(Err(compile_failure(message(stack)))),
+        compiled => compiled?,
+    }
+    // The collector may have freed something meanwhile.
+    let bytes = CACHE_ENTRY_BYTES + stack.meter().allocated().saturating_sub(before).max(text.len());
+    if bytes <= CACHE_BYTES_MAX {
+        if *cached_bytes + bytes > CACHE_BYTES_MAX {
+            stack.push_table(0)?;
+            stack.store(Slot::Scripts);
+            *cached_bytes = 0;
+        }
+        *cached_bytes += bytes;
+        stack.load(Slot::Scripts)?;
+        stack.push_copy(-2)?;
+        stack.set_field(-2, digest)?;
+        stack.pop(1);
+    }
+    Ok(Ok(()))
+}
+
+/// Runs the function at the top.
+fn execute(stack: &mut Stack<'_>, call: &ScriptCall<'_>) -> vm::Result<Result<Reply, Failure>> {
+    let script = stack.top();
+    stack.load(Slot::Globals)?;
+    for (name, words) in [("KEYS", call.keys), ("ARGV", call.arguments)] {
+        stack.push_table(words.len())?;
+        for (number, word) in (1..).zip(words) {
+            stack.push_string(word)?;
+            stack.set_item(-2, number)?;
+        }
+        stack.set_field(-2, name)?;
+    }
+    stack.load(Slot::GlobalsView)?;
+    stack.push_copy(-1)?;
+    stack.set_thread_environment();
+    stack.set_environment(script);
+    stack.load(Slot::ErrorHandler)?;
+    stack.push_copy(script)?;
+    let ended = stack.call(0, Some(-2));
+    // The cache must not keep the script's own environment alive.
+    stack.push_table(0)?;
+    stack.set_environment(script);
+    match ended {
+        Ok(()) => reply::pop_result(stack).map(Ok),
+        Err(Error::Thrown) => pop_failure(stack, call.digest).map(Err),
+        Err(Error::Stopped) => Err(Error::Stopped),
+    }
+}
+
+/// Handles the error that ends a script, while the functions that have raised it are still known.
+fn note_failed_line(stack: &mut Stack<'_>) -> vm::Result<Return> {
+    let frame = (1..).map_while(|level| stack.frame(level)).take(8).find(|frame| frame.line > 0);
+    stack.run().failed_at = frame.map(|frame| format!("{}:{}", frame.source, frame.line));
+    Ok(Return::Values(1))
+}
+
+/// The client's answer for the error value at the top.
+fn pop_failure(stack: &mut Stack<'_>, digest: &Digest) -> vm::Result<Failure> {
+    let is_table = stack.get(-1) == Value::Table;
+    if is_table {
+        stack.get_field(-1, "err")?;
+    }
+    stack.coerce_to_string(-1);
+    let mut line = match stack.get(-1) {
+        Value::String(text) if is_table => reply::line_of(text),
+        _ if is_table => "ERR unknown error".to_owned(),
+        Value::String(text) => format!("ERR {}", reply::line_of(text)),
+        Value::Boolean(is_true) => format!("ERR {is_true}"),
+        other => format!("ERR {}", other.type_name()),
+    };
+    if let Some(place) = stack.run().failed_at.take() {
+        line += &format!(" script: {}, on {}.", library::hexadecimal(digest), reply::line_of(place.as_bytes()));
+    }
+    Ok(reply::failure_of(line))
+}
+
+fn compile_failure(message: &[u8]) -> Failure {
+    Failure::generic(format!("Error compiling script (new function): {}", reply::line_of(message)))
+}
+
+/// The error message at the top.
+fn message<'s>(stack: &'s Stack<'_>) -> &'s [u8] {
+    if let Value::String(text) = stack.get(-1) { text } else { b"unknown error" }
+}

@@ -1,0 +1,227 @@
+//! The limits of a run: its time, Lua's memory, and the memory of buffers outside of Lua.
+//!
+//! A run that has been stopped stays so. Whatever catches the error, the next step fails again.
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+/// The clock is read after this many steps. A step takes a few nanoseconds.
+const STEPS_PER_LOOK: usize = 10_000;
+/// Copying this many bytes counts as one step.
+const BYTES_PER_STEP: usize = 16;
+/// The clock is read after at most this many of Lua's instructions.
+const INSTRUCTIONS_PER_LOOK: usize = 100;
+/// One instruction may read all of the largest string or table. So the clock is read more often when that is large: before
+/// the instructions could have read this much.
+const BYTES_PER_LOOK: usize = 8 << 20;
+const LARGE_BYTES: usize = BYTES_PER_LOOK / INSTRUCTIONS_PER_LOOK;
+
+/// Why a run was stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stop {
+    OutOfTime,
+    OutOfMemory,
+    Halted,
+}
+
+/// The run must end. [`Meter::reason`] says why.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Stopped;
+
+/// Counts what a run uses.
+#[derive(Debug)]
+pub(crate) struct Meter {
+    reason: Cell<Option<Stop>>,
+    started: Cell<Instant>,
+    time_max: Cell<Duration>,
+    steps_left: Cell<usize>,
+    instructions_per_look: Cell<usize>,
+    bytes_max: Cell<usize>,
+    /// All of Lua's memory, with the libraries, the compiled scripts and the garbage.
+    allocated: Cell<usize>,
+    /// The part of it in blocks above [`LARGE_BYTES`]. A run may find them there, as constants or as equal strings.
+    allocated_large: Cell<usize>,
+    allocated_max: Cell<usize>,
+    /// Lua 5.1 doesn't collect its garbage when an allocation fails, so that is done beforehand, above this mark.
+    collect_above: Cell<usize>,
+    /// The bytes in all [`Buffer`]s.
+    buffered: Cell<usize>,
+}
+
+impl Meter {
+    /// A meter without limits.
+    pub(crate) fn new() -> Self {
+        Self {
+            reason: Cell::new(None),
+            started: Cell::new(Instant::now()),
+            time_max: Cell::new(Duration::MAX),
+            steps_left: Cell::new(STEPS_PER_LOOK),
+            instructions_per_look: Cell::new(INSTRUCTIONS_PER_LOOK),
+            bytes_max: Cell::new(usize::MAX),
+            allocated: Cell::new(0),
+            allocated_large: Cell::new(0),
+            allocated_max: Cell::new(usize::MAX),
+            collect_above: Cell::new(usize::MAX),
+            buffered: Cell::new(0),
+        }
+    }
+
+    /// Begins a run, which gets `bytes_max` on top of what is allocated now.
+    pub(crate) fn start(&self, time_max: Duration, bytes_max: usize) {
+        self.started.set(Instant::now());
+        self.time_max.set(time_max);
+        self.instructions_per_look.set(INSTRUCTIONS_PER_LOOK);
+        self.note_block(self.allocated_large.get());
+        self.bytes_max.set(bytes_max);
+        self.allocated_max.set(self.allocated().saturating_add(bytes_max));
+        self.note_collection();
+    }
+
+    /// Lifts the limits, so that the state can be cleaned.
+    pub(crate) fn finish(&self) {
+        self.time_max.set(Duration::MAX);
+        self.allocated_max.set(usize::MAX);
+    }
+
+    pub(crate) fn reason(&self) -> Option<Stop> {
+        self.reason.get()
+    }
+
+    /// Stops the run. The first reason counts.
+    pub(crate) fn stop(&self, reason: Stop) -> Stopped {
+        self.reason.set(self.reason().or(Some(reason)));
+        self.steps_left.set(0);
+        Stopped
+    }
+
+    pub(crate) fn check(&self) -> Result<(), Stopped> {
+        if self.reason().is_some() { Err(Stopped) } else { Ok(()) }
+    }
+
+    pub(crate) fn elapsed(&self) -> Duration {
+        self.started.get().elapsed()
+    }
+
+    pub(crate) fn look_at_clock(&self) -> Result<(), Stopped> {
+        self.check()?;
+        self.steps_left.set(STEPS_PER_LOOK);
+        if self.elapsed() > self.time_max.get() { Err(self.stop(Stop::OutOfTime)) } else { Ok(()) }
+    }
+
+    /// Counts work that Lua doesn't see.
+    #[inline]
+    pub(crate) fn spend(&self, steps: usize) -> Result<(), Stopped> {
+        let left = self.steps_left.get();
+        if steps >= left {
+            return self.look_at_clock();
+        }
+        self.steps_left.set(left - steps);
+        Ok(())
+    }
+
+    /// Counts the work of copying or searching so many bytes.
+    pub(crate) fn spend_bytes(&self, bytes: usize) -> Result<(), Stopped> {
+        self.spend(1 + bytes / BYTES_PER_STEP)
+    }
+
+    /// Counts a call like an instruction. Functions such as `table.sort` make calls without any instruction.
+    pub(crate) fn spend_call(&self) -> Result<(), Stopped> {
+        self.spend(STEPS_PER_LOOK / self.instructions_per_look())
+    }
+
+    pub(crate) fn instructions_per_look(&self) -> usize {
+        self.instructions_per_look.get()
+    }
+
+    /// Stops the run if a result or a command of this size is too large.
+    pub(crate) fn check_size(&self, bytes: usize) -> Result<(), Stopped> {
+        if bytes > self.bytes_max.get() { Err(self.stop(Stop::OutOfMemory)) } else { Ok(()) }
+    }
+
+    pub(crate) fn allocated(&self) -> usize {
+        self.allocated.get()
+    }
+
+    pub(crate) fn has_room_for(&self, bytes: usize) -> bool {
+        self.allocated().saturating_add(bytes) <= self.allocated_max.get()
+    }
+
+    /// Whether a block of Lua may grow from `old` to `new` bytes.
+    pub(crate) fn admit(&self, old: usize, new: usize) -> Result<(), Stopped> {
+        if !self.has_room_for(new - old) {
+            return Err(self.stop(Stop::OutOfMemory));
+        }
+        self.note_block(new);
+        self.spend_bytes(new)
+    }
+
+    fn note_block(&self, bytes: usize) {
+        if bytes > LARGE_BYTES {
+            self.instructions_per_look.set((BYTES_PER_LOOK / bytes).clamp(1, self.instructions_per_look()));
+        }
+    }
+
+    pub(crate) fn note_resize(&self, old: usize, new: usize) {
+        let large = |bytes: usize| if bytes > LARGE_BYTES { bytes } else { 0 };
+        self.allocated.set(self.allocated() - old + new);
+        self.allocated_large.set(self.allocated_large.get() - large(old) + large(new));
+    }
+
+    pub(crate) fn needs_collection(&self) -> bool {
+        self.allocated() > self.collect_above.get()
+    }
+
+    /// The next collection is due when half of the free memory is used, but not so soon that the run does little else.
+    pub(crate) fn note_collection(&self) {
+        let free = self.allocated_max.get().saturating_sub(self.allocated());
+        self.collect_above.set(self.allocated().saturating_add((free / 2).max(self.bytes_max.get() / 8)));
+    }
+}
+
+/// Bytes that a library function builds outside of Lua's memory. All buffers of a run share one limit.
+#[derive(Debug)]
+pub(crate) struct Buffer<'a> {
+    bytes: Vec<u8>,
+    meter: &'a Meter,
+}
+
+impl<'a> Buffer<'a> {
+    pub(crate) const fn new(meter: &'a Meter) -> Self {
+        Self { bytes: Vec::new(), meter }
+    }
+
+    pub(crate) fn add(&mut self, bytes: &[u8]) -> Result<(), Stopped> {
+        self.count(bytes.len())?;
+        self.bytes.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    /// Repeats the contents until they have `length` bytes.
+    pub(crate) fn repeat_to(&mut self, length: usize) -> Result<(), Stopped> {
+        self.meter.check_size(length)?;
+        while (1..length).contains(&self.bytes.len()) {
+            let more = self.bytes.len().min(length - self.bytes.len());
+            self.count(more)?;
+            self.bytes.extend_from_within(..more);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    fn count(&self, more: usize) -> Result<(), Stopped> {
+        let buffered = self.meter.buffered.get() + more;
+        self.meter.check_size(buffered)?;
+        self.meter.spend_bytes(more)?;
+        self.meter.buffered.set(buffered);
+        Ok(())
+    }
+}
+
+impl Drop for Buffer<'_> {
+    fn drop(&mut self) {
+        self.meter.buffered.set(self.meter.buffered.get() - self.bytes.len());
+    }
+}
