@@ -8,9 +8,11 @@ use jumpgate_core::control::Settings;
 use jumpgate_core::node::message::{AnswerMessage, NodeMessage, PartitionSet, PeerMessage, ShardMessage};
 use jumpgate_core::node::{ShardCore, ShardOutput, Submitted, View};
 use jumpgate_core::placement::KeyPlaces;
-use jumpgate_types::api::{Consistency, Error, Operation, Outcome, Precondition, PutMode, Request, Response, Value};
+use jumpgate_types::api::{
+    Consistency, Database, Error, Key, KeySpace, Operation, Outcome, Precondition, PutMode, Request, Response, Value,
+};
 use jumpgate_types::base::{
-    Blob, ChangeNumber, ClusterId, Epoch, EvictInDatabases, FollowerMode, Incarnation, Instant, NodeId, Options,
+    Blob, ChangeNumber, ClusterId, Epoch, EvictInDatabases, FollowerMode, Incarnation, Instant, Level, NodeId, Options,
     PartitionRecord, ShardId, Slot, SlotSet, Timing, WhenFull,
 };
 
@@ -29,7 +31,7 @@ fn at(ms: u64) -> Instant {
 fn options(slot: u8) -> Options {
     Options {
         cluster_name: "deadlines".to_owned(),
-        speaks: jumpgate_types::base::Level::NEWEST,
+        speaks: Level::NEWEST,
         me: node(slot),
         slots: 3,
         names: ["n1", "n2", "n3"].map(str::to_owned).to_vec(),
@@ -299,4 +301,33 @@ fn what_waited_elsewhere_until_the_deadline_did_not_happen() {
         answer = answer.or(drain(&mut here).1);
     }
     assert_eq!(outcome(answer), Some(Outcome::Definite));
+}
+
+#[test]
+fn a_shard_hands_out_what_a_flush_or_a_lost_copy_leaves() {
+    let mut here = shard(HERE, Some(HERE));
+    here.handle_view(at(0), &Arc::new(View { level: Level::THIRD, ..View::clone(here.view()) }));
+    here.handle_lease(at(0), at(1000));
+    let ask = |here: &mut ShardCore, operation| {
+        let answer = here.handle_request(at(0), Request::new(operation, TIMEOUT_MS));
+        assert!(matches!(answer, Submitted::Now(Ok(_))), "{answer:?}");
+    };
+    let garbage = |here: &mut ShardCore| {
+        let outputs = std::iter::from_fn(|| here.poll_output());
+        (outputs.filter(|output| matches!(output, ShardOutput::Garbage(_))).count(), here.load().keys)
+    };
+    for (database, nth) in Database::all().take(2).flat_map(|database| (0..500_u16).map(move |nth| (database, nth))) {
+        let mut operation = write().operation;
+        if let Operation::Put { key, .. } = &mut operation {
+            *key = Key::in_space(KeySpace::Database(database), &nth.to_le_bytes()).expect("a key");
+        }
+        ask(&mut here, operation);
+    }
+    assert_eq!(garbage(&mut here), (0, 1000));
+    ask(&mut here, Operation::Delete { key: Key::all_of(Database::default()), precondition: Precondition::NONE });
+    assert_eq!(garbage(&mut here), (1, 500));
+    let (primary, in_sync) = (Some(Slot(LEADER)), SlotSet::EMPTY.with(Slot(LEADER)));
+    let record = PartitionRecord { epoch: Epoch(2), change: ChangeNumber(2), primary, in_sync, ..Default::default() };
+    here.handle_view(at(1), &view(HERE, SlotSet::first(3), record));
+    assert_eq!(garbage(&mut here), (1, 0));
 }

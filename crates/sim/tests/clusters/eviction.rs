@@ -328,12 +328,17 @@ fn each_broken_rule_loses_new_values_or_refuses_writes() {
     }
 }
 
-/// Fills database 0 with jobs that never expire, and then writes twice what fits to `cache`. Returns the jobs that are left.
+/// Few large values fill a database, because the simulator checks its whole partition after each step.
+const LARGE_BYTES: usize = 8 * VALUE_BYTES;
+const LARGE_WRITES: usize = 2 * FITTING / 8;
+const JOBS: usize = 40;
+
+/// Fills database 0 with jobs that never expire, and then writes more than fits to `cache`. Returns the jobs that are left.
 fn jobs_beside(cache: &str, ttl_ms: Option<u64>, evict_in_databases: EvictInDatabases) -> usize {
     let mut world = cache_with(WorldOptions { evict_in_databases, ..WorldOptions::default() });
-    (0..300).for_each(|nth| put(&mut world, &format!("0:job {nth}"), VALUE_BYTES));
-    for nth in 0..2 * FITTING {
-        let mut operation = put_of(&format!("{cache}:page {nth}"), VALUE_BYTES);
+    (0..JOBS).for_each(|nth| put(&mut world, &format!("0:job {nth}"), LARGE_BYTES));
+    for nth in 0..LARGE_WRITES {
+        let mut operation = put_of(&format!("{cache}:page {nth}"), LARGE_BYTES);
         if let Operation::Put { ttl_ms: ttl, .. } = &mut operation {
             *ttl = ttl_ms;
         }
@@ -341,36 +346,36 @@ fn jobs_beside(cache: &str, ttl_ms: Option<u64>, evict_in_databases: EvictInData
         assert!(matches!(answer, Ok(Response::Written { .. })), "{nth}: {answer:?}, with {:?} % taken", taken(&world));
     }
     let pages = |world: &mut World, from| {
-        (from..from + 100).filter(|nth| is_there(world, &format!("{cache}:page {nth}"))).count()
+        (from..from + 20).filter(|nth| is_there(world, &format!("{cache}:page {nth}"))).count()
     };
-    let (old, new) = (pages(&mut world, 0), pages(&mut world, 2 * FITTING - 100));
-    assert!(old < 10 && new > 90, "{old} of the first 100 pages are there, and {new} of the last");
+    let (old, new) = (pages(&mut world, 0), pages(&mut world, LARGE_WRITES - 20));
+    assert!(old < 3 && new > 17, "{old} of the first 20 pages are there, and {new} of the last");
     assert!(!world.is_broken(), "{:?}", world.complaints());
-    (0..300).filter(|nth| is_there(&mut world, &format!("0:job {nth}"))).count()
+    (0..JOBS).filter(|nth| is_there(&mut world, &format!("0:job {nth}"))).count()
 }
 
 #[test]
 fn a_cache_evicts_no_queue_in_a_database() {
     for (cache, ttl_ms) in [("1", Some(3_600_000)), ("0", Some(3_600_000)), ("binary", None)] {
-        assert_eq!(jobs_beside(cache, ttl_ms, EvictInDatabases::Expiring), 300, "the cache is in {cache}");
+        assert_eq!(jobs_beside(cache, ttl_ms, EvictInDatabases::Expiring), JOBS, "the cache is in {cache}");
     }
 }
 
 #[test]
 fn keys_of_databases_without_an_expiry_go_if_the_setting_says_so() {
-    assert!(jobs_beside("0", None, EvictInDatabases::All) < 30);
+    assert!(jobs_beside("0", None, EvictInDatabases::All) < JOBS / 4);
 }
 
 #[test]
 fn a_database_that_is_full_of_lasting_keys_refuses_writes_until_it_is_flushed() {
     let mut world = cache();
     let mut ask = |operation| world.ask(Slot(0), Request::new(operation, 5000)).expect("it runs");
-    let refusal = (0..2 * FITTING).find_map(|nth| ask(put_of(&format!("0:job {nth}"), VALUE_BYTES)).err());
+    let refusal = (0..LARGE_WRITES).find_map(|nth| ask(put_of(&format!("0:job {nth}"), LARGE_BYTES)).err());
     assert!(matches!(refusal, Some(Error::MemoryFull { .. })), "{refusal:?}");
     let flush = Operation::Delete { key: Key::all_of(Database::default()), precondition: Precondition::NONE };
     assert!(matches!(ask(flush), Ok(Response::Deleted { .. })));
     world.run(Duration::from_secs(1));
     assert!(taken(&world).iter().all(|percent| *percent < 20), "{:?}", taken(&world));
-    put(&mut world, "0:next", VALUE_BYTES);
+    put(&mut world, "0:next", LARGE_BYTES);
     assert!(!is_there(&mut world, "0:job 0") && !world.is_broken(), "{:?}", world.complaints());
 }

@@ -560,6 +560,20 @@ mod tests {
         }
     }
 
+    #[test]
+    fn an_uncommitted_flush_hides_what_is_committed() {
+        use crate::store::Record;
+        use crate::store::tests::key;
+
+        let record = Record { value: Blob::default(), content_type: None, version: Version(1), expires_at: None };
+        let [old, new] = ["0:old", "0:new"].map(|name| Stored::new(&key(name), record.clone()));
+        let scan = Scan { prefix: Blob::from(&Database::default().prefix()[..]), ..gather(9).scan };
+        for (flushed, count) in [("0:*", 1), ("1:*", 2)] {
+            let overlay = BTreeMap::from([(new.key(), Some(new.clone())), (key(flushed), None)]);
+            assert_eq!(overlaid([&old].into_iter(), &overlay, &scan).count(), count);
+        }
+    }
+
     fn keys(page: &Page) -> Vec<&str> {
         page.items.iter().map(|item| item.key.as_str()).collect()
     }

@@ -7,6 +7,7 @@ use jumpgate_types::codec::encoded_bytes;
 use super::learners::with_learner;
 use super::reserve::{LATE, LEARNER, SUCCESSOR, THIRD};
 use super::*;
+use crate::store::{BucketSet, RecordHash};
 
 fn flush() -> Operation {
     delete("0:*")
@@ -169,6 +170,74 @@ fn a_flush_that_came_to_nothing_keeps_no_records_out() {
     };
     assert_eq!(run(), ["0:a", "0:b", "1:a"]);
     assert_eq!(with_broken(Rule::RefillsReplaceFlushes, run), ["1:a"]);
+}
+
+#[test]
+fn the_repair_of_a_rotten_record_does_not_undo_a_flush() {
+    let mut net = Net::with_databases();
+    net.run(0, |replica, _, out| {
+        assert!(replica.rot(&key("0:a")));
+        replica.handle_rotten(replica.table().scrub(None, u64::MAX).rotten, out);
+    });
+    let (_, _, fetch) = net.wire.pop_front().expect("it asks the backup");
+    net.message(0, 1, fetch);
+    let fetched = net.wire.pop_front().expect("the backup answers");
+    net.write(0, 1, flush());
+    net.deliver();
+    net.wire.push_back(fetched);
+    net.deliver();
+    net.run(0, |replica, _, out| replica.chase_rotten(out));
+    assert_eq!((net.read(0, "0:a"), net.replicas[0].rotten()), (None, 0));
+}
+
+#[test]
+fn released_messages_have_level_3_if_a_key_in_them_is_no_text() {
+    let messages = |name| {
+        let (epoch, attach, version, buckets) = (Epoch(1), AttachId(1), Version(1), BucketSet(1));
+        let (key, hash) = (key(name), RecordHash(1));
+        let some = || Some(key.clone());
+        let record =
+            ScannedRecord { key: key.clone(), value: Blob::default(), content_type: None, version, ttl_ms: None, hash };
+        let chunk = |after, records| Message::ScanChunk { epoch, attach, after, records, last: true, recent: vec![] };
+        let newer = |after, records, deleted, reached| {
+            let (after, reached) = (Box::new(after), Box::new(reached));
+            Message::Newer { epoch, after, records, deleted, reached, recent: vec![] }
+        };
+        let prepare = |effect| {
+            let effects = vec![(epoch, Arc::new(effect))];
+            Message::Prepare { epoch, previous: Position::ZERO, commit: Seq::ZERO, effects }
+        };
+        let check = |check| Message::Check { epoch, seq: Seq::ZERO, check: Box::new(check) };
+        let keys = |after, through, entries| check(Check::Keys { buckets, after, through, entries });
+        let finding = |finding| Message::Finding { epoch, finding: Box::new(finding) };
+        [
+            prepare(Effect::Delete { key: key.clone(), version, expired: false, marked: None }),
+            prepare(Effect::Evict { key: key.clone(), version }),
+            chunk(some(), vec![]),
+            chunk(None, vec![record.clone()]),
+            Message::ScanAck { epoch, attach, heard: ChangeNumber(1), after: some(), done: false },
+            keys(some(), None, vec![]),
+            keys(None, some(), vec![]),
+            keys(None, None, vec![Fingerprint { key: key.clone(), version, hash }]),
+            check(Check::Records { buckets, reached: some(), records: vec![] }),
+            check(Check::Records { buckets, reached: None, records: vec![(key.clone(), None)] }),
+            finding(Finding::Keys { buckets, keys: vec![key.clone()], reached: None }),
+            finding(Finding::Keys { buckets, keys: vec![], reached: some() }),
+            finding(Finding::Done { buckets, reached: some() }),
+            Message::Fetch { epoch, key: key.clone(), version },
+            Message::Fetched { epoch, record: Box::new(record.clone()) },
+            Message::AskNewer { epoch, above: version, after: some() },
+            newer(some(), vec![], vec![], None),
+            newer(None, vec![record], vec![], None),
+            newer(None, vec![], vec![(key.clone(), version)], None),
+            newer(None, vec![], vec![], some()),
+        ]
+    };
+    for name in ["a", "binary:a", "0:a", "0:*"] {
+        for message in messages(name) {
+            assert_eq!(message.level() == Level::THIRD, name != "a", "{message:?}");
+        }
+    }
 }
 
 #[test]
