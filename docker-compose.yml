@@ -4,9 +4,10 @@
 # and continue with it after some seconds. `docker compose build && deploy/rolling-restart.sh` restarts them in turn, so
 # that clients notice nothing. Release 0.1.0 keeps nothing: from there use that script, or the cluster is empty.
 #
-# Node i's gateway is http://127.0.0.1:740i on this machine, the default of the other commands. Port 744i is for Redis
-# clients, if cluster.toml sets `redis`. All nodes read cluster.toml; JUMPGATE_NODE selects the container's node. Peers
-# are names, looked up again when a container returns with another address.
+# Node i's gateway is http://127.0.0.1:740i on this machine, the default of the other commands. Redis clients find one
+# Redis server at port 746i if cluster.toml sets `redis_standalone`, and a Redis Cluster at 744i if it sets `redis`. All
+# nodes read cluster.toml; JUMPGATE_NODE selects the container's node. Peers are names, looked up again when a container
+# returns with another address.
 #
 # Nothing is on disk: if the host fails, or all containers are killed at once, all data is lost. `docker compose down`
 # leaves it in the host's memory for the next `up`. To delete it: `sudo rm -r /dev/shm/jumpgate`, with the name of your
@@ -63,29 +64,29 @@ services:
   n1:
     <<: *node
     environment: {<<: *kept, JUMPGATE_NODE: n1}
-    ports: ["127.0.0.1:7401:7501", "127.0.0.1:7441:6379"]
+    ports: ["127.0.0.1:7401:7501", "127.0.0.1:7441:6379", "127.0.0.1:7461:6380"]
 
   n2:
     <<: *node
     environment: {<<: *kept, JUMPGATE_NODE: n2}
-    ports: ["127.0.0.1:7402:7501", "127.0.0.1:7442:6379"]
+    ports: ["127.0.0.1:7402:7501", "127.0.0.1:7442:6379", "127.0.0.1:7462:6380"]
 
   n3:
     <<: *node
     environment: {<<: *kept, JUMPGATE_NODE: n3}
-    ports: ["127.0.0.1:7403:7501", "127.0.0.1:7443:6379"]
+    ports: ["127.0.0.1:7403:7501", "127.0.0.1:7443:6379", "127.0.0.1:7463:6380"]
 
   n4:
     <<: *node
     environment: {<<: *kept, JUMPGATE_NODE: n4}
-    ports: ["127.0.0.1:7404:7501", "127.0.0.1:7444:6379"]
+    ports: ["127.0.0.1:7404:7501", "127.0.0.1:7444:6379", "127.0.0.1:7464:6380"]
 
   n5:
     <<: *node
     environment: {<<: *kept, JUMPGATE_NODE: n5}
-    ports: ["127.0.0.1:7405:7501", "127.0.0.1:7445:6379"]
+    ports: ["127.0.0.1:7405:7501", "127.0.0.1:7445:6379", "127.0.0.1:7465:6380"]
 
-  # For a sixth node, copy n5 here and in cluster.toml, with n6 for n5, 7406 for 7405 and 7446 for 7445. Then:
+  # For a sixth node, copy n5 here and in cluster.toml, with n6 for n5, and the ports 7406, 7446 and 7466. Then:
   #   deploy/rolling-restart.sh && docker compose up -d --no-deps n6 && jumpgate node add n6
 
 networks:

@@ -10,6 +10,9 @@
 # If all pods stop at once, all data is lost. `kubectl rollout restart statefulset jumpgate` restarts one by one, and
 # waits until each has its copies. To add a node, append a [[node]], restart the pods this way, then raise `replicas` and
 # run `jumpgate node add jumpgate-5`.
+#
+# For Redis clients, remove the `#` before each `redis_standalone`. They then find one Redis server at
+# redis://jumpgate:6380. Releases before 0.3.0 refuse a file with this setting, so set it after the upgrade.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -41,6 +44,7 @@ data:
     bind_pulse = "0.0.0.0:8501"
     bind_stream = "0.0.0.0:9501"
     bind_gateway = "0.0.0.0:7501"
+    # redis_standalone = "0.0.0.0:6380"
 
     [[node]]
     id = "jumpgate-1"
@@ -50,6 +54,7 @@ data:
     bind_pulse = "0.0.0.0:8501"
     bind_stream = "0.0.0.0:9501"
     bind_gateway = "0.0.0.0:7501"
+    # redis_standalone = "0.0.0.0:6380"
 
     [[node]]
     id = "jumpgate-2"
@@ -59,6 +64,7 @@ data:
     bind_pulse = "0.0.0.0:8501"
     bind_stream = "0.0.0.0:9501"
     bind_gateway = "0.0.0.0:7501"
+    # redis_standalone = "0.0.0.0:6380"
 
     [[node]]
     id = "jumpgate-3"
@@ -68,6 +74,7 @@ data:
     bind_pulse = "0.0.0.0:8501"
     bind_stream = "0.0.0.0:9501"
     bind_gateway = "0.0.0.0:7501"
+    # redis_standalone = "0.0.0.0:6380"
 
     [[node]]
     id = "jumpgate-4"
@@ -77,6 +84,7 @@ data:
     bind_pulse = "0.0.0.0:8501"
     bind_stream = "0.0.0.0:9501"
     bind_gateway = "0.0.0.0:7501"
+    # redis_standalone = "0.0.0.0:6380"
 ---
 # Names of all nodes, ready or not: they have to find each other to become ready.
 apiVersion: v1
@@ -103,6 +111,7 @@ spec:
   selector: {app.kubernetes.io/name: jumpgate}
   ports:
     - {name: gateway, port: 7501, protocol: TCP}
+    - {name: redis, port: 6380, protocol: TCP}
 ---
 # For reads that must work without a quorum: no node is ready then, though the survivors answer reads. Kubernetes keeps
 # one readiness for each pod, so this service also has pods that are down. Clients have to try again, or go through a
@@ -118,8 +127,8 @@ spec:
   ports:
     - {name: gateway, port: 7501, protocol: TCP}
 ---
-# Only nodes reach each other's planes; clients reach only the gateway. Requires a network plugin that supports
-# policies.
+# Only nodes reach each other's planes; clients reach only the gateway and the Redis port. Requires a network plugin
+# that supports policies.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -138,6 +147,7 @@ spec:
         - {port: pulse, protocol: UDP}
     - ports:
         - {port: gateway, protocol: TCP}
+        - {port: redis, protocol: TCP}
 ---
 # Drained machines stop one pod at a time. A pod counts as available when it has its copies.
 apiVersion: policy/v1
@@ -203,6 +213,7 @@ spec:
             # - {name: JUMPGATE_CLUSTER_KEEP, value: /kept/data}
           ports:
             - {name: gateway, containerPort: 7501, protocol: TCP}
+            - {name: redis, containerPort: 6380, protocol: TCP}
             - {name: stream, containerPort: 9501, protocol: TCP}
             - {name: pulse, containerPort: 8501, protocol: UDP}
           startupProbe:
