@@ -2,7 +2,7 @@
 
 use clap::Args;
 use indicatif::BinaryBytes;
-use jumpgate_types::api::{AdminAction, SetAsideStatus, StatusWithKept};
+use jumpgate_types::api::{AdminAction, FullStatus, SetAsideStatus};
 
 use super::output::printable;
 use super::{Failure, Operating};
@@ -29,7 +29,7 @@ impl DeleteSetAside {
 }
 
 /// The lines below the tables of `status`.
-pub(super) fn lines(StatusWithKept { status, kept }: &StatusWithKept) -> Vec<String> {
+pub(super) fn lines(FullStatus { status, kept, .. }: &FullStatus) -> Vec<String> {
     let set_aside = |SetAsideStatus { node, files, bytes, leave_no_room }: &SetAsideStatus| {
         let url = status.nodes.iter().find(|other| other.name == *node).map_or("", |node| &node.url);
         let room = if *leave_no_room { ", which leave no room for the next stop" } else { "" };

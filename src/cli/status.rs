@@ -1,5 +1,6 @@
 //! `jumpgate status` and `jumpgate health`.
 
+mod databases;
 mod no_quorum;
 
 use std::io::{self, IsTerminal as _};
@@ -9,7 +10,7 @@ use clap::Args;
 use comfy_table::{CellAlignment, Table, presets};
 use indicatif::BinaryBytes;
 use jumpgate_types::api::{
-    ClusterStatus, HealingStatus, NodeStatus, PartitionCounts, StatusWithKept, UpgradeStatus, VerificationStatus,
+    ClusterStatus, HealingStatus, NodeStatus, PartitionCounts, UpgradeStatus, VerificationStatus,
 };
 
 use super::operation::ranges;
@@ -49,6 +50,8 @@ partitions that it leads, holds in sync, and is being filled with.
 In the second table each row shows how one node hears the others: round trip, share of lost datagrams, and the time since the
 last one.
 
+The third table has the databases with keys. SIZE is the memory of one copy, and COPIES are the nodes that are in sync.
+
 Examples:
   jumpgate status
   jumpgate status --watch
@@ -85,8 +88,8 @@ impl Status {
         let for_people = io::stdout().is_terminal();
         let mut has_answered = false;
         loop {
-            let answer = match client.status_with_kept().await {
-                Ok((status, kept)) => StatusWithKept { status, kept },
+            let answer = match client.full_status().await {
+                Ok(answer) => answer,
                 // The node that is watched may just restart.
                 Err(error) if has_answered && may_pass(&error) => {
                     note(&one_line(&format!("{error}; trying again")));
@@ -104,6 +107,9 @@ impl Status {
                 output.line(as_json(&answer, self.watch))?;
             } else {
                 output.line(as_table(&answer.status, for_people))?;
+                if let Some(databases) = databases::table(&answer, for_people) {
+                    output.line(format!("\n{databases}"))?;
+                }
                 super::kept::lines(&answer).iter().try_for_each(|line| output.line(line))?;
             }
             output.flush()?;

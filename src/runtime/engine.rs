@@ -16,12 +16,12 @@ use jumpgate_core::node::{ControlEvent, Destination, HostAction, Load, ShardCore
 use jumpgate_core::replica::KeptCopy;
 use jumpgate_gateway::service::{Answer, Completion, FeedItem, FeedSender};
 use jumpgate_gateway::telemetry::metrics::Rejections;
-use jumpgate_types::api::{AdminReport, Error, FeedPart, KeptStatus, Request, Response};
+use jumpgate_types::api::{AdminReport, ClusterCensus, Error, FeedPart, KeptStatus, Request, Response};
 use jumpgate_types::base::{InSyncChange, Instant, NodeId, Options, PartitionId, RequestId, ShardId, Slot};
 use jumpgate_types::codec::{CodecError, Envelope, Frame, frame};
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
-use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::clock::Clock;
@@ -32,6 +32,8 @@ use super::transport::StreamTransport;
 const FEED_SHARD: ShardId = ShardId(0);
 /// How often the worker threads report progress, which wakes up a node at rest. Peers treat 135 ms without it as a stall.
 const PROGRESS_EVERY: Duration = Duration::from_millis(40);
+/// The most censuses under way. Each one is work for every shard of the cluster.
+const CENSUSES_MAX: usize = 64;
 /// A node without a lease for this long isn't ready. Elections and transfers of leadership take less.
 const UNLEASED_FOR_MAX: Duration = Duration::from_secs(2);
 
@@ -73,6 +75,10 @@ pub struct Engine {
     dropped: AtomicU64,
     /// Changes of in-sync copies that this node's primaries requested.
     in_sync_changes: AtomicU64,
+    /// Limits the censuses under way.
+    censuses: Semaphore,
+    /// The most memory that the shards used together at a check.
+    memory_peak_bytes: AtomicU64,
     /// Stream messages that reached no core.
     rejections: Rejections,
     events: EventSink,
@@ -120,6 +126,8 @@ impl Engine {
             viewers: Arc::new(AtomicUsize::new(0)),
             dropped: AtomicU64::new(0),
             in_sync_changes: AtomicU64::new(0),
+            censuses: Semaphore::new(CENSUSES_MAX),
+            memory_peak_bytes: AtomicU64::new(0),
             rejections: Rejections::default(),
             events,
             host: OnceLock::new(),
@@ -191,7 +199,7 @@ impl Engine {
                 drop(state);
             }
         }
-        LockedShard::share_memory(&self.shards);
+        self.memory_peak_bytes.fetch_max(LockedShard::share_memory(&self.shards), Ordering::Relaxed);
         self.workers_at.store(self.now().0.max(1), Ordering::Release);
     }
 
@@ -353,6 +361,11 @@ impl Engine {
                         let _ = resuming.send(result);
                     }
                 }
+                ShardOutput::Census { request, census } => {
+                    if let Some(counting) = state.counting.remove(&request) {
+                        let _ = counting.send(census);
+                    }
+                }
                 ShardOutput::FeedLive => {
                     self.feed_live.send_replace(true);
                 }
@@ -437,6 +450,8 @@ struct ShardState {
     batches: VecDeque<Batch>,
     /// Resuming clients of the feed that wait for missed changes.
     resuming: FxHashMap<RequestId, oneshot::Sender<Result<FeedPart, Error>>>,
+    /// Callers that wait for a census.
+    counting: FxHashMap<RequestId, oneshot::Sender<ClusterCensus>>,
     /// The deadline of the shard's timer.
     wake_at: Instant,
     /// No timer runs before this: one tick after the last ones.
@@ -451,6 +466,7 @@ impl LockedShard {
                 shard: ShardCore::new(shard, Arc::clone(options)),
                 batches: VecDeque::new(),
                 resuming: FxHashMap::default(),
+                counting: FxHashMap::default(),
                 wake_at: Instant::FAR,
                 rests_until: Instant::ZERO,
             }),
@@ -485,13 +501,14 @@ impl LockedShard {
         *known
     }
 
-    /// Tells each shard how much memory the others use. They share the node's limit.
-    fn share_memory(shards: &[Self]) {
+    /// Tells each shard how much memory the others use. They share the node's limit. Returns the sum.
+    fn share_memory(shards: &[Self]) -> u64 {
         let bytes = |locked: &Self| locked.memory_bytes.load(Ordering::Relaxed);
         let all: u64 = shards.iter().map(bytes).sum();
         shards
             .iter()
             .for_each(|locked| locked.others_bytes.store(all.saturating_sub(bytes(locked)), Ordering::Relaxed));
+        all
     }
 }
 

@@ -3,7 +3,6 @@
 //! Most are read directly. Those of the control core are requested from it. If it doesn't answer in time, the others
 //! are shown without them, because metrics matter most while something hangs.
 
-mod process;
 mod reasons;
 
 use std::collections::BTreeMap;
@@ -15,6 +14,7 @@ use jumpgate_core::node::ControlEvent;
 use jumpgate_gateway::Guard;
 use jumpgate_gateway::service::Core as _;
 use jumpgate_gateway::telemetry::metrics::{Family, Labels, MetricsSource, exposition};
+use jumpgate_gateway::telemetry::process;
 use jumpgate_gateway::telemetry::traffic::{LATENCY_BOUNDS_US, Route, Traffic};
 use jumpgate_types::api::{ClusterStatus, NodeStatus, Role};
 use jumpgate_types::base::Options;
@@ -91,6 +91,7 @@ impl Numbers {
         families.extend(self.consensus(status.as_ref(), counts.as_ref()));
         families.extend(pulse(status.as_ref()));
         families.extend(self.data(status.as_ref()));
+        families.extend(self.dropped_keys(status.as_ref()));
         families.extend(self.copies());
         // Omitted if the core didn't answer: zeros would look like a restart.
         families.extend(counts.map(|counts| self.refusals(counts)));
@@ -204,7 +205,20 @@ impl Numbers {
             let taken = traffic.latencies(Route::Redis, writes);
             family.with_buckets(&vec![("kind", kind.into())], &bounds, &taken.counts, taken.sum_ns as f64 / 1e9)
         });
-        vec![commands, latencies]
+        let lookups = traffic.redis.lookups();
+        vec![
+            commands,
+            latencies,
+            Family::counter("jumpgate_redis_keyspace_hits_total", "Keys that Redis clients have read and found.")
+                .of(Some(lookups.hits)),
+            Family::counter("jumpgate_redis_keyspace_misses_total", "Keys that Redis clients have read and not found.")
+                .of(Some(lookups.misses)),
+            Family::counter(
+                "jumpgate_redis_split_transactions_total",
+                "Transactions over several hash tags that ran command by command, and so were not atomic.",
+            )
+            .of(Some(traffic.redis.split_transactions.value())),
+        ]
     }
 
     /// Requests refused for their token, by reason.
@@ -319,12 +333,6 @@ impl Numbers {
             .of(Some(load.memory_bytes)),
             Family::gauge("jumpgate_memory_limit_bytes", "The limit for jumpgate_memory_bytes: `[limits] memory`.")
                 .of(Some(self.engine.memory_bytes_max())),
-            Family::gauge("jumpgate_evicts", "Whether values are evicted for new ones when memory runs short.")
-                .of(me.map(|me| me.evicted_keys.is_some())),
-            Family::counter("jumpgate_evicted_keys_total", "Values that this node's primaries have evicted.")
-                .of(Some(load.evicted_keys)),
-            Family::counter("jumpgate_evicted_bytes_total", "The memory of these values.")
-                .of(Some(load.evicted_bytes)),
             Family::counter(
                 "jumpgate_in_sync_changes_total",
                 "Changes of in-sync sets that this node's primaries asked for.",
@@ -344,6 +352,20 @@ impl Numbers {
             .of(Some(u64::from(load.filling.shut_out))),
             Family::counter("jumpgate_filling_sent_bytes_total", "Bytes that were sent to make copies on other nodes.")
                 .of(Some(load.filling.sent_bytes)),
+        ]
+    }
+
+    /// Keys that were dropped without a client's delete.
+    fn dropped_keys(&self, status: Option<&ClusterStatus>) -> Vec<Family> {
+        let load = self.engine.load();
+        vec![
+            Family::gauge("jumpgate_evicts", "Whether values are evicted for new ones when memory runs short.")
+                .of(status.and_then(myself).map(|me| me.evicted_keys.is_some())),
+            Family::counter("jumpgate_evicted_keys_total", "Values that this node's primaries have evicted.")
+                .of(Some(load.evicted_keys)),
+            Family::counter("jumpgate_evicted_bytes_total", "The memory of these values.").of(Some(load.evicted_bytes)),
+            Family::counter("jumpgate_expired_keys_total", "Expired keys that this node's primaries have deleted.")
+                .of(Some(load.expired_keys)),
         ]
     }
 

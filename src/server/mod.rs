@@ -213,7 +213,7 @@ impl Server {
         let listeners = listeners(sockets.gateway, sockets.redis, sockets.redis_standalone)
             .map_err(ServerError::system("watching the gateway's listeners"))?;
         let core: Arc<dyn Core> = Arc::<Engine>::clone(&engine);
-        let mut gateway_options = GatewayOptions { guard: Arc::clone(&guard), tls, ..gateway_options(config) };
+        let mut gateway_options = GatewayOptions { guard: Arc::clone(&guard), tls, ..gateway_options(config, slot) };
         let (traffic, counted) = (Arc::clone(&gateway_options.traffic), Arc::clone(&counters));
         let numbers = Numbers { engine: Arc::clone(&engine), counters: counted, traffic, guard, tally, links, names };
         gateway_options.metrics = numbers.source();
@@ -480,7 +480,7 @@ fn options(config: &Config, slot: Slot) -> Options {
     }
 }
 
-fn gateway_options(config: &Config) -> GatewayOptions {
+fn gateway_options(config: &Config, slot: Slot) -> GatewayOptions {
     // Other containers and monitoring use the names in `gateway`.
     let names = config.nodes.iter().flat_map(|node| [node.advertise.clone(), node.gateway.to_string()]);
     let peer =
@@ -492,7 +492,10 @@ fn gateway_options(config: &Config) -> GatewayOptions {
             .map(|node| address(node).map(|Address { host, port }| RedisAddress { host, port }))
             .collect()
     };
+    let me = &config.nodes[slot.index()];
     GatewayOptions {
+        redis_port: me.redis.as_ref().map(|address| address.port),
+        redis_standalone_port: me.redis_standalone.as_ref().map(|address| address.port),
         redis_addresses: redis(NodeConfig::redis_address),
         redis_standalone_addresses: redis(NodeConfig::redis_standalone_address),
         peers: config.nodes.iter().map(peer).collect(),

@@ -177,7 +177,7 @@ mod node {
             TooOld OutOfDate UpgradeReady LevelRaised Kept Removed Recovered DuplicateSlot Damage MoreDamage;
         KeptEvent: Nothing Resumed Incomplete Unheard TooOld OutOfUse;
         Cause: None Late Workers RoundTrip Loss;
-        ShardOutput: Peer EveryShard OtherShard Reply Event FeedLive FeedCut FeedPart Propose Notice Garbage;
+        ShardOutput: Peer EveryShard OtherShard Reply Event FeedLive FeedCut FeedPart Propose Notice Garbage Census;
         Submitted: Now Later;
     }
 

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use jumpgate_core::node::Destination;
-use jumpgate_gateway::service::{Answer, BoxFuture, Core, FeedSubscription, Health, Leadership, stopped};
+use jumpgate_core::node::{Destination, Load};
+use jumpgate_gateway::service::{Answer, BoxFuture, Core, FeedSubscription, Health, Leadership, Usage, stopped};
 use jumpgate_types::api::{
-    AdminAction, AdminReport, AdminRequest, ClusterStatus, Error, FeedCursor, FeedPart, HashSlotMap, KeptStatus, Key,
-    LastCopies, Location, PartitionMap, Request, Value,
+    AdminAction, AdminReport, AdminRequest, CensusScope, ClusterCensus, ClusterStatus, Error, FeedCursor, FeedPart,
+    HashSlotMap, KeptStatus, Key, LastCopies, Location, PartitionMap, Request, Value,
 };
 use jumpgate_types::base::{Instant, KeyHash, Level, PartitionId, ShardId};
 use tokio::sync::oneshot;
@@ -20,6 +20,8 @@ use crate::runtime::pulse::ControlInput;
 const FEED_LIVE_WITHIN: Duration = Duration::from_secs(5);
 /// The time-out for one part of the missed changes.
 const FEED_PART_WITHIN: Duration = Duration::from_secs(10);
+/// The shard that collects censuses.
+const CENSUS_SHARD: ShardId = ShardId(0);
 /// A control core that hasn't run for this long hangs.
 const PULSE_ALIVE_FOR: Duration = Duration::from_secs(2);
 
@@ -86,6 +88,26 @@ impl Core for Engine {
 
     fn kept(&self) -> KeptStatus {
         KeptStatus::clone(&self.kept.load())
+    }
+
+    fn census(&self, scope: CensusScope, wait: Duration) -> BoxFuture<'_, Option<ClusterCensus>> {
+        Box::pin(async move {
+            let ends = tokio::time::Instant::now() + wait;
+            let _permit = tokio::time::timeout_at(ends, self.censuses.acquire()).await.ok()?;
+            let (sender, receiver) = oneshot::channel();
+            self.with_shard(CENSUS_SHARD, |state, now| {
+                let left = ends.saturating_duration_since(tokio::time::Instant::now());
+                state.counting.extend(state.shard.handle_census(now, scope, left).map(|id| (id, sender)));
+            });
+            receiver.await.ok()
+        })
+    }
+
+    fn usage(&self) -> Usage {
+        let Load { memory_bytes, expired_keys, evicted_keys, .. } = self.load();
+        let memory_peak_bytes = self.memory_peak_bytes.fetch_max(memory_bytes, Ordering::Relaxed).max(memory_bytes);
+        let memory_limit_bytes = self.options.memory_bytes_max;
+        Usage { memory_bytes, memory_peak_bytes, memory_limit_bytes, expired_keys, evicted_keys }
     }
 
     fn partition_map(&self) -> PartitionMap {

@@ -2,6 +2,7 @@
 
 mod budget;
 mod cluster;
+mod info;
 mod limits;
 mod nodes;
 mod secured;

@@ -3,20 +3,20 @@
 use bytes::Bytes;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Method, StatusCode};
-use jumpgate_types::api::{AdminAction, AdminReport, AdminRequest, ClusterStatus, KeptStatus, StatusWithKept};
+use jumpgate_types::api::{AdminAction, AdminReport, AdminRequest, FullStatus};
 
 use super::address::encode_segment;
 use super::exchange::{Call, Safety};
 use super::{Client, ClientError};
 
 impl Client {
-    /// Like [`Client::status`], with what the same node knows about kept data.
+    /// Like [`Client::status`], with what the same node knows about kept data and databases.
     ///
     /// # Errors
     /// If no gateway answered in time, or one refused.
-    pub async fn status_with_kept(&self) -> Result<(ClusterStatus, KeptStatus), ClientError> {
-        let (both, _): (StatusWithKept, _) = self.read_json(&Call::read("/v1/cluster".to_owned())).await?;
-        Ok((both.status, both.kept))
+    pub async fn full_status(&self) -> Result<FullStatus, ClientError> {
+        let (status, _) = self.read_json(&Call::read("/v1/cluster".to_owned())).await?;
+        Ok(status)
     }
 
     /// Does an operation, or only returns its plan (`dry_run`). A plan may be asked of several gateways. The operation

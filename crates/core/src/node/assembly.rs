@@ -483,6 +483,8 @@ impl Node {
             ShardOutput::FeedPart { request, result } => {
                 self.outputs.push_back(NodeOutput::FeedPart { request, result });
             }
+            // Only a gateway begins a census.
+            ShardOutput::Census { .. } => {}
             ShardOutput::Notice(event) => self.outputs.push_back(NodeOutput::Event(event)),
             ShardOutput::Garbage(garbage) => drop(garbage),
             ShardOutput::Propose(change) => self.control.handle_proposals(now, vec![change]),

@@ -46,6 +46,8 @@ pub struct Load {
     pub evicted_keys: u64,
     /// Their memory.
     pub evicted_bytes: u64,
+    /// Keys that its primaries deleted because they had expired.
+    pub expired_keys: u64,
 }
 
 /// The progress of the learners that a node fills.
@@ -97,6 +99,7 @@ impl Load {
             scrubbed_bytes: self.scrubbed_bytes + other.scrubbed_bytes,
             evicted_keys: self.evicted_keys + other.evicted_keys,
             evicted_bytes: self.evicted_bytes + other.evicted_bytes,
+            expired_keys: self.expired_keys + other.expired_keys,
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use bincode::{Decode, Encode};
 use jumpgate_types::api;
-use jumpgate_types::api::{Error, FeedEvent, Item, Request, Response};
+use jumpgate_types::api::{Database, Error, FeedEvent, Item, KeyCounts, Request, Response};
 use jumpgate_types::base::{
     Blob, ClusterId, Epoch, InSyncChange, Level, NodeId, PartitionId, Priority, RequestId, Seq, SlotSet,
     SupportedLevels, Version,
@@ -144,7 +144,7 @@ impl NodeMessage {
             | Self::FeedFetch { .. }
             | Self::FeedSince(_)
             | Self::Digests(_) => Level::FIRST,
-            Self::AskOldest { .. } => Level::THIRD,
+            Self::AskOldest { .. } | Self::AskCensus { .. } => Level::THIRD,
         }
     }
 }
@@ -164,7 +164,7 @@ impl AnswerMessage {
             ) => Level::SECOND,
             Self::Scanned(part) => replica::level_of(part.items.iter().map(|item| &item.key)),
             Self::Forwarded(_) | Self::Feed(_) => Level::FIRST,
-            Self::EvictionOffer(_) => Level::THIRD,
+            Self::EvictionOffer(_) | Self::Census(_) => Level::THIRD,
         }
     }
 }
@@ -280,6 +280,13 @@ pub enum NodeMessage {
         /// Only values with a copy on one of these nodes count.
         short: SlotSet,
     },
+    /// Asks how many keys the receiver holds.
+    AskCensus {
+        /// The sender's number for the question.
+        id: RequestId,
+        /// The partitions whose part of the main key space is wanted, if the receiver leads them.
+        wanted: PartitionSet,
+    },
 }
 
 /// The digest that a backup's copy of one partition should have.
@@ -328,6 +335,30 @@ pub enum AnswerMessage {
     Since(SincePart),
     /// The answer to [`NodeMessage::AskOldest`] and [`ShardMessage::Evict`].
     EvictionOffer(EvictionOffer),
+    /// The answer to [`NodeMessage::AskCensus`].
+    Census(CensusPart),
+}
+
+/// One shard's part of a census.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct CensusPart {
+    /// The wanted partitions that it covers.
+    pub covered: PartitionSet,
+    /// Their part of the main key space.
+    pub main: KeyCounts,
+    /// Each database of which it has a copy in sync.
+    pub databases: Vec<DatabasePart>,
+}
+
+/// What one copy holds of a database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct DatabasePart {
+    /// The database.
+    pub database: Database,
+    /// Its keys.
+    pub counts: KeyCounts,
+    /// Whether the copy may answer reads. Then every acknowledged write counts.
+    pub is_primary: bool,
 }
 
 /// Tells a shard to evict its least recently used values.

@@ -203,6 +203,8 @@ pub struct Changes {
     pub ring_bytes: i64,
     /// How many effects it has applied, and added to its ring.
     pub applied: u64,
+    /// How many of them delete an expired key of a client.
+    pub expired: u64,
     /// The last effect in its ring before these.
     pub applied_after: Seq,
     /// How many effects have left its ring, because that started over.
@@ -224,6 +226,7 @@ struct Counters {
     ring_bytes: usize,
     ring_held: usize,
     ring_pushed: u64,
+    ring_expired: u64,
     ring_last: Seq,
     scan_bytes: u64,
     rotten: usize,
@@ -563,6 +566,7 @@ impl Replica {
             ring_bytes: self.ring.bytes(),
             ring_held: self.ring.held(),
             ring_pushed: self.ring.pushed(),
+            ring_expired: self.ring.expired(),
             ring_last: self.ring.last(),
             scan_bytes: self.scans_under_way(),
             rotten: self.verifying.rotten(),
@@ -587,6 +591,7 @@ impl Replica {
             bytes: now.bytes as i64 - before.bytes as i64,
             ring_bytes: now.ring_bytes as i64 - before.ring_bytes as i64,
             applied,
+            expired: now.ring_expired - before.ring_expired,
             applied_after: before.ring_last,
             forgotten: before.ring_held + applied as usize - now.ring_held,
             scan_bytes: (before.scan_bytes, now.scan_bytes),

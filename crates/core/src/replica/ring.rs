@@ -10,7 +10,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use jumpgate_types::api::{EventKind, FeedCursor, FeedEvent};
+use jumpgate_types::api::{EventKind, FeedCursor, FeedEvent, RESERVED};
 use jumpgate_types::base::{NodeId, PartitionId, Seq, Version, shrink_if_sparse};
 
 use crate::store::Effect;
@@ -86,12 +86,13 @@ pub struct Ring {
     entries: VecDeque<RingEntry>,
     bytes: usize,
     pushed: u64,
+    expired: u64,
 }
 
 impl Ring {
     /// Drops everything and starts again after `base`. A viewer whose cursor covers `stamp` has seen everything before.
     pub(super) fn reset(&mut self, base: Seq, stamp: Option<Stamp>) {
-        *self = Self { base, base_stamp: stamp, pushed: self.pushed, ..Self::default() };
+        *self = Self { base, base_stamp: stamp, pushed: self.pushed, expired: self.expired, ..Self::default() };
     }
 
     /// Adds the next effect.
@@ -101,7 +102,15 @@ impl Ring {
         }
         self.bytes += entry.bytes();
         self.pushed += 1;
+        if let Effect::Delete { key, expired: true, .. } = &*entry.effect {
+            self.expired += u64::from(!key.as_bytes().starts_with(RESERVED.as_bytes()));
+        }
         self.entries.push_back(entry);
+    }
+
+    /// How many deletes of clients' expired keys were ever added.
+    pub(super) const fn expired(&self) -> u64 {
+        self.expired
     }
 
     /// Drops the oldest effect, if there is one, and returns its size.

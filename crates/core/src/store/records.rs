@@ -1,5 +1,7 @@
 //! The records of one key space in one table, with their sums, deadlines and size.
 
+use std::time::Duration;
+
 use jumpgate_types::api::{Key, KeySpace, RESERVED};
 use jumpgate_types::base::rule::{Rule, holds};
 use jumpgate_types::base::{Instant, Version};
@@ -19,6 +21,17 @@ pub struct Census {
     pub expiring: u64,
     /// Their accounted size.
     pub bytes: u64,
+    /// The sum of the deadlines, in nanoseconds of this node's clock.
+    pub deadlines: u128,
+}
+
+impl Census {
+    /// The time that keys with an expiry have left on average.
+    #[must_use]
+    pub fn average_ttl(&self, now: Instant) -> Duration {
+        let deadline = self.deadlines.checked_div(self.expiring.into()).unwrap_or(0);
+        Instant(u64::try_from(deadline).unwrap_or(u64::MAX)).since(now)
+    }
 }
 
 /// The records of one key space. A database has its own, so that it can be emptied at once.
@@ -37,6 +50,8 @@ pub(super) struct Records {
     pub version_max: Version,
     /// The part whose keys begin with [`RESERVED`]; `None` if there never was one.
     reserved: Option<Box<Census>>,
+    /// The sum of the other records' deadlines.
+    deadlines: u128,
 }
 
 impl Records {
@@ -52,6 +67,7 @@ impl Records {
             keys: (self.index.len() as u64).saturating_sub(reserved.keys),
             expiring: (self.expiry.len() as u64).saturating_sub(reserved.expiring),
             bytes: (self.bytes as u64).saturating_sub(reserved.bytes),
+            deadlines: self.deadlines,
         }
     }
 
@@ -147,6 +163,7 @@ impl Records {
         }
         if let Some(deadline) = share.deadline {
             self.expiry.insert(deadline, key.clone());
+            self.deadlines += counted_deadline(key, deadline);
         }
         if is_reserved(key.as_bytes()) {
             let reserved = self.reserved.get_or_insert_default();
@@ -162,10 +179,11 @@ impl Records {
         self.sums.remove(key.as_bytes(), share.hash);
         if let Some(deadline) = share.deadline {
             self.expiry.remove(deadline, key);
+            self.deadlines = self.deadlines.saturating_sub(counted_deadline(key, deadline));
         }
         if is_reserved(key.as_bytes()) {
             // Damaged memory may have changed the record since it was counted.
-            let Census { keys, expiring, bytes } = &mut **self.reserved.get_or_insert_default();
+            let Census { keys, expiring, bytes, .. } = &mut **self.reserved.get_or_insert_default();
             *keys = keys.saturating_sub(1);
             *expiring = expiring.saturating_sub(u64::from(share.deadline.is_some()));
             *bytes = bytes.saturating_sub(share.bytes as u64);
@@ -176,6 +194,10 @@ impl Records {
 #[inline]
 fn is_reserved(key: &[u8]) -> bool {
     key.starts_with(RESERVED.as_bytes())
+}
+
+fn counted_deadline(key: &Key, deadline: Instant) -> u128 {
+    if is_reserved(key.as_bytes()) { 0 } else { deadline.0.into() }
 }
 
 /// What one record adds to the sums.

@@ -17,8 +17,8 @@ use std::time::Duration;
 
 pub use answers::{Answer, Completion, LaterAnswer, stopped};
 use jumpgate_types::api::{
-    AdminReport, AdminRequest, ClusterStatus, Error, FeedCursor, FeedPart, HashSlotMap, KeptStatus, Key, LastCopies,
-    Location, PartitionMap, Request, Value,
+    AdminReport, AdminRequest, CensusScope, ClusterCensus, ClusterStatus, Error, FeedCursor, FeedPart, HashSlotMap,
+    KeptStatus, Key, LastCopies, Location, PartitionMap, Request, Value,
 };
 use jumpgate_types::base::{FollowerMode, KeyHash, Level};
 pub use subscribers::{FeedEnd, FeedItem, FeedSender, FeedSubscription};
@@ -58,6 +58,16 @@ pub trait Core: Send + Sync + 'static {
     /// What a founding waits for, and the kept files that are set aside. Cheap.
     fn kept(&self) -> KeptStatus {
         KeptStatus::default()
+    }
+
+    /// Counts the cluster's keys, and returns what it has after `wait`. `None` if the nodes can't be asked.
+    fn census(&self, _scope: CensusScope, _wait: Duration) -> BoxFuture<'_, Option<ClusterCensus>> {
+        Box::pin(async { None })
+    }
+
+    /// This node's memory, and the keys that it has dropped. Cheap.
+    fn usage(&self) -> Usage {
+        Usage::default()
     }
 
     /// The copies of each partition, as this node knows them.
@@ -133,6 +143,21 @@ pub struct Health {
     pub ready: bool,
     /// The node leads, has a quorum, and has taken over all its partitions.
     pub leader: bool,
+}
+
+/// What one node holds and has dropped.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// The memory of its data, copies included.
+    pub memory_bytes: u64,
+    /// The most that was seen since its start.
+    pub memory_peak_bytes: u64,
+    /// The limit for it.
+    pub memory_limit_bytes: u64,
+    /// Keys that its primaries deleted because they had expired.
+    pub expired_keys: u64,
+    /// Keys that its primaries evicted to make room.
+    pub evicted_keys: u64,
 }
 
 /// The leader, for gateways that redirect clients.

@@ -25,6 +25,7 @@ pub(crate) mod tls;
 use std::sync::Arc;
 use std::time::Duration;
 
+use jumpgate_types::api::{CensusScope, ClusterCensus};
 use tokio_util::sync::CancellationToken;
 
 use self::memory::BytesInUse;
@@ -36,6 +37,9 @@ use crate::telemetry::traffic::LogBudget;
 
 /// The time-out for the core's status, which needs no other node.
 pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a census waits for other nodes. Libraries send `INFO` when they connect, also during a failover.
+const CENSUS_WAIT: Duration = Duration::from_millis(250);
 
 /// Shared by all connections of a gateway.
 pub(crate) struct Shared {
@@ -68,5 +72,10 @@ impl Shared {
             shutdown: CancellationToken::new(),
             abort: CancellationToken::new(),
         }
+    }
+
+    /// The numbers of the cluster's keys; `None` below level 3, and if this node hangs.
+    pub(crate) async fn census(&self, scope: CensusScope) -> Option<ClusterCensus> {
+        tokio::time::timeout(CENSUS_WAIT + GRACE, self.core.census(scope, CENSUS_WAIT)).await.ok().flatten()
     }
 }

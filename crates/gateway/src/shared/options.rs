@@ -39,6 +39,10 @@ pub struct GatewayOptions {
     pub redis_addresses: Vec<Option<RedisAddress>>,
     /// Where clients reach the nodes as one Redis server with databases, in the same order.
     pub redis_standalone_addresses: Vec<Option<RedisAddress>>,
+    /// The port on which this node listens as a node of a Redis Cluster, for clients that ask.
+    pub redis_port: Option<u16>,
+    /// The same for the standalone port.
+    pub redis_standalone_port: Option<u16>,
     /// Time for a request's headers, from their first byte, or from the start of a new connection.
     pub header_timeout: Duration,
     /// How long a connection may be idle between two requests. Longer than the longest request.
@@ -106,6 +110,8 @@ impl Default for GatewayOptions {
             peers: Vec::new(),
             redis_addresses: Vec::new(),
             redis_standalone_addresses: Vec::new(),
+            redis_port: None,
+            redis_standalone_port: None,
             header_timeout: Duration::from_secs(5),
             idle_timeout: Duration::from_secs(75),
             body_timeout: Duration::from_secs(10),

@@ -3,14 +3,21 @@
 //! This happens for every command, so it takes no lock and allocates nothing. As in [`traffic`](super::traffic), each
 //! thread mostly has its own set of counters.
 
-use std::sync::OnceLock;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
+
+use jumpgate_types::redis::{ErrorCode, Failure};
 
 use super::traffic::{Gauge, SHARDS, shard_of_thread};
 
 /// The most commands that the table of commands may have.
 pub const COMMANDS_MAX: usize = 512;
+
+/// The most codes of errors that are counted apart, and their length. Scripts can make up their own.
+const ERROR_CODES_MAX: usize = 128;
+const ERROR_CODE_BYTES_MAX: usize = 32;
 
 /// How a command ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,6 +81,8 @@ pub struct RedisTraffic {
     shards: [Shard; SHARDS],
     /// The name of each command that has been counted.
     names: Box<[OnceLock<&'static str>]>,
+    /// Errors that clients got, by code.
+    errors: Mutex<BTreeMap<String, u64>>,
     /// Transactions over several hash tags that ran command by command.
     pub split_transactions: Gauge,
 }
@@ -81,7 +90,7 @@ pub struct RedisTraffic {
 impl Default for RedisTraffic {
     fn default() -> Self {
         let names = (0..COMMANDS_MAX).map(|_| OnceLock::new()).collect();
-        Self { shards: Default::default(), names, split_transactions: Gauge::default() }
+        Self { shards: Default::default(), names, errors: Mutex::default(), split_transactions: Gauge::default() }
     }
 }
 
@@ -113,6 +122,31 @@ impl RedisTraffic {
         if result != CommandResult::Rejected && !took.is_zero() {
             counters.took_ns.fetch_add(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
         }
+    }
+
+    /// Counts an error that a client gets. Unlike the other counters, this takes a lock.
+    pub fn on_error(&self, failure: &Failure) {
+        let mut errors = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
+        let code = match failure.code {
+            ErrorCode::Custom => {
+                let own = failure.detail.split(' ').next().unwrap_or_default();
+                let is_word = (1..=ERROR_CODE_BYTES_MAX).contains(&own.len())
+                    && own.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+                let has_room = errors.len() < ERROR_CODES_MAX || errors.contains_key(own);
+                if is_word && has_room { own } else { ErrorCode::Generic.as_str() }
+            }
+            code => code.as_str(),
+        };
+        match errors.get_mut(code) {
+            Some(count) => *count += 1,
+            None => drop(errors.insert(code.to_owned(), 1)),
+        }
+    }
+
+    /// The errors so far, by code.
+    #[must_use]
+    pub fn errors(&self) -> BTreeMap<String, u64> {
+        self.errors.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// The lookups so far.
@@ -158,5 +192,18 @@ mod tests {
         assert_eq!(traffic.lookups(), Lookups { hits: 20, misses: 10 });
         let counts = CommandCounts { calls: 20, took_ns: 100, failed: 10, rejected: 10 };
         assert_eq!(traffic.commands().collect::<Vec<_>>(), [("get", counts)]);
+    }
+
+    #[test]
+    fn scripts_can_make_up_only_a_limited_number_of_plain_codes() {
+        let traffic = RedisTraffic::default();
+        let count = |detail: String| traffic.on_error(&Failure::new(ErrorCode::Custom, detail));
+        ["a:b\r\n c".to_owned(), String::new(), "X".repeat(33)].into_iter().for_each(count);
+        assert_eq!(traffic.errors(), BTreeMap::from([("ERR".to_owned(), 3)]));
+        (0..1000).for_each(|nth| count(format!("E{nth} detail")));
+        traffic.on_error(&Failure::new(ErrorCode::OutOfMemory, "full"));
+        let errors = traffic.errors();
+        assert_eq!((errors.len(), errors["E0"], errors["OOM"]), (ERROR_CODES_MAX + 1, 1, 1));
+        assert_eq!(errors.values().sum::<u64>(), 1004);
     }
 }

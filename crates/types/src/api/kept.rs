@@ -2,19 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::ClusterStatus;
-
-/// The answer of `/v1/cluster`.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct StatusWithKept {
-    /// All members but `kept`.
-    #[serde(flatten)]
-    pub status: ClusterStatus,
-    /// Left out if there is nothing to tell.
-    #[serde(default, skip_serializing_if = "KeptStatus::is_empty")]
-    pub kept: KeptStatus,
-}
-
 /// What one node knows about the files of `[cluster] keep`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

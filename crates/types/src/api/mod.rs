@@ -17,6 +17,7 @@
 //! | `error` | [`Error`], with its [`Outcome`] and [`Retry`] class |
 //! | `feed`, `cursor` | [`FeedEvent`], [`FeedCursor`] |
 //! | `status` | [`ClusterStatus`]: `/v1/cluster` and `jumpgate status` |
+//! | `census` | [`ClusterCensus`]: the numbers of keys, and [`DatabaseStatus`] |
 //! | `hash_slot_map` | [`HashSlotMap`]: the nodes that serve hash slots, for clients of Redis Cluster |
 //! | `admin` | [`AdminRequest`], [`AdminReport`]: operations |
 //! | `json` | the JSON forms |
@@ -24,6 +25,7 @@
 
 mod admin;
 pub mod batch;
+mod census;
 pub mod change;
 mod content;
 mod cursor;
@@ -42,6 +44,7 @@ mod scope;
 mod status;
 
 pub use admin::{AdminAction, AdminReport, AdminRequest, LastCopies, Prospect, Recovered};
+pub use census::{CensusScope, ClusterCensus, DatabaseStatus, KeyCounts};
 pub use content::HeadersJson;
 pub use cursor::{BadCursor, FeedCursor};
 pub use decimal::Decimal;
@@ -49,13 +52,13 @@ pub use error::{Error, Outcome, Retry};
 pub use feed::{EventKind, FeedEvent, FeedPart};
 pub use hash_slot_map::{HashSlotMap, HashSlotRange};
 pub use idempotency::{Done, Fingerprint, Idempotency, IdempotencyKey};
-pub use kept::{KeptStatus, SetAsideStatus, StatusWithKept};
+pub use kept::{KeptStatus, SetAsideStatus};
 pub use key::{ContentType, FILES, Key, KeyError, RESERVED, UPLOADS};
 pub use key_space::{Database, KeySpace};
 pub use request::{BatchPart, Change, Consistency, Match, Operation, Precondition, PutMode, Request, Returns};
 pub use response::{Item, Page, Response, Value};
 pub use scope::Scope;
 pub use status::{
-    ClusterStatus, HealingStatus, HeldBackStatus, Location, NodeStatus, PartitionCounts, PartitionMap, PartitionState,
-    PeerStatus, Role, TimingStatus, TrafficStatus, UpgradeStatus, VerificationStatus,
+    ClusterStatus, FullStatus, HealingStatus, HeldBackStatus, Location, NodeStatus, PartitionCounts, PartitionMap,
+    PartitionState, PeerStatus, Role, TimingStatus, TrafficStatus, UpgradeStatus, VerificationStatus,
 };

@@ -2,6 +2,31 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::{DatabaseStatus, KeptStatus};
+
+/// The answer of `/v1/cluster`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FullStatus {
+    /// The members that every release has.
+    #[serde(flatten)]
+    pub status: ClusterStatus,
+    /// Left out if there is nothing to tell.
+    #[serde(default, skip_serializing_if = "KeptStatus::is_empty")]
+    pub kept: KeptStatus,
+    /// The databases that have keys. Left out if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub databases: Vec<DatabaseStatus>,
+}
+
+impl FullStatus {
+    /// The answer with these parts.
+    #[must_use]
+    pub const fn new(status: ClusterStatus, kept: KeptStatus, databases: Vec<DatabaseStatus>) -> Self {
+        Self { status, kept, databases }
+    }
+}
+
 /// The cluster as one node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ClusterStatus {

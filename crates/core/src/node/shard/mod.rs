@@ -23,6 +23,7 @@
 //! | `requests` | a client's request: executed, forwarded, delayed or refused |
 //! | `partitions` | the replicas: records, outputs, giving partitions back, kept copies, unresponsive nodes |
 //! | `listings` | pages of keys from all shards of all nodes |
+//! | `census` | the numbers of keys, from all shards of all nodes |
 //! | `feed_events` | this shard's part of the feed |
 //! | `memory` | the memory limit, and the price of writes when memory is short |
 //! | `eviction` | which shard evicts for a write |
@@ -31,6 +32,7 @@
 //! | `verify` | when copies are compared |
 
 mod candidates;
+mod census;
 mod eviction;
 mod feed_events;
 mod listings;
@@ -47,7 +49,7 @@ use std::time::Duration;
 use candidates::Candidates;
 use eviction::Evictor;
 use feed_events::RingOrder;
-use jumpgate_types::api::{Consistency, Error, FeedEvent, FeedPart, Operation, Request, Response};
+use jumpgate_types::api::{ClusterCensus, Consistency, Error, FeedEvent, FeedPart, Operation, Request, Response};
 use jumpgate_types::base::rule::{Rule, holds};
 use jumpgate_types::base::{Epoch, InSyncChange, Instant, NodeId, Options, PartitionId, RequestId, ShardId};
 use listings::Gather;
@@ -110,6 +112,13 @@ pub enum ShardOutput {
         /// The part.
         result: Result<FeedPart, Error>,
     },
+    /// The result of [`ShardCore::handle_census`].
+    Census {
+        /// The request's number.
+        request: RequestId,
+        /// What was counted.
+        census: ClusterCensus,
+    },
     /// A proposal of a primary, for the control core.
     Propose(InSyncChange),
     /// An event for operators.
@@ -163,12 +172,15 @@ pub struct ShardCore {
     others_bytes: u64,
     /// The bytes of tables that were sent to learners.
     filled_bytes: u64,
+    /// The deletes of expired keys that its primaries have committed.
+    expired_keys: u64,
     scans: Scans,
     /// Its order is arbitrary: search it with [`ShardCore::in_flight_where`].
     in_flight: FxHashMap<RequestId, InFlight>,
     /// Waiting requests, with their partitions.
     waiting: Vec<(PartitionId, Work)>,
     gathers: BTreeMap<RequestId, Gather>,
+    censuses: BTreeMap<RequestId, census::Round>,
     source: Source,
     follower: Follower,
     resumes: BTreeMap<RequestId, Resume>,
@@ -223,9 +235,11 @@ impl ShardCore {
             table_keys: 0,
             others_bytes: 0,
             filled_bytes: 0,
+            expired_keys: 0,
             in_flight: FxHashMap::default(),
             waiting: Vec::new(),
             gathers: BTreeMap::new(),
+            censuses: BTreeMap::new(),
             source: Source::default(),
             follower: Follower::default(),
             resumes: BTreeMap::new(),
@@ -327,6 +341,10 @@ impl ShardCore {
                 self.answer(from, since.id, AnswerMessage::Since(part));
             }
             NodeMessage::Digests(digests) => self.on_digests(now, from, digests),
+            NodeMessage::AskCensus { id, wanted } => {
+                let part = self.census_part(now, &wanted);
+                self.answer(from, id, AnswerMessage::Census(part));
+            }
             NodeMessage::AskOldest { id, short } => {
                 self.on_eviction_order(now, from, EvictionOrder { id, short, bytes: 0, idle_min_micros: 0 });
             }
@@ -353,6 +371,7 @@ impl ShardCore {
             }
             AnswerMessage::Feed(message) => self.on_feed_message(now, from, id, message),
             AnswerMessage::Since(part) => self.on_since_part(id, part),
+            AnswerMessage::Census(part) => self.on_census_part(id, part),
             AnswerMessage::EvictionOffer(offer) => self.on_eviction_offer(now, from, id, offer),
         }
         self.maybe_retry(now);
@@ -447,6 +466,7 @@ impl ShardCore {
         let is_busy = !(self.in_flight.is_empty()
             && self.waiting.is_empty()
             && self.gathers.is_empty()
+            && self.censuses.is_empty()
             && self.resumes.is_empty()
             && self.unsent.is_empty()
             && self.source.is_empty());
@@ -479,7 +499,7 @@ impl ShardCore {
         let shut_out = self.with_learners.iter().map(|index| self.replicas[*index].shut_out() as u32).sum();
         let filling = super::FillingLoad { shut_out, ..filling };
         let (evicted_keys, evicted_bytes) = (self.evictor.keys, self.evictor.bytes);
-        let load = Load { evicted_keys, evicted_bytes, ..self.verifier.load };
+        let load = Load { evicted_keys, evicted_bytes, expired_keys: self.expired_keys, ..self.verifier.load };
         Load { keys: self.table_keys, memory_bytes: self.memory_bytes(), filling, ..load }
     }
 

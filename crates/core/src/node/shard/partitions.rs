@@ -100,6 +100,9 @@ impl ShardCore {
             self.ring_order.forget(index, changes.forgotten);
         }
         if changes.applied > 0 {
+            if changes.expired > 0 && self.replicas[index].is_primary() {
+                self.expired_keys += changes.expired;
+            }
             self.on_applied(now, index, changes.applied_after);
         }
     }

@@ -426,6 +426,7 @@ impl ShardCore {
         self.retry |= self.waiting.iter().any(|(_, work)| now >= work.deadline);
         self.maybe_retry(now);
         self.sweep_gathers(now);
+        self.sweep_censuses(now);
     }
 }
 

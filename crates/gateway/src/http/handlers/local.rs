@@ -2,7 +2,7 @@
 //! for unknown paths.
 
 use jumpgate_types::api::json::Keyed;
-use jumpgate_types::api::{ClusterStatus, StatusWithKept, TrafficStatus};
+use jumpgate_types::api::{CensusScope, ClusterStatus, FullStatus, TrafficStatus};
 use warp::http::Method;
 use warp::http::header::{ALLOW, HeaderValue};
 
@@ -52,10 +52,7 @@ pub(crate) async fn handle(shared: &Shared, origins: &Origins, call: &Call) -> H
     }
     match path {
         "/" => dashboard::page(origins),
-        "/v1/cluster" => match tokio::time::timeout(STATUS_TIMEOUT, shared.core.status()).await {
-            Ok(status) => json(&StatusWithKept { status: with_traffic(shared, status), kept: shared.core.kept() }),
-            Err(_) => Err(Problem::not_ready("this node's state was not available in time")),
-        },
+        "/v1/cluster" => cluster(shared).await,
         MAP => json(&shared.core.partition_map()),
         "/metrics" => match tokio::time::timeout(STATUS_TIMEOUT, shared.options.metrics.text()).await {
             Ok(text) => Ok(compress::answer(PROMETHEUS_TEXT, text)),
@@ -63,6 +60,15 @@ pub(crate) async fn handle(shared: &Shared, origins: &Origins, call: &Call) -> H
         },
         OPENAPI => Ok(openapi::answer()),
         _ => health_check(shared, path),
+    }
+}
+
+async fn cluster(shared: &Shared) -> HandlerResult {
+    // First, so that the status isn't older than it has to be.
+    let census = shared.census(CensusScope::DatabasesAtAnyCopy).await.unwrap_or_default();
+    match tokio::time::timeout(STATUS_TIMEOUT, shared.core.status()).await {
+        Ok(status) => json(&FullStatus::new(with_traffic(shared, status), shared.core.kept(), census.databases)),
+        Err(_) => Err(Problem::not_ready("this node's state was not available in time")),
     }
 }
 

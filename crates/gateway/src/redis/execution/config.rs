@@ -1,43 +1,169 @@
-//! `CONFIG`.
+//! `CONFIG`: the node's settings under Redis' names. Only cluster.toml changes them.
 
 use jumpgate_commands::glob::Pattern;
-use jumpgate_types::redis::{Failure, Reply};
+use jumpgate_types::api::Database;
+use jumpgate_types::base::{EvictInDatabases, WhenFull};
+use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 
+use super::cluster;
 use super::describe::check_count;
 use super::executor::Executor;
-use super::info::policy;
+use crate::GatewayOptions;
+use crate::redis::Port;
 use crate::shared::Shared;
 
-/// The settings that libraries and tools read.
-pub(super) async fn answer(
+/// The units in which Redis takes sizes.
+const UNITS: [(&str, u64); 8] = [
+    ("", 1),
+    ("b", 1),
+    ("k", 1000),
+    ("kb", 1 << 10),
+    ("m", 1_000_000),
+    ("mb", 1 << 20),
+    ("g", 1_000_000_000),
+    ("gb", 1 << 30),
+];
+/// How much of an unknown name an error repeats.
+const NAME_CHARACTERS_MAX: usize = 64;
+
+/// One of Redis' settings.
+struct Setting {
+    name: &'static str,
+    value: Value,
+    /// What changes it in cluster.toml, if anything does.
+    source: Option<&'static str>,
+}
+
+enum Value {
+    Text(String),
+    Bytes(u64),
+}
+
+impl Value {
+    fn text(&self) -> String {
+        match self {
+            Self::Text(text) => text.clone(),
+            Self::Bytes(bytes) => bytes.to_string(),
+        }
+    }
+
+    /// Whether `text` is one of the ways to write it.
+    fn is_written(&self, text: &str) -> bool {
+        match self {
+            Self::Text(own) => own.eq_ignore_ascii_case(text),
+            Self::Bytes(bytes) => UNITS
+                .iter()
+                .any(|(unit, size)| bytes % size == 0 && format!("{}{unit}", bytes / size).eq_ignore_ascii_case(text)),
+        }
+    }
+}
+
+/// `CONFIG` and its subcommands. `may_write` is whether the client may change any key.
+pub(super) fn answer(
     shared: &Shared,
-    _executor: &Executor,
+    executor: &Executor,
     words: &[String],
-    _may_write: bool,
+    may_write: bool,
 ) -> Result<Reply, Failure> {
-    let options = &shared.options;
-    let Some((subcommand, patterns)) = words.split_first() else { return Err(Failure::wrong_arity("config")) };
-    if !subcommand.eq_ignore_ascii_case("get") {
-        return Err(Failure::generic("settings are in cluster.toml; there is CONFIG GET"));
+    let Some((subcommand, arguments)) = words.split_first() else { return Err(Failure::wrong_arity("config")) };
+    check_count(arguments.len())?;
+    match subcommand.to_ascii_lowercase().as_str() {
+        "get" if arguments.is_empty() => Err(Failure::wrong_arity("config|get")),
+        "get" => Ok(get(&settings(shared, executor.port), arguments)),
+        "set" if arguments.len() < 2 => Err(Failure::wrong_arity("config|set")),
+        "set" if arguments.len() % 2 == 1 => Err(Failure::generic("syntax error")),
+        "set" => {
+            let settings = settings(shared, executor.port);
+            arguments.chunks(2).try_for_each(|pair| check_unchanged(&settings, &pair[0], &pair[1]))?;
+            Ok(Reply::status("OK"))
+        }
+        "resetstat" if !arguments.is_empty() => Err(Failure::wrong_arity("config|resetstat")),
+        "resetstat" if !may_write => {
+            Err(Failure::new(ErrorCode::NoPerm, "CONFIG RESETSTAT needs a token that may write"))
+        }
+        "resetstat" => {
+            executor.server.statistics.reset(shared);
+            Ok(Reply::status("OK"))
+        }
+        _ => Err(Failure::generic("settings are in cluster.toml; there are CONFIG GET, SET and RESETSTAT")),
     }
-    if patterns.is_empty() {
-        return Err(Failure::wrong_arity("config|get"));
-    }
-    let settings = [
-        ("appendonly", "no".to_owned()),
-        ("databases", "1".to_owned()),
-        ("maxclients", options.connections_max.to_string()),
-        ("maxmemory-policy", policy(options).to_owned()),
-        ("notify-keyspace-events", String::new()),
-        ("proto-max-bulk-len", options.value_bytes_max.to_string()),
-        ("save", String::new()),
-        ("timeout", "0".to_owned()),
-    ];
-    check_count(patterns.len())?;
-    let mut is_asked_for = settings.each_ref().map(|_| false);
+}
+
+fn get(settings: &[Setting], patterns: &[String]) -> Reply {
+    let mut is_asked_for = vec![false; settings.len()];
+    // One pattern at a time, because a compiled one may be large.
     for pattern in patterns.iter().map(|pattern| Pattern::new(pattern.to_ascii_lowercase().as_bytes())) {
-        settings.iter().zip(&mut is_asked_for).for_each(|((name, _), is)| *is |= pattern.matches(name.as_bytes()));
+        settings
+            .iter()
+            .zip(&mut is_asked_for)
+            .for_each(|(setting, is)| *is |= pattern.matches(setting.name.as_bytes()));
     }
-    let found = settings.into_iter().zip(is_asked_for).filter_map(|(setting, is)| is.then_some(setting));
-    Ok(Reply::Map(found.map(|(name, value)| (Reply::fixed(name), Reply::text(value))).collect()))
+    let found = settings.iter().zip(is_asked_for).filter_map(|(setting, is)| is.then_some(setting));
+    Reply::Map(found.map(|setting| (Reply::fixed(setting.name), Reply::text(setting.value.text()))).collect())
+}
+
+/// Accepts a value that the setting already has. Programs set what they need when they start.
+fn check_unchanged(settings: &[Setting], name: &str, text: &str) -> Result<(), Failure> {
+    let Some(Setting { name, value, source }) = settings.iter().find(|known| known.name.eq_ignore_ascii_case(name))
+    else {
+        let name: String = name.chars().filter(|it| !it.is_control()).take(NAME_CHARACTERS_MAX).collect();
+        return Err(Failure::generic(format!(
+            "Unknown option for CONFIG SET - '{name}': jumpgate has no such setting"
+        )));
+    };
+    if value.is_written(text) {
+        return Ok(());
+    }
+    let remedy = source
+        .map_or_else(|| "no setting changes that".to_owned(), |source| format!("change {source} in cluster.toml"));
+    Err(Failure::generic(format!("CONFIG SET failed: '{name}' is '{}'; {remedy}", value.text())))
+}
+
+/// The settings that libraries and tools read.
+fn settings(shared: &Shared, port: Port) -> Vec<Setting> {
+    let options = &shared.options;
+    let text = |name, value: &dyn ToString, source| Setting { name, value: Value::Text(value.to_string()), source };
+    let bytes = |name, bytes, source| Setting { name, value: Value::Bytes(bytes), source: Some(source) };
+    let (databases, is_cluster, port_source, policy_source) = match port {
+        Port::Cluster => (1, cluster::has_hash_slots(&*shared.core), "[[node]] redis", "[limits] when_full"),
+        Port::Standalone => {
+            (Database::COUNT, Some(false), "[[node]] redis_standalone", "[limits] when_full and evict_in_databases")
+        }
+    };
+    let mut settings = vec![
+        text("appendonly", &"no", None),
+        text("cluster-require-full-coverage", &"no", None),
+        text("databases", &databases, None),
+        text("latency-monitor-threshold", &0, None),
+        text("maxclients", &options.connections_max, Some("[limits] connections")),
+        bytes("maxmemory", shared.core.usage().memory_limit_bytes, "[limits] memory"),
+        text("maxmemory-policy", &eviction_policy(options, port), Some(policy_source)),
+        text("notify-keyspace-events", &"", None),
+        bytes("proto-max-bulk-len", options.value_bytes_max as u64, "[limits] value"),
+        text("save", &"", None),
+        text("slowlog-log-slower-than", &-1, None),
+        text("slowlog-max-len", &0, None),
+        text("stop-writes-on-bgsave-error", &"no", None),
+        text("timeout", &0, None),
+    ];
+    settings.extend(is_cluster.map(|is| text("cluster-enabled", &if is { "yes" } else { "no" }, None)));
+    settings.extend(listening_port(options, port).map(|number| text("port", &number, Some(port_source))));
+    settings
+}
+
+/// Redis' name for what happens to the keys of `port` when memory runs short.
+pub(super) const fn eviction_policy(options: &GatewayOptions, port: Port) -> &'static str {
+    match (options.when_full, port, options.evict_in_databases) {
+        (WhenFull::Refuse, ..) => "noeviction",
+        (WhenFull::Evict, Port::Standalone, EvictInDatabases::Expiring) => "volatile-lru",
+        (WhenFull::Evict, ..) => "allkeys-lru",
+    }
+}
+
+/// The number of `port` at this node.
+pub(super) const fn listening_port(options: &GatewayOptions, port: Port) -> Option<u16> {
+    match port {
+        Port::Cluster => options.redis_port,
+        Port::Standalone => options.redis_standalone_port,
+    }
 }

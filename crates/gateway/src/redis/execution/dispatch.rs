@@ -62,7 +62,7 @@ impl Executor {
                 Ok(Reply::Number(i64::from(copies.saturating_sub(1))))
             }
             LocalCommand::Info(sections) => Ok(info::answer(shared, self, &sections).await),
-            LocalCommand::Config(args) => config::answer(shared, self, &args, may_write).await,
+            LocalCommand::Config(args) => config::answer(shared, self, &args, may_write),
             LocalCommand::Describe(args) => describe::describe(&args),
             LocalCommand::Cluster(args) => cluster::answer(&*shared.core, &shared.options, &args),
         }

@@ -14,6 +14,7 @@ use super::budget::{Budget, Charge};
 use super::cluster::{self, Redirects};
 use super::cursors::Cursors;
 use super::script::Scripts;
+use super::statistics::Statistics;
 use super::task::{Environment, IdempotencyKeys};
 use crate::redis::Port;
 use crate::service::Core;
@@ -26,6 +27,7 @@ pub(crate) struct ServerState {
     pub(super) budget: Arc<Budget>,
     pub(super) cursors: Cursors,
     pub(super) scripts: Scripts,
+    pub(super) statistics: Statistics,
     redirects: Redirects,
     idempotency_keys: IdempotencyKeys,
     clients: AtomicU64,
@@ -39,6 +41,7 @@ impl ServerState {
             budget: Budget::new(bytes_max),
             cursors: Cursors::default(),
             scripts: Scripts::default(),
+            statistics: Statistics::default(),
             redirects: Redirects::default(),
             idempotency_keys: IdempotencyKeys::new(rand::random()),
             clients: AtomicU64::new(0),
@@ -55,7 +58,6 @@ impl ServerState {
 pub(crate) struct Executor {
     pub(super) server: Arc<ServerState>,
     /// The port that the client has connected to.
-    #[allow(dead_code)]
     pub(crate) port: Port,
     /// The client's number on this node.
     pub(crate) client: u64,

@@ -1,141 +1,193 @@
-//! `INFO`.
+//! `INFO`. The section `Keyspace` describes the cluster, and the others the answering node. What a node doesn't measure
+//! is left out.
 
-use std::fmt::Write as _;
+use std::fmt::{Display, Write as _};
+use std::time::{SystemTime, UNIX_EPOCH};
 
-use jumpgate_types::api::ClusterStatus;
-use jumpgate_types::base::WhenFull;
+use jumpgate_types::api::{CensusScope, ClusterStatus, KeyCounts, Role};
 use jumpgate_types::redis::Reply;
 use tokio::time::timeout;
 
+use super::config::{eviction_policy, listening_port};
 use super::executor::Executor;
 use super::scan::estimated_keys;
-use crate::GatewayOptions;
+use crate::redis::Port;
 use crate::shared::{STATUS_TIMEOUT, Shared};
-use crate::telemetry::traffic::Route;
+use crate::telemetry::process;
+use crate::telemetry::redis::CommandCounts;
 
 /// The release of Redis that has these commands. Libraries use it to select features.
 pub(crate) const REDIS_VERSION: &str = "7.4.0";
 
-/// What `INFO` says beyond the cluster's status and the options.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct NodeFacts {
-    pub(super) uptime_s: u64,
-    /// While this isn't known, the node is loading.
-    pub(super) has_hash_slots: Option<bool>,
+/// The text of the sections that a client has asked for.
+struct Info<'a> {
+    asked: &'a [String],
+    text: String,
 }
 
-/// The given sections of `INFO`, or all of them.
-pub(super) async fn answer(shared: &Shared, executor: &mut Executor, sections: &[String]) -> Reply {
-    let uptime_s = executor.server.uptime().as_secs();
-    let node = NodeFacts { uptime_s, has_hash_slots: executor.has_hash_slots(&*shared.core).await };
-    let status = timeout(STATUS_TIMEOUT, shared.core.status()).await.unwrap_or_default();
-    info(&status, &shared.options, node, sections)
-}
-
-fn info(status: &ClusterStatus, options: &GatewayOptions, node: NodeFacts, sections: &[String]) -> Reply {
-    let is_asked_for = |name: &str| {
-        let all = ["all", "default", "everything", name];
-        sections.is_empty()
-            || sections.iter().any(|section| all.iter().any(|known| section.eq_ignore_ascii_case(known)))
-    };
-    let mut text = String::new();
-    for (section, lines) in facts(status, options, node).iter().filter(|(section, _)| is_asked_for(section)) {
-        let before = if text.is_empty() { "" } else { "\r\n" };
-        write!(text, "{before}# {section}\r\n").expect("a string takes everything");
-        lines.iter().for_each(|(name, value)| write!(text, "{name}:{value}\r\n").expect("a string takes everything"));
+impl Info<'_> {
+    /// Begins a section if it is asked for, and returns whether it is.
+    fn begin(&mut self, section: &str) -> bool {
+        let is_named = |name: &str| self.asked.iter().any(|asked| asked.eq_ignore_ascii_case(name));
+        let is_default = section != "Commandstats" && (self.asked.is_empty() || is_named("default"));
+        let is_asked_for = is_default || ["all", "everything", section].into_iter().any(is_named);
+        if is_asked_for {
+            let before = if self.text.is_empty() { "" } else { "\r\n" };
+            write!(self.text, "{before}# {section}\r\n").expect("a string takes everything");
+        }
+        is_asked_for
     }
-    Reply::text(text)
+
+    fn add(&mut self, name: impl Display, value: impl Display) {
+        write!(self.text, "{name}:{value}\r\n").expect("a string takes everything");
+    }
+
+    fn add_bytes(&mut self, name: &str, bytes: u64) {
+        self.add(name, bytes);
+        self.add(format_args!("{name}_human"), human(bytes));
+    }
+
+    fn add_keys(&mut self, database: u8, KeyCounts { keys, expiring, average_ttl_ms, .. }: KeyCounts) {
+        if keys > 0 {
+            self.add(
+                format_args!("db{database}"),
+                format_args!("keys={keys},expires={expiring},avg_ttl={average_ttl_ms}"),
+            );
+        }
+    }
 }
 
-/// The names and values of a section.
-type Facts = Vec<(&'static str, String)>;
-
-fn facts(status: &ClusterStatus, options: &GatewayOptions, node: NodeFacts) -> [(&'static str, Facts); 8] {
-    let NodeFacts { uptime_s, has_hash_slots: is_cluster } = node;
-    let me = status.nodes.iter().find(|node| node.name == status.node);
-    let traffic = &options.traffic;
-    let commands: u64 = [false, true].iter().map(|writes| traffic.latencies(Route::Redis, *writes).count()).sum();
-    let mut server = vec![("redis_version", REDIS_VERSION.to_owned())];
-    server.extend(is_cluster.map(|it| ("redis_mode", if it { "cluster" } else { "standalone" }.to_owned())));
-    server.extend([
-        ("server_name", "jumpgate".to_owned()),
-        ("jumpgate_version", env!("CARGO_PKG_VERSION").to_owned()),
-        ("os", std::env::consts::OS.to_owned()),
-        ("process_id", std::process::id().to_string()),
-        ("run_id", me.map(|me| me.incarnation.clone()).unwrap_or_default()),
-        ("uptime_in_seconds", uptime_s.to_string()),
-        ("uptime_in_days", (uptime_s / 86_400).to_string()),
-    ]);
-    let clients = vec![
-        ("connected_clients", traffic.connections.value().to_string()),
-        ("maxclients", options.connections_max.to_string()),
-        ("blocked_clients", "0".to_owned()),
-    ];
-    let memory = vec![
-        ("used_memory", me.and_then(|me| me.memory_bytes).unwrap_or(0).to_string()),
-        ("maxmemory", me.and_then(|me| me.memory_limit_bytes).unwrap_or(0).to_string()),
-        ("maxmemory_policy", policy(options).to_owned()),
-    ];
-    let stats = vec![
-        ("total_connections_received", traffic.connections_accepted.value().to_string()),
-        ("total_commands_processed", commands.to_string()),
-        ("rejected_connections", traffic.connections_refused.value().to_string()),
-        ("evicted_keys", me.and_then(|me| me.evicted_keys).unwrap_or(0).to_string()),
-    ];
-    let backups = status.replicas.saturating_sub(1).to_string();
-    let replication = vec![("role", "master".to_owned()), ("connected_slaves", backups)];
-    let keys = match estimated_keys(status) {
-        0 => Vec::new(),
-        keys => vec![("db0", format!("keys={keys},expires=0,avg_ttl=0"))],
-    };
-    [
-        ("Server", server),
-        ("Clients", clients),
-        ("Memory", memory),
-        ("Persistence", vec![("loading", u8::from(is_cluster.is_none()).to_string())]),
-        ("Stats", stats),
-        ("Replication", replication),
-        ("Cluster", is_cluster.iter().map(|it| ("cluster_enabled", u8::from(*it).to_string())).collect()),
-        ("Keyspace", keys),
-    ]
+/// The given sections of `INFO`, or the default ones.
+pub(super) async fn answer(shared: &Shared, executor: &mut Executor, sections: &[String]) -> Reply {
+    let has_hash_slots = executor.has_hash_slots(&*shared.core).await;
+    let is_cluster = if executor.port == Port::Standalone { Some(false) } else { has_hash_slots };
+    let status = timeout(STATUS_TIMEOUT, shared.core.status()).await.unwrap_or_default();
+    let counts = executor.server.statistics.counts(shared);
+    let mut info = Info { asked: sections, text: String::new() };
+    if info.begin("Server") {
+        server(&mut info, shared, executor, &status, is_cluster);
+    }
+    if info.begin("Clients") {
+        info.add("connected_clients", shared.options.traffic.connections.value());
+        info.add("maxclients", shared.options.connections_max);
+        info.add("blocked_clients", 0);
+    }
+    if info.begin("Memory") {
+        memory(&mut info, shared, executor.port);
+    }
+    if info.begin("Persistence") {
+        info.add("loading", u8::from(has_hash_slots.is_none()));
+        // Tools wait for these to end. A node writes neither kind of file.
+        for name in ["async_loading", "rdb_bgsave_in_progress", "aof_enabled", "aof_rewrite_in_progress"] {
+            info.add(name, 0);
+        }
+    }
+    if info.begin("Stats") {
+        counts.stats.iter().for_each(|(name, count)| info.add(name, count));
+    }
+    if info.begin("Replication") {
+        info.add("role", "master");
+        info.add("connected_slaves", backups(&status));
+    }
+    if info.begin("CPU")
+        && let Some((user, system)) = process::user_and_system_seconds()
+    {
+        info.add("used_cpu_sys", format_args!("{system:.6}"));
+        info.add("used_cpu_user", format_args!("{user:.6}"));
+    }
+    if info.begin("Commandstats") {
+        counts.commands.iter().for_each(|(name, counts)| info.add(format_args!("cmdstat_{name}"), command(*counts)));
+    }
+    if info.begin("Errorstats") {
+        for (code, count) in &counts.errors {
+            info.add(format_args!("errorstat_{code}"), format_args!("count={count}"));
+        }
+    }
+    if info.begin("Cluster")
+        && let Some(is_cluster) = is_cluster
+    {
+        info.add("cluster_enabled", u8::from(is_cluster));
+    }
+    if info.begin("Keyspace") {
+        keyspace(&mut info, shared, executor.port, &status).await;
+    }
+    Reply::text(info.text)
 }
 
-/// Redis' name for what the node does when memory runs short.
-pub(super) const fn policy(options: &GatewayOptions) -> &'static str {
-    match options.when_full {
-        WhenFull::Refuse => "noeviction",
-        WhenFull::Evict => "allkeys-lru",
+fn server(info: &mut Info, shared: &Shared, executor: &Executor, status: &ClusterStatus, is_cluster: Option<bool>) {
+    info.add("redis_version", REDIS_VERSION);
+    if let Some(is_cluster) = is_cluster {
+        info.add("redis_mode", if is_cluster { "cluster" } else { "standalone" });
+    }
+    info.add("server_name", "jumpgate");
+    info.add("jumpgate_version", env!("CARGO_PKG_VERSION"));
+    info.add("os", std::env::consts::OS);
+    info.add("arch_bits", usize::BITS);
+    info.add("process_id", std::process::id());
+    info.add("run_id", status.nodes.iter().find(|node| node.name == status.node).map_or("", |me| &me.incarnation));
+    if let Some(port) = listening_port(&shared.options, executor.port) {
+        info.add("tcp_port", port);
+    }
+    info.add("server_time_usec", SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros());
+    let uptime_s = executor.server.uptime().as_secs();
+    info.add("uptime_in_seconds", uptime_s);
+    info.add("uptime_in_days", uptime_s / 86_400);
+}
+
+fn memory(info: &mut Info, shared: &Shared, port: Port) {
+    let usage = shared.core.usage();
+    info.add_bytes("used_memory", usage.memory_bytes);
+    if let Some(bytes) = process::resident_memory_bytes() {
+        info.add_bytes("used_memory_rss", bytes);
+    }
+    info.add_bytes("used_memory_peak", usage.memory_peak_bytes);
+    info.add_bytes("maxmemory", usage.memory_limit_bytes);
+    info.add("maxmemory_policy", eviction_policy(&shared.options, port));
+}
+
+/// The backups that a key should have, as far as there are running nodes for them.
+fn backups(status: &ClusterStatus) -> usize {
+    let running = status.nodes.iter().filter(|node| !matches!(node.role, Role::Dead | Role::Starting));
+    running.count().min(status.replicas.into()).saturating_sub(1)
+}
+
+fn command(CommandCounts { calls, took_ns, failed, rejected }: CommandCounts) -> String {
+    let (usec, each) = (took_ns / 1000, took_ns as f64 / 1000.0 / calls.max(1) as f64);
+    format!("calls={calls},usec={usec},usec_per_call={each:.2},rejected_calls={rejected},failed_calls={failed}")
+}
+
+async fn keyspace(info: &mut Info<'_>, shared: &Shared, port: Port, status: &ClusterStatus) {
+    match port {
+        Port::Cluster => {
+            let census = shared.census(CensusScope::Main).await.unwrap_or_default();
+            let in_databases = census.databases.iter().map(|database| database.keys).sum();
+            let estimate =
+                KeyCounts { keys: estimated_keys(status).saturating_sub(in_databases), ..KeyCounts::default() };
+            info.add_keys(0, census.main.unwrap_or(estimate));
+        }
+        Port::Standalone => {
+            for database in shared.census(CensusScope::Databases).await.unwrap_or_default().databases {
+                info.add_keys(database.db, database.counts());
+            }
+        }
+    }
+}
+
+/// A size as Redis writes it for people, in powers of 1024.
+fn human(bytes: u64) -> String {
+    let units = [(50, 'P'), (40, 'T'), (30, 'G'), (20, 'M'), (10, 'K')];
+    match units.into_iter().find(|(bits, _)| bytes >> bits > 0) {
+        Some((bits, unit)) => format!("{:.2}{unit}", bytes as f64 / (1_u64 << bits) as f64),
+        None => format!("{bytes}B"),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use jumpgate_types::api::{NodeStatus, PartitionCounts};
-
     use super::*;
 
     #[test]
-    fn a_section_is_told_alone() {
-        let node =
-            |name: &str| NodeStatus { name: name.to_owned(), keys: Some(20), in_sync: 64, ..NodeStatus::default() };
-        let status = ClusterStatus {
-            nodes: ["n1", "n2", "n3"].map(node).to_vec(),
-            partitions: PartitionCounts { total: 96, ..PartitionCounts::default() },
-            ..ClusterStatus::default()
-        };
-        let reply = info(
-            &status,
-            &GatewayOptions::default(),
-            NodeFacts { uptime_s: 7, has_hash_slots: Some(true) },
-            &["keyspace".to_owned()],
-        );
-        assert_eq!(reply, Reply::fixed("# Keyspace\r\ndb0:keys=30,expires=0,avg_ttl=0\r\n"));
-        let Reply::Text(all) =
-            info(&status, &GatewayOptions::default(), NodeFacts { uptime_s: 7, has_hash_slots: Some(true) }, &[])
-        else {
-            panic!("no text")
-        };
-        let all = String::from_utf8_lossy(&all).into_owned();
-        assert!(all.contains("\r\n\r\n# Clients\r\n") && all.contains("\r\ncluster_enabled:1\r\n"), "{all}");
+    fn sizes_are_written_as_redis_does() {
+        assert_eq!([0, 1023, 1024, 1_000_000, 2 << 30].map(human), ["0B", "1023B", "1.00K", "976.56K", "2.00G"]);
     }
 }

@@ -18,6 +18,7 @@
 //! | `script` | Lua |
 //! | `scan`, `cursors` | commands on all keys, and where listings continue |
 //! | `info`, `config`, `describe` | `INFO`, `CONFIG` and `COMMAND` |
+//! | `statistics` | the counters of `INFO`, since `CONFIG RESETSTAT` |
 //! | `cluster` | the map of hash slots for clients of Redis Cluster, and redirections |
 //! | `budget` | the memory for what commands build |
 //! | `time_slice` | shares a worker thread during long work |
@@ -35,6 +36,7 @@ mod info;
 mod multi;
 mod scan;
 mod script;
+mod statistics;
 mod task;
 mod time_slice;
 mod transaction;

@@ -4,13 +4,14 @@
 
 use std::fs;
 
-use jumpgate_gateway::telemetry::metrics::Family;
+use super::metrics::Family;
 
 /// Ticks per second in /proc, the same on all supported systems.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// The metrics that can be read.
-pub(super) fn families() -> Vec<Family> {
+#[must_use]
+pub fn families() -> Vec<Family> {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let limits = fs::read_to_string("/proc/self/limits").unwrap_or_default();
@@ -27,6 +28,17 @@ pub(super) fn families() -> Vec<Family> {
         Family::gauge("process_start_time_seconds", "When the process started, in seconds of Unix time.")
             .of(start_time_seconds(&stat, &system)),
     ]
+}
+
+/// The memory of the process that is in RAM.
+pub(crate) fn resident_memory_bytes() -> Option<u64> {
+    resident_bytes(&fs::read_to_string("/proc/self/status").ok()?)
+}
+
+/// The seconds on processors of the program, and of the system for it.
+pub(crate) fn user_and_system_seconds() -> Option<(f64, f64)> {
+    let stat = fs::read_to_string("/proc/self/stat").ok()?;
+    Some((stat_field(&stat, 14)? / TICKS_PER_SECOND, stat_field(&stat, 15)? / TICKS_PER_SECOND))
 }
 
 /// The first number after `name` at the beginning of a line.
@@ -76,7 +88,7 @@ mod tests {
 
     #[test]
     fn this_process_has_all_of_them() {
-        let text = jumpgate_gateway::telemetry::metrics::exposition(&families());
+        let text = crate::telemetry::metrics::exposition(&families());
         assert_eq!(text.lines().filter(|line| !line.starts_with('#')).count(), 6, "{text}");
     }
 }
