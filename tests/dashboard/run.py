@@ -10,6 +10,8 @@ Five nodes run under light load. A headless Chromium opens the page of one of th
     live      a change made elsewhere appears
     edit      a key is created, changed and deleted; a change is refused if another client was faster
     hostile   a key and a value with markup are shown as text; a stored page can't run scripts
+    database  it is listed; its binary keys are shown with escapes, edited, paged and followed
+    gossip    a follower that was last heard of through others is healthy, unlike a silent leader
     leader    the leader is killed: the page names the new one
     moved     the page's own node is killed: the page moves to another node and keeps its list of events
 
@@ -286,6 +288,56 @@ def hostile(browser, cluster, home):
     browser.complaints.clear()
 
 
+def choose(browser, element, value):
+    browser.run(f"""(() => {{ const select = document.getElementById({json.dumps(element)});
+        select.value = {json.dumps(value)}; select.dispatchEvent(new Event('change')); }})()""")
+
+
+def database(browser, cluster, home):
+    choose(browser, "feed-space", "/v1/db/3")
+    browser.until("the feed of the database is live", "feed.root === '/v1/db/3' && feed.cursor !== ''")
+    names = {"": "(the empty key)", "a%0A%E2%80%AEb": r"a\x0a\xe2\x80\xaeb", "%AC%ED%00%3Cb%3E%5C": r"\xac\xed\x00<b>\x5c"}
+    for name in names:
+        check(cluster.ask(home, "PUT", f"/v1/db/3/kv/{name}", b"first")[0] == 201, "a key in a database")
+    shown = json.dumps(list(names.values()))
+    texts = "JSON.stringify([...document.querySelectorAll('{}')].map((one) => one.textContent){}) === JSON.stringify({})"
+    browser.until("the changes are shown", texts.format("#feed .text", ".reverse()", shown))
+    browser.until("the database is listed", "databaseRows.get(3)?.cells[1].textContent === '3'")
+    browser.run("document.querySelector('#databases button').click()")
+    browser.until("its keys are listed", texts.format("#keys button", "", shown))
+    for nth, name in enumerate(names):
+        browser.run(f"document.querySelectorAll('#keys button')[{nth}].click()")
+        browser.until("the key is open", f"document.getElementById('editor-title').textContent === {json.dumps(names[name] + ' in database 3')}")
+        browser.type("editor-value", "second")
+        browser.click("editor-save")
+        browser.until("it is saved", "document.getElementById('editor-note').textContent.startsWith('Saved')")
+        check(cluster.ask(home, "GET", f"/v1/db/3/kv/{name}") == (200, b"second"), "the change is there")
+    browser.click("editor-close")
+    # The cursor after such a key is too long for a URL.
+    puts = [{"op": "put", "key": f"{nth:02}" + "k" * 65000, "value": ""} for nth in range(16)]
+    for put in puts:
+        batch = cluster.ask(home, "POST", "/v1/db/4/batch", json.dumps({"ops": [put]}), {"content-type": "application/json"})
+        check(batch[0] == 200, f"a long key: {batch}")
+    choose(browser, "keys-space", "/v1/db/4")
+    browser.until("long keys are cut", "!document.getElementById('keys-next').disabled && document.getElementById('keys').textContent.length < 9000")
+    browser.click("keys-next")
+    browser.until("there is a second page", "document.getElementById('keys-note').textContent.startsWith('page 2')")
+    browser.run("document.querySelector('#keys button').click()")
+    browser.until("such a key can't be opened", "document.getElementById('keys-note').textContent.includes('too long')")
+    choose(browser, "feed-space", "/v1")
+    choose(browser, "keys-space", "/v1")
+    browser.until("the main keys are listed", "document.querySelectorAll('#keys tr').length > 5")
+
+
+def gossip(browser):
+    health = """(() => {{ const {{ status }} = cluster;
+        const node = status.nodes.find((one) => one.name !== status.node && (one.name === status.leader) === {});
+        const late = {{ ...node, last_heard_ms: 900, workers_stalled_ms: null, learning: 0, peers: [] }};
+        return healthOf(late, status)[0]; }})()"""
+    check(browser.run(health.format("false")) == "good", "a follower that this follower hears of late is healthy")
+    check(browser.run(health.format("true")) == "warn", "a silent leader is not")
+
+
 def leader_dies(browser, cluster):
     before = leader(browser)
     cluster.kill(before)
@@ -340,7 +392,8 @@ def main():
         steps = [
             ("load", lambda: load(browser, cluster, home)), ("reach", lambda: reach(browser)),
             ("live", lambda: live(browser, cluster, home)), ("edit", lambda: edit(browser, cluster, home)),
-            ("hostile", lambda: hostile(browser, cluster, home)),
+            ("hostile", lambda: hostile(browser, cluster, home)), ("database", lambda: database(browser, cluster, home)),
+            ("gossip", lambda: gossip(browser)),
         ]
         for name, step in steps:
             step()

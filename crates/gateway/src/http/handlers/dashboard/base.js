@@ -59,6 +59,10 @@ function age(ms) {
   return ms < 48 * 3600e3 ? `${Math.round(ms / 3600e3)} h` : `${Math.round(ms / 86400e3)} days`;
 }
 
+function hex(byte) {
+  return byte.toString(16).padStart(2, '0');
+}
+
 function clock(when) {
   return new Date(when).toLocaleTimeString(LOCALE, { hour12: false });
 }
@@ -133,7 +137,7 @@ function reason(answer) {
 
 // An id that makes a write happen once, however often it is sent. (randomUUID needs https.)
 function onceId() {
-  return Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, '0')).join('');
+  return Array.from(crypto.getRandomValues(new Uint8Array(16)), hex).join('');
 }
 
 let isTokenAsked = false;

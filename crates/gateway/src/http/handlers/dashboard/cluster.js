@@ -6,7 +6,8 @@ const POLL_HASTY_MS = 250; // while a failover may be under way
 const POLL_HIDDEN_MS = 10000;
 const OWN_TIMEOUT_MS = 1500;
 const OTHER_TIMEOUT_MS = 1500;
-const SILENT_MS = 400; // heartbeats come every 20 ms
+const SILENT_MS = 400;
+const SILENT_HEARTBEATS = 5;
 const DEAD_MS = 2500;
 const MOVE_AFTER_MS = 5000;
 const EVENTS_MAX = 200;
@@ -96,8 +97,16 @@ function isDead(node) {
   return node.role === 'dead' && (node.in_sync === 0 || (node.last_heard_ms ?? Infinity) > DEAD_MS);
 }
 
-function roleOf(node) {
-  return node.role === 'dead' && !isDead(node) ? 'silent' : node.role;
+// Whether a node has missed heartbeats. Followers exchange none: they hear of each other by gossip, which is often a second old.
+function isSilent(node, status) {
+  const isHeardDirectly = !status.leader || [node.name, status.node].includes(status.leader);
+  const limit = Math.max(SILENT_MS, SILENT_HEARTBEATS * (status.timing?.heartbeat_ms ?? 0));
+  return isHeardDirectly && (node.last_heard_ms ?? 0) > limit;
+}
+
+function roleOf(node, status) {
+  if (node.role !== 'dead' || isDead(node)) return node.role;
+  return isSilent(node, status) ? 'silent' : 'follower';
 }
 
 // Reports changes since the last state.
@@ -110,7 +119,7 @@ function compare(before, now) {
   }
   compareLeaders(before, now);
   const known = new Map(before.nodes.map((node) => [node.name, node]));
-  for (const node of now.nodes) compareNode(known.get(node.name), node);
+  for (const node of now.nodes) compareNode(known.get(node.name), node, now);
   comparePartitions(before, now);
   if (before.generation !== now.generation) tell('warn', `Forced recovery of the cluster: generation ${now.generation}`);
   const [damage, more] = [before, now].map((status) => status.verification?.differences ?? 0);
@@ -140,7 +149,7 @@ function compareLeaders(before, now) {
   if (!before.quorum && now.quorum) tell('good', 'Quorum: writes are accepted again');
 }
 
-function compareNode(before, node) {
+function compareNode(before, node, status) {
   if (!before) return tell('', `${node.name} was added to the configuration`);
   if (isDead(node) && !isDead(before)) tell('bad', `${node.name} is dead`);
   if (!isDead(node) && isDead(before)) tell('good', `${node.name} is back`);
@@ -149,7 +158,7 @@ function compareNode(before, node) {
   }
   if (node.draining !== before.draining) tell('', node.draining ? `${node.name} is drained` : `${node.name} takes copies again`);
   if (node.voter !== before.voter) tell('', `${node.name} ${node.voter ? 'has a vote again' : 'lost its vote'}`);
-  if ((node.last_heard_ms ?? 0) > SILENT_MS && !isDead(node)) cluster.hastyUntil = Date.now() + 3000;
+  if ((isSilent(node, status) || node.role === 'dead') && !isDead(node)) cluster.hastyUntil = Date.now() + 3000;
 }
 
 // The numbers of partitions change for seconds while a cluster heals. So there is one line when a state begins, and one when

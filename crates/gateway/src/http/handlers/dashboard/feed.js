@@ -4,7 +4,7 @@
 const FEED_ROWS_MAX = 200;
 const FEED_RETRY_MS = [300, 1000, 3000, 5000];
 
-const feed = { socket: null, cursor: '', prefix: '', failures: 0, isPaused: false, waiting: [], skipped: 0, seen: 0, isDrawing: false };
+const feed = { socket: null, root: '/v1', cursor: '', prefix: '', failures: 0, isPaused: false, waiting: [], skipped: 0, seen: 0, isDrawing: false };
 
 function openFeed() {
   const parameters = new URLSearchParams();
@@ -13,7 +13,7 @@ function openFeed() {
   const scheme = location.protocol === 'https:' ? 'wss' : 'ws';
   // Browsers can't set headers for a WebSocket, so the token is sent as a subprotocol.
   const protocols = token() ? ['jumpgate.feed', `bearer.${token()}`] : [];
-  const socket = new WebSocket(`${scheme}://${location.host}/v1/feed?${parameters}`, protocols);
+  const socket = new WebSocket(`${scheme}://${location.host}${feed.root}/feed?${parameters}`, protocols);
   feed.socket = socket;
   socket.onmessage = (message) => { if (feed.socket === socket) onChange(JSON.parse(message.data)); };
   socket.onclose = (event) => {
@@ -34,7 +34,8 @@ function onChange(change) {
   }
   feed.seen += 1;
   // Under load the page shows only the newest changes, to keep up.
-  feed.waiting.push({ ...change, at: Date.now() });
+  const name = nameOf(change);
+  feed.waiting.push({ type: change.type, key: name === null ? null : shownName(name), at: Date.now() });
   if (feed.waiting.length > FEED_ROWS_MAX) { feed.waiting.shift(); feed.skipped += 1; }
   drawFeed();
   if (change.type === 'gap') {
@@ -58,23 +59,26 @@ function drawFeed() {
 }
 
 function lineOf(change) {
-  const words = change.key ?? 'some changes were missed: they are not kept any more';
+  const words = change.key ?? (change.type === 'flush' ? 'all keys of the database' : 'some changes were missed: they are not kept any more');
   const line = el('li', {}, el('time', {}, clock(change.at)), el('span', { class: `kind ${change.type}` }, change.type), el('span', { class: 'text' }, words));
   line.dataset.key = change.key ?? '';
   return line;
 }
 
+// Starts over with the chosen key space and prefix.
+function chooseFeed() {
+  Object.assign(feed, { root: $('feed-space').value, prefix: $('feed-prefix').value, cursor: '', waiting: [] });
+  $('feed').replaceChildren();
+  reopenFeed();
+}
+
 function startFeed() {
   let typed = 0;
+  offerKeySpaces($('feed-space'));
+  $('feed-space').addEventListener('change', chooseFeed);
   $('feed-prefix').addEventListener('input', () => {
     clearTimeout(typed);
-    typed = setTimeout(() => {
-      feed.prefix = $('feed-prefix').value;
-      feed.cursor = '';
-      feed.waiting = [];
-      $('feed').replaceChildren();
-      reopenFeed();
-    }, 400);
+    typed = setTimeout(chooseFeed, 400);
   });
   $('feed-filter').addEventListener('input', () => {
     const filter = $('feed-filter').value;

@@ -3,10 +3,12 @@
 
 const PAGE_KEYS = 15;
 const SHOWN_BYTES_MAX = 256 * 1024;
+// A node takes 64 KiB for a request's line and headers.
+const PATH_MAX = 60000;
 
-const keys = { prefix: '', cursors: [''], next: null, isAsked: false, asked: 0 };
+const keys = { root: '/v1', prefix: '', cursors: [''], next: null, isAsked: false, asked: 0 };
 // `opened` counts what was opened, so that a late answer for an earlier key changes nothing.
-const editor = { key: null, etag: null, bytes: null, kept: [], isText: true, was: '', deletesAt: 0, opened: 0 };
+const editor = { root: '/v1', key: null, etag: null, bytes: null, kept: [], isText: true, was: '', deletesAt: 0, opened: 0 };
 
 // Large values take their time on slow lines.
 const VALUE_TIMEOUT_MS = 60000;
@@ -23,7 +25,7 @@ function note(id, kind, text) {
 
 async function showKeys() {
   const parameters = new URLSearchParams({ limit: PAGE_KEYS });
-  const { prefix } = keys;
+  const { root, prefix } = keys;
   if (prefix) parameters.set('prefix', prefix);
   const cursor = keys.cursors[keys.cursors.length - 1];
   if (cursor) parameters.set('cursor', cursor);
@@ -33,12 +35,13 @@ async function showKeys() {
   $('keys-previous').disabled = true;
   $('keys-next').disabled = true;
   try {
-    const answer = await ask(`/v1/kv?${parameters}`);
+    // The cursor after a long key of a database doesn't fit into a URL.
+    const answer = await (root === '/v1' ? ask(`/v1/kv?${parameters}`) : ask(`${root}/list`, { method: 'POST', body: parameters }));
     if (asked !== keys.asked) return;
     if (answer.status !== 200) return note('keys-note', 'bad', reason(answer));
     const page = json(answer);
     keys.next = page.cursor;
-    $('keys').replaceChildren(...page.items.map(rowOfKey));
+    $('keys').replaceChildren(...page.items.map((item) => rowOfKey(root, item)));
     const isStale = answer.headers.has('jumpgate-degraded') ? ' As the surviving copies have it: there is no quorum.' : '';
     const nothing = prefix ? 'No key begins with that.' : 'No keys yet.';
     note('keys-note', '', (page.items.length === 0 && !page.cursor && keys.cursors.length === 1 ? nothing : `page ${keys.cursors.length}.`) + isStale);
@@ -52,14 +55,20 @@ async function showKeys() {
   }
 }
 
-function rowOfKey(item) {
-  const button = el('button', { type: 'button' }, item.key);
-  button.addEventListener('click', () => openKey(item.key));
+function rowOfKey(root, item) {
+  const key = nameOf(item);
+  const button = el('button', { type: 'button' }, shownName(key));
+  button.addEventListener('click', () => openKey(root, key));
   return el('tr', {}, el('td', {}, button), el('td', { class: 'number' }, bytes(item.size)),
     el('td', { class: 'wide' }, item.content_type ?? ''), el('td', { class: 'number' }, item.expires_in_ms == null ? '' : age(item.expires_in_ms)));
 }
 
 function firstPage() {
+  if (keys.root !== $('keys-space').value) {
+    // If the new listing fails, the old keys must not pass for its own.
+    Object.assign(keys, { root: $('keys-space').value, next: null });
+    $('keys').replaceChildren();
+  }
   keys.prefix = $('keys-prefix').value;
   keys.cursors = [''];
   return showKeys();
@@ -68,9 +77,17 @@ function firstPage() {
 // ----------------------------------------------------------------------------------------------------------------- editor
 
 // The path of a key. Browsers remove segments of one or two dots from a path, even if they are encoded.
-function pathOf(key) {
+function pathOf(root, key) {
   if (key === '.' || key === '..') throw new Error('Browsers cannot send this key; use the command line.');
-  return `/v1/kv/${encodeURIComponent(key)}`;
+  const path = `${root}/kv/${encodedName(key)}`;
+  if (path.length > PATH_MAX) throw new Error('This key is too long for a URL; use a Redis client.');
+  return path;
+}
+
+// The editor keeps its key space when the list changes to another, so its title names it.
+function showTitle(words) {
+  const space = [...$('keys-space').options].find((option) => option.value === editor.root);
+  say($('editor-title'), editor.root === '/v1' ? words : `${words} in ${space.textContent}`);
 }
 
 // Asks before unsaved changes are thrown away.
@@ -78,16 +95,16 @@ function mayLeave() {
   return !isEdited() || confirm('The changes to the open key are not saved. Throw them away?');
 }
 
-async function openKey(key, isReload = false) {
+async function openKey(root, key, isReload = false) {
   if (!isReload && !mayLeave()) return;
   note('editor-note', '', '');
   editor.opened += 1;
   const { opened } = editor;
   try {
-    const answer = await ask(pathOf(key), { timeout: VALUE_TIMEOUT_MS });
+    const answer = await ask(pathOf(root, key), { timeout: VALUE_TIMEOUT_MS });
     if (opened !== editor.opened) return;
-    if (answer.status !== 200) return note('keys-note', 'bad', answer.status === 404 ? `${key} is gone.` : reason(answer));
-    editor.key = key;
+    if (answer.status !== 200) return note('keys-note', 'bad', answer.status === 404 ? `${shownName(key)} is gone.` : reason(answer));
+    Object.assign(editor, { root, key });
     editor.etag = answer.headers.get('etag');
     editor.bytes = answer.body;
     editor.kept = KEPT.map((name) => [name, answer.headers.get(name)]).filter(([, value]) => value !== null);
@@ -102,7 +119,7 @@ async function openKey(key, isReload = false) {
 function fillEditor(answer) {
   const value = textOf(editor.bytes);
   editor.isText = value !== null;
-  say($('editor-title'), editor.key);
+  showTitle(shownName(editor.key));
   $('editor-key-row').hidden = true;
   $('editor-type').value = answer.headers.get('content-type') ?? '';
   const expires = answer.headers.get('jumpgate-expires-in');
@@ -133,9 +150,9 @@ function dump(buffer) {
   const shown = new Uint8Array(buffer.slice(0, 512));
   for (let at = 0; at < shown.length; at += 16) {
     const part = [...shown.slice(at, at + 16)];
-    const hex = part.map((byte) => byte.toString(16).padStart(2, '0')).join(' ').padEnd(47);
+    const digits = part.map(hex).join(' ').padEnd(47);
     const letters = part.map((byte) => (byte > 31 && byte < 127 ? String.fromCharCode(byte) : '.')).join('');
-    lines.push(`${at.toString(16).padStart(4, '0')}  ${hex}  ${letters}`);
+    lines.push(`${at.toString(16).padStart(4, '0')}  ${digits}  ${letters}`);
   }
   if (buffer.byteLength > shown.length) lines.push('…');
   return lines.join('\n');
@@ -144,8 +161,10 @@ function dump(buffer) {
 function newKey() {
   if (!mayLeave()) return;
   editor.opened += 1;
-  Object.assign(editor, { key: null, etag: null, bytes: null, kept: [], isText: true });
-  say($('editor-title'), 'A new key');
+  // What is typed is text.
+  const root = keys.root === '/v1/binary' ? '/v1' : keys.root;
+  Object.assign(editor, { root, key: null, etag: null, bytes: null, kept: [], isText: true });
+  showTitle('A new key');
   $('editor-key-row').hidden = false;
   $('editor-key').value = $('keys-prefix').value;
   $('editor-type').value = 'text/plain';
@@ -179,7 +198,7 @@ function isEdited() {
 async function save() {
   const isNew = editor.key === null;
   const key = isNew ? $('editor-key').value : editor.key;
-  if (!key) return note('editor-note', 'bad', 'A key needs a name.');
+  if (isNew && !key) return note('editor-note', 'bad', 'A key needs a name.');
   const headers = { ...Object.fromEntries(editor.kept), 'idempotency-key': onceId() };
   const type = $('editor-type').value.trim();
   if (type) headers['content-type'] = type;
@@ -190,7 +209,7 @@ async function save() {
   await write(async () => {
     const [{ opened }, saved] = [editor, contents()];
     const body = new TextEncoder().encode($('editor-value').value);
-    const answer = await ask(pathOf(key) + parameters, { method: 'PUT', body, headers });
+    const answer = await ask(pathOf(editor.root, key) + parameters, { method: 'PUT', body, headers });
     // Another key may have been opened meanwhile.
     if (editor.opened !== opened) return showKeys();
     if (answer.status === 412) {
@@ -199,7 +218,7 @@ async function save() {
     }
     if (answer.status >= 300) return note('editor-note', 'bad', reason(answer));
     Object.assign(editor, { key, etag: answer.headers.get('etag'), bytes: body.buffer });
-    say($('editor-title'), key);
+    showTitle(shownName(key));
     $('editor-key-row').hidden = true;
     for (const id of ['editor-delete', 'editor-reload', 'editor-download']) $(id).hidden = false;
     settle(saved);
@@ -215,14 +234,14 @@ async function remove() {
     say($('editor-delete'), 'Really delete');
     return;
   }
-  const { key, opened } = editor;
+  const { root, key, opened } = editor;
   await write(async () => {
-    const answer = await ask(pathOf(key), { method: 'DELETE', headers: { 'if-match': editor.etag, 'idempotency-key': onceId() } });
+    const answer = await ask(pathOf(root, key), { method: 'DELETE', headers: { 'if-match': editor.etag, 'idempotency-key': onceId() } });
     if (answer.status === 412) return note('editor-note', 'bad', 'Another client has changed it: reload it and look.');
     if (answer.status >= 300 && answer.status !== 404) return note('editor-note', 'bad', reason(answer));
     if (editor.opened === opened) $('editor').hidden = true;
     await showKeys();
-    note('keys-note', 'good', `${key} is deleted.`);
+    note('keys-note', 'good', `${shownName(key)} is deleted.`);
   });
 }
 
@@ -240,20 +259,22 @@ async function write(act) {
 }
 
 function download() {
-  const link = el('a', { href: URL.createObjectURL(new Blob([editor.bytes])), download: editor.key.split('/').pop() || 'value' });
+  const link = el('a', { href: URL.createObjectURL(new Blob([editor.bytes])), download: shownName(editor.key).split('/').pop() || 'value' });
   link.click();
   setTimeout(() => URL.revokeObjectURL(link.href), 10000);
 }
 
 function startKeys() {
   const on = (id, event, act) => $(id).addEventListener(event, (happened) => { happened.preventDefault(); act(); });
+  offerKeySpaces($('keys-space'));
+  on('keys-space', 'change', firstPage);
   on('keys-form', 'submit', firstPage);
   on('keys-next', 'click', () => { keys.cursors.push(keys.next); showKeys(); });
   on('keys-previous', 'click', () => { keys.cursors.pop(); showKeys(); });
   on('key-new', 'click', newKey);
   on('editor', 'submit', save);
   on('editor-delete', 'click', remove);
-  on('editor-reload', 'click', () => openKey(editor.key, true));
+  on('editor-reload', 'click', () => openKey(editor.root, editor.key, true));
   on('editor-download', 'click', download);
   on('editor-close', 'click', () => { $('editor').hidden = true; settle(); $('key-new').focus(); });
   addEventListener('beforeunload', (event) => { if (isEdited()) event.preventDefault(); });

@@ -1,7 +1,8 @@
 //! The dashboard at `/`.
 //!
 //! Markup, style and script are part of the program and are joined into one page. It uses the public routes
-//! (`/v1/cluster`, `/v1/cluster/map`, `/v1/kv`, `/v1/feed`) of its own node, and what `cors` allows on the others.
+//! (`/v1/cluster`, `/v1/cluster/map`, and the keys and feed of each key space) of its own node, and what `cors` allows on
+//! the others.
 //!
 //! # Protection
 //!
@@ -30,12 +31,14 @@ const STYLE: &str = include_str!("page.css");
 /// The parts of the script, in order of their dependencies.
 const SCRIPT: &str = concat!(
     include_str!("base.js"),
+    include_str!("names.js"),
     include_str!("cluster.js"),
     include_str!("map.js"),
     include_str!("charts.js"),
     include_str!("nodes.js"),
     include_str!("feed.js"),
     include_str!("keys.js"),
+    include_str!("databases.js"),
     include_str!("start.js"),
 );
 /// Placeholders in the markup.

@@ -47,10 +47,10 @@ function fillRow(row, node, slot, status) {
   row.link.title = `The dashboard of ${node.name} at ${node.url}`;
   say(row.me, node.name === cluster.own ? 'here' : '');
   row.line.className = isDead(node) ? 'dead' : '';
-  cells.role.firstChild.className = `role ${roleOf(node)}`;
+  cells.role.firstChild.className = `role ${roleOf(node, status)}`;
   const [health, words] = healthOf(node, status);
   row.dot.className = `dot ${health}`;
-  const role = node.voter || isDead(node) ? roleOf(node) : `${roleOf(node)}, no vote`;
+  const role = node.voter || isDead(node) ? roleOf(node, status) : `${roleOf(node, status)}, no vote`;
   say(row.role, node.draining ? `${role}, drained` : role);
   cells.role.title = words;
   say(cells.leads, count(node.primaries));
@@ -83,7 +83,7 @@ function healthOf(node, status) {
   if (isDead(node)) return ['bad', 'It is silent: its process has ended, or it is unreachable'];
   if (node.role === 'starting') return ['warn', 'It knows no cluster yet'];
   if (node.workers_stalled_ms) return ['bad', `Its workers have hung for ${age(node.workers_stalled_ms)}`];
-  if ((node.last_heard_ms ?? 0) > SILENT_MS) return ['warn', 'It has been silent for a moment'];
+  if (isSilent(node, status)) return ['warn', 'It has been silent for a moment'];
   const lossy = node.peers.filter((peer) => (peer.loss ?? 0) > 0.05);
   if (lossy.length > 0) return ['warn', `It loses datagrams from ${list(lossy.map((peer) => peer.name))}`];
   if (node.learning > 0) return ['warn', `It is being sent copies of ${count(node.learning)} partitions`];

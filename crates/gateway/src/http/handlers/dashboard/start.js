@@ -7,6 +7,7 @@ startMap();
 startCharts();
 startFeed();
 startKeys();
+startDatabases();
 $('banner-stay').addEventListener('click', () => { cluster.stays = true; showBanner(); });
 darkness.addEventListener('change', () => {
   if (!cluster.status) return;
