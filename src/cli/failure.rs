@@ -65,7 +65,7 @@ impl Failure {
 
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
-        let message = error.to_string();
+        let message = explain(&error);
         if error.is_not_found() {
             Self::NotFound(message)
         } else if error.is_usage() {
@@ -75,5 +75,15 @@ impl From<ClientError> for Failure {
         } else {
             Self::Failed(message)
         }
+    }
+}
+
+/// The message of an error. Commands ask only for paths that this release has, so a node that lacks one is older.
+pub(super) fn explain(error: &ClientError) -> String {
+    match error {
+        ClientError::Refused { url, problem } if problem.kind == "urn:jumpgate:problem:no-such-path" => format!(
+            "{error}; if {url} is the root of a node, that runs an earlier release: upgrade all nodes, then run `jumpgate upgrade --finish`"
+        ),
+        _ => error.to_string(),
     }
 }

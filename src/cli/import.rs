@@ -51,6 +51,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::export::unix_ms;
+use super::failure::explain;
 use super::key_options::database;
 use super::output::{Output, note, one_line};
 use super::{Failure, Target};
@@ -198,7 +199,7 @@ struct NotStored {
 
 impl NotStored {
     fn of(error: &ClientError) -> Self {
-        Self { reason: error.to_string(), is_unreachable: error.is_unreachable() }
+        Self { reason: explain(error), is_unreachable: error.is_unreachable() }
     }
 
     fn of_result(result: BatchResultJson) -> Self {
