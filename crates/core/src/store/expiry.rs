@@ -16,18 +16,23 @@ pub struct Expiry(Option<Box<Deadlines>>);
 struct Deadlines {
     due: BTreeSet<(Instant, Key)>,
     polled: BTreeSet<(Instant, Key)>,
+    /// The sum of all deadlines.
+    sum: u128,
 }
 
 impl Expiry {
     /// `key` expires at `deadline`.
     pub fn insert(&mut self, deadline: Instant, key: Key) {
-        self.0.get_or_insert_default().due.insert((deadline, key));
+        let all = self.0.get_or_insert_default();
+        all.due.insert((deadline, key));
+        all.sum += u128::from(deadline.0);
     }
 
     /// Removes `key`, which was to expire at `deadline`. If damaged memory has changed the deadline, this searches all
     /// entries for the key.
     pub fn remove(&mut self, deadline: Instant, key: &Key) {
-        let Some(Deadlines { due, polled }) = self.0.as_deref_mut() else { return };
+        let Some(Deadlines { due, polled, sum }) = self.0.as_deref_mut() else { return };
+        *sum = sum.saturating_sub(u128::from(deadline.0));
         let entry = (deadline, key.clone());
         if !due.remove(&entry) && !polled.remove(&entry) {
             due.retain(|(_, other)| other != key);
@@ -60,6 +65,11 @@ impl Expiry {
     /// The number of keys with a deadline.
     pub fn len(&self) -> usize {
         self.0.as_ref().map_or(0, |all| all.due.len() + all.polled.len())
+    }
+
+    /// The sum of their deadlines.
+    pub fn sum(&self) -> u128 {
+        self.0.as_ref().map_or(0, |all| all.sum)
     }
 
     /// The keys that weren't polled, soonest first.

@@ -50,8 +50,6 @@ pub(super) struct Records {
     pub version_max: Version,
     /// The part whose keys begin with [`RESERVED`]; `None` if there never was one.
     reserved: Option<Box<Census>>,
-    /// The sum of the other records' deadlines.
-    deadlines: u128,
 }
 
 impl Records {
@@ -67,7 +65,7 @@ impl Records {
             keys: (self.index.len() as u64).saturating_sub(reserved.keys),
             expiring: (self.expiry.len() as u64).saturating_sub(reserved.expiring),
             bytes: (self.bytes as u64).saturating_sub(reserved.bytes),
-            deadlines: self.deadlines,
+            deadlines: self.expiry.sum().saturating_sub(reserved.deadlines),
         }
     }
 
@@ -163,13 +161,13 @@ impl Records {
         }
         if let Some(deadline) = share.deadline {
             self.expiry.insert(deadline, key.clone());
-            self.deadlines += counted_deadline(key, deadline);
         }
         if is_reserved(key.as_bytes()) {
             let reserved = self.reserved.get_or_insert_default();
             reserved.keys += 1;
             reserved.expiring += u64::from(share.deadline.is_some());
             reserved.bytes += share.bytes as u64;
+            reserved.deadlines += share.deadline.map_or(0, |at| u128::from(at.0));
         }
     }
 
@@ -179,14 +177,14 @@ impl Records {
         self.sums.remove(key.as_bytes(), share.hash);
         if let Some(deadline) = share.deadline {
             self.expiry.remove(deadline, key);
-            self.deadlines = self.deadlines.saturating_sub(counted_deadline(key, deadline));
         }
         if is_reserved(key.as_bytes()) {
             // Damaged memory may have changed the record since it was counted.
-            let Census { keys, expiring, bytes, .. } = &mut **self.reserved.get_or_insert_default();
+            let Census { keys, expiring, bytes, deadlines } = &mut **self.reserved.get_or_insert_default();
             *keys = keys.saturating_sub(1);
             *expiring = expiring.saturating_sub(u64::from(share.deadline.is_some()));
             *bytes = bytes.saturating_sub(share.bytes as u64);
+            *deadlines = deadlines.saturating_sub(share.deadline.map_or(0, |at| u128::from(at.0)));
         }
     }
 }
@@ -194,10 +192,6 @@ impl Records {
 #[inline]
 fn is_reserved(key: &[u8]) -> bool {
     key.starts_with(RESERVED.as_bytes())
-}
-
-fn counted_deadline(key: &Key, deadline: Instant) -> u128 {
-    if is_reserved(key.as_bytes()) { 0 } else { deadline.0.into() }
 }
 
 /// What one record adds to the sums.

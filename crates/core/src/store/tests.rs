@@ -315,6 +315,7 @@ fn a_flush_empties_one_database_and_its_census() {
     let counts = |table: &Table, space| (table.census(space).keys, table.census(space).expiring);
     let first = KeySpace::Database(database("0"));
     assert_eq!((counts(&table, KeySpace::Main), counts(&table, first)), ((2, 1), (2, 1)));
+    assert_eq!(table.census(KeySpace::Main).average_ttl(at(2)), Duration::from_millis(7));
     assert_eq!(table.next_deadline(), at(5));
     let left = table.bytes() - table.census(first).bytes as usize;
     table.apply(at(0), &delete("0:*", 7));
