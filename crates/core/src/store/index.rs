@@ -1,19 +1,22 @@
 //! Records in key order, with little memory beside one handle each.
 //!
 //! The records lie in sorted *runs* of up to [`RUN_MAX`] handles. A full run is split in two, and small neighbours are
-//! joined. The runs' first keys are their [`Separators`], which find the run of a key. This is a tree of two levels:
-//! with thousands of partitions, a table is rarely large enough for a third. The nodes of a B-tree would be two thirds full,
-//! which would add a third to the overhead of small records.
+//! joined. The runs' first keys are their [`Separators`], which find the run of a key. The nodes of a B-tree would be two
+//! thirds full, which would add a third to the overhead of small records.
+//!
+//! A new run shifts those after it. So runs lie in *blocks* of up to [`BLOCK_MAX`], which are split, joined and found in
+//! the same way. With thousands of partitions, most tables have a single block, and then there is no level above it.
 //!
 //! A handle has 16 bytes and points to the key, which is rarely in a cache. So each run also has *marks*: 16 bits of a
 //! hash of each key, in one or two cache lines. A search for an existing key compares marks and follows hardly any
 //! wrong handle. Only the insertion of a new key needs its place, and reads about ten keys.
 //!
-//! Invariants ([`Index::check_invariants`]): no run is empty or longer than [`RUN_MAX`]; keys rise strictly; each
+//! Invariants ([`Index::check_invariants`]): no run or block is empty or too long; keys rise strictly; each
 //! record has its key's mark.
 
 use std::hint::black_box;
 use std::ops::{Bound, Range};
+use std::slice;
 
 use jumpgate_types::base::rule::{Rule, holds};
 use xxhash_rust::xxh3::xxh3_64;
@@ -26,6 +29,8 @@ const RUN_MAX: usize = 64;
 /// Neighbouring runs are joined if they have at most this many records together. That leaves room, so that they aren't
 /// split again at once.
 const JOIN_MAX: usize = RUN_MAX / 2;
+/// The most runs in a block. Tests use few, so that small tables have several blocks.
+const BLOCK_MAX: usize = if cfg!(test) { 8 } else { 512 };
 /// Keys that a search for a place reads at once.
 const KEYS_AT_ONCE: usize = 7;
 /// Marks that are compared at once.
@@ -56,10 +61,6 @@ struct Run {
 impl Run {
     fn of(mark: Mark, stored: Stored) -> Self {
         Self { marks: vec![mark], records: vec![stored] }
-    }
-
-    fn len(&self) -> usize {
-        self.records.len()
     }
 
     /// The place of the record of `key`.
@@ -129,6 +130,18 @@ impl Run {
         self.records.shrink_to(RUN_MAX / 2 + GROWTH);
         upper
     }
+}
+
+impl Child for Run {
+    const JOIN_MAX: usize = JOIN_MAX;
+
+    fn first_key(&self) -> &[u8] {
+        self.records[0].key_bytes()
+    }
+
+    fn len(&self) -> usize {
+        self.records.len()
+    }
 
     fn append(&mut self, upper: Self) {
         self.marks.extend(upper.marks);
@@ -136,12 +149,184 @@ impl Run {
     }
 }
 
+/// A run or a block.
+trait Child {
+    /// Neighbours are joined if their lengths are at most this together.
+    const JOIN_MAX: usize;
+
+    fn first_key(&self) -> &[u8];
+    fn len(&self) -> usize;
+    fn append(&mut self, upper: Self);
+}
+
+/// Runs or blocks in key order. The first one also takes all keys below its own.
+#[derive(Clone, Debug, Default)]
+struct Parent<C> {
+    children: Vec<C>,
+    /// `None` for a single child, because thousands of tables are small.
+    separators: Option<Box<Separators>>,
+}
+
+type Block = Parent<Run>;
+
+impl<C: Child> Parent<C> {
+    fn of(children: Vec<C>) -> Self {
+        Self { separators: (children.len() > 1).then(|| Box::new(Separators::of(firsts(&children)))), children }
+    }
+
+    /// The place of the child that has `key`, or would have it.
+    #[inline]
+    fn place_of(&self, key: &[u8]) -> usize {
+        let Some(separators) = &self.separators else { return 0 };
+        separators.count_through(key, |nth| self.children[nth + 1].first_key())
+    }
+
+    /// Adds the upper half of the child at `at`.
+    fn insert_after(&mut self, at: usize, upper: C) {
+        self.children.insert(at + 1, upper);
+        let separators = self.separators.get_or_insert_default();
+        separators.insert(at, self.children[at + 1].first_key(), firsts(&self.children));
+    }
+
+    fn remove(&mut self, at: usize) -> C {
+        if self.children.len() <= 2 {
+            self.separators = None;
+        } else if let Some(separators) = &mut self.separators {
+            // Without the first child, the second one takes all lower keys, so it needs no separator.
+            separators.remove(at.saturating_sub(1));
+        }
+        self.children.remove(at)
+    }
+
+    /// The child at `at` has lost a record, which may have been its first.
+    fn on_shrunk(&mut self, at: usize, was_first: bool) {
+        if self.children[at].len() == 0 {
+            self.remove(at);
+            return;
+        }
+        if let Some(separators) = self.separators.as_mut().filter(|_| was_first && at > 0) {
+            separators.replace(at - 1, self.children[at].first_key(), firsts(&self.children));
+        }
+        let fit = |first: usize| {
+            self.children.get(first..first + 2).is_some_and(|pair| pair[0].len() + pair[1].len() <= C::JOIN_MAX)
+        };
+        if let Some(first) = [at, at.saturating_sub(1)].into_iter().find(|first| fit(*first)) {
+            let upper = self.remove(first + 1);
+            self.children[first].append(upper);
+        }
+    }
+
+    fn check_separators(&self) {
+        assert_eq!(self.separators.is_some(), self.children.len() > 1, "separators for a single child, or none");
+        self.separators.iter().for_each(|separators| separators.check_invariants(firsts(&self.children)));
+    }
+}
+
+/// The first keys of all children but the first.
+fn firsts<C: Child>(children: &[C]) -> impl DoubleEndedIterator<Item = &[u8]> + Clone {
+    children.iter().skip(1).map(C::first_key)
+}
+
+impl Child for Block {
+    const JOIN_MAX: usize = BLOCK_MAX / 2;
+
+    fn first_key(&self) -> &[u8] {
+        self.children[0].first_key()
+    }
+
+    fn len(&self) -> usize {
+        self.children.len()
+    }
+
+    fn append(&mut self, upper: Self) {
+        self.children.extend(upper.children);
+        *self = Self::of(std::mem::take(&mut self.children));
+    }
+}
+
+impl Block {
+    /// The run that has `key`, or would have it.
+    #[inline]
+    fn run_of(&self, key: &[u8]) -> Option<&Run> {
+        self.children.get(self.place_of(key))
+    }
+
+    fn replace(&mut self, stored: Stored) -> Option<Stored> {
+        let key = stored.key_bytes();
+        let (at, mark) = (self.place_of(key), Mark::of(key));
+        let Some(run) = self.children.get_mut(at) else {
+            self.children.push(Run::of(mark, stored));
+            return None;
+        };
+        if let Some(place) = run.find(mark, key) {
+            return Some(std::mem::replace(&mut run.records[place], stored));
+        }
+        run.insert(run.place_of(key), mark, stored);
+        if run.len() == RUN_MAX {
+            let upper = run.split();
+            self.insert_after(at, upper);
+        }
+        None
+    }
+
+    /// Removes the record of `key`. Returns it, and whether it was the block's first.
+    fn take(&mut self, key: &[u8]) -> Option<(Stored, bool)> {
+        let at = self.place_of(key);
+        let run = self.children.get_mut(at)?;
+        let place = run.find(Mark::of(key), key)?;
+        let taken = run.remove(place);
+        self.on_shrunk(at, place == 0);
+        Some((taken, (at, place) == (0, 0)))
+    }
+
+    /// Keeps the lower half and returns the upper one.
+    fn split(&mut self) -> Self {
+        let upper = Self::of(self.children.split_off(BLOCK_MAX / 2));
+        self.children.shrink_to_fit();
+        *self = Self::of(std::mem::take(&mut self.children));
+        upper
+    }
+}
+
+/// The blocks of an index.
+#[derive(Clone, Debug)]
+enum Root {
+    One(Block),
+    Several(Box<Blocks>),
+}
+
+#[derive(Clone, Debug)]
+struct Blocks {
+    parent: Parent<Block>,
+    /// For each block, the number of runs before it. Samples choose runs by number.
+    runs_before: Vec<usize>,
+}
+
+impl Default for Root {
+    fn default() -> Self {
+        Self::One(Block::default())
+    }
+}
+
+impl Blocks {
+    /// The block at `at` had `before` runs. It may have been split, joined or removed since.
+    fn count_runs(&mut self, at: usize, before: usize) {
+        let blocks = &self.parent.children;
+        if blocks.len() != self.runs_before.len() {
+            let counted = blocks.iter().scan(0, |sum, block| Some(std::mem::replace(sum, *sum + block.len())));
+            self.runs_before = counted.collect();
+        } else if let now = blocks[at].len()
+            && now != before
+        {
+            self.runs_before[at + 1..].iter_mut().for_each(|count| *count = *count + now - before);
+        }
+    }
+}
+
 /// A set of records, one for each key.
 #[derive(Clone, Debug, Default)]
 pub struct Index {
-    runs: Vec<Run>,
-    /// `None` for a single run, because thousands of tables are small.
-    separators: Option<Box<Separators>>,
+    root: Root,
     len: usize,
 }
 
@@ -158,23 +343,30 @@ impl Index {
 
     /// The record of `key`.
     pub fn find(&self, key: &[u8]) -> Option<&Stored> {
-        let run = self.runs.get(self.run_of(key))?;
+        let run = self.run_of(key)?;
         run.find(Mark::of(key), key).map(|place| &run.records[place])
     }
 
     /// The same, to be changed. Its key must stay.
     pub fn find_mut(&mut self, key: &[u8]) -> Option<&mut Stored> {
-        let at = self.run_of(key);
-        let run = self.runs.get_mut(at)?;
+        let block = match &mut self.root {
+            Root::One(block) => block,
+            Root::Several(blocks) => {
+                let at = blocks.parent.place_of(key);
+                &mut blocks.parent.children[at]
+            }
+        };
+        let at = block.place_of(key);
+        let run = block.children.get_mut(at)?;
         run.find(Mark::of(key), key).map(|place| &mut run.records[place])
     }
 
     /// Up to `count` records at even distances, from the runs up to the key `end` but not those that lie within `skipped`.
     /// The random `bits` choose the first one. Neighbours would be a poor sample: keys often rise with time.
     pub fn sample(&self, skipped: Range<&[u8]>, end: &[u8], bits: u64, count: usize) -> impl Iterator<Item = &Stored> {
-        let before = self.run_of(skipped.start) + 1;
-        let gap = self.run_of(skipped.end).saturating_sub(before);
-        let runs = (self.run_of(end) + 1 - gap) as u64;
+        let before = self.run_number(skipped.start) + 1;
+        let gap = self.run_number(skipped.end).saturating_sub(before);
+        let runs = (self.run_number(end) + 1 - gap) as u64;
         let count = count.min(self.len) as u64;
         // Each record of the sample has a stretch of this length. A run has `count` of them.
         let (stretch, first) = (1 << 32, bits >> 32);
@@ -184,52 +376,57 @@ impl Index {
                 false => first * runs / stretch * count * stretch + nth * stretch,
             };
             let (run, within) = ((at / (count * stretch)) as usize, at % (count * stretch));
-            let records = &self.runs[if run < before { run } else { run + gap }].records;
+            let records = &self.nth_run(if run < before { run } else { run + gap }).records;
             &records[(within * records.len() as u64 / (count * stretch)) as usize]
         })
     }
 
     /// Inserts a record and returns the one that it replaces.
     pub fn replace(&mut self, stored: Stored) -> Option<Stored> {
-        let key = stored.key_bytes();
-        let (at, mark) = (self.run_of(key), Mark::of(key));
-        let Some(run) = self.runs.get_mut(at) else {
-            self.runs.push(Run::of(mark, stored));
-            self.len += 1;
-            return None;
+        let replaced = match &mut self.root {
+            Root::One(block) => {
+                let replaced = block.replace(stored);
+                if block.len() == BLOCK_MAX {
+                    let upper = block.split();
+                    let runs_before = vec![0, block.len()];
+                    let parent = Parent::of(vec![std::mem::take(block), upper]);
+                    self.root = Root::Several(Box::new(Blocks { parent, runs_before }));
+                }
+                replaced
+            }
+            Root::Several(blocks) => {
+                let at = blocks.parent.place_of(stored.key_bytes());
+                let block = &mut blocks.parent.children[at];
+                let (before, replaced) = (block.len(), block.replace(stored));
+                if block.len() == BLOCK_MAX {
+                    let upper = block.split();
+                    blocks.parent.insert_after(at, upper);
+                }
+                blocks.count_runs(at, before);
+                replaced
+            }
         };
-        if let Some(place) = run.find(mark, key) {
-            return Some(std::mem::replace(&mut run.records[place], stored));
-        }
-        run.insert(run.place_of(key), mark, stored);
-        self.len += 1;
-        if run.len() == RUN_MAX {
-            let upper = run.split();
-            self.runs.insert(at + 1, upper);
-            let separators = self.separators.get_or_insert_default();
-            separators.insert(at, first_of(&self.runs[at + 1]), firsts(&self.runs));
-        }
-        None
+        self.len += usize::from(replaced.is_none());
+        replaced
     }
 
     /// Removes and returns the record of `key`.
     pub fn take(&mut self, key: &[u8]) -> Option<Stored> {
-        let at = self.run_of(key);
-        let run = self.runs.get_mut(at)?;
-        let place = run.find(Mark::of(key), key)?;
-        let taken = run.remove(place);
-        self.len -= 1;
-        if run.len() == 0 {
-            self.remove_run(at);
-        } else {
-            if place == 0
-                && at > 0
-                && let Some(separators) = &mut self.separators
-            {
-                separators.replace(at - 1, first_of(&self.runs[at]), firsts(&self.runs));
+        let taken = match &mut self.root {
+            Root::One(block) => block.take(key)?.0,
+            Root::Several(blocks) => {
+                let at = blocks.parent.place_of(key);
+                let block = &mut blocks.parent.children[at];
+                let (before, (taken, was_first)) = (block.len(), block.take(key)?);
+                blocks.parent.on_shrunk(at, was_first);
+                blocks.count_runs(at, before);
+                if let [last] = &mut blocks.parent.children[..] {
+                    self.root = Root::One(std::mem::take(last));
+                }
+                taken
             }
-            self.maybe_join(at);
-        }
+        };
+        self.len -= 1;
         Some(taken)
     }
 
@@ -278,8 +475,8 @@ impl Index {
     /// For each key the first record with its mark, which is most often the right one. One search after the other would wait
     /// for memory four times each. Here each loop only loads, so all of them wait together.
     fn marked<'a>(searches: &[(&'a Self, &[u8])]) -> Vec<Option<&'a Stored>> {
-        black_box(searches.iter().fold(0, |sum, (index, _)| sum ^ index.runs.len()));
-        let run = |(index, key): &(&'a Self, &[u8])| (index.runs.get(index.run_of(key)), Mark::of(key));
+        black_box(searches.iter().fold(0, |sum, (index, _)| sum ^ index.blocks()[0].len()));
+        let run = |(index, key): &(&'a Self, &[u8])| (index.run_of(key), Mark::of(key));
         let runs: Vec<(Option<&Run>, Mark)> = searches.iter().map(run).collect();
         let known = || runs.iter().filter_map(|(run, _)| *run);
         black_box(known().fold(0, |sum, run| sum ^ run.marks.len()));
@@ -292,67 +489,86 @@ impl Index {
 
     /// All records, in order.
     pub fn iter(&self) -> impl Iterator<Item = &Stored> {
-        self.runs.iter().flat_map(|run| &run.records)
+        self.runs().flat_map(|run| &run.records)
     }
 
     /// Panics if the index contradicts itself.
     pub fn check_invariants(&self) {
-        assert!(self.runs.iter().all(|run| (1..RUN_MAX).contains(&run.len())), "a run is empty or too long");
+        assert!(self.runs().all(|run| (1..RUN_MAX).contains(&run.len())), "a run is empty or too long");
         assert!(self.iter().is_sorted_by(|one, next| one.key_bytes() < next.key_bytes()), "keys out of order");
         assert_eq!(self.len, self.iter().count(), "records were miscounted");
-        assert_eq!(self.separators.is_some(), self.runs.len() > 1, "there are separators for a single run, or none");
-        self.separators.iter().for_each(|separators| separators.check_invariants(firsts(&self.runs)));
-        for run in &self.runs {
+        self.blocks().iter().for_each(Block::check_separators);
+        if let Root::Several(blocks) = &self.root {
+            let Blocks { parent, runs_before } = &**blocks;
+            parent.check_separators();
+            assert!(parent.children.len() > 1 && parent.children.len() == runs_before.len(), "blocks were miscounted");
+            let mut runs = 0;
+            for (block, before) in parent.children.iter().zip(runs_before) {
+                assert!((1..BLOCK_MAX).contains(&block.len()), "a block is empty or too long");
+                assert_eq!(runs, *before, "runs were miscounted");
+                runs += block.len();
+            }
+        }
+        for run in self.runs() {
             let marks = run.records.iter().map(|stored| Mark::of(stored.key_bytes()));
             assert!(marks.eq(run.marks.iter().copied()), "a record has another key's mark");
         }
     }
 
+    /// All blocks: at least one, which may be empty.
+    fn blocks(&self) -> &[Block] {
+        match &self.root {
+            Root::One(block) => slice::from_ref(block),
+            Root::Several(blocks) => &blocks.parent.children,
+        }
+    }
+
+    fn runs(&self) -> impl Iterator<Item = &Run> {
+        self.blocks().iter().flat_map(|block| &block.children)
+    }
+
+    /// The block that has `key` or would have it, and those after it.
+    #[inline]
+    fn blocks_from(&self, key: &[u8]) -> &[Block] {
+        match &self.root {
+            Root::One(block) => slice::from_ref(block),
+            Root::Several(blocks) => &blocks.parent.children[blocks.parent.place_of(key)..],
+        }
+    }
+
     /// The run that has `key`, or would have it.
     #[inline]
-    fn run_of(&self, key: &[u8]) -> usize {
-        let Some(separators) = &self.separators else { return 0 };
-        separators.count_through(key, |nth| first_of(&self.runs[nth + 1]))
+    fn run_of(&self, key: &[u8]) -> Option<&Run> {
+        self.blocks_from(key)[0].run_of(key)
     }
 
-    fn remove_run(&mut self, at: usize) -> Run {
-        if self.runs.len() <= 2 {
-            self.separators = None;
-        } else if let Some(separators) = &mut self.separators {
-            // Without the first run, the second one takes all lower keys, so it needs no separator.
-            separators.remove(at.saturating_sub(1));
+    /// The number of that run among all.
+    fn run_number(&self, key: &[u8]) -> usize {
+        match &self.root {
+            Root::One(block) => block.place_of(key),
+            Root::Several(blocks) => {
+                let at = blocks.parent.place_of(key);
+                blocks.runs_before[at] + blocks.parent.children[at].place_of(key)
+            }
         }
-        self.runs.remove(at)
     }
 
-    /// Joins a run with a neighbour if they are small enough together.
-    fn maybe_join(&mut self, at: usize) {
-        let length = |nth: usize| self.runs.get(nth).map_or(RUN_MAX, Run::len);
-        let first = if length(at) + length(at + 1) <= JOIN_MAX {
-            at
-        } else if at > 0 && length(at - 1) + length(at) <= JOIN_MAX {
-            at - 1
-        } else {
-            return;
-        };
-        let upper = self.remove_run(first + 1);
-        self.runs[first].append(upper);
+    fn nth_run(&self, number: usize) -> &Run {
+        match &self.root {
+            Root::One(block) => &block.children[number],
+            Root::Several(blocks) => {
+                let at = blocks.runs_before.partition_point(|before| *before <= number) - 1;
+                &blocks.parent.children[at].children[number - blocks.runs_before[at]]
+            }
+        }
     }
 }
 
-/// The first keys of all runs but the first.
-fn firsts(runs: &[Run]) -> impl DoubleEndedIterator<Item = &[u8]> + Clone {
-    runs.iter().skip(1).map(first_of)
-}
-
-fn first_of(run: &Run) -> &[u8] {
-    run.records[0].key_bytes()
-}
-
-/// A binary search: first among the runs, then in one. It can pause before each comparison, while the next record is
-/// fetched from memory.
+/// A binary search in a block: first among the runs, then in one. It can pause before each comparison, while the next
+/// record is fetched from memory.
 struct Search<'a> {
-    index: &'a Index,
+    runs: &'a [Run],
+    later_blocks: &'a [Block],
     /// `None` during the search for the run.
     run: Option<usize>,
     /// The result lies between these, both included: first the run after the wanted one, then the record.
@@ -362,11 +578,14 @@ struct Search<'a> {
 
 impl<'a> Search<'a> {
     fn new(index: &'a Index, start: Bound<&[u8]>) -> Self {
-        match start {
-            Bound::Unbounded => Self { index, run: Some(0), low: 0, high: 0 },
-            // The first run also takes all keys below its first one.
-            _ => Self { index, run: None, low: 1, high: index.runs.len().max(1) },
-        }
+        let (Bound::Included(key) | Bound::Excluded(key)) = start else {
+            let blocks = index.blocks();
+            return Self { runs: &blocks[0].children, later_blocks: &blocks[1..], run: Some(0), low: 0, high: 0 };
+        };
+        let blocks = index.blocks_from(key);
+        let runs = &blocks[0].children;
+        // The first run also takes all keys below its first one.
+        Self { runs, later_blocks: &blocks[1..], run: None, low: 1, high: runs.len().max(1) }
     }
 
     const fn has_ended(&self) -> bool {
@@ -376,22 +595,21 @@ impl<'a> Search<'a> {
     /// The middle of the remaining places and the record there. At the end, this is the result.
     fn middle(&self) -> (usize, Option<&'a Stored>) {
         let middle = usize::midpoint(self.low, self.high);
-        let runs = &self.index.runs;
         let stored = match self.run {
-            None => runs.get(middle).and_then(|run| run.records.first()),
-            Some(run) => runs.get(run).and_then(|run| run.records.get(middle)),
+            None => self.runs.get(middle).and_then(|run| run.records.first()),
+            Some(run) => self.runs.get(run).and_then(|run| run.records.get(middle)),
         };
         (middle, stored)
     }
 
     /// The records from the found place on.
-    fn records(self, start: Bound<&[u8]>) -> impl Iterator<Item = &'a Stored> + use<'a> {
+    fn records(self, start: Bound<&[u8]>) -> Records<'a> {
         let run = self.run.unwrap_or(0);
-        let from = self.index.runs.get(run).map_or(&[][..], |run| &run.records[self.low..]);
+        let from = self.runs.get(run).map_or(&[][..], |run| &run.records[self.low..]);
         let is_left_out = |first: &Stored| matches!(start, Bound::Excluded(key) if first.key_bytes() == key);
         let from = &from[usize::from(from.first().is_some_and(is_left_out))..];
-        let others = self.index.runs.get(run + 1..).unwrap_or_default();
-        from.iter().chain(others.iter().flat_map(|run| &run.records))
+        let runs = self.runs.get(run + 1..).unwrap_or_default();
+        Records { records: from.iter(), runs: runs.iter(), blocks: self.later_blocks.iter() }
     }
 
     /// Makes one comparison, unless the search has ended.
@@ -411,8 +629,32 @@ impl<'a> Search<'a> {
         }
         if self.low == self.high && self.run.is_none() {
             let run = self.low - 1;
-            *self =
-                Self { index: self.index, run: Some(run), low: 0, high: self.index.runs.get(run).map_or(0, Run::len) };
+            (self.run, self.low, self.high) = (Some(run), 0, self.runs.get(run).map_or(0, Run::len));
+        }
+    }
+}
+
+/// What is left of a run, of its block, and of all blocks. A listing holds thousands of these, and chained iterators would
+/// be larger.
+struct Records<'a> {
+    records: slice::Iter<'a, Stored>,
+    runs: slice::Iter<'a, Run>,
+    blocks: slice::Iter<'a, Block>,
+}
+
+impl<'a> Iterator for Records<'a> {
+    type Item = &'a Stored;
+
+    #[inline]
+    fn next(&mut self) -> Option<&'a Stored> {
+        loop {
+            if let Some(stored) = self.records.next() {
+                return Some(stored);
+            }
+            match self.runs.next() {
+                Some(run) => self.records = run.records.iter(),
+                None => self.runs = self.blocks.next()?.children.iter(),
+            }
         }
     }
 }
@@ -491,7 +733,31 @@ mod tests {
                 assert!(index.take(key.as_bytes()).is_some());
                 index.check_invariants();
             }
-            assert!(index.is_empty() && index.runs.is_empty(), "an empty table keeps no runs");
+            assert!(index.is_empty() && index.runs().next().is_none(), "an empty table keeps no runs");
+        }
+    }
+
+    #[test]
+    fn blocks_are_split_and_joined_in_any_order_of_keys() {
+        const COUNT: u64 = 3_001;
+        let orders: [fn(u64) -> u64; 3] = [|nth| nth, |nth| COUNT - 1 - nth, |nth| nth * 1_237 % COUNT];
+        let name = |number: u64| format!("key {number:04}");
+        for (added, removed) in orders.iter().flat_map(|added| orders.iter().map(move |removed| (added, removed))) {
+            let mut index = Index::default();
+            (0..COUNT).map(added).for_each(|number| drop(index.replace(stored(&name(number), number))));
+            assert!(index.blocks().len() > 8, "{} blocks", index.blocks().len());
+            for nth in 0..COUNT {
+                let key = name(removed(nth));
+                if nth % 97 == 0 {
+                    index.check_invariants();
+                    let later = index.iter().filter(|stored| stored.key_bytes() > key.as_bytes());
+                    assert_eq!(index.range(Bound::Excluded(key.as_bytes())).count(), later.count());
+                    assert!(index.blocks().len() <= 3 + index.len() / 32, "small blocks stay apart");
+                }
+                assert!(index.find_mut(key.as_bytes()).is_some());
+                assert_eq!(index.take(key.as_bytes()).map(|stored| stored.version().0), Some(removed(nth)));
+            }
+            assert!(matches!(&index.root, Root::One(block) if block.len() == 0));
         }
     }
 
@@ -505,7 +771,7 @@ mod tests {
         }
         index.check_invariants();
         let shares_mark = |run: &Run| (1..run.len()).any(|place| run.marks[..place].contains(&run.marks[place]));
-        assert!(index.runs.iter().filter(|run| shares_mark(run)).count() > 2, "no two keys shared a mark");
+        assert!(index.runs().filter(|run| shares_mark(run)).count() > 2, "no two keys shared a mark");
         for nth in 0..20_000 {
             assert_eq!(index.find(name(nth).as_bytes()).map(|stored| stored.version().0), Some(nth));
         }
@@ -533,7 +799,7 @@ mod tests {
         for nth in 0..5_000 {
             index.replace(stored(&format!("{:016x}", rng.bits()), nth));
         }
-        let room: usize = index.runs.iter().map(|run| run.records.capacity()).sum();
+        let room: usize = index.runs().map(|run| run.records.capacity()).sum();
         assert!(room * 4 < index.len() * 5, "room for {room} for {} records", index.len());
     }
 }

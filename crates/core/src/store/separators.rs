@@ -1,4 +1,4 @@
-//! Finds the run of a key in an [`Index`](super::index::Index).
+//! Finds the run of a key in a block of an [`Index`](super::index::Index), and in the same way its block.
 //!
 //! A run begins with the record of its *separator*. To read that key from memory takes as long as hundreds of
 //! comparisons, and a binary search would read ten of them. So the first bytes of all separators lie side by side here,
@@ -84,7 +84,7 @@ impl Separators {
     }
 
     /// These separators, which must rise.
-    fn of<'a>(all: impl DoubleEndedIterator<Item = &'a [u8]> + Clone) -> Self {
+    pub fn of<'a>(all: impl DoubleEndedIterator<Item = &'a [u8]> + Clone) -> Self {
         let (first, last) = (all.clone().next().unwrap_or_default(), all.clone().next_back().unwrap_or_default());
         let shared = first.iter().zip(last).take_while(|(one, other)| one == other).count();
         let (firsts, others) = all.map(|separator| head_of(&separator[shared..])).unzip();
