@@ -387,45 +387,69 @@ impl Replica {
 
     /// Handles a part of the primary's table.
     pub(super) fn on_scan_chunk(&mut self, now: Instant, from: NodeId, message: ScanChunk, out: &mut Vec<Output>) {
-        let ScanChunk { epoch, attach, after, records, last, recent } = message;
+        let ScanChunk { epoch, attach, after, mut records, last, mut recent } = message;
         if !self.follows(from, epoch, out) || self.following.answers_under() != attach {
             return;
         }
-        let mut rotten = Vec::new();
         if let Some(scanning) = self.following.filling.as_mut().filter(|scanning| scanning.reached == after) {
-            let keys: Vec<Key> = records.iter().map(|record| record.key.clone()).collect();
-            for scanned in records {
-                if Some(&scanned.key) <= scanning.reached.as_ref() || scanned.version.0 >= COUNTER_SANE_MAX {
-                    return;
-                }
-                let (version, record) = (scanned.version, scanned.to_record(now));
-                let hash = RecordHash::of(&scanned.key, &record);
-                let is_sound = requires(Rule::ScansSendSoundRecords, hash == scanned.hash);
-                let kept = if is_sound { hash } else { scanned.hash };
-                self.table.make_way(&scanned.key, version, kept);
-                if self.table.insert_hashed(&scanned.key, record, kept) && !is_sound {
-                    // No copy had this record undamaged when it was sent. It will be asked for like other damaged
-                    // records.
-                    rotten.push((scanned.key.clone(), version));
-                }
-                self.version_max = self.version_max.max(version);
-                scanning.reached = Some(scanned.key);
+            // The chunk's last key; `None` at the end of the scan.
+            let end = recent.last().and_then(Aged::place).max(records.last().map(|record| record.key.clone()));
+            let mut through = end.filter(|_| !last);
+            let keys = after.iter().chain(records.iter().map(|record| &record.key));
+            let is_sane = keys.is_sorted_by(|one, next| one < next)
+                && (last || through > after)
+                && records.iter().all(|record| record.version.0 < COUNTER_SANE_MAX);
+            if !is_sane {
+                return;
             }
-            self.table.pass(scanning.reached.as_ref().filter(|_| !last), &keys);
-            if last {
-                // This copy already remembers newer writes. Insert these newest first, so that each goes to the front.
-                let sane = recent.into_iter().rev().filter(|aged| aged.done.version.0 < COUNTER_SANE_MAX);
-                if holds(Rule::LearnersGetIdempotencyKeys) {
-                    sane.for_each(|aged| self.table.remember_aged(now, aged));
-                }
+            // An older copy may have millions of records that the primary has deleted. Then this chunk counts only up to
+            // one of them, and the ack makes the primary go on from there.
+            let limit = self.table.pass_limit(through.as_ref(), records.len() + self.options.step_records);
+            if let Some(limit) = limit.filter(|limit| Some(limit) > after.as_ref()) {
+                records.retain(|record| record.key <= limit);
+                (through, recent) = (Some(limit), Vec::new());
+            }
+            scanning.reached.clone_from(&through);
+            if through.is_none() {
                 // Keep the deletes until this copy is in sync. Before that it may have to report them to another copy.
                 self.applied_version = self.applied_version.max(scanning.begun_at);
                 self.following.filling = None;
                 self.following.is_filled = true;
             }
+            self.insert_scanned(now, after.as_ref(), through.as_ref(), records, out);
+            if holds(Rule::LearnersGetIdempotencyKeys) {
+                recent.retain(|aged| aged.done.version.0 < COUNTER_SANE_MAX);
+                self.table.remember_page(now, &recent);
+            }
         }
-        self.handle_rotten(rotten, out);
         self.tell_scan(from, out);
+    }
+
+    /// Puts the primary's records between two keys into the table.
+    fn insert_scanned(
+        &mut self,
+        now: Instant,
+        after: Option<&Key>,
+        through: Option<&Key>,
+        records: Vec<ScannedRecord>,
+        out: &mut Vec<Output>,
+    ) {
+        let mut rotten = Vec::new();
+        let records = records.into_iter().map(|scanned| {
+            let record = scanned.to_record(now);
+            let hash = RecordHash::of(&scanned.key, &record);
+            let is_sound = requires(Rule::ScansSendSoundRecords, hash == scanned.hash);
+            if !is_sound {
+                // No copy had this record undamaged when it was sent. It will be asked for like other damaged records.
+                rotten.push((scanned.key.clone(), scanned.version));
+            }
+            self.version_max = self.version_max.max(scanned.version);
+            (scanned.key, record, if is_sound { hash } else { scanned.hash })
+        });
+        self.table.insert_chunk(after, through, records.collect());
+        let is_stored = |key, version| self.table.read(key).is_some_and(|it| it.version() == version && !it.is_sound());
+        let rotten = rotten.iter().filter(|(key, version)| is_stored(key, *version)).cloned().collect();
+        self.handle_rotten(rotten, out);
     }
 
     /// Tells the primary that this replica has lost its data. This happens if the replica was removed and added again

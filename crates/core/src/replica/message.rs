@@ -99,7 +99,8 @@ pub enum Message {
         records: Vec<ScannedRecord>,
         /// Whether these are the last records.
         last: bool,
-        /// With the last records: recent writes with idempotency keys.
+        /// After the last record: recent writes with idempotency keys. From level 3 on they may take several chunks. Each
+        /// but the last ends at [`Key::of_gateway_write`] of its last write.
         recent: Vec<Aged>,
     },
     /// Learner to primary: the filling is valid, and this is the progress of the scan.
@@ -177,7 +178,7 @@ pub enum Message {
         deleted: Vec<(Key, Version)>,
         /// The last key covered, if there is more after it.
         reached: Box<Option<Key>>,
-        /// With the last records: recent writes with idempotency keys.
+        /// After the last record: recent writes with idempotency keys. From level 3 on they may take several messages.
         recent: Vec<Aged>,
     },
     /// [`Message::AttachLearner`], with the epochs that lead up to `previous`.
@@ -235,6 +236,7 @@ impl Message {
             | Self::Commit { .. }
             | Self::AttachLearner { .. }
             | Self::Detached { .. } => Level::FIRST,
+            Self::ScanChunk { last: false, recent, .. } if !recent.is_empty() => Level::THIRD,
             Self::ScanChunk { after, records, .. } => level_of(records.iter().map(|it| &it.key).chain(after)),
             Self::ScanAck { after, .. } => level_of(after),
             Self::Check { check, .. } => check.level(),

@@ -25,7 +25,7 @@
 //!
 //!  learner:         AttachLearner ───────────────────────────────────▶ │ empty the table
 //!                   Prepare, Prepare, … (live)                         │
-//!                   ScanChunk ⇄ ScanAck, one at a time                 │ keep the newer version; remember deletes
+//!                   ScanChunk ⇄ ScanAck, a few at a time               │ keep the newer version; remember deletes
 //!                   caught up, and confirmed under the newest record:
 //!                   propose it to the control log; from then on its acks are required
 //! ```
@@ -66,6 +66,7 @@
 //! | `verify` | anti-entropy: comparing copies and repairing damage |
 //! | `message` | [`Message`] |
 //! | `peer_copies` | what a primary knows about one other copy |
+//! | `scan_window` | the chunks under way to a learner |
 //! | `tail`, `ring` | effects that aren't committed yet; the last committed ones, for the feed |
 //! | `simulation` | for tests: the copies of one partition under faults from a seed |
 
@@ -77,6 +78,7 @@ mod primary;
 mod reads;
 mod reserve;
 mod ring;
+mod scan_window;
 #[cfg(any(test, feature = "sim"))]
 pub mod simulation;
 mod tail;
@@ -358,7 +360,7 @@ impl Replica {
         };
         if role != ReplicaRole::Primary {
             self.step_down(out);
-            self.reconciliation.take_if(|_| !is_recalled);
+            self.interrupt_reconciliation(is_recalled, out);
         } else if forbids(Rule::ReserveCatchesUp, record.reserve.is_called_back && self.primary.is_none()) {
             self.reconcile(now, nodes, out);
             return;
@@ -472,10 +474,13 @@ impl Replica {
 
     /// Handles the time of [`Replica::next_deadline`].
     pub fn handle_timeout(&mut self, now: Instant, unix_micros: u64, out: &mut Vec<Output>) {
+        if self.verifying.recount_at() <= now {
+            self.go_on_recounting(now, out);
+        }
         if self.primary.is_some() {
             self.on_primary_timeout(now, unix_micros, out);
         } else if self.reconciliation.is_some() {
-            self.ask_again(now, out);
+            self.go_on_reconciling(now, out);
         } else {
             self.maybe_nudge(now, out);
         }
@@ -489,7 +494,8 @@ impl Replica {
     /// When [`Replica::handle_timeout`] is due next; [`Instant::FAR`] if nothing is.
     #[must_use]
     pub fn next_deadline(&self) -> Instant {
-        self.primary_deadline().unwrap_or(self.following.nudge_at)
+        let own = self.primary_deadline().unwrap_or_else(|| self.following.nudge_at.min(self.merge_at()));
+        own.min(self.verifying.recount_at())
     }
 
     /// Whether this replica is the primary of its epoch, and the epoch's first effect is committed.
@@ -674,6 +680,7 @@ impl Replica {
     fn fence(&mut self, epoch: Epoch, out: &mut Vec<Output>) {
         assert!(epoch > self.epoch, "epoch {epoch} doesn't fence {}", self.epoch);
         self.step_down(out);
+        self.interrupt_reconciliation(true, out);
         if epoch.is_forced_after(self.epoch) && self.following.filling.take().is_some() {
             // No in-sync copy has survived, so this learner may become primary with what it has. No node will fill it
             // further.
@@ -726,10 +733,9 @@ pub struct ReplicaOptions {
     pub me: NodeId,
     /// Writes are refused with fewer copies, counting learners included.
     pub min_copies: u8,
-    /// The most uncommitted effects of one partition. Further writes are refused as busy. A learner that is further
-    /// behind starts over.
+    /// The most uncommitted effects of one partition. Further writes are refused as busy.
     pub tail_effects_max: usize,
-    /// The same in bytes.
+    /// The same in bytes. A learner that is half as far behind starts over.
     pub tail_bytes_max: usize,
     /// A message without an answer is sent again after this time. It is longer than a round trip under load, because
     /// messages get lost only when a connection breaks.
@@ -742,6 +748,10 @@ pub struct ReplicaOptions {
     pub evict_after: Duration,
     /// The size of a scan's chunk, except for its last record.
     pub scan_chunk_bytes: usize,
+    /// A table of this size is *large*: its scans have several chunks under way.
+    pub large_table_bytes: usize,
+    /// About how many records one step of long work reads or changes.
+    pub step_records: usize,
     /// The size of a Prepare, except for its last effect.
     pub prepare_bytes: usize,
     /// The most expired records that are deleted at a time.
@@ -766,11 +776,22 @@ impl ReplicaOptions {
             propose_after: Duration::from_millis(300),
             evict_after: Duration::from_millis(500),
             scan_chunk_bytes: 256 << 10,
+            large_table_bytes: 32 << 20,
+            step_records: 2048,
             prepare_bytes: 1 << 20,
             expire_max: 128,
             value_bytes_max: 16 << 20,
             evict_in_databases: EvictInDatabases::Expiring,
         }
+    }
+
+    /// The most remembered writes of gateways in one message.
+    fn marks_max(&self, level: Level) -> usize {
+        if level >= Level::THIRD { 2 * self.step_records } else { usize::MAX }
+    }
+
+    fn is_large(&self, table: &Table) -> bool {
+        table.bytes() >= self.large_table_bytes
     }
 }
 
@@ -799,6 +820,7 @@ impl Replica {
     /// could say so later.
     pub fn take_copy(&mut self) -> Option<KeptCopy> {
         let last = self.last_held()?;
+        self.interrupt_reconciliation(false, &mut Vec::new());
         for (_, entry) in self.tail.range(self.applied.seq.next()..=last.seq) {
             if holds(Rule::KeptCopiesHaveAckedWrites) {
                 self.table.apply(entry.received, &entry.effect);

@@ -5,18 +5,21 @@ use std::time::Duration;
 use jumpgate_types::api::Key;
 use jumpgate_types::base::rule::{Rule, forbids, requires};
 use jumpgate_types::base::{
-    ChangeNumber, Epoch, Instant, NodeId, PartitionRecord, Position, Seq, SlotSet, Version, limits,
+    ChangeNumber, Epoch, Instant, Level, NodeId, PartitionRecord, Position, Seq, SlotSet, Version, limits,
 };
 
 use super::message::{AttachId, Message, ScannedRecord};
 use super::primary::ScanAck;
+use super::scan_window::ScanWindow;
 use super::tail::Tail;
 use super::verify::Verifying;
 use super::{History, Output, ReplicaOptions};
-use crate::store::{Effect, Table};
+use crate::store::{Aged, Effect, Table};
 
 /// The overhead of a scan's chunk, besides its records. Small partitions have many such chunks.
 pub const CHUNK_COSTS: u64 = 4 << 10;
+/// The most chunks of a large table that are under way to one learner. The shard limits their bytes.
+const CHUNKS_UNDER_WAY_MAX: usize = 8;
 /// Without answers, each resend waits twice as long as the one before, up to this factor. If the link is just full,
 /// repeats would make it worse.
 const RESEND_SLOWED_MAX: u32 = 4;
@@ -70,20 +73,19 @@ pub struct Filling {
     pub previous: Position,
     /// The scan waits until it has acked this effect.
     pub scan_after: Option<Seq>,
-    /// The last key that it has acked.
-    pub acked: Option<Key>,
-    /// When its chunk, or the question whether its filling is still valid, is sent again. This needs its own timer,
+    /// The chunks under way.
+    pub window: ScanWindow,
+    /// When its chunks, or the question whether its filling is still valid, is sent again. This needs its own timer,
     /// because the acks of new effects say nothing about the scan.
     pub resend_at: Option<Instant>,
     /// How often this was done since its last progress.
     pub resends: u32,
     /// Whether the next chunk, or the whole filling, waits for a permit.
     pub waits: bool,
-    /// Whether a chunk is under way, or the first message after a permit.
-    pub is_under_way: bool,
-    /// The size of the last chunk sent. `acked_bytes` is the size of all acked ones.
-    pub chunk_bytes: u64,
-    pub acked_bytes: u64,
+    /// Whether the next chunk needs no new permit: the first message had one, or the chunk is sent again.
+    pub has_permit: bool,
+    /// When the last record was read. It gets later remembered writes only with their effects, or the scan might never end.
+    pub records_ended_at: Instant,
     /// Whether it has the whole table.
     pub done: bool,
     /// The change number of the last record under which it has confirmed its data.
@@ -108,6 +110,8 @@ pub struct StreamContext<'a> {
     pub tail: &'a Tail,
     /// The epochs before that of the commit point, if the cluster's level lets learners be told.
     pub history: Option<&'a History>,
+    /// The cluster's level.
+    pub level: Level,
     /// The damaged records.
     pub verifying: &'a Verifying,
     /// Whether more of a scan may be sent now.
@@ -133,6 +137,47 @@ pub struct ScanWaits {
     pub has_begun: bool,
     /// About how many bytes of the table are still to be sent.
     pub bytes: u64,
+}
+
+impl Filling {
+    /// The records of the chunk that begins after `after`, and whether they are the last ones.
+    fn read_chunk(
+        &mut self,
+        context: StreamContext<'_>,
+        table: &Table,
+        after: Option<&Key>,
+    ) -> (Vec<ScannedRecord>, bool) {
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        for stored in table.walk(after) {
+            if bytes >= context.options.scan_chunk_bytes {
+                return (records, false);
+            }
+            // If this record is damaged, another copy probably isn't. Don't send it with a new hash that would hide the
+            // damage.
+            let is_sound = requires(Rule::ScansSendSoundRecords, stored.is_sound());
+            if !is_sound && context.verifying.is_awaited(&stored.key(), stored.version()) {
+                self.met_rotten = Some((stored.key(), stored.version()));
+                return (records, false);
+            }
+            bytes += stored.key_bytes().len() + stored.value().len() + size_of::<ScannedRecord>();
+            records.push(ScannedRecord::of(context.now, stored));
+        }
+        (records, true)
+    }
+
+    /// The remembered writes of a chunk that has no more records, and its end unless it is the last one.
+    fn read_marks(
+        &mut self,
+        context: StreamContext<'_>,
+        table: &Table,
+        after: Option<&Key>,
+    ) -> (Vec<Aged>, Option<Key>) {
+        if after.and_then(Key::gateway_write).is_none() {
+            self.records_ended_at = context.now;
+        }
+        let count_max = context.options.marks_max(context.level);
+        table.recent().map(|it| it.page(context.now, after, self.records_ended_at, count_max)).unwrap_or_default()
+    }
 }
 
 impl PeerCopy {
@@ -218,7 +263,7 @@ impl PeerCopy {
         let is_shut_out = !is_urgent && shut_out.contains(self.node.slot);
         let Some(filling) = &mut self.filling else { return true };
         filling.waits = is_shut_out || is_unhurried && !may_send;
-        filling.is_under_way = is_unhurried && !filling.waits;
+        filling.has_permit = is_unhurried && !filling.waits;
         !filling.waits
     }
 
@@ -268,7 +313,12 @@ impl PeerCopy {
 
     /// Sends new effects.
     pub fn advance(&mut self, context: StreamContext<'_>, out: &mut Vec<Output>) {
-        while self.stream == Stream::Flowing && self.sent < context.tail.last().seq {
+        // A learner may lack far more than a backup can. To send or apply all of it at once would hold up both shards.
+        let unacked_max = if self.is_learner() { context.options.tail_effects_max as u64 } else { u64::MAX };
+        while self.stream == Stream::Flowing
+            && self.sent < context.tail.last().seq
+            && self.sent.0 - self.matched.0 < unacked_max
+        {
             self.send_batch(context, out);
         }
         self.rest(context, false);
@@ -321,7 +371,7 @@ impl PeerCopy {
         }
     }
 
-    /// Sends the next chunk of the scan.
+    /// Sends the next chunk of the scan. If the window has room for another one, that waits for a permit.
     pub fn send_chunk(&mut self, context: StreamContext<'_>, table: &Table, out: &mut Vec<Output>) {
         let ScanPermit { may_send, shut_out, .. } = context.scan_permit;
         let may_send = may_send && !shut_out.contains(self.node.slot);
@@ -331,46 +381,33 @@ impl PeerCopy {
             filling.resend_at = Some(context.now + context.options.resend_after);
             return;
         }
-        filling.waits = !may_send && !filling.is_under_way;
-        if filling.waits {
+        let chunks_max = if context.options.is_large(table) { CHUNKS_UNDER_WAY_MAX } else { 1 };
+        let (is_open, is_first) = (filling.window.is_open(chunks_max), filling.window.is_empty());
+        filling.waits = is_open && !may_send && !filling.has_permit;
+        if filling.waits && is_first {
             filling.resend_at = Some(context.now + WAITS_AT_MOST);
+        }
+        if filling.waits || !is_open {
             return;
         }
-        let (mut records, mut bytes, mut last) = (Vec::new(), 0, true);
-        for stored in table.scan(&[], filling.acked.as_ref()) {
-            if bytes >= context.options.scan_chunk_bytes {
-                last = false;
-                break;
-            }
-            // If this record is damaged, another copy probably isn't. Don't send it with a new hash that would hide the
-            // damage.
-            let is_sound = requires(Rule::ScansSendSoundRecords, stored.is_sound());
-            if !is_sound && context.verifying.is_awaited(&stored.key(), stored.version()) {
-                filling.met_rotten = Some((stored.key(), stored.version()));
-                last = false;
-                break;
-            }
-            bytes += stored.key_bytes().len() + stored.value().len() + size_of::<ScannedRecord>();
-            records.push(ScannedRecord::of(context.now, stored));
-        }
+        let after = filling.window.after().cloned();
+        let (records, last) = filling.read_chunk(context, table, after.as_ref());
         if records.is_empty() && !last {
             filling.resend_at = Some(context.now + context.options.resend_after);
             return;
         }
-        let recent = table.recent().filter(|_| last).map(|recent| recent.iter(context.now).collect());
-        let recent = recent.unwrap_or_default();
-        let message = Message::ScanChunk {
-            epoch: context.epoch,
-            attach: self.attach,
-            after: filling.acked.clone(),
-            records,
-            last,
-            recent,
+        let (recent, through) = match last {
+            true => filling.read_marks(context, table, after.as_ref()),
+            false => (Vec::new(), records.last().map(|record| record.key.clone())),
         };
-        filling.chunk_bytes = message.filling_bytes();
-        filling.is_under_way = true;
+        let last = through.is_none();
+        let message = Message::ScanChunk { epoch: context.epoch, attach: self.attach, after, records, last, recent };
+        filling.window.push(through, message.filling_bytes());
+        (filling.has_permit, filling.waits) = (false, filling.window.is_open(chunks_max));
         out.push(Output::Send { to: self.node, message });
-        filling.resend_at = Some(context.now + slowed(context, filling.resends));
+        if is_first {
+            filling.resend_at = Some(context.now + slowed(context, filling.resends));
+        }
     }
 
     /// The learner reports its progress. Records up to change number `heard` can't undo its filling any more.
@@ -396,17 +433,16 @@ impl PeerCopy {
         }
         filling.done |= done;
         if filling.done {
-            filling.is_under_way = false;
+            filling.window.rewind();
+            (filling.has_permit, filling.waits) = (false, false);
             if filling.confirmed >= record.change {
                 filling.resend_at = None;
             }
-        } else if after > filling.acked {
+        } else if filling.window.on_ack(after) {
             // An answer without progress belongs to a repeated chunk. Sending another one for it would double the
             // traffic.
-            filling.acked = after;
-            filling.resends = 0;
-            filling.acked_bytes += filling.chunk_bytes;
-            filling.is_under_way = false;
+            (filling.resends, filling.has_permit) = (0, false);
+            filling.resend_at = Some(context.now + context.options.resend_after);
             self.send_chunk(context, table, out);
         }
     }
@@ -443,7 +479,11 @@ impl PeerCopy {
             self.greet(context, record.change, version_max, out);
         }
         if let Some(filling) = self.filling.as_mut().filter(|filling| !filling.done) {
-            filling.resends += u32::from(filling.is_under_way);
+            if !filling.window.is_empty() {
+                filling.window.rewind();
+                filling.has_permit = true;
+            }
+            filling.resends += u32::from(filling.has_permit);
             self.send_chunk(context, table, out);
         }
     }
@@ -460,8 +500,8 @@ impl PeerCopy {
 
     /// The bytes of its scan under way.
     pub fn scan_under_way(&self) -> u64 {
-        let filling = self.filling.as_ref().filter(|filling| filling.is_under_way);
-        filling.map_or(0, |filling| filling.chunk_bytes + CHUNK_COSTS)
+        let bytes = |filling: &Filling| filling.window.bytes() + if filling.has_permit { CHUNK_COSTS } else { 0 };
+        self.filling.as_ref().map_or(0, bytes)
     }
 
     /// Whether its scan waits for a permit.
@@ -493,7 +533,8 @@ impl PeerCopy {
         let (mut effects, mut bytes, mut left) = (Vec::with_capacity(count.min(EFFECTS_USUAL) as usize), 0, 0);
         for (seq, entry) in context.tail.range(self.sent.next()..=context.tail.last().seq) {
             // A member that has a part of a batch could become primary and keep only that.
-            if bytes >= context.options.prepare_bytes && requires(Rule::BatchesTravelWhole, left == 0) {
+            let is_full = bytes >= context.options.prepare_bytes || effects.len() >= context.options.tail_effects_max;
+            if is_full && requires(Rule::BatchesTravelWhole, left == 0) {
                 break;
             }
             // A batch may fill a frame by itself.

@@ -190,6 +190,7 @@ impl Replica {
                 committed: self.applied.seq,
                 tail: &self.tail,
                 history: (self.level >= Level::THIRD).then_some(&self.history),
+                level: self.level,
                 verifying: &self.verifying,
                 scan_permit: self.scan_permit,
             },
@@ -318,7 +319,7 @@ impl Replica {
             out.push(Output::Reply { request: waiting.request, result: Err(error) });
         }
         self.role = ReplicaRole::Backup;
-        self.tail.drop_through(self.applied.seq);
+        self.release_through(self.applied.seq);
         self.table.rearm_expiry();
     }
 
@@ -526,15 +527,23 @@ impl Replica {
     fn release_retained(&mut self) {
         let Some(primary) = &self.primary else { return };
         let needed = primary.members.iter().filter_map(|(_, member)| member.retained_from()).min();
-        self.tail.drop_through(needed.map_or(self.applied.seq, |seq| seq.min(self.applied.seq)));
+        self.release_through(needed.map_or(self.applied.seq, |seq| seq.min(self.applied.seq)));
     }
 
-    /// Makes learners start over if too many effects are kept for them.
+    /// Drops the tail up to `seq`. After a learner has lapsed or left, that may be hundreds of thousands of effects.
+    fn release_through(&mut self, seq: Seq) {
+        let count = seq.0.saturating_sub(self.tail.base().seq.0) as usize;
+        if count > self.options.step_records && count > self.tail.len() / 2 {
+            let released = self.tail.split_through(seq);
+            self.table.discard(count, 0, released);
+        } else {
+            self.tail.drop_through(seq);
+        }
+    }
+
+    /// Makes learners start over if the effects that are kept for them take too much memory.
     fn maybe_lapse(&mut self, now: Instant) {
-        let retained = self.tail.len() - self.uncommitted();
-        if retained == 0
-            || (retained <= self.options.tail_effects_max && self.tail.bytes() < self.options.tail_bytes_max / 2)
-        {
+        if self.tail.bytes() < self.options.tail_bytes_max / 2 || self.tail.len() == self.uncommitted() {
             return;
         }
         let Some(PrimaryState { primary, context, applied, .. }) = self.primary_state(now) else { return };
@@ -812,7 +821,7 @@ impl Replica {
         let table_bytes = self.table.bytes() as u64;
         let members = self.primary.iter().flat_map(|primary| primary.members.iter());
         let fillings = members.filter_map(|(_, member)| member.filling.as_ref()).filter(|filling| !filling.done);
-        fillings.map(move |filling| (filling.acked_bytes, table_bytes.saturating_sub(filling.acked_bytes)))
+        fillings.map(|filling| filling.window.acked_bytes()).map(move |done| (done, table_bytes.saturating_sub(done)))
     }
 
     /// The bytes of scans under way to learners, with an overhead for each chunk.
@@ -842,9 +851,15 @@ impl Replica {
     pub fn waits_to_scan(&self) -> Option<ScanWaits> {
         let primary = self.primary.as_deref()?;
         let (_, member) = &primary.members[primary.next_to_fill(self.scan_permit.shut_out)?];
-        let acked_bytes = member.filling.as_ref().map_or(0, |filling| filling.acked_bytes);
+        let acked_bytes = member.filling.as_ref().map_or(0, |filling| filling.window.acked_bytes());
         let bytes = (self.table.bytes() as u64).saturating_sub(acked_bytes);
         Some(ScanWaits { has_begun: !member.waits_to_be_greeted(), bytes })
+    }
+
+    /// Whether its table is so large that its scans have several chunks under way.
+    #[must_use]
+    pub fn is_large(&self) -> bool {
+        self.options.is_large(&self.table)
     }
 
     /// Sets whether another chunk may be sent.

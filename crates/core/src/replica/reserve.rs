@@ -20,16 +20,22 @@
 //! At level 2 the copies can't compare histories, and each goes by its own. That is exact for the effects that a copy has
 //! ordered itself. Those that it got from another primary count for the keys of which no other copy knows another version.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use jumpgate_types::api::Key;
-use jumpgate_types::base::rule::{Rule, forbids};
+use jumpgate_types::base::rule::{Rule, forbids, holds};
 use jumpgate_types::base::{Epoch, Instant, Level, NodeId, Position, Seq, Slot, Version};
 
 use super::message::{Message, ScannedRecord};
 use super::tail::Entry;
 use super::{History, Output, Replica, ReplicaRole, first_after_loss};
 use crate::store::{Aged, Effect, RecordHash, Remembered, Stored, Table};
+
+/// The pause between two steps in which newer data is merged. Other partitions of the shard get their turn in it.
+const MERGE_EVERY: Duration = Duration::from_micros(100);
+/// A search for newer data reads this many times the records of other steps, because the partition waits for it.
+const STEPS_PER_MESSAGE: usize = 8;
 
 /// What a copy has besides its table.
 #[derive(Clone, Debug, Default)]
@@ -67,7 +73,12 @@ pub(super) struct Reconciliation {
     sources: Vec<Source>,
     /// The copies that have sent everything.
     heard: Vec<NodeId>,
-    /// All keys that they have named, with the highest version.
+    /// What they have sent, as far as it isn't in the table yet, and when the next part of it is merged.
+    unmerged: VecDeque<Source>,
+    merge_at: Instant,
+    /// The keys of this copy's uncommitted effects.
+    own_keys: BTreeSet<Key>,
+    /// Those of them that the others have named, and flushes, with the highest version.
     named: BTreeMap<Key, Version>,
 }
 
@@ -78,8 +89,12 @@ struct Source {
     node: NodeId,
     /// The last key received.
     after: Option<Key>,
-    records: Vec<ScannedRecord>,
-    deleted: Vec<(Key, Version)>,
+    /// The parts as they have arrived. A single list would be copied each time that it grows.
+    records: VecDeque<Vec<ScannedRecord>>,
+    deleted: VecDeque<Vec<(Key, Version)>>,
+    recent: VecDeque<Vec<Aged>>,
+    /// When the last part arrived. Times to live count from then.
+    ended_at: Instant,
 }
 
 /// How far the histories of the copies are compared.
@@ -92,6 +107,9 @@ enum Comparison {
     /// The history is chosen. A copy that comes up later has no acknowledged write that the others lack.
     Done,
 }
+
+/// The newest version of each key, with its record unless it is a delete.
+type States = BTreeMap<Key, (Version, Option<ScannedRecord>)>;
 
 /// What a copy that will be primary asks for.
 pub(super) struct Wanted {
@@ -187,6 +205,7 @@ impl Replica {
             None => Source { node, ..Source::default() },
         };
         reconciliation.sources = wanted.filter(|node| !reconciliation.heard.contains(node)).map(source).collect();
+        self.discard_sources(known);
         reconciliation.nodes = nodes.to_vec();
         reconciliation.maybe_end_comparison();
         self.reconciliation = Some(reconciliation);
@@ -200,12 +219,16 @@ impl Replica {
         self.table.begin_scan();
         self.following.filling = None;
         let compares = forbids(Rule::ReserveComparesHistories, self.level >= Level::THIRD);
+        let own = self.kept.iter().flat_map(|kept| &kept.in_sync);
         Box::new(Reconciliation {
             nodes: Vec::new(),
             history: self.newest_history(),
             comparison: if compares { Comparison::UnderWay(Vec::new()) } else { Comparison::Impossible },
             sources: Vec::new(),
             heard: Vec::new(),
+            unmerged: VecDeque::new(),
+            merge_at: Instant::FAR,
+            own_keys: own.filter_map(|it| it.entry.effect.key().cloned()).collect(),
             named: BTreeMap::new(),
         })
     }
@@ -215,8 +238,40 @@ impl Replica {
         self.record.epoch == self.epoch && self.record.primary == Some(self.options.me.slot)
     }
 
+    /// When more of the newer data is to be merged; [`Instant::FAR`] if none waits.
+    pub(super) fn merge_at(&self) -> Instant {
+        self.reconciliation.as_ref().map_or(Instant::FAR, |reconciliation| reconciliation.merge_at)
+    }
+
+    /// Handles the timers of a copy that will be primary.
+    pub(super) fn go_on_reconciling(&mut self, now: Instant, out: &mut Vec<Output>) {
+        if self.following.nudge_at <= now {
+            self.ask_again(now, out);
+        }
+        if self.merge_at() <= now {
+            self.merge_step(now, out);
+        }
+    }
+
+    /// This copy doesn't become primary in its epoch. Others may read its table now, so that must not have only a part of
+    /// another copy's data: the rest is merged at once, however long that takes.
+    pub(super) fn interrupt_reconciliation(&mut self, may_resume: bool, out: &mut Vec<Output>) {
+        if holds(Rule::ReserveMergesWholeCopies) {
+            self.merge(usize::MAX, out);
+        }
+        if let Some(reconciliation) = self.reconciliation.take_if(|_| !may_resume) {
+            self.discard_sources(reconciliation.sources);
+        }
+    }
+
+    fn discard_sources(&mut self, sources: Vec<Source>) {
+        let records = sources.iter().flat_map(|source| &source.records).map(Vec::len);
+        let deleted = sources.iter().flat_map(|source| &source.deleted).map(Vec::len);
+        self.table.discard(records.chain(deleted).sum(), 0, sources);
+    }
+
     /// Asks the copies that haven't sent everything.
-    pub(super) fn ask_again(&mut self, now: Instant, out: &mut Vec<Output>) {
+    fn ask_again(&mut self, now: Instant, out: &mut Vec<Output>) {
         let Some(reconciliation) = self.reconciliation.as_ref().filter(|_| self.is_named_primary()) else { return };
         reconciliation.sources.iter().for_each(|source| self.ask(source.node, source.after.clone(), out));
         self.following.nudge_at = now + self.options.resend_after;
@@ -305,29 +360,17 @@ impl Replica {
         let kept = learnt.chain(in_tail).filter(|it| !it.is_dropped_by(&history)).map(|it| it.entry);
         // The copy that asks may have seen an older effect's key deleted since.
         let entries: Vec<Entry> = kept.filter(|entry| entry.effect.version() > above).collect();
+        let (mut newest, mut reached) = self.newer_in_table(now, above, after.as_ref());
         // Effects that aren't applied yet, as a separate table.
         let mut pending = Table::default();
         pending.begin_scan();
-        entries.iter().for_each(|entry| pending.merge(entry.received, &entry.effect));
-        // The newest state of each key above that version, up to the end of the table's part.
-        let (mut newest, mut bytes, mut reached) = (BTreeMap::new(), 0, None);
-        for stored in self.table.scan(&[], after.as_ref()) {
-            if bytes >= self.options.scan_chunk_bytes {
-                break;
-            }
-            reached = Some(stored.key());
-            if stored.version() > above {
-                let record = ScannedRecord::of(now, stored);
-                bytes += size_of_record(&record);
-                newest.insert(stored.key(), (stored.version(), Some(record)));
-            }
-        }
-        let is_last = reached.as_ref().is_none_or(|key| self.table.scan(&[], Some(key)).next().is_none());
-        reached = reached.filter(|_| !is_last);
+        let is_in_part =
+            |key: &Key| Some(key) > after.as_ref() && reached.as_ref().is_none_or(|reached| key <= reached);
+        let matters = |entry: &&Entry| entry.effect.key().is_some_and(|it| is_in_part(it) || !it.is_storable());
+        entries.iter().filter(matters).for_each(|entry| pending.merge(entry.received, &entry.effect));
         let written = pending.scan(&[], after.as_ref());
         let written = written.map(|stored| (stored.key(), stored.version(), Some(ScannedRecord::of(now, stored))));
-        let deleted = self.table.deleted(after.as_ref()).filter(|(_, version)| *version > above);
-        let deleted = deleted.chain(pending.deleted(after.as_ref()));
+        let deleted = pending.deleted(after.as_ref());
         let others = written.chain(deleted.map(|(key, version)| (key.clone(), version, None)));
         for (key, version, record) in others.filter(|(key, ..)| reached.as_ref().is_none_or(|reached| key <= reached)) {
             let known = newest.entry(key).or_insert((Version::ZERO, None));
@@ -354,18 +397,51 @@ impl Replica {
                 }
             }
         }
-        let recent = if reached.is_none() { self.marks(now, &entries) } else { Vec::new() };
+        let (recent, reached) =
+            if reached.is_none() { self.marks(now, after.as_ref(), &entries) } else { (Vec::new(), reached) };
         Message::Newer { epoch: self.epoch, after: after.into(), records, deleted, reached: reached.into(), recent }
     }
 
-    /// The recent writes with idempotency keys, including those in `entries`.
-    fn marks(&self, now: Instant, entries: &[Entry]) -> Vec<Aged> {
-        let known = self.table.recent().map(|recent| recent.iter(now).collect::<Vec<_>>()).unwrap_or_default();
+    /// The records and deletes above a version in the next part of the table, and that part's last key if more follows.
+    fn newer_in_table(&self, now: Instant, above: Version, after: Option<&Key>) -> (States, Option<Key>) {
+        let (mut newest, mut bytes) = (States::new(), 0);
+        let mut step = self.table.step(after, STEPS_PER_MESSAGE * self.options.step_records);
+        while bytes < self.options.scan_chunk_bytes
+            && let Some(stored) = step.find(|stored| stored.version() > above)
+        {
+            let record = ScannedRecord::of(now, stored);
+            bytes += size_of_record(&record);
+            newest.insert(stored.key(), (stored.version(), Some(record)));
+        }
+        let mut reached = step.reached();
+        let is_in_part = |(key, _): &(&Key, Version)| reached.as_ref().is_none_or(|reached| *key <= reached);
+        let deleted = self.table.deleted(after).take_while(is_in_part).take(self.options.step_records);
+        let deleted: Vec<(&Key, Version)> = deleted.collect();
+        if let Some((last, _)) = deleted.last().filter(|_| deleted.len() == self.options.step_records) {
+            newest.retain(|key, _| key <= *last);
+            reached = Some((*last).clone());
+        }
+        let deleted = deleted.into_iter().filter(|(_, version)| *version > above);
+        newest.extend(deleted.map(|(key, version)| (key.clone(), (version, None))));
+        (newest, reached)
+    }
+
+    /// The next page of recent writes with idempotency keys, and its end if more follow. The last has those in `entries`.
+    fn marks(&self, now: Instant, after: Option<&Key>, entries: &[Entry]) -> (Vec<Aged>, Option<Key>) {
+        let count_max = self.options.marks_max(self.level);
+        let page = self.table.recent().map(|recent| recent.page(now, after, Instant::FAR, count_max));
+        let (mut page, reached) = page.unwrap_or_default();
         let of = |entry: &Entry| {
             let done = Remembered { marked: entry.effect.marked()?, version: entry.effect.version() };
             Some(Aged { done, age_ms: now.since(entry.received).as_millis() as u64 })
         };
-        known.into_iter().chain(entries.iter().filter_map(of)).collect()
+        if reached.is_none() {
+            // Each gateway's writes are merged together.
+            let mut pending: Vec<Aged> = entries.iter().filter_map(of).collect();
+            pending.sort_by_key(|aged| aged.done.marked.once.gateway_and_number());
+            page.append(&mut pending);
+        }
+        (page, reached)
     }
 
     /// Handles the newer data of another copy.
@@ -375,42 +451,73 @@ impl Replica {
         let is_asked = |source: &Source| source.node == from && source.after == after;
         let Some(place) = reconciliation.sources.iter().position(is_asked) else { return };
         let source = &mut reconciliation.sources[place];
-        source.records.extend(records);
-        source.deleted.extend(deleted);
+        source.records.extend((!records.is_empty()).then_some(records));
+        source.deleted.extend((!deleted.is_empty()).then_some(deleted));
+        source.recent.extend((!recent.is_empty()).then_some(recent));
         if reached.is_some() {
             source.after.clone_from(&reached);
             return self.ask(from, reached, out);
         }
-        let Source { records, deleted, .. } = reconciliation.sources.remove(place);
+        let source = Source { ended_at: now, ..reconciliation.sources.remove(place) };
+        reconciliation.unmerged.push_back(source);
         reconciliation.heard.push(from);
-        let mut name = |key, version: Version| {
-            let highest = reconciliation.named.entry(key).or_default();
-            *highest = version.max(*highest);
+        self.merge_step(now, out);
+    }
+
+    /// Merges a part of the newer data, and becomes primary after the last one.
+    fn merge_step(&mut self, now: Instant, out: &mut Vec<Output>) {
+        self.merge(self.options.step_records, out);
+        if let Some(reconciliation) = self.reconciliation.as_mut().filter(|it| !it.unmerged.is_empty()) {
+            reconciliation.merge_at = now + MERGE_EVERY;
+        }
+        self.maybe_become_primary(now, out);
+    }
+
+    /// Puts about `count_max` records, deletes and idempotency keys of complete sources into the table.
+    fn merge(&mut self, count_max: usize, out: &mut Vec<Output>) {
+        let Some(reconciliation) = self.reconciliation.as_deref_mut() else { return };
+        let Reconciliation { unmerged, merge_at, own_keys, named, .. } = reconciliation;
+        let mut name = |key: Key, version: Version| {
+            self.version_max = self.version_max.max(version);
+            if own_keys.contains(&key) || key.whole_database().is_some() {
+                let highest = named.entry(key).or_default();
+                *highest = version.max(*highest);
+            }
         };
         let is_sane = |version: Version| version.0 < super::COUNTER_SANE_MAX;
         // A node of release 0.2.0 also sends older effects, whose keys may have been deleted since.
         let through = self.kept.as_ref().map_or(Version::ZERO, |kept| kept.through);
         let is_newer = |version: Version| version > through && is_sane(version);
-        // Deletes first: a flush is quick while its database has no newer records.
-        for (key, version) in deleted.into_iter().filter(|(_, version)| is_newer(*version)) {
-            self.version_max = self.version_max.max(version);
-            self.table.merge(now, &Effect::Delete { key: key.clone(), version, expired: false, marked: None });
-            name(key, version);
-        }
-        let mut rotten = Vec::new();
-        for scanned in records.into_iter().filter(|scanned| is_newer(scanned.version)) {
-            let record = scanned.to_record(now);
-            if RecordHash::of(&scanned.key, &record) != scanned.hash {
-                rotten.push((scanned.key.clone(), scanned.version));
+        let (mut count, mut rotten) = (0, Vec::new());
+        while let Some(source) = unmerged.front_mut().filter(|_| count < count_max) {
+            let at = source.ended_at;
+            // Deletes first: a flush is quick while its database has no newer records.
+            if let Some(deleted) = source.deleted.pop_front() {
+                count += deleted.len();
+                for (key, version) in deleted.into_iter().filter(|(_, version)| is_newer(*version)) {
+                    self.table.merge(at, &Effect::Delete { key: key.clone(), version, expired: false, marked: None });
+                    name(key, version);
+                }
+            } else if let Some(records) = source.records.pop_front() {
+                count += records.len();
+                for scanned in records.into_iter().filter(|scanned| is_newer(scanned.version)) {
+                    let record = scanned.to_record(at);
+                    if RecordHash::of(&scanned.key, &record) != scanned.hash {
+                        rotten.push((scanned.key.clone(), scanned.version));
+                    }
+                    self.table.insert_hashed(&scanned.key, record, scanned.hash);
+                    name(scanned.key, scanned.version);
+                }
+            } else if let Some(mut recent) = source.recent.pop_front() {
+                count += recent.len();
+                recent.retain(|aged| is_sane(aged.done.version));
+                self.table.remember_page(at, &recent);
+            } else {
+                unmerged.pop_front();
             }
-            self.version_max = self.version_max.max(scanned.version);
-            self.table.insert_hashed(&scanned.key, record, scanned.hash);
-            name(scanned.key, scanned.version);
         }
-        let sane = recent.into_iter().rev().filter(|aged| is_sane(aged.done.version));
-        sane.for_each(|aged| self.table.remember_aged(now, aged));
+        *merge_at = Instant::FAR;
         self.handle_rotten(rotten, out);
-        self.maybe_become_primary(now, out);
     }
 
     /// Splits own effects that aren't known to be dropped: first those on keys with a later write, unless the history is
@@ -444,11 +551,8 @@ impl Replica {
     /// Becomes primary once all other copies have sent everything.
     fn maybe_become_primary(&mut self, now: Instant, out: &mut Vec<Output>) {
         let is_named = self.is_named_primary();
-        let Some(reconciliation) =
-            self.reconciliation.take_if(|reconciliation| is_named && reconciliation.sources.is_empty())
-        else {
-            return;
-        };
+        let is_complete = |it: &mut Box<Reconciliation>| is_named && it.sources.is_empty() && it.unmerged.is_empty();
+        let Some(reconciliation) = self.reconciliation.take_if(is_complete) else { return };
         let Kept { in_sync, learnt, .. } = self.kept.take().map(|kept| *kept).unwrap_or_default();
         let is_kept = |it: &Uncommitted| !it.is_dropped_by(&reconciliation.history);
         let (superseded, own) = self.sort_out(&reconciliation, in_sync.into_iter().filter(is_kept).collect());

@@ -132,6 +132,9 @@ impl World {
             min_copies: self.min_copies,
             tail_effects_max: 4 + self.rng.below(40) as usize,
             scan_chunk_bytes: 1 + self.rng.below(900) as usize,
+            large_table_bytes: self.rng.below(1000) as usize,
+            tail_bytes_max: 2000 + self.rng.below(12_000) as usize,
+            step_records: 1 + self.rng.below(16) as usize,
             prepare_bytes: 1 + self.rng.below(600) as usize,
             ..ReplicaOptions::new(id)
         };
@@ -252,6 +255,9 @@ impl World {
             // Sometimes the inputs of several steps are gathered.
             if self.nodes[slot].up && self.rng.chance(600_000) {
                 self.input(slot, |replica, now, _, out| replica.flush(now, out));
+            }
+            if self.nodes[slot].up && self.nodes[slot].replica.waits_to_scan().is_some() {
+                self.input(slot, |replica, now, _, out| replica.go_on_scanning(now, out));
             }
         }
         match self.rng.below(if faults { 100 } else { 84 }) {

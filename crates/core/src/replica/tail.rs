@@ -106,6 +106,14 @@ impl Tail {
         }
     }
 
+    /// Takes out everything up to `seq`, which becomes the base. It reads only the entries that stay.
+    pub fn split_through(&mut self, seq: Seq) -> VecDeque<Entry> {
+        let (base, count) = (self.position(seq), (seq.0 - self.base.seq.0) as usize);
+        let entries = self.entries.split_off(count);
+        let bytes = entries.iter().map(|entry| entry.effect.bytes()).sum();
+        std::mem::replace(self, Self { base, entries, bytes }).entries
+    }
+
     /// Takes out the first entry, whose position becomes the base.
     pub fn take_first(&mut self) -> Entry {
         let entry = self.entries.pop_front().unwrap_or_else(|| panic!("there is nothing after {}", self.base));

@@ -5,6 +5,7 @@ mod changes;
 mod databases;
 mod eviction;
 mod flush;
+mod large_tables;
 mod learners;
 mod primary_transfer;
 mod reads;
@@ -104,6 +105,10 @@ impl Net {
             verified: 0,
             damage: Vec::new(),
         }
+    }
+
+    fn set_options(&mut self, change: impl Fn(&mut ReplicaOptions)) {
+        self.replicas.iter_mut().for_each(|replica| change(Arc::make_mut(&mut replica.options)));
     }
 
     fn run(&mut self, slot: usize, input: impl FnOnce(&mut Replica, Instant, &mut Vec<Output>)) {
@@ -587,5 +592,5 @@ fn without_a_quorum_the_newest_known_value_is_read_and_marked() {
 
 #[test]
 fn an_idle_replica_is_small() {
-    assert!(size_of::<Replica>() <= 688, "{} bytes, some thousand times", size_of::<Replica>());
+    assert!(size_of::<Replica>() <= 720, "{} bytes, some thousand times", size_of::<Replica>());
 }

@@ -21,6 +21,9 @@
 //! primary remembers nothing. A comparison ends if a message gets lost or the primary changes, and the next one starts
 //! over.
 //!
+//! No step reads a whole table. Each list of keys covers some thousand records, even if none of them is in a bucket that
+//! differs. Both copies also sum up their hashes again, step by step, because the digest itself may be wrong.
+//!
 //! A *rotten* record doesn't match its hash. Reads don't return it, and it isn't sent as undamaged. A backup asks its
 //! primary for the record, and a primary asks an in-sync copy. Records with the same version come from the same write,
 //! so no effect number is needed.
@@ -36,7 +39,7 @@ use jumpgate_types::base::{Epoch, Instant, NodeId, Seq, Version};
 use super::message::{Check, Finding, Fingerprint, Message, ScannedRecord};
 use super::peer_copies::Stream;
 use super::{COUNTER_SANE_MAX, Output, Replica, ReplicaRole};
-use crate::store::{BucketSet, Digest, Record, RecordHash, Stored, Table};
+use crate::store::{BucketSet, Digest, Record, RecordHash, Step, Stored, Table};
 
 /// Keys in one message of the primary.
 const KEYS_MAX: usize = 512;
@@ -53,6 +56,8 @@ const ASKED_AT_ONCE_MAX: usize = 64;
 /// After this many requests without an answer, a learner gets a rotten record as it is, marked by its old hash.
 /// Otherwise its scan would never continue.
 const ASKED_MAX: u32 = 5;
+/// The pause between two steps of a recount.
+const RECOUNT_EVERY: Duration = Duration::from_millis(1);
 /// A comparison without messages for this long has ended.
 const ROUND_ENDS_AFTER: Duration = Duration::from_secs(2);
 
@@ -94,6 +99,8 @@ struct Work {
     checks: VecDeque<(Seq, Check)>,
     /// When the comparison last had a message.
     round_at: Option<Instant>,
+    /// When the next step of a recount is due.
+    recount_at: Option<Instant>,
 }
 
 impl Verifying {
@@ -127,10 +134,17 @@ impl Verifying {
     }
 
     fn rest(&mut self) {
-        let is_idle = |work: &Work| work.rotten.is_empty() && work.checks.is_empty() && work.round_at.is_none();
+        let is_idle = |work: &Work| {
+            work.rotten.is_empty() && work.checks.is_empty() && work.round_at.or(work.recount_at).is_none()
+        };
         if self.0.as_deref().is_some_and(is_idle) {
             self.0 = None;
         }
+    }
+
+    /// When the next step of a recount is due; [`Instant::FAR`] without one.
+    pub(super) fn recount_at(&self) -> Instant {
+        self.0.as_ref().and_then(|work| work.recount_at).unwrap_or(Instant::FAR)
     }
 
     /// The effect that the first check waits for.
@@ -168,7 +182,7 @@ impl Replica {
         }
         match finding {
             Finding::Differs => {
-                self.recount(out);
+                self.recount(now, out);
                 let buckets = self.table.buckets();
                 self.check_at(from, Check::Buckets(Box::new(buckets)), out);
             }
@@ -185,18 +199,15 @@ impl Replica {
     }
 
     fn tell_keys(&self, to: NodeId, buckets: BucketSet, after: Option<&Key>, out: &mut Vec<Output>) {
-        let mut bytes = 0;
-        let known = self.table.in_buckets(buckets, after).take(KEYS_MAX).take_while(|stored| {
-            let fits = bytes < KEYS_BYTES_MAX;
+        let (mut step, mut entries, mut bytes) = (self.table.step(after, self.options.step_records), Vec::new(), 0);
+        while entries.len() < KEYS_MAX
+            && bytes < KEYS_BYTES_MAX
+            && let Some(stored) = step.find(|stored| buckets.contains(stored.key_bytes()))
+        {
             bytes += stored.key_bytes().len();
-            fits
-        });
-        let of = |stored: &Stored| Fingerprint { key: stored.key(), version: stored.version(), hash: stored.hash() };
-        let entries: Vec<Fingerprint> = known.map(of).collect();
-        let through = entries
-            .last()
-            .filter(|_| entries.len() == KEYS_MAX || bytes >= KEYS_BYTES_MAX)
-            .map(|last| last.key.clone());
+            entries.push(Fingerprint { key: stored.key(), version: stored.version(), hash: stored.hash() });
+        }
+        let through = step.reached();
         self.check_at(to, Check::Keys { buckets, after: after.cloned(), through, entries }, out);
     }
 
@@ -301,7 +312,8 @@ impl Replica {
     fn look(&mut self, now: Instant, from: NodeId, check: Check, out: &mut Vec<Output>) {
         let finding = match check {
             Check::Digest(theirs) => {
-                let is_equal = self.table.digest() == theirs || (self.recount(out) && self.table.digest() == theirs);
+                let is_equal =
+                    self.table.digest() == theirs || (self.recount(now, out) && self.table.digest() == theirs);
                 if is_equal {
                     out.push(Output::Verified);
                     return self.note_round(None);
@@ -345,8 +357,12 @@ impl Replica {
     ) -> (Vec<Key>, Option<Key>) {
         let is_within =
             |stored: &&Stored| through.as_ref().is_none_or(|through| stored.key_bytes() <= through.as_bytes());
-        let mut mine = self.table.in_buckets(buckets, after).take_while(is_within).peekable();
-        let mut theirs = theirs.iter().peekable();
+        // This copy may have far more records in that range than the primary.
+        let mut step = Step::of(self.table.walk(after).take_while(is_within), 2 * self.options.step_records);
+        let mine: Vec<&Stored> = step.by_ref().filter(|stored| buckets.contains(stored.key_bytes())).collect();
+        let through = step.reached().or(through);
+        let is_within = |their: &&Fingerprint| through.as_ref().is_none_or(|through| their.key <= *through);
+        let (mut mine, mut theirs) = (mine.into_iter().peekable(), theirs.iter().take_while(is_within).peekable());
         let (mut keys, mut bytes): (Vec<Key>, _) = (Vec::new(), 0);
         while keys.len() < DIFFERENCES_MAX && bytes < KEYS_BYTES_MAX {
             let order = match (mine.peek(), theirs.peek()) {
@@ -364,7 +380,7 @@ impl Replica {
             }
         }
         let is_cut = mine.peek().is_some() || theirs.peek().is_some();
-        let reached = if is_cut { keys.last().cloned() } else { through };
+        let reached = if is_cut { keys.last().cloned() } else { through.clone() };
         (keys, reached)
     }
 
@@ -412,9 +428,20 @@ impl Replica {
         }
     }
 
-    /// Computes the digest again. Returns whether it was wrong.
-    fn recount(&mut self, out: &mut Vec<Output>) -> bool {
-        let was_wrong = self.table.recount();
+    /// Begins to compute the digest again, unless that is under way. Returns whether the first step has corrected it.
+    fn recount(&mut self, now: Instant, out: &mut Vec<Output>) -> bool {
+        if self.verifying.recount_at() != Instant::FAR {
+            return false;
+        }
+        self.table.begin_recount();
+        self.go_on_recounting(now, out)
+    }
+
+    /// Does the next step of that. Returns whether it has corrected the digest.
+    pub(super) fn go_on_recounting(&mut self, now: Instant, out: &mut Vec<Output>) -> bool {
+        let was_wrong = self.table.go_on_recounting(self.options.step_records);
+        self.verifying.0.get_or_insert_default().recount_at = self.table.is_recounting().then(|| now + RECOUNT_EVERY);
+        self.verifying.rest();
         if was_wrong {
             let me = self.options.me;
             out.push(Output::Damage(Damage { fault: Fault::Sums, key: None, repaired_from: Some(me) }));

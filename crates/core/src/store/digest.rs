@@ -8,12 +8,16 @@
 //! [`Table::scrub`](super::Table::scrub) finds them by hashing the record again. A wrong record with a matching hash
 //! changes the sums, so the comparison finds it.
 
+use std::ops::Bound;
+
 use bincode::{Decode, Encode};
 use jumpgate_types::api::{ContentType, Key};
 use jumpgate_types::base::Version;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::index::Index;
 use super::table::Parts;
+use super::walk::{Step, prefetched};
 use super::{Record, Stored};
 
 /// The number of buckets.
@@ -111,6 +115,16 @@ fn bucket_of(key: &[u8]) -> usize {
 pub(super) struct Sums {
     pub(super) sum: u64,
     buckets: Option<Box<Buckets>>,
+    recount: Option<Box<Recount>>,
+}
+
+/// The sums are being computed again, in steps.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Recount {
+    /// The last key that was counted.
+    reached: Option<Key>,
+    /// The sums up to that key. They follow later changes there.
+    sums: Sums,
 }
 
 impl Sums {
@@ -130,14 +144,13 @@ impl Sums {
             let bucket = &mut buckets[bucket_of(key)];
             *bucket = bucket.wrapping_add(hash.0);
         }
+        if let Some(recount) = &mut self.recount {
+            recount.follow(key, hash);
+        }
     }
 
     pub(super) fn remove(&mut self, key: &[u8], hash: RecordHash) {
-        self.sum = self.sum.wrapping_sub(hash.0);
-        if let Some(buckets) = &mut self.buckets {
-            let bucket = &mut buckets[bucket_of(key)];
-            *bucket = bucket.wrapping_sub(hash.0);
-        }
+        self.add(key, RecordHash(hash.0.wrapping_neg()));
     }
 
     /// The record of `key` has another hash now.
@@ -155,6 +168,38 @@ impl Sums {
         self.buckets.as_deref()
     }
 
+    /// Begins to compute the sums again.
+    pub(super) fn begin_recount(&mut self) {
+        let buckets = self.buckets.as_ref().map(|_| Box::new([0; BUCKETS]));
+        self.recount = Some(Box::new(Recount { reached: None, sums: Self { buckets, ..Self::default() } }));
+    }
+
+    pub(super) const fn is_recounting(&self) -> bool {
+        self.recount.is_some()
+    }
+
+    /// Counts up to `records_max` more of the records in `index`. After the last one it corrects the sums, and returns whether
+    /// they were wrong.
+    pub(super) fn go_on_recounting(&mut self, index: &Index, records_max: usize) -> bool {
+        let Some(mut recount) = self.recount.take() else { return false };
+        let after = recount.reached.take();
+        let start = after.as_ref().map_or(Bound::Unbounded, |after| Bound::Excluded(after.as_bytes()));
+        let mut step = Step::of(prefetched(|| index.range(start)), records_max);
+        step.by_ref().for_each(|stored| recount.sums.add(stored.key_bytes(), stored.hash()));
+        recount.reached = step.reached();
+        if recount.reached.is_some() {
+            // A damaged key has a substitute, which may lie anywhere. Such a count is given up.
+            let is_sound = recount.reached.as_ref().is_some_and(|key| index.find(key.as_bytes()).is_some());
+            self.recount = (is_sound && recount.reached > after).then_some(recount);
+            return false;
+        }
+        let is_wrong = !recount.sums.agrees(self);
+        if is_wrong {
+            *self = recount.sums;
+        }
+        is_wrong
+    }
+
     /// Whether both are equal, as far as both have sums.
     pub(super) fn agrees(&self, other: &Self) -> bool {
         let buckets = self.buckets.as_ref().zip(other.buckets.as_ref());
@@ -162,9 +207,18 @@ impl Sums {
     }
 }
 
+impl Recount {
+    #[cold]
+    fn follow(&mut self, key: &[u8], hash: RecordHash) {
+        if self.reached.as_ref().is_some_and(|reached| key <= reached.as_bytes()) {
+            self.sums.add(key, hash);
+        }
+    }
+}
+
 /// The sums of the buckets of these records.
 pub(super) fn buckets_of<'a>(records: impl Iterator<Item = &'a Stored>) -> Buckets {
-    let mut sums = Sums { sum: 0, buckets: Some(Box::new([0; BUCKETS])) };
+    let mut sums = Sums { buckets: Some(Box::new([0; BUCKETS])), ..Sums::default() };
     records.for_each(|stored| sums.add(stored.key_bytes(), stored.hash()));
     sums.buckets.map_or([0; BUCKETS], |buckets| *buckets)
 }

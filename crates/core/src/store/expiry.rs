@@ -59,7 +59,8 @@ impl Expiry {
 
     /// Makes all polled keys available again.
     pub fn rearm(&mut self) {
-        self.0.iter_mut().for_each(|all| all.due.append(&mut all.polled));
+        // `append` would build the whole set again.
+        self.0.iter_mut().for_each(|all| all.due.extend(std::mem::take(&mut all.polled)));
     }
 
     /// The number of keys with a deadline.

@@ -3,6 +3,7 @@
 //! A gateway [numbers](Idempotency::of_gateway) its writes, and they arrive nearly in that order. So each gateway has a
 //! sorted queue here, and a new write only touches its two ends. In a hash map it would wait for cold memory twice.
 
+use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -10,10 +11,11 @@ use jumpgate_types::api::{Done, Idempotency};
 use jumpgate_types::base::{Instant, Version, shrink_if_sparse};
 
 use super::effect::{IdempotentWrite, Remembered};
+use super::recent::Aged;
 
 /// How long a write is remembered: twice as long as gateways retry a command.
 const KEPT_FOR: Duration = Duration::from_secs(3);
-/// The most writes that one partition remembers: 40,000 a second for [`KEPT_FOR`]. A learner gets all of them in one message.
+/// The most writes that one partition remembers: 40,000 a second for [`KEPT_FOR`].
 const COUNT_MAX: usize = 1 << 17;
 
 /// The remembered writes of all gateways to one partition.
@@ -84,12 +86,64 @@ impl GatewayWrites {
         self.queues.iter().flat_map(|queue| queue.writes.iter().map(|write| (write.arrived, queue.remembered(write))))
     }
 
-    /// Remembers a write, and forgets old ones. Of two writes with the same number, the higher version counts.
-    pub(super) fn remember(&mut self, arrived: Instant, gateway: u64, number: u64, version: Version, done: Done) {
-        let nth = self.queues.iter().position(|queue| queue.gateway == gateway).unwrap_or_else(|| {
+    /// The writes after this gateway and number, sorted by both.
+    pub(super) fn after(&self, after: Option<(u64, u64)>) -> impl Iterator<Item = (Instant, Remembered)> {
+        let mut queues: Vec<&Queue> = self.queues.iter().collect();
+        queues.sort_unstable_by_key(|queue| queue.gateway);
+        queues.into_iter().flat_map(move |queue| {
+            let first = queue.writes.partition_point(|write| Some((queue.gateway, write.number)) <= after);
+            queue.writes.range(first..).map(|write| (write.arrived, queue.remembered(write)))
+        })
+    }
+
+    /// Remembers writes of one gateway that another copy has sent `now`. One by one, each might shift thousands of others.
+    pub(super) fn merge(&mut self, now: Instant, gateway: u64, writes: &[Aged]) {
+        let nth = self.queue_of(gateway);
+        let queue = &mut self.queues[nth];
+        let write = |aged: &Aged| {
+            let (_, number) = aged.done.marked.once.gateway_and_number()?;
+            let arrived = now - Duration::from_millis(aged.age_ms);
+            Some(Write { number, arrived, version: aged.done.version, done: aged.done.marked.done })
+        };
+        let is_known = |new: &Write| queue.search(new.number).is_ok_and(|at| queue.writes[at].version >= new.version);
+        let mut new: Vec<Write> = writes.iter().filter_map(write).filter(|new| !is_known(new)).collect();
+        new.sort_unstable_by_key(|write| (write.number, Reverse(write.version)));
+        new.dedup_by_key(|write| write.number);
+        self.len -= queue.writes.len();
+        let place = new.first().map(|first| queue.writes.partition_point(|known| known.number < first.number));
+        let mut later = queue.writes.split_off(place.unwrap_or(queue.writes.len()));
+        for write in new {
+            while later.front().is_some_and(|known| known.number <= write.number) {
+                queue.writes.extend(later.pop_front().filter(|known| known.number < write.number));
+            }
+            queue.writes.push_back(write);
+        }
+        queue.writes.append(&mut later);
+        self.len += queue.writes.len();
+        self.forget_surplus();
+        self.queues.retain(|queue| !queue.writes.is_empty());
+    }
+
+    /// The place of a gateway's queue, which is empty if it is new.
+    fn queue_of(&mut self, gateway: u64) -> usize {
+        self.queues.iter().position(|queue| queue.gateway == gateway).unwrap_or_else(|| {
             self.queues.push(Queue { gateway, writes: VecDeque::new() });
             self.queues.len() - 1
-        });
+        })
+    }
+
+    fn forget_surplus(&mut self) {
+        while self.len > COUNT_MAX
+            && let Some(oldest) = self.queues.iter_mut().min_by_key(|queue| queue.since())
+        {
+            oldest.writes.pop_front();
+            self.len -= 1;
+        }
+    }
+
+    /// Remembers a write, and forgets old ones. Of two writes with the same number, the higher version counts.
+    pub(super) fn remember(&mut self, arrived: Instant, gateway: u64, number: u64, version: Version, done: Done) {
+        let nth = self.queue_of(gateway);
         let (queue, write) = (&mut self.queues[nth], Write { number, arrived, version, done });
         match queue.search(number) {
             Ok(place) if queue.writes[place].version < version => queue.writes[place] = write,
@@ -99,12 +153,7 @@ impl GatewayWrites {
                 self.len += 1;
             }
         }
-        if self.len > COUNT_MAX
-            && let Some(oldest) = self.queues.iter_mut().min_by_key(|queue| queue.since())
-        {
-            oldest.writes.pop_front();
-            self.len -= 1;
-        }
+        self.forget_surplus();
         self.forget_old(arrived);
     }
 
@@ -164,6 +213,24 @@ mod tests {
         assert!(!writes.has_old(now) && writes.has_old(now + 2 * KEPT_FOR));
         writes.forget_old(now + 2 * KEPT_FOR);
         assert_eq!((writes.len(), writes.queues.len()), (0, 0));
+    }
+
+    #[test]
+    fn merged_writes_are_like_those_that_came_one_by_one() {
+        let (mut merged, mut single, mut rng) = (GatewayWrites::default(), GatewayWrites::default(), Rng::new(7));
+        let now = Instant(1);
+        for _ in 0..40 {
+            let (gateway, first) = (rng.below(2), rng.below(200));
+            let mut random = |_| {
+                let (number, version) = (first + rng.below(30), Version(rng.below(5)));
+                single.remember(now, gateway, number, version, Done::Created);
+                let marked = IdempotentWrite { once: Idempotency::of_gateway(gateway, number), done: Done::Created };
+                Aged { done: Remembered { marked, version }, age_ms: 0 }
+            };
+            merged.merge(now, gateway, &(0..first % 20).map(&mut random).collect::<Vec<_>>());
+            merged.check_invariants();
+            assert!(merged.after(None).eq(single.after(None)));
+        }
     }
 
     #[test]

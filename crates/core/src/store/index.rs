@@ -323,6 +323,14 @@ impl Blocks {
     }
 }
 
+/// A place between two records. It may be outdated, so it is checked before each use.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Place {
+    block: usize,
+    run: usize,
+    record: usize,
+}
+
 /// A set of records, one for each key.
 #[derive(Clone, Debug, Default)]
 pub struct Index {
@@ -408,6 +416,35 @@ impl Index {
         };
         self.len += usize::from(replaced.is_none());
         replaced
+    }
+
+    /// The place after the record of `key`, if it has one.
+    pub fn place_after(&self, key: &[u8]) -> Place {
+        let blocks = self.blocks_from(key);
+        let run = blocks[0].place_of(key);
+        let record = blocks[0].children.get(run).and_then(|run| run.find(Mark::of(key), key));
+        Place { block: self.blocks().len() - blocks.len(), run, record: record.map_or(0, |record| record + 1) }
+    }
+
+    /// Whether `key` has no record and belongs at `place`, and neither a split nor another separator is needed for it.
+    pub fn is_free(&self, place: Place, key: &[u8]) -> bool {
+        let Some([block, later_blocks @ ..]) = self.blocks().get(place.block..) else { return false };
+        let Some([run, later_runs @ ..]) = block.children.get(place.run..) else { return false };
+        let Some(([.., before], later)) = run.records.split_at_checked(place.record) else { return false };
+        let next = later.first().map(Stored::key_bytes).or_else(|| later_runs.first().map(Run::first_key));
+        let next = next.or_else(|| later_blocks.first().map(Block::first_key));
+        run.len() + 1 < RUN_MAX && before.key_bytes() < key && next.is_none_or(|next| key < next)
+    }
+
+    /// Inserts a record at a place that [is free](Index::is_free) for it, and moves the place behind it.
+    pub fn insert_at(&mut self, place: &mut Place, stored: Stored) {
+        let block = match &mut self.root {
+            Root::One(block) => block,
+            Root::Several(blocks) => &mut blocks.parent.children[place.block],
+        };
+        block.children[place.run].insert(place.record, Mark::of(stored.key_bytes()), stored);
+        place.record += 1;
+        self.len += 1;
     }
 
     /// Removes and returns the record of `key`.

@@ -18,6 +18,8 @@
 //! | `expiry` | expiry times |
 //! | `usage` | [`LastUse`]: when a record was used last |
 //! | `sampling` | finds records that may be evicted |
+//! | `walk` | reads a large table in steps |
+//! | `chunk` | puts the records of a scan into a table |
 //! | `refill` | fills a table over an older copy |
 //! | `garbage` | [`Garbage`]: dropped data that takes long to free |
 //! | `digest` | [`Digest`]: checksums that copies compare |
@@ -26,6 +28,7 @@
 //!
 //! Left out: permission to read (see `replica`), memory limits and repairs (see `node` and `replica`).
 
+mod chunk;
 mod digest;
 mod effect;
 mod expiry;
@@ -40,6 +43,7 @@ mod separators;
 mod stored;
 mod table;
 mod usage;
+mod walk;
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -52,3 +56,4 @@ pub use records::Census;
 pub use stored::{RECORD_OVERHEAD_BYTES, Stored};
 pub use table::{Record, Scrubbed, Table};
 pub use usage::LastUse;
+pub(crate) use walk::Step;

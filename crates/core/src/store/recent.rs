@@ -11,7 +11,7 @@ use std::hint::black_box;
 use std::time::Duration;
 
 use bincode::{Decode, Encode};
-use jumpgate_types::api::{Decimal, Done, Fingerprint, Idempotency, IdempotencyKey};
+use jumpgate_types::api::{Decimal, Done, Fingerprint, Idempotency, IdempotencyKey, Key};
 use jumpgate_types::base::{Instant, Version, shrink_if_sparse};
 use rustc_hash::FxHashMap;
 
@@ -37,6 +37,17 @@ pub struct Aged {
     pub done: Remembered,
     /// Milliseconds since its effect reached the sender.
     pub age_ms: u64,
+}
+
+impl Aged {
+    /// Its place in a scan, if a gateway has made its key.
+    pub(crate) fn place(&self) -> Option<Key> {
+        self.done.marked.once.gateway_and_number().map(|(gateway, number)| Key::of_gateway_write(gateway, number))
+    }
+
+    fn of(now: Instant, (arrived, done): (Instant, Remembered)) -> Self {
+        Self { done, age_ms: u64::try_from(now.since(arrived).as_millis()).unwrap_or(u64::MAX) }
+    }
 }
 
 /// The remembered writes of one partition.
@@ -102,10 +113,44 @@ impl Recent {
 
     /// All remembered writes.
     pub fn iter(&self, now: Instant) -> impl Iterator<Item = Aged> {
-        let of_clients = self.order.iter().filter_map(|(at, key)| Some((*at, self.of_client(*key)?)));
-        let aged =
-            move |(at, done)| Aged { done, age_ms: u64::try_from(now.since(at).as_millis()).unwrap_or(u64::MAX) };
-        of_clients.chain(self.of_gateways.iter()).map(aged)
+        self.of_clients().chain(self.of_gateways.iter()).map(move |write| Aged::of(now, write))
+    }
+
+    fn of_clients(&self) -> impl Iterator<Item = (Instant, Remembered)> {
+        self.order.iter().filter_map(|(at, key)| Some((*at, self.of_client(*key)?)))
+    }
+
+    /// The next page for a copy whose scan has reached `after`, and the [place](Aged::place) of its last write if more follow.
+    /// A page has up to `count_max` writes of gateways that have arrived `until` then. The last one also has those of clients.
+    pub(crate) fn page(
+        &self,
+        now: Instant,
+        after: Option<&Key>,
+        until: Instant,
+        count_max: usize,
+    ) -> (Vec<Aged>, Option<Key>) {
+        let writes = self.of_gateways.after(after.and_then(Key::gateway_write));
+        let mut writes = writes.filter(|(arrived, _)| *arrived <= until).map(|write| Aged::of(now, write));
+        let mut page: Vec<Aged> = writes.by_ref().take(count_max).collect();
+        let reached = writes.next().and(page.last()).and_then(Aged::place);
+        if reached.is_none() {
+            page.splice(..0, self.of_clients().map(|write| Aged::of(now, write)));
+        }
+        (page, reached)
+    }
+
+    /// Remembers a page that another copy has sent `now`.
+    pub(crate) fn merge(&mut self, now: Instant, page: &[Aged]) {
+        let gateway_of = |aged: &Aged| aged.done.marked.once.gateway_and_number().map(|(gateway, _)| gateway);
+        for writes in page.chunk_by(|one, next| gateway_of(one) == gateway_of(next)) {
+            match gateway_of(&writes[0]) {
+                Some(gateway) => self.of_gateways.merge(now, gateway, writes),
+                // This copy already remembers newer writes. Insert these newest first, so that each goes to the front.
+                None => {
+                    writes.iter().rev().for_each(|it| self.remember(now - Duration::from_millis(it.age_ms), it.done))
+                }
+            }
+        }
     }
 
     /// The accounted size.

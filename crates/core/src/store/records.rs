@@ -9,7 +9,7 @@ use jumpgate_types::base::{Instant, Version};
 use super::Stored;
 use super::digest::{Buckets, RecordHash, Sums, buckets_of};
 use super::expiry::Expiry;
-use super::index::Index;
+use super::index::{Index, Place};
 use super::table::Parts;
 
 /// How much one table holds of a key space. Records that have expired count until they are deleted.
@@ -90,6 +90,19 @@ impl Records {
         self.forget(key, before);
         self.account(key, share);
         true
+    }
+
+    /// The same for keys in rising order. `place` is where the last one has left off, which mostly saves the search.
+    pub fn insert_next(&mut self, place: &mut Place, key: &Key, parts: Parts<'_>, hash: RecordHash) {
+        if self.index.is_free(*place, key.as_bytes()) {
+            let stored = Stored::of_parts(key, parts, hash);
+            let share = Share::of(&stored);
+            self.index.insert_at(place, stored);
+            self.account(key, share);
+        } else {
+            self.insert(key, parts, hash);
+            *place = self.index.place_after(key.as_bytes());
+        }
     }
 
     /// Stores the record of a key that has none.

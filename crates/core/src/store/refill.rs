@@ -10,6 +10,8 @@ use jumpgate_types::api::Key;
 use jumpgate_types::base::Version;
 use jumpgate_types::base::rule::{Rule, holds};
 
+use super::chunk::find;
+use super::walk::Step;
 use super::{RecordHash, Stored, Table};
 
 /// How far an older copy is replaced.
@@ -84,18 +86,30 @@ impl Table {
     /// Drops the old records that the scan has passed without bringing them. It has reached `through` (`None`: the
     /// end), and brought `keys`, which are sorted.
     pub fn pass(&mut self, through: Option<&Key>, keys: &[Key]) {
-        let Some(refill) = &self.refill else { return };
-        let is_passed = |key: &Key| through.is_none_or(|through| key <= through);
-        let old = self.scan(&[], refill.reached.as_ref()).map(Stored::key).take_while(is_passed);
-        let gone: Vec<Key> = old.filter(|key| refill.is_old(key) && keys.binary_search(key).is_err()).collect();
+        self.pass_keys(through, keys.iter());
+    }
+
+    pub(super) fn pass_keys<'a>(&mut self, through: Option<&Key>, keys: impl Iterator<Item = &'a Key>) {
+        let (Some(refill), mut keys) = (&self.refill, keys.peekable()) else { return };
+        let is_passed = |stored: &&Stored| through.is_none_or(|through| stored.key_bytes() <= through.as_bytes());
+        let passed = self.scan(&[], refill.reached.as_ref()).take_while(is_passed);
+        let missing = passed.filter(|stored| find(&mut keys, stored.key_bytes(), Key::as_bytes).is_none());
+        let gone: Vec<Key> = missing.map(Stored::key).filter(|key| refill.is_old(key)).collect();
         gone.iter().for_each(|key| self.remove(key));
-        match (&mut self.refill, through) {
-            (Some(refill), Some(through)) => {
-                refill.named = refill.named.split_off(through);
-                refill.reached = Some(through.clone());
-            }
-            (refill, _) => *refill = None,
-        }
+        let (Some(refill), Some(through)) = (&mut self.refill, through) else { return self.end_refill() };
+        let ahead = refill.named.split_off(through);
+        let passed = std::mem::replace(&mut refill.named, ahead);
+        refill.reached = Some(through.clone());
+        self.discard(passed.len(), 0, passed);
+    }
+
+    /// How far one call of [`Table::pass`] may go to read at most `records_max` records; `None` for any distance.
+    pub(crate) fn pass_limit(&self, through: Option<&Key>, records_max: usize) -> Option<Key> {
+        let records = self.walk(self.refill.as_ref()?.reached.as_ref());
+        let is_passed = |stored: &&Stored| through.is_none_or(|through| stored.key_bytes() <= through.as_bytes());
+        let mut step = Step::of(records.take_while(is_passed), records_max);
+        step.by_ref().for_each(drop);
+        step.reached()
     }
 
     /// Forgets an old flush that would remove this version of `key`. The primary's history doesn't have it, or not yet.

@@ -166,6 +166,13 @@ impl Table {
         self.remember(now - Duration::from_millis(aged.age_ms), aged.done);
     }
 
+    /// The same for many writes.
+    pub(crate) fn remember_page(&mut self, now: Instant, page: &[Aged]) {
+        if !page.is_empty() {
+            self.recent.get_or_insert_default().merge(now, page);
+        }
+    }
+
     /// Whether some remembered writes are too old `now`.
     #[must_use]
     pub fn has_old_marks(&self, now: Instant) -> bool {
@@ -374,7 +381,7 @@ impl Table {
     }
 
     /// Drops `part`, which has `count` records or keys, and these accounted `bytes`.
-    pub(super) fn discard(&mut self, count: usize, bytes: usize, part: impl RefUnwindSafe + Send + Sync + 'static) {
+    pub(crate) fn discard(&mut self, count: usize, bytes: usize, part: impl RefUnwindSafe + Send + Sync + 'static) {
         if let Some(garbage) = self.garbage.as_mut().filter(|_| is_slow_to_free(count, bytes)) {
             garbage.add(part);
         }
@@ -397,8 +404,9 @@ impl Table {
 
     /// The keys after `after` that were deleted while scanning, and by which version.
     pub fn deleted<'a>(&'a self, after: Option<&'a Key>) -> impl Iterator<Item = (&'a Key, Version)> + 'a {
-        let deleted = self.tombstones.as_deref().into_iter().flatten().map(|(key, version)| (key, *version));
-        deleted.filter(move |(key, _)| Some(*key) > after)
+        let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        let deleted = self.tombstones.iter().flat_map(move |tombstones| tombstones.range::<Key, _>(range));
+        deleted.map(|(key, version)| (key, *version))
     }
 
     /// The checksum of the table. Expired records are included.
@@ -422,6 +430,27 @@ impl Table {
     /// reads the whole table.
     pub fn recount(&mut self) -> bool {
         self.spaces_mut().fold(false, |was_wrong, records| records.recount() | was_wrong)
+    }
+
+    /// Begins a [recount](Table::recount) in steps. The table may change between them.
+    pub(crate) fn begin_recount(&mut self) {
+        self.spaces_mut().for_each(|records| records.sums.begin_recount());
+    }
+
+    /// Whether that has more steps.
+    pub(crate) fn is_recounting(&self) -> bool {
+        self.spaces().any(|records| records.sums.is_recounting())
+    }
+
+    /// Does a step of about `records_max` records. Returns whether it has corrected sums.
+    pub(crate) fn go_on_recounting(&mut self, records_max: usize) -> bool {
+        let (mut left, mut was_wrong) = (records_max, false);
+        for records in self.spaces_mut().filter(|records| records.sums.is_recounting()) {
+            was_wrong |= records.sums.go_on_recounting(&records.index, records_max);
+            let Some(rest) = left.checked_sub(records.index.len()) else { break };
+            left = rest;
+        }
+        was_wrong
     }
 
     /// The records after `after` whose keys fall into `buckets`, in key order.
@@ -537,7 +566,7 @@ impl Table {
 
     /// Where a record of `key` with this version is put; `None` for the internal keys that have no record.
     #[inline]
-    fn home(&mut self, key: &Key, version: Version) -> Option<&mut Records> {
+    pub(super) fn home(&mut self, key: &Key, version: Version) -> Option<&mut Records> {
         if key.is_text() || key.as_bytes().starts_with(&KeySpace::BINARY_PREFIX) {
             return Some(&mut self.main);
         }

@@ -9,6 +9,7 @@
 //! | `FE` n name | a name in database n | level 3 |
 //! | `FF` `d` n | all keys of database n. It has no record, and its delete empties the database | level 3 |
 //! | `FF` `r` … | a stored reply on its way to another copy | level 3 |
+//! | `FF` `w` … | how far a scan has come in the remembered writes of gateways | level 3 |
 
 use std::fmt;
 
@@ -24,6 +25,7 @@ const IN_DATABASE: u8 = 0xFE;
 const INTERNAL: u8 = 0xFF;
 const WHOLE_DATABASE: u8 = b'd';
 const REPLY: u8 = b'r';
+const GATEWAY_WRITE: u8 = b'w';
 
 /// One of the numbered databases. All its keys are in one partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode)]
@@ -138,7 +140,7 @@ impl Key {
         self.first_byte() != INTERNAL
     }
 
-    /// The key under which the stored reply with this gateway and number is sent. It sorts after all other keys.
+    /// The key under which the stored reply with this gateway and number is sent. It sorts after all records.
     #[must_use]
     pub fn of_reply(gateway: u64, number: u64) -> Self {
         Self::joined(&[INTERNAL, REPLY], &(u128::from(gateway) << 64 | u128::from(number)).to_be_bytes())
@@ -151,13 +153,26 @@ impl Key {
         Some(((both >> 64) as u64, both as u64))
     }
 
+    /// The place in a scan of the remembered write with this gateway and number. It sorts after all other keys.
+    #[must_use]
+    pub fn of_gateway_write(gateway: u64, number: u64) -> Self {
+        Self::joined(&[INTERNAL, GATEWAY_WRITE], &(u128::from(gateway) << 64 | u128::from(number)).to_be_bytes())
+    }
+
+    /// The arguments of [`Self::of_gateway_write`].
+    #[must_use]
+    pub fn gateway_write(&self) -> Option<(u64, u64)> {
+        let both = u128::from_be_bytes(self.as_bytes().strip_prefix(&[INTERNAL, GATEWAY_WRITE])?.try_into().ok()?);
+        Some(((both >> 64) as u64, both as u64))
+    }
+
     /// The key whose [bytes](Self::as_bytes) are these, if there is one.
     #[must_use]
     #[inline]
     pub fn from_stored(bytes: &[u8]) -> Option<Self> {
         let is_valid = match bytes {
             [BINARY, name @ ..] => matches!(Self::new(name), Err(KeyError::Empty | KeyError::NotUtf8 { .. })),
-            [INTERNAL, REPLY, both @ ..] => both.len() == size_of::<u128>(),
+            [INTERNAL, REPLY | GATEWAY_WRITE, both @ ..] => both.len() == size_of::<u128>(),
             [IN_DATABASE | INTERNAL, ..] => {
                 Database::of_stored(bytes).is_some() && bytes.len() <= 2 + limits::DATABASE_KEY_BYTES_MAX
             }

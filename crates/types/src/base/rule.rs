@@ -150,6 +150,8 @@ rules! {
     ReserveCatchesUp,
     /// A primary from the reserve applies uncommitted writes key by key, also those that a later primary has dropped.
     ReserveKeepsOneHistory,
+    /// A copy of the reserve that is interrupted keeps only a part of another copy's newer data.
+    ReserveMergesWholeCopies,
     /// A primary from the reserve goes by its own history, without asking the other copies for theirs.
     ReserveComparesHistories,
     /// A copy that is called back and declared down at once forgets its uncommitted writes.

@@ -10,6 +10,7 @@ use jumpgate_types::base::{Instant, NodeId, PartitionId, RequestId, Seq, Version
 use super::{SWEEP_EVERY, ShardCore, ShardOutput};
 use crate::node::feed::{FeedBody, FeedMessage, FollowerOutput, Resume, Since, SincePart, events_after, part_since};
 use crate::node::message::{AnswerMessage, NodeMessage, PartitionSet, PeerMessage};
+use crate::replica::Ring;
 
 /// How long a returning viewer waits for missing partitions before it asks again.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
@@ -62,18 +63,29 @@ impl ShardCore {
                 self.say(None, &FeedBody::Events(events));
             }
         }
-        self.bound_rings(now);
+        self.bound_rings(now, index);
     }
 
-    /// Drops the oldest effects of this shard's rings.
-    fn bound_rings(&mut self, now: Instant) {
-        let effects_max = self.options.feed_effects_max;
-        let effects_max =
-            if self.source.expects_viewers(now) { effects_max } else { effects_max.min(UNSEEN_EFFECTS_MAX) };
+    /// Drops the oldest effects of this shard's rings, after that at `index` has grown. A ring with more than half of a
+    /// limit drops its own, so that a busy partition leaves the others their history.
+    fn bound_rings(&mut self, now: Instant, index: usize) {
+        let (effects_max, has_viewers) = (self.options.feed_effects_max, self.source.expects_viewers(now));
+        let effects_max = if has_viewers { effects_max } else { effects_max.min(UNSEEN_EFFECTS_MAX) };
         let memory = self.options.memory_bytes_max / u64::from(self.options.shards);
         let bytes_max = (limits::FEED_BYTES_MAX as u64).min(memory / MEMORY_PART);
+        let is_busy = |ring: &Ring| {
+            // A single large value is no reason to drop the newest effect before the oldest.
+            has_viewers && ring.held() > 1 && (ring.held() > effects_max / 2 || ring.bytes() as u64 > bytes_max / 2)
+        };
+        if is_busy(self.replicas[index].ring()) {
+            self.ring_order.busy = Some(index);
+        }
         while self.ring_order.held() > effects_max || self.ring_bytes > bytes_max {
-            let Some(oldest) = self.ring_order.pop() else { return };
+            let busy = self.ring_order.busy.filter(|busy| is_busy(self.replicas[*busy].ring()));
+            let Some(oldest) = busy.inspect(|busy| self.ring_order.forget(*busy, 1)).or_else(|| self.ring_order.pop())
+            else {
+                return;
+            };
             self.ring_bytes -= self.replicas[oldest].evict_from_ring() as u64;
         }
     }
@@ -260,6 +272,8 @@ pub(super) struct RingOrder {
     /// How many places of each partition are empty. They are always its oldest.
     empty: Vec<usize>,
     empty_in_all: usize,
+    /// The last partition whose ring had more than half of a limit.
+    busy: Option<usize>,
 }
 
 impl RingOrder {

@@ -83,7 +83,11 @@ impl ShardCore {
         self.table_bytes = self.table_bytes.wrapping_add_signed(changes.bytes);
         self.ring_bytes = self.ring_bytes.wrapping_add_signed(changes.ring_bytes);
         let (before, after) = changes.scan_bytes;
-        self.scans.note(now, index, before, after, self.replicas[index].waits_to_scan());
+        let waits = self.replicas[index].waits_to_scan();
+        if waits.is_some() {
+            self.scans.note_size(index, self.replicas[index].is_large());
+        }
+        self.scans.note(now, index, before, after, waits);
         if changes.serves_more || changes.applied > 0 && self.deletes_awaited.remove(&partition) {
             self.retry_in.push(partition);
         }

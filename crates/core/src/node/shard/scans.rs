@@ -6,14 +6,17 @@
 //! | with enough copies, after nodes came or went | in turns with longer pauses, and with a limit of bytes a second | nothing is in danger, so clients shouldn't notice |
 //!
 //! Scans use the same connections as live replication and client requests. Those wait for the data that was sent before
-//! them, so the bytes under way are limited. A *turn* is one chunk of a large partition, or several small partitions
+//! them, so the bytes under way are limited. A *turn* is one chunk of a partition, or several small partitions
 //! together. One by one, thousands of small partitions would take longer to contact than to fill.
 //!
 //! The pause after a turn leaves the processors of both nodes to other work. It lasts a multiple of the turn's time. So
 //! it is short on idle machines, and longer when chunks wait for other work. It is also longer while clients use this
 //! shard.
 //!
-//! Waiting learners are in one of two queues. A learner of the second kind is contacted only when its turn comes,
+//! A *large* partition takes no turns, or gigabytes would have a single copy for minutes. It has several chunks under way,
+//! and only bytes a second limit it. Small partitions that have lost a copy come before it.
+//!
+//! Waiting learners are in queues. A learner of the second kind is contacted only when its turn comes,
 //! because it gets all new effects from then on. A scan that has begun continues before another one begins.
 
 use std::collections::VecDeque;
@@ -25,7 +28,7 @@ use crate::replica::{CHUNK_COSTS, Message, Replica, ScanPermit, ScanWaits};
 
 /// The cost of contacting a learner, in bytes. Each contact also causes entries in the control log.
 const GREETING_COSTS: u64 = 16 << 10;
-/// The budget of a turn, in bytes. A chunk of a large partition fills it.
+/// The budget of a turn, in bytes. A whole chunk fills it.
 const TURN_COSTS: u64 = 256 << 10;
 /// The pause after a turn, as a multiple of the turn's time, and its upper limit.
 const RESTS: Rests = Rests { times: 2, at_most: Duration::from_millis(50) };
@@ -37,6 +40,8 @@ const RESTS_BESIDE_CLIENTS: Rests = Rests { times: 32, at_most: Duration::from_m
 /// take fifteen times as long. The upper limit is for thousands of small partitions. With longer pauses, a restarted
 /// node would lack its copies for more than two seconds.
 const RESTS_IN_A_HURRY: Rests = Rests { times: 7, at_most: Duration::from_millis(10) };
+/// The bytes a second for lost copies of large partitions, if clients have used this shard lately.
+const LARGE_BYTES_PER_SECOND: u64 = 384 << 20;
 /// How long a client's request counts as recent.
 const ASKED_LATELY: Duration = Duration::from_secs(1);
 /// A turn without acks for this long doesn't stop the others any more.
@@ -53,6 +58,10 @@ pub(super) struct Scans {
     under_way_max: u64,
     under_way: u64,
     allowance: RateLimiter,
+    /// The same for lost copies of large partitions.
+    large_allowance: RateLimiter,
+    /// The large partition that [`Scans::next`] has just returned.
+    granted: Option<u16>,
     turn: Option<Turn>,
     /// When the next urgent turn may begin.
     hurried_at: Instant,
@@ -61,6 +70,7 @@ pub(super) struct Scans {
     /// The state of each partition.
     partitions: Vec<Partition>,
     hurried: VecDeque<u16>,
+    hurried_large: VecDeque<u16>,
     unhurried: VecDeque<u16>,
 }
 
@@ -85,6 +95,7 @@ struct Rests {
 struct Partition {
     /// Whether it has lost a copy that isn't replaced yet.
     is_short: bool,
+    is_large: bool,
     is_queued: bool,
     /// Its cost in a turn, in bytes.
     costs: u64,
@@ -100,8 +111,11 @@ impl Scans {
             hurried_at: Instant::ZERO,
             asked_at: None,
             allowance: RateLimiter { per_second, spent_until: Instant::ZERO },
+            large_allowance: RateLimiter { per_second: LARGE_BYTES_PER_SECOND, spent_until: Instant::ZERO },
+            granted: None,
             partitions: Vec::new(),
             hurried: VecDeque::new(),
+            hurried_large: VecDeque::new(),
             unhurried: VecDeque::new(),
         }
     }
@@ -125,14 +139,30 @@ impl Scans {
         let was_short = partition.is_short;
         partition.is_short = copies < wanted && (was_short || has_lost_one);
         if partition.is_queued && partition.is_short && !was_short {
-            self.hurried.push_back(index as u16);
+            self.queue_of(index).push_back(index as u16);
+        }
+    }
+
+    /// Notes whether the partition at `index` is large.
+    pub(super) fn note_size(&mut self, index: usize, is_large: bool) {
+        self.partition(index).is_large = is_large;
+    }
+
+    fn queue_of(&mut self, index: usize) -> &mut VecDeque<u16> {
+        match *self.partition(index) {
+            Partition { is_short: false, .. } => &mut self.unhurried,
+            Partition { is_large: false, .. } => &mut self.hurried,
+            Partition { .. } => &mut self.hurried_large,
         }
     }
 
     /// What the replica at `index` may send now, with `own` bytes under way. If clients need the processors, it must be
     /// its turn.
     pub(super) fn permit(&mut self, now: Instant, index: usize, own: u64) -> ScanPermit {
-        let is_hurried = self.partition(index).is_short;
+        let Partition { is_short: is_hurried, is_large, .. } = *self.partition(index);
+        if is_large {
+            return ScanPermit { may_send: self.granted == Some(index as u16), is_hurried, ..ScanPermit::default() };
+        }
         let fits = self.under_way.saturating_sub(own) < self.under_way_max;
         let is_its_turn = own == 0 && self.turn.as_ref().is_some_and(|turn| turn.members.contains(&(index as u16)));
         let needs_no_turn = is_hurried && !self.is_beside_clients(now);
@@ -151,7 +181,12 @@ impl Scans {
     /// Counts a message to another replica, with `filling_bytes` of a table.
     pub(super) fn charge(&mut self, message: &Message, filling_bytes: u64) {
         match message {
-            Message::ScanChunk { .. } => self.allowance.take(filling_bytes + CHUNK_COSTS),
+            Message::ScanChunk { .. } => {
+                self.allowance.take(filling_bytes + CHUNK_COSTS);
+                if self.granted.is_some() {
+                    self.large_allowance.take(filling_bytes + CHUNK_COSTS);
+                }
+            }
             Message::AttachLearner { .. } | Message::AttachWithHistory { .. } => self.allowance.take(GREETING_COSTS),
             _ => {}
         }
@@ -169,7 +204,7 @@ impl Scans {
         partition.is_queued = true;
         let greeting_costs = if waits.has_begun { 0 } else { GREETING_COSTS };
         partition.costs = (waits.bytes + CHUNK_COSTS).min(TURN_COSTS) + greeting_costs;
-        let queue = if partition.is_short { &mut self.hurried } else { &mut self.unhurried };
+        let queue = self.queue_of(index);
         match waits.has_begun {
             true => queue.push_front(index as u16),
             false => queue.push_back(index as u16),
@@ -194,30 +229,49 @@ impl Scans {
         }
     }
 
-    /// Takes the next partition that may continue from its queue.
+    /// Takes the next partition that may continue from its queue. Call it until it returns `None`.
     pub(super) fn next(&mut self, now: Instant) -> Option<usize> {
-        while self.under_way < self.under_way_max {
-            let is_hurried = !self.hurried.is_empty();
-            let first = *if is_hurried { self.hurried.front() } else { self.unhurried.front() }?;
-            let Partition { is_queued, costs, .. } = *self.partition(usize::from(first));
-            let needs_turn = !is_hurried || self.is_beside_clients(now);
-            if is_queued && needs_turn && !self.may_take_turn(now, is_hurried, costs) {
-                return None;
-            }
-            _ = if is_hurried { self.hurried.pop_front() } else { self.unhurried.pop_front() };
-            // A partition that has become urgent is in both queues.
-            if !is_queued {
-                continue;
-            }
-            self.partition(usize::from(first)).is_queued = false;
-            if needs_turn {
-                let turn = self.turn.get_or_insert(Turn { begun: now, is_hurried, members: Vec::new(), costs: 0 });
-                turn.members.push(first);
-                turn.costs += costs;
-            }
-            return Some(usize::from(first));
+        self.granted = None;
+        if self.under_way >= self.under_way_max {
+            return None;
         }
-        None
+        let next = match self.hurried.is_empty() && self.hurried_large.is_empty() {
+            true => None,
+            false => self.next_in_turns(now, true).or_else(|| self.next_large(now)),
+        };
+        let is_none_urgent = self.hurried.is_empty() && self.hurried_large.is_empty();
+        let next = next.or_else(|| is_none_urgent.then(|| self.next_in_turns(now, false))?)?;
+        let partition = self.partition(usize::from(next));
+        partition.is_queued = false;
+        self.granted = partition.is_large.then_some(next);
+        Some(usize::from(next))
+    }
+
+    /// The next large partition that has lost a copy.
+    fn next_large(&mut self, now: Instant) -> Option<u16> {
+        first_queued(&mut self.hurried_large, &self.partitions)?;
+        if !self.is_beside_clients(now) {
+            self.large_allowance.spent_until = now;
+        }
+        self.large_allowance.is_left(now).then(|| self.hurried_large.pop_front())?
+    }
+
+    /// The next partition of one of the other queues.
+    fn next_in_turns(&mut self, now: Instant, is_hurried: bool) -> Option<u16> {
+        let queue = if is_hurried { &mut self.hurried } else { &mut self.unhurried };
+        let first = first_queued(queue, &self.partitions)?;
+        let Partition { is_large, costs, .. } = *self.partition(usize::from(first));
+        let needs_turn = !is_hurried || self.is_beside_clients(now);
+        // Asking for a whole turn lets a large partition wait for the present one.
+        if needs_turn && !self.may_take_turn(now, is_hurried, if is_large { TURN_COSTS } else { costs }) {
+            return None;
+        }
+        if needs_turn && !is_large {
+            let turn = self.turn.get_or_insert(Turn { begun: now, is_hurried, members: Vec::new(), costs: 0 });
+            turn.members.push(first);
+            turn.costs += costs;
+        }
+        if is_hurried { self.hurried.pop_front() } else { self.unhurried.pop_front() }
     }
 
     /// Whether a learner with these `costs` may be filled now, in the present turn or a new one.
@@ -238,12 +292,20 @@ impl Scans {
 
     /// When the next waiting scan may continue if nothing else happens.
     pub(super) fn go_on_at(&self) -> Instant {
-        let is_hurried = !self.hurried.is_empty();
-        if self.under_way >= self.under_way_max || !is_hurried && self.unhurried.is_empty() {
+        if self.under_way >= self.under_way_max {
             return Instant::FAR;
         }
-        let given_up_at = self.turn_before(is_hurried).map_or(Instant::ZERO, |turn| turn.begun + GIVEN_UP_AFTER);
-        given_up_at.max(if is_hurried { self.hurried_at } else { self.allowance.spent_until })
+        let turn_at = |is_hurried, rested_at: Instant| {
+            self.turn_before(is_hurried).map_or(rested_at, |turn| rested_at.max(turn.begun + GIVEN_UP_AFTER))
+        };
+        let large_at = if self.hurried_large.is_empty() { Instant::FAR } else { self.large_allowance.spent_until };
+        if !self.hurried.is_empty() {
+            turn_at(true, self.hurried_at).min(large_at)
+        } else if self.hurried_large.is_empty() && !self.unhurried.is_empty() {
+            turn_at(false, self.allowance.spent_until)
+        } else {
+            large_at
+        }
     }
 
     fn partition(&mut self, index: usize) -> &mut Partition {
@@ -262,6 +324,14 @@ impl Scans {
             assert!(known.is_queued, "{} waits to be filled and isn't queued", replica.partition());
         }
     }
+}
+
+/// The first partition in `queue` that still waits. One that has become urgent is in two queues.
+fn first_queued(queue: &mut VecDeque<u16>, partitions: &[Partition]) -> Option<u16> {
+    while queue.front().is_some_and(|first| !partitions[usize::from(*first)].is_queued) {
+        queue.pop_front();
+    }
+    queue.front().copied()
 }
 
 /// A limit of bytes a second that allows advances (the "virtual scheduling" form of a leaky bucket, ITU-T I.371, the
@@ -422,6 +492,51 @@ mod tests {
         scans.note(at(1000), 2, CHUNK, 0, None);
         assert_eq!((send(&mut scans, at(7999)), scans.go_on_at()), (vec![], at(8000)));
         assert_eq!(send(&mut scans, at(8000)), [1]);
+    }
+
+    /// The bytes that large partition 0 sends in a second beside clients, if acks take a millisecond.
+    fn sent_by_large(scans: &mut Scans) -> u64 {
+        let (mut sent, mut under_way) = (0, 0);
+        scans.note_size(0, true);
+        for millis in 0..1000 {
+            let now = at(1000 * millis);
+            scans.note_request(now);
+            assert!(!scans.permit(now, 0, under_way).may_send, "only the queue lets it send");
+            scans.note(now, 0, std::mem::take(&mut under_way), 0, Some(GOES_ON));
+            while scans.next(now) == Some(0) {
+                assert!(scans.permit(now, 0, under_way).may_send);
+                let (epoch, attach) = Default::default();
+                let chunk =
+                    Message::ScanChunk { epoch, attach, after: None, records: vec![], last: false, recent: vec![] };
+                scans.charge(&chunk, TURN_COSTS - CHUNK_COSTS);
+                scans.note(now, 0, under_way, under_way + TURN_COSTS, Some(GOES_ON));
+                (sent, under_way) = (sent + TURN_COSTS, under_way + TURN_COSTS);
+            }
+            assert!(under_way <= scans.under_way_max && scans.go_on_at() > now);
+        }
+        sent
+    }
+
+    #[test]
+    fn a_large_partition_is_limited_by_bytes_a_second_and_not_by_rests() {
+        let moved = sent_by_large(&mut Scans::new(1 << 20, 64 << 20));
+        assert_eq!(moved >> 20, 64);
+        let mut scans = Scans::new(1 << 20, 64 << 20);
+        scans.note_copies(0, Some(&with_copies(2)), &with_copies(1), 2);
+        assert!(sent_by_large(&mut scans).abs_diff(LARGE_BYTES_PER_SECOND) < 4 << 20);
+    }
+
+    #[test]
+    fn small_partitions_that_have_lost_a_copy_come_before_a_large_one_which_uses_their_rests() {
+        let mut scans = scans(u64::MAX);
+        scans.note_request(at(0));
+        scans.note_size(0, true);
+        (0..3).for_each(|index| scans.note_copies(index, Some(&with_copies(2)), &with_copies(1), 2));
+        wait(&mut scans, 0..4);
+        assert_eq!(send(&mut scans, at(0)), [1, 0]);
+        scans.note(at(1000), 1, CHUNK, 0, None);
+        scans.note(at(2000), 0, CHUNK, 0, Some(GOES_ON));
+        assert_eq!((send(&mut scans, at(2000)), send(&mut scans, at(8000))), (vec![0], vec![2]));
     }
 
     #[test]

@@ -179,6 +179,7 @@ fn a_misdirected_filling_does_not_empty_an_in_sync_copy() {
 #[test]
 fn an_unresponsive_learner_starts_over_instead_of_filling_the_memory() {
     let mut net = net_with_learner();
+    net.set_options(|options| options.tail_bytes_max = 16 * size_of::<Effect>());
     net.wire.clear();
     for request in 0..40 {
         net.write(0, 100 + request, put("k", "v"));

@@ -72,7 +72,7 @@ impl Net {
     }
 
     /// The successor dies, and the record calls the late copy back. No replica is told.
-    fn decide_call_back(&mut self) {
+    pub(super) fn decide_call_back(&mut self) {
         self.wire.clear();
         self.change(|record| {
             let others = set(&[LEARNER]);

@@ -28,7 +28,7 @@ impl Net {
         self.deliver();
     }
 
-    fn tell_digests(&mut self) {
+    pub(super) fn tell_digests(&mut self) {
         let (epoch, seq, digest, backups) = self.replicas[0].to_compare().expect("it serves");
         for backup in backups {
             self.run(backup.slot.index(), |replica, now, out| {

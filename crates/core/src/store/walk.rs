@@ -1,0 +1,72 @@
+//! Reading a large table in steps, so that other work gets its turn in between.
+
+use std::iter::Peekable;
+
+use jumpgate_types::api::Key;
+
+use super::{Stored, Table};
+
+/// How many records are fetched from memory together.
+const FETCHED_AT_ONCE: usize = 16;
+/// To copy or hash this much of a key takes about as long as to fetch a record.
+const KEY_BYTES_PER_RECORD: usize = 256;
+
+/// One step through records in key order. It ends after a number of records, or fewer if their keys are long.
+pub(crate) struct Step<'a, I: Iterator<Item = &'a Stored>> {
+    records: Peekable<I>,
+    left: usize,
+    last: Option<&'a Stored>,
+}
+
+impl Table {
+    /// All records after `after`, in key order. For many records this is faster than [`Table::scan`].
+    pub(crate) fn walk<'a>(&'a self, after: Option<&'a Key>) -> impl Iterator<Item = &'a Stored> + 'a {
+        prefetched(move || self.scan(&[], after))
+    }
+
+    /// Up to `records_max` of the records after `after`.
+    pub(crate) fn step<'a>(
+        &'a self,
+        after: Option<&'a Key>,
+        records_max: usize,
+    ) -> Step<'a, impl Iterator<Item = &'a Stored> + 'a> {
+        Step::of(self.walk(after), records_max)
+    }
+}
+
+/// What `records` returns. They are scattered in memory, so this fetches several at once instead of waiting for each one.
+pub(super) fn prefetched<'a, I: Iterator<Item = &'a Stored>>(
+    records: impl Fn() -> I,
+) -> impl Iterator<Item = &'a Stored> {
+    let mut ahead = records();
+    records().enumerate().map(move |(nth, stored)| {
+        if nth % FETCHED_AT_ONCE == 0 {
+            ahead.by_ref().take(FETCHED_AT_ONCE).for_each(Stored::touch);
+        }
+        stored
+    })
+}
+
+impl<'a, I: Iterator<Item = &'a Stored>> Step<'a, I> {
+    /// Up to `records_max` of `records`, and at least one.
+    pub fn of(records: I, records_max: usize) -> Self {
+        Self { records: records.peekable(), left: records_max.max(1), last: None }
+    }
+
+    /// The last key that it has returned, where the next step begins; `None` if no record follows.
+    pub fn reached(mut self) -> Option<Key> {
+        self.records.peek().and(self.last).map(Stored::key)
+    }
+}
+
+impl<'a, I: Iterator<Item = &'a Stored>> Iterator for Step<'a, I> {
+    type Item = &'a Stored;
+
+    #[inline]
+    fn next(&mut self) -> Option<&'a Stored> {
+        let stored = self.records.next_if(|_| self.left > 0)?;
+        self.left = self.left.saturating_sub(1 + stored.key_bytes().len() / KEY_BYTES_PER_RECORD);
+        self.last = Some(stored);
+        Some(stored)
+    }
+}
