@@ -142,6 +142,7 @@ class Browser:
         return self.run(f"document.getElementById({json.dumps(element)}).textContent")
 
     def click(self, element):
+        self.until(f"{element} is enabled", f"!document.getElementById({json.dumps(element)}).disabled")
         self.run(f"document.getElementById({json.dumps(element)}).click()")
 
     def type(self, element, text):

@@ -22,6 +22,8 @@ const FEED_LIVE_WITHIN: Duration = Duration::from_secs(5);
 const FEED_PART_WITHIN: Duration = Duration::from_secs(10);
 /// The shard that collects censuses.
 const CENSUS_SHARD: ShardId = ShardId(0);
+/// A census takes every shard's lock. If one hasn't been free for this long, the status must still be answered.
+const SHARDS_ALIVE_FOR: Duration = Duration::from_secs(1);
 /// A control core that hasn't run for this long hangs.
 const PULSE_ALIVE_FOR: Duration = Duration::from_secs(2);
 
@@ -92,6 +94,9 @@ impl Core for Engine {
 
     fn census(&self, scope: CensusScope, wait: Duration) -> BoxFuture<'_, Option<ClusterCensus>> {
         Box::pin(async move {
+            if self.progress_at().is_some_and(|at| self.now().since(at) > SHARDS_ALIVE_FOR) {
+                return None;
+            }
             let ends = tokio::time::Instant::now() + wait;
             let _permit = tokio::time::timeout_at(ends, self.censuses.acquire()).await.ok()?;
             let (sender, receiver) = oneshot::channel();

@@ -31,7 +31,7 @@ async fn a_token_opens_what_it_is_for() {
     assert!(client.ask("AUTH guess").await.starts_with("!WRONGPASS "));
     assert_eq!(client.ask(&format!("AUTH {}", tokens[0])).await, "OK");
     talk(&mut client, &[("GET a", "nil"), ("DBSIZE", ":0")]).await;
-    for command in ["SET a 1", "INCR a", "EXPIRE a 1", "COPY a b", "FLUSHALL"] {
+    for command in ["SET a 1", "INCR a", "EXPIRE a 1", "COPY a b", "FLUSHALL", "CONFIG RESETSTAT"] {
         assert!(client.ask(command).await.starts_with("!NOPERM "), "{command}");
     }
     let hello = client.ask(&format!("HELLO 3 AUTH anybody {}", tokens[1])).await;
