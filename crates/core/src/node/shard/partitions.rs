@@ -22,6 +22,8 @@ use crate::store::Garbage;
 const TOLD_AT_ONCE: usize = 128;
 /// The pause between two such steps.
 const TELL_EVERY: Duration = Duration::from_millis(4);
+/// A table is large if it has this many times the bytes that may be under way to learners.
+const LARGE_TABLE_WINDOWS: usize = 32;
 
 impl ShardCore {
     /// Continues the waiting scans that may send now.
@@ -170,6 +172,7 @@ impl ShardCore {
         let Some(settings) = self.view.settings.filter(|_| self.replicas.is_empty()) else { return };
         let options = Arc::new(ReplicaOptions {
             tail_effects_max: self.options.tail_effects_max,
+            large_table_bytes: LARGE_TABLE_WINDOWS.saturating_mul(self.options.filling_bytes_max as usize),
             min_copies: settings.min_copies,
             value_bytes_max: self.options.value_bytes_max,
             evict_in_databases: self.options.evict_in_databases,
