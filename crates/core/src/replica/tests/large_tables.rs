@@ -128,6 +128,7 @@ fn an_older_copy_drops_what_the_primary_lacks_a_few_records_at_a_time() {
 #[test]
 fn a_comparison_reads_a_few_records_for_each_message() {
     let mut net = Net::large();
+    net.set_options(|options| options.scan_chunk_bytes = 1 << 20);
     let surplus = Record { value: Blob::default(), content_type: None, version: Version(1), expires_at: None };
     (0..40).for_each(|nth| net.replicas[1].forge(&key(&format!("k050-{nth}")), Some(surplus.clone())));
     net.replicas[1].forge(&key(&name(KEYS - 1)), None);
