@@ -214,7 +214,7 @@ impl Cluster {
                 ShardOutput::Reply { result: Ok(_), .. } => self.writes.done += 1,
                 ShardOutput::Reply { result: Err(error), .. } => panic!("a write has failed: {error}"),
                 ShardOutput::Propose(change) => self.proposals.push(change),
-                // A server frees it on another thread.
+                // A server frees it on another thread. If this one is idle meanwhile, the allocator leaves it the most to do.
                 ShardOutput::Garbage(more) => garbage.push(more),
                 _ => {}
             }
@@ -225,7 +225,7 @@ impl Cluster {
         self.longest_hold = self.longest_hold.max(took);
         self.nodes[slot].busy_until = now + took;
         if !garbage.is_empty() {
-            std::thread::spawn(move || drop(garbage));
+            std::thread::spawn(move || drop(garbage)).join().expect("it only frees");
         }
     }
 }

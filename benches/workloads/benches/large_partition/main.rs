@@ -43,6 +43,8 @@ fn main() {
     bench.phase("failover", Bench::fail_over);
     bench.phase("fill under writes", Bench::fill);
     bench.phase("compare and repair under writes", Bench::repair);
+    bench.phase("drop a copy", Bench::drop_copy);
+    bench.phase("writes after it is freed", Bench::write_for_a_second);
     bench.phase("writes without the late copy", Bench::leave_behind);
     bench.phase("call back the reserve", Bench::call_back);
     bench.phase("fill over an older copy", Bench::fill);
@@ -180,10 +182,21 @@ impl Bench {
         format!("with the wait for the next comparison, {writes} writes/s")
     }
 
-    /// Node 1 stands still and goes into the reserve. Node 2 leads, and fills node 0 until that has most of the table.
-    fn leave_behind(&mut self) -> String {
+    /// Node 0 comes back, and learns that it has no copy any more.
+    fn drop_copy(&mut self) -> String {
         self.cluster.set_paused(0, false);
         self.cluster.change(|_| {});
+        String::new()
+    }
+
+    /// All nodes have one heap here, so it doesn't matter that the writes go to other nodes.
+    fn write_for_a_second(&mut self) -> String {
+        let until = self.cluster.now + Duration::from_secs(1);
+        format!("{} writes/s", self.write_until(|cluster| cluster.now >= until))
+    }
+
+    /// Node 1 stands still and goes into the reserve. Node 2 leads, and fills node 0 until that has most of the table.
+    fn leave_behind(&mut self) -> String {
         self.cluster.set_paused(1, true);
         self.cluster.change(|record| {
             (record.epoch, record.primary, record.in_sync) = (Epoch(3), Some(Slot(2)), slots(&[2]));
