@@ -7,7 +7,7 @@ use std::cmp::Ordering;
 use std::iter::Peekable;
 
 use jumpgate_types::api::{Database, Key};
-use jumpgate_types::base::rule::{Rule, holds};
+use jumpgate_types::base::rule::{Rule, forbids};
 
 use super::index::Place;
 use super::{Record, RecordHash, Stored, Table};
@@ -58,7 +58,8 @@ impl Table {
         let is_flushed =
             |database: Database| self.tombstones.as_ref().is_some_and(|it| it.contains_key(&Key::all_of(database)));
         let has_flush = Database::all().chain([Database::SCRIPTS]).any(is_flushed);
-        if has_flush || deleted.len() == 4 * records.len() || !holds(Rule::NewerRecordsStay) {
+        let is_plain = !has_flush && deleted.len() < 4 * records.len();
+        if !forbids(Rule::NewerRecordsStay, is_plain) {
             return vec![Known::Other; records.len()];
         }
         let mut deleted = deleted.into_iter().peekable();
