@@ -1,18 +1,22 @@
-//! The shards behind their locks, the messages on their way to them, and kept copies. `requests` has the gateways' calls.
+//! The shards behind their locks, the messages on their way to them, and kept copies. `requests` has the gateways' calls,
+//! and `turns` the threads for scripts.
 
 mod requests;
+mod turns;
 
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, TryLockError};
 use std::task::Waker;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
 use jumpgate_core::keep::Offer;
 use jumpgate_core::node::message::{NodeMessage, PeerMessage};
-use jumpgate_core::node::{ControlEvent, Destination, HostAction, Load, ShardCore, ShardOutput, Submitted, View};
+use jumpgate_core::node::{
+    ControlEvent, Destination, HOLD_WORK_MAX, HostAction, Load, ShardCore, ShardOutput, Submitted, Turn, View,
+};
 use jumpgate_core::replica::KeptCopy;
 use jumpgate_gateway::service::{Answer, Completion, FeedItem, FeedSender};
 use jumpgate_gateway::telemetry::metrics::Rejections;
@@ -24,6 +28,7 @@ use smallvec::SmallVec;
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
+use self::turns::Turns;
 use super::clock::Clock;
 use super::pulse::{ControlCounts, ControlInput};
 use super::transport::StreamTransport;
@@ -81,6 +86,7 @@ pub struct Engine {
     memory_peak_bytes: AtomicU64,
     /// Stream messages that reached no core.
     rejections: Rejections,
+    turns: Arc<Turns>,
     events: EventSink,
     host: OnceLock<Arc<dyn Host>>,
     /// What the control core last knew about kept data.
@@ -96,6 +102,7 @@ struct Deferred {
     /// For other shards of this node.
     messages: Vec<PeerMessage>,
     proposals: Vec<InSyncChange>,
+    turns: SmallVec<[Box<Turn>; 1]>,
 }
 
 impl Engine {
@@ -111,8 +118,10 @@ impl Engine {
         let options = Arc::new(options);
         let view = Arc::new(View { me: options.me, ..View::default() });
         let locked = |shard| LockedShard::new(ShardId(shard), &options, clock.now());
-        Arc::new(Self {
-            shards: (0..options.shards).map(locked).collect(),
+        let shards = (0..options.shards).map(locked).collect();
+        Arc::new_cyclic(|engine| Self {
+            turns: Turns::new(engine.clone()),
+            shards,
             advertised: options.advertised.iter().map(|url| Arc::from(url.as_str())).collect(),
             view: ArcSwap::new(view),
             lease_until: AtomicU64::new(0),
@@ -194,9 +203,13 @@ impl Engine {
     /// A lock that is held but changes hands is no stall, because each holder reports progress.
     fn look_after_shards(&self) {
         for locked in &self.shards {
-            if let Some(state) = locked.try_lock() {
-                locked.progress_at.store(self.now().0, Ordering::Relaxed);
-                drop(state);
+            if let Some(mut state) = locked.try_lock() {
+                let (now, since) = (self.now(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
+                locked.progress_at.store(now.0, Ordering::Relaxed);
+                // A thread that was interrupted between both clocks would take that for a step of the time of day.
+                if self.now().since(now) < Duration::from_millis(1) {
+                    state.shard.handle_time_of_day(now, since.as_micros() as u64);
+                }
             }
         }
         self.memory_peak_bytes.fetch_max(LockedShard::share_memory(&self.shards), Ordering::Relaxed);
@@ -289,6 +302,7 @@ impl Engine {
         while !deferred.is_empty() {
             let now_due = std::mem::take(&mut deferred);
             now_due.wakers.into_iter().for_each(Waker::wake);
+            now_due.turns.into_iter().for_each(|turn| self.turns.submit(turn));
             if !now_due.proposals.is_empty() {
                 self.tell_control(ControlInput::Proposals(now_due.proposals));
             }
@@ -373,6 +387,7 @@ impl Engine {
                     self.in_sync_changes.fetch_add(1, Ordering::Relaxed);
                     deferred.proposals.push(change);
                 }
+                ShardOutput::Turn(turn) => deferred.turns.push(turn),
                 ShardOutput::Notice(event) => self.handle_event(&event),
                 ShardOutput::Garbage(garbage) => super::garbage::free(garbage),
             }
@@ -410,7 +425,11 @@ impl Engine {
 
 impl Deferred {
     fn is_empty(&self) -> bool {
-        self.wakers.is_empty() && self.every_shard.is_empty() && self.messages.is_empty() && self.proposals.is_empty()
+        self.wakers.is_empty()
+            && self.every_shard.is_empty()
+            && self.messages.is_empty()
+            && self.proposals.is_empty()
+            && self.turns.is_empty()
     }
 
     fn add(&mut self, more: Self) {
@@ -418,6 +437,7 @@ impl Deferred {
         self.every_shard.extend(more.every_shard);
         self.messages.extend(more.messages);
         self.proposals.extend(more.proposals);
+        self.turns.extend(more.turns);
     }
 }
 
@@ -589,20 +609,32 @@ impl Engine {
             for message in messages.by_ref().take(MESSAGES_AT_ONCE) {
                 self.sort(frame, accepted, message, &mut for_shards);
             }
-            // Locks each shard once for all its messages, in their order.
             let from = frame.envelope.from;
             for (shard, messages) in
                 (0..).map(ShardId).zip(&mut for_shards).filter(|(_, messages)| !messages.is_empty())
             {
-                self.with_shard(shard, |state, now| {
-                    if messages.len() > 1 {
-                        state.shard.prefetch_messages(messages);
-                    }
-                    messages.drain(..).for_each(|message| hand_over(&mut state.shard, now, from, message));
-                });
+                self.hand_over_all(shard, from, messages);
             }
         }
         SORTED.set(for_shards);
+    }
+
+    /// Passes messages to a shard in their order. It releases the lock in between if they make much work.
+    fn hand_over_all(&self, shard: ShardId, from: NodeId, messages: &mut Vec<PeerMessage>) {
+        let mut messages = messages.drain(..);
+        while messages.len() > 0 {
+            self.with_shard(shard, |state, now| {
+                if messages.len() > 1 {
+                    state.shard.prefetch_messages(messages.as_slice());
+                }
+                for message in messages.by_ref() {
+                    hand_over(&mut state.shard, now, from, message);
+                    if state.shard.hold_work() >= HOLD_WORK_MAX / 2 {
+                        break;
+                    }
+                }
+            });
+        }
     }
 
     /// Adds one message to those for the same shard.

@@ -12,6 +12,8 @@
 //! is held for one input, or for the messages of one frame, and never across an await. Messages to a peer are queued
 //! under the shard's lock, to keep their order. The peer's queue has its own lock, which is taken last.
 //!
+//! Scripts and long commands run on threads of their own, and lock a shard only for each key that they read.
+//!
 //! The pulse has its own thread, so a vote or a heartbeat never waits for large data or for a client.
 //!
 //! So heartbeats would go on even if all other threads hung. A task on the worker threads therefore reports every 40 ms

@@ -79,7 +79,7 @@ structs! {
     VerificationStatus { verified_ms: Option<u64>, differences: u64, repairs: u64 };
 }
 
-// `AdminAction::DeleteSetAside` and `Change::Rewrite` are newer than 0.2.0. New variants break exhaustive matches.
+// `AdminAction::DeleteSetAside`, `Change::Rewrite` and both `Run` are newer than 0.2.0. New variants break exhaustive matches.
 enums! {
     AdminAction { Transfer { to: Option<String> }, AddNode { node: String }, RemoveNode { node: String },
         Drain { node: String }, InitForce { without: Vec<String> }, UnsafeRecover, AcceptLoss, FinishUpgrade,
@@ -104,13 +104,14 @@ enums! {
         content_type: Option<ContentType>, ttl_ms: Option<u64>, mode: PutMode, precondition: Precondition },
         Delete { key: Key, precondition: Precondition },
         List { prefix: Blob, after: Option<Key>, limit: u32, values: bool },
-        Change { key: Key, change: Change, precondition: Precondition, returns: Returns }, Batch(Vec<BatchPart>) }
+        Change { key: Key, change: Change, precondition: Precondition, returns: Returns }, Batch(Vec<BatchPart>),
+        Run(jumpgate_types::redis::Attempt, std::sync::Arc<jumpgate_types::redis::Run>) }
     PutMode { Upsert, Create }
     Returns { Nothing, Before, After }
     Response { Value(Value), NotFound, NotFoundDegraded, Written { version: Version, created: bool, copies: u8 },
         Deleted { version: Version, copies: u8 }, Page(Page), Replayed { version: Version, done: Done, copies: u8 },
         Changed { version: Version, done: Done, copies: u8, value: Option<Value> },
-        Batch { parts: Vec<Option<(Version, Done)>>, copies: u8 } }
+        Batch { parts: Vec<Option<(Version, Done)>>, copies: u8 }, Run(jumpgate_types::redis::RunReplies) }
     Role { Starting, Learner, Follower, Candidate, Leader, Dead }
 }
 

@@ -71,7 +71,7 @@ const UNORDERED_ALLOWED: &[(&str, &str, &str)] = &[];
 
 /// The parts of bincode that may be used outside of `codec`: those for deriving and implementing its traits. Its
 /// functions need a configuration, and only that of `codec` has a limit of bytes.
-const BINCODE_ANYWHERE: [&str; 6] = ["Encode", "Decode", "BorrowDecode", "de", "enc", "error"];
+const BINCODE_ANYWHERE: [&str; 7] = ["Encode", "Decode", "BorrowDecode", "impl_borrow_decode", "de", "enc", "error"];
 
 const FUNCTION_LINES_MAX: usize = 70;
 

@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use jumpgate_types::api::Key;
+use jumpgate_types::api::{Key, KeySpace};
 use jumpgate_types::base::Blob;
-use jumpgate_types::redis::Failure;
+use jumpgate_types::redis::{Failure, Words};
 
 use crate::number;
 
@@ -21,19 +21,47 @@ pub struct Args<'a> {
     ranges: &'a [Range<u32>],
     /// The same bytes, if a value may share their memory.
     shared: Option<&'a Bytes>,
+    /// The key space of the keys that it names.
+    pub space: KeySpace,
 }
 
 impl<'a> Args<'a> {
     /// These ranges of `bytes`. Parsing copies the values.
     #[must_use]
     pub const fn new(bytes: &'a [u8], ranges: &'a [Range<u32>]) -> Self {
-        Self { bytes, ranges, shared: None }
+        Self { bytes, ranges, shared: None, space: KeySpace::Main }
     }
 
     /// These ranges of `bytes`. A value that fills most of them keeps their memory instead of a copy.
     #[must_use]
     pub fn shared(bytes: &'a Bytes, ranges: &'a [Range<u32>]) -> Self {
-        Self { bytes, ranges, shared: Some(bytes) }
+        Self { bytes, ranges, shared: Some(bytes), space: KeySpace::Main }
+    }
+
+    /// The arguments in `words`.
+    #[must_use]
+    pub fn of(words: &'a Words, space: KeySpace) -> Self {
+        Self { space, ..Self::shared(&words.bytes().0, words.ranges()) }
+    }
+
+    /// The same arguments, with their keys in `space`.
+    #[must_use]
+    pub const fn in_space(self, space: KeySpace) -> Self {
+        Self { space, ..self }
+    }
+
+    /// The same arguments in a buffer of their own, unless they may share theirs.
+    #[must_use]
+    pub fn to_words(self) -> Words {
+        let end = self.range(self.count().saturating_sub(1)).end;
+        let copy = || Blob::from(self.bytes.get(..end).unwrap_or_default());
+        Words::new(self.shared.map_or_else(copy, |all| Blob(all.clone())), self.ranges)
+    }
+
+    /// Whether an argument is `word`, in any case.
+    #[must_use]
+    pub fn is(self, nth: usize, word: &str) -> bool {
+        self.get(nth).eq_ignore_ascii_case(word.as_bytes())
     }
 
     /// The number of arguments, with the name.
@@ -64,10 +92,12 @@ impl<'a> Args<'a> {
     }
 
     pub(crate) fn key(self, nth: usize) -> Result<Key, Failure> {
-        Key::new(self.get(nth)).map_err(|error| Failure::generic(error.to_string()))
+        Key::in_space(self.space, self.get(nth)).map_err(|error| Failure::generic(error.to_string()))
     }
 
-    pub(crate) fn value(self, nth: usize) -> Blob {
+    /// An argument as a value, which shares the buffer if it fills most of it.
+    #[must_use]
+    pub fn value(self, nth: usize) -> Blob {
         let value = self.get(nth);
         match self.shared.filter(|_| value.len() >= SHARED_BYTES_MIN) {
             Some(all) if all.len() - value.len() <= all.len() / UNUSED_PART_MAX => Blob(all.slice(self.range(nth))),
@@ -76,7 +106,7 @@ impl<'a> Args<'a> {
     }
 
     pub(crate) fn integer(self, nth: usize) -> Result<i64, Failure> {
-        number::integer(self.get(nth)).ok_or_else(|| Failure::generic("value is not an integer or out of range"))
+        number::integer(self.get(nth)).ok_or_else(number::no_integer)
     }
 
     pub(crate) fn text(self, nth: usize) -> String {

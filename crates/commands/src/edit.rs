@@ -95,8 +95,6 @@ pub enum Edit {
     String(StringEdit),
     /// `EXISTS` and `TOUCH`
     Exists,
-    /// Returns this answer if the key exists, else an error.
-    Find(Reply),
     /// `TYPE`
     Type,
     /// Returns the expiry: -1 without one, and -2 for a missing key.
@@ -208,12 +206,15 @@ impl Expiry {
 pub struct Expired;
 
 impl Edit {
+    /// `DEL` of one key.
+    pub const DELETE: Self = Self::Delete { condition: Condition::Always };
+
     /// Whether it can't change the key.
     #[inline]
     pub const fn is_read(&self) -> bool {
         match self {
             Self::String(edit) => edit.is_read(),
-            Self::Exists | Self::Find(_) | Self::Type | Self::Ttl(_) => true,
+            Self::Exists | Self::Type | Self::Ttl(_) => true,
             Self::Expire { .. } | Self::Persist | Self::Delete { .. } | Self::Store { .. } => false,
         }
     }
@@ -228,14 +229,26 @@ impl Edit {
         }
     }
 
+    /// The new value, if it brings a whole one.
+    pub(crate) fn value(&self) -> Option<&Blob> {
+        match self {
+            Self::String(StringEdit::Set(set)) => Some(&set.value),
+            Self::Store { record, .. } => Some(&record.value),
+            _ => None,
+        }
+    }
+
+    /// Whether it counts as a hit or a miss.
+    pub const fn is_lookup(&self) -> bool {
+        if let Self::String(edit) = self { edit.is_lookup() } else { self.is_read() }
+    }
+
     /// Changes the state and returns the answer.
     pub fn apply(&self, state: &mut State, context: Context) -> Reply {
         let record = state.record.as_ref();
         match self {
             Self::String(edit) => edit.apply(state, context).into(),
             Self::Exists => Reply::Number(i64::from(record.is_some())),
-            Self::Find(reply) if record.is_some() => reply.clone(),
-            Self::Find(_) => Failure::generic("no such key").into(),
             Self::Type => Reply::status(if record.is_some() { "string" } else { "none" }),
             Self::Ttl(query) => Reply::Number(record.map_or(-2, |record| query.answer(record.ttl, context.now_ms))),
             Self::Delete { condition } => {
@@ -290,11 +303,21 @@ impl ExpireCondition {
                 b"XX" => condition.xx = true,
                 b"GT" => condition.gt = true,
                 b"LT" => condition.lt = true,
-                _ => return Err(Failure::generic("the options are NX, XX, GT and LT")),
+                _ => {
+                    return Err(Failure::generic(format!(
+                        "Unsupported option {:.128}",
+                        String::from_utf8_lossy(option)
+                    )));
+                }
             }
         }
-        let excludes = condition.nx && (condition.xx || condition.gt || condition.lt) || condition.gt && condition.lt;
-        if excludes { Err(Failure::generic("NX goes with no other option, and GT not with LT")) } else { Ok(condition) }
+        if condition.nx && (condition.xx || condition.gt || condition.lt) {
+            Err(Failure::generic("NX and XX, GT or LT options at the same time are not compatible"))
+        } else if condition.gt && condition.lt {
+            Err(Failure::generic("GT and LT options at the same time are not compatible"))
+        } else {
+            Ok(condition)
+        }
     }
 
     /// Whether the condition allows to change the remaining time from `old` to `new`. `None` is never.

@@ -1,31 +1,41 @@
-//! Redis' commands and replies, and the rules for repeating a write.
+//! Redis' commands: their syntax, their effect on a draft, and the rules by which a gateway has them executed once.
 //!
 //! The crate is pure: it uses no socket, clock, thread or source of randomness. Times are arguments.
 //!
 //! ```text
-//! Args ─▶ command::parse ─▶ Command ─▶ an Edit for each key ─▶ Edit::apply(&mut State, Context) ─▶ Reply
+//! at the gateway   Args ─▶ command::parse ─▶ Lane ─▶ Run
+//! at the primary   Run ─▶ run::execute ─▶ the handler in each command's row ─▶ Draft ─▶ changes and replies
 //! ```
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`args`] | the arguments of a command |
-//! | [`table`] | the commands with their flags and keys, and alternatives to missing ones |
-//! | [`command`] | parsed commands, and their syntax |
-//! | [`edit`], [`strings`] | the effect of commands on one key: of any type, and a string |
-//! | [`transaction`] | commands on several keys that change together |
-//! | [`script`] | what an interpreter of scripts has to do |
+//! | [`args`], [`command`] | the arguments of a command, and the command as a gateway sees it |
+//! | [`table`] | what a row says, all rows by name, and alternatives to missing commands |
+//! | [`strings`], [`keys`], [`keyspace`], [`scripting`], [`connection`] | the families, each with its rows and their handlers |
+//! | [`edit`] | the effect of a command on one key |
+//! | [`run`], [`draft`], [`source`] | the steps of a run, their changes, and the data under these |
+//! | [`script`], [`loaded_scripts`] | what an interpreter has to do, and what `SCRIPT LOAD` has loaded |
+//! | [`lane`] | a gateway's requests for commands that must keep their order |
+//! | [`retry`] | whether and when any other failed write is sent again |
 //! | [`number`], [`glob`] | numbers in values, and patterns of keys |
-//! | [`retry`] | whether and when a failed write is sent again, for all protocols |
 //!
-//! The caller reads and writes RESP, runs Lua, and loads and stores the [`edit::State`] of each key.
+//! To add a command, add its row and its handler to the file of its family.
 
 pub mod args;
 pub mod command;
+pub mod connection;
+pub mod draft;
 pub mod edit;
 pub mod glob;
+pub mod keys;
+pub mod keyspace;
+pub mod lane;
+pub mod loaded_scripts;
 pub mod number;
 pub mod retry;
+pub mod run;
 pub mod script;
+pub mod scripting;
+pub mod source;
 pub mod strings;
 pub mod table;
-pub mod transaction;

@@ -3,6 +3,7 @@
 //! Decimal numbers are added in units of 10⁻¹⁷, so `0.1 + 0.2` is `0.3`. Too large ones are added as `f64`.
 
 use jumpgate_types::api::Decimal;
+use jumpgate_types::redis::Failure;
 
 /// Digits after the point.
 const DIGITS: u32 = 17;
@@ -15,6 +16,11 @@ pub const TEXT_BYTES_MAX: usize = (5 << 10) - 1;
 /// Parses an integer in its shortest form, as nodes do when they count.
 pub fn integer(text: &[u8]) -> Option<i64> {
     if text.len() > TEXT_BYTES_MAX { None } else { Decimal::parse_whole(text) }
+}
+
+/// The error for an argument or a value that [`integer`] refuses.
+pub fn no_integer() -> Failure {
+    Failure::generic("value is not an integer or out of range")
 }
 
 /// The sum of two decimal numbers. `None` if one of them or the sum isn't finite.

@@ -1,9 +1,7 @@
 //! What an interpreter of scripts has to do. The crate `jumpgate-lua` has the real one, and the simulator has its own.
 
+pub use jumpgate_types::redis::Digest;
 use jumpgate_types::redis::{Failure, Protocol, Reply, Words};
-
-/// The SHA-1 hash of a script's text.
-pub type Digest = [u8; 20];
 
 /// Runs scripts, one at a time.
 pub trait Interpreter {

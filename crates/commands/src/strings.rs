@@ -1,10 +1,210 @@
-//! The effect of commands on strings.
+//! Commands on strings: their rows, their syntax and their effect.
 
 use jumpgate_types::base::{Blob, limits};
 use jumpgate_types::redis::{Failure, Reply};
 
-use crate::edit::{Condition, Context, Expired, Expiry, Record, State};
+use crate::args::Args;
+use crate::command::Fold;
+use crate::draft::Draft;
+use crate::edit::{Condition, Context, Edit, Expired, Expiry, Record, State};
+use crate::keys::invalid_time;
 use crate::number;
+use crate::table::{EVERY, FILL, GROW, Handler, ONE, PAIRS, READ, Spec, WRITE, row};
+
+const TEXT_READ: &str = "read string fast";
+const TEXT_WRITE: &str = "write string fast";
+
+/// The commands of this family.
+#[rustfmt::skip]
+pub(crate) static COMMANDS: &[Spec] = &[
+    row("append", 3, GROW, ONE, TEXT_WRITE, "string", "2.0.0", "Adds to the end of a value",
+        Handler::Edit(|args| edit(StringEdit::Append(args.value(2))))),
+    row("decr", 2, GROW, ONE, TEXT_WRITE, "string", "1.0.0", "Subtracts one from a number",
+        Handler::Edit(|_| edit(StringEdit::IncrBy(-1)))),
+    row("decrby", 3, GROW, ONE, TEXT_WRITE, "string", "1.0.0", "Subtracts from a number",
+        Handler::Edit(parse_decrby)),
+    row("delex", -2, WRITE, ONE, TEXT_WRITE, "string", "8.4.0", "Deletes a key if its value equals or differs from another",
+        Handler::Edit(parse_delex)),
+    row("delifeq", 3, WRITE, ONE, TEXT_WRITE, "string", "9.0.0", "Deletes a key if it has this value",
+        Handler::Edit(|args| Ok(Edit::Delete { condition: Condition::Equal(Box::new(args.value(2))) }))),
+    row("get", 2, READ, ONE, TEXT_READ, "string", "1.0.0", "Returns a value",
+        Handler::Edit(|_| edit(StringEdit::Get))),
+    row("getdel", 2, WRITE, ONE, TEXT_WRITE, "string", "6.2.0", "Returns a value and deletes its key",
+        Handler::Edit(|_| edit(StringEdit::GetDel))),
+    row("getex", -2, WRITE, ONE, TEXT_WRITE, "string", "6.2.0", "Returns a value and changes its expiry",
+        Handler::Edit(|args| edit(StringEdit::GetEx(parse_getex(args)?)))),
+    row("getrange", 4, "readonly", ONE, "read string slow", "string", "2.4.0", "Returns a part of a value",
+        Handler::Edit(parse_getrange)),
+    row("getset", 3, GROW, ONE, TEXT_WRITE, "string", "1.0.0", "Stores a value and returns the previous one",
+        Handler::Edit(|args| Ok(set(args.value(2), Condition::Always, Expiry::Forever, SetReply::OldValue)))),
+    row("incr", 2, GROW, ONE, TEXT_WRITE, "string", "1.0.0", "Adds one to a number",
+        Handler::Edit(|_| edit(StringEdit::IncrBy(1)))),
+    row("incrby", 3, GROW, ONE, TEXT_WRITE, "string", "1.0.0", "Adds to a number",
+        Handler::Edit(|args| edit(StringEdit::IncrBy(args.integer(2)?)))),
+    row("incrbyfloat", 3, GROW, ONE, TEXT_WRITE, "string", "2.6.0", "Adds to a decimal number",
+        Handler::Edit(parse_incrbyfloat)),
+    row("mget", -2, READ, EVERY, TEXT_READ, "string", "1.0.0", "Returns several values",
+        Handler::Each(Fold::List, |_, _| Edit::String(StringEdit::Get))),
+    row("mset", -3, FILL, PAIRS, "write string slow", "string", "1.0.1", "Stores several values",
+        Handler::Each(Fold::Ok, set_pair)),
+    row("msetnx", -3, FILL, PAIRS, "write string slow", "string", "1.0.1", "Stores several values if none of the keys exists",
+        Handler::Draft(msetnx)),
+    row("psetex", 4, FILL, ONE, "write string slow", "string", "2.6.0", "Stores a value with a time to live in milliseconds",
+        Handler::Edit(|args| parse_setex(args, 1, "psetex"))),
+    row("set", -3, FILL, ONE, "write string slow", "string", "1.0.0", "Stores a value",
+        Handler::Edit(|args| edit(StringEdit::Set(parse_set(args)?)))),
+    row("setex", 4, FILL, ONE, "write string slow", "string", "2.0.0", "Stores a value with a time to live in seconds",
+        Handler::Edit(|args| parse_setex(args, 1000, "setex"))),
+    row("setnx", 3, GROW, ONE, TEXT_WRITE, "string", "1.0.0", "Stores a value if the key is missing",
+        Handler::Edit(|args| Ok(set(args.value(2), Condition::Missing, Expiry::Forever, SetReply::Number)))),
+    row("setrange", 4, FILL, ONE, "write string slow", "string", "2.2.0", "Overwrites a part of a value",
+        Handler::Edit(parse_setrange)),
+    row("strlen", 2, READ, ONE, TEXT_READ, "string", "2.2.0", "Returns the length of a value",
+        Handler::Edit(|_| edit(StringEdit::StrLen))),
+    row("substr", 4, "readonly", ONE, "read string slow", "string", "1.0.0", "Returns a part of a value",
+        Handler::Edit(parse_getrange)),
+];
+
+// ---- syntax ---------------------------------------------------------------------------------------------------------
+
+const fn edit(edit: StringEdit) -> Result<Edit, Failure> {
+    Ok(Edit::String(edit))
+}
+
+const fn set(value: Blob, condition: Condition, expiry: Expiry, reply: SetReply) -> Edit {
+    Edit::String(StringEdit::Set(Set { value, condition, expiry, reply }))
+}
+
+/// Sets the key at `nth` to the argument after it.
+fn set_pair(args: Args<'_>, nth: usize) -> Edit {
+    set(args.value(nth + 1), Condition::Always, Expiry::Forever, SetReply::Ok)
+}
+
+fn parse_setex(args: Args<'_>, unit: i64, name: &str) -> Result<Edit, Failure> {
+    Ok(set(args.value(3), Condition::Always, Expiry::For(duration(args, 2, unit, name)?), SetReply::Ok))
+}
+
+fn parse_decrby(args: Args<'_>) -> Result<Edit, Failure> {
+    let number = args.integer(2)?.checked_neg();
+    edit(StringEdit::IncrBy(number.ok_or_else(|| Failure::generic("decrement would overflow"))?))
+}
+
+fn parse_incrbyfloat(args: Args<'_>) -> Result<Edit, Failure> {
+    let number = (args.get(2).len() <= number::TEXT_BYTES_MAX).then(|| args.text(2));
+    let number = number.filter(|number| number::float(number).is_some());
+    edit(StringEdit::IncrByFloat(number.ok_or_else(|| Failure::generic("value is not a valid float"))?))
+}
+
+fn parse_getrange(args: Args<'_>) -> Result<Edit, Failure> {
+    edit(StringEdit::GetRange(args.integer(2)?, args.integer(3)?))
+}
+
+fn parse_setrange(args: Args<'_>) -> Result<Edit, Failure> {
+    let at = usize::try_from(args.integer(2)?).map_err(|_| Failure::generic("offset is out of range"))?;
+    edit(StringEdit::SetRange(at, args.value(3)))
+}
+
+fn parse_delex(args: Args<'_>) -> Result<Edit, Failure> {
+    match args.count() {
+        2 => Ok(Edit::Delete { condition: Condition::Always }),
+        4 => Ok(Edit::Delete { condition: parse_condition(args, 2)? }),
+        _ => Err(Failure::syntax()),
+    }
+}
+
+/// A positive number of milliseconds.
+fn duration(args: Args<'_>, nth: usize, unit: i64, name: &str) -> Result<u64, Failure> {
+    let ms = args.integer(nth)?.checked_mul(unit).filter(|ms| *ms > 0);
+    ms.and_then(|ms| u64::try_from(ms).ok()).ok_or_else(|| invalid_time(name))
+}
+
+/// An expiry option such as `EX 5` at `nth`. `None` for any other option.
+fn parse_expiry(args: Args<'_>, nth: usize, name: &str) -> Result<Option<Expiry>, Failure> {
+    let (unit, is_date) = match args.upper(nth).as_slice() {
+        b"EX" => (1000, false),
+        b"PX" => (1, false),
+        b"EXAT" => (1000, true),
+        b"PXAT" => (1, true),
+        _ => return Ok(None),
+    };
+    if nth + 1 >= args.count() {
+        return Err(Failure::syntax());
+    }
+    let ms = duration(args, nth + 1, unit, name)?;
+    Ok(Some(if is_date { Expiry::Until(ms) } else { Expiry::For(ms) }))
+}
+
+/// `IFEQ value` or `IFNE value` at `nth`.
+fn parse_condition(args: Args<'_>, nth: usize) -> Result<Condition, Failure> {
+    if nth + 1 >= args.count() {
+        return Err(Failure::syntax());
+    }
+    match args.upper(nth).as_slice() {
+        b"IFEQ" => Ok(Condition::Equal(Box::new(args.value(nth + 1)))),
+        b"IFNE" => Ok(Condition::Other(Box::new(args.value(nth + 1)))),
+        b"IFDEQ" | b"IFDNE" => Err(Failure::generic("there are no digests; IFEQ and IFNE compare values")),
+        _ => Err(Failure::syntax()),
+    }
+}
+
+fn parse_set(args: Args<'_>) -> Result<Set, Failure> {
+    let (mut condition, mut chosen, mut reply) = (None, None, SetReply::Ok);
+    let mut nth = 3;
+    while nth < args.count() {
+        if let Some(expiry) = parse_expiry(args, nth, "set")? {
+            if chosen.replace(expiry).is_some() {
+                return Err(Failure::syntax());
+            }
+            nth += 2;
+            continue;
+        }
+        let is_again = match args.upper(nth).as_slice() {
+            b"GET" => {
+                reply = SetReply::OldValue;
+                false
+            }
+            b"KEEPTTL" => chosen.replace(Expiry::Keep).is_some(),
+            b"NX" => condition.replace(Condition::Missing).is_some(),
+            b"XX" => condition.replace(Condition::Present).is_some(),
+            _ => {
+                let is_again = condition.replace(parse_condition(args, nth)?).is_some();
+                nth += 1;
+                is_again
+            }
+        };
+        if is_again {
+            return Err(Failure::syntax());
+        }
+        nth += 1;
+    }
+    let (condition, expiry) = (condition.unwrap_or_default(), chosen.unwrap_or(Expiry::Forever));
+    Ok(Set { value: args.value(2), condition, expiry, reply })
+}
+
+fn parse_getex(args: Args<'_>) -> Result<Expiry, Failure> {
+    match args.count() {
+        2 => Ok(Expiry::Keep),
+        3 if args.upper(2) == b"PERSIST" => Ok(Expiry::Forever),
+        4 => parse_expiry(args, 2, "getex")?.ok_or_else(Failure::syntax),
+        _ => Err(Failure::syntax()),
+    }
+}
+
+// ---- effects --------------------------------------------------------------------------------------------------------
+
+fn msetnx(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
+    let positions = || (1..args.count()).step_by(2);
+    for nth in positions() {
+        draft.check_size(args.get(nth + 1).len())?;
+        if draft.has(&args.key(nth)?)? {
+            return Ok(Reply::Number(0));
+        }
+    }
+    for nth in positions() {
+        draft.edit(&args.key(nth)?, &set_pair(args, nth))?;
+    }
+    Ok(Reply::Number(1))
+}
 
 /// The effect of a command on a string.
 #[derive(Clone, Debug, PartialEq)]
@@ -82,6 +282,12 @@ impl StringEdit {
             Self::Set(Set { condition: Condition::Always, expiry: Expiry::Forever | Expiry::For(_) | Expiry::Until(_), reply, .. })
                 if !matches!(reply, SetReply::OldValue)
         )
+    }
+
+    /// Whether it counts as a hit or a miss.
+    pub(crate) const fn is_lookup(&self) -> bool {
+        self.is_read()
+            || matches!(self, Self::GetDel | Self::GetEx(_) | Self::Set(Set { reply: SetReply::OldValue, .. }))
     }
 
     /// How many bytes the edit allocates, beyond those of a number.
@@ -187,7 +393,7 @@ fn overwrite(state: &mut State, at: usize, new: &[u8], context: Context) -> Resu
 
 fn add(state: &mut State, number: i64, context: Context) -> Result<Reply, Failure> {
     let before = state.record.as_ref().map_or(Some(0), |record| number::integer(&record.value));
-    let before = before.ok_or_else(|| Failure::generic("value is not an integer or out of range"))?;
+    let before = before.ok_or_else(number::no_integer)?;
     let sum = before.checked_add(number);
     let sum = sum.ok_or_else(|| Failure::generic("increment or decrement would overflow"))?;
     replace(state, sum.to_string().into_bytes(), context).map(|()| Reply::Number(sum))

@@ -1,8 +1,20 @@
-//! The table of commands, for `COMMAND` and to check arguments and keys.
+//! The table of commands. Each family's file has the rows of its commands, and a row holds its handler.
 
-/// What `COMMAND` says about a command.
+use std::sync::LazyLock;
+
+use jumpgate_types::redis::{Failure, Reply};
+
+use crate::args::Args;
+use crate::command::Fold;
+use crate::connection::ConnectionCommand;
+use crate::draft::Draft;
+use crate::edit::Edit;
+use crate::keyspace::KeyspaceCommand;
+use crate::{connection, keys, keyspace, scripting, strings};
+
+/// A row of the table.
 #[derive(Debug)]
-pub struct Entry {
+pub struct Spec {
     /// In lower case.
     pub name: &'static str,
     /// The number of arguments, with the name. A negative number is a minimum.
@@ -13,15 +25,34 @@ pub struct Entry {
     pub keys: [i8; 3],
     /// Redis' ACL categories, separated by spaces.
     pub categories: &'static str,
-    /// The group in Redis' documentation. It selects the parser.
+    /// The group in Redis' documentation.
     pub group: &'static str,
     /// The first release of Redis with this command.
     pub since: &'static str,
     /// For `COMMAND DOCS`.
     pub summary: &'static str,
+    /// What the command does.
+    pub handler: Handler,
 }
 
-impl Entry {
+/// What a command does. The number of its arguments is checked before.
+#[derive(Clone, Copy, Debug)]
+pub enum Handler {
+    /// It reads or changes its one key.
+    Edit(fn(Args<'_>) -> Result<Edit, Failure>),
+    /// It treats each of its keys alone. The function gets the key's position.
+    Each(Fold, fn(Args<'_>, usize) -> Edit),
+    /// It reads and changes any keys of one partition.
+    Draft(fn(Args<'_>, &mut Draft<'_>) -> Result<Reply, Failure>),
+    /// It concerns all keys of its key space.
+    Keyspace(fn(Args<'_>) -> Result<KeyspaceCommand, Failure>),
+    /// It calls a script.
+    Script,
+    /// The client's own node answers it.
+    Connection(fn(Args<'_>) -> Result<ConnectionCommand, Failure>),
+}
+
+impl Spec {
     /// Whether the command may have this many arguments.
     pub const fn takes(&self, args: usize) -> bool {
         let arity = self.arity.unsigned_abs() as usize;
@@ -43,29 +74,69 @@ impl Entry {
         self.flags.ends_with("movablekeys")
     }
 
-    /// The positions of the keys in a command of this many arguments.
-    pub fn key_positions(&self, args: usize) -> impl Iterator<Item = usize> {
-        let [first, last, step] = self.keys.map(isize::from);
-        let last = if last < 0 { args as isize + last } else { last };
-        let positions = (first > 0).then_some(first..=last).into_iter().flatten();
-        positions.step_by(step.max(1) as usize).map(|position| position as usize)
+    /// Whether it may need more memory, so that a full node refuses it.
+    pub fn is_denyoom(&self) -> bool {
+        self.flags.starts_with("write denyoom")
     }
+
+    /// The positions of the keys.
+    ///
+    /// # Errors
+    /// If the arguments don't have the keys that they should.
+    pub fn key_positions(&self, args: Args<'_>) -> Result<impl ExactSizeIterator<Item = usize> + use<>, Failure> {
+        if let Handler::Script = self.handler {
+            let count =
+                usize::try_from(args.integer(2)?).map_err(|_| Failure::generic("Number of keys can't be negative"))?;
+            if count > args.count().saturating_sub(3) {
+                return Err(Failure::generic("Number of keys can't be greater than number of args"));
+            }
+            return Ok((3..3 + count).step_by(1));
+        }
+        let [first, last, step] = self.keys.map(isize::from);
+        let (end, step) = (if last < 0 { args.count() as isize + last } else { last } + 1, step.max(1));
+        if last < 0 && (end - first) % step != 0 {
+            return Err(Failure::wrong_arity(self.name));
+        }
+        Ok((first.max(1) as usize..end as usize).step_by(step as usize))
+    }
+}
+
+/// The rows of all families, sorted by name.
+static ALL: LazyLock<Vec<&'static Spec>> = LazyLock::new(|| {
+    let families = [connection::COMMANDS, keys::COMMANDS, keyspace::COMMANDS, scripting::COMMANDS, strings::COMMANDS];
+    let mut all: Vec<&Spec> = families.into_iter().flatten().collect();
+    all.sort_by_key(|spec| spec.name);
+    all
+});
+
+/// The names of [`ALL`] as numbers in the same order, which are quick to compare.
+static NAMES: LazyLock<Vec<u128>> = LazyLock::new(|| ALL.iter().map(|spec| sort_key(spec.name.as_bytes())).collect());
+
+/// The first 16 bytes of a name, in lower case.
+fn sort_key(name: &[u8]) -> u128 {
+    let mut bytes = [0; 16];
+    bytes.iter_mut().zip(name).for_each(|(byte, letter)| *byte = letter.to_ascii_lowercase());
+    u128::from_be_bytes(bytes)
+}
+
+/// All commands, sorted by name.
+pub fn all() -> &'static [&'static Spec] {
+    &ALL
 }
 
 /// Finds a command, ignoring case.
-pub fn find(name: &[u8]) -> Option<&'static Entry> {
-    if let Some(frequent) = FREQUENT.iter().find(|entry| entry.name.as_bytes().eq_ignore_ascii_case(name)) {
-        return Some(frequent);
-    }
-    let by_name = |entry: &Entry| {
-        let letters = name.iter().map(u8::to_ascii_lowercase);
-        entry.name.bytes().cmp(letters)
-    };
-    COMMANDS.binary_search_by(by_name).ok().map(|position| &COMMANDS[position])
+pub fn find(name: &[u8]) -> Option<&'static Spec> {
+    position(name).map(|position| ALL[position])
 }
 
-#[allow(clippy::too_many_arguments, reason = "one line for each command is a table")]
-const fn entry(
+/// The position of a command in [`all`].
+pub fn position(name: &[u8]) -> Option<usize> {
+    let is_whole = |position: &usize| ALL[*position].name.as_bytes().eq_ignore_ascii_case(name);
+    NAMES.binary_search(&sort_key(name)).ok().filter(is_whole)
+}
+
+#[allow(clippy::too_many_arguments, reason = "one row for each command is a table")]
+pub(crate) const fn row(
     name: &'static str,
     arity: i8,
     flags: &'static str,
@@ -74,113 +145,21 @@ const fn entry(
     group: &'static str,
     since: &'static str,
     summary: &'static str,
-) -> Entry {
-    Entry { name, arity, flags, keys, categories, group, since, summary }
+    handler: Handler,
+) -> Spec {
+    Spec { name, arity, flags, keys, categories, group, since, summary, handler }
 }
 
-const NO_KEYS: [i8; 3] = [0; 3];
-const ONE: [i8; 3] = [1, 1, 1];
-const ALL: [i8; 3] = [1, -1, 1];
-const PAIRS: [i8; 3] = [1, -1, 2];
-const TWO: [i8; 3] = [1, 2, 1];
+pub(crate) const NO_KEYS: [i8; 3] = [0; 3];
+pub(crate) const ONE: [i8; 3] = [1, 1, 1];
+pub(crate) const TWO: [i8; 3] = [1, 2, 1];
+pub(crate) const EVERY: [i8; 3] = [1, -1, 1];
+pub(crate) const PAIRS: [i8; 3] = [1, -1, 2];
 
-const ANYTIME: &str = "noscript loading stale fast";
-const READ: &str = "readonly fast";
-const WRITE: &str = "write fast";
-const GROW: &str = "write denyoom fast";
-const FILL: &str = "write denyoom";
-const KEY_READ: &str = "keyspace read fast";
-const KEY_WRITE: &str = "keyspace write fast";
-const TEXT_READ: &str = "read string fast";
-const TEXT_WRITE: &str = "write string fast";
-const SCRIPT: &str = "write noscript movablekeys";
-const SCRIPT_READ: &str = "readonly noscript movablekeys";
-const SCRIPTING: &str = "slow scripting";
-
-const GET: Entry = entry("get", 2, READ, ONE, TEXT_READ, "string", "1.0.0", "Returns a value");
-const SET: Entry = entry("set", -3, FILL, ONE, "write string slow", "string", "1.0.0", "Stores a value");
-
-/// Found without a search.
-static FREQUENT: [Entry; 2] = [GET, SET];
-
-/// All commands, sorted by name.
-#[rustfmt::skip]
-pub static COMMANDS: &[Entry] = &[
-    entry("append", 3, GROW, ONE, TEXT_WRITE, "string", "2.0.0", "Adds to the end of a value"),
-    entry("asking", 1, "fast", NO_KEYS, "fast connection", "cluster", "3.0.0", "Changes nothing: every node executes any command"),
-    entry("auth", -2, ANYTIME, NO_KEYS, "fast connection", "connection", "1.0.0", "Authenticates by a token"),
-    entry("client", -2, "", NO_KEYS, "slow connection", "connection", "2.4.0", "Names or describes this connection"),
-    entry("cluster", -2, "", NO_KEYS, "slow", "cluster", "3.0.0", "Tells which node serves which hash slots"),
-    entry("command", -1, "loading stale", NO_KEYS, "slow connection", "server", "2.8.13", "Describes the commands"),
-    entry("config", -2, "", NO_KEYS, "slow", "server", "2.0.0", "Returns settings"),
-    entry("copy", -3, FILL, TWO, "keyspace write slow", "generic", "6.2.0", "Copies a value to another key"),
-    entry("dbsize", 1, READ, NO_KEYS, KEY_READ, "server", "1.0.0", "Counts the keys"),
-    entry("decr", 2, GROW, ONE, TEXT_WRITE, "string", "1.0.0", "Subtracts one from a number"),
-    entry("decrby", 3, GROW, ONE, TEXT_WRITE, "string", "1.0.0", "Subtracts from a number"),
-    entry("del", -2, "write", ALL, "keyspace write slow", "generic", "1.0.0", "Deletes keys"),
-    entry("delex", -2, WRITE, ONE, TEXT_WRITE, "string", "8.4.0", "Deletes a key if its value equals or differs from another"),
-    entry("delifeq", 3, WRITE, ONE, TEXT_WRITE, "string", "9.0.0", "Deletes a key if it has this value"),
-    entry("discard", 1, ANYTIME, NO_KEYS, "fast transaction", "transactions", "2.0.0", "Discards a transaction"),
-    entry("echo", 2, "loading stale fast", NO_KEYS, "fast connection", "connection", "1.0.0", "Returns its argument"),
-    entry("eval", -3, SCRIPT, NO_KEYS, SCRIPTING, "scripting", "2.6.0", "Runs a Lua script"),
-    entry("eval_ro", -3, SCRIPT_READ, NO_KEYS, SCRIPTING, "scripting", "7.0.0", "Runs a Lua script that only reads"),
-    entry("evalsha", -3, SCRIPT, NO_KEYS, SCRIPTING, "scripting", "2.6.0", "Runs a known Lua script"),
-    entry("evalsha_ro", -3, SCRIPT_READ, NO_KEYS, SCRIPTING, "scripting", "7.0.0", "Runs a known Lua script that only reads"),
-    entry("exec", 1, "noscript loading stale", NO_KEYS, "slow transaction", "transactions", "1.2.0", "Executes a transaction"),
-    entry("exists", -2, READ, ALL, KEY_READ, "generic", "1.0.0", "Counts the existing ones of several keys"),
-    entry("expire", -3, WRITE, ONE, KEY_WRITE, "generic", "1.0.0", "Sets a time to live in seconds"),
-    entry("expireat", -3, WRITE, ONE, KEY_WRITE, "generic", "1.2.0", "Sets an expiry time in seconds"),
-    entry("expiretime", 2, READ, ONE, KEY_READ, "generic", "7.0.0", "Returns the expiry time in seconds"),
-    entry("flushall", -1, "write", NO_KEYS, "keyspace write slow dangerous", "server", "1.0.0", "Deletes all keys"),
-    entry("flushdb", -1, "write", NO_KEYS, "keyspace write slow dangerous", "server", "1.0.0", "Deletes all keys"),
-    GET,
-    entry("getdel", 2, WRITE, ONE, TEXT_WRITE, "string", "6.2.0", "Returns a value and deletes its key"),
-    entry("getex", -2, WRITE, ONE, TEXT_WRITE, "string", "6.2.0", "Returns a value and changes its expiry"),
-    entry("getrange", 4, "readonly", ONE, "read string slow", "string", "2.4.0", "Returns a part of a value"),
-    entry("getset", 3, GROW, ONE, TEXT_WRITE, "string", "1.0.0", "Stores a value and returns the previous one"),
-    entry("hello", -1, ANYTIME, NO_KEYS, "fast connection", "connection", "6.0.0", "Selects the protocol version"),
-    entry("incr", 2, GROW, ONE, TEXT_WRITE, "string", "1.0.0", "Adds one to a number"),
-    entry("incrby", 3, GROW, ONE, TEXT_WRITE, "string", "1.0.0", "Adds to a number"),
-    entry("incrbyfloat", 3, GROW, ONE, TEXT_WRITE, "string", "2.6.0", "Adds to a decimal number"),
-    entry("info", -1, "loading stale", NO_KEYS, "slow dangerous", "server", "1.0.0", "Describes the node and its cluster"),
-    entry("keys", 2, "readonly", NO_KEYS, "keyspace read slow dangerous", "generic", "1.0.0", "Lists the keys that match a pattern"),
-    entry("mget", -2, READ, ALL, TEXT_READ, "string", "1.0.0", "Returns several values"),
-    entry("mset", -3, FILL, PAIRS, "write string slow", "string", "1.0.1", "Stores several values"),
-    entry("msetnx", -3, FILL, PAIRS, "write string slow", "string", "1.0.1", "Stores several values if none of the keys exists"),
-    entry("multi", 1, ANYTIME, NO_KEYS, "fast transaction", "transactions", "1.2.0", "Begins a transaction"),
-    entry("persist", 2, WRITE, ONE, KEY_WRITE, "generic", "2.2.0", "Removes a key's expiry"),
-    entry("pexpire", -3, WRITE, ONE, KEY_WRITE, "generic", "2.6.0", "Sets a time to live in milliseconds"),
-    entry("pexpireat", -3, WRITE, ONE, KEY_WRITE, "generic", "2.6.0", "Sets an expiry time in milliseconds"),
-    entry("pexpiretime", 2, READ, ONE, KEY_READ, "generic", "7.0.0", "Returns the expiry time in milliseconds"),
-    entry("ping", -1, "fast", NO_KEYS, "fast connection", "connection", "1.0.0", "Answers PONG"),
-    entry("psetex", 4, FILL, ONE, "write string slow", "string", "2.6.0", "Stores a value with a time to live in milliseconds"),
-    entry("pttl", 2, READ, ONE, KEY_READ, "generic", "2.6.0", "Returns the remaining milliseconds"),
-    entry("quit", -1, ANYTIME, NO_KEYS, "fast connection", "connection", "1.0.0", "Closes the connection"),
-    entry("randomkey", 1, "readonly", NO_KEYS, "keyspace read slow", "generic", "1.0.0", "Returns some key"),
-    entry("readonly", 1, ANYTIME, NO_KEYS, "fast connection", "cluster", "3.0.0", "Changes nothing: every node executes any command"),
-    entry("readwrite", 1, ANYTIME, NO_KEYS, "fast connection", "cluster", "3.0.0", "Changes nothing: every node executes any command"),
-    entry("rename", 3, "write", TWO, "keyspace write slow", "generic", "1.0.0", "Renames a key; both names need the same {tag}"),
-    entry("renamenx", 3, WRITE, TWO, KEY_WRITE, "generic", "1.0.0", "Renames a key; both names need the same {tag}"),
-    entry("reset", 1, ANYTIME, NO_KEYS, "fast connection", "connection", "6.2.0", "Resets the connection"),
-    entry("role", 1, "noscript loading stale fast", NO_KEYS, "admin fast dangerous", "server", "2.8.12", "Answers master: every node takes writes"),
-    entry("scan", -2, "readonly", NO_KEYS, "keyspace read slow", "generic", "2.8.0", "Lists keys in parts"),
-    entry("script", -2, "noscript", NO_KEYS, SCRIPTING, "scripting", "2.6.0", "Remembers Lua scripts on this node"),
-    entry("select", 2, "loading stale fast", NO_KEYS, "fast connection", "connection", "1.0.0", "Selects database 0"),
-    SET,
-    entry("setex", 4, FILL, ONE, "write string slow", "string", "2.0.0", "Stores a value with a time to live in seconds"),
-    entry("setnx", 3, GROW, ONE, TEXT_WRITE, "string", "1.0.0", "Stores a value if the key is missing"),
-    entry("setrange", 4, FILL, ONE, "write string slow", "string", "2.2.0", "Overwrites a part of a value"),
-    entry("strlen", 2, READ, ONE, TEXT_READ, "string", "2.2.0", "Returns the length of a value"),
-    entry("substr", 4, "readonly", ONE, "read string slow", "string", "1.0.0", "Returns a part of a value"),
-    entry("time", 1, "loading stale fast", NO_KEYS, "fast", "server", "2.6.0", "Returns the node's time"),
-    entry("touch", -2, READ, ALL, KEY_READ, "generic", "3.2.1", "Counts the existing ones of several keys"),
-    entry("ttl", 2, READ, ONE, KEY_READ, "generic", "1.0.0", "Returns the remaining seconds"),
-    entry("type", 2, READ, ONE, KEY_READ, "generic", "1.0.0", "Returns the type of a value"),
-    entry("unlink", -2, WRITE, ALL, KEY_WRITE, "generic", "4.0.0", "Deletes keys"),
-    entry("unwatch", 1, ANYTIME, NO_KEYS, "fast transaction", "transactions", "2.2.0", "Stops watching"),
-    entry("wait", 3, "noscript", NO_KEYS, "slow connection", "generic", "3.0.0", "Returns the number of backups that have the last write"),
-    entry("watch", -2, ANYTIME, ALL, "fast transaction", "transactions", "2.2.0", "Cancels the next transaction if a key changes"),
-];
+pub(crate) const READ: &str = "readonly fast";
+pub(crate) const WRITE: &str = "write fast";
+pub(crate) const GROW: &str = "write denyoom fast";
+pub(crate) const FILL: &str = "write denyoom";
 
 /// Alternatives to commands of Redis that don't exist here.
 #[rustfmt::skip]
@@ -197,7 +176,7 @@ const ALTERNATIVES: &[(&str, &str)] = &[
      "there are no streams; /v1/feed sends every change of a key"),
     ("psubscribe publish pubsub punsubscribe spublish ssubscribe subscribe sunsubscribe unsubscribe monitor",
      "there is no publishing; /v1/feed sends every change of a key"),
-    ("fcall fcall_ro function", "there are no stored functions; EVAL runs a script"),
+    ("fcall fcall_ro", "there are no stored functions; EVAL runs a script"),
     ("bitcount bitfield bitfield_ro bitop bitpos getbit setbit",
      "there are no bits; GETRANGE and SETRANGE read and write bytes"),
     ("geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore pfadd pfcount pfmerge lcs sort sort_ro digest",
@@ -206,7 +185,7 @@ const ALTERNATIVES: &[(&str, &str)] = &[
      "nothing is on disk; `jumpgate export` and `jumpgate import` save and restore keys"),
     ("failover psync replconf replicaof slaveof sync",
      "nodes replicate by themselves; `jumpgate status` shows how"),
-    ("move swapdb", "there is one database; COPY copies within it"),
+    ("move swapdb", "nothing crosses databases, because they lie on different nodes; read the key, and write it in the other one"),
     ("object memory debug latency slowlog module acl shutdown lolwut",
      "`jumpgate status`, /metrics and the tokens file are for operators"),
 ];
@@ -219,23 +198,27 @@ pub fn alternative(name: &[u8]) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
+    use jumpgate_types::api::KeySpace;
+    use jumpgate_types::redis::Words;
+
     use super::*;
 
     #[test]
     fn commands_are_found_in_whatever_case_and_have_keys_where_they_say() {
-        assert!(COMMANDS.is_sorted_by(|left, right| left.name < right.name), "they are searched");
-        for entry in COMMANDS {
-            assert_eq!(find(entry.name.to_uppercase().as_bytes()).map(|found| found.name), Some(entry.name));
-            assert!(alternative(entry.name.as_bytes()).is_none(), "{} is there", entry.name);
+        assert!(NAMES.is_sorted_by(|left, right| left < right), "two names begin alike");
+        for spec in all() {
+            assert_eq!(find(spec.name.to_uppercase().as_bytes()).map(|found| found.name), Some(spec.name));
+            assert!(alternative(spec.name.as_bytes()).is_none(), "{} is there", spec.name);
         }
-        assert!(find(b"lpush").is_none() && find(b"").is_none());
-        assert!(
-            alternative(b"LPUSH").is_some_and(|instead| instead.contains("no lists")) && alternative(b"foo").is_none()
-        );
-        let keys = |name: &[u8], args| find(name).expect("a command").key_positions(args).collect::<Vec<_>>();
-        assert_eq!(keys(b"mset", 5), [1, 3]);
-        assert_eq!((keys(b"del", 3), keys(b"copy", 4), keys(b"ping", 2)), (vec![1, 2], vec![1, 2], vec![]));
-        let get = find(b"get").expect("a command");
-        assert!(get.takes(2) && !get.takes(3) && !get.is_write() && find(b"del").is_some_and(|del| del.takes(9)));
+        assert!(find(b"lpush").is_none() && find(b"").is_none() && find(b"get\0").is_none());
+        assert!(alternative(b"LPUSH").is_some_and(|it| it.contains("no lists")) && alternative(b"foo").is_none());
+        let keys = |line: &str| {
+            let words: Words = line.split(' ').collect();
+            let args = Args::of(&words, KeySpace::Main);
+            find(args.get(0)).expect("a command").key_positions(args).ok().map(Vec::from_iter)
+        };
+        assert_eq!((keys("mset a 1 b 2"), keys("mset a 1 b")), (Some(vec![1, 3]), None));
+        assert_eq!((keys("del a b"), keys("copy a b replace")), (Some(vec![1, 2]), Some(vec![1, 2])));
+        assert_eq!((keys("eval x 1 a b"), keys("eval x 2 a"), keys("ping a")), (Some(vec![3]), None, Some(vec![])));
     }
 }

@@ -540,6 +540,7 @@ fn kinds_of(operation: &Operation) -> impl Iterator<Item = &'static str> {
         Operation::List { .. } => ("Operation::List", None),
         Operation::Change { change, .. } => ("Operation::Change", Some(of_change(change))),
         Operation::Batch(_) => ("Operation::Batch", None),
+        Operation::Run(..) => ("Operation::Run", None),
     };
     std::iter::once(kind).chain(change)
 }

@@ -314,7 +314,8 @@ impl History {
                 | Response::Deleted { .. }
                 | Response::Replayed { .. }
                 | Response::Changed { .. }
-                | Response::Batch { .. },
+                | Response::Batch { .. }
+                | Response::Run(_),
             ) => Observed::Done,
             Err(Error::Exists { current }) => Observed::RefusedBy(Some(*current)),
             Err(Error::PreconditionFailed { current }) => Observed::RefusedBy(*current),

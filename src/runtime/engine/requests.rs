@@ -192,6 +192,10 @@ impl Core for Engine {
         alive && is_member && counts && !view.stopping.contains(view.me.slot)
     }
 
+    fn is_degraded(&self) -> bool {
+        self.view.load().is_degraded(self.now())
+    }
+
     fn level(&self) -> Level {
         self.view.load().level
     }

@@ -181,6 +181,7 @@ impl MockCore {
     fn answer(&self, state: &mut State, operation: Operation) -> Result<Response, Error> {
         match operation {
             Operation::Batch(parts) => self.batch(state, parts),
+            Operation::Run(..) => Err(Error::BadRequest("the mock has no primary".to_owned())),
             Operation::Get { key, consistency } => Ok(value(state, &key).map_or(Response::NotFound, |value| {
                 Response::Value(Value { stale: consistency == jumpgate_types::api::Consistency::Stale, ..value })
             })),

@@ -6,6 +6,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use jumpgate_commands::run::Outcome;
+use jumpgate_commands::source::{Found, Halt, Query};
 use jumpgate_types::api::{AdminReport, AdminRequest, Error, FeedCursor, FeedEvent, FeedPart, Key, Request, Response};
 use jumpgate_types::base::PartitionId;
 #[cfg(any(test, feature = "sim"))]
@@ -16,7 +18,8 @@ use jumpgate_types::codec::{CodecError, Envelope, Keyring};
 
 use super::message::{NodeMessage, PeerMessage, PulseMessage};
 use super::{
-    ControlCore, ControlEvent, ControlOutput, HostAction, Load, ShardCore, ShardOutput, Submitted, View, event,
+    ControlCore, ControlEvent, ControlOutput, HostAction, Load, ShardCore, ShardOutput, Submitted, Turn, TurnId, View,
+    event,
 };
 use crate::keep::{Folder, KeptData, KeptError};
 use crate::replica::KeptCopy;
@@ -107,6 +110,8 @@ pub enum NodeOutput {
         /// The part.
         result: Result<FeedPart, Error>,
     },
+    /// Execute this with [`Node::handle_turn_query`] and [`Node::handle_turn_end`].
+    Turn(Box<Turn>),
     /// An event for operators.
     Event(ControlEvent),
     /// The answer to an operator's request.
@@ -222,6 +227,22 @@ impl Node {
         let submitted = self.shard(now, shard).handle_request(now, request);
         self.drain(now);
         (shard, submitted)
+    }
+
+    /// See [`ShardCore::handle_turn_query`].
+    ///
+    /// # Errors
+    /// If the turn is over, or the record is damaged.
+    pub fn handle_turn_query(&mut self, now: Instant, id: TurnId, query: Query) -> Result<Found, Halt> {
+        let found = self.shard(now, ShardId::of(id.partition, self.options.shards)).handle_turn_query(id, query);
+        self.drain(now);
+        found
+    }
+
+    /// See [`ShardCore::handle_turn_end`].
+    pub fn handle_turn_end(&mut self, now: Instant, id: TurnId, result: Result<Outcome, Halt>) {
+        self.shard(now, ShardId::of(id.partition, self.options.shards)).handle_turn_end(now, id, result);
+        self.drain(now);
     }
 
     /// Notes that the slowest worker of this node made progress at `at`. Without such calls, the workers count as
@@ -485,6 +506,7 @@ impl Node {
             }
             // Only a gateway begins a census.
             ShardOutput::Census { .. } => {}
+            ShardOutput::Turn(turn) => self.outputs.push_back(NodeOutput::Turn(turn)),
             ShardOutput::Notice(event) => self.outputs.push_back(NodeOutput::Event(event)),
             ShardOutput::Garbage(garbage) => drop(garbage),
             ShardOutput::Propose(change) => self.control.handle_proposals(now, vec![change]),

@@ -163,6 +163,7 @@ impl AnswerMessage {
                 Ok(Response::Changed { .. } | Response::Batch { .. }) | Err(Error::BatchRefused { .. }),
             ) => Level::SECOND,
             Self::Scanned(part) => replica::level_of(part.items.iter().map(|item| &item.key)),
+            Self::Forwarded(Ok(Response::Run(_))) => Level::THIRD,
             Self::Forwarded(_) | Self::Feed(_) => Level::FIRST,
             Self::EvictionOffer(_) | Self::Census(_) => Level::THIRD,
         }

@@ -44,5 +44,5 @@ pub use health::measurements::Report;
 pub use load::{FillingLoad, Load, Shortage};
 #[cfg(any(test, feature = "sim"))]
 pub use member::validation::ABOVE_LEVEL;
-pub use shard::{ShardCore, ShardOutput, Submitted};
+pub use shard::{HOLD_WORK_MAX, ShardCore, ShardOutput, Submitted, Turn, TurnId};
 pub use view::{Clocks, View};

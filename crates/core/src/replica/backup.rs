@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use jumpgate_types::api::Key;
 use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
-use jumpgate_types::base::{ChangeNumber, Epoch, Instant, NodeId, Position, Seq, Version};
+use jumpgate_types::base::{ChangeNumber, Epoch, Instant, NodeId, Position, Seq, Version, limits};
 
 use super::message::{AttachId, Message, ScannedRecord};
 use super::ring::{RingEntry, Stamp};
@@ -258,7 +258,7 @@ impl Replica {
     /// The limit of a tail: a primary's uncommitted effects, and one start for each epoch. A peer that sends more is
     /// faulty.
     fn tail_entries_max(&self) -> usize {
-        self.options.tail_effects_max.saturating_mul(2).saturating_add(1024)
+        self.options.tail_effects_max.saturating_mul(2).saturating_add(1024 + 3 * limits::RUN_KEYS_MAX)
     }
 }
 

@@ -58,6 +58,7 @@
 //! | file | has |
 //! |---|---|
 //! | `writes` | how a write becomes an effect: conditions, batches, idempotency keys, expiry, eviction |
+//! | `runs`, `watches` | what a draft reads, and how it becomes effects; what `WATCH` needs |
 //! | `primary` | taking over, sending, the commit, changes of the in-sync set |
 //! | `backup` | fencing, appending, following the commit point; how a learner is filled |
 //! | `reads` | reads on primaries, backups and survivors |
@@ -78,6 +79,7 @@ mod primary;
 mod reads;
 mod reserve;
 mod ring;
+mod runs;
 mod scan_window;
 #[cfg(any(test, feature = "sim"))]
 pub mod simulation;
@@ -85,6 +87,7 @@ mod tail;
 #[cfg(test)]
 mod tests;
 mod verify;
+mod watches;
 mod writes;
 
 use std::sync::Arc;
@@ -104,6 +107,7 @@ pub use peer_copies::{CHUNK_COSTS, ScanPermit, ScanWaits};
 use primary::{Ack, Primary, ScanAck};
 use reserve::{Kept, Newer, Reconciliation, Wanted};
 pub use ring::{Ring, RingEntry, Stamp};
+pub use runs::{FinishedRun, Reads, RunClock};
 use tail::Tail;
 use thiserror::Error;
 use verify::Verifying;

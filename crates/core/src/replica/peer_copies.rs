@@ -1,5 +1,6 @@
 //! What a primary knows about one other copy, and how it sends effects to it.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use jumpgate_types::api::Key;
@@ -148,7 +149,7 @@ impl Filling {
         after: Option<&Key>,
     ) -> (Vec<ScannedRecord>, bool) {
         let (mut records, mut bytes) = (Vec::new(), 0);
-        for stored in table.walk(after) {
+        for stored in table.walk(after).map(Cow::Borrowed).chain(table.stored_replies(after).map(Cow::Owned)) {
             if bytes >= context.options.scan_chunk_bytes {
                 return (records, false);
             }
@@ -160,7 +161,7 @@ impl Filling {
                 return (records, false);
             }
             bytes += stored.key_bytes().len() + stored.value().len() + size_of::<ScannedRecord>();
-            records.push(ScannedRecord::of(context.now, stored));
+            records.push(ScannedRecord::of(context.now, &stored));
         }
         (records, true)
     }
@@ -538,7 +539,7 @@ impl PeerCopy {
                 break;
             }
             // A batch may fill a frame by itself.
-            if let Effect::BatchStart { count, .. } = *entry.effect
+            if let Effect::BatchStart { count, .. } | Effect::Run { count, .. } = *entry.effect
                 && !effects.is_empty()
             {
                 let batch = context.tail.range(seq..=Seq(seq.0 + u64::from(count)));

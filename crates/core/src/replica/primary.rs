@@ -10,12 +10,15 @@ use jumpgate_types::base::{
     ChangeNumber, Epoch, InSyncChange, Instant, Level, NodeId, PartitionRecord, Position, RequestId, Seq, Slot,
     SlotSet, Version,
 };
+use jumpgate_types::redis::RunReplies;
 use rustc_hash::FxHashMap;
 
 use super::message::AttachId;
 use super::peer_copies::{Filling, PeerCopy, ScanPermit, ScanWaits, Stream, StreamContext};
 use super::ring::{RingEntry, Stamp};
+use super::runs::Pins;
 use super::tail::{Entry, Tail};
+use super::watches::Deletes;
 use super::{Output, Replica, ReplicaRole};
 use crate::store::{Effect, Table};
 
@@ -52,6 +55,10 @@ pub struct Primary {
     /// The uncommitted effects with an idempotency key.
     pub(super) pending_marks: FxHashMap<IdempotencyKey, Seq>,
     waiting: VecDeque<Waiting>,
+    /// The keys that an unfinished run has read.
+    pub(super) pins: Pins,
+    /// Set once a client has watched a missing key.
+    pub(super) deletes: Option<Box<Deletes>>,
     /// Whether new effects wait for [`Replica::flush`].
     pub(super) has_unsent: bool,
     attach_last: AttachId,
@@ -71,10 +78,21 @@ struct Waiting {
 
 #[derive(Clone, Debug)]
 pub(super) enum Answer {
-    Written { version: Version, created: bool },
-    Deleted { version: Version },
-    Changed { version: Version, done: Done, value: Option<Value> },
+    Written {
+        version: Version,
+        created: bool,
+    },
+    Deleted {
+        version: Version,
+    },
+    Changed {
+        version: Version,
+        done: Done,
+        value: Option<Value>,
+    },
     Batch(Vec<Option<(Version, Done)>>),
+    /// The replies of a run that was ordered, now or by an earlier attempt.
+    Run(RunReplies),
     Refused(Result<Response, Error>),
 }
 
@@ -220,7 +238,7 @@ impl Replica {
         (self.following.nudge_at, self.following.owes_ack) = (Instant::FAR, false);
         let entries = || self.uncommitted_entries();
         let pending = entries().filter_map(|(seq, entry)| Some((entry.effect.key()?.clone(), seq))).collect();
-        let pending_marks = entries().filter_map(|(seq, entry)| Some((entry.effect.marked()?.once.key, seq))).collect();
+        let pending_marks = entries().filter_map(|(seq, entry)| Some((entry.effect.idempotency_key()?, seq))).collect();
         self.version_max = self.version_max.next();
         let has_leftovers = self.uncommitted() > 0;
         let effect = Arc::new(Effect::EpochStart { version: self.version_max });
@@ -239,6 +257,8 @@ impl Replica {
             pending,
             pending_marks,
             waiting: VecDeque::new(),
+            pins: Pins::default(),
+            deletes: None,
             has_unsent: false,
             attach_last: AttachId::default(),
             notice_at: Instant::FAR,
@@ -306,9 +326,11 @@ impl Replica {
         let Some(primary) = self.primary.take() else { return };
         for waiting in primary.waiting {
             let error = match waiting.answer {
-                Answer::Written { .. } | Answer::Deleted { .. } | Answer::Changed { .. } | Answer::Batch(_) => {
-                    Error::OutcomeUnknown(format!("{} got another primary meanwhile", self.partition))
-                }
+                Answer::Written { .. }
+                | Answer::Deleted { .. }
+                | Answer::Changed { .. }
+                | Answer::Batch(_)
+                | Answer::Run(_) => Error::OutcomeUnknown(format!("{} got another primary meanwhile", self.partition)),
                 // The next primary may have the first attempt and commit it.
                 Answer::Refused(Ok(Response::Replayed { .. })) => Error::OutcomeUnknown(format!(
                     "{} got another primary before the first attempt was done",
@@ -352,8 +374,8 @@ impl Replica {
             {
                 primary.pending.remove(key);
             }
-            if let Some(marked) = entry.effect.marked() {
-                primary.pending_marks.remove(&marked.once.key);
+            if let Some(key) = entry.effect.idempotency_key() {
+                primary.pending_marks.remove(&key);
             }
             let stamp =
                 (entry.epoch == self.epoch).then(|| Stamp { by: self.options.me, version: entry.effect.version() });
@@ -371,6 +393,7 @@ impl Replica {
                 Answer::Deleted { version } => Ok(Response::Deleted { version, copies }),
                 Answer::Changed { version, done, value } => Ok(Response::Changed { version, done, copies, value }),
                 Answer::Batch(parts) => Ok(Response::Batch { parts, copies }),
+                Answer::Run(replies) => Ok(Response::Run(RunReplies { copies, ..replies })),
                 Answer::Refused(result) => result,
             };
             out.push(Output::Reply { request: waiting.request, result });
@@ -388,7 +411,7 @@ impl Replica {
         let primary = self.primary.as_ref()?;
         let resend = primary.members.iter().map(|(_, member)| member.deadline()).min().unwrap_or(Instant::FAR);
         let expiry = self.table.next_deadline();
-        let expiry = if expiry != Instant::FAR && self.check_writable().is_ok() { expiry } else { Instant::FAR };
+        let expiry = if expiry != Instant::FAR && self.may_expire() { expiry } else { Instant::FAR };
         let own = primary.notice_at.min(primary.late_at).min(primary.propose_at).min(primary.handback.deadline());
         Some(own.min(resend).min(expiry))
     }
@@ -446,12 +469,16 @@ impl Replica {
 
     /// Adds an effect of this epoch to the tail. Its time to live counts from `received`.
     pub(super) fn append(&mut self, received: Instant, effect: Effect) -> Seq {
-        self.version_max = self.version_max.max(effect.version());
-        let (key, marked) = (effect.key().cloned(), effect.marked());
+        let newest = self.version_max;
+        self.version_max = newest.max(effect.version());
+        if let Effect::Delete { key, .. } | Effect::Evict { key, .. } = &effect {
+            self.note_delete(key, newest);
+        }
+        let (key, mark) = (effect.key().cloned(), effect.idempotency_key());
         let seq = self.tail.push(Entry { epoch: self.epoch, received, effect: Arc::new(effect) }).seq;
-        if let (Some(primary), Some(key)) = (&mut self.primary, key) {
-            primary.pending.insert(key, seq);
-            primary.pending_marks.extend(marked.map(|marked| (marked.once.key, seq)));
+        if let Some(primary) = &mut self.primary {
+            primary.pending.extend(key.map(|key| (key, seq)));
+            primary.pending_marks.extend(mark.map(|mark| (mark, seq)));
         }
         seq
     }
@@ -508,7 +535,7 @@ impl Replica {
         }
     }
 
-    fn unavailable(&self, detail: &str) -> Error {
+    pub(super) fn unavailable(&self, detail: &str) -> Error {
         Error::Unavailable { partition: self.partition, detail: detail.to_owned() }
     }
 

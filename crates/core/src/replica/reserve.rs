@@ -366,10 +366,14 @@ impl Replica {
         pending.begin_scan();
         let is_in_part =
             |key: &Key| Some(key) > after.as_ref() && reached.as_ref().is_none_or(|reached| key <= reached);
-        let matters = |entry: &&Entry| entry.effect.key().is_some_and(|it| is_in_part(it) || !it.is_storable());
+        let matters = |entry: &&Entry| entry.effect.key().is_none_or(|it| is_in_part(it) || !it.is_storable());
         entries.iter().filter(matters).for_each(|entry| pending.merge(entry.received, &entry.effect));
-        let written = pending.scan(&[], after.as_ref());
-        let written = written.map(|stored| (stored.key(), stored.version(), Some(ScannedRecord::of(now, stored))));
+        let state = |stored: &Stored| (stored.key(), stored.version(), Some(ScannedRecord::of(now, stored)));
+        // Stored replies sort after all records.
+        let tables = [&self.table, &pending].into_iter().filter(|_| reached.is_none());
+        let replies = tables.flat_map(|table| table.stored_replies(after.as_ref()));
+        let replies: Vec<_> = replies.filter(|it| it.version() > above).map(|it| state(&it)).collect();
+        let written = pending.scan(&[], after.as_ref()).map(state).chain(replies);
         let deleted = pending.deleted(after.as_ref());
         let others = written.chain(deleted.map(|(key, version)| (key.clone(), version, None)));
         for (key, version, record) in others.filter(|(key, ..)| reached.as_ref().is_none_or(|reached| key <= reached)) {
@@ -556,6 +560,15 @@ impl Replica {
         let Kept { in_sync, learnt, .. } = self.kept.take().map(|kept| *kept).unwrap_or_default();
         let is_kept = |it: &Uncommitted| !it.is_dropped_by(&reconciliation.history);
         let (superseded, own) = self.sort_out(&reconciliation, in_sync.into_iter().filter(is_kept).collect());
+        // If a change of a run is superseded, it is unknown whether its replies were ever true.
+        let places: BTreeSet<Seq> = superseded.iter().map(|it| it.position.seq).collect();
+        let (in_doubt, own): (Vec<_>, Vec<_>) = own.into_iter().partition(|it| {
+            let changes = it.position.seq..=Seq(it.position.seq.0 + u64::from(it.entry.effect.left_after(0)));
+            matches!(*it.entry.effect, Effect::Run { .. }) && places.range(changes).next().is_some()
+        });
+        for key in in_doubt.iter().filter_map(|it| it.entry.effect.idempotency_key()) {
+            self.unsure.get_or_insert_default().0.push((now, key));
+        }
         let learnt = learnt.into_iter().filter(|it| !it.is_refilled && is_kept(it));
         for Uncommitted { entry, .. } in own.into_iter().chain(learnt) {
             self.version_max = self.version_max.max(entry.effect.version());

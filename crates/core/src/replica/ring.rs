@@ -71,7 +71,7 @@ impl RingEntry {
                 value: None,
                 content_type: None,
             }),
-            Effect::EpochStart { .. } | Effect::BatchStart { .. } => None,
+            Effect::EpochStart { .. } | Effect::BatchStart { .. } | Effect::Run { .. } => None,
         }
     }
 }

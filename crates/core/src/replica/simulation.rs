@@ -389,7 +389,10 @@ impl World {
                     || orders.clone().any(|((_, version), effect)| match effect {
                         Effect::Delete { .. } => *version >= floor,
                         Effect::Put { ttl_ms, .. } => *version >= floor && ttl_ms.is_some(),
-                        Effect::EpochStart { .. } | Effect::BatchStart { .. } | Effect::Evict { .. } => false,
+                        Effect::EpochStart { .. }
+                        | Effect::BatchStart { .. }
+                        | Effect::Evict { .. }
+                        | Effect::Run { .. } => false,
                     });
                 assert!(may_be_gone, "{key}: version {floor} is gone without a delete");
             }

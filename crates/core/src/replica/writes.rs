@@ -17,18 +17,18 @@ use super::{Output, Replica};
 use crate::store::{Effect, IdempotentWrite, LastUse, Record, Remembered, Stored};
 
 /// The current value of a key, for a write.
-struct Current {
-    bytes: Blob,
-    content_type: Option<ContentType>,
-    expires_at: Option<Instant>,
-    version: Version,
+pub(super) struct Current {
+    pub(super) bytes: Blob,
+    pub(super) content_type: Option<ContentType>,
+    pub(super) expires_at: Option<Instant>,
+    pub(super) version: Version,
 }
 
 /// An effect that is ready for the tail.
-struct Decided {
-    effect: Effect,
+pub(super) struct Decided {
+    pub(super) effect: Effect,
     /// The moment from which its time to live counts.
-    since: Instant,
+    pub(super) since: Instant,
 }
 
 /// The current version and state of a key, without its value.
@@ -41,12 +41,12 @@ pub(super) struct Found {
 }
 
 impl Current {
-    fn of_stored(stored: &Stored) -> Self {
+    pub(super) fn of_stored(stored: &Stored) -> Self {
         let (content_type, expires_at) = (stored.content_type(), stored.expires_at());
         Self { bytes: stored.to_blob(), content_type, expires_at, version: stored.version() }
     }
 
-    fn of_record(Record { value, content_type, version, expires_at }: Record) -> Self {
+    pub(super) fn of_record(Record { value, content_type, version, expires_at }: Record) -> Self {
         Self { bytes: value, content_type, expires_at, version }
     }
 
@@ -57,7 +57,7 @@ impl Current {
 
     /// The effect that stores it. An effect has whole milliseconds, so they count from up to 1 ms before `now`. Then the
     /// value ends exactly when it should, however often it is changed.
-    fn to_effect(&self, now: Instant, key: Key, marked: Option<IdempotentWrite>) -> Decided {
+    pub(super) fn to_effect(&self, now: Instant, key: Key, marked: Option<IdempotentWrite>) -> Decided {
         let (value, content_type, ttl_ms) = (self.bytes.clone(), self.content_type.clone(), self.ttl_ms(now));
         let since = self.expires_at.zip(ttl_ms).map_or(now, |(at, ttl_ms)| at - Duration::from_millis(ttl_ms));
         Decided { effect: Effect::Put { key, value, content_type, version: self.version, ttl_ms, marked }, since }
@@ -84,12 +84,13 @@ impl Replica {
         if once.is_some_and(|once| self.maybe_replay(request, &once, out)) {
             return;
         }
-        if let Err(error) = self.check_writable() {
+        if let Err(error) = self.check_writable().and_then(|()| self.check_marks(once)) {
             out.push(Output::Reply { request, result: Err(error) });
             return;
         }
-        let Some(key) = operation.key().filter(|_| operation.is_write()) else {
-            let error = Error::BadRequest("a read was handed to the writer".to_owned());
+        let Some(key) = operation.key().filter(|_| operation.is_write() && !matches!(operation, Operation::Run(..)))
+        else {
+            let error = Error::BadRequest("a read or a run was handed to the writer".to_owned());
             out.push(Output::Reply { request, result: Err(error) });
             return;
         };
@@ -127,7 +128,9 @@ impl Replica {
                     Err(error) => return self.refuse(request, Err(error), found.is_pending, out),
                 }
             }
-            Operation::Get { .. } | Operation::List { .. } | Operation::Batch(_) => unreachable!("others take these"),
+            Operation::Get { .. } | Operation::List { .. } | Operation::Batch(_) | Operation::Run(..) => {
+                unreachable!("others take these")
+            }
         };
         let seq = self.append(since, effect);
         self.answer_once_committed(seq, request, answer);
@@ -219,9 +222,11 @@ impl Replica {
                 (None, true)
             }
             Effect::Put { version, .. } => (Some(*version), false),
-            Effect::Delete { .. } | Effect::Evict { .. } | Effect::EpochStart { .. } | Effect::BatchStart { .. } => {
-                (None, false)
-            }
+            Effect::Delete { .. }
+            | Effect::Evict { .. }
+            | Effect::EpochStart { .. }
+            | Effect::BatchStart { .. }
+            | Effect::Run { .. } => (None, false),
         };
         Found { version, is_pending: true, has_run_out }
     }
@@ -243,7 +248,7 @@ pub(super) fn refusal(operation: &Operation, current: Option<Version>) -> Option
         Operation::Delete { precondition, .. } | Operation::Change { precondition, .. } => {
             (precondition, PutMode::Upsert)
         }
-        Operation::Get { .. } | Operation::List { .. } | Operation::Batch(_) => return None,
+        Operation::Get { .. } | Operation::List { .. } | Operation::Batch(_) | Operation::Run(..) => return None,
     };
     let needs_value = matches!(
         operation,
@@ -413,6 +418,16 @@ impl Replica {
         self.unsure.take_if(|unsure| unsure.0.is_empty());
     }
 
+    /// Refuses a gateway's write if remembering it would push out another one too early. From level 3 on, the gateway can send
+    /// a run instead.
+    fn check_marks(&self, once: Option<Idempotency>) -> Result<(), Error> {
+        let is_of_gateway = || once.is_some_and(|once| once.gateway_and_number().is_some());
+        if self.table.is_short_of_marks() && self.level >= Level::THIRD && is_of_gateway() {
+            return Err(Error::Busy(format!("{} remembers too many writes", self.partition)));
+        }
+        Ok(())
+    }
+
     /// Answers a write that was ordered before with its first answer. Returns false if this one isn't known.
     fn maybe_replay(&mut self, request: RequestId, once: &Idempotency, out: &mut Vec<Output>) -> bool {
         if !self.is_serving() {
@@ -431,7 +446,7 @@ impl Replica {
 
     /// Answers that the outcome is unknown, if the write may have happened before this copy became primary. Executing
     /// it could do it twice.
-    fn maybe_admit_doubt(&self, request: RequestId, once: &Idempotency, out: &mut Vec<Output>) -> bool {
+    pub(super) fn maybe_admit_doubt(&self, request: RequestId, once: &Idempotency, out: &mut Vec<Output>) -> bool {
         let is_unsure = self.unsure.iter().flat_map(|unsure| &unsure.0).any(|(_, key)| *key == once.key);
         if is_unsure {
             let detail = "the copies that knew whether an earlier attempt was done are gone".to_owned();
@@ -472,15 +487,20 @@ impl Replica {
         self.record.members().len() == 1 || self.record.copies() < usize::from(self.options.min_copies)
     }
 
+    /// Whether it can order the deletes of expired records now.
+    pub(super) fn may_expire(&self) -> bool {
+        self.check_writable().is_ok() && self.primary.as_ref().is_some_and(|primary| !primary.pins.has_all())
+    }
+
     /// Orders the deletes of expired records.
     pub(super) fn expire(&mut self, now: Instant, unix_micros: u64, out: &mut Vec<Output>) {
-        if self.table.next_deadline() > now || self.check_writable().is_err() {
+        if self.table.next_deadline() > now || !self.may_expire() {
             return;
         }
-        let free = self.options.tail_effects_max - self.uncommitted();
+        let free = self.options.tail_effects_max.saturating_sub(self.uncommitted());
         for (key, _) in self.table.poll_expired(now, free.min(self.options.expire_max)) {
             // A pending effect replaces or deletes the record anyway.
-            if self.last_ordered(&key).is_none() {
+            if self.last_ordered(&key).is_none() && self.primary.as_mut().is_some_and(|it| !it.pins.hold_back(&key)) {
                 self.order_expiry(now, key, unix_micros);
             }
         }
@@ -489,14 +509,15 @@ impl Replica {
 
     /// A client asks for `key`, which has expired. Orders its delete now, unless another effect on the key is pending.
     pub fn delete_expired(&mut self, now: Instant, unix_micros: u64, key: &Key, out: &mut Vec<Output>) {
-        let is_free = self.is_primary() && self.last_ordered(key).is_none();
+        let is_free =
+            self.primary.as_ref().is_some_and(|it| !it.pins.has(key.as_bytes())) && self.last_ordered(key).is_none();
         if is_free && self.has_run_out(now, key) && self.check_writable().is_ok() {
             self.order_expiry(now, key.clone(), unix_micros);
             self.stream_and_commit(now, out);
         }
     }
 
-    fn order_expiry(&mut self, now: Instant, key: Key, unix_micros: u64) {
+    pub(super) fn order_expiry(&mut self, now: Instant, key: Key, unix_micros: u64) {
         let version = self.next_version(unix_micros);
         self.append(now, Effect::Delete { key, version, expired: true, marked: None });
     }
@@ -553,11 +574,12 @@ impl Replica {
     /// Whether a value of a kind that is evicted has an uncommitted effect. Its memory can be freed after the commit.
     #[must_use]
     pub fn has_pending_values(&self) -> bool {
-        self.uncommitted_entries().any(|(_, entry)| match &*entry.effect {
-            Effect::Put { key, ttl_ms, .. } => self.is_cached(key.as_bytes(), ttl_ms.is_some()),
-            Effect::Delete { key, .. } => self.is_cached(key.as_bytes(), key.whole_database().is_some()),
-            other => matches!(other, Effect::Evict { .. }),
-        })
+        self.primary.as_ref().is_some_and(|primary| primary.pins.is_turn)
+            || self.uncommitted_entries().any(|(_, entry)| match &*entry.effect {
+                Effect::Put { key, ttl_ms, .. } => self.is_cached(key.as_bytes(), ttl_ms.is_some()),
+                Effect::Delete { key, .. } => self.is_cached(key.as_bytes(), key.whole_database().is_some()),
+                other => matches!(other, Effect::Evict { .. }),
+            })
     }
 
     /// Whether values are evicted that have this key, with an expiry or without.
@@ -577,7 +599,10 @@ impl Replica {
         let key = stored.key_bytes();
         let is_pending = self.primary.as_ref().is_some_and(|primary| primary.pending.contains_key(key))
             || Database::of_stored(key).is_some_and(|database| self.is_being_flushed(database));
-        self.is_cached(key, stored.expires_at().is_some()) && requires(Rule::PendingValuesStay, !is_pending)
+        let is_pinned = self.primary.as_ref().is_some_and(|primary| primary.pins.has(key));
+        !is_pinned
+            && self.is_cached(key, stored.expires_at().is_some())
+            && requires(Rule::PendingValuesStay, !is_pending)
     }
 
     /// Orders the eviction of `key`, if that is still possible. Returns the accounted size of its record.

@@ -40,6 +40,7 @@ impl Table {
         let mut place = Place::default();
         for ((key, record, hash), known) in records.into_iter().zip(known) {
             match known {
+                _ if !key.is_storable() => _ = self.insert_hashed(&key, record, hash),
                 Known::NothingInTheWay => {
                     if let Some(records) = self.home(&key, record.version) {
                         records.insert_next(&mut place, &key, record.as_parts(), hash);

@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bincode::{Decode, Encode};
-use jumpgate_types::api::{ContentType, Done, Idempotency, Key};
+use jumpgate_types::api::{ContentType, Done, Idempotency, IdempotencyKey, Key};
 use jumpgate_types::base::{Blob, Level, Version};
+
+use super::StoredRun;
 
 /// What replicas remember of a write with an idempotency key. It is replicated with the write, so no replica has one
 /// without the other.
@@ -79,6 +81,16 @@ pub enum Effect {
         /// The version of the removal itself.
         version: Version,
     },
+    /// Stores the replies of a run. The effects behind it are its changes: each replica has all of this or nothing. Since
+    /// level 3.
+    Run {
+        /// Its version.
+        version: Version,
+        /// The number of changes.
+        count: u16,
+        /// The run and its replies.
+        run: StoredRun,
+    },
 }
 
 impl Effect {
@@ -87,7 +99,7 @@ impl Effect {
     pub const fn key(&self) -> Option<&Key> {
         match self {
             Self::Put { key, .. } | Self::Delete { key, .. } | Self::Evict { key, .. } => Some(key),
-            Self::EpochStart { .. } | Self::BatchStart { .. } => None,
+            Self::EpochStart { .. } | Self::BatchStart { .. } | Self::Run { .. } => None,
         }
     }
 
@@ -105,6 +117,7 @@ impl Effect {
             | Self::Delete { version, .. }
             | Self::EpochStart { version }
             | Self::BatchStart { version, .. }
+            | Self::Run { version, .. }
             | Self::Evict { version, .. } => *version,
         }
     }
@@ -114,15 +127,21 @@ impl Effect {
     pub const fn marked(&self) -> Option<IdempotentWrite> {
         match self {
             Self::Put { marked, .. } | Self::Delete { marked, .. } => *marked,
-            Self::EpochStart { .. } | Self::BatchStart { .. } | Self::Evict { .. } => None,
+            Self::EpochStart { .. } | Self::BatchStart { .. } | Self::Evict { .. } | Self::Run { .. } => None,
         }
+    }
+
+    /// The idempotency key of its write or run.
+    #[must_use]
+    pub fn idempotency_key(&self) -> Option<IdempotencyKey> {
+        if let Self::Run { run, .. } = self { Some(run.once().key) } else { self.marked().map(|it| it.once.key) }
     }
 
     /// How many effects of an atomic batch are missing after this one, if `left` were missing before it.
     #[must_use]
     pub const fn left_after(&self, left: u16) -> u16 {
         match self {
-            Self::BatchStart { count, .. } => *count,
+            Self::BatchStart { count, .. } | Self::Run { count, .. } => *count,
             _ => left.saturating_sub(1),
         }
     }
@@ -131,6 +150,7 @@ impl Effect {
     #[must_use]
     pub const fn level(&self) -> Level {
         match self {
+            Self::Run { .. } => Level::THIRD,
             Self::Put { key, .. } | Self::Delete { key, .. } => key.level(),
             Self::Evict { key, .. } if !key.is_text() => key.level(),
             Self::EpochStart { .. } => Level::FIRST,
@@ -148,6 +168,7 @@ impl Effect {
             }
             Self::Delete { key, .. } | Self::Evict { key, .. } => key.as_bytes().len(),
             Self::EpochStart { .. } | Self::BatchStart { .. } => 0,
+            Self::Run { run, .. } => run.bytes as usize,
         };
         content + size_of::<Self>()
     }

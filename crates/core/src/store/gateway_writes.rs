@@ -1,4 +1,5 @@
-//! Recent writes whose idempotency keys a gateway made for its own retries. Every write of a Redis client has one.
+//! Recent writes whose idempotency keys a gateway made for its own retries. A lone `SET` has one, and below level 3
+//! every write of a Redis client.
 //!
 //! A gateway [numbers](Idempotency::of_gateway) its writes, and they arrive nearly in that order. So each gateway has a
 //! sorted queue here, and a new write only touches its two ends. In a hash map it would wait for cold memory twice.
@@ -73,6 +74,11 @@ impl Queue {
 impl GatewayWrites {
     pub(super) const fn len(&self) -> usize {
         self.len
+    }
+
+    /// Whether the writes that may be uncommitted could push out one that is still needed.
+    pub(super) const fn is_nearly_full(&self) -> bool {
+        self.len >= COUNT_MAX - COUNT_MAX / 8
     }
 
     /// The write with this gateway and number.

@@ -25,6 +25,7 @@
 //! | `digest` | [`Digest`]: checksums that copies compare |
 //! | `recent` | [`Recent`]: writes with an idempotency key |
 //! | `gateway_writes` | those of them whose keys a gateway made |
+//! | `stored_replies` | the replies of recent runs |
 //!
 //! Left out: permission to read (see `replica`), memory limits and repairs (see `node` and `replica`).
 
@@ -41,6 +42,7 @@ mod refill;
 mod sampling;
 mod separators;
 mod stored;
+mod stored_replies;
 mod table;
 mod usage;
 mod walk;
@@ -54,6 +56,7 @@ pub use garbage::Garbage;
 pub use recent::{Aged, Recent};
 pub use records::Census;
 pub use stored::{RECORD_OVERHEAD_BYTES, Stored};
+pub use stored_replies::{Recalled, StoredRun};
 pub use table::{Record, Scrubbed, Table};
 pub use usage::LastUse;
 pub(crate) use walk::Step;

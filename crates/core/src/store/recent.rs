@@ -17,6 +17,7 @@ use rustc_hash::FxHashMap;
 
 use super::effect::{IdempotentWrite, Remembered};
 use super::gateway_writes::GatewayWrites;
+use super::stored_replies::StoredReplies;
 
 /// How long a write is remembered: longer than any client retries by itself.
 const KEPT_FOR: Duration = Duration::from_secs(10 * 60);
@@ -62,7 +63,8 @@ pub struct Recent {
     /// The new numbers of counters. In [`Kept`] they would more than double the size of all other writes.
     sums: FxHashMap<IdempotencyKey, Decimal>,
     order: Order,
-    of_gateways: GatewayWrites,
+    pub(super) of_gateways: GatewayWrites,
+    pub(super) replies: StoredReplies,
 }
 
 /// What is kept of a write beside its key.
@@ -155,7 +157,7 @@ impl Recent {
 
     /// The accounted size.
     pub fn bytes(&self) -> usize {
-        (self.by_key.len() + self.of_gateways.len()) * BYTES_EACH
+        (self.by_key.len() + self.of_gateways.len()) * BYTES_EACH + self.replies.bytes()
     }
 
     /// Remembers a write whose effect arrived at `at`, and forgets old ones. A known write stays as it is. But if a key
@@ -201,6 +203,7 @@ impl Recent {
     /// it, or old ones would take memory for ever.
     pub fn forget_old(&mut self, now: Instant) {
         self.of_gateways.forget_old(now);
+        self.replies.forget_old(now);
         while is_old(&self.order, now)
             && let Some((_, key)) = self.order.pop_front()
         {
@@ -217,17 +220,18 @@ impl Recent {
 
     /// Whether the oldest write is too old `now`.
     pub fn has_old(&self, now: Instant) -> bool {
-        is_old(&self.order, now) || self.of_gateways.has_old(now)
+        is_old(&self.order, now) || self.of_gateways.has_old(now) || self.replies.has_old(now)
     }
 
     /// Whether there are none.
     pub fn is_empty(&self) -> bool {
-        self.by_key.is_empty() && self.of_gateways.len() == 0
+        self.by_key.is_empty() && self.of_gateways.len() == 0 && self.replies.bytes() == 0
     }
 
     /// Panics if the state contradicts itself.
     pub fn check_invariants(&self) {
         self.of_gateways.check_invariants();
+        self.replies.check_invariants();
         assert!(self.order.iter().is_sorted_by_key(|(at, _)| *at), "writes are remembered out of order");
         assert_eq!(self.order.len(), self.by_key.len(), "the order and the map of remembered writes differ");
         assert!(self.order.iter().all(|(_, key)| self.by_key.contains_key(key)), "the order names an unknown write");

@@ -5,7 +5,7 @@ use std::ops::Bound;
 use std::panic::RefUnwindSafe;
 use std::time::Duration;
 
-use jumpgate_types::api::{ContentType, Database, Key, KeySpace};
+use jumpgate_types::api::{ContentType, Database, Idempotency, Key, KeySpace};
 use jumpgate_types::base::rule::{Rule, holds};
 use jumpgate_types::base::{Blob, Instant, Version};
 
@@ -15,7 +15,7 @@ use super::index::Index;
 use super::recent::{Aged, Recent};
 use super::records::{Census, Records};
 use super::refill::Refill;
-use super::{Effect, LastUse, Remembered, Stored};
+use super::{Effect, LastUse, Recalled, Remembered, Stored};
 
 /// The value stored under a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -173,6 +173,39 @@ impl Table {
         }
     }
 
+    /// What is known of the run with the idempotency key `once`.
+    #[must_use]
+    pub fn recall(&self, once: &Idempotency) -> Option<Recalled> {
+        let (gateway, number) = once.gateway_and_number()?;
+        self.recent()?.replies.find(gateway, number)
+    }
+
+    /// The accounted size of the stored replies.
+    #[must_use]
+    pub fn reply_bytes(&self) -> usize {
+        self.recent().map_or(0, |recent| recent.replies.bytes())
+    }
+
+    /// Forgets the replies that are too old `now`, and those of `gateway` below `settled`.
+    pub fn settle(&mut self, now: Instant, gateway: u64, settled: u64) {
+        if let Some(recent) = &mut self.recent {
+            recent.replies.forget_old(now);
+            recent.replies.settle(now, Version::ZERO, gateway, settled);
+        }
+    }
+
+    /// Whether it can't remember many more writes whose idempotency keys a gateway made.
+    #[must_use]
+    pub fn is_short_of_marks(&self) -> bool {
+        self.recent().is_some_and(|recent| recent.of_gateways.is_nearly_full())
+    }
+
+    /// The stored replies after the key `after`, in the form of records for another copy. [`Table::insert_hashed`] takes them.
+    pub fn stored_replies<'a>(&'a self, after: Option<&'a Key>) -> impl Iterator<Item = Stored> + 'a {
+        let recent = self.recent().filter(|_| holds(Rule::CopiesGetStoredReplies));
+        recent.into_iter().flat_map(move |recent| recent.replies.records(after))
+    }
+
     /// Whether some remembered writes are too old `now`.
     #[must_use]
     pub fn has_old_marks(&self, now: Instant) -> bool {
@@ -227,6 +260,9 @@ impl Table {
                     tombstones.insert(key.clone(), *version);
                 }
             }
+            Effect::Run { version, run, .. } => {
+                self.recent.get_or_insert_default().replies.remember(received, *version, run)
+            }
             Effect::EpochStart { .. } | Effect::BatchStart { .. } => {}
         }
     }
@@ -254,6 +290,10 @@ impl Table {
 
     /// Inserts a record that another table held under `hash`. If it was rotten there, it counts as rotten here.
     pub fn insert_hashed(&mut self, key: &Key, record: Record, hash: RecordHash) -> bool {
+        if let Some((gateway, number)) = key.reply() {
+            self.recent.get_or_insert_default().replies.insert(gateway, number, &record);
+            return false;
+        }
         if !holds(Rule::NewerRecordsStay) {
             if let Some(tombstones) = &mut self.tombstones {
                 tombstones.remove(key);

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use jumpgate_types::redis::Access;
 use thiserror::Error;
 
 /// The role of a token. Each role includes the previous ones.
@@ -151,6 +152,20 @@ impl Grant {
                 self.may(needed)
             }
             _ => self.may_below(needed, prefix),
+        }
+    }
+
+    /// The same permissions, for the primary that executes a client's commands.
+    #[must_use]
+    pub fn to_access(&self) -> Access {
+        let prefixes = match &self.0 {
+            Permissions::Token(token) => token.prefixes.iter().map(|prefix| prefix.as_slice().into()).collect(),
+            _ => Vec::new(),
+        };
+        Access {
+            may_write: self.may(Role::Write).is_ok(),
+            may_flush: self.may_below(Role::Admin, b"").is_ok(),
+            prefixes,
         }
     }
 

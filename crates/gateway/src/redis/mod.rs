@@ -17,7 +17,8 @@
 //!
 //! - A command is executed once or not at all. If the outcome is unknown, the client gets an error within two seconds,
 //!   and no library resends the command because of it.
-//! - Answers leave in the order of the commands. Commands on the same key run in their order.
+//! - Answers leave in the order of the commands. Those of one hash slot or database run in their order; below level 3,
+//!   those on one key.
 //! - What commands build counts against one budget of the node before it is allocated. A refusal changes nothing.
 //! - A client without a token gets no share of any budget.
 //! - Web pages can't send commands: an HTTP request closes the connection before its body is parsed.
@@ -45,8 +46,9 @@ pub(crate) enum Port {
 /// Entry point for the fuzz target.
 #[cfg(fuzzing)]
 pub mod fuzzing {
-    use jumpgate_commands::command::{Command, parse};
+    use jumpgate_commands::command::parse;
     use jumpgate_commands::edit::{Context, State};
+    use jumpgate_commands::table::{Handler, find};
 
     use super::protocol::Parser;
 
@@ -65,10 +67,13 @@ pub mod fuzzing {
                         return lines;
                     }
                 };
-                if parser.count() > 0 {
-                    let command = parse(parser.args(&buffer));
-                    lines.push(format!("{command:?}"));
-                    if let Ok((_, Command::One(_, edit))) = command {
+                let args = parser.args(&buffer);
+                if let Some(spec) = find(args.get(0)) {
+                    let command = parse(spec, args);
+                    lines.push(format!("{:?}", command.as_ref().map(|_| args.iter_from(0).collect::<Vec<_>>())));
+                    if let (Ok(_), Handler::Edit(parse)) = (command, spec.handler)
+                        && let Ok(edit) = parse(args)
+                    {
                         let context = Context { now_ms: 1 << 40, value_bytes_max: 1 << 16 };
                         let mut state = State::default();
                         lines.extend((0..2).map(|_| format!("{:?}", edit.apply(&mut state, context))));

@@ -117,6 +117,11 @@ pub trait Core: Send + Sync + 'static {
         self.health().ready
     }
 
+    /// Whether this node has had no leader for longer than an election takes.
+    fn is_degraded(&self) -> bool {
+        false
+    }
+
     /// The level of the cluster, as far as this node knows. Clients can store only what nodes of this level understand.
     fn level(&self) -> Level {
         Level::FIRST

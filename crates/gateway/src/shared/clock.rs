@@ -12,8 +12,13 @@ pub(crate) fn now() -> Instant {
     Instant::ZERO + BEGUN.elapsed()
 }
 
-/// The time of day in milliseconds since 1970, for display only.
+/// The time of day in milliseconds since 1970.
 pub(crate) fn millis_now() -> u64 {
+    micros_now() / 1000
+}
+
+/// The same in microseconds.
+pub(crate) fn micros_now() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
 }

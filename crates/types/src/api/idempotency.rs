@@ -4,6 +4,7 @@ use bincode::{Decode, Encode};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{BatchPart, Change, Decimal, Match, Operation, PutMode, Returns};
+use crate::redis::Step;
 
 /// An idempotency key: 128 bits of the BLAKE3 hash of its text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
@@ -123,6 +124,10 @@ impl Fingerprint {
             Operation::Get { key, .. } => {
                 field(b"get");
                 field(key.as_bytes());
+                None
+            }
+            Operation::Run(_, run) => {
+                run.steps.iter().flat_map(Step::calls).flat_map(|call| call.words.iter()).for_each(&mut field);
                 None
             }
             Operation::List { prefix, .. } => {

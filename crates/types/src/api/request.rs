@@ -1,9 +1,12 @@
 //! The requests that clients can make.
 
+use std::sync::Arc;
+
 use bincode::{Decode, Encode};
 
 use super::{ContentType, Decimal, Idempotency, Key};
 use crate::base::{Blob, Level, Version};
+use crate::redis::{Attempt, Run};
 
 /// An operation and its deadline.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -81,6 +84,8 @@ pub enum Operation {
     },
     /// Changes several values of one partition, all or none. Answered by [`super::Response::Batch`].
     Batch(Vec<BatchPart>),
+    /// Executes commands of Redis at the primary of one partition. Answered by [`super::Response::Run`].
+    Run(Attempt, Arc<Run>),
 }
 
 /// One value of an atomic batch. Each key is in it once.
@@ -175,6 +180,7 @@ impl Operation {
             Self::List { .. } => Level::FIRST,
             Self::Change { key, .. } if !key.is_text() => key.level(),
             Self::Change { change, .. } => change.level(),
+            Self::Run(..) => Level::THIRD,
             Self::Batch(parts) => {
                 // A constant function can't use an iterator.
                 let (mut level, mut rest) = (Level::SECOND, parts.as_slice());
@@ -202,6 +208,7 @@ impl Operation {
                 Some(key)
             }
             Self::Batch(parts) => parts.first().map(|part| &part.key),
+            Self::Run(_, run) => Some(&run.key),
             Self::List { .. } => None,
         }
     }
@@ -211,14 +218,19 @@ impl Operation {
     pub fn depends_on_state(&self) -> bool {
         match self {
             Self::Put { mode, precondition, .. } => *mode == PutMode::Create || *precondition != Precondition::NONE,
-            Self::Get { .. } | Self::Delete { .. } | Self::List { .. } | Self::Change { .. } | Self::Batch(_) => true,
+            Self::Get { .. }
+            | Self::Delete { .. }
+            | Self::List { .. }
+            | Self::Change { .. }
+            | Self::Batch(_)
+            | Self::Run(..) => true,
         }
     }
 
     /// Whether it is a write.
     #[must_use]
     pub const fn is_write(&self) -> bool {
-        matches!(self, Self::Put { .. } | Self::Delete { .. } | Self::Change { .. } | Self::Batch(_))
+        !matches!(self, Self::Get { .. } | Self::List { .. } | Self::Run(Attempt::Read, _))
     }
 }
 

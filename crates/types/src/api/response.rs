@@ -4,6 +4,7 @@ use bincode::{Decode, Encode};
 
 use super::{ContentType, Done, Key};
 use crate::base::{Blob, Version};
+use crate::redis::RunReplies;
 
 /// The answer to one [`super::Request`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -59,6 +60,8 @@ pub enum Response {
         /// The number of nodes that hold them.
         copies: u8,
     },
+    /// The replies to a run. Every in-sync copy has its changes.
+    Run(RunReplies),
 }
 
 /// One stored value.

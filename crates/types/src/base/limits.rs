@@ -25,6 +25,10 @@ pub const CONTENT_TYPE_BYTES_MAX: usize = 255;
 pub const CONTENT_HEADERS_BYTES_MAX: usize = 1024;
 /// Operations in one batch.
 pub const BATCH_OPS_MAX: usize = 1000;
+/// The keys that one run changes. Copies apply them under one hold of a lock. Lua's `unpack` ends at 8000.
+pub const RUN_KEYS_MAX: usize = 8192;
+/// The commands of a run, and also its changes together with its replies. Each travels in one frame.
+pub const RUN_BYTES_MAX: usize = FRAME_BYTES_MAX - (2 << 20);
 /// The body of a batch that every gateway accepts, even if its limit for values is lower.
 pub const BATCH_BYTES_MIN: usize = 1 << 20;
 /// Keys on a page of a listing.

@@ -94,6 +94,32 @@ rules! {
     UnfinishedFilesCount,
     /// A start with kept data finishes an upgrade.
     ResumingKeepsTheLevel,
+    /// A step that fails keeps what it has changed.
+    FailedStepsAreUndone,
+    /// A script uses keys that its client's token doesn't reach.
+    ScriptsKeepToPrefixes,
+    /// A gateway repeats a run under a new idempotency key.
+    RepeatsKeepTheirKey,
+    /// A gateway lets primaries forget the replies of runs that it may still repeat.
+    OnlyAnsweredRunsAreSettled,
+    /// A script that may have killed its primary is run on the next copy.
+    UnprovenScriptsRunOnce,
+    /// A repeat that changes nothing isn't remembered, so a late first attempt is still executed.
+    RepeatsAreRemembered,
+    /// A late attempt is executed although its reply was forgotten.
+    SettledRunsAreRefused,
+    /// A new copy doesn't get the stored replies.
+    CopiesGetStoredReplies,
+    /// A run is answered before the changes that it has read are committed.
+    RepliesAwaitWhatTheySaw,
+    /// Other writes are executed while a script has its turn.
+    WritesAwaitTheTurn,
+    /// A key that a script has read expires or is evicted during its turn.
+    TurnsPinTheirKeys,
+    /// `WATCH` misses a key that came and went.
+    WatchesSeeDeletes,
+    /// One hold of a shard's lock executes any number of commands.
+    HoldsAreBounded,
     /// Conditional writes are refused without a lease.
     RefusalsNeedLease,
     /// A lease counts from the arrival of its grant, not from the request.

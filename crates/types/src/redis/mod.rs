@@ -3,10 +3,13 @@
 //! | file | what it holds |
 //! |---|---|
 //! | `words` | [`Words`]: a command as the client has sent it |
+//! | `run` | [`Run`]: commands that the primary executes |
 //! | `reply` | [`Reply`] and [`Failure`] |
 
 mod reply;
+mod run;
 mod words;
 
 pub use reply::{ErrorCode, Failure, Protocol, REPLY_DEPTH_MAX, Reply};
+pub use run::{Access, Attempt, Call, Digest, Run, RunReplies, Script, Seen, Step, Watch};
 pub use words::Words;

@@ -237,6 +237,11 @@ impl Failure {
         }
     }
 
+    /// The error for options that don't fit a command.
+    pub fn syntax() -> Self {
+        Self::generic("syntax error")
+    }
+
     /// The error for too many or too few arguments. Libraries compare its text.
     pub fn wrong_arity(command: &str) -> Self {
         Self::generic(format!("wrong number of arguments for '{command}' command"))

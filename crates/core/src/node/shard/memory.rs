@@ -6,11 +6,13 @@
 //! The shard keeps a balance: evictions add to it, writes take from it. `eviction` finds the shard that evicts, and
 //! `candidates` the value. All shards of a node share its memory, because one key or tag may have most of the data.
 
+use jumpgate_commands::source::Room;
 use jumpgate_types::api::{Change, Consistency, Key, Operation, UPLOADS};
 use jumpgate_types::base::{Blob, Instant, PartitionId, SlotSet, WhenFull};
 
 use super::eviction::{Progress, STEPS_BY_WRITE_MAX};
 use super::{ShardCore, Work};
+use crate::replica::Reads;
 use crate::store::{LastUse, RECORD_OVERHEAD_BYTES};
 
 /// A write evicts the bytes that it adds, and as many again up to this percentage of the memory. So one large value doesn't empty
@@ -66,6 +68,40 @@ impl ShardCore {
             WhenFull::Refuse => Admission::Never,
             WhenFull::Evict => self.evict_for(now, index, operation, bytes),
         }
+    }
+
+    /// How much a run may add to the partition at `index`. If `is_full`, nothing can be evicted for it.
+    pub(super) fn room(&self, index: usize, is_full: bool) -> Room {
+        let (memory_bytes_max, evicts) = (self.options.memory_bytes_max, self.options.when_full == WhenFull::Evict);
+        if evicts && !is_full {
+            return Room { bytes: memory_bytes_max, overdraft_bytes: memory_bytes_max, memory_bytes_max };
+        }
+        let free = |percent| self.memory_bytes_max(percent).saturating_sub(self.node_bytes());
+        let bytes = if self.too_full_for(index, 0, 100).is_empty() { free(100) } else { 0 };
+        Room { bytes, overdraft_bytes: free(FITS_PERCENT), memory_bytes_max }
+    }
+
+    /// Whether a finished draft that adds `bytes` may be ordered. It was made with the [room](Self::room) of its start.
+    pub(super) fn admit_run(
+        &mut self,
+        now: Instant,
+        index: usize,
+        work: &Work,
+        reads: &Reads,
+        bytes: u64,
+        is_full: bool,
+    ) -> Admission {
+        if bytes == 0 {
+            return Admission::Now;
+        }
+        if is_full || self.options.when_full == WhenFull::Refuse {
+            // Other partitions may have taken that room during its turn.
+            return if bytes <= self.room(index, true).overdraft_bytes { Admission::Now } else { Admission::Never };
+        }
+        self.replicas[index].pin(reads);
+        let admission = self.evict_for(now, index, &work.request.operation, bytes);
+        self.replicas[index].unpin();
+        admission
     }
 
     fn evict_for(&mut self, now: Instant, index: usize, operation: &Operation, bytes: u64) -> Admission {

@@ -21,6 +21,7 @@
 //! | file | has |
 //! |---|---|
 //! | `requests` | a client's request: executed, forwarded, delayed or refused |
+//! | `runs`, `cursors` | Redis' commands at their primary, and the turns of scripts; where a `SCAN` continues |
 //! | `partitions` | the replicas: records, outputs, giving partitions back, kept copies, unresponsive nodes |
 //! | `listings` | pages of keys from all shards of all nodes |
 //! | `census` | the numbers of keys, from all shards of all nodes |
@@ -33,12 +34,14 @@
 
 mod candidates;
 mod census;
+mod cursors;
 mod eviction;
 mod feed_events;
 mod listings;
 mod memory;
 mod partitions;
 mod requests;
+mod runs;
 mod scans;
 mod verify;
 
@@ -55,6 +58,8 @@ use jumpgate_types::base::{Epoch, InSyncChange, Instant, NodeId, Options, Partit
 use listings::Gather;
 use partitions::{KeptCopies, Unresponsive};
 use requests::{InFlight, Origin, Work};
+use runs::Runs;
+pub use runs::{HOLD_WORK_MAX, Turn, TurnId};
 use rustc_hash::FxHashMap;
 use scans::Scans;
 use verify::Verifier;
@@ -123,6 +128,8 @@ pub enum ShardOutput {
     Propose(InSyncChange),
     /// An event for operators.
     Notice(ControlEvent),
+    /// Execute this without the shard's lock.
+    Turn(Box<Turn>),
     /// Drop this on a thread for which nothing waits.
     Garbage(Garbage),
 }
@@ -179,6 +186,7 @@ pub struct ShardCore {
     in_flight: FxHashMap<RequestId, InFlight>,
     /// Waiting requests, with their partitions.
     waiting: Vec<(PartitionId, Work)>,
+    runs: Runs,
     gathers: BTreeMap<RequestId, Gather>,
     censuses: BTreeMap<RequestId, census::Round>,
     source: Source,
@@ -219,6 +227,7 @@ impl ShardCore {
             id,
             verifier: Verifier::new(seed),
             scans: Scans::new(options.filling_bytes_max, options.moving_bytes_per_second),
+            runs: Runs::new(seed ^ 0x5ca9, options.unix_micros_at_zero),
             view: Arc::new(View { me: options.me, ..View::default() }),
             options,
             lease_until: Instant::ZERO,
@@ -409,6 +418,7 @@ impl ShardCore {
     /// Takes the newest view and lease. Call it before anything else: the shard must never use an older view than its
     /// node has published, or a lease with an older view than the one before it.
     pub fn catch_up_with(&mut self, now: Instant, view: &Arc<View>, lease_until: Instant) {
+        self.runs.hold_work = 0;
         if !Arc::ptr_eq(&self.view, view) {
             self.handle_view(now, view);
         }
@@ -467,6 +477,7 @@ impl ShardCore {
             && self.waiting.is_empty()
             && self.gathers.is_empty()
             && self.censuses.is_empty()
+            && !self.runs.has_turns()
             && self.resumes.is_empty()
             && self.unsent.is_empty()
             && self.source.is_empty());

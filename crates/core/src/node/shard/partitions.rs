@@ -93,6 +93,7 @@ impl ShardCore {
         if changes.serves_more || changes.applied > 0 && self.deletes_awaited.remove(&partition) {
             self.retry_in.push(partition);
         }
+        self.runs.hold_work += changes.applied as usize;
         self.verifier.note(now, index, changes);
         self.candidates.note_change(index);
         if self.replicas[index].has_gathered() {
@@ -273,6 +274,7 @@ impl ShardCore {
             let replicas = std::mem::take(&mut self.replicas);
             self.discard(replicas);
         }
+        self.forget_turns();
         self.armed.clear();
         self.timers.clear();
         self.with_learners.clear();

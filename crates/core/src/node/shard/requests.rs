@@ -4,13 +4,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jumpgate_types::api::{BatchPart, Change, Consistency, Error, Key, KeySpace, Operation, Request, Response, Value};
+use jumpgate_types::api::{
+    BatchPart, Change, Consistency, Error, Idempotency, Key, KeySpace, Operation, Request, Response, Value,
+};
 use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
 use jumpgate_types::base::{
     Epoch, FollowerMode, Instant, KeyHash, Level, NodeId, PartitionId, RequestId, ShardId, SlotSet, limits,
 };
 use jumpgate_types::codec::encoded_bytes;
 use jumpgate_types::codec::frame::MESSAGE_BYTES_MAX;
+use jumpgate_types::redis::{Attempt, Run, Step};
 
 use super::memory::Admission;
 use super::{SWEEP_EVERY, ShardCore, ShardOutput};
@@ -21,6 +24,8 @@ use crate::replica::Replica;
 /// The receiver of a forwarded request gives up this much earlier than the sender, at most by a quarter of the time
 /// left. So its answer that it never began a write arrives before the sender has to report an unknown outcome.
 const ANSWER_TRAVELS_FOR: Duration = SWEEP_EVERY.saturating_mul(3);
+/// How long runs go through the leader after one got no answer. The link to its primary may be broken.
+const DETOUR_FOR: Duration = Duration::from_secs(5);
 /// The capacity that the map of requests in flight keeps when it shrinks.
 const IN_FLIGHT_KEPT: usize = 512;
 
@@ -42,6 +47,9 @@ impl ShardCore {
             Operation::Put { key, .. } | Operation::Change { key, .. } if !key.is_storable() => Err(no_value()),
             Operation::Delete { key, .. } if !key.is_storable() && key.whole_database().is_none() => Err(no_value()),
             Operation::Batch(parts) => self.check_batch(parts),
+            Operation::Run(attempt, run) if !is_sound_run(*attempt, run, request.once) => {
+                Err(Error::BadRequest("a run needs a step, and a gateway's idempotency key if it may write".to_owned()))
+            }
             list @ Operation::List { .. } if list.level() > self.view.level => match self.view.settings {
                 Some(_) => Err(needs_upgrade()),
                 None => Err(Error::NoQuorum("this node knows no cluster yet".to_owned())),
@@ -50,7 +58,7 @@ impl ShardCore {
                 let most = limits::PAGE_ITEMS_MAX;
                 Err(Error::BadRequest(format!("limit is {limit}; a page has 1 to {most} keys")))
             }
-            _ if self.in_flight.len() + self.waiting.len() + self.gathers.len() >= options.requests_max => {
+            _ if self.requests() >= options.requests_max => {
                 Err(Error::Busy(format!("{} requests are waiting", options.requests_max)))
             }
             _ => Ok(()),
@@ -62,6 +70,11 @@ impl ShardCore {
     fn is_too_long(&self, key: &Key) -> bool {
         let most = self.options.key_bytes_max;
         key.as_bytes().len() > most && key.space() == KeySpace::Main && key.name().len() > most
+    }
+
+    /// The number of requests that wait for anything.
+    fn requests(&self) -> usize {
+        self.in_flight.len() + self.waiting.len() + self.gathers.len() + self.runs.queued
     }
 
     /// Executes, forwards, delays or refuses `work`. Each way ends in [`Self::reply`], now or later.
@@ -80,7 +93,9 @@ impl ShardCore {
             return self.wait(work);
         }
         if work.request.operation.level() > self.view.level {
-            return self.reply(work.origin, Err(needs_upgrade()));
+            // A node forwards a run only after the upgrade is finished, and this one will hear of that.
+            let is_early = work.hops > 0 && matches!(work.request.operation, Operation::Run(..));
+            return if is_early { self.wait(work) } else { self.reply(work.origin, Err(needs_upgrade())) };
         }
         if let Err(error) = self.check_places(partition, &work.request.operation) {
             return self.reply(work.origin, Err(error));
@@ -97,7 +112,7 @@ impl ShardCore {
         if primary == Some(self.view.me) && !self.view.is_degraded(now) {
             return self.execute(now, partition, work);
         }
-        let next = self.next_hop(&work, primary);
+        let next = self.next_hop(now, &work, primary);
         if !(next.is_some() && self.reports_use(partition, &work.request.operation))
             && let Some(value) = self.read_as_leader(now, partition, &work.request.operation)
         {
@@ -138,13 +153,15 @@ impl ShardCore {
         requires(Rule::LeaderReadsInSync, record.in_sync.contains(self.view.me.slot))
     }
 
-    /// The next node for `work`: the leader, which forwards it if necessary, or the primary, as configured.
-    fn next_hop(&self, work: &Work, primary: Option<NodeId>) -> Option<NodeId> {
+    /// The next node for `work`: the leader, which forwards it if necessary, or the primary, as configured. A run goes
+    /// straight to the primary while that works.
+    fn next_hop(&self, now: Instant, work: &Work, primary: Option<NodeId>) -> Option<NodeId> {
         if work.hops >= limits::HOPS_MAX {
             return None;
         }
         let relays = self.options.followers != FollowerMode::Route && work.hops == 0 && !self.view.is_leader();
-        let to = if relays { self.view.leader } else { primary };
+        let is_first_run = matches!(work.request.operation, Operation::Run(Attempt::Read | Attempt::First, _));
+        let to = if relays && (!is_first_run || now < self.runs.detour_until) { self.view.leader } else { primary };
         to.filter(|&to| to != self.view.me && self.view.peer(to.slot) == Some(to))
     }
 
@@ -166,6 +183,12 @@ impl ShardCore {
         if !may_begin {
             return self.wait(work);
         }
+        let work = match &work.request.operation {
+            Operation::Run(..) => return self.execute_run(now, partition, work, false),
+            Operation::Get { .. } => Some(work),
+            _ => self.runs.maybe_queue(partition, work),
+        };
+        let Some(work) = work else { return };
         match self.admit(now, index, &work) {
             Admission::Now => {}
             Admission::Soon => return self.wait(work),
@@ -193,16 +216,21 @@ impl ShardCore {
                     Err(replica::NotServing) => self.wait(work),
                 }
             }
-            operation => {
-                let once = work.request.once;
-                let id = self.id_for(work.origin);
-                self.note_in_flight(now, id, InFlight::Writing { origin: work.origin, deadline: work.deadline });
-                let unix_micros = self.unix_micros(now);
+            _ => {
+                let (id, unix_micros) = (self.begin_writing(now, &work), self.unix_micros(now));
+                let Request { operation, once, .. } = work.request;
                 self.with_replica(now, partition, |replica, out| {
                     replica.handle_idempotent_write(now, unix_micros, id, once, operation, out);
                 });
             }
         }
+    }
+
+    /// Notes that `work` waits for a replica's answer, and returns the id for that.
+    pub(super) fn begin_writing(&mut self, now: Instant, work: &Work) -> RequestId {
+        let id = self.id_for(work.origin);
+        self.note_in_flight(now, id, InFlight::Writing { origin: work.origin, deadline: work.deadline });
+        id
     }
 
     pub(super) fn forward(&mut self, now: Instant, partition: PartitionId, epoch: Epoch, to: NodeId, work: Work) {
@@ -399,7 +427,10 @@ impl ShardCore {
             let Some(InFlight::Forwarded { to, work }) = self.in_flight.remove(&id) else { continue };
             // This is also true with an idempotency key. The write would be executed only once, but the refusal of a
             // second attempt would say nothing about the first. Clients know this when they retry.
-            if forbids(Rule::WritesAreForwardedOnce, work.request.operation.is_write()) {
+            // A script may have killed the node, so its gateway decides even if it only reads.
+            let has_script =
+                matches!(&work.request.operation, Operation::Run(_, run) if run.steps.iter().any(Step::has_script));
+            if forbids(Rule::WritesAreForwardedOnce, work.request.operation.is_write() || has_script) {
                 let name = self.options.name(to.slot);
                 self.reply(work.origin, Err(Error::OutcomeUnknown(format!("{name} went down while it worked on it"))));
             } else {
@@ -414,10 +445,15 @@ impl ShardCore {
         self.sweep_feed(now);
         self.sweep_degraded(now);
         self.sweep_unsent(now);
+        self.sweep_turns(now);
         // A sweep visits the whole capacity, which a burst of requests leaves large.
         self.in_flight.shrink_to(IN_FLIGHT_KEPT.max(4 * self.in_flight.len()));
         for id in self.in_flight_where(|in_flight| now >= in_flight.deadline()) {
             let Some(in_flight) = self.in_flight.remove(&id) else { continue };
+            if matches!(&in_flight, InFlight::Forwarded { work, .. } if matches!(work.request.operation, Operation::Run(..)))
+            {
+                self.runs.detour_until = now + DETOUR_FOR;
+            }
             let detail = "the deadline passed while it was under way".to_owned();
             let error =
                 if in_flight.is_write() { Error::OutcomeUnknown(detail) } else { Error::DeadlineBefore(detail) };
@@ -428,6 +464,11 @@ impl ShardCore {
         self.sweep_gathers(now);
         self.sweep_censuses(now);
     }
+}
+
+fn is_sound_run(attempt: Attempt, run: &Run, once: Option<Idempotency>) -> bool {
+    let is_of_gateway = once.is_some_and(|once| once.gateway_and_number().is_some());
+    !run.steps.is_empty() && (is_of_gateway || attempt == Attempt::Read)
 }
 
 fn needs_upgrade() -> Error {
@@ -576,7 +617,7 @@ impl ShardCore {
             Err(no_value())
         } else if let Some(key) = foreign {
             Err(foreign_expiry(key))
-        } else if self.in_flight.len() + self.waiting.len() + self.gathers.len() >= options.requests_max {
+        } else if self.requests() >= options.requests_max {
             Err(Error::Busy(format!("{} requests are waiting", options.requests_max)))
         } else {
             Ok(())
@@ -613,7 +654,7 @@ fn value_bytes(operation: &Operation) -> usize {
         Operation::Put { value, .. } => value.len(),
         Operation::Change { change, .. } => of(change),
         Operation::Batch(parts) => parts.iter().filter_map(|part| part.change.as_ref()).map(of).sum(),
-        Operation::Get { .. } | Operation::Delete { .. } | Operation::List { .. } => 0,
+        Operation::Get { .. } | Operation::Delete { .. } | Operation::List { .. } | Operation::Run(..) => 0,
     }
 }
 
@@ -650,8 +691,9 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_millis(200);
 impl ShardCore {
     /// Answers `work` on a partition of this shard without a quorum, now or later.
     fn route_degraded(&mut self, now: Instant, partition: PartitionId, work: Work) {
-        if work.request.operation.is_write() {
-            let error = Error::NoQuorum("nothing can be written until there is one again".to_owned());
+        if work.request.operation.is_write() || matches!(work.request.operation, Operation::Run(..)) {
+            let what = if work.request.operation.is_write() { "written" } else { "read for certain" };
+            let error = Error::NoQuorum(format!("nothing can be {what} until there is one again"));
             return self.reply(work.origin, Err(error));
         }
         if let Some(response) = self.read_survivor(now, partition, &work.request.operation) {

@@ -19,7 +19,9 @@ use std::time::Duration;
 use bytes::{Buf as _, BytesMut};
 use futures_util::FutureExt as _;
 use futures_util::stream::FuturesUnordered;
-use jumpgate_commands::command::{Command, SessionCommand, StoreCommand};
+use jumpgate_commands::command::Command;
+use jumpgate_commands::connection::SessionCommand;
+use jumpgate_commands::table::{self, Spec};
 use jumpgate_types::api::Key;
 use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -29,12 +31,15 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFuture};
 use super::outgoing::{BYTES_PER_SECOND_MIN, Outgoing};
 use super::session::{Admission, Session, no_token};
 use crate::redis::Port;
-use crate::redis::execution::{Charge, Executor, Group, Refusal, ServerState, TimeSlice, Watched, loading, not_tried};
+use crate::redis::execution::{
+    Answered, Charge, Executor, Group, Refusal, ServerState, TimeSlice, is_cut_off, loading, not_tried,
+};
 use crate::redis::protocol::{Parser, ProtocolError};
 use crate::shared::connection::Connection;
 use crate::shared::memory::{Reservation, count_as_download};
 use crate::shared::tls::Socket;
 use crate::shared::{Arrival, Shared};
+use crate::telemetry::redis::CommandResult;
 use crate::telemetry::traffic::{Route, Verb};
 
 /// The buffer of an idle connection.
@@ -80,6 +85,8 @@ pub(super) struct Client {
     group: Group,
     /// All commands that the client has sent are read.
     is_idle: bool,
+    /// It was told that this node can't serve it, and should connect anew.
+    is_sent_away: bool,
     time_slice: TimeSlice,
 }
 
@@ -113,7 +120,7 @@ impl Client {
         let options = &shared.options;
         let command_bytes_max = options.value_bytes_max.saturating_mul(COMMAND_VALUES).max(COMMAND_BYTES_MIN);
         let executor = Executor::new(server, port, options.value_bytes_max);
-        let session = Session::new(Arc::clone(&options.guard), peer, executor.client, command_bytes_max);
+        let session = Session::new(Arc::clone(&options.guard), peer, port, executor.client, command_bytes_max);
         Self {
             socket,
             session,
@@ -126,6 +133,7 @@ impl Client {
             begun: None,
             group: Group::default(),
             is_idle: true,
+            is_sent_away: false,
             time_slice: TimeSlice::begin(),
             shared,
         }
@@ -326,7 +334,7 @@ impl Client {
     /// Executes all complete commands and sends the answers.
     async fn take_commands(&mut self) -> Result<KeepOpen, Disconnect> {
         let (mut group, mut bytes) = (std::mem::take(&mut self.group), 0);
-        (self.executor.gave_up, self.time_slice) = (false, TimeSlice::begin());
+        (self.executor.gave_up, self.executor.has_written, self.time_slice) = (false, false, TimeSlice::begin());
         loop {
             let length = match self.parser.next(&self.buffer) {
                 Ok(Some(length)) => length,
@@ -340,20 +348,12 @@ impl Client {
             bytes += length;
             let parts = self.charge_parts();
             let refusal = parts.as_ref().and_then(|parts| parts.check().err());
-            match self.next_command(length, refusal).map(|admission| self.redirected(admission)) {
-                None => {}
-                Some(Admission::Queued(parts)) => group.add_reply(self.reserve_queued(length + parts * PART_BYTES)),
-                Some(Admission::Reply(reply)) => group.add_reply(reply),
-                Some(Admission::Execute(command)) if self.executor.gave_up && command.asks_nodes() => {
-                    group.add_reply(not_tried().into())
-                }
-                Some(Admission::Execute(Command::One(key, edit))) => group.add_one(key, edit),
-                Some(Admission::Execute(Command::Many(parts, fold))) => group.add_many(parts, fold),
-                Some(Admission::Execute(command)) => {
-                    self.run_group(&mut group).await?;
-                    if self.run_command(command).await? == KeepOpen::No {
-                        return Ok(KeepOpen::No);
-                    }
+            if let Some(admission) = self.next_command(length, refusal)
+                && let Some((spec, command)) = self.join(&mut group, admission, length)
+            {
+                self.run_group(&mut group).await?;
+                if self.run_command(spec, command).await? == KeepOpen::No {
+                    return Ok(KeepOpen::No);
                 }
             }
             let builds_much = group.announced_bytes() >= GROUP_ANNOUNCED_BYTES_MAX;
@@ -367,11 +367,42 @@ impl Client {
         if self.parser.awaited().max(self.buffer.len()) > UNAUTHENTICATED_BYTES_MAX
             && !self.session.is_still_authenticated()
         {
-            self.write_counted(no_token().into(), Verb::Other, Duration::ZERO).await?;
+            self.write_counted(None, no_token().into(), Verb::Other, Duration::ZERO).await?;
             return Ok(KeepOpen::No);
         }
         self.wait(Goal::Room).await?;
-        Ok(KeepOpen::Yes)
+        Ok(if self.is_sent_away { KeepOpen::No } else { KeepOpen::Yes })
+    }
+
+    /// Adds a command of `length` bytes to `group`. Returns it if it must be executed by itself.
+    fn join(&mut self, group: &mut Group, admission: Admission, length: usize) -> Option<(&'static Spec, Command)> {
+        let reply = match admission {
+            Admission::Queued(parts) => self.reserve_queued(length + parts * PART_BYTES),
+            Admission::Reply(spec, reply) => {
+                self.count_command(spec, CommandResult::Rejected, Duration::ZERO, 1);
+                reply
+            }
+            Admission::Execute(_, Command::Data(_)) if self.executor.gave_up => not_tried().into(),
+            Admission::Execute(spec, Command::Data(command)) => {
+                // A client of Redis Cluster may have an outdated map.
+                match self
+                    .session
+                    .understands_redirects
+                    .then(|| self.executor.redirect(&self.shared, &command))
+                    .flatten()
+                {
+                    Some(moved) => moved.into(),
+                    None => {
+                        return group
+                            .add(&*self.shared.core, &self.executor, command)
+                            .map(|it| (spec, Command::Data(it)));
+                    }
+                }
+            }
+            Admission::Execute(spec, command) => return Some((spec, command)),
+        };
+        group.add_reply(&*self.shared.core, reply);
+        None
     }
 
     /// Sends long answers before more are written.
@@ -396,7 +427,7 @@ impl Client {
     fn next_command(&mut self, length: usize, refusal: Option<Refusal>) -> Option<Admission> {
         if let Some(refusal) = refusal {
             self.buffer = BytesMut::from(&self.buffer[length..]);
-            return Some(Admission::Reply(self.session.refuse(refusal.into())));
+            return Some(Admission::Reply(None, self.session.refuse(refusal.into())));
         }
         let is_empty = self.parser.count() == 0;
         // A long value keeps this buffer. The rest moves to a new one.
@@ -410,23 +441,41 @@ impl Client {
         admission
     }
 
-    /// Redirects a client of Redis Cluster whose map is outdated.
-    fn redirected(&self, admission: Admission) -> Admission {
-        let Admission::Execute(command) = &admission else { return admission };
-        let moved = self.session.understands_redirects.then(|| self.executor.redirect(&self.shared, command));
-        moved.flatten().map_or(admission, |moved| Admission::Reply(moved.into()))
+    /// Tells the executor who the client is now.
+    fn introduce(&mut self) {
+        (self.executor.access, self.executor.protocol) = (self.session.access(), self.session.protocol);
+    }
+
+    /// At the standalone port, turns the refusal of a node without a quorum into the error after which libraries try again.
+    /// Then the connection closes, so they may reach another node. Some resend a whole pipeline, so that happens only if none of
+    /// it may have been executed.
+    fn for_port(&mut self, reply: Reply) -> Reply {
+        let Reply::Error(failure) = &reply else { return reply };
+        self.executor.has_written |= failure.code == ErrorCode::Unknown;
+        if self.executor.port != Port::Standalone
+            || failure.code != ErrorCode::Unavailable
+            || !is_cut_off(&*self.shared.core)
+        {
+            return reply;
+        }
+        self.is_sent_away = true;
+        if self.executor.has_written { reply } else { Failure::new(ErrorCode::Loading, failure.detail.clone()).into() }
     }
 
     /// Executes a group and writes its answers as they become ready. The group is empty then.
     async fn run_group(&mut self, group: &mut Group) -> io::Result<()> {
-        if group.is_empty() {
+        if group.is_done() {
+            group.finish(&self.shared, &mut self.executor);
             return Ok(());
         }
+        self.introduce();
         let begun = Instant::now();
         loop {
             // Answers that are alike are counted together.
             let (mut took, mut alike) = (begun.elapsed(), None::<Tally>);
-            while let Some((reply, is_write)) = group.next_reply() {
+            while let Some(Answered { reply, spec, is_write }) = group.next_reply(&self.executor) {
+                self.executor.has_written |= is_write && !matches!(reply, Reply::Error(_));
+                let reply = self.for_port(reply);
                 let verb = if is_write { Verb::Put } else { Verb::Get };
                 let reply = if is_write { reply } else { self.reserved_answer(reply) };
                 let status = http_status(&reply);
@@ -435,8 +484,13 @@ impl Client {
                     _ => self.outgoing.output.write(self.session.protocol, &reply),
                 }
                 match &mut alike {
-                    Some(tally) if (tally.verb, tally.status) == (verb, status) => tally.count += 1,
-                    _ => self.count(alike.replace(Tally { verb, status, count: 1 }), took),
+                    Some(tally)
+                        if (tally.verb, tally.status, tally.spec.map(std::ptr::from_ref))
+                            == (verb, status, spec.map(std::ptr::from_ref)) =>
+                    {
+                        tally.count += 1
+                    }
+                    _ => self.count(alike.replace(Tally { spec, verb, status, count: 1 }), took),
                 }
                 if self.outgoing.len() >= OUTPUT_BYTES {
                     self.count(alike.take(), took);
@@ -449,16 +503,23 @@ impl Client {
                 self.time_slice.maybe_yield().await;
             }
             if group.is_done() {
-                group.finish(&mut self.executor);
+                group.finish(&self.shared, &mut self.executor);
                 return Ok(());
             }
-            group.proceed(&*self.shared.core, &mut self.executor).await;
+            group.proceed(&self.shared, &mut self.executor).await;
         }
     }
 
     /// Writes and counts the answer to a command outside of a group, and releases what that has built.
-    async fn write_counted(&mut self, reply: Reply, verb: Verb, took: Duration) -> io::Result<()> {
-        self.count(Some(Tally::one(verb, &reply)), took);
+    async fn write_counted(
+        &mut self,
+        spec: Option<&'static Spec>,
+        reply: Reply,
+        verb: Verb,
+        took: Duration,
+    ) -> io::Result<()> {
+        let reply = self.for_port(reply);
+        self.count(Some(Tally::one(spec, verb, &reply)), took);
         self.executor.charge.keep_for(std::slice::from_ref(&reply));
         self.write(reply).await?;
         self.executor.charge.clear();
@@ -488,9 +549,17 @@ impl Client {
 
     /// Adds answers to the metrics.
     fn count(&self, alike: Option<Tally>, took: Duration) {
-        let Some(Tally { verb, status, count }) = alike else { return };
+        let Some(Tally { spec, verb, status, count }) = alike else { return };
         let route = if verb == Verb::Other { Route::RedisOther } else { Route::Redis };
         self.shared.options.traffic.on_answers(route, verb, Some(status), took, count);
+        self.count_command(spec, if status == 200 { CommandResult::Done } else { CommandResult::Failed }, took, count);
+    }
+
+    /// Adds commands to the statistics of `INFO`.
+    fn count_command(&self, spec: Option<&'static Spec>, result: CommandResult, took: Duration, count: u64) {
+        if let Some((spec, row)) = spec.and_then(|spec| Some((spec, table::position(spec.name.as_bytes())?))) {
+            self.shared.options.traffic.redis.on_commands(spec.name, row, took, result, count);
+        }
     }
 
     /// Reserves memory for the long values of an answer, or replaces it by an error.
@@ -513,34 +582,40 @@ impl Client {
     }
 
     /// Executes a command that can't join a group, and writes the answer.
-    async fn run_command(&mut self, command: Command) -> io::Result<KeepOpen> {
-        let begun = Instant::now();
+    async fn run_command(&mut self, spec: &'static Spec, command: Command) -> io::Result<KeepOpen> {
+        let (spec, begun) = (Some(spec), Instant::now());
+        self.introduce();
         if let Command::Session(SessionCommand::Discard | SessionCommand::Reset) = command {
             self.queued.clear();
         }
         let reply = match command {
             Command::Session(SessionCommand::Quit) => {
-                self.write_counted(Reply::OK, Verb::Other, begun.elapsed()).await?;
+                self.write_counted(spec, Reply::OK, Verb::Other, begun.elapsed()).await?;
                 return Ok(KeepOpen::No);
             }
             Command::Session(SessionCommand::Exec) => {
-                let executed = self.exec().await;
+                let executed = self.exec(spec).await;
                 self.queued.clear();
                 return executed.map(|()| KeepOpen::Yes);
             }
             command => self.answer(command).await,
         };
-        self.write_counted(reply, Verb::Other, begun.elapsed()).await?;
+        self.write_counted(spec, reply, Verb::Other, begun.elapsed()).await?;
         Ok(KeepOpen::Yes)
     }
 
     /// Passes a command that can't join a group to the session or the executor.
     async fn answer(&mut self, command: Command) -> Reply {
-        let Command::Session(command) = command else {
-            return self.executor.execute(&self.shared, command, self.session.may_write()).await.into();
+        let command = match command {
+            Command::Data(_) if self.executor.gave_up => return not_tried().into(),
+            Command::Data(command) => return Box::pin(self.executor.execute(&self.shared, command)).await.into(),
+            Command::Local(command) => {
+                return Box::pin(self.executor.execute_locally(&self.shared, command)).await.into();
+            }
+            Command::Session(command) => command,
         };
         match command {
-            SessionCommand::Watch(keys) => return self.watch(keys).await.into(),
+            SessionCommand::Watch(keys) => return Box::pin(self.watch(keys)).await.into(),
             // Libraries choose their mode by its answer.
             SessionCommand::Hello { .. } => match self.executor.has_hash_slots(&*self.shared.core).await {
                 Some(has_hash_slots) => self.session.has_hash_slots = has_hash_slots,
@@ -554,70 +629,84 @@ impl Client {
 
     async fn watch(&mut self, keys: Vec<Key>) -> Result<Reply, Failure> {
         self.session.has_hash_slots = self.executor.require_cluster(&*self.shared.core).await?;
-        for key in self.session.may_watch(keys)? {
-            self.session.watched.push(Watched::read(&self.shared, key).await?);
-        }
+        let watches = self.executor.watch(&self.shared, self.session.may_watch(keys)?).await?;
+        self.session.watched.extend(watches);
         Ok(Reply::OK)
     }
 
-    /// Has the queued commands executed, and writes the answer to `EXEC`.
-    async fn exec(&mut self) -> io::Result<()> {
+    /// Has the queued commands executed, and writes the answer to `EXEC`, whose row is `spec`.
+    async fn exec(&mut self, spec: Option<&'static Spec>) -> io::Result<()> {
         let begun = Instant::now();
-        let commands = match self.session.take_transaction() {
-            Ok(commands) => commands,
-            Err(failure) => return self.write_counted(failure.into(), Verb::Other, begun.elapsed()).await,
+        let (specs, mut commands) = match self.session.take_transaction() {
+            Ok(both) => both,
+            Err(failure) => return self.write_counted(spec, failure.into(), Verb::Other, begun.elapsed()).await,
         };
-        let watched = std::mem::take(&mut self.session.watched);
-        let steps = match self.executor.atomic_steps(&self.shared, &commands, &watched).await {
-            Ok(Some(steps)) => steps,
-            Ok(None) => return self.exec_one_by_one(commands, begun).await,
-            Err(failure) => return self.write_counted(failure.into(), Verb::Other, begun.elapsed()).await,
-        };
-        match self.executor.exec(&self.shared, &watched, steps).await {
-            Ok(Some(done)) => self.write_exec_reply(commands, done, begun).await,
-            Ok(None) => self.write_counted(Reply::NullList, Verb::Put, begun.elapsed()).await,
-            Err(failure) => self.write_counted(failure.into(), Verb::Put, begun.elapsed()).await,
+        let watches = std::mem::take(&mut self.session.watched);
+        match self.executor.is_atomic(&self.shared, &commands, &watches).await {
+            Ok(true) => {}
+            Ok(false) => {
+                self.count_command(spec, CommandResult::Done, Duration::ZERO, 1);
+                return self.exec_one_by_one(specs, commands, begun).await;
+            }
+            Err(failure) => return self.write_counted(spec, failure.into(), Verb::Other, begun.elapsed()).await,
+        }
+        match Box::pin(self.executor.exec(&self.shared, &mut commands, watches)).await {
+            Ok(Some(done)) => {
+                self.count(Some(Tally::one(spec, Verb::Put, &Reply::OK)), begun.elapsed());
+                self.write_exec_reply(specs, commands, done).await
+            }
+            Ok(None) => self.write_counted(spec, Reply::NullList, Verb::Put, begun.elapsed()).await,
+            Err(failure) => self.write_counted(spec, failure.into(), Verb::Put, begun.elapsed()).await,
         }
     }
 
     /// An `EXEC` that isn't atomic. Its answers are written as they become ready.
-    async fn exec_one_by_one(&mut self, commands: Vec<Command>, begun: Instant) -> io::Result<()> {
+    async fn exec_one_by_one(
+        &mut self,
+        specs: Vec<&'static Spec>,
+        commands: Vec<Command>,
+        begun: Instant,
+    ) -> io::Result<()> {
         self.outgoing.output.begin_list(commands.len());
         let mut group = Group::default();
-        for command in commands {
-            if !group.may_go_with(&command) {
+        for (spec, command) in specs.into_iter().zip(commands) {
+            if !matches!(&command, Command::Data(command) if group.may_go_with(command)) {
                 self.run_group(&mut group).await?;
                 self.time_slice.maybe_yield().await;
             }
-            match command {
-                command if self.executor.gave_up && command.asks_nodes() => group.add_reply(not_tried().into()),
-                Command::One(key, edit) => group.add_one(key, edit),
-                Command::Many(parts, fold) => group.add_many(parts, fold),
-                command => {
-                    self.run_group(&mut group).await?;
-                    let reply = self.answer(command).await;
-                    self.write_counted(reply, Verb::Other, begun.elapsed()).await?;
+            let alone = match command {
+                Command::Data(it) if !self.executor.gave_up => {
+                    group.add(&*self.shared.core, &self.executor, it).map(Command::Data)
                 }
+                command => Some(command),
+            };
+            if let Some(command) = alone {
+                self.run_group(&mut group).await?;
+                let reply = self.answer(command).await;
+                self.write_counted(Some(spec), reply, Verb::Other, begun.elapsed()).await?;
             }
         }
         self.run_group(&mut group).await
     }
 
-    /// Writes the answer to an atomic `EXEC`. `done` has the answers of the steps. Commands without keys are executed one by
-    /// one as the client reads.
-    async fn write_exec_reply(&mut self, commands: Vec<Command>, done: Vec<Reply>, begun: Instant) -> io::Result<()> {
-        self.count(Some(Tally::one(Verb::Put, &Reply::OK)), begun.elapsed());
+    /// Writes the answer to an atomic `EXEC`. `done` has the answers of the commands on keys. The others are executed one by one
+    /// as the client reads.
+    async fn write_exec_reply(
+        &mut self,
+        specs: Vec<&'static Spec>,
+        commands: Vec<Command>,
+        done: Vec<Reply>,
+    ) -> io::Result<()> {
         self.executor.charge.keep_for(&done);
         self.outgoing.output.begin_list(commands.len());
         let mut done = done.into_iter();
-        for command in commands {
+        for (spec, command) in specs.into_iter().zip(commands) {
             let reply = match command {
-                Command::One(..) | Command::Transaction(_) | Command::Store(StoreCommand::Copy(_)) => {
-                    done.next().unwrap_or(Reply::Null)
-                }
-                Command::Many(parts, fold) => fold.combine(done.by_ref().take(parts.len()).collect(), true),
+                Command::Data(_) => done.next().unwrap_or(Reply::Null),
                 command => self.answer(command).await,
             };
+            let result = if let Reply::Error(_) = reply { CommandResult::Failed } else { CommandResult::Done };
+            self.count_command(Some(spec), result, Duration::ZERO, 1);
             self.write(reply).await?;
             self.time_slice.maybe_yield().await;
         }
@@ -646,14 +735,15 @@ pub(super) fn cancelled(token: &CancellationToken) -> FuturesUnordered<WaitForCa
 /// Answers that count alike in the metrics.
 #[derive(Clone, Copy)]
 struct Tally {
+    spec: Option<&'static Spec>,
     verb: Verb,
     status: u16,
     count: u64,
 }
 
 impl Tally {
-    const fn one(verb: Verb, reply: &Reply) -> Self {
-        Self { verb, status: http_status(reply), count: 1 }
+    const fn one(spec: Option<&'static Spec>, verb: Verb, reply: &Reply) -> Self {
+        Self { spec, verb, status: http_status(reply), count: 1 }
     }
 }
 
@@ -663,7 +753,7 @@ const fn http_status(reply: &Reply) -> u16 {
     match failure.code {
         ErrorCode::NoAuth | ErrorCode::WrongPass => 401,
         ErrorCode::NoPerm => 403,
-        ErrorCode::Unavailable | ErrorCode::Unknown => 503,
+        ErrorCode::Unavailable | ErrorCode::Unknown | ErrorCode::Loading => 503,
         ErrorCode::OutOfMemory => 507,
         _ => 400,
     }

@@ -7,24 +7,25 @@
 //!                                  └─ otherwise ─▶ executed by the caller
 //! ```
 //!
-//! A transaction after `WATCH` is one compare-and-set. So it may only use keys that can change together.
+//! A transaction after `WATCH` is one step. So it may only use keys that can change together.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use jumpgate_commands::args::Args;
-use jumpgate_commands::command::{Command, LocalCommand, SessionCommand, StoreCommand, parse};
-use jumpgate_commands::edit::Edit;
-use jumpgate_commands::glob;
-use jumpgate_commands::table::Entry;
-use jumpgate_commands::transaction::{Transaction, Transfer, check_slots};
-use jumpgate_types::api::Key;
+use jumpgate_commands::command::{self, Command, DataCommand, check_slots};
+use jumpgate_commands::connection::{LocalCommand, SessionCommand};
+use jumpgate_commands::keys::crosses_databases;
+use jumpgate_commands::keyspace::KeyspaceCommand;
+use jumpgate_commands::table::{self, Spec};
+use jumpgate_types::api::{Database, Key, KeySpace};
 use jumpgate_types::base::{Blob, limits};
-use jumpgate_types::redis::{ErrorCode, Failure, Protocol, Reply};
+use jumpgate_types::redis::{Access, ErrorCode, Failure, Protocol, Reply, Watch};
 
 use crate::access::{Denied, Grant, Role};
-use crate::redis::execution::{REDIS_VERSION, Watched};
+use crate::redis::Port;
+use crate::redis::execution::{REDIS_VERSION, disabled};
 use crate::{Guard, Refused};
 
 /// The longest client name, in bytes.
@@ -36,6 +37,9 @@ pub(super) struct Session {
     peer: SocketAddr,
     /// The client's number on this node.
     number: u64,
+    port: Port,
+    /// The key space of its commands.
+    space: KeySpace,
     grant: Option<Grant>,
     pub(super) protocol: Protocol,
     name: String,
@@ -46,7 +50,7 @@ pub(super) struct Session {
     multi_bytes_max: usize,
     /// Whether its last `SELECT` was refused. Some libraries ignore that, and believe that they use another database.
     has_other_database: bool,
-    pub(super) watched: Vec<Watched>,
+    pub(super) watched: Vec<Watch>,
     /// Whether it has asked for the nodes of hash slots, as only clients of Redis Cluster do.
     pub(super) understands_redirects: bool,
     /// Whether keys have hash slots, as of its last `HELLO` or `WATCH`.
@@ -57,6 +61,8 @@ pub(super) struct Session {
 #[derive(Debug, Default)]
 struct MultiState {
     commands: Vec<Command>,
+    /// Their rows.
+    specs: Vec<&'static Spec>,
     bytes: usize,
     /// Whether a command was refused.
     is_broken: bool,
@@ -67,22 +73,24 @@ struct MultiState {
 /// What to do with a command.
 #[derive(Debug)]
 pub(super) enum Admission {
-    /// Send this answer.
-    Reply(Reply),
+    /// Send this answer. The command has this row, if it is known.
+    Reply(Option<&'static Spec>, Reply),
     /// The command was queued in the transaction. It has this many parts.
     Queued(usize),
     /// Execute the command.
-    Execute(Command),
+    Execute(&'static Spec, Command),
 }
 
 impl Session {
-    pub(super) fn new(guard: Arc<Guard>, peer: SocketAddr, number: u64, multi_bytes_max: usize) -> Self {
+    pub(super) fn new(guard: Arc<Guard>, peer: SocketAddr, port: Port, number: u64, multi_bytes_max: usize) -> Self {
         // Without a tokens file, every client has full access.
         let grant = guard.access().authenticate(None).ok();
         Self {
             guard,
             peer,
             number,
+            port,
+            space: if port == Port::Standalone { KeySpace::Database(Database::default()) } else { KeySpace::Main },
             grant,
             protocol: Protocol::default(),
             name: String::new(),
@@ -108,59 +116,69 @@ impl Session {
 
     /// Parses and checks a command that has arrived as `length` bytes, and queues it after `MULTI`.
     pub(super) fn admit(&mut self, args: Args<'_>, length: usize) -> Admission {
-        let checked = parse(args).and_then(|(entry, command)| {
-            self.authorize(entry, &command).and_then(|()| self.check_database(entry)).map(|()| command)
-        });
+        let args = args.in_space(self.space);
+        let Some(spec) = table::find(args.get(0)) else {
+            return Admission::Reply(None, self.refuse(command::unknown(args.get(0))));
+        };
+        let checked = command::parse(spec, args)
+            .and_then(|command| self.authorize(&command).and_then(|()| self.check_database(spec)).map(|()| command));
         let command = match checked {
             Ok(command) => command,
             Err(failure) => {
-                self.has_other_database |= args.get(0).eq_ignore_ascii_case(b"select") && args.get(1) != b"0";
-                return Admission::Reply(self.refuse(failure));
+                self.has_other_database |= spec.name == "select" && args.get(1) != b"0" && self.port == Port::Cluster;
+                return Admission::Reply(Some(spec), self.refuse(failure));
             }
         };
-        self.understands_redirects |= asks_for_map(&command);
+        self.understands_redirects |= self.port == Port::Cluster && asks_for_map(&command);
         use SessionCommand::{Discard, Exec, Multi, Quit, Reset, Watch};
-        let Some(transaction) = &mut self.multi else { return Admission::Execute(command) };
+        let refusal = |text| Admission::Reply(Some(spec), Failure::generic(text).into());
         match command {
-            Command::Session(Multi) => Admission::Reply(Failure::generic("MULTI calls can not be nested").into()),
-            Command::Session(Watch(_)) => {
-                Admission::Reply(Failure::generic("WATCH inside MULTI is not allowed").into())
-            }
-            Command::Transaction(Transaction::Script(_)) => {
-                transaction.is_broken = true;
-                Admission::Reply(
-                    Failure::generic("a script can't be part of MULTI; it is a transaction by itself").into(),
-                )
-            }
-            Command::Session(Exec | Discard | Quit | Reset) => Admission::Execute(command),
+            _ if self.multi.is_none() => Admission::Execute(spec, command),
+            Command::Session(Multi) => refusal("MULTI calls can not be nested"),
+            Command::Session(Watch(_)) => refusal("WATCH inside MULTI is not allowed"),
+            Command::Session(Exec | Discard | Quit | Reset) => Admission::Execute(spec, command),
             _ => {
-                transaction.bytes += length;
-                let failure = match goes_with(&command, &self.watched, self.has_hash_slots) {
-                    Err(failure) => Some(failure),
-                    Ok(()) if transaction.bytes > self.multi_bytes_max => {
-                        Some(Failure::generic("the transaction is too long"))
-                    }
-                    Ok(()) => None,
-                };
-                if let Some(failure) = failure {
-                    transaction.is_broken = true;
-                    transaction.commands.clear();
-                    return Admission::Reply(failure.into());
+                let parts = if matches!(&command, Command::Data(it) if it.keys.len() == 1) { 1 } else { args.count() };
+                match self.queue(spec, command, length) {
+                    Ok(()) => Admission::Queued(parts),
+                    Err(failure) => Admission::Reply(Some(spec), self.refuse(failure)),
                 }
-                transaction.selects |= matches!(command, Command::Session(SessionCommand::Select));
-                let parts = if matches!(command, Command::One(..)) { 1 } else { args.count() };
-                if !transaction.is_broken {
-                    transaction.commands.push(command);
-                }
-                Admission::Queued(parts)
             }
         }
     }
 
+    /// Adds a command to the transaction.
+    fn queue(&mut self, spec: &'static Spec, command: Command, length: usize) -> Result<(), Failure> {
+        match &command {
+            // Since release 0.2.0, a wrong argument refuses the transaction here. Redis would execute the other commands.
+            Command::Data(command) if self.port == Port::Cluster => {
+                command.check().and_then(|()| goes_with(command, &self.watched, self.has_hash_slots))?;
+            }
+            Command::Data(command) if command.on_keyspace() == Some(Ok(KeyspaceCommand::FlushAll)) => {
+                return Err(crosses_databases("FLUSHALL inside a transaction"));
+            }
+            Command::Session(SessionCommand::Select(space)) if *space != self.space => {
+                return Err(crosses_databases("SELECT inside a transaction"));
+            }
+            _ => {}
+        }
+        let Some(transaction) = &mut self.multi else { return Ok(()) };
+        transaction.bytes += length;
+        if transaction.bytes > self.multi_bytes_max {
+            return Err(Failure::generic("the transaction is too long"));
+        }
+        transaction.selects |= matches!(command, Command::Session(SessionCommand::Select(_)));
+        if !transaction.is_broken {
+            transaction.commands.push(command);
+            transaction.specs.push(spec);
+        }
+        Ok(())
+    }
+
     /// Refuses a `FLUSHDB` that is meant for another database. `FLUSHALL` means database 0, too.
-    fn check_database(&self, entry: &Entry) -> Result<(), Failure> {
+    fn check_database(&self, spec: &Spec) -> Result<(), Failure> {
         let selects = self.multi.as_ref().is_some_and(|transaction| transaction.selects);
-        if self.has_other_database && entry.name == "flushdb" && !selects {
+        if self.has_other_database && spec.name == "flushdb" && !selects {
             return Err(Failure::generic(
                 "this connection's SELECT was refused, so FLUSHDB would empty database 0; send SELECT 0 if you mean that",
             ));
@@ -169,7 +187,7 @@ impl Session {
     }
 
     /// Checks that the client's token is still valid and allows the command.
-    fn authorize(&mut self, entry: &Entry, command: &Command) -> Result<(), Failure> {
+    fn authorize(&mut self, command: &Command) -> Result<(), Failure> {
         if let Command::Session(
             SessionCommand::Auth(_) | SessionCommand::Hello { .. } | SessionCommand::Quit | SessionCommand::Reset,
         ) = command
@@ -184,7 +202,7 @@ impl Session {
         let Some(grant) = grant else {
             return Err(no_token());
         };
-        let permission = allowed(grant, entry, command);
+        let permission = allowed(grant, command);
         match (guard.require(permission), permission) {
             (Err(_), Err(denied)) => Err(Failure::new(ErrorCode::NoPerm, denied.to_string())),
             _ => Ok(()),
@@ -223,8 +241,9 @@ impl Session {
                 Ok(self.hello())
             }
             SessionCommand::Client(args) => self.client(&args),
-            SessionCommand::Select => {
-                self.has_other_database = false;
+            SessionCommand::Redirect if self.port == Port::Standalone => Err(disabled()),
+            SessionCommand::Select(space) => {
+                (self.space, self.has_other_database) = (space, false);
                 Ok(Reply::OK)
             }
             SessionCommand::Multi => {
@@ -241,7 +260,7 @@ impl Session {
                 Ok(Reply::OK)
             }
             SessionCommand::Reset => {
-                *self = Self::new(Arc::clone(&self.guard), self.peer, self.number, self.multi_bytes_max);
+                *self = Self::new(Arc::clone(&self.guard), self.peer, self.port, self.number, self.multi_bytes_max);
                 Ok(Reply::status("RESET"))
             }
             _ => Ok(Reply::OK),
@@ -257,28 +276,28 @@ impl Session {
         failure.into()
     }
 
-    /// Whether the client may change any key.
-    pub(super) fn may_write(&self) -> bool {
-        self.grant.as_ref().is_some_and(|grant| grant.may(Role::Write).is_ok())
+    /// The client's permissions, for the primaries.
+    pub(super) fn access(&self) -> Access {
+        self.grant.as_ref().map_or_else(|| Grant::none().to_access(), Grant::to_access)
     }
 
-    /// Ends the transaction and returns its commands.
-    pub(super) fn take_transaction(&mut self) -> Result<Vec<Command>, Failure> {
+    /// Ends the transaction and returns its commands with their rows.
+    pub(super) fn take_transaction(&mut self) -> Result<(Vec<&'static Spec>, Vec<Command>), Failure> {
         let transaction = self.multi.take().ok_or_else(|| Failure::generic("EXEC without MULTI"))?;
         if transaction.is_broken {
             self.watched.clear();
             return Err(Failure::new(ErrorCode::ExecAbort, "Transaction discarded because of previous errors."));
         }
-        Ok(transaction.commands)
+        Ok((transaction.specs, transaction.commands))
     }
 
     /// Those of `keys` that aren't watched yet. All watched keys must be able to change together.
-    pub(super) fn may_watch(&self, keys: Vec<Key>) -> Result<BTreeSet<Key>, Failure> {
+    pub(super) fn may_watch(&self, keys: Vec<Key>) -> Result<Vec<Key>, Failure> {
         let known: BTreeSet<&Key> = self.watched.iter().map(|watched| &watched.key).collect();
-        check_slots(self.has_hash_slots, &keys.iter().chain(known.iter().copied()).collect())?;
+        check_slots(self.has_hash_slots, keys.iter().chain(known.iter().copied()))?;
         let new: BTreeSet<&Key> = keys.iter().filter(|key| !known.contains(key)).collect();
         // One key too many makes `EXEC` fail, so further ones needn't be kept.
-        Ok(new.into_iter().take((limits::BATCH_OPS_MAX + 1).saturating_sub(known.len())).cloned().collect())
+        Ok(new.into_iter().take((limits::RUN_KEYS_MAX + 1).saturating_sub(known.len())).cloned().collect())
     }
 
     fn hello(&self) -> Reply {
@@ -288,7 +307,10 @@ impl Session {
             ("version", Reply::fixed(REDIS_VERSION)),
             ("proto", Reply::Number(version)),
             ("id", Reply::number(self.number)),
-            ("mode", Reply::fixed(if self.has_hash_slots { "cluster" } else { "standalone" })),
+            (
+                "mode",
+                Reply::fixed(if self.has_hash_slots && self.port == Port::Cluster { "cluster" } else { "standalone" }),
+            ),
             ("role", Reply::fixed("master")),
             ("modules", Reply::List(Vec::new())),
         ];
@@ -333,9 +355,10 @@ impl Session {
         let version = if self.protocol == Protocol::Resp3 { 3 } else { 2 };
         let user = self.grant.as_ref().and_then(Grant::name).unwrap_or("default");
         let (number, peer, name) = (self.number, self.peer, &self.name);
+        let database = self.space.database().unwrap_or_default();
         // Some libraries need the fields that are always 0 here.
         format!(
-            "id={number} addr={peer} name={name} age=0 idle=0 db=0 sub=0 psub=0 multi=-1 qbuf=0 qbuf-free=0 argv-mem=0 \
+            "id={number} addr={peer} name={name} age=0 idle=0 db={database} sub=0 psub=0 multi=-1 qbuf=0 qbuf-free=0 argv-mem=0 \
              obl=0 oll=0 omem=0 tot-mem=0 user={user} resp={version} lib-name={library} lib-ver={release}\n"
         )
     }
@@ -370,65 +393,34 @@ fn asks_for_map(command: &Command) -> bool {
 }
 
 /// Whether the command can be done together with a check of the watched keys.
-fn goes_with(command: &Command, watched: &[Watched], has_hash_slots: bool) -> Result<(), Failure> {
-    if watched.is_empty() {
-        return Ok(());
-    }
+fn goes_with(command: &DataCommand, watched: &[Watch], has_hash_slots: bool) -> Result<(), Failure> {
     // They can all change together, so the first stands for the others.
-    let watched = watched.iter().take(1).map(|watched| &watched.key);
-    match command {
-        Command::One(key, _) => check_slots(has_hash_slots, &watched.chain([key]).collect()),
-        Command::Many(parts, _) => {
-            check_slots(has_hash_slots, &watched.chain(parts.iter().map(|(key, _)| key)).collect())
-        }
-        Command::Transaction(transaction) => check_slots(has_hash_slots, &watched.chain(transaction.keys()).collect()),
-        Command::Store(StoreCommand::Copy(Transfer { from, to, .. })) => {
-            check_slots(has_hash_slots, &watched.chain([from, to]).collect())
-        }
-        Command::Store(_) => {
-            Err(Failure::new(ErrorCode::CrossSlot, "after WATCH, a transaction can't have commands on all keys"))
-        }
-        Command::Local(_) | Command::Session(_) => Ok(()),
+    let Some(watched) = watched.first() else { return Ok(()) };
+    if command.on_keyspace().is_some() {
+        return Err(Failure::new(ErrorCode::CrossSlot, "after WATCH, a transaction can't have commands on all keys"));
     }
+    check_slots(has_hash_slots, command.keys.iter().chain([&watched.key]))
 }
 
-fn allowed(grant: &Grant, entry: &Entry, command: &Command) -> Result<(), Denied> {
-    let edit = |key: &Key, edit: &Edit| {
-        let role = if edit.is_read() { Role::Read } else { Role::Write };
-        grant.may_key(role, key.as_bytes())
-    };
+/// Checks what a command names. The primary checks the keys that a script uses besides.
+fn allowed(grant: &Grant, command: &Command) -> Result<(), Denied> {
     match command {
-        Command::One(key, it) => edit(key, it),
-        Command::Many(parts, _) => parts.iter().try_for_each(|(key, it)| edit(key, it)),
-        Command::Transaction(transaction) => {
-            transaction.keys().iter().try_for_each(|key| grant.may_key(Role::Write, key.as_bytes()))
-        }
-        Command::Store(command) => allowed_in_store(grant, command),
+        Command::Data(command) => match command.on_keyspace() {
+            Some(_) if command.spec.is_write() => grant.may_below(Role::Admin, b""),
+            Some(parsed) => parsed.map_or(Ok(()), |command| grant.may_below(Role::Read, &command.prefix())),
+            None => {
+                let role = if command.is_read() { Role::Read } else { Role::Write };
+                command.keys.iter().try_for_each(|key| grant.may_key(role, key.name()))
+            }
+        },
         Command::Session(SessionCommand::Watch(keys)) => {
-            keys.iter().try_for_each(|key| grant.may_key(Role::Read, key.as_bytes()))
+            keys.iter().try_for_each(|key| grant.may_key(Role::Read, key.name()))
         }
         Command::Local(LocalCommand::Script(args))
             if args.first().is_some_and(|word| word.eq_ignore_ascii_case(b"flush")) =>
         {
             grant.may(Role::Write)
         }
-        Command::Local(_) | Command::Session(_) => {
-            debug_assert!(entry.keys == [0; 3], "the keys of {} are not checked", entry.name);
-            Ok(())
-        }
-    }
-}
-
-fn allowed_in_store(grant: &Grant, command: &StoreCommand) -> Result<(), Denied> {
-    let below = |pattern: &[u8]| grant.may_below(Role::Read, &glob::literal_prefix(pattern));
-    match command {
-        StoreCommand::Copy(Transfer { from, to, .. }) => {
-            grant.may_key(Role::Read, from.as_bytes())?;
-            grant.may_key(Role::Write, to.as_bytes())
-        }
-        StoreCommand::Scan(scan) => below(scan.pattern.as_deref().unwrap_or_default()),
-        StoreCommand::Keys(pattern) => below(pattern),
-        StoreCommand::Count | StoreCommand::Random => below(b""),
-        StoreCommand::Flush => grant.may_below(Role::Admin, b""),
+        Command::Local(_) | Command::Session(_) => Ok(()),
     }
 }

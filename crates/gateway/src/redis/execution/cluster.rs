@@ -8,14 +8,13 @@
 //! - The hash slot has had its node for [`SETTLED_AFTER`]. After a failure partitions move more than once, and some
 //!   libraries load the whole map after a few redirections.
 
-use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use jumpgate_commands::command::Command;
-use jumpgate_types::api::{HashSlotMap, Key};
+use jumpgate_commands::command::DataCommand;
+use jumpgate_types::api::HashSlotMap;
 use jumpgate_types::base::{HASH_SLOTS, KeyHash, NodeId, Slot, hash_slot};
 use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 use tokio::time::Instant;
@@ -51,6 +50,16 @@ pub(crate) fn loading(code: ErrorCode) -> Failure {
     Failure::new(code, "this node is loading, and knows no cluster yet")
 }
 
+/// Whether this node knows no cluster, or has no quorum.
+pub(crate) fn is_cut_off(core: &dyn Core) -> bool {
+    core.key_hash().is_none() || core.is_degraded()
+}
+
+/// The error of a server that is no part of a Redis Cluster. Libraries compare its text.
+pub(crate) fn disabled() -> Failure {
+    Failure::generic("This instance has cluster support disabled")
+}
+
 /// Executes `CLUSTER` with the arguments after its name.
 pub(super) fn answer(core: &dyn Core, options: &GatewayOptions, args: &[Vec<u8>]) -> Result<Reply, Failure> {
     let subcommand = args.first().map(|word| word.to_ascii_lowercase()).unwrap_or_default();
@@ -59,8 +68,7 @@ pub(super) fn answer(core: &dyn Core, options: &GatewayOptions, args: &[Vec<u8>]
         Some(KeyHash::Xxh3) => None,
         None => return Err(loading(ErrorCode::ClusterDown)),
     };
-    // Libraries compare this text.
-    let nodes = nodes.ok_or_else(|| Failure::generic("This instance has cluster support disabled"))?;
+    let nodes = nodes.ok_or_else(disabled)?;
     match (subcommand.as_slice(), args.len()) {
         (b"slots", 1) => Ok(nodes.slots()),
         (b"shards", 1) => Ok(nodes.shards(options)),
@@ -212,7 +220,7 @@ pub(super) struct Redirects(ArcSwapOption<Seen>);
 
 impl Redirects {
     /// The redirection of `command`, if there should be one.
-    pub(super) fn of(&self, core: &dyn Core, options: &GatewayOptions, command: &Command) -> Option<Failure> {
+    pub(super) fn of(&self, core: &dyn Core, options: &GatewayOptions, command: &DataCommand) -> Option<Failure> {
         let slot = the_only_slot(command)?;
         let now = Instant::now();
         let mut seen = self.0.load_full();
@@ -228,20 +236,9 @@ impl Redirects {
 }
 
 /// The hash slot of all keys of `command`. `None` if there are no keys, or several slots.
-fn the_only_slot(command: &Command) -> Option<u16> {
-    let slot = |key: &Key| hash_slot(key.as_bytes());
-    match command {
-        Command::One(key, _) => Some(slot(key)),
-        Command::Many(parts, _) => {
-            let first = slot(&parts.first()?.0);
-            parts.iter().all(|(key, _)| slot(key) == first).then_some(first)
-        }
-        Command::Transaction(transaction) => {
-            let slots: BTreeSet<u16> = transaction.keys().iter().map(|key| slot(key)).collect();
-            slots.first().copied().filter(|_| slots.len() == 1)
-        }
-        _ => None,
-    }
+fn the_only_slot(command: &DataCommand) -> Option<u16> {
+    let mut slots = command.keys.iter().map(|key| hash_slot(key.name()));
+    slots.next().filter(|first| slots.all(|slot| slot == *first))
 }
 
 #[cfg(test)]

@@ -1,8 +1,11 @@
 //! `COMMAND`: describes the commands of the table.
 
+use jumpgate_commands::args::Args;
 use jumpgate_commands::glob::Pattern;
 use jumpgate_commands::number;
-use jumpgate_commands::table::{self, COMMANDS, Entry};
+use jumpgate_commands::table::{self, Spec};
+use jumpgate_types::api::KeySpace;
+use jumpgate_types::redis::Words;
 use jumpgate_types::redis::{Failure, Reply};
 
 /// The most names or patterns that `COMMAND` and `CONFIG GET` take. Each adds much more to the work than to the command.
@@ -15,29 +18,30 @@ pub(super) fn check_count(names: usize) -> Result<(), Failure> {
 /// `COMMAND` and its subcommands.
 pub(super) fn describe(words: &[Vec<u8>]) -> Result<Reply, Failure> {
     let Some((subcommand, names)) = words.split_first() else {
-        return Ok(Reply::List(COMMANDS.iter().map(details).collect()));
+        return Ok(Reply::List(table::all().iter().copied().map(details).collect()));
     };
     let found = || check_count(names.len()).map(|()| names.iter().map(|name| table::find(name)));
     match subcommand.to_ascii_lowercase().as_slice() {
-        b"count" => Ok(Reply::number(COMMANDS.len())),
+        b"count" => Ok(Reply::number(table::all().len())),
         b"list" => list(names),
-        b"info" if names.is_empty() => Ok(Reply::List(COMMANDS.iter().map(details).collect())),
-        b"info" => Ok(Reply::List(found()?.map(|entry| entry.map_or(Reply::NullList, details)).collect())),
-        b"docs" if names.is_empty() => Ok(Reply::Map(COMMANDS.iter().map(documentation).collect())),
+        b"info" if names.is_empty() => Ok(Reply::List(table::all().iter().copied().map(details).collect())),
+        b"info" => Ok(Reply::List(found()?.map(|spec| spec.map_or(Reply::NullList, details)).collect())),
+        b"docs" if names.is_empty() => Ok(Reply::Map(table::all().iter().copied().map(documentation).collect())),
         b"docs" => Ok(Reply::Map(found()?.flatten().map(documentation).collect())),
         b"getkeys" => {
-            let entry = names.first().and_then(|name| table::find(name));
-            let entry = entry.ok_or_else(|| Failure::generic("invalid command specified"))?;
-            if !entry.takes(names.len()) {
+            let spec = names.first().and_then(|name| table::find(name));
+            let spec = spec.ok_or_else(|| Failure::generic("invalid command specified"))?;
+            if !spec.takes(names.len()) {
                 return Err(Failure::generic("invalid number of arguments specified for command"));
             }
-            if entry.counts_keys() {
+            if spec.counts_keys() {
                 let count = number::integer(&names[2]).and_then(|count| usize::try_from(count).ok());
                 // As in Redis, a wrong number means no keys.
                 let keys = count.and_then(|count| names[3..].get(..count)).unwrap_or_default();
                 return Ok(Reply::List(keys.iter().map(|key| Reply::Text(key.as_slice().into())).collect()));
             }
-            let keys = entry.key_positions(names.len()).filter_map(|place| names.get(place));
+            let words: Words = names.iter().collect();
+            let keys = spec.key_positions(Args::of(&words, KeySpace::Main))?.filter_map(|place| names.get(place));
             let keys: Vec<Reply> = keys.map(|key| Reply::Text(key.as_slice().into())).collect();
             if keys.is_empty() {
                 Err(Failure::generic("the command has no key arguments"))
@@ -51,9 +55,9 @@ pub(super) fn describe(words: &[Vec<u8>]) -> Result<Reply, Failure> {
 
 /// `COMMAND LIST`, with the words after it.
 fn list(filter: &[Vec<u8>]) -> Result<Reply, Failure> {
-    let names = |is_listed: &dyn Fn(&Entry) -> bool| {
+    let names = |is_listed: &dyn Fn(&Spec) -> bool| {
         Ok(Reply::List(
-            COMMANDS.iter().filter(|entry| is_listed(entry)).map(|entry| Reply::fixed(entry.name)).collect(),
+            table::all().iter().filter(|spec| is_listed(spec)).map(|spec| Reply::fixed(spec.name)).collect(),
         ))
     };
     let (kind, argument) = match filter {
@@ -63,10 +67,10 @@ fn list(filter: &[Vec<u8>]) -> Result<Reply, Failure> {
     };
     match kind.to_ascii_lowercase().as_slice() {
         b"module" => names(&|_| false),
-        b"aclcat" => names(&|entry| words(entry.categories).any(|category| category.as_bytes() == argument)),
+        b"aclcat" => names(&|spec| words(spec.categories).any(|category| category.as_bytes() == argument)),
         b"pattern" => {
             let pattern = Pattern::new(&argument);
-            names(&|entry| pattern.matches(entry.name.as_bytes()))
+            names(&|spec| pattern.matches(spec.name.as_bytes()))
         }
         _ => Err(Failure::generic("syntax error")),
     }
@@ -76,34 +80,30 @@ fn words(text: &'static str) -> impl Iterator<Item = &'static str> {
     text.split(' ').filter(|word| !word.is_empty())
 }
 
-fn details(entry: &Entry) -> Reply {
-    let [first, last, step] = entry.keys.map(|place| Reply::Number(i64::from(place)));
-    let categories = words(entry.categories).map(|word| Reply::text(format!("@{word}")));
+fn details(spec: &Spec) -> Reply {
+    let [first, last, step] = spec.keys.map(|place| Reply::Number(i64::from(place)));
+    let categories = words(spec.categories).map(|word| Reply::text(format!("@{word}")));
     Reply::List(vec![
-        Reply::fixed(entry.name),
-        Reply::Number(i64::from(entry.arity)),
-        Reply::Set(words(entry.flags).map(Reply::status).collect()),
+        Reply::fixed(spec.name),
+        Reply::Number(i64::from(spec.arity)),
+        Reply::Set(words(spec.flags).map(Reply::status).collect()),
         first,
         last,
         step,
         Reply::Set(categories.collect()),
         Reply::List(Vec::new()),
-        Reply::List(if entry.keys[0] == 0 && !entry.counts_keys() {
-            Vec::new()
-        } else {
-            vec![key_specification(entry)]
-        }),
+        Reply::List(if spec.keys[0] == 0 && !spec.counts_keys() { Vec::new() } else { vec![key_specification(spec)] }),
         Reply::List(Vec::new()),
     ])
 }
 
 /// The positions of keys in the form of Redis 7.
-fn key_specification(entry: &Entry) -> Reply {
-    let [first, last, step] = entry.keys.map(i64::from);
+fn key_specification(spec: &Spec) -> Reply {
+    let [first, last, step] = spec.keys.map(i64::from);
     // Here the last position is relative to the first.
     let last = if last < 0 { last } else { last - first };
     let named = |name, value| (Reply::fixed(name), value);
-    let (index, kind, range) = if entry.counts_keys() {
+    let (index, kind, range) = if spec.counts_keys() {
         (2, "keynum", [("keynumidx", 0), ("firstkey", 1), ("keystep", 1)])
     } else {
         (first, "range", [("lastkey", last), ("keystep", step), ("limit", 0)])
@@ -111,7 +111,7 @@ fn key_specification(entry: &Entry) -> Reply {
     let place = vec![named("index", Reply::Number(index))];
     let range = range.map(|(name, number)| named(name, Reply::Number(number)));
     let way = |kind, specification| Reply::Map(vec![named("type", Reply::fixed(kind)), named("spec", specification)]);
-    let flags = if entry.is_write() { "RW" } else { "RO" };
+    let flags = if spec.is_write() { "RW" } else { "RO" };
     Reply::Map(vec![
         named("flags", Reply::Set(vec![Reply::status(flags)])),
         named("begin_search", way("index", Reply::Map(place))),
@@ -119,10 +119,10 @@ fn key_specification(entry: &Entry) -> Reply {
     ])
 }
 
-fn documentation(entry: &Entry) -> (Reply, Reply) {
-    let facts = [("summary", entry.summary), ("since", entry.since), ("group", entry.group)];
+fn documentation(spec: &Spec) -> (Reply, Reply) {
+    let facts = [("summary", spec.summary), ("since", spec.since), ("group", spec.group)];
     let facts = facts.map(|(name, value)| (Reply::fixed(name), Reply::fixed(value)));
-    (Reply::fixed(entry.name), Reply::Map(facts.to_vec()))
+    (Reply::fixed(spec.name), Reply::Map(facts.to_vec()))
 }
 
 #[cfg(test)]
@@ -140,6 +140,6 @@ mod tests {
         assert!(describe(&words(&["getkeys", "ping"])).is_err() && describe(&words(&["getkeys", "get"])).is_err());
         let Ok(Reply::List(found)) = describe(&words(&["info", "get", "lpush"])) else { panic!("no list") };
         assert!(matches!(found.as_slice(), [Reply::List(details), Reply::NullList] if details.len() == 10));
-        assert_eq!(describe(&words(&["count"])), Ok(Reply::number(COMMANDS.len())));
+        assert_eq!(describe(&words(&["count"])), Ok(Reply::number(table::all().len())));
     }
 }

@@ -1,59 +1,112 @@
 //! Commands that can't join a group: finds what runs them, and answers the simplest itself.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::collections::BTreeMap;
 
-use jumpgate_commands::command::{Command, LocalCommand};
-use jumpgate_commands::transaction::Transaction;
-use jumpgate_types::api::ClusterStatus;
-use jumpgate_types::redis::{Failure, Reply};
-use tokio::time::timeout;
+use jumpgate_commands::command::{DataCommand, Fold, check_slots};
+use jumpgate_commands::connection::LocalCommand;
+use jumpgate_commands::keyspace::KeyspaceCommand;
+use jumpgate_commands::lane::{Queued, TIMEOUT};
+use jumpgate_commands::{run, scripting};
+use jumpgate_types::api::{ClusterStatus, Database, Key, KeySpace};
+use jumpgate_types::base::Level;
+use jumpgate_types::redis::{ErrorCode, Failure, Reply, Step, Words};
+use tokio::time::{Instant, timeout};
 
 use super::executor::Executor;
-use super::{cluster, config, describe, info, scan, transaction};
+use super::local_draft::{self, Drafted};
+use super::pipeline::{Pipeline, route_of};
+use super::{cluster, config, describe, frozen, info, listing};
+use crate::redis::Port;
+use crate::shared::clock::micros_now;
 use crate::shared::{STATUS_TIMEOUT, Shared};
 
 impl Executor {
-    /// Executes a command that is neither for a group nor for the session. `may_write` is whether the client may change any
-    /// key.
-    pub(crate) async fn execute(
-        &mut self,
-        shared: &Shared,
-        command: Command,
-        may_write: bool,
-    ) -> Result<Reply, Failure> {
-        match command {
-            Command::Transaction(command) => {
-                let command = match command {
-                    Transaction::Script(script) => Transaction::Script(self.server.scripts.resolve(script)?),
-                    command => command,
-                };
-                let replies = transaction::execute(shared, self, &[], &command).await?;
-                Ok(replies.into_iter().flatten().next().unwrap_or(Reply::Null))
-            }
-            Command::Store(command) => scan::answer(shared, self, command).await,
-            Command::Local(command) => self.execute_locally(shared, command, may_write).await,
-            Command::One(..) | Command::Many(..) | Command::Session(_) => Err(Failure::generic("internal error")),
+    /// Executes a command on keys that no group has taken.
+    pub(crate) async fn execute(&mut self, shared: &Shared, mut command: DataCommand) -> Result<Reply, Failure> {
+        self.require_level(shared, command.space).await?;
+        match (command.on_keyspace().transpose()?, command.space) {
+            (Some(command), KeySpace::Main) => return listing::answer(shared, self, command).await,
+            (Some(KeyspaceCommand::FlushAll), _) => return Ok(self.flush_databases(shared).await),
+            _ => {}
         }
+        let unproven = if command.is_script() { self.resolve(shared, &mut command).await } else { None };
+        if command.is_script() && command.call.script.is_none() {
+            return Err(run::no_script());
+        }
+        let (key, is_read) = (command.keys.first().cloned(), command.is_read());
+        let queued = Queued { step: Step::Call(command.call), is_read, is_unproven: unproven.is_some() };
+        if command.keys.len() > 1 {
+            match check_slots(self.require_cluster(&*shared.core).await?, &command.keys) {
+                Err(_) if command.spec.name == "copy" => return frozen::execute(shared, self, &queued.step).await,
+                checked => checked?,
+            }
+        }
+        let reply = self.execute_step(shared, command.space, key, queued).await?;
+        self.server.scripts.on_reply(unproven.as_slice(), &reply);
+        Ok(reply)
     }
 
-    async fn execute_locally(
+    /// Refuses a database unless the cluster has them.
+    pub(super) async fn require_level(&mut self, shared: &Shared, space: KeySpace) -> Result<(), Failure> {
+        if space != KeySpace::Main {
+            self.require_cluster(&*shared.core).await?;
+            if shared.core.level() < Level::THIRD {
+                return Err(Failure::generic(
+                    "this port has databases only after the cluster's upgrade is finished (jumpgate upgrade --finish)",
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Executes a step whose keys can change together. `key` is one of those that it names.
+    pub(super) async fn execute_step(
         &mut self,
         shared: &Shared,
-        command: LocalCommand,
-        may_write: bool,
+        space: KeySpace,
+        mut key: Option<Key>,
+        queued: Queued,
     ) -> Result<Reply, Failure> {
+        if shared.core.level() < Level::THIRD {
+            return frozen::execute(shared, self, &queued.step).await;
+        }
+        if key.is_none() && space == KeySpace::Main {
+            // The first key that a script uses says where it belongs. Until then it has changed nothing.
+            match local_draft::execute(shared, self, &queued.step, BTreeMap::new(), Instant::now() + TIMEOUT).await? {
+                Drafted::Done(reply, _) => return Ok(reply),
+                Drafted::Needs(needed) => key = Some(needed),
+            }
+            self.charge.clear();
+        }
+        let mut pipeline = Pipeline::default();
+        pipeline.add_step(route_of(space, &key), queued);
+        Ok(pipeline.reply(shared, self).await)
+    }
+
+    /// `FLUSHALL` empties each database by itself.
+    async fn flush_databases(&mut self, shared: &Shared) -> Reply {
+        let (call, mut pipeline) = (Words::from_iter(["flushdb"]).into(), Pipeline::default());
+        let parts = Database::all().filter_map(|database| DataCommand::of_call(&call, KeySpace::Database(database)));
+        pipeline.add_parts(Fold::Ok, parts, true);
+        pipeline.reply(shared, self).await
+    }
+
+    /// Executes a command that needs no key.
+    pub(crate) async fn execute_locally(&mut self, shared: &Shared, command: LocalCommand) -> Result<Reply, Failure> {
+        let is_standalone = self.port == Port::Standalone;
         match command {
+            // So that pools and balancers choose another node.
+            LocalCommand::Ping(_) if is_standalone && cluster::is_cut_off(&*shared.core) => {
+                Err(Failure::new(ErrorCode::Unavailable, "this node has no quorum"))
+            }
             LocalCommand::Ping(None) => Ok(Reply::status("PONG")),
             LocalCommand::Ping(Some(text)) | LocalCommand::Echo(text) => Ok(Reply::Text(text)),
-            LocalCommand::Script(args) => self.server.scripts.answer(&args, may_write),
+            LocalCommand::Script(args) => self.script(shared, &args).await,
+            LocalCommand::Function(args) => scripting::function(&args),
             LocalCommand::Role => {
                 Ok(Reply::List(vec![Reply::fixed("master"), Reply::Number(0), Reply::List(Vec::new())]))
             }
-            LocalCommand::Time => {
-                let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-                let parts = [since.as_secs().to_string(), since.subsec_micros().to_string()];
-                Ok(Reply::List(parts.map(Reply::text).to_vec()))
-            }
+            LocalCommand::Time => Ok(scripting::time(micros_now())),
             LocalCommand::Wait => {
                 let copies = match self.copies {
                     Some(copies) => copies,
@@ -62,8 +115,9 @@ impl Executor {
                 Ok(Reply::Number(i64::from(copies.saturating_sub(1))))
             }
             LocalCommand::Info(sections) => Ok(info::answer(shared, self, &sections).await),
-            LocalCommand::Config(args) => config::answer(shared, self, &args, may_write),
+            LocalCommand::Config(args) => config::answer(shared, self, &args, self.access.may_write),
             LocalCommand::Describe(args) => describe::describe(&args),
+            LocalCommand::Cluster(_) if is_standalone => Err(cluster::disabled()),
             LocalCommand::Cluster(args) => cluster::answer(&*shared.core, &shared.options, &args),
         }
     }

@@ -1,35 +1,35 @@
 //! What the commands of one client share, and what those of all clients do.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use jumpgate_commands::command::Command;
-use jumpgate_commands::edit::Context;
-use jumpgate_types::base::Rng;
-use jumpgate_types::redis::{ErrorCode, Failure};
+use jumpgate_commands::command::DataCommand;
+use jumpgate_commands::lane::{Numbering, OpenRuns};
+use jumpgate_types::api::Idempotency;
+use jumpgate_types::base::{self, Rng};
+use jumpgate_types::redis::{Access, ErrorCode, Failure, Protocol};
 use tokio::time::Instant;
 
 use super::budget::{Budget, Charge};
 use super::cluster::{self, Redirects};
 use super::cursors::Cursors;
-use super::script::Scripts;
+use super::frozen::IdempotencyKeys;
+use super::scripts::Scripts;
 use super::statistics::Statistics;
-use super::task::{Environment, IdempotencyKeys};
 use crate::redis::Port;
 use crate::service::Core;
-use crate::shared::clock::now;
 use crate::shared::{Arrival, Shared};
 
 /// State that all Redis clients of a node share.
-#[derive(Debug)]
 pub(crate) struct ServerState {
     pub(super) budget: Arc<Budget>,
     pub(super) cursors: Cursors,
     pub(super) scripts: Scripts,
     pub(super) statistics: Statistics,
     redirects: Redirects,
-    idempotency_keys: IdempotencyKeys,
+    pub(super) idempotency_keys: IdempotencyKeys,
+    pub(super) runs: SharedRuns,
     clients: AtomicU64,
     begun: Instant,
 }
@@ -44,6 +44,7 @@ impl ServerState {
             statistics: Statistics::default(),
             redirects: Redirects::default(),
             idempotency_keys: IdempotencyKeys::new(rand::random()),
+            runs: SharedRuns(Mutex::new(OpenRuns::new(rand::random()))),
             clients: AtomicU64::new(0),
             begun: Instant::now(),
         }
@@ -51,6 +52,29 @@ impl ServerState {
 
     pub(super) fn uptime(&self) -> Duration {
         self.begun.elapsed()
+    }
+}
+
+/// The open runs of all clients.
+pub(super) struct SharedRuns(Mutex<OpenRuns>);
+
+impl SharedRuns {
+    fn lock(&self) -> MutexGuard<'_, OpenRuns> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Numbering for &SharedRuns {
+    fn next_blind(&mut self) -> Idempotency {
+        self.lock().next_blind()
+    }
+
+    fn open(&mut self, now: base::Instant, deadline: base::Instant) -> (Idempotency, u64) {
+        self.lock().open(now, deadline)
+    }
+
+    fn close(&mut self, once: Idempotency) {
+        self.lock().close(once);
     }
 }
 
@@ -69,6 +93,11 @@ pub(crate) struct Executor {
     pub(crate) arrival: Arrival,
     /// A command got no answer in time. Those that arrived with it aren't tried.
     pub(crate) gave_up: bool,
+    /// One of the commands that have arrived together has changed something.
+    pub(crate) has_written: bool,
+    /// The client's permissions and protocol, as of the current commands.
+    pub(crate) access: Access,
+    pub(crate) protocol: Protocol,
     /// The number of nodes that have the client's last write, for `WAIT`.
     pub(super) copies: Option<u8>,
 }
@@ -83,6 +112,9 @@ impl Executor {
             value_bytes_max,
             arrival: Arrival::now(),
             gave_up: false,
+            has_written: false,
+            access: Access { may_write: false, may_flush: false, prefixes: Vec::new() },
+            protocol: Protocol::default(),
             copies: None,
             port,
             server,
@@ -100,7 +132,7 @@ impl Executor {
     }
 
     /// The `MOVED` for a client of Redis Cluster whose map is outdated.
-    pub(crate) fn redirect(&self, shared: &Shared, command: &Command) -> Option<Failure> {
+    pub(crate) fn redirect(&self, shared: &Shared, command: &DataCommand) -> Option<Failure> {
         self.server.redirects.of(&*shared.core, &shared.options, command)
     }
 
@@ -116,13 +148,5 @@ impl Executor {
     pub(crate) async fn require_cluster(&mut self, core: &dyn Core) -> Result<bool, Failure> {
         // Not `LOADING`, after which some libraries resend a whole pipeline.
         self.has_hash_slots(core).await.ok_or_else(|| cluster::loading(ErrorCode::Unavailable))
-    }
-
-    pub(super) fn env(&mut self, core: &dyn Core) -> Environment<'_> {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let now_ms = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
-        let context = Context { now_ms, value_bytes_max: self.value_bytes_max };
-        let ServerState { idempotency_keys, budget, .. } = &*self.server;
-        Environment { now: now(), context, random: &mut self.random, idempotency_keys, budget, level: core.level() }
     }
 }

@@ -1,339 +1,147 @@
-//! Commands on keys that are executed together.
-//!
-//! Commands on the same key form one [`Task`] and keep their order. Tasks run side by side. Answers leave in the order
-//! of the commands, as soon as possible: so a long pipeline of large values never needs memory for all of them.
-//!
-//! ```text
-//! SET a 1, GET b, INCR a, MGET a c ─▶ a: SET, INCR, GET │ b: GET │ c: GET ─▶ OK, b, 2, [2, c]
-//! ```
+//! Commands on keys that have arrived together, executed in the way of the cluster's level.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
-use jumpgate_commands::command::{ANSWER_BYTES_MAX, Command, Fold};
-use jumpgate_commands::edit::Edit;
-use jumpgate_types::api::{Key, Request};
-use jumpgate_types::redis::{ErrorCode, Failure, Reply};
-use rustc_hash::FxHashMap;
-use tokio::time::Instant as Moment;
+use jumpgate_commands::command::DataCommand;
+use jumpgate_commands::keyspace::KeyspaceCommand;
+use jumpgate_commands::table::{Handler, Spec};
+use jumpgate_types::api::KeySpace;
+use jumpgate_types::base::Level;
+use jumpgate_types::redis::{Digest, Reply};
 
-use super::budget::{Charge, Refusal, SMALL_BYTES};
+use super::cluster::has_hash_slots;
 use super::executor::Executor;
-use super::task::{Environment, Next, Task, TaskResult};
-use crate::service::{Answer, Core};
-use crate::shared::{GRACE, wait};
+use super::frozen;
+use super::pipeline::{Pipeline, has_one_lane};
+use crate::service::Core;
+use crate::shared::Shared;
 
-/// The time limit of a command. With [`GRACE`], each answer comes within two seconds, before libraries give up and resend
-/// the command.
-pub(super) const TIMEOUT: Duration = Duration::from_millis(1500);
-/// Tasks under way at once.
-const TASKS_AT_ONCE: usize = 250;
-/// How many reads run at once at first; their values are in memory together. Later the number follows from the largest
-/// value so far.
-const READS_AT_FIRST: usize = 32;
-/// Memory for the values of simultaneous reads.
-const READ_BYTES: usize = 8 << 20;
-/// A group for the next commands keeps the memory for this many parts.
-const PARTS_KEPT: usize = 64;
-
-/// Commands and their progress.
+/// Commands and their progress. Only one of its two halves has any.
 #[derive(Default)]
 pub(crate) struct Group {
-    tasks: VecDeque<Task>,
-    /// The task of each key, if there are several.
-    by_key: FxHashMap<Key, usize>,
-    /// For each part of a command: its task, and its index in that task's answers.
-    parts: Vec<(usize, usize)>,
-    commands: Vec<Pending>,
-    /// The number of answered commands, and of their parts.
-    answered: usize,
-    answered_parts: usize,
-    /// The results of finished tasks.
-    results: Vec<TaskResult>,
-    largest: usize,
-    /// The smallest number of nodes that have a write of this group.
-    copies: Option<u8>,
-    /// No command got an answer in time, so the following ones needn't wait for one.
-    gave_up: bool,
-    /// Whether a command can change a key.
-    writes: bool,
-    memory: Memory,
+    pipeline: Pipeline,
+    frozen: frozen::Group,
+    /// Chosen with the first command.
+    way: Option<Way>,
+    /// What is known of each command without an answer.
+    notes: VecDeque<Note>,
 }
 
-/// The memory of a group's large values and answers.
-#[derive(Default)]
-struct Memory {
-    /// What the commands build, as far as that shows beforehand.
-    announced_bytes: usize,
-    /// The charges of finished tasks whose answers wait, and their sum.
-    waiting: FxHashMap<usize, Box<Charge>>,
-    waiting_bytes: usize,
-    /// The charges of answers that are being written.
-    leaving: Vec<Charge>,
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Way {
+    Pipeline { has_slots: bool },
+    Frozen,
 }
 
-/// A command of the group.
-enum Pending {
-    /// A command with this many parts.
-    Parts { count: usize, fold: Option<Fold>, is_write: bool },
-    /// A command with an immediate answer.
-    Reply(Reply),
+#[derive(Clone, Copy, Default)]
+struct Note {
+    spec: Option<&'static Spec>,
+    is_write: bool,
+    /// Its script, if that has never ended at this gateway.
+    unproven: Option<Digest>,
+}
+
+/// An answer, and the command that it is for.
+pub(crate) struct Answered {
+    pub(crate) reply: Reply,
+    /// `None` if it was answered before it was added.
+    pub(crate) spec: Option<&'static Spec>,
+    pub(crate) is_write: bool,
 }
 
 impl Group {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.commands.is_empty()
-    }
-
-    /// Whether all commands are answered.
     pub(crate) fn is_done(&self) -> bool {
-        self.answered == self.commands.len()
-    }
-
-    /// Whether `command` may run beside these without a visible change of order: if all are reads, or all use the same
-    /// key.
-    pub(crate) fn may_go_with(&self, command: &Command) -> bool {
-        let parts = match command {
-            Command::One(key, edit) => &[(key, edit)][..],
-            Command::Many(parts, _) => &parts.iter().map(|(key, edit)| (key, edit)).collect::<Vec<_>>(),
-            _ => return false,
-        };
-        let reads = !self.writes && parts.iter().all(|(_, edit)| edit.is_read());
-        let is_one = |first: &Key| self.tasks.len() == 1 && parts.iter().all(|(key, _)| *key == first);
-        reads || self.tasks.front().is_none_or(|task| is_one(task.key()))
+        self.notes.is_empty()
     }
 
     /// The number of commands and parts.
     pub(crate) fn len(&self) -> usize {
-        self.commands.len() + self.parts.len()
+        self.pipeline.len() + self.frozen.len()
     }
 
-    /// How many bytes the commands build, as far as that shows beforehand.
+    /// How many bytes the commands build in this node, as far as that shows beforehand.
     pub(crate) const fn announced_bytes(&self) -> usize {
-        self.memory.announced_bytes
+        self.frozen.announced_bytes()
     }
 
-    /// Passes on to `executor` what later commands depend on, and is empty then.
-    pub(crate) fn finish(&mut self, executor: &mut Executor) {
-        executor.copies = self.copies.or(executor.copies);
-        executor.gave_up |= self.gave_up;
-        self.clear();
+    fn way(&mut self, core: &dyn Core) -> Way {
+        *self.way.get_or_insert_with(|| match has_hash_slots(core).filter(|_| core.level() >= Level::THIRD) {
+            Some(has_slots) => Way::Pipeline { has_slots },
+            None => Way::Frozen,
+        })
     }
 
-    /// Removes everything. Keeps memory for the next commands, so that most need none.
-    fn clear(&mut self) {
-        if self.parts.capacity().max(self.commands.capacity()) > PARTS_KEPT {
-            *self = Self::default();
-            return;
+    /// Whether `command` may run beside these without a visible change of order.
+    pub(crate) fn may_go_with(&self, command: &DataCommand) -> bool {
+        match self.way {
+            Some(Way::Pipeline { has_slots }) => self.pipeline.may_go_with(command, has_slots),
+            Some(Way::Frozen) => self.frozen.may_go_with(command),
+            None => true,
         }
-        self.tasks.clear();
-        self.by_key.clear();
-        self.parts.clear();
-        self.commands.clear();
-        self.results.clear();
-        (self.writes, self.memory) = (false, Memory::default());
-        (self.answered, self.answered_parts, self.largest, self.copies, self.gave_up) = (0, 0, 0, None, false);
     }
 
     /// Adds a command with an immediate answer.
-    pub(crate) fn add_reply(&mut self, reply: Reply) {
-        self.commands.push(Pending::Reply(reply));
+    pub(crate) fn add_reply(&mut self, core: &dyn Core, reply: Reply) {
+        self.notes.push_back(Note::default());
+        match self.way(core) {
+            Way::Pipeline { .. } => self.pipeline.add_reply(reply),
+            Way::Frozen => self.frozen.add_reply(reply),
+        }
     }
 
-    pub(crate) fn add_one(&mut self, key: Key, edit: Edit) {
-        self.commands.push(Pending::Parts { count: 1, fold: None, is_write: !edit.is_read() });
-        self.add_part(key, edit);
-    }
-
-    pub(crate) fn add_many(&mut self, parts: Vec<(Key, Edit)>, fold: Fold) {
-        let is_write = parts.iter().any(|(_, edit)| !edit.is_read());
-        self.commands.push(Pending::Parts { count: parts.len(), fold: Some(fold), is_write });
-        parts.into_iter().for_each(|(key, edit)| self.add_part(key, edit));
-    }
-
-    fn add_part(&mut self, key: Key, edit: Edit) {
-        debug_assert!(self.results.is_empty(), "a group is complete before it is begun");
-        if self.by_key.is_empty()
-            && self.tasks.len() == 1
-            && let Some(only) = self.tasks.front()
-        {
-            self.by_key.insert(only.key().clone(), 0);
-        }
-        let known = self.by_key.get(&key).copied();
-        self.writes |= !edit.is_read();
-        // Further writes to a key change its value in place.
-        if let Edit::String(edit) = &edit
-            && (known.is_none() || edit.is_read())
-        {
-            self.memory.announced_bytes += edit.announced_bytes();
-        }
-        if let Some(task) = known {
-            self.parts.push((task, self.tasks[task].push(edit)));
-            return;
-        }
-        let task = self.tasks.len();
-        if task > 0 {
-            self.by_key.insert(key.clone(), task);
-        }
-        self.parts.push((task, 0));
-        self.tasks.push_back(Task::new(key, [edit]));
-    }
-
-    /// Executes the next tasks.
-    pub(crate) async fn proceed(&mut self, core: &dyn Core, executor: &mut Executor) {
-        self.memory.leaving.clear();
-        let mut at_once =
-            READ_BYTES.checked_div(self.largest).map_or(READS_AT_FIRST, |reads| reads.clamp(1, TASKS_AT_ONCE));
-        // Values from other nodes are charged only when they arrive, so ask for few while the budget is used up.
-        if self.tasks.len() > 1 && !executor.server.budget.has_room(SMALL_BYTES + 1) {
-            at_once = 1;
-            if let bytes @ SMALL_BYTES.. = self.memory.waiting_bytes {
-                let refusal = match bytes {
-                    ..=ANSWER_BYTES_MAX => Refusal::InUse { bytes },
-                    _ => Refusal::TooLarge { bytes_max: ANSWER_BYTES_MAX },
+    /// Adds a command. Returns it if it must be executed by itself, after these.
+    pub(crate) fn add(
+        &mut self,
+        core: &dyn Core,
+        executor: &Executor,
+        mut command: DataCommand,
+    ) -> Option<DataCommand> {
+        let mut note = Note { spec: Some(command.spec), is_write: !command.is_read(), unproven: None };
+        match (self.way(core), command.spec.handler) {
+            (Way::Frozen, Handler::Edit(_) | Handler::Each(..)) if command.space == KeySpace::Main => {
+                self.frozen.add(&command);
+            }
+            (Way::Pipeline { has_slots }, handler) => {
+                let can_join = match handler {
+                    Handler::Edit(_) | Handler::Each(..) => true,
+                    Handler::Keyspace(_) if command.on_keyspace() == Some(Ok(KeyspaceCommand::FlushAll)) => false,
+                    _ => has_one_lane(&command, has_slots),
                 };
-                self.results.extend(self.tasks.drain(..).map(|_| TaskResult::Failed(refusal.into())));
-                return;
-            }
-        }
-        let mut reads = 0;
-        let fitting = self.tasks.iter().take(TASKS_AT_ONCE).take_while(|task| {
-            reads += usize::from(task.reads());
-            reads <= at_once
-        });
-        let count = fitting.count();
-        let now = &mut self.tasks.make_contiguous()[..count];
-        run(core, now, executor).await;
-        // If none finished, give up: a long pipeline would otherwise time out once for each of its parts.
-        self.gave_up |= count > 0 && !now.iter().any(Task::is_done);
-        for mut task in self.tasks.drain(..count) {
-            if let Some(charge) = task.take_charge() {
-                self.memory.waiting_bytes += charge.bytes();
-                self.memory.waiting.insert(self.results.len(), charge);
-            }
-            if let Some(copies) = task.copies() {
-                self.copies = Some(self.copies.map_or(copies, |before| before.min(copies)));
-            }
-            self.largest = self.largest.max(task.value_bytes()).max(1);
-            self.results.push(task.end());
-        }
-        if self.gave_up {
-            self.results.extend(self.tasks.drain(..).map(|_| TaskResult::Failed(not_tried())));
-        }
-    }
-
-    /// The answer to the next command if it is ready, and whether the command is a write.
-    pub(crate) fn next_reply(&mut self) -> Option<(Reply, bool)> {
-        let pending = self.commands.get_mut(self.answered)?;
-        let (count, fold, is_write) = match pending {
-            Pending::Reply(reply) => {
-                self.answered += 1;
-                return Some((std::mem::replace(reply, Reply::Null), false));
-            }
-            Pending::Parts { count, fold, is_write } => (*count, *fold, *is_write),
-        };
-        let parts = self.answered_parts..self.answered_parts + count;
-        if self.parts[parts.clone()].iter().rev().any(|(task, _)| *task >= self.results.len()) {
-            return None;
-        }
-        self.answered += 1;
-        self.answered_parts = parts.end;
-        let mut replies = parts.map(|part| self.take(part));
-        let reply = match fold {
-            None => replies.next().unwrap_or(Reply::Null),
-            Some(fold) => fold.combine(replies.collect(), is_write),
-        };
-        Some((reply, is_write))
-    }
-
-    fn take(&mut self, part: usize) -> Reply {
-        let (task, nth) = self.parts[part];
-        let is_last = !matches!(&self.results[task], TaskResult::Replies(replies) if nth + 1 < replies.len());
-        if is_last && let Some(charge) = self.memory.waiting.remove(&task) {
-            self.memory.waiting_bytes -= charge.bytes();
-            self.memory.leaving.push(*charge);
-        }
-        match &mut self.results[task] {
-            TaskResult::Replies(replies) => std::mem::replace(&mut replies[nth], Reply::Null),
-            TaskResult::Failed(failure) => failure.clone().into(),
-            // A group has no watched keys.
-            TaskResult::Changed => Reply::Null,
-        }
-    }
-}
-
-/// Why a command wasn't begun.
-pub(crate) fn not_tried() -> Failure {
-    Failure::new(ErrorCode::Unavailable, "the commands before this one got no answer in time")
-}
-
-/// Reads the keys for which this node needs no request.
-fn read_at_once(core: &dyn Core, tasks: &mut [Task], env: &mut Environment<'_>) {
-    let reading: Vec<usize> = (0..tasks.len()).filter(|nth| tasks[*nth].is_reading(env)).collect();
-    if reading.is_empty() {
-        return;
-    }
-    let keys: Vec<&Key> = reading.iter().map(|nth| tasks[*nth].key()).collect();
-    for (nth, value) in reading.into_iter().zip(core.read_at_once(&keys)) {
-        if let Some(value) = value {
-            tasks[nth].on_read(value, env);
-        }
-    }
-}
-
-/// Runs tasks on different keys side by side, until they are done or the time is over.
-pub(super) async fn run(core: &dyn Core, tasks: &mut [Task], executor: &mut Executor) {
-    let (ends, mut left) = (Moment::now() + TIMEOUT, TIMEOUT);
-    let arrival = executor.arrival;
-    loop {
-        if left.as_millis() == 0 {
-            return;
-        }
-        let mut env = executor.env(core);
-        read_at_once(core, tasks, &mut env);
-        if tasks.iter().all(Task::is_done) {
-            return;
-        }
-        let (mut sent, mut requests) = (Vec::with_capacity(tasks.len()), Vec::with_capacity(tasks.len()));
-        let mut late = None;
-        for task in &mut *tasks {
-            if let Next::Send(operation, once) = task.next(&mut env) {
-                if operation.is_write()
-                    && let Err(error) = late.get_or_insert_with(|| arrival.check(core))
-                {
-                    task.give_up(error.clone());
-                    continue;
+                let scripts = &executor.server.scripts;
+                if !can_join || command.is_script() && !scripts.resolve_at_once(&mut command, &mut note.unproven) {
+                    return Some(command);
                 }
-                let limit = task.time_limit().map_or(left, |limit| limit.min(left));
-                let timeout_ms = u32::try_from(limit.as_millis()).unwrap_or(u32::MAX);
-                sent.push(task);
-                requests.push(Request { operation, once, timeout_ms });
+                self.pipeline.add(command, has_slots, note.unproven.is_some());
             }
+            (Way::Frozen, _) => return Some(command),
         }
-        let mut pause = Duration::ZERO;
-        let answers = match requests.len() {
-            0 => return,
-            1 => requests.into_iter().map(|request| core.submit(request)).collect(),
-            _ => core.submit_batch(requests),
-        };
-        for (task, answer) in sent.into_iter().zip(answers) {
-            let answer = match answer.or_now() {
-                Answer::Now(answer) => answer,
-                later => {
-                    let answer = wait(core, later, ends + GRACE, left).await;
-                    env = executor.env(core);
-                    answer
-                }
-            };
-            pause = task.on_answer(answer, &mut env).max(pause);
+        self.notes.push_back(note);
+        None
+    }
+
+    /// The answer to the next command, if it is ready.
+    pub(crate) fn next_reply(&mut self, executor: &Executor) -> Option<Answered> {
+        let reply = if self.way == Some(Way::Frozen) { self.frozen.next_reply() } else { self.pipeline.next_reply() }?;
+        let Note { spec, is_write, unproven } = self.notes.pop_front().unwrap_or_default();
+        executor.server.scripts.on_reply(unproven.as_slice(), &reply);
+        Some(Answered { reply, spec, is_write })
+    }
+
+    /// Executes the next commands.
+    pub(crate) async fn proceed(&mut self, shared: &Shared, executor: &mut Executor) {
+        match self.way {
+            Some(Way::Frozen) => self.frozen.proceed(&*shared.core, executor).await,
+            _ => self.pipeline.proceed(shared, executor).await,
         }
-        if tasks.iter().all(Task::is_done) {
-            return;
+    }
+
+    /// Passes on to `executor` what later commands depend on, and is empty then.
+    pub(crate) fn finish(&mut self, shared: &Shared, executor: &mut Executor) {
+        match self.way.take() {
+            Some(Way::Frozen) => self.frozen.finish(shared, executor),
+            Some(Way::Pipeline { .. }) => self.pipeline.finish(shared, executor),
+            None => {}
         }
-        left = ends.saturating_duration_since(Moment::now());
-        if !pause.is_zero() {
-            tokio::time::sleep(pause.min(left)).await;
-            left = ends.saturating_duration_since(Moment::now());
-        }
+        self.notes.shrink_to(64);
     }
 }

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::config::{eviction_policy, listening_port};
 use super::executor::Executor;
-use super::scan::estimated_keys;
+use super::listing::estimated_keys;
 use crate::redis::Port;
 use crate::shared::{STATUS_TIMEOUT, Shared};
 use crate::telemetry::process;

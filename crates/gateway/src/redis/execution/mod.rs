@@ -1,22 +1,20 @@
 //! Runs parsed commands, and returns their replies. It knows no socket or session.
 //!
 //! ```text
-//! commands that treat each key alone ─▶ group ─▶ a task for each key ─▶ service::Core
-//! an atomic EXEC ─▶ multi ─▶ one task, or transaction ────────────────▶ service::Core
-//! any other ─▶ dispatch ─▶ transaction (with script), scan, info or cluster
+//! commands of one read ─▶ group ─┬─▶ pipeline ─▶ a lane for each tag or database ─▶ runs at the primaries
+//! any other ─▶ dispatch, multi ──┴─▶ frozen, below level 3 ─▶ reads and conditional writes
 //! ```
 //!
 //! | file | job |
 //! |---|---|
 //! | `executor` | what the commands of a client, and those of all clients, share |
-//! | `group` | runs the commands of a pipeline side by side |
-//! | `task` | translates commands on one key into requests |
-//! | `expiry` | chooses the write that keeps a key's expiry |
+//! | `group` | takes the commands that have arrived together, and chooses their way |
+//! | `pipeline` | runs them in lanes |
+//! | `frozen` | the way of clusters at levels 1 and 2 |
 //! | `dispatch` | commands outside of groups; answers `PING`, `TIME`, `WAIT` and the like itself |
 //! | `multi` | `WATCH`, and whether and how `EXEC` is atomic |
-//! | `transaction` | reads several keys, and writes them as one atomic batch |
-//! | `script` | Lua |
-//! | `scan`, `cursors` | commands on all keys, and where listings continue |
+//! | `scripts`, `local_draft` | known scripts and `SCRIPT`; steps that the gateway executes itself |
+//! | `listing`, `cursors` | commands on all keys of the main key space, and where their listings continue |
 //! | `info`, `config`, `describe` | `INFO`, `CONFIG` and `COMMAND` |
 //! | `statistics` | the counters of `INFO`, since `CONFIG RESETSTAT` |
 //! | `cluster` | the map of hash slots for clients of Redis Cluster, and redirections |
@@ -30,22 +28,29 @@ mod cursors;
 mod describe;
 mod dispatch;
 mod executor;
-mod expiry;
+mod frozen;
 mod group;
 mod info;
+mod listing;
+mod local_draft;
 mod multi;
-mod scan;
-mod script;
+mod pipeline;
+mod scripts;
 mod statistics;
-mod task;
 mod time_slice;
-mod transaction;
 
 pub(super) use budget::{Charge, Refusal};
-pub(super) use cluster::loading;
+pub(super) use cluster::{disabled, is_cut_off, loading};
 pub(super) use executor::Executor;
 pub(crate) use executor::ServerState;
-pub(super) use group::{Group, not_tried};
+pub(super) use group::{Answered, Group};
 pub(super) use info::REDIS_VERSION;
+use jumpgate_types::redis::{ErrorCode, Failure};
 pub(super) use time_slice::TimeSlice;
-pub(super) use transaction::Watched;
+
+const NOT_TRIED: &str = "the commands before this one got no answer in time";
+
+/// Why a command wasn't begun.
+pub(super) fn not_tried() -> Failure {
+    Failure::new(ErrorCode::Unavailable, NOT_TRIED)
+}

@@ -1,88 +1,112 @@
 //! `WATCH` and `EXEC`.
 //!
-//! The commands of an `EXEC` run in their order. They are atomic after `WATCH`, or if their keys share a hash slot and one of
-//! them writes. Otherwise only consecutive commands on one key are atomic.
+//! The commands of an `EXEC` are one step if their keys can change together. Otherwise they run one by one, as they did in
+//! release 0.2.0.
 
-use std::collections::BTreeSet;
-
-use jumpgate_commands::command::{Command, steps};
-use jumpgate_commands::transaction::{Transaction, check_slots, edits_of};
-use jumpgate_types::api::{Consistency, Key, Operation, Response};
-use jumpgate_types::redis::{Failure, Reply};
+use jumpgate_commands::command::{Command, DataCommand, check_slots};
+use jumpgate_commands::connection::LocalCommand;
+use jumpgate_commands::keys::crosses_databases;
+use jumpgate_commands::lane::Queued;
+use jumpgate_types::api::{Key, KeySpace};
+use jumpgate_types::base::{Level, limits};
+use jumpgate_types::redis::{ErrorCode, Failure, Reply, Seen, Step, Watch};
 
 use super::executor::Executor;
-use super::group::{TIMEOUT, not_tried, run};
-use super::task::{Task, TaskResult};
-use super::transaction::{self, Watched};
+use super::{frozen, not_tried};
 use crate::shared::Shared;
 
-impl Watched {
-    /// Reads the current version of `key`.
-    pub(crate) async fn read(shared: &Shared, key: Key) -> Result<Self, Failure> {
-        let read = Operation::Get { key: key.clone(), consistency: Consistency::Linearizable };
-        let version = match shared.submit(read, TIMEOUT).await.map_err(Failure::of_read)? {
-            Response::Value(value) => Some(value.version),
-            _ => None,
-        };
-        Ok(Self { key, version })
-    }
-}
-
 impl Executor {
-    /// The steps for [`Self::exec`], if `commands` are atomic. Otherwise the caller runs them one after another.
-    pub(crate) async fn atomic_steps(
+    /// Notes the state of `keys`, which can change together.
+    pub(crate) async fn watch(&mut self, shared: &Shared, keys: Vec<Key>) -> Result<Vec<Watch>, Failure> {
+        let Some(first) = keys.first().cloned() else { return Ok(Vec::new()) };
+        self.require_level(shared, first.space()).await?;
+        let queued = Queued { step: Step::Watch(keys.clone()), is_read: true, is_unproven: false };
+        match self.execute_step(shared, first.space(), Some(first), queued).await? {
+            Reply::List(seen) => {
+                Ok(keys.into_iter().zip(&seen).map(|(key, it)| Watch { key, seen: Seen::of_reply(it) }).collect())
+            }
+            Reply::Error(failure) => Err(failure),
+            _ => Err(Failure::generic("internal error")),
+        }
+    }
+
+    /// Whether [`Self::exec`] takes these commands. Otherwise the caller runs them one after another.
+    pub(crate) async fn is_atomic(
         &mut self,
         shared: &Shared,
         commands: &[Command],
-        watched: &[Watched],
-    ) -> Result<Option<Vec<Transaction>>, Failure> {
+        watches: &[Watch],
+    ) -> Result<bool, Failure> {
         if self.gave_up {
             return Err(not_tried());
         }
-        let steps = steps(commands).unwrap_or_default();
-        let keys: BTreeSet<&Key> = steps.iter().flat_map(Transaction::keys).collect();
-        let is_atomic = match keys.len() {
-            0 => false,
-            // A group does consecutive commands on one key as one write anyway.
-            1 => !commands.iter().all(|command| matches!(command, Command::One(..) | Command::Many(..))),
-            _ => {
-                let has_slots = self.require_cluster(&*shared.core).await?;
-                !steps.iter().all(Transaction::is_read) && check_slots(has_slots, &keys).is_ok()
+        let data: Vec<&DataCommand> = commands.iter().filter_map(as_data).collect();
+        let Some(space) = data.first().map(|command| command.space) else { return Ok(!watches.is_empty()) };
+        if space != KeySpace::Main || !watches.is_empty() {
+            return Ok(true);
+        }
+        let has_slots = self.require_cluster(&*shared.core).await?;
+        let together = match data.iter().any(|command| command.on_keyspace().is_some()) {
+            true => {
+                Err(Failure::new(ErrorCode::CrossSlot, "with a script, a transaction can't have commands on all keys"))
             }
+            false => check_slots(has_slots, data.iter().flat_map(|command| &command.keys)),
         };
-        Ok((is_atomic || !watched.is_empty()).then_some(steps))
+        match together {
+            Ok(()) => Ok(shared.core.level() >= Level::THIRD || frozen::is_atomic(&data, has_slots)),
+            // No earlier release has taken a script here, so no program relies on that.
+            Err(failure) if data.iter().any(|command| command.is_script()) => Err(failure),
+            Err(_) => {
+                shared.options.traffic.redis.split_transactions.add();
+                Ok(false)
+            }
+        }
     }
 
-    /// Does all steps or none. Returns their answers; `None` if a watched key has changed.
+    /// Does all commands on keys or none. Returns their answers; `None` if a watched key has changed.
     pub(crate) async fn exec(
         &mut self,
         shared: &Shared,
-        watched: &[Watched],
-        steps: Vec<Transaction>,
+        commands: &mut [Command],
+        watches: Vec<Watch>,
     ) -> Result<Option<Vec<Reply>>, Failure> {
-        // Commands on a single key run as one task, which needs no hash slots.
-        let alone = match watched {
-            [only] => edits_of(&only.key, &steps).map(|edits| Task::watching(only.key.clone(), edits, only.version)),
-            [] => {
-                let first = steps.iter().flat_map(Transaction::keys).next();
-                first.and_then(|key| edits_of(key, &steps).map(|edits| Task::new(key.clone(), edits)))
-            }
-            _ => None,
-        };
-        let Some(task) = alone else {
-            return transaction::execute(shared, self, watched, &Transaction::Commands(steps)).await;
-        };
-        let mut tasks = [task];
-        run(&*shared.core, &mut tasks, self).await;
-        let [mut task] = tasks;
-        self.copies = task.copies().or(self.copies);
-        if let Some(charge) = task.take_charge() {
-            self.charge = *charge;
+        if watches.len() > limits::RUN_KEYS_MAX {
+            return Err(Failure::generic(format!("at most {} keys can be watched", limits::RUN_KEYS_MAX)));
         }
-        match task.end() {
-            TaskResult::Changed => Ok(None),
-            TaskResult::Failed(failure) => Err(failure),
-            TaskResult::Replies(replies) => Ok(Some(replies.into_vec())),
+        let mut unproven = Vec::new();
+        for command in &mut *commands {
+            match command {
+                Command::Data(command) if command.is_script() => unproven.extend(self.resolve(shared, command).await),
+                // A later command may name the script. Loading it again for the answer does no harm.
+                Command::Local(LocalCommand::Script(args))
+                    if args.first().is_some_and(|it| it.eq_ignore_ascii_case(b"load")) =>
+                {
+                    let _ = self.script(shared, args).await;
+                }
+                _ => {}
+            }
+        }
+        let data = || commands.iter().filter_map(as_data);
+        let mut spaces = watches.iter().map(|watch| watch.key.space()).chain(data().map(|command| command.space));
+        let space = spaces.next().unwrap_or_default();
+        if spaces.any(|other| other != space) {
+            return Err(crosses_databases("a transaction with its watched keys"));
+        }
+        self.require_level(shared, space).await?;
+        let key =
+            watches.iter().map(|watch| &watch.key).chain(data().flat_map(|command| &command.keys)).next().cloned();
+        let step = Step::Exec { watches, calls: data().map(|command| command.call.clone()).collect() };
+        let queued = Queued { step, is_read: data().all(DataCommand::is_read), is_unproven: !unproven.is_empty() };
+        let reply = self.execute_step(shared, space, key, queued).await?;
+        self.server.scripts.on_reply(&unproven, &reply);
+        match reply {
+            Reply::List(replies) => Ok(Some(replies)),
+            Reply::Error(failure) => Err(failure),
+            _ => Ok(None),
         }
     }
+}
+
+const fn as_data(command: &Command) -> Option<&DataCommand> {
+    if let Command::Data(command) = command { Some(command) } else { None }
 }

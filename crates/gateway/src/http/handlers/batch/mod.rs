@@ -228,7 +228,7 @@ fn result(answer: Result<Response, Error>, is_write: bool, bytes_left: &mut usiz
         }
         Ok(Response::NotFound) => Problem::no_such_key().into_result(is_write),
         Ok(Response::NotFoundDegraded) => Problem::no_such_key_degraded().into_result(is_write),
-        Ok(other @ (Response::Page(_) | Response::Changed { .. } | Response::Batch { .. })) => {
+        Ok(other @ (Response::Page(_) | Response::Changed { .. } | Response::Batch { .. } | Response::Run(_))) => {
             unexpected(&other).into_result(is_write)
         }
         Err(error) => Problem::from(error).into_result(is_write),

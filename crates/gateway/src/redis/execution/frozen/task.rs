@@ -31,8 +31,11 @@ use jumpgate_types::base::{Instant, Level, Rng, Version};
 use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 use smallvec::SmallVec;
 
-use super::budget::{Budget, Charge, Refusal, own_bytes};
 use super::expiry::{ReadTimes, WriteContext};
+use crate::redis::execution::budget::{Budget, Charge, Refusal, own_bytes};
+use crate::redis::execution::executor::Executor;
+use crate::service::Core;
+use crate::shared::clock::{millis_now, now};
 use crate::shared::{is_degraded, no_quorum};
 
 /// The longest pause after a conflict with another client. It is random, and starts with a small fraction of this.
@@ -121,16 +124,24 @@ pub(super) struct Environment<'a> {
     pub(super) level: Level,
 }
 
+impl<'a> Environment<'a> {
+    pub(super) fn of(executor: &'a mut Executor, core: &dyn Core) -> Self {
+        let context = Context { now_ms: millis_now(), value_bytes_max: executor.value_bytes_max };
+        let (idempotency_keys, budget) = (&executor.server.idempotency_keys, &executor.server.budget);
+        Self { now: now(), context, random: &mut executor.random, idempotency_keys, budget, level: core.level() }
+    }
+}
+
 /// Makes the idempotency keys of one gateway.
 #[derive(Debug)]
-pub(super) struct IdempotencyKeys {
+pub(crate) struct IdempotencyKeys {
     gateway: u64,
     count: AtomicU64,
 }
 
 impl IdempotencyKeys {
     /// `gateway` is a random number, which no other process may have.
-    pub(super) const fn new(gateway: u64) -> Self {
+    pub(crate) const fn new(gateway: u64) -> Self {
         Self { gateway, count: AtomicU64::new(0) }
     }
 

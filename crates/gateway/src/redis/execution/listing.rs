@@ -1,29 +1,23 @@
-//! Commands on all keys, and `COPY`.
+//! Commands on all keys of the main key space, which is spread over all partitions.
 
 use std::time::Duration;
 
-use jumpgate_commands::command::{Scan, StoreCommand};
-use jumpgate_commands::edit::{Condition, Edit, Record, Ttl};
 use jumpgate_commands::glob::{self, Pattern};
+use jumpgate_commands::keyspace::{self, KeyspaceCommand, SCANNED, Scan};
 use jumpgate_commands::retry;
-use jumpgate_commands::transaction::Transfer;
 use jumpgate_types::api::{
-    Consistency, Error, Item, Key, Match, Operation, Page, Precondition, RESERVED, Request, Response,
+    Error, Item, Key, KeySpace, Match, Operation, Page, Precondition, RESERVED, Request, Response,
 };
-use jumpgate_types::base::{Blob, limits};
+use jumpgate_types::base::{Blob, Level, limits};
 use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 use tokio::time::Instant as Moment;
 
 use super::budget::Charge;
 use super::executor::Executor;
-use super::group::run;
-use super::task::{Task, TaskResult};
 use super::time_slice::TimeSlice;
 use crate::shared::pages::hide_reserved;
-use crate::shared::{GRACE, Shared, is_degraded, no_quorum, wait};
+use crate::shared::{GRACE, Shared, no_quorum, wait};
 
-/// The default `COUNT` of `SCAN`.
-const SCANNED: u32 = 1000;
 /// Keys that are compared with a pattern between two looks at the clock.
 const MATCHED_AT_ONCE: usize = 8;
 /// The most keys that `KEYS` returns.
@@ -38,38 +32,57 @@ const FLUSH_PATIENCE: Duration = Duration::from_millis(2500);
 const FLUSHED: u32 = 500;
 
 /// Executes a command.
-pub(super) async fn answer(shared: &Shared, executor: &mut Executor, command: StoreCommand) -> Result<Reply, Failure> {
+pub(super) async fn answer(
+    shared: &Shared,
+    executor: &mut Executor,
+    command: KeyspaceCommand,
+) -> Result<Reply, Failure> {
     match command {
-        StoreCommand::Copy(transfer) => copy(shared, executor, transfer).await,
-        StoreCommand::Scan(Scan { cursor, pattern, count, lists_strings }) => {
+        KeyspaceCommand::Scan(Scan { cursor, pattern, count, lists_strings }) => {
             let pattern = pattern.unwrap_or_else(|| b"*".to_vec());
             let (cursor, keys) =
                 if lists_strings { scan(shared, executor, cursor, &pattern, count).await? } else { (0, vec![]) };
-            Ok(Reply::List(vec![Reply::text(cursor.to_string()), Reply::List(keys)]))
+            Ok(keyspace::page(cursor, keys))
         }
-        StoreCommand::Keys(pattern) => keys(shared, &pattern, &mut executor.charge).await.map(Reply::List),
-        StoreCommand::Count => count(shared).await,
-        StoreCommand::Random => {
+        KeyspaceCommand::Keys(pattern) => keys(shared, &pattern, &mut executor.charge).await.map(Reply::List),
+        KeyspaceCommand::Count => count(shared).await,
+        KeyspaceCommand::Random => {
             let page = page(shared, b"", None, limits::PAGE_ITEMS_MAX as u32).await?;
             let count = page.items.len() as u64;
             Ok(if count == 0 { Reply::Null } else { name(&page.items[executor.random.below(count) as usize]) })
         }
-        StoreCommand::Flush => flush(shared, executor).await,
+        KeyspaceCommand::Flush | KeyspaceCommand::FlushAll => flush(shared, executor).await,
     }
 }
 
 fn name(item: &Item) -> Reply {
-    Reply::Text(Blob::from(item.key.as_bytes()))
+    Reply::Text(Blob::from(item.key.name()))
 }
 
-/// A page of keys that begin with `prefix`, without internal ones.
+/// A page of keys whose names begin with `prefix`, without internal ones. Those that are no text come last.
 async fn page(shared: &Shared, prefix: &[u8], after: Option<Key>, limit: u32) -> Result<Page, Failure> {
+    // With such a first byte, the store would take the prefix for that of other key spaces.
+    let may_be_text = prefix < &KeySpace::BINARY_PREFIX[..] && after.as_ref().is_none_or(Key::is_text);
+    let (mut page, after) = match may_be_text {
+        true => (stored_page(shared, prefix, after, limit).await?, None),
+        false => (Page::default(), after),
+    };
+    if page.next_after.is_none() && shared.core.level() >= Level::THIRD {
+        let binary = stored_page(shared, &[&KeySpace::BINARY_PREFIX, prefix].concat(), after, limit).await?;
+        page.items.extend(binary.items);
+        (page.next_after, page.degraded) = (binary.next_after, page.degraded || binary.degraded);
+    }
+    Ok(page)
+}
+
+/// A page of keys whose stored bytes begin with `prefix`.
+async fn stored_page(shared: &Shared, prefix: &[u8], after: Option<Key>, limit: u32) -> Result<Page, Failure> {
     let permit = shared.pages.reserve(limit, false, PAGE_TIMEOUT).await;
     let _permit = permit.map_err(|_| Failure::new(ErrorCode::Unavailable, "too many listings at once"))?;
     let operation = Operation::List { prefix: Blob::from(prefix), after, limit, values: false };
     match shared.submit(operation, PAGE_TIMEOUT).await {
         Ok(Response::Page(mut page)) => {
-            if !prefix.starts_with(RESERVED.as_bytes()) {
+            if !prefix.starts_with(RESERVED.as_bytes()) && !prefix.starts_with(&KeySpace::BINARY_PREFIX) {
                 hide_reserved(&mut page);
             }
             Ok(page)
@@ -113,7 +126,7 @@ async fn add_matching(
     // One long key can take a millisecond.
     for items in page.items.chunks(MATCHED_AT_ONCE) {
         let before = keys.len();
-        keys.extend(items.iter().filter(|item| pattern.matches(item.key.as_bytes())).map(name));
+        keys.extend(items.iter().filter(|item| pattern.matches(item.key.name())).map(name));
         charge.add(keys[before..].iter().map(Reply::bytes).sum())?;
         slice.maybe_yield().await;
     }
@@ -204,29 +217,6 @@ async fn flush(shared: &Shared, executor: &Executor) -> Result<Reply, Failure> {
         if after.is_none() {
             return Ok(Reply::OK);
         }
-    }
-}
-
-/// Copies the current value with its type and expiry.
-async fn copy(shared: &Shared, executor: &mut Executor, transfer: Transfer) -> Result<Reply, Failure> {
-    let Transfer { from, to, replaces } = transfer;
-    let read = Operation::Get { key: from, consistency: Consistency::Linearizable };
-    let value = match shared.submit(read, PAGE_TIMEOUT / 2).await {
-        Ok(response) if is_degraded(&response) => return Err(no_quorum().into()),
-        Ok(Response::Value(value)) => value,
-        Ok(_) => return Ok(Reply::Number(0)),
-        Err(error) => return Err(Failure::of_read(error)),
-    };
-    let ttl = value.expires_in_ms.map(Ttl::New);
-    let record = Record { value: value.bytes, content_type: value.content_type, ttl };
-    let condition = if replaces { Condition::Always } else { Condition::Missing };
-    let mut tasks = [Task::new(to, [Edit::Store { record: Box::new(record), condition }])];
-    run(&*shared.core, &mut tasks, executor).await;
-    let [task] = tasks;
-    match task.end() {
-        TaskResult::Replies(mut replies) => Ok(replies.pop().unwrap_or(Reply::Number(0))),
-        TaskResult::Failed(failure) => Err(failure),
-        TaskResult::Changed => Ok(Reply::Number(0)),
     }
 }
 

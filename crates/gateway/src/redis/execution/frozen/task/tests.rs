@@ -68,7 +68,7 @@ impl Store {
                 (value.expires_in_ms, value.version) = (ttl_ms, version);
                 (Response::Changed { version, done: Done::Replaced, copies: 2, value: None }, Done::Replaced)
             }
-            Operation::List { .. } | Operation::Change { .. } | Operation::Batch(_) => {
+            Operation::List { .. } | Operation::Change { .. } | Operation::Batch(_) | Operation::Run(..) => {
                 unreachable!("no task asks for that")
             }
         };

@@ -1,0 +1,191 @@
+//! Commands that the client's own node answers: those on the connection, and those that describe the server.
+
+use jumpgate_types::api::{Key, KeySpace};
+use jumpgate_types::base::Blob;
+use jumpgate_types::redis::{ErrorCode, Failure, Protocol};
+
+use crate::args::Args;
+use crate::keys::select;
+use crate::table::{EVERY, Handler, NO_KEYS, Spec, row};
+
+const ANYTIME: &str = "noscript loading stale fast";
+/// Every node executes any command, so there is nothing to switch.
+const REDIRECT: Handler = Handler::Connection(|_| session(SessionCommand::Redirect));
+
+/// The commands of this family.
+#[rustfmt::skip]
+pub(crate) static COMMANDS: &[Spec] = &[
+    row("asking", 1, "fast", NO_KEYS, "fast connection", "cluster", "3.0.0", "Changes nothing: every node executes any command",
+        REDIRECT),
+    row("auth", -2, ANYTIME, NO_KEYS, "fast connection", "connection", "1.0.0", "Authenticates by a token",
+        Handler::Connection(parse_auth)),
+    row("client", -2, "", NO_KEYS, "slow connection", "connection", "2.4.0", "Names or describes this connection",
+        Handler::Connection(|args| session(SessionCommand::Client(args.iter_from(1).map(Blob::from).collect())))),
+    row("cluster", -2, "", NO_KEYS, "slow", "cluster", "3.0.0", "Tells which node serves which hash slots",
+        Handler::Connection(|args| local(LocalCommand::Cluster(args.iter_from(1).map(<[u8]>::to_vec).collect())))),
+    row("command", -1, "loading stale", NO_KEYS, "slow connection", "server", "2.8.13", "Describes the commands",
+        Handler::Connection(|args| local(LocalCommand::Describe(args.iter_from(1).map(<[u8]>::to_vec).collect())))),
+    row("config", -2, "", NO_KEYS, "slow", "server", "2.0.0", "Returns settings",
+        Handler::Connection(|args| local(LocalCommand::Config(texts(args))))),
+    row("discard", 1, ANYTIME, NO_KEYS, "fast transaction", "transactions", "2.0.0", "Discards a transaction",
+        Handler::Connection(|_| session(SessionCommand::Discard))),
+    row("echo", 2, "loading stale fast", NO_KEYS, "fast connection", "connection", "1.0.0", "Returns its argument",
+        Handler::Connection(|args| local(LocalCommand::Echo(args.value(1))))),
+    row("exec", 1, "noscript loading stale", NO_KEYS, "slow transaction", "transactions", "1.2.0", "Executes a transaction",
+        Handler::Connection(|_| session(SessionCommand::Exec))),
+    row("hello", -1, ANYTIME, NO_KEYS, "fast connection", "connection", "6.0.0", "Selects the protocol version",
+        Handler::Connection(|args| session(parse_hello(args)?))),
+    row("info", -1, "loading stale", NO_KEYS, "slow dangerous", "server", "1.0.0", "Describes the node and its cluster",
+        Handler::Connection(|args| local(LocalCommand::Info(texts(args))))),
+    row("multi", 1, ANYTIME, NO_KEYS, "fast transaction", "transactions", "1.2.0", "Begins a transaction",
+        Handler::Connection(|_| session(SessionCommand::Multi))),
+    row("ping", -1, "fast", NO_KEYS, "fast connection", "connection", "1.0.0", "Answers PONG",
+        Handler::Connection(parse_ping)),
+    row("quit", -1, ANYTIME, NO_KEYS, "fast connection", "connection", "1.0.0", "Closes the connection",
+        Handler::Connection(|_| session(SessionCommand::Quit))),
+    row("readonly", 1, ANYTIME, NO_KEYS, "fast connection", "cluster", "3.0.0", "Changes nothing: every node executes any command",
+        REDIRECT),
+    row("readwrite", 1, ANYTIME, NO_KEYS, "fast connection", "cluster", "3.0.0", "Changes nothing: every node executes any command",
+        REDIRECT),
+    row("reset", 1, ANYTIME, NO_KEYS, "fast connection", "connection", "6.2.0", "Resets the connection",
+        Handler::Connection(|_| session(SessionCommand::Reset))),
+    row("role", 1, "noscript loading stale fast", NO_KEYS, "admin fast dangerous", "server", "2.8.12", "Answers master: every node takes writes",
+        Handler::Connection(|_| local(LocalCommand::Role))),
+    row("select", 2, "loading stale fast", NO_KEYS, "fast connection", "connection", "1.0.0", "Selects a database",
+        Handler::Connection(|args| session(SessionCommand::Select(select(args.space, args.integer(1)?)?)))),
+    row("time", 1, "loading stale fast", NO_KEYS, "fast", "server", "2.6.0", "Returns the node's time",
+        Handler::Connection(|_| local(LocalCommand::Time))),
+    row("unwatch", 1, ANYTIME, NO_KEYS, "fast transaction", "transactions", "2.2.0", "Stops watching",
+        Handler::Connection(|_| session(SessionCommand::Unwatch))),
+    row("wait", 3, "noscript", NO_KEYS, "slow connection", "generic", "3.0.0", "Returns the number of backups that have the last write",
+        Handler::Connection(|args| args.integer(1).and(args.integer(2)).and(local(LocalCommand::Wait)))),
+    row("watch", -2, ANYTIME, EVERY, "fast transaction", "transactions", "2.2.0", "Cancels the next transaction if a key changes",
+        Handler::Connection(parse_watch)),
+];
+
+/// A command that the client's own node answers.
+#[derive(Debug, PartialEq)]
+pub enum ConnectionCommand {
+    /// It changes nothing of the connection.
+    Local(LocalCommand),
+    /// It changes the state of the connection.
+    Session(SessionCommand),
+}
+
+/// A command that the node answers itself. Those with subcommands have the arguments after their name.
+#[derive(Debug, PartialEq)]
+pub enum LocalCommand {
+    /// `PING`
+    Ping(Option<Blob>),
+    /// `ECHO`
+    Echo(Blob),
+    /// `TIME`
+    Time,
+    /// `ROLE`
+    Role,
+    /// `WAIT`, which returns the number of backups that have the client's last write.
+    Wait,
+    /// `INFO`, with the names of sections.
+    Info(Vec<String>),
+    /// `CONFIG`
+    Config(Vec<String>),
+    /// `COMMAND`
+    Describe(Vec<Vec<u8>>),
+    /// `CLUSTER`
+    Cluster(Vec<Vec<u8>>),
+    /// `SCRIPT`
+    Script(Vec<Blob>),
+    /// `FUNCTION`
+    Function(Vec<String>),
+}
+
+/// A command that changes the state of its connection.
+#[derive(Debug, PartialEq)]
+pub enum SessionCommand {
+    /// `AUTH`, with the token.
+    Auth(Blob),
+    /// `HELLO`
+    Hello {
+        /// `None` keeps the version.
+        protocol: Option<Protocol>,
+        /// The password of the option `AUTH`.
+        token: Option<Blob>,
+        /// The option `SETNAME`.
+        name: Option<String>,
+    },
+    /// `SELECT`
+    Select(KeySpace),
+    /// `ASKING`, `READONLY` and `READWRITE`. Only clients of Redis Cluster send these, and they understand redirections.
+    Redirect,
+    /// `CLIENT`, with the arguments after its name.
+    Client(Vec<Blob>),
+    /// `MULTI`
+    Multi,
+    /// `EXEC`
+    Exec,
+    /// `DISCARD`
+    Discard,
+    /// `WATCH`
+    Watch(Vec<Key>),
+    /// `UNWATCH`
+    Unwatch,
+    /// `RESET`
+    Reset,
+    /// `QUIT`
+    Quit,
+}
+
+pub(crate) const fn local(command: LocalCommand) -> Result<ConnectionCommand, Failure> {
+    Ok(ConnectionCommand::Local(command))
+}
+
+const fn session(command: SessionCommand) -> Result<ConnectionCommand, Failure> {
+    Ok(ConnectionCommand::Session(command))
+}
+
+/// The arguments after the name.
+pub(crate) fn texts(args: Args<'_>) -> Vec<String> {
+    (1..args.count()).map(|nth| args.text(nth)).collect()
+}
+
+/// The user name is ignored, because the token identifies the client.
+fn parse_auth(args: Args<'_>) -> Result<ConnectionCommand, Failure> {
+    if args.count() > 3 { Err(Failure::syntax()) } else { session(SessionCommand::Auth(args.value(args.count() - 1))) }
+}
+
+fn parse_ping(args: Args<'_>) -> Result<ConnectionCommand, Failure> {
+    match args.count() {
+        1 => local(LocalCommand::Ping(None)),
+        2 => local(LocalCommand::Ping(Some(args.value(1)))),
+        _ => Err(Failure::wrong_arity("ping")),
+    }
+}
+
+fn parse_watch(args: Args<'_>) -> Result<ConnectionCommand, Failure> {
+    session(SessionCommand::Watch((1..args.count()).map(|nth| args.key(nth)).collect::<Result<_, Failure>>()?))
+}
+
+fn parse_hello(args: Args<'_>) -> Result<SessionCommand, Failure> {
+    let protocol = match args.get(1) {
+        b"" => None,
+        b"2" => Some(Protocol::Resp2),
+        b"3" => Some(Protocol::Resp3),
+        _ => return Err(Failure::new(ErrorCode::NoProto, "the versions of the protocol are 2 and 3")),
+    };
+    let (mut token, mut name) = (None, None);
+    let mut nth = 2;
+    while nth < args.count() {
+        match (args.upper(nth).as_slice(), args.count() - nth) {
+            (b"AUTH", 3..) => {
+                token = Some(args.value(nth + 2));
+                nth += 3;
+            }
+            (b"SETNAME", 2..) => {
+                name = Some(args.text(nth + 1));
+                nth += 2;
+            }
+            _ => return Err(Failure::syntax()),
+        }
+    }
+    Ok(SessionCommand::Hello { protocol, token, name })
+}

@@ -1,0 +1,483 @@
+//! A draft: the changes of commands, beside the data that they are based on.
+//!
+//! Commands read their own changes first, and then the [`Source`]. Nothing changes there until the caller writes the finished
+//! draft. So a command that fails, runs out of time or panics has changed nothing.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use jumpgate_types::api::{self, Database, Key, KeySpace};
+use jumpgate_types::base::rule::{Rule, holds, requires};
+use jumpgate_types::base::{Blob, limits};
+use jumpgate_types::redis::{ErrorCode, Failure, Reply, Run, Seen, Watch};
+
+use crate::args::Args;
+use crate::edit::{Context, Edit, Record, State};
+use crate::source::{Environment, Found, Halt, Query, Room, Source};
+use crate::strings::StringEdit;
+use crate::table::{Handler, Spec};
+
+/// About what a record takes in a table, besides key, value and content type.
+const RECORD_BYTES: usize = 64;
+/// A table copies values up to this size for a read, and shares larger ones.
+const COPIED_BYTES_MAX: usize = 1024;
+
+/// The changes of one run.
+pub struct Draft<'a> {
+    run: &'a Run,
+    environment: Environment,
+    source: &'a mut dyn Source,
+    entries: BTreeMap<Key, Entry>,
+    pub(crate) totals: Totals,
+    step: StepState,
+    /// How to return to the start of the step, the oldest first.
+    undo: Vec<Undo>,
+    /// An entry that was last changed before this count is kept before its next change.
+    kept_until: u32,
+    pub(crate) hits: u32,
+    pub(crate) misses: u32,
+    pub(crate) halt: Option<Halt>,
+}
+
+#[derive(Clone)]
+struct Entry {
+    state: State,
+    /// [`Totals::changes`] after its last change.
+    changed_at: u32,
+}
+
+enum Undo {
+    /// An entry as it was; `None` if it wasn't read.
+    Entry(Key, Option<Entry>),
+    /// All entries before a flush.
+    Flush(BTreeMap<Key, Entry>),
+}
+
+/// Sums over all changes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Totals {
+    pub changes: u32,
+    /// The database is emptied before the other changes.
+    pub is_flushed: bool,
+    pub changed_keys: usize,
+    pub changed_bytes: usize,
+    /// How many more keys and bytes the store will have.
+    pub added_keys: i64,
+    pub added_bytes: i64,
+}
+
+/// What is known of the current step.
+#[derive(Default)]
+struct StepState {
+    /// The totals when it began.
+    before: Totals,
+    /// It is one command, and no script.
+    is_one_command: bool,
+    /// It has a command that a full node refuses.
+    denies_oom: bool,
+    may_overdraw: bool,
+}
+
+// ---- for commands ---------------------------------------------------------------------------------------------------
+
+impl<'a> Draft<'a> {
+    pub(crate) const fn run(&self) -> &'a Run {
+        self.run
+    }
+
+    pub(crate) const fn environment(&self) -> &Environment {
+        &self.environment
+    }
+
+    pub(crate) fn space(&self) -> KeySpace {
+        self.run.key.space()
+    }
+
+    pub(crate) const fn random(&mut self) -> u64 {
+        // Knuth's linear congruential generator, of which only the upper bits are good.
+        self.environment.random = self.environment.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        self.environment.random >> 32
+    }
+
+    /// Executes a command on keys, whose number of arguments is checked.
+    pub(crate) fn call(&mut self, spec: &Spec, args: Args<'_>) -> Result<Reply, Failure> {
+        self.step.denies_oom |= spec.is_denyoom();
+        let positions = spec.key_positions(args)?;
+        if positions.len() > 1 {
+            // So that a command doesn't fail after its first keys.
+            spec.key_positions(args)?.try_for_each(|nth| self.check(&args.key(nth)?))?;
+        }
+        match spec.handler {
+            Handler::Edit(parse) => self.edit(&args.key(1)?, &parse(args)?),
+            Handler::Each(fold, parse) => {
+                if spec.is_denyoom() {
+                    spec.key_positions(args)?.try_for_each(|nth| self.check_size(args.get(nth + 1).len()))?;
+                }
+                let replies = positions.map(|nth| self.edit(&args.key(nth)?, &parse(args, nth)));
+                Ok(fold.combine(replies.collect::<Result<_, Failure>>()?, spec.is_write()))
+            }
+            Handler::Draft(handle) => handle(args, self),
+            Handler::Keyspace(parse) => parse(args)?.apply(self),
+            Handler::Script | Handler::Connection(_) => Err(Failure::generic("this command has no effect on keys")),
+        }
+    }
+
+    /// The record of `key`.
+    pub(crate) fn read(&mut self, key: &Key) -> Result<Option<&Record>, Failure> {
+        Ok(self.load(key)?.state.record.as_ref())
+    }
+
+    /// Whether `key` exists.
+    pub(crate) fn has(&mut self, key: &Key) -> Result<bool, Failure> {
+        Ok(self.read(key)?.is_some())
+    }
+
+    /// Applies `edit` to `key`.
+    pub(crate) fn edit(&mut self, key: &Key, edit: &Edit) -> Result<Reply, Failure> {
+        let (value_bytes, context) = (edit.value().map_or(0, |value| value.len()), self.context());
+        self.check_size(value_bytes)?;
+        if edit.is_blind() || *edit == Edit::DELETE {
+            return self.replace(key, value_bytes, |state| edit.apply(state, context));
+        }
+        let length = self.read(key)?.map(|record| record.value.len());
+        if edit.is_lookup() {
+            *if length.is_some() { &mut self.hits } else { &mut self.misses } += 1;
+        }
+        let undo_length = self.undo.len();
+        if !edit.is_read() {
+            self.check_may_write()?;
+            if !length.is_some_and(|length| self.is_final(key, edit, length)) {
+                self.keep_for_undo(key);
+            }
+        }
+        let built_bytes = match edit {
+            Edit::String(edit) => edit.allocated_bytes(self.entries[key].state.record.as_ref(), context),
+            _ => 0,
+        };
+        self.spend(0, built_bytes + value_bytes)?;
+        Ok(self.change(key, None, undo_length, |state| edit.apply(state, context)))
+    }
+
+    /// Gives `to` the record of `from`, with its content type and expiry.
+    pub(crate) fn copy(&mut self, from: &Key, to: &Key) -> Result<(), Failure> {
+        let State { record, expiry_of, .. } = self.load(from)?.state.clone();
+        self.replace(to, 0, |state| {
+            state.put(record);
+            state.expiry_of = expiry_of.or_else(|| Some(from.clone()));
+        })
+    }
+
+    /// Refuses a value of this size.
+    pub(crate) fn check_size(&self, bytes: usize) -> Result<(), Failure> {
+        let bytes_max = self.context().value_bytes_max;
+        let error = || api::Error::ValueTooLarge { bytes: bytes as u64, bytes_max: bytes_max as u64 };
+        if bytes > bytes_max { Err(error().into()) } else { Ok(()) }
+    }
+
+    /// Lets the step be refused if the memory is full.
+    pub(crate) const fn deny_oom(&mut self) {
+        self.step.denies_oom = true;
+    }
+
+    /// Lets the step use the [overdraft](Room::overdraft_bytes).
+    pub(crate) const fn allow_overdraft(&mut self) {
+        self.step.may_overdraw = true;
+    }
+
+    /// See [`Source::spend`].
+    pub(crate) fn spend(&mut self, work: usize, bytes: usize) -> Result<(), Failure> {
+        self.source.spend(work, bytes).map_err(|halt| self.halt(halt))
+    }
+
+    /// Ends the step. The error only unwinds its command, and no client gets it.
+    pub(crate) fn halt(&mut self, halt: Halt) -> Failure {
+        self.halt.get_or_insert(halt);
+        Failure::generic("halted")
+    }
+
+    pub(crate) const fn is_halted(&self) -> bool {
+        self.halt.is_some()
+    }
+
+    fn context(&self) -> Context {
+        let value_bytes_max = if self.is_hidden() { limits::VALUE_BYTES_MAX } else { self.environment.value_bytes_max };
+        Context { now_ms: self.environment.unix_micros / 1000, value_bytes_max }
+    }
+
+    /// Asks the source, unless the draft has emptied the database.
+    fn ask(&mut self, query: Query) -> Result<Option<Found>, Failure> {
+        if self.totals.is_flushed && !matches!(query, Query::OpenCursor(_) | Query::FindCursor(_)) {
+            return Ok(None);
+        }
+        self.source.ask(query).map(Some).map_err(|halt| self.halt(halt))
+    }
+
+    /// Whether this is the database of scripts, where the client's limits don't hold.
+    fn is_hidden(&self) -> bool {
+        self.space() == KeySpace::Database(Database::SCRIPTS)
+    }
+
+    fn check(&mut self, key: &Key) -> Result<(), Failure> {
+        self.spend(1 + key.as_bytes().len() / 1024, 0)?;
+        let (bytes, most) = (key.name().len(), self.environment.key_bytes_max);
+        if bytes > most && self.space() == KeySpace::Main {
+            return Err(Failure::generic(format!("the key has {bytes} bytes; at most {most} are allowed")));
+        }
+        self.check_reaches(key.name())?;
+        self.source.check(key)
+    }
+
+    fn check_reaches(&self, name: &[u8]) -> Result<(), Failure> {
+        let is_reached = requires(Rule::ScriptsKeepToPrefixes, self.run.access.reaches(name)) || self.is_hidden();
+        if is_reached { Ok(()) } else { Err(denied("this token is limited to keys with other prefixes")) }
+    }
+
+    fn check_may_write(&self) -> Result<(), Failure> {
+        let may_write = self.run.access.may_write || self.is_hidden();
+        if may_write { Ok(()) } else { Err(denied("this needs a token with the role write")) }
+    }
+
+    fn load(&mut self, key: &Key) -> Result<&Entry, Failure> {
+        self.check(key)?;
+        if !self.entries.contains_key(key) {
+            let found = self.ask(Query::Read(key.clone()))?;
+            let record = if let Some(Found::Record(record)) = found { record } else { None };
+            let copied_bytes = record.as_ref().map_or(0, |record| record.value.len().min(COPIED_BYTES_MAX));
+            self.spend(0, size_of::<Entry>() + key.as_bytes().len() + copied_bytes)?;
+            self.entries.insert(key.clone(), Entry { state: State::of(record), changed_at: 0 });
+        }
+        Ok(&self.entries[key])
+    }
+
+    /// Lets `change` replace or delete the record of `key` without reading it. So a damaged record can be replaced, too.
+    fn replace<T>(&mut self, key: &Key, bytes: usize, change: impl FnOnce(&mut State) -> T) -> Result<T, Failure> {
+        self.check_may_write()?;
+        self.check(key)?;
+        let undo_length = self.undo.len();
+        if self.entries.contains_key(key) {
+            self.spend(0, bytes)?;
+            self.keep_for_undo(key);
+            return Ok(self.change(key, None, undo_length, change));
+        }
+        self.spend(0, size_of::<Entry>() + key.as_bytes().len() + bytes)?;
+        let size = if let Some(Found::Size(size)) = self.ask(Query::Size(key.clone()))? { size } else { None };
+        let stand_in = size.map(|_| Record { value: Blob::default(), content_type: None, ttl: None });
+        self.undo.push(Undo::Entry(key.clone(), None));
+        self.entries.insert(key.clone(), Entry { state: State::of(stand_in), changed_at: 0 });
+        Ok(self.change(key, size, undo_length, change))
+    }
+
+    /// Changes a loaded entry and the totals. `stored_bytes` is the size of a value that wasn't read. If nothing changes,
+    /// the list for undoing returns to `undo_length`.
+    fn change<T>(
+        &mut self,
+        key: &Key,
+        stored_bytes: Option<usize>,
+        undo_length: usize,
+        change: impl FnOnce(&mut State) -> T,
+    ) -> T {
+        let entry = self.entries.get_mut(key).expect("the key is loaded");
+        let size = |state: &State| {
+            let of_type = |record: &Record| record.content_type.as_ref().map_or(0, |it| it.stored_bytes().len());
+            state.record.as_ref().map(|record| record.value.len() + of_type(record))
+        };
+        let (before, was_changed) = (stored_bytes.or(size(&entry.state)), std::mem::take(&mut entry.state.is_changed));
+        let result = change(&mut entry.state);
+        if entry.state.is_changed {
+            let (after, around) = (size(&entry.state), key.as_bytes().len() + RECORD_BYTES);
+            let totals = &mut self.totals;
+            let stored = |size: Option<usize>| size.map_or(0, |size| (size + around) as i64);
+            totals.added_bytes += stored(after) - stored(before);
+            totals.added_keys += i64::from(after.is_some()) - i64::from(before.is_some());
+            totals.changed_keys += usize::from(!was_changed);
+            totals.changed_bytes += after.unwrap_or(0) + around;
+            totals.changed_bytes -= if was_changed { before.unwrap_or(0) + around } else { 0 };
+            totals.changes += 1;
+            entry.changed_at = totals.changes;
+        } else {
+            self.undo.truncate(undo_length);
+        }
+        entry.state.is_changed |= was_changed;
+        result
+    }
+
+    /// Keeps the entry of `key` as it is, unless an earlier state is kept already.
+    fn keep_for_undo(&mut self, key: &Key) {
+        let entry = &self.entries[key];
+        if entry.changed_at <= self.kept_until {
+            self.undo.push(Undo::Entry(key.clone(), Some(entry.clone())));
+        }
+    }
+
+    /// Whether `edit` of a value of `length` bytes is the whole step, and surely won't be undone. Then a pipeline of
+    /// `APPEND`s changes its value in place.
+    fn is_final(&self, key: &Key, edit: &Edit, length: usize) -> bool {
+        let more = match edit {
+            Edit::String(StringEdit::Append(more)) => more.len(),
+            Edit::String(StringEdit::SetRange(at, new)) => at.saturating_add(new.len()).saturating_sub(length),
+            _ => return false,
+        };
+        let Totals { added_bytes, changed_bytes, .. } = self.totals;
+        self.step.is_one_command
+            && self.entries[key].state.is_changed
+            && changed_bytes.saturating_add(more) < self.environment.run_bytes_max / 2
+            && (added_bytes.max(0) as u64).saturating_add(more as u64) <= self.environment.room.bytes
+    }
+}
+
+// ---- whole databases ------------------------------------------------------------------------------------------------
+
+impl Draft<'_> {
+    fn database(&self) -> Result<Database, Failure> {
+        self.space().database().ok_or_else(|| Failure::generic("the main key space has more than one partition"))
+    }
+
+    /// The number of keys.
+    pub(crate) fn count(&mut self) -> Result<i64, Failure> {
+        self.check_reaches(b"")?;
+        let found = self.ask(Query::Count(self.database()?))?;
+        Ok(self.totals.added_keys + if let Some(Found::Number(count)) = found { count as i64 } else { 0 })
+    }
+
+    /// Removes all keys.
+    pub(crate) fn flush(&mut self) -> Result<(), Failure> {
+        self.database()?;
+        if !self.run.access.may_flush && !self.is_hidden() {
+            return Err(denied("this needs a token with the role admin, and without prefixes"));
+        }
+        self.spend(1, size_of::<Undo>())?;
+        self.undo.push(Undo::Flush(std::mem::take(&mut self.entries)));
+        self.totals = Totals { changes: self.totals.changes + 1, is_flushed: true, ..Totals::default() };
+        Ok(())
+    }
+
+    /// The next keys after `after` whose names begin with `prefix`, and the last one looked at if there may be more.
+    pub(crate) fn keys(
+        &mut self,
+        prefix: &[u8],
+        after: Option<Key>,
+        count: u32,
+    ) -> Result<(Vec<Key>, Option<Key>), Failure> {
+        self.check_reaches(prefix)?;
+        let Ok(prefix) = Key::in_space(KeySpace::Database(self.database()?), prefix) else { return Ok((vec![], None)) };
+        let after = after.filter(|after| *after >= prefix && after.space() == prefix.space());
+        let found = self.ask(Query::Keys { prefix: prefix.clone(), after: after.clone(), count })?;
+        let (mut keys, reached) =
+            if let Some(Found::Keys(keys, reached)) = found { (keys, reached) } else { (vec![], None) };
+        let start = after.as_ref().map_or(Bound::Included(&prefix), Bound::Excluded);
+        let is_covered = |key: &Key| {
+            key.as_bytes().starts_with(prefix.as_bytes()) && reached.as_ref().is_none_or(|last| key <= last)
+        };
+        let own = self.entries.range::<Key, _>((start, Bound::Unbounded)).take_while(|(key, _)| is_covered(key));
+        keys.retain(|key| !self.entries.contains_key(key));
+        let mut visited = 0;
+        keys.extend(
+            own.inspect(|_| visited += 1).filter(|(_, it)| it.state.record.is_some()).map(|(key, _)| key.clone()),
+        );
+        keys.sort_unstable();
+        self.spend(visited, 0)?;
+        Ok((keys, reached))
+    }
+
+    /// A cursor that continues after `key`.
+    pub(crate) fn open_cursor(&mut self, key: Key) -> Result<u64, Failure> {
+        Ok(if let Some(Found::Number(cursor)) = self.ask(Query::OpenCursor(key))? { cursor } else { 0 })
+    }
+
+    /// The key after which `cursor` continues.
+    pub(crate) fn find_cursor(&mut self, cursor: u64) -> Result<Option<Key>, Failure> {
+        Ok(if let Some(Found::Cursor(key)) = self.ask(Query::FindCursor(cursor))? { key } else { None })
+    }
+}
+
+// ---- steps ----------------------------------------------------------------------------------------------------------
+
+impl<'a> Draft<'a> {
+    pub(crate) fn new(run: &'a Run, environment: Environment, source: &'a mut dyn Source) -> Self {
+        let (entries, totals, step, undo) = Default::default();
+        Self { run, environment, source, entries, totals, step, undo, kept_until: 0, hits: 0, misses: 0, halt: None }
+    }
+
+    pub(crate) fn should_yield(&mut self) -> bool {
+        self.source.should_yield()
+    }
+
+    /// Begins a step. What came before can't be undone any more.
+    pub(crate) fn begin_step(&mut self, is_one_command: bool) {
+        self.undo.clear();
+        self.kept_until = self.totals.changes;
+        self.step = StepState { before: self.totals, is_one_command, ..StepState::default() };
+    }
+
+    /// Whether the step has changed anything.
+    pub(crate) const fn has_step_changes(&self) -> bool {
+        self.totals.changes > self.step.before.changes
+    }
+
+    /// Whether the step has a command that a full node refuses.
+    pub(crate) const fn denies_oom(&self) -> bool {
+        self.step.denies_oom
+    }
+
+    /// Undoes the step.
+    pub(crate) fn undo_step(&mut self) {
+        self.undo_to(0, self.step.before);
+    }
+
+    /// Runs `act`, and undoes only its changes if it fails.
+    pub(crate) fn attempt<T>(&mut self, act: impl FnOnce(&mut Self) -> Result<T, Failure>) -> Result<T, Failure> {
+        let (undo_length, totals) = (self.undo.len(), self.totals);
+        self.kept_until = totals.changes;
+        act(self).inspect_err(|_| self.undo_to(undo_length, totals))
+    }
+
+    fn undo_to(&mut self, undo_length: usize, totals: Totals) {
+        if !holds(Rule::FailedStepsAreUndone) {
+            return;
+        }
+        for undo in self.undo.drain(undo_length..).rev() {
+            match undo {
+                Undo::Entry(key, Some(entry)) => drop(self.entries.insert(key, entry)),
+                Undo::Entry(key, None) => drop(self.entries.remove(&key)),
+                Undo::Flush(entries) => self.entries = entries,
+            }
+        }
+        self.totals = totals;
+    }
+
+    /// Refuses a step that adds more than there is room for. `reply_bytes` of its reply will be stored with it.
+    pub(crate) fn check_room(&self, reply_bytes: usize) -> Result<(), Failure> {
+        let Room { bytes, overdraft_bytes, memory_bytes_max } = self.environment.room;
+        let room = if self.step.may_overdraw { overdraft_bytes } else { bytes };
+        let added_bytes = self.totals.added_bytes + if self.has_step_changes() { reply_bytes as i64 } else { 0 };
+        let grows = self.step.denies_oom && added_bytes > self.step.before.added_bytes.max(0);
+        if grows && added_bytes as u64 > room {
+            return Err(api::Error::MemoryFull { bytes_max: memory_bytes_max }.into());
+        }
+        Ok(())
+    }
+
+    /// The state of `key` for `WATCH`.
+    pub(crate) fn watch(&mut self, key: &Key) -> Result<Seen, Failure> {
+        self.check(key)?;
+        Ok(if let Some(Found::Seen(seen)) = self.ask(Query::Watch(key.clone()))? { seen } else { Seen::MISSING })
+    }
+
+    /// Whether a watched key is as it was.
+    pub(crate) fn is_unchanged(&mut self, watch: &Watch) -> Result<bool, Failure> {
+        self.check(&watch.key)?;
+        let is_changed_here = self.entries.get(&watch.key).is_some_and(|entry| entry.state.is_changed);
+        Ok(!is_changed_here && self.ask(Query::IsUnchanged(watch.clone()))? == Some(Found::Unchanged(true)))
+    }
+
+    /// The changed keys, in the order of their last changes.
+    pub(crate) fn into_changes(self) -> Vec<(Key, State)> {
+        let mut changes: Vec<_> = self.entries.into_iter().filter(|(_, entry)| entry.state.is_changed).collect();
+        changes.sort_unstable_by_key(|(_, entry)| entry.changed_at);
+        changes.into_iter().map(|(key, entry)| (key, entry.state)).collect()
+    }
+}
+
+fn denied(detail: &'static str) -> Failure {
+    Failure::new(ErrorCode::NoPerm, detail)
+}

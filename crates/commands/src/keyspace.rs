@@ -1,0 +1,161 @@
+//! Commands on all keys. A database lies in one partition, so its primary executes them. The main key space is spread over
+//! all partitions, and the gateway lists it.
+
+use jumpgate_types::api::Key;
+use jumpgate_types::base::Blob;
+use jumpgate_types::redis::{Failure, Reply};
+
+use crate::args::Args;
+use crate::draft::Draft;
+use crate::glob::{self, Pattern};
+use crate::keys::{KEY_READ, crosses_databases};
+use crate::table::{Handler, NO_KEYS, READ, Spec, row};
+
+/// The default `COUNT` of `SCAN`. With Redis' 10, a listing would take a hundred times as many round trips.
+pub const SCANNED: u32 = 1000;
+/// The most keys that one `SCAN` of a database looks at.
+const SCANNED_MAX: u32 = 10_000;
+
+/// The commands of this family.
+#[rustfmt::skip]
+pub(crate) static COMMANDS: &[Spec] = &[
+    row("dbsize", 1, READ, NO_KEYS, KEY_READ, "server", "1.0.0", "Counts the keys",
+        Handler::Keyspace(|_| Ok(KeyspaceCommand::Count))),
+    row("flushall", -1, "write", NO_KEYS, "keyspace write slow dangerous", "server", "1.0.0", "Deletes all keys",
+        Handler::Keyspace(|args| check_flush(args).map(|()| KeyspaceCommand::FlushAll))),
+    row("flushdb", -1, "write", NO_KEYS, "keyspace write slow dangerous", "server", "1.0.0", "Deletes all keys of the database",
+        Handler::Keyspace(|args| check_flush(args).map(|()| KeyspaceCommand::Flush))),
+    row("keys", 2, "readonly", NO_KEYS, "keyspace read slow dangerous", "generic", "1.0.0", "Lists the keys that match a pattern",
+        Handler::Keyspace(|args| Ok(KeyspaceCommand::Keys(args.get(1).to_vec())))),
+    row("randomkey", 1, "readonly", NO_KEYS, "keyspace read slow", "generic", "1.0.0", "Returns some key",
+        Handler::Keyspace(|_| Ok(KeyspaceCommand::Random))),
+    row("scan", -2, "readonly", NO_KEYS, "keyspace read slow", "generic", "2.8.0", "Lists keys in parts",
+        Handler::Keyspace(parse_scan)),
+];
+
+/// A command on all keys.
+#[derive(Debug, PartialEq, Eq)]
+pub enum KeyspaceCommand {
+    /// `SCAN`
+    Scan(Scan),
+    /// `KEYS`, with its pattern.
+    Keys(Vec<u8>),
+    /// `DBSIZE`
+    Count,
+    /// `RANDOMKEY`
+    Random,
+    /// `FLUSHDB`
+    Flush,
+    /// `FLUSHALL`
+    FlushAll,
+}
+
+/// The arguments of `SCAN`.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Scan {
+    /// 0 begins a listing.
+    pub cursor: u64,
+    /// The option `MATCH`.
+    pub pattern: Option<Vec<u8>>,
+    /// The option `COUNT`: how many keys to look at.
+    pub count: Option<u32>,
+    /// False if the option `TYPE` names another type.
+    pub lists_strings: bool,
+}
+
+fn check_flush(args: Args<'_>) -> Result<(), Failure> {
+    match (args.count(), args.upper(1).as_slice()) {
+        (1, _) | (2, b"SYNC" | b"ASYNC") => Ok(()),
+        _ => Err(Failure::syntax()),
+    }
+}
+
+fn parse_scan(args: Args<'_>) -> Result<KeyspaceCommand, Failure> {
+    let cursor = std::str::from_utf8(args.get(1)).ok().and_then(|cursor| cursor.parse().ok());
+    let cursor = cursor.ok_or_else(|| Failure::generic("invalid cursor"))?;
+    let (mut pattern, mut count, mut lists_strings) = (None, None, true);
+    for nth in (2..args.count()).step_by(2) {
+        if nth + 1 == args.count() {
+            return Err(Failure::syntax());
+        }
+        match args.upper(nth).as_slice() {
+            b"MATCH" => pattern = Some(args.get(nth + 1).to_vec()),
+            b"COUNT" => {
+                let number = u32::try_from(args.integer(nth + 1)?.min(i64::from(u32::MAX)));
+                count = Some(number.ok().filter(|count| *count > 0).ok_or_else(Failure::syntax)?);
+            }
+            b"TYPE" => lists_strings = args.get(nth + 1).eq_ignore_ascii_case(b"string"),
+            _ => return Err(Failure::syntax()),
+        }
+    }
+    Ok(KeyspaceCommand::Scan(Scan { cursor, pattern, count, lists_strings }))
+}
+
+impl KeyspaceCommand {
+    /// The beginning of all names that it concerns.
+    #[must_use]
+    pub fn prefix(&self) -> Vec<u8> {
+        match self {
+            Self::Scan(Scan { pattern: Some(pattern), .. }) | Self::Keys(pattern) => glob::literal_prefix(pattern),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Executes it in a database.
+    pub(crate) fn apply(&self, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
+        let prefix = self.prefix();
+        match self {
+            Self::Count => draft.count().map(Reply::number),
+            Self::Flush => draft.flush().map(|()| Reply::OK),
+            Self::FlushAll => Err(crosses_databases("FLUSHALL inside a transaction or script")),
+            Self::Keys(pattern) => Ok(Reply::List(list(draft, &prefix, pattern, None, u32::MAX)?.0)),
+            Self::Random => {
+                let (mut names, _) = list(draft, &prefix, b"*", None, SCANNED)?;
+                let nth = draft.random().checked_rem(names.len() as u64);
+                Ok(nth.map_or(Reply::Null, |nth| names.swap_remove(nth as usize)))
+            }
+            Self::Scan(Scan { lists_strings: false, .. }) => Ok(page(0, Vec::new())),
+            Self::Scan(Scan { cursor, pattern, count, .. }) => {
+                // A cursor of an earlier primary is unknown. The listing begins again then, and misses nothing.
+                let after = if *cursor == 0 { None } else { draft.find_cursor(*cursor)? };
+                let (pattern, count) = (pattern.as_deref().unwrap_or(b"*"), count.unwrap_or(SCANNED).min(SCANNED_MAX));
+                let (names, reached) = list(draft, &prefix, pattern, after, count)?;
+                Ok(page(reached.map_or(Ok(0), |reached| draft.open_cursor(reached))?, names))
+            }
+        }
+    }
+}
+
+/// The reply to `SCAN`.
+#[must_use]
+pub fn page(cursor: u64, names: Vec<Reply>) -> Reply {
+    Reply::List(vec![Reply::text(cursor.to_string()), Reply::List(names)])
+}
+
+/// Looks at about `count` keys after `after`. Returns the names that match, and the last key if there may be more.
+fn list(
+    draft: &mut Draft<'_>,
+    prefix: &[u8],
+    pattern: &[u8],
+    mut after: Option<Key>,
+    mut count: u32,
+) -> Result<(Vec<Reply>, Option<Key>), Failure> {
+    draft.spend(pattern.len() / 64, 0)?;
+    let (length, pattern, mut names) = (pattern.len(), Pattern::new(pattern), Vec::new());
+    loop {
+        let keys;
+        (keys, after) = draft.keys(prefix, after, count.min(SCANNED))?;
+        for key in &keys {
+            // A pattern may compare each of its bytes with each byte of the name.
+            draft.spend(length * key.name().len() / 256, 0)?;
+            if pattern.matches(key.name()) {
+                draft.spend(0, size_of::<Reply>() + key.name().len())?;
+                names.push(Reply::Text(Blob::from(key.name())));
+            }
+        }
+        count = count.saturating_sub(keys.len() as u32);
+        if after.is_none() || count == 0 {
+            return Ok((names, after));
+        }
+    }
+}

@@ -1,0 +1,431 @@
+//! A lane: the commands of one connection that must take effect in order, and how a gateway has them executed once.
+//!
+//! A lane has one request under way. The caller sends it, and passes in the answer.
+//!
+//! ```text
+//! steps ─▶ request ─┬─ replies for the first steps ─▶ the next request, with the others
+//!            ▲      ├─ too large, or a read without a quorum ─▶ declined: the caller may have another way
+//!            │      ├─ any other error, or the time is over ─▶ all remaining steps fail
+//!            └──────┴─ unknown outcome, or a transient error
+//! ```
+//!
+//! A repeat has the idempotency key of the first attempt. The primary stores the replies with the changes, so whichever copy
+//! is primary then gives the first answer.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jumpgate_types::api::{
+    Consistency, Error, Idempotency, Key, KeySpace, Operation, Outcome, Precondition, PutMode, Request, Response, Value,
+};
+use jumpgate_types::base::rule::{Rule, forbids, holds};
+use jumpgate_types::base::{Instant, limits};
+use jumpgate_types::redis::{Access, Attempt, Call, ErrorCode, Failure, Protocol, Reply, Run, RunReplies, Step};
+
+use crate::args::Args;
+use crate::edit::{Edit, Expiry};
+use crate::retry::{self, PAUSE};
+use crate::strings::{Set, SetReply, StringEdit};
+use crate::table::{self, Handler};
+
+/// The time for all attempts of a request. Its answer comes within two seconds, before libraries give up and resend the
+/// command.
+pub const TIMEOUT: Duration = Duration::from_millis(1500);
+/// The time for the first attempt of a short run, which goes straight to the primary. The slowest script fits into it. If
+/// the link is broken, the rest of the time is for the way through the leader.
+const FIRST_ATTEMPT_FOR: Duration = Duration::from_millis(700);
+/// A request takes further steps up to this size, and this number.
+const BYTES_ENOUGH: usize = 1 << 20;
+const STEPS_MAX: usize = 1024;
+
+/// A step, and what the gateway knows of it.
+#[derive(Clone, Debug)]
+pub struct Queued {
+    /// The step.
+    pub step: Step,
+    /// Whether it can't change a key.
+    pub is_read: bool,
+    /// Whether it has a script that this gateway has never seen end. If the primary dies, that may be the reason.
+    pub is_unproven: bool,
+}
+
+/// The client of a lane.
+#[derive(Clone, Copy, Debug)]
+pub struct Client<'a> {
+    /// Its permissions.
+    pub access: &'a Access,
+    /// Its protocol.
+    pub protocol: Protocol,
+}
+
+/// Numbers the writes of a gateway's process.
+pub trait Numbering {
+    /// The idempotency key of a write whose reply needn't be stored.
+    fn next_blind(&mut self) -> Idempotency;
+
+    /// The idempotency key of a run that is repeated until `deadline` at most, and the value of [`Run::settled`].
+    fn open(&mut self, now: Instant, deadline: Instant) -> (Idempotency, u64);
+
+    /// The run won't be sent again.
+    fn close(&mut self, once: Idempotency);
+}
+
+/// Steps for one partition, and the replies that weren't taken yet.
+#[derive(Debug)]
+pub struct Lane {
+    key: Key,
+    steps: VecDeque<Queued>,
+    replies: VecDeque<Reply>,
+    sent: Option<Sent>,
+    /// How many steps the next request takes. It follows the number that primaries have executed at once.
+    window: usize,
+    /// Whether a lone `SET` may travel as [`Operation::Put`].
+    may_put: bool,
+    declined: Option<Failure>,
+    /// What its requests have done.
+    pub tally: Tally,
+}
+
+/// What the requests of a lane have done.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Tally {
+    /// The number of nodes that have its last write.
+    pub copies: Option<u8>,
+    /// Reads that have found their key.
+    pub hits: u32,
+    /// Reads that haven't.
+    pub misses: u32,
+    /// Whether it has failed because the time was over.
+    pub has_timed_out: bool,
+}
+
+/// The request under way.
+#[derive(Debug)]
+struct Sent {
+    operation: Operation,
+    once: Option<Idempotency>,
+    /// The number of its steps.
+    count: usize,
+    deadline: Instant,
+    /// The limit of its next attempt.
+    attempt_for: Duration,
+    /// The first error with an unknown outcome, or else the last one.
+    error: Option<Box<Error>>,
+}
+
+impl Lane {
+    /// An empty lane for the partition of `key`.
+    #[must_use]
+    pub fn new(key: Key) -> Self {
+        // A database may take more writes than a partition remembers without `Run::settled`.
+        let may_put = key.space() == KeySpace::Main;
+        let (steps, replies, tally) = Default::default();
+        Self { key, steps, replies, sent: None, window: STEPS_MAX, may_put, declined: None, tally }
+    }
+
+    /// Begins anew for `key`, with the memory that it has.
+    pub fn reset(&mut self, key: Key) {
+        self.steps.clear();
+        self.replies.clear();
+        let (steps, replies) = (std::mem::take(&mut self.steps), std::mem::take(&mut self.replies));
+        *self = Self { steps, replies, ..Self::new(key) };
+    }
+
+    /// The key that it was made for.
+    #[must_use]
+    pub const fn key(&self) -> &Key {
+        &self.key
+    }
+
+    /// Adds a step.
+    pub fn push(&mut self, queued: Queued) {
+        // Most lanes have one step.
+        if self.steps.capacity() == 0 {
+            self.steps.reserve_exact(1);
+        }
+        self.steps.push_back(queued);
+    }
+
+    /// Whether all steps have their replies.
+    #[must_use]
+    pub fn is_done(&self) -> bool {
+        self.steps.is_empty()
+    }
+
+    /// The replies that weren't taken yet.
+    #[must_use]
+    pub const fn replies(&self) -> &VecDeque<Reply> {
+        &self.replies
+    }
+
+    /// Takes the next reply.
+    pub fn poll_reply(&mut self) -> Option<Reply> {
+        self.replies.pop_front()
+    }
+
+    /// The steps without a reply.
+    #[must_use]
+    pub const fn steps(&self) -> &VecDeque<Queued> {
+        &self.steps
+    }
+
+    /// Why the primary doesn't execute the next step. The caller must answer it with [`Self::answer_next`].
+    #[must_use]
+    pub const fn declined(&self) -> Option<&Failure> {
+        self.declined.as_ref()
+    }
+
+    /// Gives the next step its reply.
+    pub fn answer_next(&mut self, reply: Reply) {
+        self.declined = None;
+        self.replies.extend(self.steps.pop_front().map(|_| reply));
+    }
+
+    /// The key, if the only step left is its `GET`. The caller may read it and call [`Self::on_value`].
+    #[must_use]
+    pub fn lone_read(&self) -> Option<&Key> {
+        let args = self.lone_call().filter(|_| self.sent.is_none())?;
+        (args.count() == 2 && args.is(0, "get")).then_some(&self.key)
+    }
+
+    /// Takes the value for [`Self::lone_read`].
+    pub fn on_value(&mut self, value: Option<Value>) {
+        *if value.is_some() { &mut self.tally.hits } else { &mut self.tally.misses } += 1;
+        self.answer_next(value.map_or(Reply::Null, |value| Reply::Text(value.bytes)));
+    }
+
+    /// The next request, or the same one again. `None` if the lane is done or has declined.
+    pub fn poll_request(
+        &mut self,
+        now: Instant,
+        client: Client<'_>,
+        numbering: &mut impl Numbering,
+    ) -> Option<Request> {
+        if self.sent.as_ref().is_some_and(|sent| sent.deadline.since(now).as_millis() == 0) {
+            self.tally.has_timed_out = true;
+            self.give_up(Error::DeadlineBefore("there was no time left".to_owned()), numbering);
+        }
+        if self.sent.is_none() && self.declined.is_none() {
+            self.sent = self.begin(now, client, numbering);
+        }
+        let sent = self.sent.as_mut()?;
+        let limit = sent.deadline.since(now).min(std::mem::replace(&mut sent.attempt_for, TIMEOUT));
+        Some(Request { operation: sent.operation.clone(), once: sent.once, timeout_ms: limit.as_millis() as u32 })
+    }
+
+    /// Takes the answer to the request. Returns the pause before the next one.
+    pub fn on_answer(
+        &mut self,
+        now: Instant,
+        answer: Result<Response, Error>,
+        numbering: &mut impl Numbering,
+    ) -> Duration {
+        let is_main = self.key.space() == KeySpace::Main;
+        match answer {
+            Ok(Response::Run(replies)) => self.on_replies(replies, numbering),
+            Ok(Response::Value(Value { degraded: true, .. }) | Response::NotFoundDegraded) if !is_main => {
+                return self.on_error(now, Error::NoQuorum("a copy may be old".to_owned()), numbering);
+            }
+            Ok(response) => {
+                self.close(numbering);
+                match response {
+                    Response::Value(value) => self.on_value(Some(value)),
+                    Response::Written { copies, .. } | Response::Replayed { copies, .. } => {
+                        self.tally.copies = Some(copies);
+                        self.answer_next(Reply::OK);
+                    }
+                    _ => self.on_value(None),
+                }
+            }
+            Err(error) => return self.on_error(now, error, numbering),
+        }
+        Duration::ZERO
+    }
+
+    /// Ends the lane without another attempt. The outcome of an earlier one may stay unknown.
+    pub fn give_up(&mut self, error: Error, numbering: &mut impl Numbering) {
+        let sent = self.close(numbering);
+        let count = sent.as_ref().map_or(usize::MAX, |sent| sent.count);
+        let error = sent.and_then(|sent| sent.error).map_or(error, |earlier| *earlier);
+        self.declined = None;
+        for (nth, queued) in self.steps.drain(..).enumerate() {
+            let may_be_done = nth < count && !queued.is_read;
+            let failure = if may_be_done { error.clone().into() } else { Failure::of_read(error.clone()) };
+            self.replies.push_back(failure.into());
+        }
+    }
+
+    /// The arguments of the only step left, if that is a command on the lane's own key.
+    fn lone_call(&self) -> Option<Args<'_>> {
+        let Some(Step::Call(Call { words, script: None })) = self.steps.front().map(|it| &it.step) else { return None };
+        Some(Args::of(words, self.key.space())).filter(|args| self.steps.len() == 1 && args.get(1) == self.key.name())
+    }
+
+    /// The only step left as a put, if it is a plain `SET`.
+    fn lone_put(&self) -> Option<Operation> {
+        let args = self.lone_call().filter(|_| self.may_put)?;
+        let spec = table::find(args.get(0)).filter(|spec| spec.takes(args.count()) && spec.is_denyoom())?;
+        let Handler::Edit(parse) = spec.handler else { return None };
+        let edit = parse(args).ok().filter(Edit::is_blind)?;
+        let Edit::String(StringEdit::Set(Set { value, expiry, reply: SetReply::Ok, .. })) = edit else { return None };
+        let ttl_ms = match expiry {
+            Expiry::Forever => None,
+            Expiry::For(ms) => Some(ms.min(limits::TTL_MS_MAX)),
+            Expiry::Keep | Expiry::Until(_) => return None,
+        };
+        let (key, mode, precondition) = (self.key.clone(), PutMode::Upsert, Precondition::NONE);
+        Some(Operation::Put { key, value, content_type: None, ttl_ms, mode, precondition })
+    }
+
+    /// Makes a request of the next steps.
+    fn begin(&mut self, now: Instant, client: Client<'_>, numbering: &mut impl Numbering) -> Option<Sent> {
+        let deadline = now + TIMEOUT;
+        let sent =
+            |operation, once, count, attempt_for| Sent { operation, once, count, deadline, attempt_for, error: None };
+        if self.lone_read().is_some() {
+            let read = Operation::Get { key: self.key.clone(), consistency: Consistency::Linearizable };
+            return Some(sent(read, None, 1, TIMEOUT));
+        }
+        if let Some(put) = self.lone_put() {
+            return Some(sent(put, Some(numbering.next_blind()), 1, TIMEOUT));
+        }
+        let mut bytes = self.steps.front()?.step.bytes();
+        if bytes > limits::RUN_BYTES_MAX {
+            let detail = format!("at most {} bytes of commands can be executed together", limits::RUN_BYTES_MAX);
+            self.declined = Some(Failure::new(ErrorCode::TooLarge, detail));
+            return None;
+        }
+        let attempt_for = if bytes < BYTES_ENOUGH { FIRST_ATTEMPT_FOR } else { TIMEOUT };
+        let further = self.steps.iter().take(self.window).skip(1).take_while(|queued| {
+            bytes += queued.step.bytes();
+            bytes <= BYTES_ENOUGH
+        });
+        let count = 1 + further.count();
+        let is_read = self.steps.range(..count).all(|queued| queued.is_read);
+        let (once, settled) = (!is_read).then(|| numbering.open(now, deadline)).unzip();
+        let run = Run {
+            key: self.key.clone(),
+            steps: self.steps.range(..count).map(|queued| queued.step.clone()).collect(),
+            access: client.access.clone(),
+            protocol: client.protocol,
+            settled: settled.unwrap_or(0),
+        };
+        let attempt = if is_read { Attempt::Read } else { Attempt::First };
+        Some(sent(Operation::Run(attempt, Arc::new(run)), once, count, attempt_for))
+    }
+
+    fn on_replies(&mut self, answer: RunReplies, numbering: &mut impl Numbering) {
+        let Some(sent) = self.close(numbering) else { return };
+        let RunReplies { replies, copies, hits, misses } = answer;
+        if replies.is_empty() {
+            let detail = "the primary has failed during a new script, so that isn't tried on the next one";
+            return self.give_up(Error::Busy(detail.to_owned()), numbering);
+        }
+        self.tally.copies = (copies > 0).then_some(copies).or(self.tally.copies);
+        (self.tally.hits, self.tally.misses) = (self.tally.hits + hits, self.tally.misses + misses);
+        if replies.len() < sent.count || sent.count == self.window {
+            self.window = (2 * replies.len()).min(STEPS_MAX);
+        }
+        for reply in Arc::unwrap_or_clone(replies).into_iter().take(sent.count) {
+            match reply {
+                Reply::Error(failure) if failure.code == ErrorCode::TooLarge => return self.declined = Some(failure),
+                reply => self.answer_next(reply),
+            }
+        }
+    }
+
+    fn on_error(&mut self, now: Instant, error: Error, numbering: &mut impl Numbering) -> Duration {
+        let Some(sent) = &mut self.sent else { return Duration::ZERO };
+        let was_unknown = sent.error.as_ref().is_some_and(|error| error.outcome() == Outcome::Unknown);
+        let is_unproven =
+            forbids(Rule::UnprovenScriptsRunOnce, self.steps.range(..sent.count).any(|it| it.is_unproven));
+        match (&mut sent.operation, &error) {
+            (Operation::Run(Attempt::Read, _), Error::NoQuorum(_)) if self.key.space() == KeySpace::Main => {
+                self.close(numbering);
+                self.declined = Some(error.into());
+                return Duration::ZERO;
+            }
+            // The partition may remember as many puts as it can. A run needs no such memory.
+            (Operation::Put { .. }, Error::Busy(_)) if !was_unknown && self.may_put => {
+                (self.sent, self.may_put) = (None, false);
+                return Duration::ZERO;
+            }
+            (Operation::Run(Attempt::Read, _), Error::OutcomeUnknown(_)) if is_unproven => {
+                self.give_up(error, numbering);
+                return Duration::ZERO;
+            }
+            (Operation::Run(attempt @ Attempt::First, _), Error::OutcomeUnknown(_)) => {
+                *attempt = if is_unproven { Attempt::LookUp } else { Attempt::Repeat };
+            }
+            _ => {}
+        }
+        if !holds(Rule::RepeatsKeepTheirKey) {
+            sent.once = sent.once.map(|_| numbering.open(now, sent.deadline).0);
+        }
+        // A later error says nothing about an earlier attempt.
+        if !was_unknown {
+            sent.error = Some(Box::new(error.clone()));
+        }
+        if retry::is_transient(&error) && now + PAUSE < sent.deadline {
+            return PAUSE;
+        }
+        self.tally.has_timed_out = retry::is_transient(&error);
+        self.give_up(error, numbering);
+        Duration::ZERO
+    }
+
+    fn close(&mut self, numbering: &mut impl Numbering) -> Option<Sent> {
+        let sent = self.sent.take()?;
+        if let (Operation::Run(..), Some(once)) = (&sent.operation, sent.once) {
+            numbering.close(once);
+        }
+        Some(sent)
+    }
+}
+
+// ---- numbering ------------------------------------------------------------------------------------------------------
+
+/// The runs of one gateway's process that it may still repeat.
+#[derive(Debug)]
+pub struct OpenRuns {
+    gateway: u64,
+    /// The number of the oldest of them.
+    first: u64,
+    /// From that one on, until when each may be repeated. So a run whose connection has vanished ends by itself.
+    deadlines: VecDeque<Instant>,
+    blind: u64,
+}
+
+impl OpenRuns {
+    /// `gateway` is a random number, which no other process may have.
+    #[must_use]
+    pub const fn new(gateway: u64) -> Self {
+        Self { gateway, first: 0, deadlines: VecDeque::new(), blind: 0 }
+    }
+}
+
+impl Numbering for OpenRuns {
+    fn next_blind(&mut self) -> Idempotency {
+        self.blind += 1;
+        Idempotency::of_gateway(!self.gateway, self.blind)
+    }
+
+    fn open(&mut self, now: Instant, deadline: Instant) -> (Idempotency, u64) {
+        while self.deadlines.front().is_some_and(|deadline| *deadline <= now) {
+            self.deadlines.pop_front();
+            self.first += 1;
+        }
+        let number = self.first + self.deadlines.len() as u64;
+        self.deadlines.push_back(deadline);
+        let settled = if holds(Rule::OnlyAnsweredRunsAreSettled) { self.first } else { number };
+        (Idempotency::of_gateway(self.gateway, number), settled)
+    }
+
+    fn close(&mut self, once: Idempotency) {
+        let place = once.gateway_and_number().and_then(|(_, number)| number.checked_sub(self.first));
+        if let Some(deadline) = place.and_then(|place| self.deadlines.get_mut(place as usize)) {
+            *deadline = Instant::ZERO;
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! Executes the steps of a run on one draft.
+//!
+//! Each step is done wholly or not at all, so one that fails doesn't harm its neighbours. A run may end after any step. The
+//! gateway sends the remaining ones again.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use jumpgate_types::api::{Database, Key, KeySpace};
+use jumpgate_types::base::limits;
+use jumpgate_types::redis::{Call, ErrorCode, Failure, Reply, Run, Step};
+
+use crate::args::Args;
+use crate::draft::Draft;
+use crate::edit::State;
+use crate::script::Interpreter;
+use crate::source::{Environment, Halt, Source};
+use crate::table::{self, Handler};
+use crate::{loaded_scripts, scripting};
+
+/// After so many bytes of replies a run ends, so that a long pipeline needs no memory for all of them.
+const REPLY_BYTES_ENOUGH: usize = 1 << 20;
+/// The replies of a run that writes are stored. Beyond this size, its reads get a run of their own.
+const STORED_READ_BYTES_MAX: usize = 64 << 10;
+/// So much of a stored reply doesn't count against the room, so that a full node can still change its counters.
+const REPLY_BYTES_FREE: usize = 1 << 10;
+
+/// What the first steps of a run have done.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Outcome {
+    /// One for each of these steps.
+    pub replies: Vec<Reply>,
+    /// Whether the database is emptied before the changes.
+    pub is_flushed: bool,
+    /// The new state of each changed key. A key that is missing may have been missing before, too.
+    pub changes: Vec<(Key, State)>,
+    /// How many more bytes the store needs, if a full node would refuse a step.
+    pub added_bytes: u64,
+    /// Reads that have found their key.
+    pub hits: u32,
+    /// Reads that haven't.
+    pub misses: u32,
+}
+
+impl Outcome {
+    /// The first step fails, and nothing has changed.
+    #[must_use]
+    pub fn failed(failure: Failure) -> Self {
+        Self { replies: vec![failure.into()], ..Self::default() }
+    }
+}
+
+/// The reply to a step that has halted although it had all the time or memory that a step gets.
+#[must_use]
+pub fn beyond_limits(halt: Halt) -> Failure {
+    match halt {
+        Halt::TooLong => Failure::generic("the command took too long, and nothing was done; do less at once"),
+        Halt::TooLarge => Failure::new(ErrorCode::TooLarge, "the command needs too much memory, and nothing was done"),
+        Halt::Refused(error) => Failure::of_read(error),
+    }
+}
+
+/// The reply to `EVALSHA` with an unknown digest. Libraries send the text then.
+#[must_use]
+pub fn no_script() -> Failure {
+    Failure::new(ErrorCode::NoScript, "No matching script. Please use EVAL.")
+}
+
+/// Executes at least the first step of `run`.
+///
+/// A step that panics changes nothing and gets an error. That is a definite answer, so no other copy is asked to do the same.
+///
+/// # Errors
+/// If the first step has halted. Without an interpreter, a script halts.
+pub fn execute(
+    run: &Run,
+    environment: Environment,
+    source: &mut dyn Source,
+    mut interpreter: Option<&mut (dyn Interpreter + '_)>,
+) -> Result<Outcome, Halt> {
+    let mut attempt = |steps| {
+        let draft = Draft::new(run, environment, source);
+        catch_unwind(AssertUnwindSafe(|| execute_steps(steps, draft, interpreter.as_deref_mut()))).ok()
+    };
+    let panicked =
+        || Ok(Outcome::failed(Failure::generic("internal error, and nothing was done; see the nodes' logs")));
+    // The draft of a panic can't be trusted, and the first step may be innocent.
+    let alone = run.steps.get(..1).filter(|_| run.steps.len() > 1);
+    attempt(&run.steps).or_else(|| attempt(alone?)).unwrap_or_else(panicked)
+}
+
+fn execute_steps(
+    steps: &[Step],
+    mut draft: Draft<'_>,
+    mut interpreter: Option<&mut (dyn Interpreter + '_)>,
+) -> Result<Outcome, Halt> {
+    let (mut replies, mut sizes) = (Vec::with_capacity(steps.len()), Sizes::default());
+    for step in steps {
+        let is_first = replies.is_empty();
+        if !is_first && (sizes.replies >= REPLY_BYTES_ENOUGH || draft.should_yield()) {
+            break;
+        }
+        let lookups = (draft.hits, draft.misses);
+        draft.begin_step(matches!(step, Step::Call(Call { script: None, .. })));
+        let reply = execute_step(step, &mut draft, interpreter.as_deref_mut());
+        let judged = match draft.halt.take() {
+            Some(halt) if is_first => return Err(halt),
+            Some(_) => None,
+            None => sizes.add(reply, &mut draft, is_first),
+        };
+        let Some(reply) = judged else {
+            draft.undo_step();
+            (draft.hits, draft.misses) = lookups;
+            break;
+        };
+        // The gateway has another way for it, which must come before the next step.
+        let is_declined = matches!(&reply, Reply::Error(failure) if failure.code == ErrorCode::TooLarge);
+        replies.push(reply);
+        if is_declined {
+            break;
+        }
+    }
+    let (totals, hits, misses) = (draft.totals, draft.hits, draft.misses);
+    let added_bytes = if sizes.denies_oom { totals.added_bytes.max(0).unsigned_abs() } else { 0 };
+    Ok(Outcome { replies, is_flushed: totals.is_flushed, changes: draft.into_changes(), added_bytes, hits, misses })
+}
+
+/// The sizes of a run's replies so far.
+#[derive(Default)]
+struct Sizes {
+    replies: usize,
+    /// Those of steps that have changed nothing.
+    of_reads: usize,
+    /// Whether a step has added something that a full node would refuse.
+    denies_oom: bool,
+}
+
+impl Sizes {
+    /// Judges a finished step, and returns its reply. `None` if it belongs into the next run.
+    fn add(&mut self, reply: Result<Reply, Failure>, draft: &mut Draft<'_>, is_first: bool) -> Option<Reply> {
+        let stored_bytes = reply.as_ref().map_or(0, Reply::bytes).saturating_sub(REPLY_BYTES_FREE);
+        let reply = reply.and_then(|reply| draft.check_room(stored_bytes).map(|()| reply));
+        let reply = Reply::from(reply.inspect_err(|_| draft.undo_step()));
+        let (bytes, totals, bytes_max) = (reply.bytes(), draft.totals, draft.environment().run_bytes_max);
+        let of_reads = self.of_reads + if draft.has_step_changes() { 0 } else { bytes };
+        let detail = if totals.changed_keys > limits::RUN_KEYS_MAX {
+            format!("at most {} keys can change together; nothing was done", limits::RUN_KEYS_MAX)
+        } else if totals.changed_bytes + self.replies + bytes > bytes_max {
+            format!("these values and replies are too large together: at most {bytes_max} bytes can; nothing was done")
+        } else if totals.changes > 0 && of_reads > STORED_READ_BYTES_MAX && !is_first {
+            return None;
+        } else {
+            (self.replies, self.of_reads) = (self.replies + bytes, of_reads);
+            self.denies_oom |= draft.denies_oom() && draft.has_step_changes();
+            return Some(reply);
+        };
+        draft.undo_step();
+        is_first.then(|| Failure::new(ErrorCode::TooLarge, detail).into())
+    }
+}
+
+/// An error means that the step is undone. An error that a command or script has *returned* is a reply like others.
+fn execute_step(
+    step: &Step,
+    draft: &mut Draft<'_>,
+    mut interpreter: Option<&mut (dyn Interpreter + '_)>,
+) -> Result<Reply, Failure> {
+    match step {
+        Step::Call(call) => execute_call(call, draft, interpreter),
+        Step::Watch(keys) => {
+            keys.iter().map(|key| Ok(draft.watch(key)?.to_reply())).collect::<Result<_, _>>().map(Reply::List)
+        }
+        Step::Exec { watches, calls } => {
+            for watch in watches {
+                if !draft.is_unchanged(watch)? {
+                    return Ok(Reply::NullList);
+                }
+            }
+            let mut replies = Vec::new();
+            for call in calls {
+                // As in Redis, a command that fails doesn't end its transaction.
+                let reply = match call.script {
+                    Some(_) => draft.attempt(|draft| execute_call(call, draft, interpreter.as_deref_mut())),
+                    None => execute_call(call, draft, None),
+                };
+                replies.push(reply.into());
+                if draft.is_halted() {
+                    break;
+                }
+            }
+            Ok(Reply::List(replies))
+        }
+    }
+}
+
+fn execute_call(
+    call: &Call,
+    draft: &mut Draft<'_>,
+    interpreter: Option<&mut (dyn Interpreter + '_)>,
+) -> Result<Reply, Failure> {
+    let args = Args::of(&call.words, draft.space());
+    // Parsing reads all of its bytes.
+    draft.spend(1 + args.count() / 4 + call.words.bytes().len() / 1024, 0)?;
+    if args.space == KeySpace::Database(Database::SCRIPTS) {
+        return loaded_scripts::execute(args, draft);
+    }
+    let spec =
+        table::find(args.get(0)).ok_or_else(|| Failure::generic("the key's primary doesn't know this command"))?;
+    if !spec.takes(args.count()) {
+        return Err(Failure::wrong_arity(spec.name));
+    }
+    match (spec.handler, &call.script, interpreter) {
+        (Handler::Script, Some(script), Some(interpreter)) => scripting::eval(spec, args, script, draft, interpreter),
+        (Handler::Script, Some(_), None) => Err(draft.halt(Halt::TooLong)),
+        (Handler::Script, None, _) => spec.key_positions(args).and(Err(no_script())),
+        _ => draft.call(spec, args),
+    }
+}

@@ -1,0 +1,148 @@
+//! `EVAL` and its variants: what a script may call, and what becomes of its failure.
+
+use jumpgate_types::api::KeySpace;
+use jumpgate_types::base::Blob;
+use jumpgate_types::redis::{Failure, Reply, Script, Words};
+
+use crate::args::Args;
+use crate::connection::{ConnectionCommand, LocalCommand, SessionCommand, local, texts};
+use crate::draft::Draft;
+use crate::keys::crosses_databases;
+use crate::script::{Flags, Halted, Host, Interpreter, ScriptCall, ScriptError};
+use crate::source::Halt;
+use crate::table::{self, Handler, NO_KEYS, Spec, row};
+
+const SCRIPT: &str = "write noscript movablekeys";
+const SCRIPT_READ: &str = "readonly noscript movablekeys";
+const SCRIPTING: &str = "slow scripting";
+
+/// The commands of this family.
+#[rustfmt::skip]
+pub(crate) static COMMANDS: &[Spec] = &[
+    row("eval", -3, SCRIPT, NO_KEYS, SCRIPTING, "scripting", "2.6.0", "Runs a Lua script",
+        Handler::Script),
+    row("eval_ro", -3, SCRIPT_READ, NO_KEYS, SCRIPTING, "scripting", "7.0.0", "Runs a Lua script that only reads",
+        Handler::Script),
+    row("evalsha", -3, SCRIPT, NO_KEYS, SCRIPTING, "scripting", "2.6.0", "Runs a known Lua script",
+        Handler::Script),
+    row("evalsha_ro", -3, SCRIPT_READ, NO_KEYS, SCRIPTING, "scripting", "7.0.0", "Runs a known Lua script that only reads",
+        Handler::Script),
+    row("function", -2, "noscript", NO_KEYS, SCRIPTING, "scripting", "7.0.0", "Answers as a server without functions",
+        Handler::Connection(|args| local(LocalCommand::Function(texts(args))))),
+    row("script", -2, "noscript", NO_KEYS, SCRIPTING, "scripting", "2.6.0", "Loads and finds Lua scripts",
+        Handler::Connection(|args| local(LocalCommand::Script(args.iter_from(1).map(Blob::from).collect())))),
+];
+
+/// The reply to `FUNCTION`, with the arguments after its name.
+///
+/// # Errors
+/// For anything that would need a function.
+pub fn function(args: &[String]) -> Result<Reply, Failure> {
+    let upper: Vec<String> = args.iter().take(3).map(|word| word.to_ascii_uppercase()).collect();
+    match upper.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        ["FLUSH"] | ["FLUSH", "SYNC" | "ASYNC"] => Ok(Reply::OK),
+        ["LIST", ..] => Ok(Reply::List(Vec::new())),
+        ["DELETE", _] => Err(Failure::generic("Library not found")),
+        _ => Err(Failure::generic("there are no stored functions; EVAL runs a script")),
+    }
+}
+
+/// The reply to `TIME`.
+#[must_use]
+pub fn time(unix_micros: u64) -> Reply {
+    Reply::List([unix_micros / 1_000_000, unix_micros % 1_000_000].map(|part| Reply::text(part.to_string())).into())
+}
+
+/// Runs a script. If it fails, the caller undoes its changes.
+pub(crate) fn eval(
+    spec: &Spec,
+    args: Args<'_>,
+    script: &Script,
+    draft: &mut Draft<'_>,
+    interpreter: &mut dyn Interpreter,
+) -> Result<Reply, Failure> {
+    let flags = Flags::of(&script.text)?;
+    if flags.no_cluster && args.space == KeySpace::Main {
+        return Err(Failure::generic("Can not run script on cluster, 'no-cluster' flag is set."));
+    }
+    if !spec.is_write() && !flags.no_writes && script.text.starts_with(b"#!") {
+        return Err(Failure::generic("Can not execute a script with write flag using *_ro command."));
+    }
+    let (count, words) = (spec.key_positions(args)?.len(), args.iter_from(3).collect::<Vec<_>>());
+    let call = ScriptCall {
+        text: &script.text,
+        digest: &script.digest,
+        keys: &words[..count],
+        arguments: &words[count..],
+        protocol: draft.run().protocol,
+        // Scripts for earlier releases may use global variables, and none of them ran in a database.
+        has_strict_globals: args.space != KeySpace::Main,
+        memory_bytes_max: draft.environment().script_bytes_max,
+    };
+    if flags.allow_oom {
+        draft.allow_overdraft();
+    }
+    let may_write = spec.is_write() && !flags.no_writes;
+    let result = interpreter.run(&call, &mut Caller { draft, may_write });
+    result.map_err(|error| match error {
+        ScriptError::Failed(failure) => failure,
+        // The draft keeps the first reason.
+        ScriptError::OutOfMemory | ScriptError::Halted => draft.halt(Halt::TooLarge),
+    })
+}
+
+/// Executes the commands of a script.
+struct Caller<'a, 'b> {
+    draft: &'a mut Draft<'b>,
+    may_write: bool,
+}
+
+impl Host for Caller<'_, '_> {
+    fn call(&mut self, words: Words) -> Result<Reply, Halted> {
+        let reply = self.draft.spend(words.ranges().len(), 0).and_then(|()| self.execute(&words));
+        if self.draft.is_halted() { Err(Halted) } else { Ok(reply.into()) }
+    }
+
+    fn permits(&mut self, words: &Words) -> Option<bool> {
+        let (args, access) = (Args::of(words, self.draft.space()), &self.draft.run().access);
+        let spec = table::find(args.get(0))?;
+        let reaches = spec.key_positions(args).is_ok_and(|mut keys| keys.all(|nth| access.reaches(args.get(nth))));
+        let is_flush = spec.is_write() && matches!(spec.handler, Handler::Keyspace(_));
+        Some(reaches && (access.may_write || !spec.is_write()) && (access.may_flush || !is_flush))
+    }
+}
+
+impl Caller<'_, '_> {
+    fn execute(&mut self, words: &Words) -> Result<Reply, Failure> {
+        let args = Args::of(words, self.draft.space());
+        let Some(spec) = table::find(args.get(0)) else {
+            let instead = table::alternative(args.get(0)).map(|instead| format!(": {instead}")).unwrap_or_default();
+            return Err(Failure::generic(format!("Unknown Redis command called from script{instead}")));
+        };
+        if !spec.takes(args.count()) {
+            return Err(Failure::generic("Wrong number of args calling Redis command from script"));
+        }
+        let not_allowed = || Failure::generic("This Redis command is not allowed from script");
+        match spec.handler {
+            Handler::Script => Err(not_allowed()),
+            Handler::Keyspace(_) if args.space == KeySpace::Main => Err(not_allowed()),
+            Handler::Connection(_) if spec.is_noscript() => Err(not_allowed()),
+            Handler::Connection(parse) => match parse(args)? {
+                ConnectionCommand::Local(LocalCommand::Ping(None)) => Ok(Reply::status("PONG")),
+                ConnectionCommand::Local(LocalCommand::Ping(Some(text)) | LocalCommand::Echo(text)) => {
+                    Ok(Reply::Text(text))
+                }
+                ConnectionCommand::Local(LocalCommand::Time) => Ok(time(self.draft.environment().unix_micros)),
+                ConnectionCommand::Session(SessionCommand::Select(space)) if space == args.space => Ok(Reply::OK),
+                ConnectionCommand::Session(SessionCommand::Select(_)) => {
+                    Err(crosses_databases("SELECT inside a script"))
+                }
+                _ => Err(not_allowed()),
+            },
+            _ if spec.is_write() && !self.may_write => {
+                Err(Failure::generic("Write commands are not allowed from read-only scripts."))
+            }
+            _ => self.draft.call(spec, args),
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! What a [draft](crate::draft) stands on: the data of a partition, the limits of its work, and its surroundings.
+
+use jumpgate_types::api::{self, Database, Key};
+use jumpgate_types::redis::{Failure, Seen, Watch};
+
+use crate::edit::Record;
+
+/// The data under a draft, and the limits of its work. The data doesn't change while the draft is made.
+pub trait Source {
+    /// Checks that `key` can change together with the others.
+    ///
+    /// # Errors
+    /// With the reply to the command that uses it.
+    fn check(&mut self, key: &Key) -> Result<(), Failure>;
+
+    /// Answers a question about the data.
+    ///
+    /// # Errors
+    /// If the run can't go on.
+    fn ask(&mut self, query: Query) -> Result<Found, Halt>;
+
+    /// Grants `work` units, each about a search for a key, and `bytes` of memory.
+    ///
+    /// # Errors
+    /// If that is too much.
+    fn spend(&mut self, work: usize, bytes: usize) -> Result<(), Halt>;
+
+    /// Whether others have waited long enough, so that the run should begin no further step.
+    fn should_yield(&mut self) -> bool;
+}
+
+/// A question to a [`Source`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Query {
+    /// Answered by [`Found::Record`].
+    Read(Key),
+    /// The size of a value, which may be damaged. Answered by [`Found::Size`].
+    Size(Key),
+    /// Answered by [`Found::Seen`].
+    Watch(Key),
+    /// Answered by [`Found::Unchanged`].
+    IsUnchanged(Watch),
+    /// Answered by [`Found::Keys`].
+    Keys {
+        /// The keys begin with the bytes of this one.
+        prefix: Key,
+        /// The key before them.
+        after: Option<Key>,
+        /// How many to look at.
+        count: u32,
+    },
+    /// The number of keys. Answered by [`Found::Number`].
+    Count(Database),
+    /// A cursor that continues after this key. Answered by [`Found::Number`].
+    OpenCursor(Key),
+    /// Answered by [`Found::Cursor`].
+    FindCursor(u64),
+}
+
+/// The answer to a [`Query`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Found {
+    /// `None` for a missing key.
+    Record(Option<Record>),
+    /// `None` for a missing key.
+    Size(Option<usize>),
+    /// The state of a key.
+    Seen(Seen),
+    /// Whether a watched key is as it was.
+    Unchanged(bool),
+    /// Keys in their order, and the last one that was looked at if there are more.
+    Keys(Vec<Key>, Option<Key>),
+    /// A count or a cursor.
+    Number(u64),
+    /// The key after which a cursor continues; `None` if it is unknown.
+    Cursor(Option<Key>),
+}
+
+/// Why a step can't go on. Nothing of it is done.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Halt {
+    /// It needs more time than it has here, or an interpreter.
+    TooLong,
+    /// It needs more memory than it has here.
+    TooLarge,
+    /// The data can't be read.
+    Refused(api::Error),
+}
+
+/// What commands depend on besides the data.
+#[derive(Clone, Copy, Debug)]
+pub struct Environment {
+    /// The time of day. It stands still during a run.
+    pub unix_micros: u64,
+    /// A random number.
+    pub random: u64,
+    /// The largest value.
+    pub value_bytes_max: usize,
+    /// The longest name of a key in the main key space.
+    pub key_bytes_max: usize,
+    /// The most bytes of changes and replies together.
+    pub run_bytes_max: usize,
+    /// The memory of a script's interpreter.
+    pub script_bytes_max: usize,
+    /// The memory of the store.
+    pub room: Room,
+}
+
+/// How many bytes a run may add to the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Room {
+    /// For ordinary commands.
+    pub bytes: u64,
+    /// For scripts with the flag `allow-oom`.
+    pub overdraft_bytes: u64,
+    /// The node's limit, for the error.
+    pub memory_bytes_max: u64,
+}
+
+impl Room {
+    /// No limit.
+    pub const ANY: Self = Self { bytes: u64::MAX, overdraft_bytes: u64::MAX, memory_bytes_max: u64::MAX };
+}

@@ -1,0 +1,403 @@
+//! Runs at their primary: short ones under the shard's lock, and all others in a *turn*.
+//!
+//! ```text
+//! run ─┬─ only reads ─▶ a draft on committed data ─▶ answered in the call
+//!      ├─ short ──────▶ a draft ─────────────────────────────────────────────▶ ordered, and answered when committed
+//!      └─ a script, or too long ─▶ Turn ─▶ another thread makes the draft ─▶ handle_turn_end ─┘
+//!                                                    └─▶ handle_turn_query, for each key
+//! ```
+//!
+//! During a turn, the partition's other writes wait in the order of their arrival. Reads, acks and other partitions go on.
+//! A turn that takes too long, or outlasts its epoch, has changed nothing.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use jumpgate_commands::run::{self, Outcome};
+use jumpgate_commands::source::{Environment, Found, Halt, Query, Room, Source};
+use jumpgate_types::api::{Error, Key, KeySpace, Operation, Response};
+use jumpgate_types::base::rule::{Rule, holds, requires};
+use jumpgate_types::base::{Epoch, Instant, PartitionId, RequestId, limits};
+use jumpgate_types::redis::{Attempt, Failure, Run, RunReplies, Step};
+
+use super::cursors::Cursors;
+use super::memory::Admission;
+use super::{ShardCore, ShardOutput, Work};
+use crate::placement::KeyPlaces;
+use crate::replica::{FinishedRun, Reads, Replica, RunClock};
+
+/// The work for runs under one hold of the lock, in searches for a key: a few milliseconds. Further runs take turns.
+pub const HOLD_WORK_MAX: usize = 4096;
+/// So many bytes are copied in the time of one search.
+const BYTES_PER_WORK: usize = 1024;
+/// A turn ends after this time at the latest. Its thread has shorter limits, so that only happens on a stalled machine.
+const TURN_MAX: Duration = Duration::from_millis(1200);
+/// Smaller differences between the time of day and the node's clock are those of reading both.
+const CLOCK_STEP_MICROS_MIN: u64 = 5000;
+
+/// Names a turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TurnId {
+    /// The partition that it holds.
+    pub partition: PartitionId,
+    number: RequestId,
+}
+
+/// A run that has its partition's turn. Execute it with [`run::execute`] on a source that asks
+/// [`ShardCore::handle_turn_query`], and pass the result to [`ShardCore::handle_turn_end`].
+#[derive(Clone, Debug)]
+pub struct Turn {
+    /// Its name.
+    pub id: TurnId,
+    /// The run.
+    pub run: Arc<Run>,
+    /// Its surroundings, but for [`Environment::script_bytes_max`], which the caller chooses.
+    pub environment: Environment,
+    places: KeyPlaces,
+}
+
+impl Turn {
+    /// For [`Source::check`].
+    ///
+    /// # Errors
+    /// If `key` is in another partition.
+    pub fn check(&self, key: &Key) -> Result<(), Failure> {
+        check_place(&self.places, self.id.partition, key)
+    }
+}
+
+/// What a shard has for runs.
+#[derive(Debug)]
+pub(super) struct Runs {
+    turns: BTreeMap<PartitionId, Held>,
+    /// The number of requests that wait for a turn's end.
+    pub(super) queued: usize,
+    /// The work under the current hold of the lock.
+    pub(super) hold_work: usize,
+    cursors: Cursors,
+    /// The time of day when the node's clock was zero.
+    unix_micros_at_zero: u64,
+    /// Until then runs go through the leader, because one that went straight to its primary got no answer.
+    pub(super) detour_until: Instant,
+}
+
+/// A turn, and the requests that wait for its end.
+#[derive(Debug)]
+struct Held {
+    number: RequestId,
+    work: Work,
+    epoch: Epoch,
+    reads: Reads,
+    is_full: bool,
+    queue: VecDeque<Work>,
+}
+
+impl Runs {
+    pub(super) fn new(seed: u64, unix_micros_at_zero: u64) -> Self {
+        let (turns, cursors) = (BTreeMap::new(), Cursors::new(seed));
+        Self { turns, queued: 0, hold_work: 0, cursors, unix_micros_at_zero, detour_until: Instant::ZERO }
+    }
+
+    pub(super) fn has_turns(&self) -> bool {
+        !self.turns.is_empty()
+    }
+
+    /// Lets `work` wait if another run has the turn of `partition`. Otherwise returns it.
+    pub(super) fn maybe_queue(&mut self, partition: PartitionId, work: Work) -> Option<Work> {
+        let is_run = matches!(work.request.operation, Operation::Run(..));
+        let held = self.turns.get_mut(&partition).filter(|_| is_run || holds(Rule::WritesAwaitTheTurn));
+        let Some(held) = held else { return Some(work) };
+        held.queue.push_back(work);
+        self.queued += 1;
+        None
+    }
+}
+
+impl ShardCore {
+    /// Notes the time of day, which commands such as `EXPIREAT` and `TIME` use. It may have been set since the start.
+    pub fn handle_time_of_day(&mut self, now: Instant, unix_micros: u64) {
+        let at_zero = unix_micros.saturating_sub(now.0 / 1000);
+        if at_zero.abs_diff(self.runs.unix_micros_at_zero) >= CLOCK_STEP_MICROS_MIN {
+            self.runs.unix_micros_at_zero = at_zero;
+        }
+    }
+
+    /// The work since [`Self::catch_up_with`], in searches for a key: that of runs, and the effects that were applied.
+    /// Beyond [`HOLD_WORK_MAX`] the caller should release the lock before further inputs.
+    #[must_use]
+    pub const fn hold_work(&self) -> usize {
+        self.runs.hold_work
+    }
+
+    /// Executes a run on a partition that this node serves with a lease. If `is_full`, nothing can be evicted for it.
+    pub(super) fn execute_run(&mut self, now: Instant, partition: PartitionId, work: Work, is_full: bool) {
+        let Operation::Run(attempt, run) = &work.request.operation else { return };
+        let (attempt, run, index) = (*attempt, Arc::clone(run), self.index(partition));
+        let clock = RunClock { now, unix_micros: self.runs.unix_micros_at_zero + now.0 / 1000 };
+        let environment = self.environment(index, clock, attempt, is_full);
+        let has_script = run.steps.iter().any(Step::has_script);
+        if attempt == Attempt::Read && !has_script && run.steps.iter().all(|step| !needs_order(step)) {
+            let mut reads = Reads::new(clock, true);
+            if let Ok(Outcome { replies, hits, misses, .. }) = self.draft(partition, &run, environment, &mut reads)
+                && reads.is_settled()
+            {
+                reads.keys.iter().for_each(|key| self.note_use(now, index, key));
+                let replies = RunReplies { replies: Arc::new(replies), copies: 0, hits, misses };
+                return self.reply(work.origin, Ok(Response::Run(replies)));
+            }
+        }
+        let Some(work) = self.runs.maybe_queue(partition, work) else { return };
+        if self.maybe_answer_repeat(now, partition, &run, &work) {
+            return;
+        }
+        let mut reads = Reads::new(clock, false);
+        let outcome = match attempt {
+            Attempt::LookUp => Ok(Outcome::default()),
+            _ if has_script => Err(Halt::TooLong),
+            _ => self.draft(partition, &run, environment, &mut reads),
+        };
+        match (outcome, self.view.keys.clone()) {
+            (Ok(outcome), _) => self.finish_run(now, partition, work, reads, outcome, is_full),
+            (Err(Halt::Refused(_)), _) | (_, None) => self.wait(work),
+            (Err(Halt::TooLong | Halt::TooLarge), Some(places)) => {
+                let (number, epoch) = (self.new_id(), self.replicas[index].status().epoch);
+                self.replicas[index].begin_turn();
+                let (reads, queue) = (Reads::new(clock, false), VecDeque::new());
+                self.runs.turns.insert(partition, Held { number, work, epoch, reads, is_full, queue });
+                let turn = Turn { id: TurnId { partition, number }, run, environment, places };
+                self.outputs.push_back(ShardOutput::Turn(Box::new(turn)));
+            }
+        }
+    }
+
+    /// Answers a question of the run that has a turn.
+    ///
+    /// # Errors
+    /// If the turn is over, or the record is damaged.
+    pub fn handle_turn_query(&mut self, id: TurnId, query: Query) -> Result<Found, Halt> {
+        let index = self.index(id.partition);
+        let held = self.runs.turns.get_mut(&id.partition).filter(|held| held.number == id.number);
+        let both = held.zip(self.replicas.get_mut(index)).filter(|(held, replica)| serves_in(replica, held.epoch));
+        let (held, replica) = both.ok_or_else(|| refused(id.partition, "its turn is over"))?;
+        answer(replica, &mut self.runs.cursors, &mut held.reads, query)
+    }
+
+    /// Takes the result of a turn, and begins the requests that have waited for it.
+    pub fn handle_turn_end(&mut self, now: Instant, id: TurnId, result: Result<Outcome, Halt>) {
+        let partition = id.partition;
+        if self.runs.turns.get(&partition).is_none_or(|held| held.number != id.number) {
+            return;
+        }
+        self.catch_up(now, partition);
+        let Some(Held { work, epoch, reads, is_full, queue, .. }) = self.runs.turns.remove(&partition) else { return };
+        let (index, serves) = (self.index(partition), serves_in(&self.replicas[self.index(partition)], epoch));
+        self.replicas[index].unpin();
+        match result {
+            // Nothing has changed, so the next primary may execute it.
+            _ if !serves => self.route(now, work),
+            Ok(outcome) => self.finish_run(now, partition, work, reads, outcome, is_full),
+            Err(Halt::Refused(error)) => self.reply(work.origin, Err(error)),
+            Err(halt) => {
+                self.finish_run(now, partition, work, reads, Outcome::failed(run::beyond_limits(halt)), is_full)
+            }
+        }
+        self.after_turn(now, partition, queue);
+    }
+
+    /// Lets expiry and the waiting requests go on, until one of them takes the next turn.
+    fn after_turn(&mut self, now: Instant, partition: PartitionId, mut queue: VecDeque<Work>) {
+        // Otherwise turns that follow each other could keep an expired key for ever.
+        if self.replicas[self.index(partition)].table().next_deadline() <= now {
+            let unix_micros = self.unix_micros(now);
+            self.with_replica(now, partition, |replica, out| replica.handle_timeout(now, unix_micros, out));
+        }
+        while !self.runs.turns.contains_key(&partition)
+            && let Some(work) = queue.pop_front()
+        {
+            self.runs.queued -= 1;
+            self.route(now, work);
+        }
+        if let Some(held) = self.runs.turns.get_mut(&partition) {
+            held.queue = queue;
+        }
+        self.maybe_retry(now);
+    }
+
+    /// Ends turns that take too long, and refuses overdue requests that wait for one.
+    pub(super) fn sweep_turns(&mut self, now: Instant) {
+        let (mut overdue, mut stalled) = (Vec::new(), Vec::new());
+        for (partition, held) in &mut self.runs.turns {
+            if held.queue.iter().any(|work| now >= work.deadline) {
+                let late: VecDeque<Work>;
+                (late, held.queue) = held.queue.drain(..).partition(|work| now >= work.deadline);
+                overdue.extend(late.into_iter().map(|work| (*partition, work)));
+            }
+            if now >= (held.reads.clock.now + TURN_MAX).min(held.work.deadline) {
+                stalled.push(TurnId { partition: *partition, number: held.number });
+            }
+        }
+        self.runs.queued -= overdue.len();
+        for (partition, work) in overdue {
+            self.reply(
+                work.origin,
+                Err(Error::DeadlineBefore(format!("scripts or long commands have kept {partition} busy"))),
+            );
+        }
+        for id in stalled {
+            let error = Error::DeadlineBefore("its time was over, and it has changed nothing".to_owned());
+            self.handle_turn_end(now, id, Err(Halt::Refused(error)));
+        }
+    }
+
+    /// Drops all turns, because the replicas are gone. Their requests wait like others.
+    pub(super) fn forget_turns(&mut self) {
+        self.runs.queued = 0;
+        for held in std::mem::take(&mut self.runs.turns).into_values() {
+            [held.work].into_iter().chain(held.queue).for_each(|work| self.wait(work));
+        }
+    }
+
+    fn environment(&mut self, index: usize, clock: RunClock, attempt: Attempt, is_full: bool) -> Environment {
+        Environment {
+            unix_micros: clock.unix_micros,
+            random: self.runs.cursors.random.bits(),
+            value_bytes_max: self.options.value_bytes_max,
+            key_bytes_max: self.options.key_bytes_max,
+            run_bytes_max: limits::RUN_BYTES_MAX,
+            script_bytes_max: 0,
+            room: if attempt == Attempt::Read { Room::ANY } else { self.room(index, is_full) },
+        }
+    }
+
+    /// Makes a draft under the lock, with the work that this hold has left.
+    fn draft(
+        &mut self,
+        partition: PartitionId,
+        run: &Run,
+        environment: Environment,
+        reads: &mut Reads,
+    ) -> Result<Outcome, Halt> {
+        let index = self.index(partition);
+        let places = self.view.keys.as_ref().ok_or_else(|| refused(partition, "no cluster is known"))?;
+        let (replica, Runs { cursors, hold_work, .. }) = (&mut self.replicas[index], &mut self.runs);
+        run::execute(run, environment, &mut UnderLock { replica, cursors, reads, places, hold_work }, None)
+    }
+
+    /// Answers a run that was executed before, or can't write now. Returns whether it has.
+    fn maybe_answer_repeat(&mut self, now: Instant, partition: PartitionId, run: &Run, work: &Work) -> bool {
+        let once = work.request.once.filter(|_| work.request.operation.is_write());
+        let Some(once) = once.filter(|once| !self.replicas[self.index(partition)].is_ready_for(once)) else {
+            return false;
+        };
+        let (id, mut is_answered) = (self.begin_writing(now, work), false);
+        self.with_replica(now, partition, |replica, out| is_answered = replica.answer_repeat(now, id, &once, run, out));
+        if !is_answered {
+            self.in_flight.remove(&id);
+        }
+        is_answered
+    }
+
+    /// Orders a finished draft, if there is memory for it. Otherwise it is dropped, and made again later.
+    fn finish_run(
+        &mut self,
+        now: Instant,
+        partition: PartitionId,
+        work: Work,
+        reads: Reads,
+        outcome: Outcome,
+        is_full: bool,
+    ) {
+        let Operation::Run(attempt, run) = &work.request.operation else { return };
+        let index = self.index(partition);
+        if self.replicas[index].withholds_writes() && (*attempt != Attempt::Read || !reads.is_settled()) {
+            return self.wait(work);
+        }
+        if *attempt == Attempt::Read && (outcome.is_flushed || !outcome.changes.is_empty()) {
+            return self
+                .reply(work.origin, Err(Error::BadRequest("a run that should only read has written".to_owned())));
+        }
+        reads.keys.iter().for_each(|key| self.note_use(now, index, key));
+        match self.admit_run(now, index, &work, &reads, outcome.added_bytes, is_full) {
+            Admission::Now => {}
+            Admission::Soon => return self.wait(work),
+            Admission::Never if now < self.lease_until => return self.execute_run(now, partition, work, true),
+            Admission::Never => return self.wait(work),
+        }
+        self.runs.hold_work += outcome.changes.len();
+        let (request, unix_micros) = (self.begin_writing(now, &work), self.unix_micros(now));
+        let finished = FinishedRun { request, attempt: *attempt, once: work.request.once, run, reads, outcome };
+        self.with_replica(now, partition, |replica, out| replica.finish_run(now, unix_micros, finished, out));
+    }
+}
+
+/// Whether a step must see uncommitted effects although it only reads. A watch must miss none of them.
+const fn needs_order(step: &Step) -> bool {
+    match step {
+        Step::Call(_) => false,
+        Step::Exec { watches, .. } => !watches.is_empty(),
+        Step::Watch(_) => true,
+    }
+}
+
+fn serves_in(replica: &Replica, epoch: Epoch) -> bool {
+    replica.is_serving() && replica.status().epoch == epoch
+}
+
+fn refused(partition: PartitionId, detail: &str) -> Halt {
+    Halt::Refused(Error::Unavailable { partition, detail: detail.to_owned() })
+}
+
+fn check_place(places: &KeyPlaces, partition: PartitionId, key: &Key) -> Result<(), Failure> {
+    if key.space() != KeySpace::Main || places.partition_of(key.as_bytes()) == partition {
+        return Ok(());
+    }
+    let detail = format!(
+        "Script attempted to access a non local key in a cluster node: {:.128} needs the {{tag}} of the other keys. \
+         At the port of `redis_standalone`, a script may use any keys",
+        key.to_string()
+    );
+    Err(Failure::generic(detail))
+}
+
+fn answer(replica: &mut Replica, cursors: &mut Cursors, reads: &mut Reads, query: Query) -> Result<Found, Halt> {
+    match query {
+        Query::OpenCursor(key) => Ok(Found::Number(cursors.open(key))),
+        Query::FindCursor(cursor) => Ok(Found::Cursor(cursors.find(cursor))),
+        query => replica.query(&query, reads).map_err(|_| refused(replica.partition(), "a record is damaged")),
+    }
+}
+
+/// The source of a draft that is made under the shard's lock.
+struct UnderLock<'a> {
+    replica: &'a mut Replica,
+    cursors: &'a mut Cursors,
+    reads: &'a mut Reads,
+    places: &'a KeyPlaces,
+    hold_work: &'a mut usize,
+}
+
+impl Source for UnderLock<'_> {
+    fn check(&mut self, key: &Key) -> Result<(), Failure> {
+        check_place(self.places, self.replica.partition(), key)
+    }
+
+    fn ask(&mut self, query: Query) -> Result<Found, Halt> {
+        let found = answer(self.replica, self.cursors, self.reads, query)?;
+        *self.hold_work += std::mem::take(&mut self.reads.work);
+        self.spend(0, 0).map(|()| found)
+    }
+
+    fn spend(&mut self, work: usize, bytes: usize) -> Result<(), Halt> {
+        let all = self.hold_work.saturating_add(work).saturating_add(bytes / BYTES_PER_WORK);
+        if !requires(Rule::HoldsAreBounded, all <= HOLD_WORK_MAX) {
+            return Err(Halt::TooLong);
+        }
+        *self.hold_work = all;
+        Ok(())
+    }
+
+    fn should_yield(&mut self) -> bool {
+        false
+    }
+}

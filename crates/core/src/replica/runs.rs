@@ -1,0 +1,411 @@
+//! Runs at a primary: what their drafts read, and how a finished draft becomes effects.
+//!
+//! ```text
+//! tail: … │ Run(2, replies) │ Put a │ Delete b │ …
+//!           └────────── sent in one Prepare ───┘
+//! ```
+//!
+//! As with an atomic batch, every copy has all of that or nothing. A draft reads the last ordered effect on each key,
+//! committed or not, so no run waits for the one before it. Its replies wait until all that it has read is committed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jumpgate_commands::edit::{self, Ttl};
+use jumpgate_commands::run::Outcome;
+use jumpgate_commands::source::{Found, Query};
+use jumpgate_types::api::{Database, Error, Idempotency, Key, KeySpace, Response};
+use jumpgate_types::base::rule::{Rule, forbids, holds};
+use jumpgate_types::base::{Instant, RequestId, limits};
+use jumpgate_types::redis::{Attempt, Run, RunReplies};
+use rustc_hash::FxHashSet;
+
+use super::primary::Answer;
+use super::writes::{Current, Decided};
+use super::{NotServing, Output, Replica};
+use crate::store::{Effect, Recalled, Record, StoredRun};
+
+/// With more stored replies, a partition executes no further run. Gateways would have to hang for that.
+const REPLY_BYTES_MAX: usize = 128 << 20;
+/// A run that meets more expired keys waits until the timer has deleted them.
+const EXPIRED_MAX: usize = 2048;
+/// A page of keys ends after this many bytes.
+const PAGE_BYTES_MAX: usize = 1 << 20;
+
+/// The time of a run, which stands still.
+#[derive(Clone, Copy, Debug)]
+pub struct RunClock {
+    /// On the node's own clock.
+    pub now: Instant,
+    /// The time of day.
+    pub unix_micros: u64,
+}
+
+impl RunClock {
+    /// The end of the current millisecond of the day, from which times to live count. So a key that is to expire at some
+    /// millisecond always tells that one, and no change of its value moves it.
+    const fn base(self) -> Instant {
+        Instant((self.now.0 / 1000 + 999 - self.unix_micros % 1000) * 1000 + 999)
+    }
+}
+
+/// What a draft has read.
+#[derive(Debug)]
+pub struct Reads {
+    /// Its time.
+    pub clock: RunClock,
+    /// It sees only committed data. Such a draft must change nothing, and be finished under one hold of the lock.
+    is_of_committed: bool,
+    /// It has seen an uncommitted effect.
+    is_pending: bool,
+    /// The keys that it has found, up to a limit.
+    pub keys: Vec<Key>,
+    /// Those that have expired, and whose deletes must be committed before a client is told.
+    expired: Vec<Key>,
+    /// The work for all of it, in searches for a key.
+    pub work: usize,
+}
+
+impl Reads {
+    /// For a draft on the last ordered effects, or only on committed data.
+    #[must_use]
+    pub const fn new(clock: RunClock, is_of_committed: bool) -> Self {
+        Self { clock, is_of_committed, is_pending: false, keys: Vec::new(), expired: Vec::new(), work: 0 }
+    }
+
+    /// Whether its replies may be given at once.
+    #[must_use]
+    pub const fn is_settled(&self) -> bool {
+        !self.is_pending && self.expired.is_empty()
+    }
+}
+
+/// Keys that neither expire nor are evicted, because an unfinished draft has read them.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Pins {
+    /// A run has the partition's turn, and pins what it reads.
+    pub(super) is_turn: bool,
+    keys: FxHashSet<Key>,
+    has_all: bool,
+    /// An expired key was passed over.
+    has_held_back: bool,
+}
+
+impl Pins {
+    pub(super) const fn has_all(&self) -> bool {
+        self.has_all
+    }
+
+    pub(super) fn has(&self, key: &[u8]) -> bool {
+        self.has_all || !self.keys.is_empty() && self.keys.contains(key)
+    }
+
+    /// Whether the expired `key` must stay for now.
+    pub(super) fn hold_back(&mut self, key: &Key) -> bool {
+        let is_pinned = self.has(key.as_bytes());
+        self.has_held_back |= is_pinned;
+        is_pinned
+    }
+
+    /// Pins `key`, or all keys.
+    fn add(&mut self, key: Option<&Key>) {
+        if !holds(Rule::TurnsPinTheirKeys) {
+            return;
+        }
+        match key.filter(|_| self.keys.len() < limits::RUN_KEYS_MAX) {
+            Some(key) => drop(self.keys.insert(key.clone())),
+            None => self.has_all = true,
+        }
+    }
+}
+
+// ---- reading --------------------------------------------------------------------------------------------------------
+
+impl Replica {
+    /// Answers a draft's question. Cursors are the shard's business.
+    ///
+    /// # Errors
+    /// If the record is damaged.
+    pub fn query(&mut self, query: &Query, reads: &mut Reads) -> Result<Found, NotServing> {
+        let now = reads.clock.now;
+        Ok(match query {
+            Query::Read(key) => {
+                let found = self.look_up(key, reads);
+                let is_stored = reads.is_of_committed || self.last_ordered(key).is_none();
+                if found.is_some() && is_stored && self.is_rotten(key) {
+                    return Err(NotServing);
+                }
+                let ttl = |at: Instant| Ttl::Read(at.0.saturating_sub(reads.clock.base().0).div_ceil(1_000_000));
+                Found::Record(found.map(|Current { bytes, content_type, expires_at, .. }| edit::Record {
+                    value: bytes,
+                    content_type,
+                    ttl: expires_at.map(ttl),
+                }))
+            }
+            Query::Size(key) => Found::Size(self.look_up(key, reads).map(|found| found.bytes.len())),
+            Query::Watch(key) => {
+                self.look_up(key, reads);
+                Found::Seen(self.watch(now, key))
+            }
+            Query::IsUnchanged(watch) => {
+                self.look_up(&watch.key, reads);
+                Found::Unchanged(self.is_unchanged(now, watch))
+            }
+            Query::Keys { prefix, after, count } => self.list(prefix, after.as_ref(), *count as usize, reads),
+            Query::Count(database) => Found::Number(self.count(*database, reads)),
+            Query::OpenCursor(_) | Query::FindCursor(_) => Found::Cursor(None),
+        })
+    }
+
+    /// The value of `key`, unless it has expired.
+    fn look_up(&mut self, key: &Key, reads: &mut Reads) -> Option<Current> {
+        let ordered = self.last_ordered(key).filter(|_| !reads.is_of_committed);
+        reads.is_pending |= ordered.is_some();
+        let found = match ordered {
+            Some(entry) => Current::of_record(Record::of(entry.received, &entry.effect)?),
+            None => Current::of_stored(self.table.read(key)?),
+        };
+        if found.expires_at.is_some_and(|at| at <= reads.clock.now) {
+            self.note_expired(key, reads);
+            return None;
+        }
+        if reads.keys.len() <= limits::RUN_KEYS_MAX {
+            reads.keys.push(key.clone());
+        }
+        self.pin_for_turn(Some(key), reads);
+        Some(found)
+    }
+
+    fn note_expired(&self, key: &Key, reads: &mut Reads) {
+        if !self.tells_by_clock() && reads.expired.len() <= EXPIRED_MAX {
+            reads.expired.push(key.clone());
+        }
+    }
+
+    fn pin_for_turn(&mut self, key: Option<&Key>, reads: &Reads) {
+        if let Some(primary) = self.primary.as_mut().filter(|primary| primary.pins.is_turn && !reads.is_of_committed) {
+            primary.pins.add(key);
+        }
+    }
+
+    /// The keys of `database` that have uncommitted effects, and whether one of these empties it.
+    fn pending_in(&self, database: Database, reads: &mut Reads) -> (Vec<&Key>, bool) {
+        let Some(primary) = self.primary.as_ref().filter(|_| !reads.is_of_committed) else {
+            return (Vec::new(), false);
+        };
+        let prefix = database.prefix();
+        let keys: Vec<&Key> = primary.pending.keys().filter(|key| key.as_bytes().starts_with(&prefix)).collect();
+        let is_flushed = primary.pending.contains_key(&Key::all_of(database));
+        reads.is_pending |= is_flushed || !keys.is_empty();
+        reads.work += primary.pending.len() / 16;
+        (keys, is_flushed)
+    }
+
+    /// The number of keys in `database`. As in Redis, an expired one counts until it is deleted.
+    fn count(&mut self, database: Database, reads: &mut Reads) -> u64 {
+        self.pin_for_turn(None, reads);
+        let (pending, is_flushed) = self.pending_in(database, reads);
+        reads.work += pending.len();
+        let ordered = pending.iter().filter(|key| self.held_version(key).is_some()).count() as u64;
+        if is_flushed {
+            return ordered;
+        }
+        let replaced = pending.iter().filter(|key| self.table.read(key).is_some()).count() as u64;
+        self.table.census(KeySpace::Database(database)).keys as u64 + ordered - replaced
+    }
+
+    /// The keys among the next `count` stored ones after `after` that begin with `prefix`, with the uncommitted ones between.
+    fn list(&mut self, prefix: &Key, after: Option<&Key>, count: usize, reads: &mut Reads) -> Found {
+        self.pin_for_turn(None, reads);
+        let Some(database) = prefix.space().database() else { return Found::Keys(Vec::new(), None) };
+        let (now, (pending, is_flushed)) = (reads.clock.now, self.pending_in(database, reads));
+        let mut records = self.table.scan(prefix.as_bytes(), after).take_while(|_| !is_flushed).peekable();
+        let (mut keys, mut reached, mut bytes, mut visited) = (Vec::new(), None, 0, 0);
+        while let Some(stored) = records.next_if(|_| visited < count.max(1) && bytes < PAGE_BYTES_MAX) {
+            let key = reached.insert(stored.key());
+            (visited, bytes) = (visited + 1, bytes + key.as_bytes().len());
+            match pending.is_empty() || self.last_ordered(key).is_none() {
+                true if stored.is_expired(now) => self.note_expired(key, reads),
+                true => keys.push(key.clone()),
+                false => {}
+            }
+        }
+        let reached = reached.filter(|_| records.peek().is_some());
+        let is_covered = |key: &&Key| {
+            let is_between = Some(*key) > after && reached.as_ref().is_none_or(|last| *key <= last);
+            is_between && key.as_bytes().starts_with(prefix.as_bytes())
+        };
+        for key in pending.into_iter().filter(is_covered) {
+            let found = self.find(now, key);
+            keys.extend(found.version.map(|_| key.clone()));
+            if found.has_run_out {
+                self.note_expired(key, reads);
+            }
+        }
+        // The order of the map of pending keys must not show.
+        keys.sort_unstable();
+        reads.expired.sort_unstable();
+        reads.work += visited / 4 + keys.len() / 4 + bytes / 1024;
+        Found::Keys(keys, reached)
+    }
+}
+
+// ---- turns ----------------------------------------------------------------------------------------------------------
+
+impl Replica {
+    /// From now on, what a draft reads neither expires nor is evicted. The shard lets no other write in.
+    pub fn begin_turn(&mut self) {
+        self.primary.iter_mut().for_each(|primary| primary.pins.is_turn = true);
+    }
+
+    /// The same for what a draft has read without a turn.
+    pub fn pin(&mut self, reads: &Reads) {
+        let Some(primary) = &mut self.primary else { return };
+        reads.keys.iter().for_each(|key| primary.pins.add(Some(key)));
+    }
+
+    /// Ends [`Self::begin_turn`] and [`Self::pin`].
+    pub fn unpin(&mut self) {
+        if self.primary.as_mut().is_some_and(|primary| std::mem::take(&mut primary.pins).has_held_back) {
+            self.table.rearm_expiry();
+        }
+    }
+}
+
+// ---- writing --------------------------------------------------------------------------------------------------------
+
+impl Replica {
+    /// Whether a run that may write can be executed without [`Self::answer_repeat`]. This is the usual case.
+    #[must_use]
+    pub fn is_ready_for(&self, once: &Idempotency) -> bool {
+        let is_pending = self.primary.as_ref().is_some_and(|primary| primary.pending_marks.contains_key(&once.key));
+        let is_new = !is_pending && self.unsure.is_none() && self.table.recall(once).is_none();
+        is_new && self.table.reply_bytes() < REPLY_BYTES_MAX && self.check_writable().is_ok()
+    }
+
+    /// Answers a run that was executed before, or can't be now. Returns false if it is to be executed.
+    pub fn answer_repeat(
+        &mut self,
+        now: Instant,
+        request: RequestId,
+        once: &Idempotency,
+        run: &Run,
+        out: &mut Vec<Output>,
+    ) -> bool {
+        let seq = self.primary.as_ref().and_then(|primary| primary.pending_marks.get(&once.key));
+        if let Some(Effect::Run { run, .. }) = seq.and_then(|seq| self.tail.entry(*seq)).map(|entry| &*entry.effect) {
+            let replies = RunReplies { replies: Arc::clone(&run.replies), ..RunReplies::default() };
+            self.answer_once_committed(self.tail.last().seq, request, Answer::Run(replies));
+            return true;
+        }
+        let result = match self.table.recall(once) {
+            Some(Recalled::Replies(replies)) => Ok(Response::Run(RunReplies {
+                replies,
+                copies: self.record.in_sync.len() as u8,
+                ..RunReplies::default()
+            })),
+            Some(Recalled::Settled) if holds(Rule::SettledRunsAreRefused) => {
+                Err(Error::OutcomeUnknown("its gateway doesn't wait for this attempt any more".to_owned()))
+            }
+            _ if self.maybe_admit_doubt(request, once, out) => return true,
+            _ => match self.check_writable().and_then(|()| self.check_reply_bytes(now, once, run)) {
+                Ok(()) => return false,
+                Err(error) => Err(error),
+            },
+        };
+        out.push(Output::Reply { request, result });
+        true
+    }
+
+    fn check_reply_bytes(&mut self, now: Instant, once: &Idempotency, run: &Run) -> Result<(), Error> {
+        if let Some((gateway, _)) = once.gateway_and_number().filter(|_| self.table.reply_bytes() >= REPLY_BYTES_MAX) {
+            self.table.settle(now, gateway, run.settled);
+        }
+        let is_full = self.table.reply_bytes() >= REPLY_BYTES_MAX;
+        if is_full { Err(Error::Busy(format!("{} holds too many replies", self.partition))) } else { Ok(()) }
+    }
+
+    /// Orders the changes of a finished draft, and answers when they and all that it has read are committed. Nothing but
+    /// expiry and eviction of other keys may have been ordered since the draft began.
+    pub fn finish_run(&mut self, now: Instant, unix_micros: u64, finished: FinishedRun<'_>, out: &mut Vec<Output>) {
+        let FinishedRun { request, attempt, once, run, mut reads, outcome } = finished;
+        let Outcome { replies, is_flushed, changes, hits, misses, .. } = outcome;
+        let replies = RunReplies { replies: Arc::new(replies), copies: 0, hits, misses };
+        if reads.expired.len() > EXPIRED_MAX {
+            let error = Error::Busy("too many of its keys have just expired".to_owned());
+            return out.push(Output::Reply { request, result: Err(error) });
+        }
+        for key in std::mem::take(&mut reads.expired) {
+            if self.find(now, &key).has_run_out {
+                self.order_expiry(now, key, unix_micros);
+            }
+            reads.is_pending = true;
+        }
+        // Otherwise an earlier attempt that is still on its way could change what this one has left as it was.
+        let is_repeat = forbids(Rule::RepeatsAreRemembered, matches!(attempt, Attempt::Repeat | Attempt::LookUp));
+        let effects = self.plan_run(now, reads.clock, run.key.space().database().filter(|_| is_flushed), changes);
+        let stored = once.filter(|_| is_repeat || !effects.is_empty());
+        match stored.and_then(|once| StoredRun::new(once, run.settled, Arc::clone(&replies.replies))) {
+            Some(run) => {
+                let mut version = self.next_version(unix_micros);
+                self.append(now, Effect::Run { version, count: effects.len() as u16, run });
+                for Decided { mut effect, since } in effects {
+                    version = version.next();
+                    if let Effect::Put { version: own, .. } | Effect::Delete { version: own, .. } = &mut effect {
+                        *own = version;
+                    }
+                    self.append(since, effect);
+                }
+                self.answer_once_committed(self.tail.last().seq, request, Answer::Run(replies));
+            }
+            None => {
+                let is_pending = forbids(Rule::RepliesAwaitWhatTheySaw, reads.is_pending && self.uncommitted() > 0);
+                self.refuse(request, Ok(Response::Run(replies)), is_pending, out);
+            }
+        }
+        self.stream_soon(now, out);
+    }
+
+    /// The effects of a draft, still without their versions.
+    fn plan_run(
+        &mut self,
+        now: Instant,
+        clock: RunClock,
+        flushed: Option<Database>,
+        changes: Vec<(Key, edit::State)>,
+    ) -> Vec<Decided> {
+        let version = self.version_max;
+        let delete =
+            |key| Decided { effect: Effect::Delete { key, version, expired: false, marked: None }, since: now };
+        let mut effects = Vec::with_capacity(changes.len());
+        effects.extend(flushed.map(|database| delete(Key::all_of(database))));
+        for (key, state) in changes {
+            match state.record {
+                Some(edit::Record { value, content_type, ttl }) => {
+                    let expires_at = ttl.map(|ttl| clock.base() + Duration::from_millis(ttl.ms()));
+                    effects.push(Current { bytes: value, content_type, expires_at, version }.to_effect(now, key, None));
+                }
+                None if flushed.is_none() && self.held_version(&key).is_some() => effects.push(delete(key)),
+                None => self.note_passing(&key),
+            }
+        }
+        effects
+    }
+}
+
+/// A run whose draft is finished.
+#[derive(Debug)]
+pub struct FinishedRun<'a> {
+    /// The request that gets the answer.
+    pub request: RequestId,
+    /// Which attempt it is.
+    pub attempt: Attempt,
+    /// Its idempotency key, unless it only reads.
+    pub once: Option<Idempotency>,
+    /// The run.
+    pub run: &'a Run,
+    /// What the draft has read.
+    pub reads: Reads,
+    /// What it has done.
+    pub outcome: Outcome,
+}

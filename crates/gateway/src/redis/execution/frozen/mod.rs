@@ -1,0 +1,157 @@
+//! The way of release 0.2.0: the gateway reads the keys, applies the commands, and writes if nothing has changed meanwhile.
+//!
+//! Clusters at levels 1 and 2 have no other. At level 3 it still serves what a primary declines in the main key space: reads
+//! without a quorum, and steps that are too large for one run. **It gets no new commands.**
+//!
+//! | file | job |
+//! |---|---|
+//! | `group` | runs the commands of a pipeline side by side |
+//! | `task` | translates commands on one key into requests |
+//! | `transaction` | reads several keys, and writes them as one atomic batch |
+//! | `expiry` | chooses the write that keeps a key's expiry |
+
+mod expiry;
+mod group;
+mod task;
+mod transaction;
+
+use std::collections::BTreeSet;
+
+use jumpgate_commands::command::{DataCommand, check_slots};
+use jumpgate_commands::edit::{Condition, Edit, Record, Ttl};
+use jumpgate_commands::keys::Transfer;
+use jumpgate_commands::lane::TIMEOUT;
+use jumpgate_commands::table::Handler;
+use jumpgate_types::api::{Consistency, Key, KeySpace, Operation, Response};
+use jumpgate_types::redis::{Failure, Reply, Seen, Step, Watch};
+
+pub(super) use self::group::Group;
+pub(super) use self::task::IdempotencyKeys;
+use self::task::{Task, TaskResult};
+use super::executor::Executor;
+use crate::shared::{Shared, is_degraded, no_quorum};
+
+/// Whether the commands of a transaction without watches are done together. Otherwise the caller runs them one by one, and
+/// only consecutive commands on one key are atomic.
+pub(super) fn is_atomic(commands: &[&DataCommand], has_slots: bool) -> bool {
+    let keys: BTreeSet<&Key> = commands.iter().flat_map(|command| &command.keys).collect();
+    let are_edits = commands.iter().all(|command| matches!(command.spec.handler, Handler::Edit(_) | Handler::Each(..)));
+    let are_reads = are_edits && commands.iter().all(|command| command.is_read());
+    !(are_reads || are_edits && keys.len() <= 1) && check_slots(has_slots, keys).is_ok()
+}
+
+/// Executes a step in the main key space.
+pub(super) async fn execute(shared: &Shared, executor: &mut Executor, step: &Step) -> Result<Reply, Failure> {
+    let commands: Vec<DataCommand> =
+        step.calls().iter().filter_map(|call| DataCommand::of_call(call, KeySpace::Main)).collect();
+    match step {
+        Step::Watch(keys) => {
+            let mut replies = Vec::new();
+            for key in keys {
+                let found = shared.submit(read(key), TIMEOUT).await.map_err(Failure::of_read)?;
+                replies.push(
+                    if let Response::Value(it) = found { Seen::Version(it.version) } else { Seen::MISSING }.to_reply(),
+                );
+            }
+            Ok(Reply::List(replies))
+        }
+        Step::Call(_) => execute_alone(shared, executor, commands.first().ok_or_else(Failure::syntax)?).await,
+        Step::Exec { watches, .. }
+            if watches.is_empty() && commands.iter().all(|it| it.is_read() && !it.is_script()) =>
+        {
+            let mut replies = Vec::new();
+            for command in &commands {
+                replies.push(execute_alone(shared, executor, command).await.into());
+            }
+            Ok(Reply::List(replies))
+        }
+        Step::Exec { watches, .. } => match on_one_key(watches, &commands) {
+            Some(task) => exec_task(shared, executor, task, &commands).await,
+            None => transaction::execute(shared, executor, step, &commands).await,
+        },
+    }
+}
+
+async fn execute_alone(shared: &Shared, executor: &mut Executor, command: &DataCommand) -> Result<Reply, Failure> {
+    match command.spec.handler {
+        Handler::Edit(_) | Handler::Each(..) => {
+            let mut group = Group::default();
+            group.add(command);
+            loop {
+                if let Some(reply) = group.next_reply() {
+                    group.finish(shared, executor);
+                    return Ok(reply);
+                }
+                group.proceed(&*shared.core, executor).await;
+            }
+        }
+        _ if command.spec.name == "copy" => copy(shared, executor, Transfer::parse(command.args())?).await,
+        _ => {
+            let step = Step::Call(command.call.clone());
+            transaction::execute(shared, executor, &step, std::slice::from_ref(command)).await
+        }
+    }
+}
+
+/// A transaction as one task, if it uses only one key. That needs no hash slots.
+fn on_one_key(watches: &[Watch], commands: &[DataCommand]) -> Option<Task> {
+    let mut keys = watches.iter().map(|watch| &watch.key).chain(commands.iter().flat_map(|command| &command.keys));
+    let key = keys.next().filter(|first| keys.all(|key| key == *first))?.clone();
+    let parts: Vec<_> = commands.iter().map(|command| group::edits_of(command)?.ok()).collect::<Option<_>>()?;
+    let edits: Vec<Edit> = parts.into_iter().flatten().map(|(_, edit)| edit).collect();
+    Some(match watches.first() {
+        Some(watch) => Task::watching(key, edits, watch.seen.version()),
+        None => Task::new(key, edits),
+    })
+}
+
+async fn exec_task(
+    shared: &Shared,
+    executor: &mut Executor,
+    task: Task,
+    commands: &[DataCommand],
+) -> Result<Reply, Failure> {
+    let Some(replies) = run_task(shared, executor, task).await? else { return Ok(Reply::NullList) };
+    let mut replies = replies.into_iter();
+    let reply = |command: &DataCommand| match command.spec.handler {
+        Handler::Each(fold, _) => fold.combine(replies.by_ref().take(command.keys.len()).collect(), true),
+        _ => replies.next().unwrap_or(Reply::Null),
+    };
+    Ok(Reply::List(commands.iter().map(reply).collect()))
+}
+
+/// The replies of `task`; `None` if its watched key has changed.
+async fn run_task(shared: &Shared, executor: &mut Executor, task: Task) -> Result<Option<Vec<Reply>>, Failure> {
+    let mut tasks = [task];
+    group::run(&*shared.core, &mut tasks, executor).await;
+    let [mut task] = tasks;
+    executor.copies = task.copies().or(executor.copies);
+    if let Some(charge) = task.take_charge() {
+        executor.charge = *charge;
+    }
+    match task.end() {
+        TaskResult::Changed => Ok(None),
+        TaskResult::Failed(failure) => Err(failure),
+        TaskResult::Replies(replies) => Ok(Some(replies.into_vec())),
+    }
+}
+
+/// Copies the current value with its type and expiry. The keys may have different hash slots.
+async fn copy(shared: &Shared, executor: &mut Executor, transfer: Transfer) -> Result<Reply, Failure> {
+    let Transfer { from, to, replaces } = transfer;
+    let value = match shared.submit(read(&from), TIMEOUT).await {
+        Ok(response) if is_degraded(&response) => return Err(no_quorum().into()),
+        Ok(Response::Value(value)) => value,
+        Ok(_) => return Ok(Reply::Number(0)),
+        Err(error) => return Err(Failure::of_read(error)),
+    };
+    let record =
+        Record { value: value.bytes, content_type: value.content_type, ttl: value.expires_in_ms.map(Ttl::New) };
+    let condition = if replaces { Condition::Always } else { Condition::Missing };
+    let task = Task::new(to, [Edit::Store { record: Box::new(record), condition }]);
+    Ok(run_task(shared, executor, task).await?.and_then(|mut replies| replies.pop()).unwrap_or(Reply::Number(0)))
+}
+
+fn read(key: &Key) -> Operation {
+    Operation::Get { key: key.clone(), consistency: Consistency::Linearizable }
+}

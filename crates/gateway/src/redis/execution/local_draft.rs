@@ -1,0 +1,129 @@
+//! Executes a step in the gateway, on copies of its keys: for the [frozen](super::frozen) way, and for scripts that name no key.
+//!
+//! Lua can't ask for memory while it allocates. So a script gets a part of the budget beforehand, and one that needs more runs
+//! again with a larger part.
+
+use std::collections::BTreeMap;
+
+use jumpgate_commands::edit::{Record, State};
+use jumpgate_commands::run::{self, Outcome};
+use jumpgate_commands::script::Interpreter;
+use jumpgate_commands::source::{Environment, Found, Halt, Query, Room, Source};
+use jumpgate_types::api::{Key, KeySpace};
+use jumpgate_types::redis::{Failure, Reply, Run, Step};
+use tokio::time::Instant;
+
+use super::budget::Charge;
+use super::executor::Executor;
+use super::pipeline::route_of;
+use crate::shared::Shared;
+use crate::shared::clock::micros_now;
+
+/// The memory of a script's runs. Locks and rate limits need a twentieth of the first.
+const SCRIPT_BYTES: [usize; 4] = [1 << 20, 4 << 20, 16 << 20, 64 << 20];
+
+/// What has become of a step.
+pub(super) enum Drafted {
+    /// Its reply, and the keys that it has changed.
+    Done(Reply, Vec<(Key, State)>),
+    /// It uses this key, of which there is no copy.
+    Needs(Key),
+}
+
+/// The source of such a draft.
+struct Copies {
+    records: BTreeMap<Key, Option<Record>>,
+    charge: Charge,
+    /// The first key that it lacks.
+    needed: Option<Key>,
+}
+
+/// Executes `step` on `records`, without its watches. What it builds counts against the executor's charge.
+pub(super) async fn execute(
+    shared: &Shared,
+    executor: &mut Executor,
+    step: &Step,
+    records: BTreeMap<Key, Option<Record>>,
+    ends: Instant,
+) -> Result<Drafted, Failure> {
+    let step = match step {
+        Step::Exec { calls, .. } => Step::Exec { watches: Vec::new(), calls: calls.clone() },
+        step => step.clone(),
+    };
+    let (has_script, access, protocol) = (step.has_script(), executor.access.clone(), executor.protocol);
+    let run = Run { key: route_of(KeySpace::Main, []), steps: vec![step], access, protocol, settled: 0 };
+    let environment = Environment {
+        unix_micros: micros_now(),
+        random: executor.random.bits(),
+        value_bytes_max: executor.value_bytes_max,
+        key_bytes_max: shared.options.key_bytes_max,
+        run_bytes_max: usize::MAX,
+        script_bytes_max: 0,
+        room: Room::ANY,
+    };
+    let mut copies = Copies { records, charge: executor.charge.take(), needed: None };
+    let result;
+    if has_script {
+        let work = move |lua: &mut _| (copies.with_script(&run, environment, lua), copies);
+        (result, copies) = executor.server.scripts.with_interpreter(ends, work).await?;
+    } else {
+        result = run::execute(&run, environment, &mut copies, None);
+    }
+    executor.charge = copies.charge;
+    executor.charge.check()?;
+    match (result, copies.needed) {
+        (_, Some(key)) => Ok(Drafted::Needs(key)),
+        (Ok(Outcome { mut replies, changes, hits, misses, .. }), None) => {
+            shared.options.traffic.redis.on_lookups(hits.into(), misses.into());
+            let reply = replies.pop().unwrap_or(Reply::Null);
+            executor.charge.add(if has_script { reply.bytes() } else { 0 })?;
+            Ok(Drafted::Done(reply, changes))
+        }
+        (Err(_), None) => Err(Failure::generic("Error running script: not enough memory; a script may use 64 MiB")),
+    }
+}
+
+impl Copies {
+    fn with_script(
+        &mut self,
+        run: &Run,
+        environment: Environment,
+        lua: &mut impl Interpreter,
+    ) -> Result<Outcome, Halt> {
+        let before = self.charge.bytes();
+        for script_bytes_max in SCRIPT_BYTES {
+            self.spend(0, script_bytes_max)?;
+            match run::execute(run, Environment { script_bytes_max, ..environment }, self, Some(lua)) {
+                Err(Halt::TooLarge) if self.charge.check().is_ok() && self.needed.is_none() => self.charge.set(before),
+                result => return result.inspect(|_| self.charge.set(self.charge.bytes() - script_bytes_max)),
+            }
+        }
+        Err(Halt::TooLarge)
+    }
+}
+
+impl Source for Copies {
+    fn check(&mut self, _: &Key) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    fn ask(&mut self, query: Query) -> Result<Found, Halt> {
+        let (Query::Read(key) | Query::Size(key)) = &query else { return Err(Halt::TooLong) };
+        let Some(record) = self.records.get(key) else {
+            self.needed = Some(key.clone());
+            return Err(Halt::TooLong);
+        };
+        Ok(match query {
+            Query::Size(_) => Found::Size(record.as_ref().map(|record| record.value.len())),
+            _ => Found::Record(record.clone()),
+        })
+    }
+
+    fn spend(&mut self, _: usize, bytes: usize) -> Result<(), Halt> {
+        self.charge.add(bytes).map_err(|_| Halt::TooLarge)
+    }
+
+    fn should_yield(&mut self) -> bool {
+        false
+    }
+}

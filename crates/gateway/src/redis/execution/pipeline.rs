@@ -1,0 +1,400 @@
+//! Commands on keys that have arrived together, from level 3 on.
+//!
+//! The commands of one hash slot or database form one [`Lane`] and keep their order. Lanes run side by side. Answers leave in
+//! the order of the commands, as soon as possible: so a long pipeline of large values never needs memory for all of them.
+//!
+//! ```text
+//! SET {a}1 x, GET b, DEL {a}2, MGET {a}1 c ─▶ a: SET, DEL, GET │ b: GET │ c: GET ─▶ OK, b, 1, [x, c]
+//! ```
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use jumpgate_commands::command::{ANSWER_BYTES_MAX, DataCommand, Fold};
+use jumpgate_commands::lane::{Client, Lane, Queued};
+use jumpgate_types::api::{Database, Error, Key, KeySpace};
+use jumpgate_types::base::{hash_slot, limits};
+use jumpgate_types::redis::{ErrorCode, Failure, Reply, Step};
+use rustc_hash::FxHashMap;
+use tokio::time::Instant;
+
+use super::budget::{Charge, SMALL_BYTES, own_bytes};
+use super::executor::Executor;
+use super::frozen;
+use crate::service::{Answer, Core};
+use crate::shared::clock::now;
+use crate::shared::{GRACE, Shared, wait};
+
+/// Requests under way at once.
+const LANES_AT_ONCE: usize = 250;
+/// How many lanes that may return values run at once at first. Later the number follows from the largest answer so far.
+const READS_AT_FIRST: usize = 32;
+/// Memory for the answers of simultaneous requests, and for those that wait for earlier ones.
+const READ_BYTES: usize = 8 << 20;
+/// A pipeline for the next commands keeps the memory for this many parts.
+const PARTS_KEPT: usize = 64;
+
+/// Commands and their progress.
+#[derive(Default)]
+pub(crate) struct Pipeline {
+    lanes: Vec<Track>,
+    /// The lanes after the first.
+    by_id: FxHashMap<LaneId, usize>,
+    /// An empty lane, kept for its memory.
+    spare: Option<Lane>,
+    /// The commands without an answer.
+    commands: VecDeque<Pending>,
+    /// The lane of each of their parts whose reply isn't taken yet.
+    parts: VecDeque<usize>,
+    /// The replies to the first parts of the next command, and the memory that only they hold.
+    folding: Vec<Reply>,
+    folding_bytes: usize,
+    /// All lanes before this one are done.
+    first_open: usize,
+    /// The memory that only the replies in lanes hold.
+    waiting_bytes: usize,
+    charge: Option<Charge>,
+    /// The largest answer to a request.
+    largest: usize,
+    /// Whether a command can change a key.
+    writes: bool,
+    /// No request got an answer in time, so the following ones needn't wait for one.
+    gave_up: bool,
+}
+
+struct Track {
+    id: LaneId,
+    lane: Lane,
+    /// Its share of [`Pipeline::waiting_bytes`].
+    bytes: usize,
+    /// Whether its replies may have values.
+    returns_values: bool,
+}
+
+/// What the keys of one lane have in common.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+enum LaneId {
+    Database(Database),
+    Slot(u16),
+    /// In a cluster without hash slots.
+    Key(Key),
+}
+
+enum Pending {
+    /// A command with this many parts.
+    Parts { count: usize, fold: Option<Fold>, is_write: bool },
+    /// A command with an immediate answer.
+    Reply(Reply),
+}
+
+impl LaneId {
+    fn of(key: &Key, has_slots: bool) -> Self {
+        match key.space() {
+            KeySpace::Database(database) => Self::Database(database),
+            KeySpace::Main if has_slots => Self::Slot(hash_slot(key.name())),
+            KeySpace::Main => Self::Key(key.clone()),
+        }
+    }
+}
+
+/// The key by which a command finds its partition.
+pub(super) fn route_of<'a>(space: KeySpace, keys: impl IntoIterator<Item = &'a Key>) -> Key {
+    keys.into_iter().next().cloned().unwrap_or_else(|| Key::in_space(space, b"").expect("the empty name is a key"))
+}
+
+/// Whether all keys of `command` can be in one lane.
+pub(super) fn has_one_lane(command: &DataCommand, has_slots: bool) -> bool {
+    let [first, others @ ..] = &command.keys[..] else { return command.space != KeySpace::Main };
+    others.is_empty() || {
+        let id = LaneId::of(first, has_slots);
+        others.iter().all(|key| LaneId::of(key, has_slots) == id)
+    }
+}
+
+impl Pipeline {
+    /// The number of commands and parts.
+    pub(super) fn len(&self) -> usize {
+        self.commands.len() + self.parts.len()
+    }
+
+    /// Whether `command` may run beside these without a visible change of order: if all are reads, or all have one lane.
+    pub(super) fn may_go_with(&self, command: &DataCommand, has_slots: bool) -> bool {
+        let is_one = |track: &Track| command.keys.iter().all(|key| LaneId::of(key, has_slots) == track.id);
+        !self.writes && command.is_read() || self.lanes.len() <= 1 && self.lanes.iter().all(is_one)
+    }
+
+    /// Adds a command with an immediate answer.
+    pub(super) fn add_reply(&mut self, reply: Reply) {
+        self.commands.push_back(Pending::Reply(reply));
+    }
+
+    /// Adds a command whose keys have one lane, or can be treated one by one.
+    pub(super) fn add(&mut self, command: DataCommand, has_slots: bool, is_unproven: bool) {
+        let count = command.keys.len();
+        if count > 1
+            && (count > limits::RUN_KEYS_MAX || !has_one_lane(&command, has_slots))
+            && let Some((fold, parts)) = command.split()
+        {
+            return self.add_parts(fold, parts, has_slots);
+        }
+        self.commands.push_back(Pending::Parts { count: 1, fold: None, is_write: !command.is_read() });
+        self.add_command(command, has_slots, is_unproven);
+    }
+
+    /// Adds commands that have one answer together.
+    pub(super) fn add_parts(&mut self, fold: Fold, parts: impl Iterator<Item = DataCommand>, has_slots: bool) {
+        let (before, mut is_write) = (self.parts.len(), false);
+        for part in parts {
+            is_write |= !part.is_read();
+            self.add_command(part, has_slots, false);
+        }
+        self.commands.push_back(Pending::Parts { count: self.parts.len() - before, fold: Some(fold), is_write });
+    }
+
+    /// Adds a step for the partition of `key`, as a command of its own.
+    pub(super) fn add_step(&mut self, key: Key, queued: Queued) {
+        self.commands.push_back(Pending::Parts { count: 1, fold: None, is_write: !queued.is_read });
+        self.push(key, false, queued, true);
+    }
+
+    fn add_command(&mut self, command: DataCommand, has_slots: bool, is_unproven: bool) {
+        let (key, is_read) = (route_of(command.space, &command.keys), command.is_read());
+        let returns_values = command.spec.name != "set" || command.call.words.ranges().len() > 3;
+        self.push(key, has_slots, Queued { step: Step::Call(command.call), is_read, is_unproven }, returns_values);
+    }
+
+    fn push(&mut self, key: Key, has_slots: bool, queued: Queued, returns_values: bool) {
+        let id = LaneId::of(&key, has_slots);
+        let place = match self.lanes.first() {
+            Some(first) if first.id != id => *self.by_id.entry(id.clone()).or_insert(self.lanes.len()),
+            _ => 0,
+        };
+        if place == self.lanes.len() {
+            let lane = match self.spare.take() {
+                Some(mut lane) => {
+                    lane.reset(key);
+                    lane
+                }
+                None => Lane::new(key),
+            };
+            self.lanes.push(Track { id, lane, bytes: 0, returns_values });
+        }
+        self.writes |= !queued.is_read;
+        self.lanes[place].returns_values |= returns_values;
+        self.lanes[place].lane.push(queued);
+        self.parts.push_back(place);
+    }
+
+    /// The answer to the next command, if it is ready.
+    pub(super) fn next_reply(&mut self) -> Option<Reply> {
+        let (count, fold, is_write) = match self.commands.pop_front()? {
+            Pending::Reply(reply) => return Some(reply),
+            Pending::Parts { count, fold, is_write } => (count, fold, is_write),
+        };
+        while let Some(reply) = self.take_part() {
+            let Some(fold) = fold else { return Some(reply) };
+            self.folding_bytes += own_reply_bytes(&reply);
+            self.folding.push(reply);
+            if self.folding.len() == count {
+                self.folding_bytes = 0;
+                return Some(fold.combine(std::mem::take(&mut self.folding), is_write));
+            }
+        }
+        self.commands.push_front(Pending::Parts { count, fold, is_write });
+        None
+    }
+
+    fn take_part(&mut self) -> Option<Reply> {
+        let track = &mut self.lanes[*self.parts.front()?];
+        let reply = track.lane.poll_reply()?;
+        self.parts.pop_front();
+        if track.lane.replies().is_empty() {
+            self.waiting_bytes -= std::mem::take(&mut track.bytes);
+        }
+        Some(reply)
+    }
+
+    /// Passes on to `executor` what later commands depend on, and is empty then.
+    pub(super) fn finish(&mut self, shared: &Shared, executor: &mut Executor) {
+        let tallies = || self.lanes.iter().map(|track| track.lane.tally);
+        executor.copies = tallies().filter_map(|tally| tally.copies).min().or(executor.copies);
+        executor.has_written |= tallies().any(|tally| tally.copies.is_some());
+        executor.gave_up |= self.gave_up;
+        let (hits, misses) =
+            tallies().fold((0, 0), |sum, it| (sum.0 + u64::from(it.hits), sum.1 + u64::from(it.misses)));
+        shared.options.traffic.redis.on_lookups(hits, misses);
+        if self.parts.capacity().max(self.commands.capacity()) > PARTS_KEPT {
+            *self = Self::default();
+            return;
+        }
+        self.spare = self.lanes.drain(..).next().map(|track| track.lane).or(self.spare.take());
+        self.by_id.clear();
+        (self.first_open, self.largest, self.writes, self.gave_up, self.charge) = (0, 0, false, false, None);
+    }
+
+    /// Makes one request for each of the next lanes.
+    pub(super) async fn proceed(&mut self, shared: &Shared, executor: &mut Executor) {
+        let chosen = self.choose(executor);
+        self.read_at_once(&*shared.core, &chosen);
+        let pause = self.request(&*shared.core, executor, &chosen).await;
+        for &place in &chosen {
+            let track = &mut self.lanes[place];
+            if track.lane.declined().is_some() {
+                let reply = Box::pin(take_other_way(shared, executor, &track.lane)).await;
+                track.lane.answer_next(reply);
+            }
+            let (all, own) =
+                track.lane.replies().iter().fold((0, 0), |sum, it| (sum.0 + it.bytes(), sum.1 + own_reply_bytes(it)));
+            self.waiting_bytes = self.waiting_bytes - std::mem::replace(&mut track.bytes, own) + own;
+            self.largest = self.largest.max(all);
+        }
+        if self.charge.is_some() || self.waiting_bytes + self.folding_bytes > 0 {
+            self.charge.get_or_insert_with(|| executor.new_charge()).set(self.waiting_bytes + self.folding_bytes);
+        }
+        // Otherwise a long pipeline would time out once for each of its parts.
+        if !chosen.is_empty() && chosen.iter().all(|place| self.lanes[*place].lane.tally.has_timed_out) {
+            self.gave_up = true;
+            self.give_up(executor, &Error::DeadlineBefore(super::NOT_TRIED.to_owned()));
+        } else if !pause.is_zero() {
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// The lanes for the next requests. The first is the one that the next answer waits for.
+    fn choose(&mut self, executor: &Executor) -> Vec<usize> {
+        // Values from other nodes are charged only when they arrive, so ask for few while the budget is used up.
+        let is_short = self.lanes.len() > 1 && !executor.server.budget.has_room(SMALL_BYTES + 1);
+        if self.folding_bytes > ANSWER_BYTES_MAX {
+            let detail = format!("the values have more than {ANSWER_BYTES_MAX} bytes; ask for fewer at once");
+            self.give_up(executor, &Error::BadRequest(detail));
+        } else if is_short && self.folding_bytes >= SMALL_BYTES {
+            self.give_up(executor, &Error::Busy("the memory for large commands is in use".to_owned()));
+        }
+        let Some(head) = self.parts.front().copied().filter(|head| !self.lanes[*head].lane.is_done()) else {
+            return Vec::new();
+        };
+        let mut chosen = vec![head];
+        if is_short || self.waiting_bytes > READ_BYTES || self.lanes.len() == 1 {
+            return chosen;
+        }
+        while self.lanes[self.first_open].lane.is_done() {
+            self.first_open += 1;
+        }
+        let mut reads = READ_BYTES.checked_div(self.largest).unwrap_or(READS_AT_FIRST).saturating_sub(1);
+        for (place, track) in self.lanes.iter().enumerate().skip(self.first_open) {
+            if chosen.len() == LANES_AT_ONCE || track.returns_values && reads == 0 {
+                break;
+            }
+            if place != head && !track.lane.is_done() {
+                reads -= usize::from(track.returns_values);
+                chosen.push(place);
+            }
+        }
+        chosen
+    }
+
+    /// Reads the keys for which this node needs no request.
+    fn read_at_once(&mut self, core: &dyn Core, chosen: &[usize]) {
+        let lone = |place: &usize| Some((*place, self.lanes[*place].lane.lone_read()?));
+        let (places, keys): (Vec<usize>, Vec<&Key>) = chosen.iter().filter_map(lone).unzip();
+        if keys.is_empty() {
+            return;
+        }
+        let values = core.read_at_once(&keys);
+        for (place, value) in places.into_iter().zip(values) {
+            if let Some(value) = value {
+                self.lanes[place].lane.on_value(value);
+            }
+        }
+    }
+
+    /// Sends the next request of each chosen lane, and gives it the answer. Returns the pause before the next ones.
+    async fn request(&mut self, core: &dyn Core, executor: &Executor, chosen: &[usize]) -> Duration {
+        if chosen.iter().all(|place| self.lanes[*place].lane.is_done()) {
+            return Duration::ZERO;
+        }
+        let (client, numbering) =
+            (Client { access: &executor.access, protocol: executor.protocol }, &mut &executor.server.runs);
+        let (mut sent, mut requests) = (Vec::with_capacity(chosen.len()), Vec::with_capacity(chosen.len()));
+        let (mut at, mut late, mut time_limit) = (now(), None, Duration::ZERO);
+        for &place in chosen {
+            let lane = &mut self.lanes[place].lane;
+            let Some(request) = lane.poll_request(at, client, numbering) else { continue };
+            if request.operation.is_write()
+                && let Err(error) = late.get_or_insert_with(|| executor.arrival.check(core))
+            {
+                lane.give_up(error.clone(), numbering);
+                continue;
+            }
+            time_limit = time_limit.max(Duration::from_millis(request.timeout_ms.into()));
+            sent.push(place);
+            requests.push(request);
+        }
+        let answers = match requests.len() {
+            0 | 1 => requests.into_iter().map(|request| core.submit(request)).collect(),
+            _ => core.submit_batch(requests),
+        };
+        let (ends, mut pause) = (Instant::now() + time_limit + GRACE, Duration::ZERO);
+        for (place, answer) in sent.into_iter().zip(answers) {
+            let answer = match answer.or_now() {
+                Answer::Now(answer) => answer,
+                later => {
+                    let answer = wait(core, later, ends, time_limit).await;
+                    at = now();
+                    answer
+                }
+            };
+            pause = pause.max(self.lanes[place].lane.on_answer(at, answer, numbering));
+        }
+        pause
+    }
+
+    /// Lets all remaining commands fail.
+    fn give_up(&mut self, executor: &Executor, error: &Error) {
+        for track in self.lanes.iter_mut().filter(|track| !track.lane.is_done()) {
+            track.lane.give_up(error.clone(), &mut &executor.server.runs);
+        }
+    }
+
+    /// Executes its only command.
+    pub(super) async fn reply(mut self, shared: &Shared, executor: &mut Executor) -> Reply {
+        loop {
+            if let Some(reply) = self.next_reply() {
+                if let Some(charge) = &self.charge {
+                    executor.charge.set(executor.charge.bytes() + charge.bytes());
+                }
+                self.finish(shared, executor);
+                return reply;
+            }
+            self.proceed(shared, executor).await;
+        }
+    }
+}
+
+/// The reply to a step that the primary has declined, and of which it has done nothing.
+async fn take_other_way(shared: &Shared, executor: &mut Executor, lane: &Lane) -> Reply {
+    let (Some(failure), Some(queued)) = (lane.declined(), lane.steps().front()) else { return Reply::Null };
+    let space = lane.key().space();
+    if let (ErrorCode::TooLarge, Step::Call(call)) = (failure.code, &queued.step)
+        && let Some(command) = DataCommand::of_call(call, space).filter(|command| command.keys.len() > 1)
+        && let Some((fold, parts)) = command.split()
+    {
+        let mut pipeline = Pipeline::default();
+        pipeline.add_parts(fold, parts, true);
+        return pipeline.reply(shared, executor).await;
+    }
+    match space {
+        // Earlier releases have answered these, so this one must.
+        KeySpace::Main => frozen::execute(shared, executor, &queued.step).await.into(),
+        KeySpace::Database(_) => Failure::generic(failure.detail.clone()).into(),
+    }
+}
+
+/// The memory that only the holder of `reply` keeps.
+fn own_reply_bytes(reply: &Reply) -> usize {
+    match reply {
+        Reply::Text(text) => own_bytes(text),
+        Reply::List(items) => items.iter().map(own_reply_bytes).sum::<usize>() + size_of_val(&items[..]),
+        _ => 0,
+    }
+}

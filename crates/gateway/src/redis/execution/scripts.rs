@@ -1,0 +1,289 @@
+//! The scripts that a node knows by their digests, and `SCRIPT`.
+//!
+//! From level 3 on, what `SCRIPT LOAD` loads also goes into the [hidden database](jumpgate_commands::loaded_scripts). A node
+//! looks there for a digest that it doesn't know, and once a second for a `SCRIPT FLUSH` at another node.
+
+use std::collections::{HashMap, VecDeque};
+use std::fmt::Write as _;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use jumpgate_commands::command::DataCommand;
+use jumpgate_commands::lane::{Queued, TIMEOUT};
+use jumpgate_commands::loaded_scripts::{Request, SCRIPT_BYTES_MAX};
+use jumpgate_lua::{LuaInterpreter, digest};
+use jumpgate_types::base::{Blob, Level};
+use jumpgate_types::redis::{Digest, ErrorCode, Failure, Reply, Script};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::executor::Executor;
+use super::pipeline::Pipeline;
+use crate::shared::Shared;
+
+/// The longest run of a script.
+const TIME_MAX: Duration = Duration::from_millis(500);
+/// Scripts that run in the gateway at once, if the machine has fewer cores.
+const RUNNING_MIN: usize = 16;
+/// The most scripts of one [`Origin`] that are known. The oldest are forgotten, and clients send them again.
+const KNOWN_MAX: usize = 10_000;
+/// How often a node that gets `EVALSHA` looks for a flush, and how long that may hold the command up.
+const CHECKED_EVERY: Duration = Duration::from_secs(1);
+const CHECK_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// The scripts of a node.
+pub(super) struct Scripts {
+    known: Mutex<Known>,
+    running: Arc<Semaphore>,
+    interpreters: Arc<Mutex<Vec<LuaInterpreter>>>,
+}
+
+/// How a script became known. It pushes out only scripts of the same origin.
+#[derive(Clone, Copy)]
+enum Origin {
+    Loaded,
+    /// Loaded by a client that may only read.
+    LoadedByReader,
+    /// By `EVAL`, or from the hidden database.
+    Evaluated,
+}
+
+#[derive(Default)]
+struct Known {
+    /// By their [`Origin`].
+    shelves: [Shelf; 3],
+    /// That of the hidden database, and when it was last asked for.
+    generation: i64,
+    checked_at: Option<Instant>,
+}
+
+#[derive(Default)]
+struct Shelf {
+    /// Each script, and whether a call of it has ever ended.
+    by_digest: HashMap<Digest, (Arc<Script>, bool)>,
+    /// The oldest first.
+    order: VecDeque<Digest>,
+    bytes: usize,
+}
+
+impl Default for Scripts {
+    fn default() -> Self {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        Self {
+            known: Mutex::default(),
+            running: Arc::new(Semaphore::new(cores.max(RUNNING_MIN))),
+            interpreters: Arc::default(),
+        }
+    }
+}
+
+impl Known {
+    fn find(&self, digest: &Digest) -> Option<(Arc<Script>, bool)> {
+        self.shelves.iter().find_map(|shelf| shelf.by_digest.get(digest)).cloned()
+    }
+
+    /// Remembers a script, unless it is too long for that.
+    fn add(&mut self, digest: Digest, text: Blob, origin: Origin) -> (Arc<Script>, bool) {
+        let entry = self.find(&digest).unwrap_or_else(|| (Arc::new(Script { digest, text }), false));
+        let (shelf, bytes) = (&mut self.shelves[origin as usize], entry.0.text.len());
+        if bytes <= SCRIPT_BYTES_MAX && shelf.by_digest.insert(digest, entry.clone()).is_none() {
+            shelf.order.push_back(digest);
+            shelf.bytes += bytes;
+        }
+        while (shelf.order.len() > KNOWN_MAX || shelf.bytes > SCRIPT_BYTES_MAX)
+            && let Some(oldest) = shelf.order.pop_front()
+        {
+            shelf.bytes -= shelf.by_digest.remove(&oldest).map_or(0, |(script, _)| script.text.len());
+        }
+        entry
+    }
+
+    fn is_check_due(&self) -> bool {
+        self.checked_at.is_none_or(|at| at.elapsed() >= CHECKED_EVERY)
+    }
+}
+
+impl Scripts {
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Gives a command its script, unless the hidden database must be asked first. `unproven` gets the digest if no call of it
+    /// has ever ended.
+    pub(super) fn resolve_at_once(&self, command: &mut DataCommand, unproven: &mut Option<Digest>) -> bool {
+        self.resolve(command, unproven, true)
+    }
+
+    fn resolve(&self, command: &mut DataCommand, unproven: &mut Option<Digest>, needs_check: bool) -> bool {
+        let args = command.args();
+        let found = if command.spec.name.starts_with("evalsha") {
+            let known = self.known();
+            parse_digest(args.get(1)).and_then(|it| known.find(&it)).filter(|_| !(needs_check && known.is_check_due()))
+        } else {
+            let digest = digest(args.get(1));
+            let found = self.known().find(&digest);
+            found.or_else(|| Some(self.known().add(digest, args.value(1), Origin::Evaluated)))
+        };
+        let Some((script, is_proven)) = found else { return false };
+        *unproven = (!is_proven).then_some(script.digest);
+        command.call.script = Some(script);
+        true
+    }
+
+    /// Notes the reply to a command with these scripts. Unless the cluster has failed, they have ended.
+    pub(super) fn on_reply(&self, unproven: &[Digest], reply: &Reply) {
+        let has_failed =
+            matches!(reply, Reply::Error(it) if matches!(it.code, ErrorCode::Unavailable | ErrorCode::Unknown));
+        for digest in unproven.iter().filter(|_| !has_failed) {
+            self.known()
+                .shelves
+                .iter_mut()
+                .filter_map(|shelf| shelf.by_digest.get_mut(digest))
+                .for_each(|it| it.1 = true);
+        }
+    }
+
+    /// Does `work` on a thread for long work. It waits for that at most until it could no longer end before `deadline`.
+    pub(super) async fn with_interpreter<T: Send + 'static>(
+        &self,
+        deadline: Instant,
+        work: impl FnOnce(&mut LuaInterpreter) -> T + Send + 'static,
+    ) -> Result<T, Failure> {
+        let permit = timeout_at(deadline - TIME_MAX, Arc::clone(&self.running).acquire_owned()).await;
+        let permit = permit.map_err(|_| Failure::new(ErrorCode::Unavailable, "too many scripts run at once"))?;
+        let interpreters = Arc::clone(&self.interpreters);
+        let run = tokio::task::spawn_blocking(move || {
+            let idle = || interpreters.lock().unwrap_or_else(PoisonError::into_inner);
+            let taken = idle().pop();
+            let mut interpreter = taken.unwrap_or_default();
+            let result = work(&mut interpreter);
+            idle().push(interpreter);
+            drop(permit);
+            result
+        });
+        run.await.map_err(|_| Failure::generic("internal error; see the node's log"))
+    }
+}
+
+impl Executor {
+    /// Gives a command its script, if that is known anywhere. Returns the digest if no call of it has ever ended.
+    pub(super) async fn resolve(&mut self, shared: &Shared, command: &mut DataCommand) -> Option<Digest> {
+        let (server, mut unproven) = (Arc::clone(&self.server), None);
+        if server.scripts.resolve_at_once(command, &mut unproven) {
+            return unproven;
+        }
+        let digest = parse_digest(command.args().get(1))?;
+        if server.scripts.known().find(&digest).is_some() {
+            server.scripts.known().checked_at = Some(Instant::now());
+            let _ = timeout(CHECK_TIMEOUT, self.ask_hidden(shared, Request::Exists(&[]))).await;
+        }
+        if server.scripts.known().find(&digest).is_none()
+            && let Ok(Some(Reply::Text(text))) =
+                self.ask_hidden(shared, Request::Find(&digest)).await.map(|mut it| it.pop())
+        {
+            server.scripts.known().add(digest, text, Origin::Evaluated);
+        }
+        server.scripts.resolve(command, &mut unproven, false);
+        unproven
+    }
+
+    /// The answer to `SCRIPT`, with the arguments after its name.
+    pub(super) async fn script(&mut self, shared: &Shared, args: &[Blob]) -> Result<Reply, Failure> {
+        let subcommand = args.first().map(|word| word.to_ascii_uppercase()).unwrap_or_default();
+        match (subcommand.as_slice(), args) {
+            (b"LOAD", [_, text]) => self.load(shared, text).await,
+            (b"EXISTS", [_, names @ ..]) if !names.is_empty() => {
+                let digests: Vec<Digest> = names.iter().map(|name| parse_digest(name).unwrap_or_default()).collect();
+                let mut shared_ones =
+                    self.ask_hidden(shared, Request::Exists(&digests)).await.unwrap_or_default().into_iter();
+                let known = self.server.scripts.known();
+                let exists = |digest| shared_ones.next() == Some(Reply::Number(1)) || known.find(digest).is_some();
+                Ok(Reply::List(digests.iter().map(exists).map(Reply::number).collect()))
+            }
+            (b"FLUSH", [_, mode @ ..]) if mode.len() <= 1 => {
+                if !mode.iter().all(|mode| mode.eq_ignore_ascii_case(b"sync") || mode.eq_ignore_ascii_case(b"async")) {
+                    return Err(Failure::generic("SCRIPT FLUSH only support SYNC|ASYNC option"));
+                }
+                self.server.scripts.known().shelves = Default::default();
+                self.ask_hidden(shared, Request::Flush).await.map(|_| Reply::OK)
+            }
+            (b"KILL", [_]) => Err(Failure::new(ErrorCode::NotBusy, "No scripts in execution right now.")),
+            _ => Err(Failure::generic(
+                "unknown subcommand or wrong number of arguments; there are EXISTS, FLUSH and LOAD",
+            )),
+        }
+    }
+
+    async fn load(&mut self, shared: &Shared, text: &Blob) -> Result<Reply, Failure> {
+        if text.len() > SCRIPT_BYTES_MAX {
+            return Err(Failure::generic(format!("a script may have {} MiB", SCRIPT_BYTES_MAX >> 20)));
+        }
+        let (digest, copy) = (digest(text), text.clone());
+        let compile = move |lua: &mut LuaInterpreter| lua.compile(&copy, &digest);
+        self.server.scripts.with_interpreter(Instant::now() + TIMEOUT, compile).await??;
+        // If the store is full or has no quorum, only this node knows it. Clients of the others load it again.
+        if !shared.core.is_degraded() {
+            let _ = self.ask_hidden(shared, Request::Load(&digest, text)).await;
+        }
+        let origin = if self.access.may_write { Origin::Loaded } else { Origin::LoadedByReader };
+        self.server.scripts.known().add(digest, text.clone(), origin);
+        Ok(Reply::text(digest.iter().fold(String::new(), |mut name, byte| {
+            let _ = write!(name, "{byte:02x}");
+            name
+        })))
+    }
+
+    /// The replies of the hidden database; none below level 3. It forgets the known scripts if they were flushed.
+    async fn ask_hidden(&mut self, shared: &Shared, request: Request<'_>) -> Result<Vec<Reply>, Failure> {
+        if shared.core.level() < Level::THIRD || request.is_read() && shared.core.is_degraded() {
+            self.server.scripts.known().checked_at = Some(Instant::now());
+            return Ok(Vec::new());
+        }
+        let (mut pipeline, before) = (Pipeline::default(), (self.copies, self.gave_up, self.has_written));
+        pipeline
+            .add_step(Request::key(), Queued { step: request.step(), is_read: request.is_read(), is_unproven: false });
+        let reply = pipeline.reply(shared, self).await;
+        (self.copies, self.gave_up, self.has_written) = before;
+        let mut replies = match reply {
+            Reply::List(replies) => replies.into_iter(),
+            Reply::Error(failure) => return Err(failure),
+            _ => return Ok(Vec::new()),
+        };
+        let mut known = self.server.scripts.known();
+        if let Some(Reply::Number(generation)) = replies.next()
+            && generation > known.generation
+        {
+            (known.generation, known.shelves) = (generation, Default::default());
+        }
+        known.checked_at = Some(Instant::now());
+        Ok(replies.collect())
+    }
+}
+
+/// The digest with these hexadecimal digits.
+fn parse_digest(digits: &[u8]) -> Option<Digest> {
+    let mut digest = Digest::default();
+    let digit = |digit: u8| char::from(digit).to_digit(16);
+    for (byte, pair) in digest.iter_mut().zip(digits.chunks_exact(2)) {
+        *byte = (digit(pair[0])? << 4 | digit(pair[1])?) as u8;
+    }
+    (digits.len() == 2 * digest.len()).then_some(digest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_script_pushes_out_only_the_oldest_of_its_origin() {
+        let (mut known, add) = (Known::default(), |known: &mut Known, text: String, origin| {
+            known.add(digest(text.as_bytes()), text.into_bytes().into(), origin).0.digest
+        });
+        let (loaded, evaluated) =
+            (add(&mut known, "a".to_owned(), Origin::Loaded), add(&mut known, "b".to_owned(), Origin::Evaluated));
+        (0..KNOWN_MAX).for_each(|nth| _ = add(&mut known, nth.to_string(), Origin::Evaluated));
+        assert!(known.find(&loaded).is_some() && known.find(&evaluated).is_none());
+        assert_eq!(parse_digest(b"86F7E437faa5a7fce15d1ddcb9eaeaea377667b8"), Some(loaded));
+        assert_eq!((parse_digest(b"86f7"), parse_digest(&[b'g'; 40])), (None, None));
+    }
+}

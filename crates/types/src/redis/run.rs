@@ -1,0 +1,205 @@
+//! A run: the next commands of one connection for one partition. Its primary executes them in their order.
+
+use std::sync::Arc;
+
+use bincode::{Decode, Encode};
+
+use super::{Protocol, Reply, Words};
+use crate::api::Key;
+use crate::base::{Blob, Epoch, Version};
+
+/// The SHA-1 hash of a script's text.
+pub type Digest = [u8; 20];
+
+/// Steps for the primary of one partition. It executes at least the first, and replicates their changes as a whole.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Run {
+    /// Any key of the partition. The commands name keys of its key space.
+    pub key: Key,
+    /// In the client's order.
+    pub steps: Vec<Step>,
+    /// What the client may do. Only the primary sees which keys a script uses.
+    pub access: Access,
+    /// The client's protocol, for the results of scripts.
+    pub protocol: Protocol,
+    /// The gateway will never again send a run with a lower number. So their replies needn't be kept.
+    pub settled: u64,
+}
+
+/// What a run is to the primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Attempt {
+    /// It only reads, and has no idempotency key.
+    Read,
+    /// No earlier attempt was executed, or ever will be.
+    First,
+    /// An earlier attempt may have been executed, or may still arrive.
+    Repeat,
+    /// The same, but it must not be executed now: it may have killed the last primary. If it wasn't executed, it never
+    /// will be, and has no replies.
+    LookUp,
+}
+
+/// What is done wholly or not at all, and has one reply.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Step {
+    /// One command or script.
+    Call(Call),
+    /// The commands between `MULTI` and `EXEC`.
+    Exec {
+        /// If one of these keys has changed, nothing is executed.
+        watches: Vec<Watch>,
+        /// The commands.
+        calls: Vec<Call>,
+    },
+    /// `WATCH`. The reply is a list of [`Seen::to_reply`].
+    Watch(Vec<Key>),
+}
+
+/// A command.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Call {
+    /// Its name and arguments.
+    pub words: Words,
+    /// For `EVAL` and its variants.
+    pub script: Option<Arc<Script>>,
+}
+
+/// A script. It travels with each call, so that a new primary needn't know it.
+#[derive(Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Script {
+    /// That of the text.
+    pub digest: Digest,
+    /// The source code.
+    pub text: Blob,
+}
+
+/// A watched key.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Watch {
+    /// The key.
+    pub key: Key,
+    /// Its state at `WATCH`.
+    pub seen: Seen,
+}
+
+/// The state of a key at `WATCH`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Seen {
+    /// It had a value of this version.
+    Version(Version),
+    /// It was missing. It has no version then, so the primary notes deletes to see a key that came and went.
+    Missing {
+        /// The epoch of that primary.
+        epoch: Epoch,
+        /// The partition's highest version then.
+        after: Version,
+    },
+}
+
+/// The permissions of a client.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Access {
+    /// Whether it may change keys.
+    pub may_write: bool,
+    /// Whether it may empty a database.
+    pub may_flush: bool,
+    /// The names of its keys begin with one of these. Empty if it reaches all keys.
+    pub prefixes: Vec<Blob>,
+}
+
+/// The answer to a run.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct RunReplies {
+    /// Those of the first steps. The others weren't executed, and the gateway sends them in its next run.
+    pub replies: Arc<Vec<Reply>>,
+    /// The number of nodes that hold its changes; 0 without changes.
+    pub copies: u8,
+    /// Reads that have found their key.
+    pub hits: u32,
+    /// Reads that haven't.
+    pub misses: u32,
+}
+
+impl Step {
+    /// Its commands.
+    #[must_use]
+    pub fn calls(&self) -> &[Call] {
+        match self {
+            Self::Call(call) => std::slice::from_ref(call),
+            Self::Exec { calls, .. } => calls,
+            Self::Watch(_) => &[],
+        }
+    }
+
+    /// Whether it calls a script.
+    #[must_use]
+    pub fn has_script(&self) -> bool {
+        self.calls().iter().any(|call| call.script.is_some())
+    }
+
+    /// The size in memory. On the wire it takes no more.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        let of_key = |key: &Key| size_of::<Watch>() + key.as_bytes().len();
+        let of_call = |call: &Call| call.words.size() + call.script.as_ref().map_or(0, |script| script.text.len() + 32);
+        let of_keys: usize = match self {
+            Self::Call(_) => 0,
+            Self::Exec { watches, .. } => watches.iter().map(|watch| of_key(&watch.key)).sum(),
+            Self::Watch(keys) => keys.iter().map(of_key).sum(),
+        };
+        of_keys + self.calls().iter().map(of_call).sum::<usize>()
+    }
+}
+
+impl From<Words> for Call {
+    fn from(words: Words) -> Self {
+        Self { words, script: None }
+    }
+}
+
+impl Seen {
+    /// A missing key of which no primary notes the deletes.
+    pub const MISSING: Self = Self::Missing { epoch: Epoch::ZERO, after: Version::ZERO };
+
+    /// The version, if there was a value.
+    #[must_use]
+    pub const fn version(self) -> Option<Version> {
+        if let Self::Version(version) = self { Some(version) } else { None }
+    }
+
+    /// Its form in the reply to [`Step::Watch`].
+    #[must_use]
+    pub fn to_reply(self) -> Reply {
+        match self {
+            Self::Version(version) => Reply::Number(version.0 as i64),
+            Self::Missing { epoch, after } => Reply::List([epoch.0, after.0].map(|it| Reply::Number(it as i64)).into()),
+        }
+    }
+
+    /// The reverse of [`Self::to_reply`].
+    #[must_use]
+    pub fn of_reply(reply: &Reply) -> Self {
+        match reply {
+            Reply::Number(version) => Self::Version(Version(*version as u64)),
+            Reply::List(both) => match both[..] {
+                [Reply::Number(epoch), Reply::Number(after)] => {
+                    Self::Missing { epoch: Epoch(epoch as u64), after: Version(after as u64) }
+                }
+                _ => Self::MISSING,
+            },
+            _ => Self::MISSING,
+        }
+    }
+}
+
+impl Access {
+    /// That of a cluster without tokens.
+    pub const ALL: Self = Self { may_write: true, may_flush: true, prefixes: Vec::new() };
+
+    /// Whether the client reaches the key with this name, and so all whose names begin with it.
+    #[must_use]
+    pub fn reaches(&self, name: &[u8]) -> bool {
+        self.prefixes.is_empty() || self.prefixes.iter().any(|prefix| name.starts_with(prefix))
+    }
+}
