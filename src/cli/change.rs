@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use clap::Args;
 use jumpgate_client::client::{ChangeOptions, Changed};
-use jumpgate_types::api::{Change, Decimal, Match, Precondition};
+use jumpgate_types::api::{Change, Decimal, Key, Match, Precondition};
 use jumpgate_types::base::Blob;
 
+use super::key_options::typed_key;
 use super::output::Output;
 use super::target::duration;
 use super::values::{copies, milliseconds, value_to_put, version_match};
@@ -23,7 +24,8 @@ Examples:
   jumpgate touch lock --ttl 30s --if-match 116204518401  only if that is still its version")]
 pub struct Touch {
     /// The key
-    pub key: String,
+    #[arg(value_parser = typed_key)]
+    pub key: Key,
     /// Forget the value after this time, such as 30s or 2h; `none` keeps it for ever
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     pub ttl: Ttl,
@@ -48,7 +50,7 @@ fn ttl(text: &str) -> Result<Ttl, String> {
 
 impl Touch {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let key = self.keys.key(&self.key)?;
+        let key = self.keys.resolve(&self.key)?;
         let failure = if self.if_match.is_some() { Failure::of_conditional } else { Failure::from };
         let precondition = Precondition { if_match: self.if_match, if_none_match: None };
         let options = ChangeOptions { precondition, ..ChangeOptions::default() };
@@ -72,7 +74,8 @@ Examples:
   jumpgate add balance -0.5")]
 pub struct Add {
     /// The key
-    pub key: String,
+    #[arg(value_parser = typed_key)]
+    pub key: Key,
     /// What to add, such as 5 or -0.5
     #[arg(allow_negative_numbers = true, value_parser = number)]
     pub number: Decimal,
@@ -90,7 +93,7 @@ fn number(text: &str) -> Result<Decimal, String> {
 
 impl Add {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let key = self.keys.key(&self.key)?;
+        let key = self.keys.resolve(&self.key)?;
         let client = self.target.client()?;
         let changed = client.change(&key, Change::Add(self.number), &ChangeOptions::default()).await?;
         let mut output = Output::new();
@@ -111,7 +114,8 @@ Examples:
   date | jumpgate append log/today")]
 pub struct Append {
     /// The key
-    pub key: String,
+    #[arg(value_parser = typed_key)]
+    pub key: Key,
     /// What to append; `-` reads stdin
     #[arg(allow_negative_numbers = true)]
     pub value: Option<OsString>,
@@ -128,7 +132,7 @@ pub struct Append {
 
 impl Append {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let key = self.keys.key(&self.key)?;
+        let key = self.keys.resolve(&self.key)?;
         let client = self.target.client()?;
         let change = Change::Append(Blob(value_to_put(self.value, self.file)?));
         let changed = client.change(&key, change, &ChangeOptions::default()).await?;

@@ -3,9 +3,10 @@
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use jumpgate_client::client::{ChangeOptions, Client};
-use jumpgate_types::api::{Change, Match, Precondition, Scope};
+use jumpgate_types::api::{Change, Key, Match, Precondition, Scope};
 use jumpgate_types::base::limits;
 
+use super::key_options::typed_key;
 use super::operation::ask;
 use super::output::{Output, note};
 use super::values::{version_match, write_old};
@@ -25,8 +26,8 @@ Examples:
   jumpgate delete --prefix cache: --db 1            the same in database 1")]
 pub struct Delete {
     /// The key
-    #[arg(required_unless_present = "prefix")]
-    pub key: Option<String>,
+    #[arg(required_unless_present = "prefix", value_parser = typed_key)]
+    pub key: Option<Key>,
     /// Only if the current value has this version
     #[arg(long, value_name = "VERSION", value_parser = version_match)]
     pub if_match: Option<Match>,
@@ -54,7 +55,7 @@ impl Delete {
         }
         let client = self.target.client()?;
         let key = match (self.key, self.prefix) {
-            (Some(key), _) => self.keys.key(&key)?,
+            (Some(key), _) => self.keys.resolve(&key)?,
             (None, Some(prefix)) => return delete_prefix(&client, self.keys, &prefix, self.yes).await,
             (None, None) => return Err(Failure::Usage("no key is given".to_owned())),
         };

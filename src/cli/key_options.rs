@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use clap::Args;
-use jumpgate_types::api::{Database, Key, Scope};
+use jumpgate_types::api::{Database, Key, KeySpace, Scope};
 
 use super::Failure;
 use super::output::printable;
@@ -34,6 +34,11 @@ impl KeyOptions {
         self.scope().key(&self.bytes(argument)?).map_err(|error| Failure::Usage(error.to_string()))
     }
 
+    /// The key that a [`typed_key`] names.
+    pub(super) fn resolve(self, typed: &Key) -> Result<Key, Failure> {
+        self.key(&String::from_utf8_lossy(typed.name()))
+    }
+
     /// The bytes of a key or prefix in an argument.
     pub(super) fn bytes(self, argument: &str) -> Result<Vec<u8>, Failure> {
         if !self.binary {
@@ -56,6 +61,13 @@ impl KeyOptions {
     pub(super) fn printable(self, name: &[u8]) -> String {
         if name.is_empty() { "\"\"".to_owned() } else { printable(&self.plain(name)).into_owned() }
     }
+}
+
+/// An argument, before the options say what it means. The fields for it are public, and have had the type [`Key`] since 0.1.0.
+/// Text that only a database allows is kept as a key of one.
+pub(super) fn typed_key(text: &str) -> Result<Key, String> {
+    let in_database = || Key::in_space(KeySpace::Database(Database::default()), text.as_bytes());
+    text.parse().or_else(|_| in_database()).map_err(|error| error.to_string())
 }
 
 /// Parses the number of a database.

@@ -12,6 +12,7 @@ use jumpgate_types::api::json::{ItemJson, Keyed, text_name, to_base64};
 use jumpgate_types::api::{Change, Consistency, ContentType, Key, Match, Precondition, PutMode, Value};
 use jumpgate_types::base::{Blob, Version, limits};
 
+use super::key_options::typed_key;
 use super::output::{Output, note, printable};
 use super::sink::Sink;
 use super::target::duration;
@@ -31,7 +32,8 @@ Examples:
   jumpgate get lock || echo \"exit code $?\"         3 means: no such key")]
 pub struct Get {
     /// The key
-    pub key: String,
+    #[arg(value_parser = typed_key)]
+    pub key: Key,
     /// Write the value to a file instead of stdout, which `-` means
     #[arg(long, short, value_name = "FILE", conflicts_with = "json")]
     pub output: Option<PathBuf>,
@@ -51,7 +53,7 @@ pub struct Get {
 
 impl Get {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let key = self.keys.key(&self.key)?;
+        let key = self.keys.resolve(&self.key)?;
         let consistency = if self.stale { Consistency::Stale } else { Consistency::Linearizable };
         let value = self.target.client()?.get(&key, consistency).await?;
         let Some(value) = value else {
@@ -102,7 +104,8 @@ Examples:
   jumpgate put counter 8 --if-match 116204518401         only if that is still its version")]
 pub struct Put {
     /// The key
-    pub key: String,
+    #[arg(value_parser = typed_key)]
+    pub key: Key,
     /// The value; `-` reads stdin
     #[arg(allow_negative_numbers = true)]
     pub value: Option<OsString>,
@@ -134,7 +137,7 @@ pub struct Put {
 
 impl Put {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let key = self.keys.key(&self.key)?;
+        let key = self.keys.resolve(&self.key)?;
         let client = self.target.client()?;
         let options = PutOptions {
             content_type: self.content_type,

@@ -34,6 +34,11 @@ mod cli {
         Token: run;
         ClientCommand: run;
     }
+
+    const _: fn(Get, Put, Touch, Add, Append, Delete) -> [Option<jumpgate::api::Key>; 6] =
+        |get, put, touch, add, append, delete| {
+            [Some(get.key), Some(put.key), Some(touch.key), Some(add.key), Some(append.key), delete.key]
+        };
 }
 
 mod config {
