@@ -159,6 +159,14 @@ impl Lane {
         &self.replies
     }
 
+    /// Replaces the waiting replies of more than `bytes_max` bytes, for which the caller has no memory.
+    pub fn drop_long_replies(&mut self, bytes_max: usize) {
+        for reply in self.replies.iter_mut().filter(|reply| reply.bytes() > bytes_max) {
+            *reply =
+                Failure::new(ErrorCode::Unknown, "it was executed, but the memory for long answers is in use").into();
+        }
+    }
+
     /// Takes the next reply.
     pub fn poll_reply(&mut self) -> Option<Reply> {
         self.replies.pop_front()
@@ -254,6 +262,14 @@ impl Lane {
             let failure = if may_be_done { error.clone().into() } else { Failure::of_read(error.clone()) };
             self.replies.push_back(failure.into());
         }
+    }
+
+    /// Like [`Self::give_up`], with the caller's own reply for the steps that were never sent.
+    pub fn give_up_with(&mut self, failure: &Failure, numbering: &mut impl Numbering) {
+        let unsent = self.steps.len() - self.sent.as_ref().map_or(0, |sent| sent.count);
+        self.steps.truncate(self.steps.len() - unsent);
+        self.give_up(Error::Busy(failure.detail.to_string()), numbering);
+        self.replies.extend(std::iter::repeat_n(Reply::from(failure.clone()), unsent));
     }
 
     /// The arguments of the only step left, if that is a command on the lane's own key.
@@ -429,3 +445,6 @@ impl Numbering for OpenRuns {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -215,3 +215,6 @@ fn execute_call(
         _ => draft.call(spec, args),
     }
 }
+
+#[cfg(test)]
+mod tests;

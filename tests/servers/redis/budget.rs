@@ -15,11 +15,18 @@ const IN_USE: &str = "!UNAVAILABLE the memory for large commands is in use";
 
 /// A node with a budget of 24 MiB.
 async fn small_node() -> Served {
-    Served::start(GatewayOptions { bodies_bytes_max: 24 * MIB, ..Default::default() }).await
+    small_node_at(Level::NEWEST).await
+}
+
+/// Below level 3, the gateway builds what commands write.
+async fn small_node_at(level: Level) -> Served {
+    let mut served = Served::cluster(1, level, |_| {}).await;
+    served.serve_with(0, GatewayOptions { bodies_bytes_max: 24 * MIB, ..Default::default() }).await;
+    served
 }
 
 /// Sends the lines at once, and returns their answers.
-async fn pipeline(client: &mut Resp, lines: &str) -> Vec<String> {
+pub(super) async fn pipeline(client: &mut Resp, lines: &str) -> Vec<String> {
     client.send_raw(lines.as_bytes()).await;
     let mut answers = Vec::new();
     for _ in lines.lines() {
@@ -29,17 +36,17 @@ async fn pipeline(client: &mut Resp, lines: &str) -> Vec<String> {
 }
 
 /// The answer to `EXEC`.
-async fn transaction(client: &mut Resp, lines: &str) -> String {
+pub(super) async fn transaction(client: &mut Resp, lines: &str) -> String {
     pipeline(client, &format!("MULTI\n{lines}EXEC\n")).await.pop().expect("an answer")
 }
 
-async fn eval(client: &mut Resp, script: &str, keys: &[&str]) -> String {
+pub(super) async fn eval(client: &mut Resp, script: &str, keys: &[&str]) -> String {
     pipeline(client, &format!("EVAL \"{script}\" {} {}\n", keys.len(), keys.join(" "))).await.remove(0)
 }
 
 #[tokio::test]
 async fn commands_that_build_too_much_together_change_nothing() {
-    let served = small_node().await;
+    let served = small_node_at(Level::SECOND).await;
     let mut client = served.connect().await;
     assert_eq!(client.ask(&format!("SETRANGE {{t}}big {} x", MIB - 1)).await, format!(":{MIB}"));
     let each = |line: &dyn Fn(usize) -> String| (0..30).map(line).collect::<String>();
@@ -97,7 +104,7 @@ async fn the_keys_of_a_pipeline_take_turns_with_the_budget() {
 
 #[tokio::test]
 async fn clients_share_one_budget_and_small_commands_go_on_when_it_is_used_up() {
-    let served = small_node().await;
+    let served = small_node_at(Level::SECOND).await;
     let (mut slow, mut client) = (served.connect().await, served.connect().await);
     // Its answers stay in memory, because it doesn't read them.
     let turns = "APPEND held x\nGET held\n".repeat(21);
@@ -114,6 +121,23 @@ async fn clients_share_one_budget_and_small_commands_go_on_when_it_is_used_up() 
 
     drop(slow);
     until(async || eval(&mut client, script, &[]).await == format!(":{MIB}")).await;
+}
+
+#[tokio::test]
+async fn unread_answers_of_a_primary_count_and_small_commands_go_on() {
+    let served = small_node().await;
+    let mut client = served.connect_standalone(0).await;
+    let reads = "GET held\n".repeat(40);
+    assert!(transaction(&mut client, &format!("SETRANGE held {MIB} x\n{reads}")).await.contains("too large together"));
+    assert_eq!(client.ask("EXISTS held").await, ":0");
+
+    let (mut slow, mut client) = (served.connect().await, served.connect().await);
+    slow.send_raw(format!("MULTI\nSETRANGE held {MIB} x\n{}EXEC\n", "GET held\n".repeat(22)).as_bytes()).await;
+    let large = format!("INCR {{held}}n\n{}", "GET held\n".repeat(4));
+    until(async || transaction(&mut client, &large).await.starts_with("!UNKNOWN it was executed")).await;
+    assert_eq!(eval(&mut client, "return redis.call('INCR', KEYS[1])", &["n"]).await, ":1");
+    drop(slow);
+    until(async || transaction(&mut client, &large).await.len() > 4 * MIB).await;
 }
 
 #[tokio::test]

@@ -5,7 +5,9 @@ mod cluster;
 mod info;
 mod limits;
 mod nodes;
+mod runs;
 mod secured;
+mod standalone;
 mod writes;
 
 use jumpgate_testing::resp::Resp;
@@ -148,8 +150,8 @@ fn transactions_are_done_in_order_or_not_at_all() {
             ("EXEC", "!EXECABORT Transaction discarded because of previous errors."),
             ("MULTI", "OK"),
             ("SET a 2", "QUEUED"),
-            ("EVAL return 0", "!ERR a script can't be part of MULTI; it is a transaction by itself"),
-            ("EXEC", "!EXECABORT Transaction discarded because of previous errors."),
+            ("EVAL return(redis.call('get',KEYS[1])) 1 a", "QUEUED"),
+            ("DISCARD", "OK"),
             ("WATCH a", "OK"),
             ("MULTI", "OK"),
             ("INCR a", "QUEUED"),

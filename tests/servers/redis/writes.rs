@@ -36,7 +36,7 @@ async fn http(served: &Served, target: &str, headers: &str) -> impl Future<Outpu
 
 #[tokio::test]
 async fn a_node_that_knows_no_cluster_yet_says_that_it_is_loading() {
-    let mut served = Served::unstarted(3, Level::NEWEST, |config| config.limits.value_bytes = 1024);
+    let mut served = Served::unstarted(3, Level::SECOND, |config| config.limits.value_bytes = 1024);
     served.start_node(0);
     let mut client = served.connect().await;
     for commands in [
@@ -52,7 +52,7 @@ async fn a_node_that_knows_no_cluster_yet_says_that_it_is_loading() {
     assert!(info.contains("loading:1") && !info.contains("cluster_enabled") && !info.contains("redis_mode"), "{info}");
     assert!(client.ask("HELLO 2").await.starts_with("!LOADING "));
 
-    // Each value fits, but not both in one step. So only a transaction that is torn writes anything.
+    // Each value fits, but at this level not both in one step. So only a transaction that is torn writes anything.
     let set = |key: &str| format!("SET {key} {}", "v".repeat(1000));
     assert_eq!(last_answer(&mut client, &["MULTI", &set("{t}a"), &set("{t}b")]).await, "QUEUED");
     let put = http(&served, "PUT /v1/kv/page?timeout=60s", "Content-Language: de\r\nContent-Length: 0\r\n").await;
@@ -165,6 +165,8 @@ fn a_busy_key_ends() {
             assert_eq!(client.ask("SET {t}a 1 EX 1000").await, "OK");
             let answer = last_answer(&mut client, commands).await;
             assert!(!answer.contains('!'), "{commands:?}: {answer}");
+            // Otherwise it would pass its late end on, if the key ends before the first command.
+            client.ask("DEL {t}b").await;
             talk(&mut client, &[("TTL {t}a", ":900..=1000"), ("PEXPIRE {t}a 50", ":1")]).await;
             let begun = Instant::now();
             // Once it has ended, it is missing or is created without an end.

@@ -130,7 +130,9 @@ impl Map {
                 let version = Version(self.version);
                 Ok(if deleted { Response::Deleted { version, copies: 2 } } else { Response::NotFound })
             }
-            Operation::Change { .. } | Operation::Batch(_) | Operation::Run(..) => unreachable!("files are changed by puts"),
+            Operation::Change { .. } | Operation::Batch(_) | Operation::Run(..) => {
+                unreachable!("files are changed by puts")
+            }
             Operation::List { prefix, after, limit, values } => {
                 let from = after.map_or(Bound::Unbounded, Bound::Excluded);
                 let range = self.values.range((from, Bound::Unbounded));

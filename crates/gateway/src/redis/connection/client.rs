@@ -169,7 +169,7 @@ impl Client {
                 Err(Disconnect::Protocol(ProtocolError::Http)) => return self.wait(Goal::Sent).await.map(|_| ()),
                 Err(Disconnect::Protocol(error)) => {
                     let failure = Failure::generic(format!("Protocol error: {error}"));
-                    self.outgoing.output.write(self.session.protocol, &failure.into());
+                    self.write_item(&failure.into());
                     return self.close().await;
                 }
             }
@@ -481,7 +481,7 @@ impl Client {
                 let status = http_status(&reply);
                 match reply {
                     Reply::List(_) => self.write(reply).await?,
-                    _ => self.outgoing.output.write(self.session.protocol, &reply),
+                    _ => self.write_item(&reply),
                 }
                 match &mut alike {
                     Some(tally)
@@ -537,7 +537,7 @@ impl Client {
                     lists.push(items.into_iter());
                 }
                 Some(reply) => {
-                    self.outgoing.output.write(self.session.protocol, &reply);
+                    self.write_item(&reply);
                     self.make_way().await?;
                 }
                 None => drop(lists.pop()),
@@ -545,6 +545,13 @@ impl Client {
             let Some(items) = lists.last_mut() else { return Ok(()) };
             next = items.next();
         }
+    }
+
+    fn write_item(&mut self, reply: &Reply) {
+        if let Reply::Error(failure) = reply {
+            self.shared.options.traffic.redis.on_error(failure);
+        }
+        self.outgoing.output.write(self.session.protocol, reply);
     }
 
     /// Adds answers to the metrics.

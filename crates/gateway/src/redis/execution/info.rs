@@ -160,9 +160,7 @@ async fn keyspace(info: &mut Info<'_>, shared: &Shared, port: Port, status: &Clu
     match port {
         Port::Cluster => {
             let census = shared.census(CensusScope::Main).await.unwrap_or_default();
-            let in_databases = census.databases.iter().map(|database| database.keys).sum();
-            let estimate =
-                KeyCounts { keys: estimated_keys(status).saturating_sub(in_databases), ..KeyCounts::default() };
+            let estimate = KeyCounts { keys: estimated_keys(status, &census), ..KeyCounts::default() };
             info.add_keys(0, census.main.unwrap_or(estimate));
         }
         Port::Standalone => {

@@ -6,7 +6,8 @@ use jumpgate_commands::glob::{self, Pattern};
 use jumpgate_commands::keyspace::{self, KeyspaceCommand, SCANNED, Scan};
 use jumpgate_commands::retry;
 use jumpgate_types::api::{
-    Error, Item, Key, KeySpace, Match, Operation, Page, Precondition, RESERVED, Request, Response,
+    CensusScope, ClusterCensus, ClusterStatus, Error, Item, Key, KeySpace, Match, Operation, Page, Precondition,
+    RESERVED, Request, Response,
 };
 use jumpgate_types::base::{Blob, Level, limits};
 use jumpgate_types::redis::{ErrorCode, Failure, Reply};
@@ -22,7 +23,7 @@ use crate::shared::{GRACE, Shared, no_quorum, wait};
 const MATCHED_AT_ONCE: usize = 8;
 /// The most keys that `KEYS` returns.
 const KEYS_MAX: usize = 250_000;
-/// `DBSIZE` counts up to this many keys. For more, it returns the nodes' estimate, which is a few seconds old.
+/// `DBSIZE` counts up to this many keys. For more, it returns the nodes' count, which includes keys that have just expired.
 const COUNTED_MAX: usize = 100_000;
 /// The time limit for a page.
 const PAGE_TIMEOUT: Duration = Duration::from_millis(2500);
@@ -150,7 +151,11 @@ async fn keys(shared: &Shared, pattern: &[u8], charge: &mut Charge) -> Result<Ve
 }
 
 async fn count(shared: &Shared) -> Result<Reply, Failure> {
-    let estimate = estimated_keys(&shared.core.status().await);
+    let census = shared.census(CensusScope::Main).await.unwrap_or_default();
+    let estimate = match census.main {
+        Some(counts) => counts.keys,
+        None => estimated_keys(&shared.core.status().await, &census),
+    };
     if estimate > 2 * COUNTED_MAX as u64 {
         return Ok(Reply::number(estimate));
     }
@@ -162,17 +167,18 @@ async fn count(shared: &Shared) -> Result<Reply, Failure> {
             return Ok(Reply::number(count));
         }
         if count >= COUNTED_MAX {
-            return Ok(Reply::number(estimated_keys(&shared.core.status().await).max(count as u64)));
+            return Ok(Reply::number(estimate.max(count as u64)));
         }
     }
 }
 
-/// An estimate of the number of keys, from the status of all nodes.
-pub(super) fn estimated_keys(status: &jumpgate_types::api::ClusterStatus) -> u64 {
+/// An estimate of the number of keys in the main key space, for when not every node has counted them.
+pub(super) fn estimated_keys(status: &ClusterStatus, census: &ClusterCensus) -> u64 {
     let held: u64 = status.nodes.iter().filter_map(|node| node.keys).sum();
     let copies: u64 = status.nodes.iter().map(|node| u64::from(node.in_sync)).sum();
     // `in_sync` counts the copies of partitions on all nodes.
-    held.saturating_mul(u64::from(status.partitions.total)).checked_div(copies).unwrap_or(0)
+    let all = held.saturating_mul(u64::from(status.partitions.total)).checked_div(copies).unwrap_or(0);
+    all.saturating_sub(census.databases.iter().map(|database| database.keys).sum())
 }
 
 /// Deletes the listed versions, so newer values stay.

@@ -18,7 +18,7 @@ use jumpgate_types::redis::{ErrorCode, Failure, Reply, Step};
 use rustc_hash::FxHashMap;
 use tokio::time::Instant;
 
-use super::budget::{Charge, SMALL_BYTES, own_bytes};
+use super::budget::{Charge, Refusal, SMALL_BYTES, own_bytes};
 use super::executor::Executor;
 use super::frozen;
 use crate::service::{Answer, Core};
@@ -239,12 +239,23 @@ impl Pipeline {
         let pause = self.request(&*shared.core, executor, &chosen).await;
         for &place in &chosen {
             let track = &mut self.lanes[place];
-            if track.lane.declined().is_some() {
+            let is_declined = track.lane.declined().is_some();
+            if is_declined {
                 let reply = Box::pin(take_other_way(shared, executor, &track.lane)).await;
                 track.lane.answer_next(reply);
             }
-            let (all, own) =
-                track.lane.replies().iter().fold((0, 0), |sum, it| (sum.0 + it.bytes(), sum.1 + own_reply_bytes(it)));
+            let all = |lane: &Lane| lane.replies().iter().map(Reply::bytes).sum::<usize>();
+            // A primary in this node shares the replies of writes, but only for a moment.
+            let owns_all = self.writes && !is_declined;
+            if owns_all && all(&track.lane) > SMALL_BYTES && !executor.server.budget.has_room(all(&track.lane)) {
+                track.lane.drop_long_replies(SMALL_BYTES);
+            }
+            let all = all(&track.lane);
+            let own = if owns_all && all > SMALL_BYTES {
+                all
+            } else {
+                track.lane.replies().iter().map(own_reply_bytes).sum()
+            };
             self.waiting_bytes = self.waiting_bytes - std::mem::replace(&mut track.bytes, own) + own;
             self.largest = self.largest.max(all);
         }
@@ -268,7 +279,10 @@ impl Pipeline {
             let detail = format!("the values have more than {ANSWER_BYTES_MAX} bytes; ask for fewer at once");
             self.give_up(executor, &Error::BadRequest(detail));
         } else if is_short && self.folding_bytes >= SMALL_BYTES {
-            self.give_up(executor, &Error::Busy("the memory for large commands is in use".to_owned()));
+            let failure = Failure::from(Refusal::InUse { bytes: self.folding_bytes });
+            for Track { lane, .. } in &mut self.lanes {
+                lane.give_up_with(&failure, &mut &executor.server.runs);
+            }
         }
         let Some(head) = self.parts.front().copied().filter(|head| !self.lanes[*head].lane.is_done()) else {
             return Vec::new();

@@ -35,7 +35,7 @@ use crate::shared::{Shared, is_degraded, no_quorum};
 /// only consecutive commands on one key are atomic.
 pub(super) fn is_atomic(commands: &[&DataCommand], has_slots: bool) -> bool {
     let keys: BTreeSet<&Key> = commands.iter().flat_map(|command| &command.keys).collect();
-    let are_edits = commands.iter().all(|command| matches!(command.spec.handler, Handler::Edit(_) | Handler::Each(..)));
+    let are_edits = commands.iter().all(|command| group::edits_of(command).is_some());
     let are_reads = are_edits && commands.iter().all(|command| command.is_read());
     !(are_reads || are_edits && keys.len() <= 1) && check_slots(has_slots, keys).is_ok()
 }
@@ -73,8 +73,8 @@ pub(super) async fn execute(shared: &Shared, executor: &mut Executor, step: &Ste
 }
 
 async fn execute_alone(shared: &Shared, executor: &mut Executor, command: &DataCommand) -> Result<Reply, Failure> {
-    match command.spec.handler {
-        Handler::Edit(_) | Handler::Each(..) => {
+    match group::edits_of(command) {
+        Some(_) => {
             let mut group = Group::default();
             group.add(command);
             loop {
@@ -85,8 +85,8 @@ async fn execute_alone(shared: &Shared, executor: &mut Executor, command: &DataC
                 group.proceed(&*shared.core, executor).await;
             }
         }
-        _ if command.spec.name == "copy" => copy(shared, executor, Transfer::parse(command.args())?).await,
-        _ => {
+        None if command.spec.name == "copy" => copy(shared, executor, Transfer::parse(command.args())?).await,
+        None => {
             let step = Step::Call(command.call.clone());
             transaction::execute(shared, executor, &step, std::slice::from_ref(command)).await
         }

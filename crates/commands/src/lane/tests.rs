@@ -1,0 +1,87 @@
+use jumpgate_types::redis::Words;
+
+use super::*;
+
+/// A lane with these commands, and its surroundings.
+struct Sender {
+    lane: Lane,
+    runs: OpenRuns,
+    now: Instant,
+}
+
+impl Sender {
+    fn new(lines: &[&str], is_unproven: bool) -> Self {
+        let mut lane = Lane::new("a".parse().expect("a key"));
+        for line in lines {
+            let step = Step::Call(line.split(' ').collect::<Words>().into());
+            lane.push(Queued { step, is_read: line.starts_with("GET"), is_unproven });
+        }
+        Self { lane, runs: OpenRuns::new(7), now: Instant::ZERO + Duration::from_secs(1) }
+    }
+
+    fn next(&mut self) -> Option<(Attempt, Arc<Run>, Option<Idempotency>)> {
+        let client = Client { access: &Access::ALL, protocol: Protocol::Resp2 };
+        let request = self.lane.poll_request(self.now, client, &mut self.runs)?;
+        let Operation::Run(attempt, run) = request.operation else { panic!("{request:?} is no run") };
+        Some((attempt, run, request.once))
+    }
+
+    fn reply(&mut self, count: usize) {
+        let replies = RunReplies { replies: Arc::new(vec![Reply::OK; count]), ..RunReplies::default() };
+        self.lane.on_answer(self.now, Ok(Response::Run(replies)), &mut self.runs);
+    }
+
+    fn fail(&mut self, error: fn(String) -> Error) {
+        self.now = self.now + self.lane.on_answer(self.now, Err(error("a test".to_owned())), &mut self.runs);
+    }
+
+    fn codes(&self) -> Vec<Option<ErrorCode>> {
+        let code = |reply: &Reply| if let Reply::Error(failure) = reply { Some(failure.code) } else { None };
+        self.lane.replies().iter().map(code).collect()
+    }
+}
+
+#[test]
+fn a_repeat_is_the_same_run_and_the_steps_that_are_left_make_a_new_one() {
+    let mut sender = Sender::new(&["INCR a", "INCR b", "INCR c"], false);
+    let (attempt, run, once) = sender.next().expect("a request");
+    assert_eq!((attempt, run.steps.len(), run.settled), (Attempt::First, 3, 0));
+    sender.fail(Error::OutcomeUnknown);
+    assert_eq!(sender.next(), Some((Attempt::Repeat, Arc::clone(&run), once)));
+    sender.reply(1);
+    let (attempt, rest, other) = sender.next().expect("a request");
+    assert_eq!((attempt, &rest.steps[..], rest.settled), (Attempt::First, &run.steps[1..], 1));
+    assert_ne!(once, other);
+}
+
+#[test]
+fn an_unknown_outcome_stays_unknown_after_later_refusals_but_not_for_reads() {
+    let mut sender = Sender::new(&["INCR a", "GET a"], false);
+    sender.next();
+    sender.fail(Error::OutcomeUnknown);
+    while sender.next().is_some() {
+        sender.fail(Error::NoQuorum);
+    }
+    assert_eq!(sender.codes(), [Some(ErrorCode::Unknown), Some(ErrorCode::Unavailable)]);
+}
+
+#[test]
+fn a_new_script_is_only_looked_up_at_the_next_primary() {
+    let mut sender = Sender::new(&["EVAL x 0"], true);
+    sender.next();
+    sender.fail(Error::OutcomeUnknown);
+    assert_eq!(sender.next().map(|(attempt, ..)| attempt), Some(Attempt::LookUp));
+    sender.reply(0);
+    assert_eq!((sender.next(), sender.codes()), (None, vec![Some(ErrorCode::Unavailable)]));
+}
+
+#[test]
+fn a_run_is_settled_when_it_and_all_before_it_are_answered_or_out_of_time() {
+    let (mut runs, at) = (OpenRuns::new(7), |seconds| Instant::ZERO + Duration::from_secs(seconds));
+    let [(first, _), (second, _)] = [runs.open(at(1), at(3)), runs.open(at(1), at(3))];
+    runs.close(second);
+    assert_eq!(runs.open(at(2), at(4)).1, 0);
+    runs.close(first);
+    assert_eq!(runs.open(at(2), at(9)).1, 2);
+    assert_eq!(runs.open(at(4), at(9)).1, 3);
+}
