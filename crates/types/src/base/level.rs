@@ -37,7 +37,8 @@ impl Level {
             ],
             Self::THIRD => &[
                 "transactions stay whole when a late copy takes over, also with three or more copies",
-                "Redis commands and scripts that keep an expiry keep it exactly",
+                "Redis commands, transactions and scripts run at the primary, and keep an expiry exactly",
+                "there are 16 databases, for the port `redis_standalone`, and keys may be any bytes",
                 "a full cache evicts the least recently used values, whichever node leads them",
             ],
             _ => &[],
