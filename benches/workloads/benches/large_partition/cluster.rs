@@ -140,13 +140,14 @@ impl Cluster {
         }
     }
 
-    /// Gives the primary these writes together. If they `are_marked`, they have idempotency keys like those of Redis clients.
+    /// Gives the primary these writes together. If they `are_marked`, most have idempotency keys of a gateway.
     pub fn write(&mut self, operations: Vec<Operation>, are_marked: bool) {
         let (first, mut done) = (self.writes.sent, 0);
         self.writes.sent += operations.len() as u64;
         self.input(self.primary(), |shard, now| {
             for (number, operation) in (first..).zip(operations) {
-                let once = are_marked.then(|| Idempotency::of_gateway(1, number));
+                // A partition takes fewer than 40,000 of them a second.
+                let once = (are_marked && number % 4 > 0).then(|| Idempotency::of_gateway(1, number));
                 match shard.handle_request(now, Request { once, ..Request::new(operation, 60_000) }) {
                     Submitted::Now(Ok(_)) => done += 1,
                     Submitted::Now(Err(error)) => panic!("a write was refused: {error}"),
