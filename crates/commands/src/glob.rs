@@ -17,11 +17,16 @@ enum Element {
 struct ByteSet([u128; 2]);
 
 impl Pattern {
-    /// Parses a pattern. Every text is one.
-    pub fn new(mut rest: &[u8]) -> Self {
+    /// Parses a pattern for the keys of the main key space, or for shorter texts. Every text is one.
+    pub fn new(text: &[u8]) -> Self {
+        Self::for_keys_of(limits::KEY_BYTES_MAX, text)
+    }
+
+    /// Parses a pattern for keys of at most `key_bytes_max`.
+    pub fn for_keys_of(key_bytes_max: usize, mut rest: &[u8]) -> Self {
         let (mut elements, mut bytes) = (Vec::new(), 0);
         // What needs more bytes than a key has matches no key, whatever follows.
-        while bytes <= limits::KEY_BYTES_MAX {
+        while bytes <= key_bytes_max {
             let element;
             (element, rest) = match rest {
                 [] => break,
@@ -36,6 +41,11 @@ impl Pattern {
             elements.push(element);
         }
         Self(elements)
+    }
+
+    /// How often [`Self::matches`] may compare one byte of its text: only what follows a star is tried again.
+    pub fn comparisons_per_byte(&self) -> usize {
+        self.0.iter().skip_while(|element| **element != Element::Star).count().max(1)
     }
 
     /// Whether it matches `text`, which is no longer than a key. The time is at most proportional to the square of that length.

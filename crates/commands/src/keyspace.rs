@@ -2,7 +2,7 @@
 //! all partitions, and the gateway lists it.
 
 use jumpgate_types::api::Key;
-use jumpgate_types::base::Blob;
+use jumpgate_types::base::{Blob, limits};
 use jumpgate_types::redis::{Failure, Reply};
 
 use crate::args::Args;
@@ -141,13 +141,13 @@ fn list(
     mut count: u32,
 ) -> Result<(Vec<Reply>, Option<Key>), Failure> {
     draft.spend(pattern.len() / 64, 0)?;
-    let (length, pattern, mut names) = (pattern.len(), Pattern::new(pattern), Vec::new());
+    let pattern = Pattern::for_keys_of(limits::DATABASE_KEY_BYTES_MAX, pattern);
+    let (comparisons, mut names) = (pattern.comparisons_per_byte(), Vec::new());
     loop {
         let keys;
         (keys, after) = draft.keys(prefix, after, count.min(SCANNED))?;
         for key in &keys {
-            // A pattern may compare each of its bytes with each byte of the name.
-            draft.spend(length * key.name().len() / 256, 0)?;
+            draft.spend(comparisons * key.name().len() / 256, 0)?;
             if pattern.matches(key.name()) {
                 draft.spend(0, size_of::<Reply>() + key.name().len())?;
                 names.push(Reply::Text(Blob::from(key.name())));
