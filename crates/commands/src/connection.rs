@@ -97,6 +97,8 @@ pub enum LocalCommand {
     Script(Vec<Blob>),
     /// `FUNCTION`
     Function(Vec<String>),
+    /// A command of a transaction with a wrong argument. It fails when its turn comes.
+    Invalid(Failure),
 }
 
 /// A command that changes the state of its connection.

@@ -32,6 +32,12 @@ pub fn add(left: &str, right: &str) -> Option<String> {
     sum.is_finite().then(|| sum.to_string())
 }
 
+/// Whether `text` is a decimal number or an infinity. Redis has another error for adding the latter.
+pub fn is_float(text: &str) -> bool {
+    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
+    float(text).is_some() || ["inf", "infinity"].iter().any(|word| unsigned.eq_ignore_ascii_case(word))
+}
+
 /// Parses a decimal number such as `3`, `-0.5` or `5.0e3`.
 pub fn float(text: &str) -> Option<f64> {
     let is_number = text.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b'.' | b'-' | b'+' | b'e' | b'E'));

@@ -7,7 +7,7 @@ use crate::args::Args;
 use crate::command::Fold;
 use crate::draft::Draft;
 use crate::edit::{Condition, Context, Edit, Expired, Expiry, Record, State};
-use crate::keys::invalid_time;
+use crate::keys::{invalid_time, milliseconds};
 use crate::number;
 use crate::table::{EVERY, FILL, GROW, Handler, ONE, PAIRS, READ, Spec, WRITE, row};
 
@@ -81,7 +81,7 @@ fn set_pair(args: Args<'_>, nth: usize) -> Edit {
 }
 
 fn parse_setex(args: Args<'_>, unit: i64, name: &str) -> Result<Edit, Failure> {
-    Ok(set(args.value(3), Condition::Always, Expiry::For(duration(args, 2, unit, name)?), SetReply::Ok))
+    Ok(set(args.value(3), Condition::Always, positive_expiry(args, 2, unit, Expiry::For, name)?, SetReply::Ok))
 }
 
 fn parse_decrby(args: Args<'_>) -> Result<Edit, Failure> {
@@ -91,7 +91,7 @@ fn parse_decrby(args: Args<'_>) -> Result<Edit, Failure> {
 
 fn parse_incrbyfloat(args: Args<'_>) -> Result<Edit, Failure> {
     let number = (args.get(2).len() <= number::TEXT_BYTES_MAX).then(|| args.text(2));
-    let number = number.filter(|number| number::float(number).is_some());
+    let number = number.filter(|number| number::is_float(number));
     edit(StringEdit::IncrByFloat(number.ok_or_else(|| Failure::generic("value is not a valid float"))?))
 }
 
@@ -112,26 +112,46 @@ fn parse_delex(args: Args<'_>) -> Result<Edit, Failure> {
     }
 }
 
-/// A positive number of milliseconds.
-fn duration(args: Args<'_>, nth: usize, unit: i64, name: &str) -> Result<u64, Failure> {
-    let ms = args.integer(nth)?.checked_mul(unit).filter(|ms| *ms > 0);
-    ms.and_then(|ms| u64::try_from(ms).ok()).ok_or_else(|| invalid_time(name))
+/// The time at `nth`, which counts `unit` milliseconds and must be positive.
+fn positive_expiry(
+    args: Args<'_>,
+    nth: usize,
+    unit: i64,
+    expiry: fn(u64) -> Expiry,
+    name: &str,
+) -> Result<Expiry, Failure> {
+    let ms = milliseconds(args, args.integer(nth)?, unit, expiry).filter(|ms| *ms > 0);
+    ms.map(expiry).ok_or_else(|| invalid_time(name))
 }
 
-/// An expiry option such as `EX 5` at `nth`. `None` for any other option.
-fn parse_expiry(args: Args<'_>, nth: usize, name: &str) -> Result<Option<Expiry>, Failure> {
-    let (unit, is_date) = match args.upper(nth).as_slice() {
-        b"EX" => (1000, false),
-        b"PX" => (1, false),
-        b"EXAT" => (1000, true),
-        b"PXAT" => (1, true),
-        _ => return Ok(None),
-    };
-    if nth + 1 >= args.count() {
-        return Err(Failure::syntax());
+/// Where the last option about the expiry stands. As in Redis, one may be repeated, and its time is judged after all options.
+#[derive(Default)]
+struct ExpiryOption(Option<usize>);
+
+impl ExpiryOption {
+    /// Takes the option at `nth` if it is `flag`, or one with a time such as `EX 5`. Returns how many arguments it has.
+    fn take(&mut self, args: Args<'_>, nth: usize, flag: &str) -> Result<Option<usize>, Failure> {
+        let length = match ["EX", "PX", "EXAT", "PXAT"].iter().any(|option| args.is(nth, option)) {
+            true => 2,
+            false if args.is(nth, flag) => 1,
+            false => return Ok(None),
+        };
+        let conflicts = self.0.replace(nth).is_some_and(|other| !args.get(other).eq_ignore_ascii_case(args.get(nth)));
+        if conflicts || nth + length > args.count() { Err(Failure::syntax()) } else { Ok(Some(length)) }
     }
-    let ms = duration(args, nth + 1, unit, name)?;
-    Ok(Some(if is_date { Expiry::Until(ms) } else { Expiry::For(ms) }))
+
+    /// The expiry that the command `name` asks for, if any.
+    fn parse(self, args: Args<'_>, name: &str) -> Result<Option<Expiry>, Failure> {
+        let Some(nth) = self.0 else { return Ok(None) };
+        Ok(Some(match args.upper(nth).as_slice() {
+            b"EX" => positive_expiry(args, nth + 1, 1000, Expiry::For, name)?,
+            b"PX" => positive_expiry(args, nth + 1, 1, Expiry::For, name)?,
+            b"EXAT" => positive_expiry(args, nth + 1, 1000, Expiry::Until, name)?,
+            b"PXAT" => positive_expiry(args, nth + 1, 1, Expiry::Until, name)?,
+            b"KEEPTTL" => Expiry::Keep,
+            _ => Expiry::Forever,
+        }))
+    }
 }
 
 /// `IFEQ value` or `IFNE value` at `nth`.
@@ -148,46 +168,35 @@ fn parse_condition(args: Args<'_>, nth: usize) -> Result<Condition, Failure> {
 }
 
 fn parse_set(args: Args<'_>) -> Result<Set, Failure> {
-    let (mut condition, mut chosen, mut reply) = (None, None, SetReply::Ok);
+    let (mut condition, mut expiry, mut reply) = (Condition::Always, ExpiryOption::default(), SetReply::Ok);
     let mut nth = 3;
     while nth < args.count() {
-        if let Some(expiry) = parse_expiry(args, nth, "set")? {
-            if chosen.replace(expiry).is_some() {
+        if let Some(length) = expiry.take(args, nth, "KEEPTTL")? {
+            nth += length;
+        } else if args.is(nth, "GET") {
+            (reply, nth) = (SetReply::OldValue, nth + 1);
+        } else {
+            let (new, length) = match args.upper(nth).as_slice() {
+                b"NX" => (Condition::Missing, 1),
+                b"XX" => (Condition::Present, 1),
+                _ => (parse_condition(args, nth)?, 2),
+            };
+            if condition != Condition::Always && condition != new {
                 return Err(Failure::syntax());
             }
-            nth += 2;
-            continue;
+            (condition, nth) = (new, nth + length);
         }
-        let is_again = match args.upper(nth).as_slice() {
-            b"GET" => {
-                reply = SetReply::OldValue;
-                false
-            }
-            b"KEEPTTL" => chosen.replace(Expiry::Keep).is_some(),
-            b"NX" => condition.replace(Condition::Missing).is_some(),
-            b"XX" => condition.replace(Condition::Present).is_some(),
-            _ => {
-                let is_again = condition.replace(parse_condition(args, nth)?).is_some();
-                nth += 1;
-                is_again
-            }
-        };
-        if is_again {
-            return Err(Failure::syntax());
-        }
-        nth += 1;
     }
-    let (condition, expiry) = (condition.unwrap_or_default(), chosen.unwrap_or(Expiry::Forever));
+    let expiry = expiry.parse(args, "set")?.unwrap_or(Expiry::Forever);
     Ok(Set { value: args.value(2), condition, expiry, reply })
 }
 
 fn parse_getex(args: Args<'_>) -> Result<Expiry, Failure> {
-    match args.count() {
-        2 => Ok(Expiry::Keep),
-        3 if args.upper(2) == b"PERSIST" => Ok(Expiry::Forever),
-        4 => parse_expiry(args, 2, "getex")?.ok_or_else(Failure::syntax),
-        _ => Err(Failure::syntax()),
+    let (mut expiry, mut nth) = (ExpiryOption::default(), 2);
+    while nth < args.count() {
+        nth += expiry.take(args, nth, "PERSIST")?.ok_or_else(Failure::syntax)?;
     }
+    Ok(expiry.parse(args, "getex")?.unwrap_or(Expiry::Keep))
 }
 
 // ---- effects --------------------------------------------------------------------------------------------------------
@@ -402,8 +411,7 @@ fn add(state: &mut State, number: i64, context: Context) -> Result<Reply, Failur
 fn add_float(state: &mut State, number: &str, context: Context) -> Result<Reply, Failure> {
     let before = state.record.as_ref().map_or(&b"0"[..], |record| &record.value);
     let before = Some(before).filter(|before| before.len() <= number::TEXT_BYTES_MAX);
-    let before =
-        before.and_then(|before| std::str::from_utf8(before).ok()).filter(|before| number::float(before).is_some());
+    let before = before.and_then(|before| std::str::from_utf8(before).ok()).filter(|before| number::is_float(before));
     let before = before.ok_or_else(|| Failure::generic("value is not a valid float"))?;
     let sum = number::add(before, number);
     let sum = sum.ok_or_else(|| Failure::generic("increment would produce NaN or Infinity"))?;

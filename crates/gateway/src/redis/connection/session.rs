@@ -121,6 +121,7 @@ impl Session {
             return Admission::Reply(None, self.refuse(command::unknown(args.get(0))));
         };
         let checked = command::parse(spec, args)
+            .or_else(|failure| self.defer(spec, args, failure))
             .and_then(|command| self.authorize(&command).and_then(|()| self.check_database(spec)).map(|()| command));
         let command = match checked {
             Ok(command) => command,
@@ -145,6 +146,12 @@ impl Session {
                 }
             }
         }
+    }
+
+    /// As in Redis, a wrong argument at the standalone port fails only its own command of a transaction.
+    fn defer(&self, spec: &Spec, args: Args<'_>, failure: Failure) -> Result<Command, Failure> {
+        let waits = self.multi.is_some() && self.port == Port::Standalone && spec.takes(args.count());
+        if waits && spec.name != "watch" { Ok(Command::Local(LocalCommand::Invalid(failure))) } else { Err(failure) }
     }
 
     /// Adds a command to the transaction.

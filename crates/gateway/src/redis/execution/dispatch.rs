@@ -103,6 +103,7 @@ impl Executor {
             LocalCommand::Ping(Some(text)) | LocalCommand::Echo(text) => Ok(Reply::Text(text)),
             LocalCommand::Script(args) => self.script(shared, &args).await,
             LocalCommand::Function(args) => scripting::function(&args),
+            LocalCommand::Invalid(failure) => Err(failure),
             LocalCommand::Role => {
                 Ok(Reply::List(vec![Reply::fixed("master"), Reply::Number(0), Reply::List(Vec::new())]))
             }
