@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Runs real Redis clients against a cluster of three processes, while a node is killed.
+# Compares a cluster of three processes with a real redis-server, and runs real Redis clients against it while a node is killed.
 #
 #     bash tests/redis_clients.sh [JUMPGATE]        (target/debug/jumpgate)
 #
 # It installs redis-py, Django and cachelib from PyPI into a temporary folder. It also needs redis-cli, redis-benchmark and
-# redis-server (Debian package redis-tools), and compares the server's answers with the cluster's.
+# redis-server 7.0 (Debian package redis-tools), and Laravel (php-cli, php-redis, php-laravel-framework).
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -12,6 +12,10 @@ jumpgate=$(realpath "${1:-target/debug/jumpgate}")
 packages=(redis==8.2.1 Django==5.2.20 cachelib==0.17.2)
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
+
+export PYTHONDONTWRITEBYTECODE=1
+python3 tests/redis_clients/compare.py "$jumpgate"
+python3 tests/redis_clients/laravel.py "$jumpgate"
 
 python3 -m venv "$work/venv"
 "$work/venv/bin/pip" install -q --disable-pip-version-check "${packages[@]}"

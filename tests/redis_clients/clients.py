@@ -1,16 +1,11 @@
 """Runs real Redis clients against a cluster of three processes. See tests/redis_clients.sh."""
 
 import asyncio
-import pathlib
-import random
 import shutil
-import signal
-import socket
 import subprocess
 import sys
 import threading
 import time
-import urllib.request
 
 import redis
 import redis.asyncio
@@ -19,8 +14,7 @@ from redis.backoff import ConstantBackoff, NoBackoff
 from redis.cluster import RedisCluster
 from redis.retry import Retry
 
-sys.path.insert(0, str(pathlib.Path(__file__).parent))
-import beside
+from servers import Cluster
 
 # Seconds from the start of the load: its end, and when a node is killed and restarted.
 DAY = 12.0
@@ -29,79 +23,8 @@ BACK_AT = 6.0
 # Another node is then paused for so long.
 PAUSED_AT = 9.0
 PAUSED_FOR = 0.5
-PATIENCE = 60.0
 # The longest time for an answer. After it libraries give up, and some send the command again.
 ANSWER_MAX = 6.0
-
-
-def free_port():
-    """A port such that the next three ports are free, and the others that `dev --print-config` uses, too."""
-    while True:
-        first = random.randrange(10_000, 28_000)
-        sockets = []
-        try:
-            for above in (1, 41, 61, 1001, 2001):
-                for port in range(first + above, first + above + 3):
-                    sockets.append(socket.socket())
-                    sockets[-1].bind(("127.0.0.1", port))
-            return first
-        except OSError:
-            continue
-        finally:
-            for one in sockets:
-                one.close()
-
-
-class Cluster:
-    """Three nodes, one process each."""
-
-    def __init__(self, program, work):
-        self.program, self.work, self.first = program, pathlib.Path(work), free_port()
-        printed = subprocess.run(
-            [program, "dev", "--print-config", "--port", str(self.first)], check=True, capture_output=True
-        )
-        (self.work / "cluster.toml").write_bytes(printed.stdout)
-        self.nodes = {}
-        for node in (1, 2, 3):
-            self.start(node)
-        try:
-            for node in (1, 2, 3):
-                self.wait(node, "/readyz/copies")
-        except BaseException:
-            self.stop()
-            raise
-
-    def start(self, node):
-        log = open(self.work / f"n{node}.log", "ab")
-        command = [self.program, "serve", "--config", str(self.work / "cluster.toml"), "--node", f"n{node}"]
-        self.nodes[node] = subprocess.Popen(command, stdout=log, stderr=log)
-
-    def wait(self, node, path):
-        end = time.monotonic() + PATIENCE
-        while True:
-            try:
-                return urllib.request.urlopen(f"http://127.0.0.1:{self.first + node}{path}", timeout=2).read()
-            except OSError:
-                if time.monotonic() > end:
-                    raise
-                time.sleep(0.05)
-
-    def kill(self, node):
-        self.nodes[node].kill()
-        self.nodes[node].wait()
-
-    def pause(self, node, seconds):
-        self.nodes[node].send_signal(signal.SIGSTOP)
-        time.sleep(seconds)
-        self.nodes[node].send_signal(signal.SIGCONT)
-
-    def redis_port(self, node):
-        return self.first + 40 + node
-
-    def stop(self):
-        for process in self.nodes.values():
-            process.kill()
-            process.wait()
 
 
 class Counted:
@@ -308,7 +231,6 @@ def main():
     program, work = sys.argv[1:]
     cluster = Cluster(program, work)
     try:
-        beside.compare(cluster.redis_port(3), work)
         with_tools(cluster)
         ordinary_day(cluster)
     finally:

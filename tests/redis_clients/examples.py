@@ -1,13 +1,10 @@
-"""Sends the same commands to a real redis-server and to a cluster, and compares the answers."""
+"""Commands that the comparison sends before its random ones. `|` separates them."""
 
-import shutil
-import socket
-import subprocess
-import time
+import codecs
+import shlex
 
-# `|` separates commands. Of an error only the first word is compared, because the sentences differ.
 COMMANDS = r"""
-PING | PING hi | ECHO hi | SELECT 0 | SELECT 99 | SELECT x
+PING | PING hi | ECHO hi | SELECT 99 | SELECT x | SELECT 0
 SET a 1 | GET a | GET nope | SET a 2 NX | SET a 2 XX | SET a 3 GET | SET new 1 NX GET | SET a 4 NX GET
 SET a 1 EX 100 | TTL a | SET a 2 KEEPTTL | TTL a | SET a 3 | TTL a | SET a 1 EX 0 | SET a 1 EX x | SET a 1 EX | SET a 1 NX XX
 SET a 1 PX 5000 EX 5 | SET a 1 EXAT 4102444800 | EXPIRETIME a | SET gone 1 PXAT 5 | GET gone | SET a 1 FOO
@@ -40,60 +37,30 @@ EVAL_RO return(redis.call('del',KEYS[1])) 1 l | EVAL_RO return(redis.call('exist
 SCRIPT LOAD return(5) | EVALSHA 4177b9f03a279722f8242b11a78885211e494dcd 0 | SCRIPT EXISTS abc | SCRIPT FLUSH | SCRIPT KILL | DEL l
 CLIENT SETNAME me | CLIENT GETNAME | CLIENT SETNAME | CLIENT FOO | CLIENT NO-EVICT on | CONFIG GET save | CONFIG GET nothing
 COMMAND GETKEYS MSET a 1 b 2 | COMMAND GETKEYS GET | COMMAND INFO nothing | WAIT x 0 | FOO | GET | GET a b
-HELLO 9 | HELLO 3 FOO | AUTH a b c d | OBJECT | FLUSHALL FOO | FLUSHALL | DBSIZE | RANDOMKEY | KEYS * | RESET | CLIENT GETNAME
+HELLO 9 | HELLO 3 FOO | AUTH a b c d | FLUSHALL FOO | FLUSHALL | DBSIZE | RANDOMKEY | KEYS * | RESET | CLIENT GETNAME
 """
+# Scripts, and keys that are no text.
+COMMANDS += r"""
+COMMAND GETKEYS EVAL x 2 k1 k2 a | COMMAND GETKEYS EVAL_RO "return 1" 1 k | SCRIPT LOAD "return ("
+EVAL "#!lua flags=no-writes\nreturn 1" 0 | EVAL "error(redis.error_reply('LIMIT reached'))" 0 | EVAL "return {map = {a = 1}}" 0
+EVAL "return redis.call('ping')" 0 | EVAL "return cjson.encode(cjson.decode(ARGV[1]))" 0 [1]
+EVAL "return select(2, pcall(error, 'x'))" 0 | SET "\xac\xed\x00\x05k" v | SET "" v
+SET a 1 EX x EX 9000 GET GET XX XX | TTL a | SET a 1 EX 0 KEEPTTL | GETEX a PERSIST PERSIST | INCRBYFLOAT a inf
+"""
+STANDALONE = r"""
+EVAL "local owner = 'me' return onwer" 0 | SELECT 1 | SET a 1 | SELECT 15 | SET a 2 | FLUSHDB | SELECT 1 | GET a | RESET | GET a
+PEXPIRE a 9223372036854775807 | EXPIRE a -9223372036854775808 | SETEX a 9223372036854775 1 | SET a 1 PXAT 9223372036854775807
+MULTI | SET a 1 | MSET a 1 b | SELECT 16 | PING 1 2 | EVAL return(1) x | INCR a | EXEC
+"""
+STANDALONE += "MSET {0}x 1 {0}y 2 | KEYS {0}? | KEYS {0}[x] | KEYS ?{0}".format("L" * 65535)
 
 
-class Connection:
-    def __init__(self, port):
-        self.socket = socket.create_connection(("127.0.0.1", port), timeout=10)
-        self.file = self.socket.makefile("rb")
-
-    def ask(self, words):
-        parts = [b"$%d\r\n%s\r\n" % (len(word), word) for word in (word.encode() for word in words)]
-        self.socket.sendall(b"*%d\r\n%s" % (len(parts), b"".join(parts)))
-        return self.answer()
-
-    def answer(self):
-        line = self.file.readline()[:-2].decode()
-        kind, rest = line[:1], line[1:]
-        if kind == "-":
-            return f"-{rest.split(' ')[0]}"
-        if kind in "$*" and int(rest) < 0:
-            return None
-        if kind == "$":
-            return self.file.read(int(rest) + 2)[:-2]
-        if kind == "*":
-            return [self.answer() for _ in range(int(rest))]
-        return line
+def lines(mode):
+    """The words of each command of each line."""
+    text = COMMANDS + (STANDALONE if mode == "standalone" else "")
+    return [[words(command) for command in line.split(" | ")] for line in text.splitlines() if line]
 
 
-def compare(port, work):
-    # Debian's package redis-tools has the server under another name.
-    program = shutil.which("redis-server") or shutil.which("redis-check-rdb")
-    if not program:
-        raise SystemExit("redis-server isn't installed (Debian package redis-tools)")
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        real_port = free.getsockname()[1]
-    settings = ["--port", str(real_port), "--bind", "127.0.0.1", "--save", "", "--dir", work]
-    server = subprocess.Popen(["redis-server", *settings], executable=program, stdout=subprocess.DEVNULL)
-    try:
-        for _ in range(500):
-            try:
-                real = Connection(real_port)
-                break
-            except OSError:
-                time.sleep(0.01)
-        ours = Connection(port)
-        commands = [command.split() for line in COMMANDS.strip().splitlines() for command in line.split(" | ")]
-        differences = []
-        for words in commands:
-            answers = [side.ask(words) for side in (real, ours)]
-            if answers[0] != answers[1]:
-                differences.append(f"{' '.join(words)}: redis {answers[0]}, jumpgate {answers[1]}")
-        assert not differences, "\n".join(differences)
-        print(f"{len(commands)} commands are answered as by redis-server")
-    finally:
-        server.kill()
-        server.wait()
+def words(command):
+    parts = shlex.split(command) if '"' in command else command.split()
+    return [codecs.decode(part, "unicode_escape").encode("latin-1") for part in parts]

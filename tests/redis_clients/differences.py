@@ -1,0 +1,90 @@
+"""Every deliberate difference from redis-server 7.0 that the comparison meets. docs/redis.md has them for users.
+
+The histories leave out what is refused by name, such as keys of several slots or databases together, and the numbers that
+INCRBYFLOAT reads or rounds otherwise than C's `long double`. A stand-in is what the real server gets instead of a command.
+"""
+
+import re
+
+# A time to live is cut to 100 years.
+TTL_MS_MAX = 100 * 366 * 86_400_000
+
+# A script that fails writes nothing. For a call with this stand-in, the real server's keys are put back if it fails.
+UNDONE = ["undone if it fails"]
+
+# Errors in words of our own: a pattern for Redis' text, and one for ours. All others must be the same to the letter.
+OWN_WORDS = [
+    (r"ERR unknown command '(\w+)', with args .*", r"ERR unknown command '\w+'[;:] .*"),
+    (r"ERR DB index is out of range(.*)", r"ERR DB index is out of range: there is one database.*"),
+    (r"ERR string exceeds maximum allowed size.*", r"ERR the value would have \d+ bytes; at most \d+ are allowed.*"),
+    (r"ERR (unknown subcommand|wrong number of arguments for '\w+\|).*", r"ERR (unknown subcommand|invalid number of arguments).*"),
+    (r"ERR Syntax error in HELLO option .*", r"ERR syntax error"),
+    (r"NOPROTO .*", r"NOPROTO .*"),
+]
+
+
+def is_same_line(real, ours):
+    """Whether two errors or statuses mean the same. Ours are UTF-8, with U+FFFD for other bytes."""
+    if real.kind != ours.kind or real.kind not in "+-":
+        return False
+    in_own_words = (re.fullmatch(theirs, real.error, re.S) and re.fullmatch(own, ours.error, re.S) for theirs, own in OWN_WORDS)
+    return real.value.decode(errors="replace").encode() == ours.value or any(in_own_words)
+
+
+def is_deliberate(words, real, ours):
+    """Whether the replies to `words` differ on purpose, though the effects don't."""
+    if ends_before_value(words) and real.kind == "$":
+        return len(real.value) == 1 and ours.value == b""
+    if words[0] == b"GETEX" and real.value in (None, b"") and real.kind in "$_":
+        # A wrong time is an error also if the key is missing.
+        return bool(re.fullmatch("ERR (invalid expire time|value is not an integer).*", ours.error))
+    if words[:2] == [b"COMMAND", b"INFO"]:
+        # The nil for an unknown command is that of a list.
+        return (real.value, ours.value) == ([("$", None)], [("*", None)])
+    return False
+
+
+def is_saturated(mode, real, ours):
+    """At the cluster port, a script's number beyond 64 bits is the largest integer, and NaN is 0. Redis has the smallest."""
+    return mode != "standalone" and real == (":", b"%d" % -(2**63)) and ours in [(":", b"%d" % (2**63 - 1)), (":", b"0")]
+
+
+def ends_before_value(words):
+    """GETRANGE with an end before the first byte gives an empty string, not that byte."""
+    return words[0] in (b"GETRANGE", b"SUBSTR") and len(words) == 4 and re.fullmatch(rb"-([2-9]|\d\d+)", words[3])
+
+
+def overflowing_times(is_standalone):
+    """Times that Redis refuses. The cluster port takes them for 100 years, or for the past."""
+    return [2**63 - 1, (2**63 - 1) // 1000, -(2**63), -(2**63 // 1000) - 2] if is_standalone else []
+
+
+def after_refused_select(is_standalone):
+    """At the cluster port, FLUSHDB is refused after a refused SELECT, until SELECT 0."""
+    return [] if is_standalone else [["SELECT", 0]]
+
+
+def is_left_out_of_scripts(words):
+    """Within a script's reply, a deliberate difference couldn't be told from others."""
+    has_wrong_time = words[0] == b"GETEX" and any(not re.fullmatch(rb"(?i)[EP]X(AT)?|PERSIST|[1-9]\d{0,14}", it) for it in words[2:])
+    return ends_before_value(words) or has_wrong_time
+
+
+def refuses_transaction(mode, real_alone, ours):
+    """At the cluster port, a wrong argument refuses its transaction, with the error that Redis has for the command alone."""
+    return mode != "standalone" and (real_alone == ours or is_same_line(real_alone, ours))
+
+
+def as_script(words):
+    """What DELEX, DELIFEQ and SET with IFEQ or IFNE mean. Redis 7 doesn't have them."""
+    name, key, *rest = words
+    if name == b"SET":
+        value, condition, other, *options = rest
+        act = "return redis.call('set', KEYS[1], unpack(ARGV, 3))"
+        otherwise = "old" if b"GET" in map(bytes.upper, options) else "false"
+        arguments = [condition, other, value, *options]
+    else:
+        act, otherwise = "return redis.call('del', KEYS[1])", "0"
+        arguments = [b"IFEQ", *rest] if name == b"DELIFEQ" else rest
+    holds = "#ARGV == 0 or (old == ARGV[2]) == (ARGV[1] == 'IFEQ')"
+    return [b"EVAL", f"local old = redis.call('get', KEYS[1]) if {holds} then {act} end return {otherwise}", 1, key, *arguments]

@@ -1,0 +1,133 @@
+"""Starts a cluster of three processes, and a real redis-server."""
+
+import contextlib
+import os
+import pathlib
+import random
+import shutil
+import signal
+import socket
+import subprocess
+import tempfile
+import time
+import urllib.request
+
+PATIENCE = 60.0
+# However busy the machine is, no node is declared down.
+NO_FAILOVER = '[timing]\nheartbeat = "100ms"\nelection = "2s"\nlease = "1800ms"\ndown = "30s"\n'
+
+
+def free_port():
+    """A port such that the next three ports are free, and the others that `dev --print-config` uses, too."""
+    while True:
+        first = random.randrange(10_000, 28_000)
+        sockets = []
+        try:
+            for above in (1, 41, 61, 1001, 2001):
+                for port in range(first + above, first + above + 3):
+                    sockets.append(socket.socket())
+                    sockets[-1].bind(("127.0.0.1", port))
+            return first
+        except OSError:
+            continue
+        finally:
+            for one in sockets:
+                one.close()
+
+
+class Cluster:
+    """Three nodes, one process each. A cluster for tests without faults is small and patient."""
+
+    def __init__(self, program, work, has_faults=True):
+        self.program, self.work, self.first = program, pathlib.Path(work), free_port()
+        printed = subprocess.run(
+            [program, "dev", "--print-config", "--port", str(self.first)], check=True, capture_output=True
+        )
+        settings = printed.stdout.decode()
+        if not has_faults:
+            settings = settings.replace("partitions = 4096", "partitions = 64") + NO_FAILOVER
+        (self.work / "cluster.toml").write_text(settings)
+        self.nodes = {}
+        for node in (1, 2, 3):
+            self.start(node)
+        try:
+            for node in (1, 2, 3):
+                self.wait(node, "/readyz/copies")
+        except BaseException:
+            self.stop()
+            raise
+
+    def start(self, node):
+        log = open(self.work / f"n{node}.log", "ab")
+        command = [self.program, "serve", "--config", str(self.work / "cluster.toml"), "--node", f"n{node}"]
+        self.nodes[node] = subprocess.Popen(command, stdout=log, stderr=log)
+
+    def wait(self, node, path):
+        end = time.monotonic() + PATIENCE
+        while True:
+            try:
+                return urllib.request.urlopen(f"http://127.0.0.1:{self.first + node}{path}", timeout=2).read()
+            except OSError:
+                if time.monotonic() > end:
+                    raise
+                time.sleep(0.05)
+
+    def kill(self, node):
+        self.nodes[node].kill()
+        self.nodes[node].wait()
+
+    def pause(self, node, seconds):
+        self.nodes[node].send_signal(signal.SIGSTOP)
+        time.sleep(seconds)
+        self.nodes[node].send_signal(signal.SIGCONT)
+
+    def redis_port(self, node):
+        return self.first + 40 + node
+
+    def standalone_port(self, node):
+        return self.first + 60 + node
+
+    def stop(self):
+        for process in self.nodes.values():
+            process.kill()
+            process.wait()
+
+
+class RealServer:
+    """A redis-server without persistence."""
+
+    def __init__(self, work):
+        # Debian's package redis-tools has the server under another name.
+        program = shutil.which("redis-server") or shutil.which("redis-check-rdb")
+        if not program:
+            raise SystemExit("redis-server isn't installed (Debian package redis-tools)")
+        self.port = free_port() + 1
+        command = ["redis-server", "--port", str(self.port), "--bind", "127.0.0.1", "--save", "", "--dir", work]
+        # Its scripts compare strings by the locale.
+        environment = {**os.environ, "LC_ALL": "C"}
+        self.process = subprocess.Popen(command, executable=program, stdout=subprocess.DEVNULL, env=environment)
+        end = time.monotonic() + PATIENCE
+        while True:
+            try:
+                socket.create_connection(("127.0.0.1", self.port)).close()
+                return
+            except OSError:
+                if time.monotonic() > end:
+                    self.stop()
+                    raise
+                time.sleep(0.01)
+
+    def stop(self):
+        self.process.kill()
+        self.process.wait()
+
+
+@contextlib.contextmanager
+def side_by_side(program):
+    """A real server, and a cluster without faults."""
+    with tempfile.TemporaryDirectory() as work, contextlib.ExitStack() as stack:
+        real = RealServer(work)
+        stack.callback(real.stop)
+        cluster = Cluster(program, work, has_faults=False)
+        stack.callback(cluster.stop)
+        yield real, cluster
