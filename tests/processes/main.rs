@@ -15,6 +15,7 @@
 //! | `secrets` | secrets that are replaced under load, and many connections without a secret |
 //! | `keep` | a planned stop of all nodes, which loses nothing |
 //! | `stops` | stopping nodes that have the last copies |
+//! | `transactions` | transfers by Redis clients under overlapping faults |
 //! | `viewers` | a viewer of the feed that reads too slowly |
 //!
 //! No test asserts how long something takes. Each waits until it has happened.
@@ -32,4 +33,5 @@ mod service;
 mod start;
 mod stops;
 mod traffic;
+mod transactions;
 mod viewers;

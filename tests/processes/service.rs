@@ -312,7 +312,7 @@ fn nodes_continue_although_their_output_is_not_read() {
         let shell = format!("{fill}; exec \"$@\" 1>&3 2>&3");
         let prefix = ["sh", "-c", &shell, "sh"].map(str::to_owned).to_vec();
         let environment = vec![("PATH".to_owned(), "/usr/bin:/bin".to_owned())];
-        cluster.start_by(node, Start { prefix, environment });
+        cluster.start_by(node, Start { prefix, environment, ..Start::default() });
         cluster.spawn(node);
     }
     cluster.wait_until_whole();

@@ -24,8 +24,8 @@
 //! | `chaos` | random faults, with a host for each node |
 //! | `pauses` | nodes are paused, and another one is killed meanwhile |
 //! | `transactions` | faults overlap while Redis clients transfer, count and lock |
-//! | `bank` | those clients, and what must hold for them |
-//! | `redis` | a client of Redis' protocol |
+//! | `upgrade` | the same clients while a release is replaced, and the databases afterwards |
+//! | `large` | a failover, a new copy and `FLUSHDB` with millions of keys in one database |
 //! | `soak` | a long load with faults, in which nothing may grow |
 //! | `expiry` | many keys expire at once |
 //! | `crowd` | two thousand slow clients |
@@ -49,7 +49,6 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use report::{Row, Verdict};
 use steal::Ticks;
 
-mod bank;
 mod chaos;
 mod churn;
 mod crowd;
@@ -60,6 +59,7 @@ mod full;
 mod heal;
 mod isolate;
 mod kept;
+mod large;
 mod life;
 mod members;
 mod namespaces;
@@ -67,7 +67,6 @@ mod network;
 mod orderly;
 mod pauses;
 use jumpgate_testing::processes;
-mod redis;
 mod report;
 mod slow;
 mod soak;
@@ -75,6 +74,7 @@ mod stage;
 mod steal;
 mod too_many;
 mod transactions;
+mod upgrade;
 mod viewers;
 mod vitals;
 
@@ -305,12 +305,25 @@ enum Scenario {
         mebibytes: usize,
     },
     /// Transfer, count and lock over Redis' protocol, while a second fault comes before the first has healed.
-    Transactions {
-        #[arg(long, default_value_t = 600)]
-        seconds: u64,
-        /// Number of partitions. An unoptimized program needs few, such as 64.
-        #[arg(long, default_value_t = stage::PARTITIONS)]
-        partitions: u16,
+    Transactions(transactions::Options),
+    /// Upgrade a cluster of an earlier release under Redis clients. Then use a database, cause faults, and stop all nodes.
+    Upgrade {
+        /// The program of that release.
+        old: PathBuf,
+        /// Rounds of overlapping faults after the upgrade.
+        #[arg(long, default_value_t = 10)]
+        rounds: usize,
+        /// Acknowledged writes between two steps.
+        #[arg(long, default_value_t = 2000)]
+        writes: u64,
+    },
+    /// Measure a failover, a new copy and FLUSHDB with millions of keys in one database.
+    LargeDatabase {
+        /// Ten million need about 8 GiB.
+        #[arg(long, default_value_t = 10_000_000)]
+        keys: usize,
+        #[arg(long, default_value_t = 3)]
+        rounds: usize,
     },
     /// Run load with faults for long. Neither memory nor descriptors may rise.
     Soak {
@@ -438,7 +451,9 @@ impl Scenario {
             Self::SlowBackup { seconds } => slow::backup(time(seconds), seed),
             Self::Chaos { minutes } => chaos::run(time(60 * minutes), seed),
             Self::Pauses { minutes, mebibytes } => pauses::run(time(60 * minutes), mebibytes, seed),
-            Self::Transactions { seconds, partitions } => transactions::run(time(seconds), partitions, seed),
+            Self::Transactions(ref options) => transactions::run(options, seed),
+            Self::Upgrade { ref old, rounds, writes } => upgrade::run(old, rounds, writes, seed),
+            Self::LargeDatabase { keys, rounds } => large::run(keys, rounds),
             Self::Soak { minutes } => soak::run(time(60 * minutes), seed),
             Self::Expiry { keys } => expiry::run(keys, seed),
             Self::Crowd { clients, seconds } => crowd::run(clients, time(seconds), seed),
@@ -473,7 +488,9 @@ impl Scenario {
             Self::SlowBackup { .. } => "slow backup",
             Self::Chaos { .. } => "chaos",
             Self::Pauses { .. } => "pauses",
-            Self::Transactions { .. } => "transactions",
+            Self::Transactions(_) => "transactions",
+            Self::Upgrade { .. } => "upgrade",
+            Self::LargeDatabase { .. } => "large database",
             Self::Soak { .. } => "soak",
             Self::Expiry { .. } => "expiry",
             Self::Crowd { .. } => "crowd",

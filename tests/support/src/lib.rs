@@ -2,11 +2,13 @@
 
 #![allow(missing_docs, reason = "only tests use it, and its names say enough")]
 
+pub mod bank;
 pub mod feed;
 pub mod history;
 pub mod http;
 pub mod load;
 pub mod mock_core;
+pub mod overlap;
 pub mod processes;
 pub mod raw_http;
 pub mod relay;

@@ -52,6 +52,8 @@ const BLOCK_PORTS: u16 = 100;
 const PRINTED_BLOCKS: [u16; 3] = [0, 1000 / BLOCK_PORTS, 2000 / BLOCK_PORTS];
 const FIRST_PORT: u16 = 10_000;
 const BLOCKS: u16 = 200;
+/// How far a node's cluster port for Redis clients is above its gateway.
+const REDIS_ABOVE: u16 = 20;
 /// How far a node's standalone port is above its gateway, as with `jumpgate dev`.
 const REDIS_STANDALONE_ABOVE: u16 = 60;
 
@@ -97,6 +99,13 @@ impl PortBlock {
     }
 }
 
+/// Gives each node of a [`Cluster`] a cluster port for Redis clients.
+pub fn add_redis(config: &mut Config) {
+    for node in &mut config.nodes {
+        node.redis = Some(Address { port: node.gateway.port + REDIS_ABOVE, ..node.gateway.clone() });
+    }
+}
+
 /// Gives each node of a [`Cluster`] a standalone port. Released programs refuse the setting, so it is no default.
 pub fn add_redis_standalone(config: &mut Config) {
     for node in &mut config.nodes {
@@ -129,13 +138,6 @@ fn binary() -> PathBuf {
 /// The program, without this process's environment.
 pub fn program(arguments: &[&str]) -> Command {
     clean(Command::new(binary()), arguments)
-}
-
-/// The same, started by another program. `prefix` is that program with its arguments.
-fn program_below(prefix: &[String], arguments: &[&str]) -> Command {
-    let mut command = Command::new(&prefix[0]);
-    command.args(&prefix[1..]).arg(binary());
-    clean(command, arguments)
 }
 
 fn clean(mut command: Command, arguments: &[&str]) -> Command {
@@ -201,6 +203,8 @@ pub fn contents(prefix: &str, count: usize) -> Contents {
 /// How to start a node's process.
 #[derive(Clone, Debug, Default)]
 pub struct Start {
+    /// The program of another release, instead of the one under test.
+    pub program: Option<PathBuf>,
     /// The program that starts it, with arguments; empty to start it directly.
     pub prefix: Vec<String>,
     /// Its environment. It has no other variables.
@@ -275,8 +279,11 @@ impl Cluster {
         let file = if own.exists() { own } else { self.scratch.file("cluster.toml") };
         let file = file.to_str().expect("a path of text");
         let arguments = ["serve", "--config", file, "--node", &self.config.nodes[node].id];
-        let Start { prefix, environment } = &self.starts[node];
-        let mut command = if prefix.is_empty() { program(&arguments) } else { program_below(prefix, &arguments) };
+        let Start { program, prefix, environment } = &self.starts[node];
+        let mut words = prefix.iter().map(PathBuf::from).chain([program.clone().unwrap_or_else(binary)]);
+        let mut command = Command::new(words.next().expect("there is a program"));
+        command.args(words);
+        let mut command = clean(command, &arguments);
         command.envs(environment.iter().map(|(name, value)| (name, value)));
         command
     }
@@ -329,6 +336,11 @@ impl Cluster {
     /// The port of a node's gateway.
     pub fn port(&self, node: usize) -> u16 {
         self.config.nodes[node].gateway.port
+    }
+
+    /// The cluster port of a node for Redis clients, after [`add_redis`].
+    pub fn redis_port(&self, node: usize) -> u16 {
+        self.config.nodes[node].redis.as_ref().expect("the node has a port for Redis clients").port
     }
 
     /// The standalone port of a node, after [`add_redis_standalone`].

@@ -1,24 +1,43 @@
 //! Accounts, counters and locks over Redis' protocol, and what must hold for them whatever fails.
 //!
-//! Without a quorum, a node answers reads from a copy that may be old, and doesn't say so. So where a check needs the
-//! newest value, the value is read together with a write.
+//! Without a quorum, the cluster port answers reads from a copy that may be old, and doesn't say so. So where a check needs
+//! the newest value, the value is read together with a write.
+//!
+//! | file | what it holds |
+//! |---|---|
+//! | `mod` | the bank, its counters and locks |
+//! | `transfers` | transfers and audits |
+//! | `journal` | that each transfer is executed as often as its client was told |
+//! | `clients` | the threads that do all this, and a `SCAN` |
+//! | `redis` | a client of Redis' protocol |
+
+mod clients;
+mod journal;
+pub mod redis;
+mod transfers;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard};
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+pub use clients::Clients;
+use journal::Journal;
+pub use journal::Transfer;
 use jumpgate_types::base::Rng;
+use redis::{Failure, Redis, Reply};
+pub use transfers::{Audit, Method};
 
-use super::redis::{Failure, Redis, Reply};
+use crate::processes::{Cluster, until};
 
+/// Groups of keys that change together: enough for every pair of nodes to hold some.
+pub const TAGS: [&str; 8] = ["ada", "ben", "cy", "dee", "eve", "fay", "gus", "hal"];
 /// The accounts of one tag. They begin without a value, so their sum is 0.
-pub const ACCOUNTS: usize = 5;
+const ACCOUNTS: usize = 5;
 /// How long a lock lasts: longer than a failover, and shorter than most faults.
 const LOCK_LASTS: Duration = Duration::from_millis(300);
 
-const TRANSFER: &str = "redis.call('DECRBY', KEYS[1], ARGV[1]) return redis.call('INCRBY', KEYS[2], ARGV[1])";
-const READ_ALL: &str = "local all = {} for i, key in ipairs(KEYS) do all[i] = redis.call('GET', key) end return all";
 const INCREMENT: &str = "return redis.call('INCR', KEYS[1])";
 const READ_IF_OWNER: &str = "if redis.call('GET', KEYS[1]) ~= ARGV[1] then return false end \
                              return {redis.call('INCR', KEYS[3]), redis.call('GET', KEYS[2])}";
@@ -32,18 +51,36 @@ pub enum Atomicity {
     Script,
 }
 
-/// What all clients have seen.
-#[derive(Debug, Default)]
-pub struct Bank(Mutex<Ledger>);
+/// Where clients keep their keys, and what they have seen.
+#[derive(Debug)]
+pub struct Bank {
+    /// The Redis port of each node.
+    ports: Vec<u16>,
+    database: Option<u8>,
+    ledger: Mutex<Ledger>,
+}
+
+/// An operation that has failed, or has had to wait.
+#[derive(Clone, Debug)]
+pub struct Incident {
+    /// The node that the client has asked.
+    pub node: usize,
+    pub during: Range<Instant>,
+    /// The longest wait for one answer.
+    pub waited: Duration,
+    pub failure: Option<Failure>,
+}
 
 #[derive(Debug, Default)]
 struct Ledger {
     /// Acknowledged operations, by kind.
     done: BTreeMap<&'static str, u64>,
-    refused: u64,
-    unknown: u64,
-    other_errors: BTreeMap<String, u64>,
-    /// By tag.
+    incidents: Vec<Incident>,
+    /// That of the loaded script.
+    digest: String,
+    is_before_level_three: bool,
+    /// Both by tag.
+    journals: BTreeMap<String, Journal>,
     locks: BTreeMap<String, Owners>,
     breaches: Vec<String>,
     tokens: u64,
@@ -59,59 +96,43 @@ pub struct Owner {
 }
 
 impl Bank {
-    /// Moves `amount` from one account to another.
-    pub fn transfer(
-        &self,
-        redis: &mut Redis,
-        atomicity: Atomicity,
-        tag: &str,
-        [from, to]: [usize; 2],
-        amount: i64,
-    ) -> Result<(), Failure> {
-        let (from, to) = (&account(tag, from), &account(tag, to));
-        if atomicity == Atomicity::Script {
-            redis.eval(TRANSFER, &[from, to], &[&amount.to_string()])?;
-            self.count("transfers by script");
-            return Ok(());
-        }
-        redis.ask(&["WATCH", from, to])?;
-        let less = (redis.ask(&["GET", from])?.number()? - amount).to_string();
-        let more = (redis.ask(&["GET", to])?.number()? + amount).to_string();
-        if redis.transaction(&[&["SET", from, &less], &["SET", to, &more]])? != Reply::Nil {
-            self.count("transfers by MULTI");
-        }
-        Ok(())
+    /// With untagged keys in `database` at the standalone ports, or else with tagged keys at the cluster ports.
+    pub fn new(cluster: &Cluster, database: Option<u8>) -> Arc<Self> {
+        let port =
+            |node| if database.is_some() { cluster.redis_standalone_port(node) } else { cluster.redis_port(node) };
+        Arc::new(Self {
+            ports: (0..cluster.config.nodes.len()).map(port).collect(),
+            database,
+            ledger: Mutex::default(),
+        })
     }
 
-    /// Reads all accounts of a tag in one step, and checks their sum. A `MULTI` is one step only if it also writes.
-    pub fn audit(&self, redis: &mut Redis, atomicity: Atomicity, tag: &str) -> Result<(), Failure> {
-        let accounts: Vec<String> = (0..ACCOUNTS).map(|nth| account(tag, nth)).collect();
-        let accounts: Vec<&str> = accounts.iter().map(String::as_str).collect();
-        let reply = match atomicity {
-            Atomicity::Script => redis.eval(READ_ALL, &accounts, &[])?,
-            Atomicity::Multi => {
-                let (reads, audits): (Vec<_>, _) =
-                    (accounts.iter().map(|key| ["GET", key]).collect(), key(tag, "audits"));
-                let write = ["INCR", &audits];
-                let commands: Vec<&[&str]> = reads.iter().map(|read| &read[..]).chain([&write[..]]).collect();
-                redis.transaction(&commands)?
-            }
-        };
-        let balances: Vec<i64> = reply.numbers()?.into_iter().take(ACCOUNTS).collect();
-        if balances.len() < ACCOUNTS || balances.iter().sum::<i64>() != 0 {
-            self.breach(format!("the accounts of {tag} don't add up to 0: {balances:?}, read by {atomicity:?}"));
-        }
-        self.count("audits");
-        Ok(())
+    pub fn client(&self, node: usize) -> Redis {
+        Redis::new(self.ports[node], self.database)
+    }
+
+    /// The key `name` of a tag.
+    pub fn key(&self, tag: &str, name: &str) -> String {
+        if self.database.is_some() { format!("{tag}:{name}") } else { format!("{{{tag}}}:{name}") }
+    }
+
+    /// The HTTP request that asks where the keys of a tag are.
+    pub fn locate_request(&self, tag: &str) -> String {
+        let database = self.database.map(|database| format!("/db/{database}")).unwrap_or_default();
+        format!("GET /v1{database}/locate/%7B{tag}%7D")
+    }
+
+    /// Below level 3, pipelines keep no order, only a `MULTI` that writes is one step, and each node needs its own `SCRIPT LOAD`.
+    pub fn set_level_three(&self, has_it: bool) {
+        self.ledger().is_before_level_three = !has_it;
+    }
+
+    fn has_level_three(&self) -> bool {
+        !self.ledger().is_before_level_three
     }
 
     /// Adds 1 to a counter that no other client changes, by a plain `INCR` or in one of the ways.
-    pub fn increment(
-        &self,
-        redis: &mut Redis,
-        atomicity: Option<Atomicity>,
-        counter: &mut Counter,
-    ) -> Result<(), Failure> {
+    fn increment(&self, redis: &mut Redis, atomicity: Option<Atomicity>, counter: &mut Counter) -> Result<(), Failure> {
         let key = counter.key.as_str();
         let value = match atomicity {
             None => redis.ask(&["INCR", key]).and_then(|reply| reply.number()),
@@ -133,7 +154,7 @@ impl Bank {
             ledger.tokens += 1;
             ledger.tokens.to_string()
         };
-        let [lock, guarded, owners] = ["lock", "guarded", "owners"].map(|name| key(tag, name));
+        let [lock, guarded, owners] = ["lock", "guarded", "owners"].map(|name| self.key(tag, name));
         if redis.ask(&["SET", &lock, &token, "NX", "PX", &LOCK_LASTS.as_millis().to_string()])? == Reply::Nil {
             return Ok(None);
         }
@@ -151,7 +172,8 @@ impl Bank {
 
     /// Writes the owner's number to the guarded key, if it still holds the lock.
     pub fn write_if_owner(&self, redis: &mut Redis, atomicity: Atomicity, owner: &Owner) -> Result<(), Failure> {
-        let (lock, guarded, number) = (key(&owner.tag, "lock"), key(&owner.tag, "guarded"), owner.number.to_string());
+        let (lock, guarded, number) =
+            (self.key(&owner.tag, "lock"), self.key(&owner.tag, "guarded"), owner.number.to_string());
         let reply = match atomicity {
             Atomicity::Script => redis.eval(WRITE_IF_OWNER, &[&lock, &guarded], &[&owner.token, &number])?,
             Atomicity::Multi => {
@@ -170,15 +192,10 @@ impl Bank {
     }
 
     /// One random operation on the keys of `tag`.
-    pub fn act(&self, redis: &mut Redis, tag: &str, counter: &mut Counter, rng: &mut Rng) -> Result<(), Failure> {
+    fn act(&self, redis: &mut Redis, tag: &str, counter: &mut Counter, rng: &mut Rng) -> Result<(), Failure> {
         let atomicity = if rng.below(2) == 0 { Atomicity::Multi } else { Atomicity::Script };
         match rng.below(8) {
-            0..=2 => {
-                let from = rng.below(ACCOUNTS as u64) as usize;
-                let to = (from + 1 + rng.below(ACCOUNTS as u64 - 1) as usize) % ACCOUNTS;
-                self.transfer(redis, atomicity, tag, [from, to], 1 + rng.below(1000) as i64)
-            }
-            3 => self.audit(redis, atomicity, tag),
+            0..=3 => self.transfer_somehow(redis, tag, rng),
             4 => self.increment(redis, None, counter),
             5 => self.increment(redis, Some(atomicity), counter),
             _ => {
@@ -191,19 +208,15 @@ impl Bank {
                 if rng.below(3) > 0 {
                     self.write_if_owner(redis, atomicity, &owner)?;
                 }
-                redis.ask(&["DELIFEQ", &key(tag, "lock"), &owner.token]).map(drop)
+                redis.ask(&["DELIFEQ", &self.key(tag, "lock"), &owner.token]).map(drop)
             }
         }
     }
 
-    /// Counts an operation that has failed.
-    pub fn note_failure(&self, failure: Failure) {
-        let mut ledger = self.ledger();
-        match failure {
-            Failure::Refused => ledger.refused += 1,
-            Failure::Unknown => ledger.unknown += 1,
-            Failure::Other(error) => *ledger.other_errors.entry(error).or_default() += 1,
-        }
+    /// Waits until `count` more writes were acknowledged.
+    pub fn wait_for_writes(&self, count: u64) {
+        let target = self.totals().0 + count;
+        until("writes go on", || (self.totals().0 >= target).then_some(()));
     }
 
     /// All broken invariants so far.
@@ -217,20 +230,24 @@ impl Bank {
     /// The numbers of acknowledged writes and of audits.
     pub fn totals(&self) -> (u64, u64) {
         let done = &self.ledger().done;
-        let audits = done.get("audits").copied().unwrap_or_default();
-        (done.values().sum::<u64>() - audits, audits)
+        let sum =
+            |start: &str| done.iter().filter(|(kind, _)| kind.starts_with(start)).map(|(_, count)| count).sum::<u64>();
+        (sum("") - sum("audits") - sum("scans"), sum("audits"))
     }
 
-    /// What was done and what has failed, for the report.
+    /// What was done, for the report.
     pub fn summary(&self) -> String {
-        let Ledger { done, refused, unknown, .. } = &*self.ledger();
-        let done: Vec<String> = done.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
-        format!("{}; {refused} refused, {unknown} with an unknown outcome", done.join(", "))
+        self.ledger().done.iter().map(|(kind, count)| format!("{count} {kind}")).collect::<Vec<_>>().join(", ")
     }
 
-    /// The errors that no fault explains, and how often each came.
-    pub fn other_errors(&self) -> BTreeMap<String, u64> {
-        self.ledger().other_errors.clone()
+    pub fn incidents(&self) -> Vec<Incident> {
+        self.ledger().incidents.clone()
+    }
+
+    /// The errors that no fault explains.
+    pub fn other_errors(&self) -> BTreeSet<String> {
+        let text = |incident: Incident| if let Failure::Other(text) = incident.failure? { Some(text) } else { None };
+        self.incidents().into_iter().filter_map(text).collect()
     }
 
     fn count(&self, kind: &'static str) {
@@ -242,23 +259,14 @@ impl Bank {
     }
 
     fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        self.0.lock().expect("no client panics")
+        self.ledger.lock().expect("no client panics")
     }
-}
-
-/// The key `name` of a tag.
-pub fn key(tag: &str, name: &str) -> String {
-    format!("{{{tag}}}:{name}")
-}
-
-fn account(tag: &str, nth: usize) -> String {
-    key(tag, &format!("account:{nth}"))
 }
 
 /// A counter of one client. It has each acknowledged increment once, each with an unknown outcome at most once, and no
 /// refused one.
 #[derive(Debug)]
-pub struct Counter {
+struct Counter {
     key: String,
     /// Its last acknowledged value.
     value: i64,
@@ -267,14 +275,14 @@ pub struct Counter {
 }
 
 impl Counter {
-    pub fn new(tag: &str, client: usize) -> Self {
-        Self { key: key(tag, &format!("counter:{client}")), value: 0, unknown: 0 }
+    const fn new(key: String) -> Self {
+        Self { key, value: 0, unknown: 0 }
     }
 
     /// Notes the answer to an increment. Returns what is wrong with it.
     fn note(&mut self, answer: &Result<i64, Failure>) -> Option<String> {
         let Ok(value) = *answer else {
-            self.unknown += i64::from(*answer != Err(Failure::Refused));
+            self.unknown += i64::from(!answer.as_ref().is_err_and(Failure::is_definite));
             return None;
         };
         let possible = self.value + 1..=self.value + 1 + self.unknown;
@@ -314,12 +322,12 @@ mod tests {
     #[test]
     fn a_counter_has_acknowledged_increments_once_and_unknown_ones_at_most_once() {
         let is_sound = |answers: &[Result<i64, Failure>]| {
-            let mut counter = Counter::new("tag", 0);
+            let mut counter = Counter::new(String::new());
             answers.iter().all(|answer| counter.note(answer).is_none())
         };
-        assert!(is_sound(&[Ok(1), Err(Failure::Unknown), Ok(2), Ok(4), Err(Failure::Refused), Ok(5)]));
+        assert!(is_sound(&[Ok(1), Err(Failure::Unknown), Ok(2), Ok(4), Err(Failure::Unavailable), Ok(5)]));
         assert!(!is_sound(&[Ok(1), Ok(1)]), "one is lost");
-        assert!(!is_sound(&[Ok(1), Err(Failure::Refused), Ok(3)]), "a refused one counts");
+        assert!(!is_sound(&[Ok(1), Err(Failure::Unavailable), Ok(3)]), "a refused one counts");
         assert!(!is_sound(&[Err(Failure::Unknown), Ok(2), Ok(4)]), "one counts twice");
     }
 
