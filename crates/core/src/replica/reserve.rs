@@ -371,8 +371,19 @@ impl Replica {
         let state = |stored: &Stored| (stored.key(), stored.version(), Some(ScannedRecord::of(now, stored)));
         // Stored replies sort after all records.
         let tables = [&self.table, &pending].into_iter().filter(|_| reached.is_none());
-        let replies = tables.flat_map(|table| table.stored_replies(after.as_ref()));
-        let replies: Vec<_> = replies.filter(|it| it.version() > above).map(|it| state(&it)).collect();
+        let mut replies = Vec::new();
+        for table in tables {
+            let mut bytes = 0;
+            for reply in table.stored_replies(after.as_ref()).filter(|it| it.version() > above).map(|it| state(&it)) {
+                // One more than fits, so that the message says where to go on.
+                let is_beyond = bytes >= self.options.scan_chunk_bytes;
+                bytes += reply.2.as_ref().map_or(0, size_of_record);
+                replies.push(reply);
+                if is_beyond {
+                    break;
+                }
+            }
+        }
         let written = pending.scan(&[], after.as_ref()).map(state).chain(replies);
         let deleted = pending.deleted(after.as_ref());
         let others = written.chain(deleted.map(|(key, version)| (key.clone(), version, None)));
