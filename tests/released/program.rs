@@ -10,6 +10,7 @@ mod adapters_allocator {
 }
 
 mod cli {
+    use jumpgate::api::Key;
     use jumpgate::cli::{
         AcceptLoss, Add, Append, Arguments, Bench, Cert, ClientCommand, Command, Completions, Delete, Dev, Drill,
         Export, Failure, Get, Health, Import, Init, List, Locate, Node, NodeCommand, Operating, Plan, Put, Secret,
@@ -35,10 +36,9 @@ mod cli {
         ClientCommand: run;
     }
 
-    const _: fn(Get, Put, Touch, Add, Append, Delete) -> [Option<jumpgate::api::Key>; 6] =
-        |get, put, touch, add, append, delete| {
-            [Some(get.key), Some(put.key), Some(touch.key), Some(add.key), Some(append.key), delete.key]
-        };
+    const _: fn(Get, Put, Touch) -> [Key; 3] = |get, put, touch| [get.key, put.key, touch.key];
+    const _: fn(Add, Append) -> [Key; 2] = |add, append| [add.key, append.key];
+    const _: fn(Delete) -> Option<Key> = |delete| delete.key;
 }
 
 mod config {

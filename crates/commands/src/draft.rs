@@ -46,6 +46,7 @@ struct Entry {
     changed_at: u32,
 }
 
+#[expect(clippy::large_enum_variant, reason = "nearly all are entries, and a box would cost each an allocation")]
 enum Undo {
     /// An entry as it was; `None` if it wasn't read.
     Entry(Key, Option<Entry>),

@@ -10,7 +10,8 @@
 pub mod api;
 pub mod base;
 pub mod codec;
-pub mod redis;
+
+pub use api::redis;
 
 /// Implements `Debug` for a part of a message under the name that it had in a release. The messages recorded in
 /// `tests/upgrades` are compared by that text.

@@ -1,3 +1,5 @@
+//! What a lane sends after each kind of answer.
+
 use jumpgate_types::redis::Words;
 
 use super::*;

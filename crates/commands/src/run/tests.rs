@@ -1,3 +1,5 @@
+//! Runs on a plain map: steps that panic, halt or are refused.
+
 use std::collections::BTreeMap;
 
 use jumpgate_types::redis::{Access, Digest, Protocol, Words};

@@ -211,7 +211,7 @@ impl Replica {
             return ordered;
         }
         let replaced = pending.iter().filter(|key| self.table.read(key).is_some()).count() as u64;
-        self.table.census(KeySpace::Database(database)).keys as u64 + ordered - replaced
+        self.table.census(KeySpace::Database(database)).keys + ordered - replaced
     }
 
     /// The keys among the next `count` stored ones after `after` that begin with `prefix`, with the uncommitted ones between.

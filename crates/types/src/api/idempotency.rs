@@ -3,8 +3,8 @@
 use bincode::{Decode, Encode};
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::redis::Step;
 use super::{BatchPart, Change, Decimal, Match, Operation, PutMode, Returns};
-use crate::redis::Step;
 
 /// An idempotency key: 128 bits of the BLAKE3 hash of its text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]

@@ -11,6 +11,7 @@
 //! | `scope` | [`Scope`]: the keys that a route, a listing or a feed is about |
 //! | `content` | the headers that are stored with a content type |
 //! | `request` | [`Request`], [`Operation`], [`Precondition`] |
+//! | `redis` | Redis' commands and replies, which requests and answers can carry |
 //! | `decimal` | [`Decimal`]: the value of a counter |
 //! | `idempotency` | [`Idempotency`]: idempotency keys |
 //! | `response` | [`Response`], [`Value`], [`Page`] |
@@ -38,6 +39,7 @@ pub mod json;
 mod kept;
 mod key;
 mod key_space;
+pub mod redis;
 mod request;
 mod response;
 mod scope;

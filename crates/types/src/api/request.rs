@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bincode::{Decode, Encode};
 
+use super::redis::{Attempt, Run};
 use super::{ContentType, Decimal, Idempotency, Key};
 use crate::base::{Blob, Level, Version};
-use crate::redis::{Attempt, Run};
 
 /// An operation and its deadline.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

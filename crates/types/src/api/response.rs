@@ -2,9 +2,9 @@
 
 use bincode::{Decode, Encode};
 
+use super::redis::RunReplies;
 use super::{ContentType, Done, Key};
 use crate::base::{Blob, Version};
-use crate::redis::RunReplies;
 
 /// The answer to one [`super::Request`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
