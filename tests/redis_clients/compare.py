@@ -23,7 +23,7 @@ SHRINKING = 30
 # The units of replies that depend on the clock, in milliseconds.
 TIMED = {b"TTL": 1000, b"PTTL": 1, b"EXPIRETIME": 1000, b"PEXPIRETIME": 1}
 # What a cluster answers if its machine stands still.
-OVERLOADED = re.compile("UNAVAILABLE|UNKNOWN|ERR the command took too long")
+OVERLOADED = re.compile("UNAVAILABLE|UNKNOWN|ERR (the command took too long|Error running script: it took longer)")
 SAVE = "local r = {} for _, k in ipairs(redis.call('keys', '*')) do r[#r + 1] = {k, redis.call('get', k), redis.call('pexpiretime', k)} end return r"
 QUEUED = Reply("+", b"QUEUED")
 

@@ -70,6 +70,12 @@ def is_left_out_of_scripts(words):
     return ends_before_value(words) or has_wrong_time
 
 
+def is_left_out_after_watch(words):
+    """A flush counts as a change of watched keys that are missing, too. Appending nothing counts as no change."""
+    may_append_nothing = b"APPEND" in b" ".join(words) and (b"" in words or b"''" in b" ".join(words))
+    return may_append_nothing or b"FLUSHDB" in b" ".join(words)
+
+
 def refuses_transaction(mode, real_alone, ours):
     """At the cluster port, a wrong argument refuses its transaction, with the error that Redis has for the command alone."""
     return mode != "standalone" and (real_alone == ours or is_same_line(real_alone, ours))

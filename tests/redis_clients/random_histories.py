@@ -128,6 +128,8 @@ class Histories:
             lambda: [Pipeline(1 - client, calls(["MULTI"], *come_and_go, ["EXEC"]))],
             lambda: [Pipeline(writer, calls(["SET", key, "a", "PX", 1]), 0.02), Pipeline(writer, calls(["EXISTS", key]))],
         ])()
+        if any(differences.is_left_out_after_watch(call.words) for pipeline in between for call in pipeline.calls):
+            before, between = [["SET", each, "a"] for each in keys], [Pipeline(writer, calls(["FLUSHDB"]))]
         after = self.pick([[]] * 6 + [[["UNWATCH"]], [["WATCH", key]], [["EXEC"]], [["DISCARD"]]])
         first = Pipeline(client, calls(*before, ["WATCH", *keys]))
         return [first, *between, Pipeline(client, calls(*after)), *self.multi(client, commands)]
