@@ -4,15 +4,20 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use jumpgate_core::node::message::{PeerMessage, PulseMessage};
-use jumpgate_core::node::{Node, ShardCore, View};
+use jumpgate_core::node::{HOLD_WORK_MAX, Node, ShardCore, View};
 use jumpgate_core::raft;
 use jumpgate_core::raft::RaftRole;
-use jumpgate_types::base::{ClusterId, Incarnation, Instant, LogIndex, NodeId, PartitionId, ShardId, Slot, Term};
+use jumpgate_types::base::{
+    ClusterId, Incarnation, Instant, LogIndex, NodeId, PartitionId, ShardId, Slot, Term, limits,
+};
 use jumpgate_types::codec::NameHash;
 use jumpgate_types::codec::frame::{self, FrameDecoder};
 
 use super::process::all_living;
 use super::world::{NAME, World};
+
+/// The most work under one hold of a shard's lock: the drafts, the changes of one turn, and what else a tail has.
+const HOLD_WORK_BOUND: usize = HOLD_WORK_MAX + limits::RUN_KEYS_MAX + 512;
 
 /// The part of a node's state that an invalid message must not change.
 #[derive(Debug, PartialEq, Eq)]
@@ -133,6 +138,7 @@ impl World {
         if self.options.evicts {
             self.note_evictions(slot);
         }
+        self.look_at_commits(slot);
         if let Err(words) = self.find_wrong(slot) {
             self.complain(words);
         }
@@ -144,6 +150,9 @@ impl World {
         let Some(node) = self.nodes[slot.index()].node.as_ref() else { return Ok(()) };
         self.check_own_level(slot)?;
         self.check_accounts(slot)?;
+        if let Some(work) = node.shards().iter().map(ShardCore::hold_work_peak).find(|work| *work > HOLD_WORK_BOUND) {
+            return Err(format!("{slot} has done the work of {work} searches under one hold of a shard's lock"));
+        }
         let has_applied = self.consensus.look(&self.nodes, node)?;
         let decided = if has_applied { self.consensus.newest_state(node) } else { None };
         let process = &self.nodes[slot.index()];

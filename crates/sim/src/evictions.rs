@@ -5,6 +5,7 @@ use jumpgate_types::api::Key;
 use jumpgate_types::base::{Slot, Version};
 
 use super::clients::is_brief;
+use super::redis::is_redis_key;
 use super::world::World;
 
 impl World {
@@ -28,7 +29,9 @@ impl World {
 fn evicted(effect: &Effect) -> Option<(&Key, Version)> {
     match effect {
         Effect::Evict { key, version } => Some((key, *version)),
-        Effect::Delete { key, version, expired: true, .. } if !is_brief(key) => Some((key, *version)),
+        Effect::Delete { key, version, expired: true, .. } if !is_brief(key) && !is_redis_key(key) => {
+            Some((key, *version))
+        }
         _ => None,
     }
 }

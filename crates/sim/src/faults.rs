@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use jumpgate_core::control::ControlState;
 use jumpgate_types::api::AdminAction;
-use jumpgate_types::base::{Instant, PartitionId, Rng, Slot, SlotSet};
+use jumpgate_types::base::{Instant, Level, PartitionId, Rng, Slot, SlotSet};
 
 use super::checks::may_hold;
 use super::clients::MIN_COPIES;
 use super::network::Cut;
 use super::probes::Probe;
 use super::process::all_living;
+use super::redis::Poison;
 use super::releases::Upgrades;
 use super::requests::node_name;
 use super::scenario::is_whole;
@@ -26,6 +27,8 @@ enum Fault {
     Deaths,
     /// One node dies, whatever else goes wrong. Nothing is expected of what only it may have held.
     RoughDeath,
+    /// A script kills its primary in a complete cluster.
+    Poison,
     Pause,
     Suspension,
     OneWayCut,
@@ -53,7 +56,7 @@ enum Fault {
 }
 
 /// The kinds with their names and weights.
-const KINDS: [(Fault, &str, u32); 22] = [
+const KINDS: [(Fault, &str, u32); 23] = [
     (Fault::Deaths, "deaths at once", 2),
     (Fault::RoughDeath, "death under fire", 2),
     (Fault::Pause, "pause", 3),
@@ -76,6 +79,7 @@ const KINDS: [(Fault, &str, u32); 22] = [
     (Fault::Admin, "operator's request", 1),
     (Fault::Probe, "probe", 2),
     (Fault::Stop, "orderly stop", 2),
+    (Fault::Poison, "deadly script", 1),
 ];
 
 /// Drawn separately, so that other random choices stay the same.
@@ -329,6 +333,7 @@ impl Nemesis {
         let slot = self.target(world);
         match fault {
             Fault::Deaths => return self.deaths(world),
+            Fault::Poison => return self.poison(world),
             Fault::RoughDeath => return self.rough_death(world, slot),
             Fault::Pause => {
                 // The longest pauses exceed the time after which a node is replaced.
@@ -425,6 +430,24 @@ impl Nemesis {
         }
         // Until then the dead may count as witnesses.
         self.run(world, Duration::from_millis(150));
+        true
+    }
+
+    fn poison(&mut self, world: &mut World) -> bool {
+        if world.level() < Level::THIRD || !self.calm_down(world) {
+            return false;
+        }
+        world.turns.poison = Poison::Wanted;
+        world.run_until(Duration::from_millis(200), |world| matches!(world.turns.poison, Poison::Killed(..)));
+        let Poison::Killed(victim, _) = world.turns.poison else {
+            world.turns.poison = Poison::Harmless;
+            return false;
+        };
+        self.gone = 1;
+        self.returns.push((world.now + self.rng.duration(Duration::from_millis(300)), victim));
+        // Without further faults, the gateway hears of the death before its attempt has run out of time.
+        self.run(world, Duration::from_millis(400));
+        world.turns.poison = Poison::Harmless;
         true
     }
 

@@ -12,6 +12,7 @@
 //! | `network`, `firewall` | delays, losses, damage, cuts, broken connections; rules that drop packets by port |
 //! | `clients`, `counters` | clients with their keys and counters |
 //! | `transactions` | their atomic batches: transfers that keep their sum, and writes that depend on a lock |
+//! | `redis` | Redis clients, scripts and their turns; a model on which the committed runs are replayed |
 //! | `history`, `linear` | checks of everything that clients were told about a key |
 //! | `checks` | checks after every input, which see all nodes at once |
 //! | `faults`, `probes` | faults, and definite results that some of them must have |
@@ -46,6 +47,7 @@ mod network;
 mod planned_stop;
 mod probes;
 mod process;
+mod redis;
 mod releases;
 mod requests;
 mod restarts;
@@ -60,6 +62,7 @@ pub use clients::Clients;
 pub use firewall::{Chain, FirewallRule, Passage, Plane, PortMatch};
 pub use network::{Cut, Network};
 pub use planned_stop::KeptFile;
+pub use redis::{command, script};
 pub use restarts::Restarts;
 pub use scenario::{Outcome, Scenario, check_data, check_linearizability, is_whole, misplaced};
 pub use viewers::Viewer;

@@ -100,6 +100,9 @@ impl World {
             *answer = Some(result);
             return;
         }
+        if let Some(client) = self.redis.as_ref().and_then(|redis| redis.pending(slot, shard, request)) {
+            return self.on_redis_answer(client, slot, result);
+        }
         let Some(client) = self.clients.pending(slot, shard, request) else {
             return self.complain(format!("{slot} answers a request that no client waits for: {result:?}"));
         };

@@ -10,12 +10,13 @@ use jumpgate_core::replica::Replica;
 use jumpgate_types::api::{
     AdminAction, AdminRequest, Consistency, Key, Operation, Precondition, PutMode, Request, Response,
 };
-use jumpgate_types::base::{Blob, Instant, Level, PartitionId, Rng, Slot};
+use jumpgate_types::base::{Blob, EvictInDatabases, Instant, Level, PartitionId, Rng, Slot};
 
 use super::bandwidth::Weight;
 use super::checks::replica;
 use super::counters::{self, COUNTERS};
 use super::faults::Nemesis;
+use super::redis::RedisClients;
 use super::releases::Upgrades;
 use super::requests::node_name;
 use super::world::{World, WorldOptions};
@@ -93,6 +94,9 @@ impl Scenario {
             SECRET.clone_into(&mut options.secrets);
         }
         options.evicts |= has_shortages(seed) && Rng::new(seed ^ 0xe_71c7).below(2) == 0;
+        if Rng::new(seed ^ 0xda7a_ba5e).below(2) == 0 {
+            options.evict_in_databases = EvictInDatabases::All;
+        }
         let mut upgrades = Upgrades::of(seed).filter(|_| options.releases.is_empty());
         if let Some(upgrades) = &mut upgrades {
             options.releases = upgrades.first_releases(options.nodes);
@@ -120,6 +124,7 @@ impl Scenario {
         }
         let weight = Weight::store(world, &mut Rng::new(seed ^ 0x3e1_6b7));
         (0..2 + rng.below(7)).for_each(|_| world.add_client());
+        world.add_redis_clients(Rng::new(seed ^ 0x4ed15), has_shortages(seed));
         world.run(Duration::from_millis(100));
         nemesis.harm(world, self.faults_for);
         if !world.is_broken() {
@@ -130,9 +135,8 @@ impl Scenario {
         let end = world.now + self.heals_within;
         loop {
             // The cluster may not have noticed a paused node yet.
-            let is_well = |world: &World| {
-                world.is_at_rest() && is_whole(world) && misplaced(world) == 0 && world.clients.are_idle()
-            };
+            let is_well =
+                |world: &World| world.is_at_rest() && is_whole(world) && misplaced(world) == 0 && are_idle(world);
             if !nemesis.is_done() {
                 nemesis.run(world, Duration::from_millis(500));
             } else if world.run_until(Duration::from_millis(500), is_well) || world.is_broken() {
@@ -163,6 +167,7 @@ impl Scenario {
             weight.check(world);
             count(world);
             world.check_transactions();
+            world.check_redis_tables();
             use_every_partition(world);
         }
         if world.is_broken() { 0 } else { check_linearizability(world) }
@@ -273,6 +278,10 @@ pub(super) fn outcome_of(mut world: World, play: impl FnOnce(&mut World) -> u64)
         complaints,
         story: world.story(),
     }
+}
+
+fn are_idle(world: &World) -> bool {
+    world.clients.are_idle() && world.redis.as_ref().is_none_or(RedisClients::are_idle)
 }
 
 /// Whether nodes run short of memory. Drawn separately, so that other random choices of the seed stay the same.

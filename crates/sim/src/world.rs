@@ -20,6 +20,7 @@ use super::kept_checks::Ledger;
 use super::network::{Network, Packet};
 use super::planned_stop::DelayedTask;
 use super::process::{Clock, Process, all_living};
+use super::redis::{RedisClients, Turns};
 use super::trace::Trace;
 use super::viewers::Viewer;
 
@@ -99,6 +100,8 @@ pub struct World {
     pub network: Network,
     /// The clients.
     pub clients: Clients,
+    pub(super) redis: Option<RedisClients>,
+    pub(super) turns: Turns,
     pub(super) nodes: Vec<Process>,
     agenda: BinaryHeap<Reverse<(Instant, u64, Event)>>,
     serial: u64,
@@ -162,6 +165,13 @@ pub(super) enum Event {
     Client {
         client: usize,
     },
+    RedisClient {
+        client: usize,
+    },
+    /// The thread of a turn goes on.
+    Turn {
+        number: u64,
+    },
     /// A client gives up. Its request still waits in the socket of its gateway.
     GivesUp {
         client: usize,
@@ -194,6 +204,8 @@ impl World {
             now: Instant::ZERO,
             network: Network::quiet(options.nodes),
             clients: Clients::new(rng.fork()),
+            redis: None,
+            turns: Turns::new(Rng::new(seed ^ 0x7_0425)),
             nodes: Vec::new(),
             agenda: BinaryHeap::new(),
             serial: 0,
@@ -298,6 +310,7 @@ impl World {
         for client in self.clients.handle_death(self.now, slot) {
             self.client_next(client);
         }
+        self.leave_redis_clients(slot);
         self.readers.handle_death(slot);
         self.leave_viewers(slot);
     }
@@ -466,6 +479,8 @@ impl World {
             Event::Wake { slot, .. } | Event::Signal { slot, .. } | Event::DelayedTask { slot, .. } => *slot,
             Event::Datagram { to, .. } | Event::Frame { to, .. } => *to,
             Event::Client { client } => return self.client_step(*client),
+            Event::RedisClient { client } => return self.redis_step(*client),
+            Event::Turn { number } => return self.continue_turn(*number),
             Event::GivesUp { client, number } => return self.client_gives_up(*client, *number),
             Event::Request { slot, life, number } => return self.read_late_request(*slot, *life, *number),
         };
@@ -515,6 +530,7 @@ impl World {
             }
             Event::Signal { .. } | Event::DelayedTask { .. } => {}
             Event::Client { .. } | Event::GivesUp { .. } | Event::Request { .. } => {}
+            Event::RedisClient { .. } | Event::Turn { .. } => {}
         }
     }
 
@@ -558,6 +574,7 @@ impl World {
             match answer {
                 NodeOutput::Reply { shard, request, result } => self.on_reply(slot, shard, request, result),
                 NodeOutput::Admin { ticket, result } => self.on_admin_answered(slot, ticket, result),
+                NodeOutput::Turn(turn) => self.begin_turn(slot, turn),
                 output => self.on_feed_output(slot, output),
             }
         }

@@ -547,6 +547,12 @@ impl Replica {
         is_settled || self.tail.epoch_at(position.seq) == Some(position.epoch)
     }
 
+    /// Its effects that aren't known to be committed, for tests.
+    #[cfg(any(test, feature = "sim"))]
+    pub fn uncommitted_effects(&self) -> impl Iterator<Item = (Seq, &Arc<crate::store::Effect>)> {
+        self.uncommitted_entries().map(|(seq, entry)| (seq, &entry.effect))
+    }
+
     /// Its last committed effects.
     #[must_use]
     pub const fn ring(&self) -> &Ring {

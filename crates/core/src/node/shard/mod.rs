@@ -418,7 +418,7 @@ impl ShardCore {
     /// Takes the newest view and lease. Call it before anything else: the shard must never use an older view than its
     /// node has published, or a lease with an older view than the one before it.
     pub fn catch_up_with(&mut self, now: Instant, view: &Arc<View>, lease_until: Instant) {
-        self.runs.hold_work = 0;
+        self.runs.begin_hold();
         if !Arc::ptr_eq(&self.view, view) {
             self.handle_view(now, view);
         }

@@ -75,6 +75,9 @@ pub(super) struct Runs {
     pub(super) queued: usize,
     /// The work under the current hold of the lock.
     pub(super) hold_work: usize,
+    /// The most under an earlier hold.
+    #[cfg(any(test, feature = "sim"))]
+    hold_work_peak: usize,
     cursors: Cursors,
     /// The time of day when the node's clock was zero.
     unix_micros_at_zero: u64,
@@ -96,7 +99,24 @@ struct Held {
 impl Runs {
     pub(super) fn new(seed: u64, unix_micros_at_zero: u64) -> Self {
         let (turns, cursors) = (BTreeMap::new(), Cursors::new(seed));
-        Self { turns, queued: 0, hold_work: 0, cursors, unix_micros_at_zero, detour_until: Instant::ZERO }
+        Self {
+            turns,
+            queued: 0,
+            hold_work: 0,
+            #[cfg(any(test, feature = "sim"))]
+            hold_work_peak: 0,
+            cursors,
+            unix_micros_at_zero,
+            detour_until: Instant::ZERO,
+        }
+    }
+
+    pub(super) fn begin_hold(&mut self) {
+        #[cfg(any(test, feature = "sim"))]
+        {
+            self.hold_work_peak = self.hold_work_peak.max(self.hold_work);
+        }
+        self.hold_work = 0;
     }
 
     pub(super) fn has_turns(&self) -> bool {
@@ -128,6 +148,13 @@ impl ShardCore {
     #[must_use]
     pub const fn hold_work(&self) -> usize {
         self.runs.hold_work
+    }
+
+    /// The highest [`Self::hold_work`] so far, for tests.
+    #[cfg(any(test, feature = "sim"))]
+    #[must_use]
+    pub fn hold_work_peak(&self) -> usize {
+        self.runs.hold_work_peak.max(self.runs.hold_work)
     }
 
     /// Executes a run on a partition that this node serves with a lease. If `is_full`, nothing can be evicted for it.

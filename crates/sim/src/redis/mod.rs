@@ -1,0 +1,32 @@
+//! Redis clients, and the checks of their replies.
+//!
+//! ```text
+//! workload ─▶ clients ─▶ Lane ─▶ nodes ─▶ turns, scripts
+//!                │                 │ committed effects
+//!                ▼                 ▼
+//!             ledger ◀────────── commits
+//!                └─▶ model
+//! ```
+//!
+//! | file | has |
+//! |---|---|
+//! | `workload` | the keys, and the commands that clients draw |
+//! | `clients` | connections, which use the gateway's own [`Lane`](jumpgate_commands::lane::Lane) |
+//! | `scripts` | programs in place of Lua |
+//! | `turns` | the thread that executes a turn, while time passes and faults happen |
+//! | `commits` | the committed effects of a partition, in their order |
+//! | `ledger` | what clients have sent and were told, and every committed state of a key space |
+//! | `model` | what commands do, written a second time |
+
+mod clients;
+mod commits;
+mod ledger;
+mod model;
+mod scripts;
+mod turns;
+mod workload;
+
+pub(super) use clients::RedisClients;
+pub use scripts::{command, script};
+pub(super) use turns::{Poison, Turns};
+pub(super) use workload::is_redis_key;

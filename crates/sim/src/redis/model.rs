@@ -1,0 +1,275 @@
+//! What commands do to one key space, written a second time and as plainly as possible. It copies the whole state to undo.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use jumpgate_types::api::{Key, KeySpace};
+use jumpgate_types::base::{Blob, Instant, Version};
+use jumpgate_types::redis::{Access, Call, ErrorCode, Reply, Seen, Step, Watch};
+
+use super::scripts::instructions;
+
+/// By so much a time to live may grow, because each copy that passes it on rounds it up.
+const ROUNDING_MS: i64 = 5;
+
+/// The content of a key space.
+#[derive(Clone, Debug, Default)]
+pub(super) struct State {
+    pub(super) entries: BTreeMap<Key, Entry>,
+    /// The number of the state in which each key last got a value.
+    written_in: BTreeMap<Key, usize>,
+    /// Keys that have expired since the last run. As in Redis, `DBSIZE` may still count them.
+    pub(super) just_expired: i64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Entry {
+    pub(super) value: Blob,
+    pub(super) ttl: Option<Ttl>,
+    /// `None` if the present run has written it.
+    pub(super) version: Option<Version>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Ttl {
+    ms: i64,
+    /// By the world's time, and the fastest clock.
+    pub(super) ends_from: Instant,
+}
+
+/// The circumstances of a run.
+pub(super) struct Context<'a> {
+    pub(super) space: KeySpace,
+    pub(super) access: &'a Access,
+    pub(super) sent_at: Instant,
+    /// The number of the state that it would make.
+    pub(super) number: usize,
+    /// The number of the last state that its `WATCH` may have seen.
+    pub(super) watched_in: usize,
+    pub(super) may_be_full: bool,
+}
+
+/// The replies that are right.
+#[derive(Debug)]
+enum Expected {
+    Exactly(Reply),
+    Error(ErrorCode),
+    Between(i64, i64),
+    List(Vec<Expected>),
+    /// A page of `SCAN`, with some of these names.
+    Page(Vec<Reply>),
+    /// What `WATCH` sees.
+    Seen(Option<Version>),
+}
+
+/// Why a script has no result.
+enum Abort {
+    /// Only the script is undone.
+    Failed,
+    /// Its whole step is undone.
+    OutOfTime,
+}
+
+const FAILS: Expected = Expected::Error(ErrorCode::Generic);
+const DENIED: Expected = Expected::Error(ErrorCode::NoPerm);
+const OK: Expected = Expected::Exactly(Reply::OK);
+
+impl Expected {
+    fn number(number: impl TryInto<i64>) -> Self {
+        Self::Exactly(Reply::number(number))
+    }
+
+    fn allows(&self, reply: &Reply) -> bool {
+        match (self, reply) {
+            (Self::Exactly(expected), _) => expected == reply,
+            (Self::Error(code), Reply::Error(failure)) => failure.code == *code,
+            (Self::Between(least, most), Reply::Number(number)) => (least..=most).contains(&number),
+            (Self::List(expected), Reply::List(replies)) => {
+                expected.len() == replies.len() && expected.iter().zip(replies).all(|(it, reply)| it.allows(reply))
+            }
+            (Self::Page(all), Reply::List(page)) => {
+                matches!(&page[..], [Reply::Text(_), Reply::List(names)] if names.iter().all(|it| all.contains(it)))
+            }
+            (Self::Seen(version), _) => Seen::of_reply(reply).version() == *version,
+            _ => false,
+        }
+    }
+}
+
+fn integer(bytes: &[u8]) -> Option<i64> {
+    std::str::from_utf8(bytes).ok()?.parse().ok()
+}
+
+impl Context<'_> {
+    fn key(&self, name: &[u8]) -> Key {
+        Key::in_space(self.space, name).expect("a key")
+    }
+
+    fn ttl(&self, ms: &[u8]) -> Option<Ttl> {
+        let ms = integer(ms)?;
+        Some(Ttl { ms, ends_from: self.sent_at + Duration::from_micros(ms as u64 * 990) })
+    }
+}
+
+impl State {
+    /// Executes as many steps as there are replies.
+    ///
+    /// # Errors
+    /// If a reply is wrong.
+    pub(super) fn replay(&mut self, steps: &[Step], replies: &[Reply], context: &Context<'_>) -> Result<(), String> {
+        if replies.len() > steps.len() {
+            return Err(format!("there are only {} steps", steps.len()));
+        }
+        for (nth, (step, reply)) in steps.iter().zip(replies).enumerate() {
+            if context.may_be_full && Expected::Error(ErrorCode::OutOfMemory).allows(reply) {
+                continue;
+            }
+            let expected = self.step(step, reply, context);
+            if !expected.allows(reply) {
+                return Err(format!("step {nth} should get {expected:?}"));
+            }
+        }
+        Ok(())
+    }
+
+    fn step(&mut self, step: &Step, reply: &Reply, context: &Context<'_>) -> Expected {
+        let before = step.has_script().then(|| self.clone());
+        let result = match step {
+            Step::Call(call) => self.call(call, context),
+            Step::Watch(keys) => {
+                let seen = |key| Expected::Seen(self.entries.get(key).and_then(|entry| entry.version));
+                Ok(Expected::List(keys.iter().map(seen).collect()))
+            }
+            Step::Exec { watches, calls } => {
+                // A primary may take a missing key for changed.
+                let may_abort = watches.iter().any(|watch| watch.seen.version().is_none());
+                if may_abort && *reply == Reply::NullList || watches.iter().any(|it| self.has_changed(it, context)) {
+                    return Expected::Exactly(Reply::NullList);
+                }
+                calls.iter().map(|call| self.call(call, context)).collect::<Result<_, _>>().map(Expected::List)
+            }
+        };
+        result.unwrap_or_else(|_| {
+            *self = before.expect("only scripts run out of time");
+            FAILS
+        })
+    }
+
+    fn has_changed(&self, Watch { key, seen }: &Watch, context: &Context<'_>) -> bool {
+        match seen.version() {
+            Some(version) => self.entries.get(key).is_none_or(|entry| entry.version != Some(version)),
+            None => self.written_in.get(key).is_some_and(|number| *number > context.watched_in),
+        }
+    }
+
+    /// Fails only with [`Abort::OutOfTime`].
+    fn call(&mut self, call: &Call, context: &Context<'_>) -> Result<Expected, Abort> {
+        let words: Vec<&[u8]> = call.words.iter().collect();
+        if call.script.is_none() {
+            return Ok(self.command(&words, context));
+        }
+        let mut changed = self.clone();
+        let execute = |words: &[&[u8]]| match words[0] {
+            b"sleep" | b"poison" => None,
+            b"fail" => Some(Err(Abort::Failed)),
+            b"spin" => Some(Err(Abort::OutOfTime)),
+            _ => Some(Ok(changed.command(words, context))),
+        };
+        match instructions(&words[3..]).filter_map(execute).collect() {
+            Ok(replies) => {
+                *self = changed;
+                Ok(Expected::List(replies))
+            }
+            Err(Abort::Failed) => Ok(FAILS),
+            Err(abort) => Err(abort),
+        }
+    }
+
+    fn command(&mut self, words: &[&[u8]], context: &Context<'_>) -> Expected {
+        let names: Vec<&[u8]> = match words[0] {
+            b"DBSIZE" | b"KEYS" | b"SCAN" | b"FLUSHDB" => vec![b""],
+            b"MGET" | b"EXISTS" | b"DEL" | b"RENAME" => words[1..].to_vec(),
+            b"MSET" => words[1..].iter().copied().step_by(2).collect(),
+            _ => vec![words[1]],
+        };
+        let prefixes = &context.access.prefixes;
+        if !prefixes.is_empty() && !names.iter().all(|name| prefixes.iter().any(|prefix| name.starts_with(prefix))) {
+            return DENIED;
+        }
+        let keys: Vec<Key> = names.iter().map(|name| context.key(name)).collect();
+        self.read(words[0], &keys).unwrap_or_else(|| self.write(words, &keys, context))
+    }
+
+    fn read(&self, name: &[u8], keys: &[Key]) -> Option<Expected> {
+        let names = || self.entries.keys().map(|key| Reply::Text(Blob::from(key.name()))).collect();
+        let count = self.entries.len() as i64;
+        Some(match name {
+            b"GET" => self.value(&keys[0]),
+            b"MGET" => Expected::List(keys.iter().map(|key| self.value(key)).collect()),
+            b"EXISTS" => Expected::number(keys.iter().filter(|key| self.entries.contains_key(*key)).count()),
+            b"PTTL" => match self.entries.get(&keys[0]).map(|entry| entry.ttl) {
+                None => Expected::number(-2),
+                Some(None) => Expected::number(-1),
+                Some(Some(ttl)) => Expected::Between(0, ttl.ms + ROUNDING_MS),
+            },
+            b"DBSIZE" => Expected::Between(count, count + self.just_expired),
+            b"KEYS" => Expected::Exactly(Reply::List(names())),
+            b"SCAN" => Expected::Page(names()),
+            _ => return None,
+        })
+    }
+
+    fn write(&mut self, words: &[&[u8]], keys: &[Key], context: &Context<'_>) -> Expected {
+        let (key, old) = (&keys[0], self.entries.get(&keys[0]).cloned());
+        let old_ttl = old.as_ref().and_then(|old| old.ttl);
+        match (words, &old) {
+            ([b"SET", _, _, b"NX"], Some(_)) | ([b"SET", _, _, b"XX"], None) => return Expected::Exactly(Reply::Null),
+            ([b"SET", _, value, b"PX", ms], _) => self.put(key, value, context.ttl(ms), context),
+            ([b"SET", _, value, ..], _) => self.put(key, value, None, context),
+            ([b"MSET", pairs @ ..], _) => {
+                keys.iter().zip(pairs.chunks(2)).for_each(|(key, pair)| self.put(key, pair[1], None, context));
+            }
+            ([b"INCR", _], _) => {
+                let Some(number) = old.map_or(Some(0), |old| integer(&old.value)) else { return FAILS };
+                self.put(key, (number + 1).to_string().as_bytes(), old_ttl, context);
+                return Expected::number(number + 1);
+            }
+            ([b"APPEND", _, more], _) => {
+                let value = [old.as_ref().map_or(&[][..], |old| &old.value), more].concat();
+                self.put(key, &value, old_ttl, context);
+                return Expected::number(value.len());
+            }
+            ([b"DEL", ..], _) => return Expected::number(keys.iter().filter_map(|it| self.entries.remove(it)).count()),
+            ([b"GETDEL", _], _) => {
+                return Expected::Exactly(self.entries.remove(key).map_or(Reply::Null, |old| Reply::Text(old.value)));
+            }
+            ([b"PEXPIRE", _, ms], Some(old)) => {
+                self.put(key, &old.value, context.ttl(ms), context);
+                return Expected::number(1);
+            }
+            ([b"PERSIST", _], Some(old)) if old_ttl.is_some() => {
+                self.put(key, &old.value, None, context);
+                return Expected::number(1);
+            }
+            ([b"PEXPIRE" | b"PERSIST", ..], _) => return Expected::number(0),
+            ([b"RENAME", ..], None) => return FAILS,
+            ([b"RENAME", from, to], Some(_)) if from == to => {}
+            ([b"RENAME", ..], Some(old)) => {
+                self.entries.remove(key);
+                self.put(&keys[1], &old.value, old_ttl, context);
+            }
+            ([b"FLUSHDB"], _) => self.entries.clear(),
+            _ => unreachable!("the model knows every command that is drawn"),
+        }
+        OK
+    }
+
+    fn value(&self, key: &Key) -> Expected {
+        Expected::Exactly(self.entries.get(key).map_or(Reply::Null, |entry| Reply::Text(entry.value.clone())))
+    }
+
+    fn put(&mut self, key: &Key, value: &[u8], ttl: Option<Ttl>, context: &Context<'_>) {
+        self.entries.insert(key.clone(), Entry { value: Blob::from(value), ttl, version: None });
+        self.written_in.insert(key.clone(), context.number);
+    }
+}

@@ -1,0 +1,97 @@
+//! Programs in place of Lua. A program stands in a script's arguments: instructions, each ended by the word `;`.
+//!
+//! | instruction | does |
+//! |---|---|
+//! | `sleep` MS | lets time pass |
+//! | `fail` | raises an error |
+//! | `spin` | runs out of time |
+//! | `panic` | panics |
+//! | `poison` | kills its process, if the nemesis allows it |
+//! | any other | is a command, as with `redis.pcall` |
+//!
+//! The result is the list of the commands' replies.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jumpgate_commands::script::{Halted, Host, Interpreter, ScriptCall, ScriptError};
+use jumpgate_types::base::Blob;
+use jumpgate_types::redis::{Call, Failure, Reply, Script, Words};
+
+const END: &[u8] = b";";
+
+/// The command with these words, which are separated by spaces.
+#[must_use]
+pub fn command(line: &str) -> Call {
+    line.split(' ').collect::<Words>().into()
+}
+
+/// The script with these instructions, which are separated by semicolons: `SET a 1; sleep 20; fail`.
+#[must_use]
+pub fn script(program: &str) -> Call {
+    eval(program.split("; ").map(|line| line.split(' ').collect()), false)
+}
+
+/// `EVAL` or `EVAL_RO` of these instructions. It names no key.
+pub(super) fn eval(instructions: impl IntoIterator<Item = Words>, is_read: bool) -> Call {
+    let instructions: Vec<Words> = instructions.into_iter().collect();
+    let head: [&[u8]; 3] = [if is_read { b"EVAL_RO" } else { b"EVAL" }, b"", b"0"];
+    let words = head.into_iter().chain(instructions.iter().flat_map(|words| words.iter().chain([END]))).collect();
+    Call { words, script: Some(Arc::new(Script { digest: [0; 20], text: Blob::default() })) }
+}
+
+/// The instructions among the arguments of a script.
+pub(super) fn instructions<'a, 'b>(arguments: &'a [&'b [u8]]) -> impl Iterator<Item = &'a [&'b [u8]]> {
+    arguments.split(|word| *word == END).filter(|words| !words.is_empty())
+}
+
+/// What only the world can do for a program.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Interruption {
+    Sleep(Duration),
+    Poison,
+}
+
+/// Runs programs up to their next interruption.
+pub(super) struct Programs<'a> {
+    /// The interruptions to pass over, because the world has handled them.
+    pub(super) handled: usize,
+    pub(super) interruption: Option<Interruption>,
+    /// Tells the source to grant no more work.
+    pub(super) is_out_of_time: &'a Cell<bool>,
+}
+
+impl Programs<'_> {
+    fn interrupt(&mut self, interruption: Interruption) -> Result<(), ScriptError> {
+        self.handled = self.handled.checked_sub(1).ok_or_else(|| {
+            self.interruption = Some(interruption);
+            ScriptError::Halted
+        })?;
+        Ok(())
+    }
+}
+
+impl Interpreter for Programs<'_> {
+    fn run(&mut self, call: &ScriptCall<'_>, host: &mut dyn Host) -> Result<Reply, ScriptError> {
+        let mut replies = Vec::new();
+        let mut send = |words: &[&[u8]]| host.call(words.iter().collect()).map_err(|Halted| ScriptError::Halted);
+        for words in instructions(call.arguments) {
+            match *words {
+                [b"sleep", ms] => {
+                    let ms = String::from_utf8_lossy(ms).parse().expect("a number of milliseconds");
+                    self.interrupt(Interruption::Sleep(Duration::from_millis(ms)))?;
+                }
+                [b"poison"] => self.interrupt(Interruption::Poison)?,
+                [b"fail"] => return Err(ScriptError::Failed(Failure::generic("the script has failed"))),
+                [b"panic"] => panic!("a script's interpreter panics, as the test wants"),
+                [b"spin"] => {
+                    self.is_out_of_time.set(true);
+                    send(&[b"PING"])?;
+                }
+                _ => replies.push(send(words)?),
+            }
+        }
+        Ok(Reply::List(replies))
+    }
+}
