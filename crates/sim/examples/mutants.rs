@@ -13,7 +13,16 @@ use jumpgate_types::base::rule::{Rule, with_broken};
 const SIZES: [usize; 4] = [3, 4, 5, 7];
 
 /// A part of a complaint, and the check that it comes from. The first match counts.
-const CHECKS: [(&str, &str); 48] = [
+const CHECKS: [(&str, &str); 57] = [
+    ("is committed twice", "Redis: a run is committed once"),
+    ("told otherwise", "Redis: a run that has ended changes nothing"),
+    ("but the model", "Redis: tables agree with the model"),
+    ("in the model", "Redis: committed runs agree with the model"),
+    ("no committed state explains", "Redis: replies show committed states"),
+    ("doesn't get the first answer", "Redis: a repeat gets the first answer"),
+    ("a script has killed", "Redis: a script kills one node at most"),
+    ("Redis:", "Redis: another check"),
+    ("under one hold", "bounded work under a lock"),
     ("Demotion:", "probe: a node that was away for long gets its vote back"),
     ("Viewers:", "probe: returning viewers see everything"),
     ("Recover:", "probe: survivors continue by force"),

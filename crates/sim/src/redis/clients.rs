@@ -32,6 +32,7 @@ pub(crate) struct RedisClients {
     gateways: BTreeMap<(Slot, u64), OpenRuns>,
     ledger: Ledger,
     cluster: ClusterId,
+    spaces: Vec<KeySpace>,
     /// The key space and the gateway that are drawn most.
     favourite: (KeySpace, Slot),
     /// Whether the cluster has had an earlier level, at which copies didn't note their histories.
@@ -106,7 +107,7 @@ impl RedisClients {
             Next::Exec(watches, _) => watches[0].key.space(),
             Next::Scan { space, .. } => *space,
             _ if self.rng.below(4) > 0 => self.favourite.0,
-            _ => spaces()[self.rng.below(3) as usize],
+            _ => self.spaces[self.rng.below(self.spaces.len() as u64) as usize],
         };
         let is_limited = matches!(next, Next::Anything) && self.rng.below(6) == 0;
         let mut workload = Workload { space, is_limited, values: &mut self.values, rng: &mut self.rng };
@@ -289,11 +290,17 @@ impl World {
         let mut ledger = Ledger::default();
         (ledger.may_be_full, ledger.evicts) =
             (may_be_full, self.options.evicts.then_some(self.options.evict_in_databases));
-        spaces().into_iter().for_each(|space| ledger.add_space(space, self.partition_of(&keys(space)[0])));
-        let favourite = (spaces()[rng.below(3) as usize], Slot(rng.below(self.nodes.len() as u64) as u8));
+        // A cluster that release 0.1.0 has founded knows no tags.
+        let partition = |space| self.partition_of(&keys(space)[0]);
+        let is_together = |space: &KeySpace| keys(*space).iter().all(|key| self.partition_of(key) == partition(*space));
+        let spaces: Vec<KeySpace> = spaces().into_iter().filter(is_together).collect();
+        spaces.iter().for_each(|space| ledger.add_space(*space, partition(*space)));
+        let favourite =
+            (spaces[rng.below(spaces.len() as u64) as usize], Slot(rng.below(self.nodes.len() as u64) as u8));
         let (clients, gateways) = ((0..CLIENTS).map(|_| Client::default()).collect(), BTreeMap::new());
         let was_upgraded = self.level() < Level::THIRD;
-        self.redis = Some(RedisClients { clients, gateways, ledger, cluster, favourite, was_upgraded, values: 0, rng });
+        self.redis =
+            Some(RedisClients { clients, gateways, ledger, cluster, spaces, favourite, was_upgraded, values: 0, rng });
         (0..CLIENTS).for_each(|client| self.redis_next(client, Duration::ZERO));
     }
 
@@ -407,7 +414,7 @@ impl World {
 
     /// Checks all copies, when the faults are over and all times to live, too.
     pub(crate) fn check_redis_tables(&mut self) {
-        for space in spaces() {
+        for space in self.redis.as_ref().map(|redis| redis.spaces.clone()).unwrap_or_default() {
             let (Some(redis), Some((primary, backups))) = (&self.redis, self.copies_of(&keys(space)[0])) else {
                 continue;
             };

@@ -260,7 +260,7 @@ impl Ledger {
             let found = copy.table().read(key).map(|it| (it.value(), Some(it.version()), it.expires_at().is_some()));
             let entry = self.spaces[&key.space()].state().entries.get(key);
             if found != entry.map(|it| (&it.value[..], it.version, it.ttl.is_some())) {
-                return Err(format!("a table has {found:?} for {key:?}, and the model {entry:?}"));
+                return Err(format!("a table has {found:?} for {key:?}, but the model {entry:?}"));
             }
         }
         Ok(())

@@ -17,6 +17,7 @@ mod membership;
 mod memory;
 mod model;
 mod outcasts;
+mod runs;
 mod simulation;
 mod stopping;
 mod support;

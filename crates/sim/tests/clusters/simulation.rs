@@ -528,7 +528,7 @@ fn clients_draw_every_operation_and_every_change() {
 /// Some broken rules, each of which is noticed soon. `crates/sim/examples/mutants.rs` breaks all of them.
 #[test]
 fn broken_rules_are_noticed() {
-    for rule in [
+    assert_noticed(&[
         Rule::OneVoteATerm,
         Rule::QuorumIsMajority,
         Rule::LeaderNeedsQuorum,
@@ -540,7 +540,28 @@ fn broken_rules_are_noticed() {
         Rule::ProposedCopiesAck,
         Rule::PrimaryKnowsIdempotencyKeys,
         Rule::ReserveKeepsOneHistory,
-    ] {
+    ]);
+}
+
+/// `runs.rs` breaks the other rules of runs.
+#[test]
+fn broken_rules_of_runs_are_noticed() {
+    assert_noticed(&[
+        Rule::FailedStepsAreUndone,
+        Rule::ScriptsKeepToPrefixes,
+        Rule::RepeatsKeepTheirKey,
+        Rule::OnlyAnsweredRunsAreSettled,
+        Rule::UnprovenScriptsRunOnce,
+        Rule::RepliesAwaitWhatTheySaw,
+        Rule::WritesAwaitTheTurn,
+        Rule::TurnsPinTheirKeys,
+        Rule::WatchesSeeDeletes,
+        Rule::PendingFlushesCount,
+    ]);
+}
+
+fn assert_noticed(rules: &[Rule]) {
+    for &rule in rules {
         let noticed = (0..400).any(|seed| {
             let scenario = Scenario::of([3, 4, 5][seed as usize % 3]);
             !with_broken(rule, || scenario.run(seed)).complaints.is_empty()

@@ -186,6 +186,8 @@ rules! {
     ScansFollowTheStream,
     /// A new primary commits writes of earlier epochs before its own first effect.
     LeftoversCommitWithEpochStart,
+    /// A late copy repeats a part of the writes that it has applied, and so undoes the later ones.
+    LateCopiesRepeatAllOrNothing,
     /// A late copy is emptied when it becomes a learner.
     LateCopiesAreKept,
     /// A node votes twice in a term.
@@ -364,7 +366,7 @@ mod switch {
 
     impl Rule {
         /// All rules except those below, each with its heading in `docs/protocol.md`.
-        pub const ALL: [(Self, &'static str); 75] = [
+        pub const ALL: [(Self, &'static str); 86] = [
             (Self::RulesAwaitTheLevel, "Levels"),
             (Self::LateCopiesAreKept, "Late copies"),
             (Self::ReserveHasAckedWrites, "Late copies"),
@@ -436,6 +438,17 @@ mod switch {
             (Self::StoppingNodesLeadNothing, "Planned stops"),
             (Self::DigestsDropDeleted, "Anti-entropy"),
             (Self::CompareEqualHistories, "Anti-entropy"),
+            (Self::FailedStepsAreUndone, "Runs"),
+            (Self::ScriptsKeepToPrefixes, "Runs"),
+            (Self::RepeatsKeepTheirKey, "Runs"),
+            (Self::OnlyAnsweredRunsAreSettled, "Runs"),
+            (Self::UnprovenScriptsRunOnce, "Runs"),
+            (Self::RepliesAwaitWhatTheySaw, "Runs"),
+            (Self::WritesAwaitTheTurn, "Runs"),
+            (Self::TurnsPinTheirKeys, "Runs"),
+            (Self::WatchesSeeDeletes, "Runs"),
+            (Self::HoldsAreBounded, "Runs"),
+            (Self::PendingFlushesCount, "Databases"),
             (Self::EveryCopyHasRing, "Feed"),
             (Self::FeedGapsAreNoticed, "Feed"),
             (Self::FeedStreamsHaveHeads, "Feed"),
@@ -495,8 +508,17 @@ mod switch {
         pub const OF_BATCHES: [Self; 2] = [Self::BatchesTravelWhole, Self::EffectsFitIntoFrames];
 
         /// `crates/core/src/replica/tests/reserve.rs` notices these. Each needs a second failure within a round trip.
-        pub const OF_RESERVE: [Self; 3] =
-            [Self::CalledBackCopiesStayInReserve, Self::ScansFollowTheStream, Self::LeftoversCommitWithEpochStart];
+        pub const OF_RESERVE: [Self; 4] = [
+            Self::CalledBackCopiesStayInReserve,
+            Self::ScansFollowTheStream,
+            Self::LeftoversCommitWithEpochStart,
+            Self::LateCopiesRepeatAllOrNothing,
+        ];
+
+        /// `crates/sim/tests/clusters/runs.rs` notices these. They need an attempt that is overtaken by its repeat, or a
+        /// repeat at a copy that was filled since the first attempt.
+        pub const OF_RUNS: [Self; 3] =
+            [Self::RepeatsAreRemembered, Self::SettledRunsAreRefused, Self::CopiesGetStoredReplies];
 
         /// `crates/core/src/replica/tests/databases.rs` notices these, the first two also in the simulation of one
         /// partition.
