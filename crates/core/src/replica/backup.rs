@@ -217,6 +217,11 @@ impl Replica {
     /// Applies effects that are committed and known to equal the primary's.
     fn follow_commit(&mut self, now: Instant, commit: Seq, out: &mut Vec<Output>) {
         let point = commit.min(self.following.matched);
+        // A late copy may have applied the leftovers of earlier epochs before. A part of them would undo the others.
+        let is_among_leftovers = self.tail.epoch_at(point).is_some_and(|epoch| epoch < self.epoch);
+        if forbids(Rule::LateCopiesRepeatAllOrNothing, is_among_leftovers && self.kept.is_some()) {
+            return self.rest_nudge(now);
+        }
         // Comparisons wait for particular effects. Do them on the way.
         while let Some(seq) = self.verifying.waits_for().filter(|seq| *seq <= point) {
             self.apply_through(seq);
@@ -286,6 +291,13 @@ pub struct Scanning {
     /// The highest version when the scan began. Once it has ended, everything up to this version is in the table or
     /// the tail.
     begun_at: Version,
+}
+
+impl Scanning {
+    /// Whether a part of the table has arrived.
+    pub(super) const fn has_begun(&self) -> bool {
+        self.reached.is_some()
+    }
 }
 
 /// The fields of [`Message::AttachLearner`], with the history that [`Message::AttachWithHistory`] adds.

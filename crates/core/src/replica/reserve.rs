@@ -155,6 +155,8 @@ impl Replica {
         let uncommitted = uncommitted.filter(|(_, entry)| !forbids(Rule::ReserveKeepsOneHistory, is_own(entry)));
         let mut uncommitted: Vec<Uncommitted> = uncommitted.map(|(seq, entry)| Uncommitted::of(seq, entry)).collect();
         let history = self.newest_history();
+        let has_only_leftovers = self.tail.last().epoch < self.following.attach.0
+            && self.following.filling.as_ref().is_some_and(|scanning| !scanning.has_begun());
         self.tail.truncate_after(self.applied.seq);
         self.following.detach(self.applied.seq);
         let is_filled = std::mem::take(&mut self.following.is_filled);
@@ -170,6 +172,10 @@ impl Replica {
             kept.in_sync.clear();
             // Only other copies may still need these.
             kept.learnt.iter_mut().for_each(|it| it.is_refilled = true);
+        }
+        if forbids(Rule::LateCopiesRepeatAllOrNothing, has_only_leftovers) {
+            // Its table still has these, and the later ones. One of those may be a delete, which has left no trace.
+            uncommitted.retain(|it| it.entry.effect.version() > kept.through);
         }
         kept.history = history;
         kept.learnt.append(&mut uncommitted);

@@ -223,6 +223,43 @@ fn writes_of_earlier_epochs_are_committed_with_the_first_effect_of_the_new_one()
     assert!(with_broken(Rule::LeftoversCommitWithEpochStart, applied_early));
 }
 
+/// The former primary has acknowledged two writes, and its successor doesn't know that they are committed. The former one
+/// becomes a learner, and gets only the first of them again. Returns "d" when it is called back.
+fn after_a_part_of_the_leftovers(second: Operation, is_committed: bool) -> Option<String> {
+    let mut net = Net::with_accounts(Level::THIRD, &[LATE, SUCCESSOR]);
+    net.set_options(|options| options.prepare_bytes = 1);
+    net.write(usize::from(LATE), 1, put("d", "1"));
+    net.write(usize::from(LATE), 2, second);
+    net.deliver();
+    assert!(matches!(net.replies()[..], [(1, Ok(_)), (2, Ok(_))]));
+    net.fail_over(LEARNER);
+    net.change(|record| record.learners = set(&[LATE, LEARNER]));
+    net.tell(usize::from(LATE));
+    net.tell(usize::from(SUCCESSOR));
+    let first = net.replicas[usize::from(SUCCESSOR)].status().applied;
+    let arrives = |to, message: &Message| match message {
+        Message::ScanChunk { .. } => false,
+        Message::Prepare { previous, .. } if to == LATE => *previous == first,
+        _ => to != LEARNER || is_committed,
+    };
+    net.deliver_if(arrives);
+    let successor = net.replicas[usize::from(SUCCESSOR)].status();
+    assert_eq!(successor.serving, is_committed);
+    let commit = Message::Commit { epoch: successor.epoch, seq: successor.applied.seq };
+    net.message(SUCCESSOR, usize::from(LATE), commit);
+    let [d] = net.values_after_call_back(["d"]);
+    d
+}
+
+#[test]
+fn a_late_copy_that_gets_a_part_of_its_own_writes_again_keeps_the_others() {
+    for (second, is_committed, expected) in [(put("d", "2"), true, Some("2")), (delete("d"), false, None)] {
+        let run = || after_a_part_of_the_leftovers(second.clone(), is_committed);
+        assert_eq!(run().as_deref(), expected);
+        assert_eq!(with_broken(Rule::LateCopiesRepeatAllOrNothing, run).as_deref(), Some("1"));
+    }
+}
+
 /// Two copies. The late backup is filled again, enters the in-sync set and leaves it, and sees neither record.
 fn lock_after_a_missed_return(level: Level) -> Option<String> {
     let mut net = Net::with_accounts(level, &[SUCCESSOR, LATE]);
