@@ -12,6 +12,7 @@
 //! | `--checkpoint FILE` | saves the sums there, and continues from them next time |
 //! | `--keep-going` | continues after a failed seed |
 //! | `--strict` | also requires that a single death during other faults loses nothing |
+//! | `--no-redis` | leaves the Redis clients out |
 //! | `--restarts` | another scenario: nodes that keep their data are stopped, killed and started at any instant |
 
 use std::collections::BTreeMap;
@@ -40,6 +41,7 @@ struct Arguments {
     checkpoint: Option<PathBuf>,
     keep_going: bool,
     strict: bool,
+    no_redis: bool,
     restarts: bool,
 }
 
@@ -48,7 +50,7 @@ impl Arguments {
         if self.restarts {
             return Restarts { world: WorldOptions { verbose, ..Restarts::of(nodes).world } }.run(seed);
         }
-        let scenario = Scenario { is_strict: self.strict, ..Scenario::of(nodes) };
+        let scenario = Scenario { is_strict: self.strict, has_redis_clients: !self.no_redis, ..Scenario::of(nodes) };
         if verbose { scenario.verbose().run(seed) } else { scenario.run(seed) }
     }
 }
@@ -176,10 +178,11 @@ fn run_batch(seeds: std::ops::Range<u64>, arguments: &Arguments, sums: &mut Sums
                         println!("seed {seed} with {nodes} nodes: {}", outcome.complaints.join("; "));
                         // Some assertions exist in one profile only.
                         let strict = if arguments.strict { " --strict" } else { "" };
+                        let no_redis = if arguments.no_redis { " --no-redis" } else { "" };
                         let restarts = if arguments.restarts { " --restarts" } else { "" };
                         let profile = if cfg!(debug_assertions) { "" } else { "--release " };
                         println!(
-                            "again: cargo run {profile}-p jumpgate-sim --example simulate -- {seed} 1 {nodes}{strict}{restarts}"
+                            "again: cargo run {profile}-p jumpgate-sim --example simulate -- {seed} 1 {nodes}{strict}{no_redis}{restarts}"
                         );
                     }
                     shared.lock().expect("no thread panics with it").add(seed, nodes, &outcome);
@@ -221,6 +224,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
         checkpoint: None,
         keep_going: false,
         strict: false,
+        no_redis: false,
         restarts: false,
     };
     let number = |word: &str| word.parse::<u64>().map_err(|error| format!("{word}: {error}"));
@@ -233,6 +237,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
             "--checkpoint" => arguments.checkpoint = Some(PathBuf::from(value()?)),
             "--keep-going" => arguments.keep_going = true,
             "--strict" => arguments.strict = true,
+            "--no-redis" => arguments.no_redis = true,
             "--restarts" => arguments.restarts = true,
             _ if place == 0 => (arguments.first, place) = (number(&word)?, 1),
             _ if place == 1 => (arguments.count, place) = (number(&word)?, 2),

@@ -434,7 +434,7 @@ impl Nemesis {
     }
 
     fn poison(&mut self, world: &mut World) -> bool {
-        if world.level() < Level::THIRD || !self.calm_down(world) {
+        if world.redis.is_none() || world.level() < Level::THIRD || !self.calm_down(world) {
             return false;
         }
         world.turns.poison = Poison::Wanted;

@@ -33,12 +33,20 @@ pub struct Scenario {
     /// Whether a single death among other faults must lose nothing. Otherwise nothing is expected of what the dead node
     /// may have held.
     pub is_strict: bool,
+    /// Whether Redis clients run beside the others.
+    pub has_redis_clients: bool,
 }
 
 impl Default for Scenario {
     fn default() -> Self {
         let world = WorldOptions { think: Duration::from_millis(30), ..WorldOptions::default() };
-        Self { world, faults_for: Duration::from_secs(3), heals_within: Duration::from_secs(20), is_strict: false }
+        Self {
+            world,
+            faults_for: Duration::from_secs(3),
+            heals_within: Duration::from_secs(20),
+            is_strict: false,
+            has_redis_clients: true,
+        }
     }
 }
 
@@ -124,7 +132,9 @@ impl Scenario {
         }
         let weight = Weight::store(world, &mut Rng::new(seed ^ 0x3e1_6b7));
         (0..2 + rng.below(7)).for_each(|_| world.add_client());
-        world.add_redis_clients(Rng::new(seed ^ 0x4ed15), has_shortages(seed));
+        if self.has_redis_clients {
+            world.add_redis_clients(Rng::new(seed ^ 0x4ed15), has_shortages(seed));
+        }
         world.run(Duration::from_millis(100));
         nemesis.harm(world, self.faults_for);
         if !world.is_broken() {

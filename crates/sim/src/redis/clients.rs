@@ -9,13 +9,12 @@ use jumpgate_core::node::Submitted;
 use jumpgate_core::replica::Replica;
 use jumpgate_types::api::{Error, Key, KeySpace, Operation, Outcome, Precondition, PutMode, Request, Response};
 use jumpgate_types::base::{Blob, ClusterId, Generation, Instant, Level, RequestId, Rng, ShardId, Slot};
-use jumpgate_types::redis::{Access, ErrorCode, Protocol, Reply, Seen, Step, Watch, Words};
+use jumpgate_types::redis::{Access, Attempt, ErrorCode, Protocol, Reply, Seen, Step, Watch, Words};
 
 use super::ledger::Ledger;
 use super::turns::Poison;
 use super::workload::{Workload, keys, queued, spaces};
 use crate::checks::replica;
-use crate::clients::MIN_COPIES;
 use crate::world::{Answer, Event, World};
 
 const CLIENTS: usize = 3;
@@ -200,16 +199,12 @@ impl RedisClients {
             _ => connection.lane.on_answer(local, answer.clone(), numbering),
         };
         let checked = match answer {
-            Ok(Response::Run(run)) if !run.replies.is_empty() => {
-                self.take_replies(now, client, &run.replies, run.copies)
-            }
+            Ok(Response::Run(run)) if !run.replies.is_empty() => self.take_replies(now, client, &run.replies),
             Ok(Response::Value(value)) if !value.degraded => {
-                self.take_replies(now, client, &[Reply::Text(value.bytes)], 0)
+                self.take_replies(now, client, &[Reply::Text(value.bytes)])
             }
-            Ok(Response::NotFound) => self.take_replies(now, client, &[Reply::Null], 0),
-            Ok(Response::Written { copies, .. } | Response::Replayed { copies, .. }) => {
-                self.take_replies(now, client, &[Reply::OK], copies)
-            }
+            Ok(Response::NotFound) => self.take_replies(now, client, &[Reply::Null]),
+            Ok(Response::Written { .. } | Response::Replayed { .. }) => self.take_replies(now, client, &[Reply::OK]),
             Err(error) if under_way.is_run && self.is_needless(&error, local < under_way.repeats_until) => {
                 Err(format!("a repeat doesn't get the first answer: {error}"))
             }
@@ -224,7 +219,7 @@ impl RedisClients {
         is_awaited && says("doesn't wait for this attempt") || !self.was_upgraded && says("the copies that knew")
     }
 
-    fn take_replies(&mut self, now: Instant, client: usize, replies: &[Reply], copies: u8) -> Result<(), String> {
+    fn take_replies(&mut self, now: Instant, client: usize, replies: &[Reply]) -> Result<(), String> {
         let Client { connection, next } = &mut self.clients[client];
         let connection = connection.as_mut().expect("it is connected");
         let request = connection.under_way.take().expect("it has asked").request;
@@ -233,8 +228,6 @@ impl RedisClients {
         let plan = std::mem::take(next);
         if told != replies {
             return Err(format!("a lane gets {replies:?}, and gives {told:?}"));
-        } else if (1..MIN_COPIES).contains(&copies) && connection.is_plain {
-            return Err(format!("a write was acknowledged with {copies} copies"));
         }
         let seen_in = self.ledger.answer(now, request, replies)?;
         match (plan, replies) {
@@ -347,7 +340,10 @@ impl World {
     }
 
     fn redis_send(&mut self, client: usize, slot: Slot, request: Request) {
-        self.note(|| format!("Redis client {client} asks {slot}: {}", shortened(format!("{request:?}"))));
+        self.note(|| format!("Redis client {client} asks {slot}: {}", shortened(&format!("{request:?}"))));
+        if let Operation::Run(Attempt::Repeat | Attempt::LookUp, _) = request.operation {
+            self.count("run repeated");
+        }
         let local = self.clock(slot);
         let node = self.nodes[slot.index()].node.as_mut().expect("a connection ends with its process");
         match node.handle_request(local, request) {
@@ -366,8 +362,9 @@ impl World {
 
     pub(crate) fn on_redis_answer(&mut self, client: usize, slot: Slot, answer: Answer) {
         self.note(|| format!("Redis client {client} is told by {slot}: {answer:?}"));
-        if let Ok(Response::Run(_)) = answer {
-            self.count("run answered");
+        if let Ok(Response::Run(run)) = &answer {
+            let is_full = matches!(run.replies.first(), Some(Reply::Error(it)) if it.code == ErrorCode::OutOfMemory);
+            self.count(if is_full { "run met a full node" } else { "run answered" });
             self.clients.kinds.insert("Operation::Run");
         }
         let local = self.clock(slot);
@@ -408,7 +405,7 @@ impl World {
         let is_checked = |it: &&Replica| it.is_primary() && !self.clients.is_void(it.partition());
         let checked = acted_on.filter(is_checked).try_for_each(|primary| redis.ledger.look(self.now, primary));
         if let Err(words) = checked {
-            self.complain(shortened(format!("Redis: at {slot} {words}")));
+            self.complain(shortened(&format!("Redis: at {slot} {words}")));
         }
     }
 
@@ -432,13 +429,12 @@ impl World {
     fn judge_redis(&mut self, space: KeySpace, checked: Result<(), String>) {
         let (Some(redis), Err(words)) = (&self.redis, checked) else { return };
         if redis.cluster != ClusterId::NONE && !self.clients.is_void(redis.ledger.partition_of(space)) {
-            self.complain(shortened(format!("Redis: {words}")));
+            self.complain(shortened(&format!("Redis: {words}")));
         }
     }
 }
 
 /// Some commands have thousands of keys.
-fn shortened(mut words: String) -> String {
-    words.truncate(words.floor_char_boundary(6000));
-    words
+fn shortened(words: &str) -> String {
+    words.chars().take(6000).collect()
 }

@@ -227,6 +227,7 @@ impl Ledger {
         if versions(&after) != expected || after.entries.len() != expected.len() {
             return Err(wrong(&format!("in the model the changes give {after:?}")));
         }
+        after.date_back(before, self.last(sent.space) + 1, sent.since);
         // A run that has counted an expired key commits its delete before its own changes, unless it has none.
         after.just_expired *= i64::from(changes.is_empty());
         self.spaces.get_mut(&sent.space).expect("it was used").states.push(after);

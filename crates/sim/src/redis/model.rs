@@ -132,6 +132,16 @@ impl State {
         Ok(())
     }
 
+    /// Dates back the keys that came and went within the run that makes state `number`. No client has ever seen them, so a
+    /// `WATCH` needn't notice a run that was under way since the state `since`.
+    pub(super) fn date_back(&mut self, before: &Self, number: usize, since: usize) {
+        for (key, written_in) in self.written_in.iter_mut().filter(|(_, written_in)| **written_in == number) {
+            if !self.entries.contains_key(key) {
+                *written_in = before.written_in.get(key).map_or(since, |earlier| since.max(*earlier));
+            }
+        }
+    }
+
     fn step(&mut self, step: &Step, reply: &Reply, context: &Context<'_>) -> Expected {
         let before = step.has_script().then(|| self.clone());
         let result = match step {
