@@ -24,7 +24,9 @@ SHRINKING = 30
 TIMED = {b"TTL": 1000, b"PTTL": 1, b"EXPIRETIME": 1000, b"PEXPIRETIME": 1}
 # What a cluster answers if its machine stands still.
 OVERLOADED = re.compile("UNAVAILABLE|UNKNOWN|ERR (the command took too long|Error running script: it took longer)")
-SAVE = "local r = {} for _, k in ipairs(redis.call('keys', '*')) do r[#r + 1] = {k, redis.call('get', k), redis.call('pexpiretime', k)} end return r"
+SAVE = """local records = {}
+for nth, key in ipairs(redis.call('keys', '*')) do records[nth] = {key, redis.call('get', key), redis.call('pexpiretime', key)} end
+return records"""
 QUEUED = Reply("+", b"QUEUED")
 
 
@@ -51,8 +53,10 @@ class Run:
     def __init__(self, real, cluster, setup):
         port = cluster.standalone_port if setup.mode == "standalone" else cluster.redis_port
         self.mode, self.databases = setup.mode, [0, 1, 15] if setup.mode == "standalone" else [0]
-        *self.clients, self.observer = [Client(real.port, port(node)) for node in [*setup.nodes, 1 + setup.nodes[0] % 3]]
-        self.protocols, self.log, self.slowest = setup.protocols, [], 0
+        *self.clients, self.observer = [
+            Client(real.port, port(node)) for node in [*setup.nodes, 1 + setup.nodes[0] % 3]
+        ]
+        self.protocols, self.slowest = setup.protocols, 0
 
     def play(self, history):
         try:
@@ -61,7 +65,6 @@ class Run:
                 self.send(client, [Call([b"HELLO", b"%d" % protocol])])
             for nth, episode in enumerate(history, 1):
                 for pipeline in episode:
-                    self.log.append(pipeline)
                     self.send(self.clients[pipeline.client], pipeline.calls)
                     time.sleep(pipeline.pause)
                 if nth % CONTENTS_EVERY == 0 or nth == len(history):
@@ -75,16 +78,24 @@ class Run:
         begun = time.monotonic()
         ours = client.ours.pipeline([call.words for call in calls])
         for reply in ours:
-            if OVERLOADED.match(reply.error) or reply.kind == "*" and any(OVERLOADED.match(it.error) for it in reply.value or []):
+            if (
+                OVERLOADED.match(reply.error)
+                or reply.kind == "*"
+                and any(OVERLOADED.match(it.error) for it in reply.value or [])
+            ):
                 raise Overloaded(reply)
         real = [self.ask_real(client, call, reply) for call, reply in zip(calls, ours)]
         self.slowest = max(self.slowest, time.monotonic() - begun)
         for call, (real_reply, queued), our_reply in zip(calls, real, ours):
             pairs = [(call, real_reply, our_reply)]
-            if queued and real_reply.kind == our_reply.kind == "*" and len(real_reply.value or []) == len(our_reply.value or []) > 0:
+            if (
+                queued
+                and real_reply.kind == our_reply.kind == "*"
+                and len(real_reply.value or []) == len(our_reply.value or []) > 0
+            ):
                 pairs = zip(queued, real_reply.value, our_reply.value)
             for inner, theirs, own in pairs:
-                if not self.agree(inner, theirs, own):
+                if not self.agree(client, inner, theirs, own):
                     raise Difference(f"{' '.join(map(show, inner.words))}\n  redis:    {theirs}\n  jumpgate: {own}")
         return ours
 
@@ -92,7 +103,12 @@ class Run:
         """The real server's reply, and for EXEC the calls that it is for."""
         if call.stand_in is differences.UNDONE:
             return self.ask_and_undo(client.real, call.words), None
-        if client.queued and ours.error and self.mode != "standalone" and call.words[0] not in (b"MULTI", b"WATCH", b"EXEC"):
+        if (
+            client.queued
+            and ours.error
+            and self.mode != "standalone"
+            and call.words[0] not in (b"MULTI", b"WATCH", b"EXEC")
+        ):
             if differences.refuses_transaction(self.mode, self.ask_aside(call.words), ours):
                 client.real.ask("NOSUCH")
                 return ours, None
@@ -113,10 +129,15 @@ class Run:
         saved, reply = real.pipeline([["EVAL", SAVE, 0], words])
         if re.search(r" script: \w{40}, on @", reply.error):
             records = [[part.value for part in record.value] for record in saved.value]
-            real.pipeline([["FLUSHDB"], *(["SET", key, value, *([] if end == b"-1" else ["PXAT", end])] for key, value, end in records)])
+            real.pipeline(
+                [
+                    ["FLUSHDB"],
+                    *(["SET", key, value, *([] if end == b"-1" else ["PXAT", end])] for key, value, end in records),
+                ]
+            )
         return reply
 
-    def agree(self, call, real, ours):
+    def agree(self, client, call, real, ours):
         name = call.words[0]
         if call.stand_in and real.error and call.stand_in is not differences.UNDONE:
             real, ours = (Reply(it.kind, re.sub(r"\b\w{40}\b", "", it.error).encode("latin-1")) for it in (real, ours))
@@ -125,16 +146,24 @@ class Run:
                 return self.is_same_time(name, int(real.value), int(ours.value))
             if name in (b"KEYS", b"SCAN") and real.kind == "*":
                 real, ours = in_order(name, real), in_order(name, ours)
-            if name == b"RANDOMKEY" and real.kind == "$" or name == b"HELLO" and not real.error:
-                return name == b"RANDOMKEY" or real.value[::2] + real.value[5:6] == ours.value[::2] + ours.value[5:6]
-        if name == b"RANDOMKEY" and real.kind == ours.kind:
-            return (real.value is None) == (ours.value is None)
+            if name == b"HELLO" and not real.error:
+                # The names of its fields, and the protocol.
+                return real.value[::2] + real.value[5:6] == ours.value[::2] + ours.value[5:6]
+        if name == b"RANDOMKEY" and real.kind == ours.kind == "$" and real.value is not None:
+            return ours.value is not None and client.real.ask("EXISTS", ours.value) == (":", b"1")
         return self.is_same(real, ours, name.startswith(b"EVAL")) or differences.is_deliberate(call.words, real, ours)
 
     def is_same(self, real, ours, is_script):
         if real.kind == ours.kind and isinstance(real.value, list) and isinstance(ours.value, list):
-            return len(real.value) == len(ours.value) and all(self.is_same(*pair, is_script) for pair in zip(real.value, ours.value))
-        return real == ours or differences.is_same_line(real, ours) or is_script and differences.is_saturated(self.mode, real, ours)
+            return len(real.value) == len(ours.value) and all(
+                self.is_same(*pair, is_script) for pair in zip(real.value, ours.value)
+            )
+        return (
+            real == ours
+            or differences.is_same_line(real, ours)
+            or is_script
+            and differences.is_saturated(self.mode, real, ours)
+        )
 
     def is_same_time(self, name, real, ours):
         """The servers get a command at different moments: when it sets the time, and when it reads it."""
@@ -210,7 +239,11 @@ def report(servers, setup, history, difference):
 def main(program, first=0, seeds=SEEDS):
     with side_by_side(program) as servers:
         cases = [
-            (f"The examples, {mode}", Setup(mode, [3, 1], [protocol] * 2), [[Pipeline(0, [Call(words)]) for words in line] for line in examples.lines(mode)])
+            (
+                f"The examples, {mode}",
+                Setup(mode, [3, 1], [protocol] * 2),
+                [[Pipeline(0, [Call(words)]) for words in line] for line in examples.lines(mode)],
+            )
             for mode in ("standalone", "untagged")
             for protocol in (2, 3)
         ]

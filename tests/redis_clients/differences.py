@@ -1,7 +1,9 @@
 """Every deliberate difference from redis-server 7.0 that the comparison meets. docs/redis.md has them for users.
 
-The histories leave out what is refused by name, such as keys of several slots or databases together, and the numbers that
-INCRBYFLOAT reads or rounds otherwise than C's `long double`. A stand-in is what the real server gets instead of a command.
+The histories leave out what is refused by name, such as keys of several slots or databases together, the numbers that
+INCRBYFLOAT reads or rounds otherwise than C's `long double`, and the pattern `**`, which here matches the empty key.
+
+A stand-in is what the real server gets instead of a command.
 """
 
 import re
@@ -17,7 +19,10 @@ OWN_WORDS = [
     (r"ERR unknown command '(\w+)', with args .*", r"ERR unknown command '\w+'[;:] .*"),
     (r"ERR DB index is out of range(.*)", r"ERR DB index is out of range: there is one database.*"),
     (r"ERR string exceeds maximum allowed size.*", r"ERR the value would have \d+ bytes; at most \d+ are allowed.*"),
-    (r"ERR (unknown subcommand|wrong number of arguments for '\w+\|).*", r"ERR (unknown subcommand|invalid number of arguments).*"),
+    (
+        r"ERR (unknown subcommand|wrong number of arguments for '\w+\|).*",
+        r"ERR (unknown subcommand|invalid number of arguments).*",
+    ),
     (r"ERR Syntax error in HELLO option .*", r"ERR syntax error"),
     (r"NOPROTO .*", r"NOPROTO .*"),
 ]
@@ -27,7 +32,9 @@ def is_same_line(real, ours):
     """Whether two errors or statuses mean the same. Ours are UTF-8, with U+FFFD for other bytes."""
     if real.kind != ours.kind or real.kind not in "+-":
         return False
-    in_own_words = (re.fullmatch(theirs, real.error, re.S) and re.fullmatch(own, ours.error, re.S) for theirs, own in OWN_WORDS)
+    in_own_words = (
+        re.fullmatch(theirs, real.error, re.S) and re.fullmatch(own, ours.error, re.S) for theirs, own in OWN_WORDS
+    )
     return real.value.decode(errors="replace").encode() == ours.value or any(in_own_words)
 
 
@@ -46,7 +53,9 @@ def is_deliberate(words, real, ours):
 
 def is_saturated(mode, real, ours):
     """At the cluster port, a script's number beyond 64 bits is the largest integer, and NaN is 0. Redis has the smallest."""
-    return mode != "standalone" and real == (":", b"%d" % -(2**63)) and ours in [(":", b"%d" % (2**63 - 1)), (":", b"0")]
+    return (
+        mode != "standalone" and real == (":", b"%d" % -(2**63)) and ours in [(":", b"%d" % (2**63 - 1)), (":", b"0")]
+    )
 
 
 def ends_before_value(words):
@@ -66,7 +75,9 @@ def after_refused_select(is_standalone):
 
 def is_left_out_of_scripts(words):
     """Within a script's reply, a deliberate difference couldn't be told from others."""
-    has_wrong_time = words[0] == b"GETEX" and any(not re.fullmatch(rb"(?i)[EP]X(AT)?|PERSIST|[1-9]\d{0,14}", it) for it in words[2:])
+    has_wrong_time = words[0] == b"GETEX" and any(
+        not re.fullmatch(rb"(?i)[EP]X(AT)?|PERSIST|[1-9]\d{0,14}", it) for it in words[2:]
+    )
     return ends_before_value(words) or has_wrong_time
 
 
@@ -93,4 +104,10 @@ def as_script(words):
         act, otherwise = "return redis.call('del', KEYS[1])", "0"
         arguments = [b"IFEQ", *rest] if name == b"DELIFEQ" else rest
     holds = "#ARGV == 0 or (old == ARGV[2]) == (ARGV[1] == 'IFEQ')"
-    return [b"EVAL", f"local old = redis.call('get', KEYS[1]) if {holds} then {act} end return {otherwise}", 1, key, *arguments]
+    return [
+        b"EVAL",
+        f"local old = redis.call('get', KEYS[1]) if {holds} then {act} end return {otherwise}",
+        1,
+        key,
+        *arguments,
+    ]

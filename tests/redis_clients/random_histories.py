@@ -46,7 +46,21 @@ def calls(*commands):
 
 
 def choose_keys(rng, mode):
-    names = [b"a", b"b", b"c", b"user:1", b"", b"\xac\xed\0\5k", b"\xff", b"\xfe\0", b"\0", b"*", b"]", b"a b\r\n", "é".encode()]
+    names = [
+        b"a",
+        b"b",
+        b"c",
+        b"user:1",
+        b"",
+        b"\xac\xed\0\5k",
+        b"\xff",
+        b"\xfe\0",
+        b"\0",
+        b"*",
+        b"]",
+        b"a b\r\n",
+        "é".encode(),
+    ]
     if mode == "standalone":
         # Around the lengths at which a key is stored in another way.
         names += [b"L" * (length - 1) + last for length in (29, 1025, 2047, 65536) for last in (b"x", b"y")] + [b"{t}a"]
@@ -64,7 +78,9 @@ class Histories:
         self.pick, self.chance = rng.choice, self.commands.chance
 
     def history(self):
-        makers = [self.command] * 3 + [self.pipeline] * 3 + [self.transaction] * 2 + [self.watch] * 3 + [self.script] * 3
+        makers = (
+            [self.command] * 3 + [self.pipeline] * 3 + [self.transaction] * 2 + [self.watch] * 3 + [self.script] * 3
+        )
         makers += [self.computing, self.loaded_script, self.rare]
         return [self.pick(makers)(self.pick([0, 1])) for _ in range(EPISODES)]
 
@@ -81,11 +97,15 @@ class Histories:
         made, scripts = [], Scripts(commands)
         for _ in range(self.random.randint(0, most)):
             if commands.is_atomic and self.chance(0.15):
-                made.append(self.pick([
-                    lambda: Call(scripts.on_keys(may_fail=False)),
-                    lambda: Call(scripts.computing()),
-                    lambda: Call(*scripts.writing_and_failing()),
-                ])())
+                made.append(
+                    self.pick(
+                        [
+                            lambda: Call(scripts.on_keys(may_fail=False)),
+                            lambda: Call(scripts.computing()),
+                            lambda: Call(*scripts.writing_and_failing()),
+                        ]
+                    )()
+                )
             elif self.chance(0.04):
                 words = calls(commands.comparing())[0].words
                 made.append(Call(words, differences.as_script(words)))
@@ -118,16 +138,21 @@ class Histories:
         key, writer = keys[0], client if self.chance(0.2) else 1 - client
         before = self.pick([[], [], [["DEL", key]], [["SET", key, "a"]]])
         come_and_go = [["SET", key, "a"], ["DEL", key]]
-        between = self.pick([
-            lambda: [],
-            lambda: [Pipeline(writer, self.mixed(commands, 2, True))],
-            lambda: [Pipeline(writer, self.mixed(commands, 4, True))],
-            lambda: self.multi(1 - client, commands),
-            lambda: [Pipeline(writer, calls(words)) for words in come_and_go],
-            lambda: [Pipeline(writer, calls(*come_and_go))],
-            lambda: [Pipeline(1 - client, calls(["MULTI"], *come_and_go, ["EXEC"]))],
-            lambda: [Pipeline(writer, calls(["SET", key, "a", "PX", 1]), 0.02), Pipeline(writer, calls(["EXISTS", key]))],
-        ])()
+        between = self.pick(
+            [
+                lambda: [],
+                lambda: [Pipeline(writer, self.mixed(commands, 2, True))],
+                lambda: [Pipeline(writer, self.mixed(commands, 4, True))],
+                lambda: self.multi(1 - client, commands),
+                lambda: [Pipeline(writer, calls(words)) for words in come_and_go],
+                lambda: [Pipeline(writer, calls(*come_and_go))],
+                lambda: [Pipeline(1 - client, calls(["MULTI"], *come_and_go, ["EXEC"]))],
+                lambda: [
+                    Pipeline(writer, calls(["SET", key, "a", "PX", 1]), 0.02),
+                    Pipeline(writer, calls(["EXISTS", key])),
+                ],
+            ]
+        )()
         if any(differences.is_left_out_after_watch(call.words) for pipeline in between for call in pipeline.calls):
             before, between = [["SET", each, "a"] for each in keys], [Pipeline(writer, calls(["FLUSHDB"]))]
         after = self.pick([[]] * 6 + [[["UNWATCH"]], [["WATCH", key]], [["EXEC"]], [["DISCARD"]]])
@@ -144,16 +169,27 @@ class Histories:
     def loaded_script(self, client):
         name, text, *rest = Scripts(self.together()).on_keys(may_fail=False)
         digest, by_digest = hashlib.sha1(text).hexdigest(), name.replace(b"EVAL", b"EVALSHA")
-        use = [["SCRIPT", "EXISTS", digest, "0" * 40], [by_digest, self.pick([digest, digest.upper(), "0" * 40, "x"]), *rest]]
+        use = [
+            ["SCRIPT", "EXISTS", digest, "0" * 40],
+            [by_digest, self.pick([digest, digest.upper(), "0" * 40, "x"]), *rest],
+        ]
         return [Pipeline(client, calls(["SCRIPT", "LOAD", text])), Pipeline(1 - client, calls(*use))]
 
     def rare(self, client):
         key, database = self.commands.key(), self.pick([0, 1, 1, 15]) if self.is_standalone else 0
-        return self.pick([
-            [Pipeline(client, calls(["SELECT", database]))],
-            [Pipeline(each, calls(["SELECT", database], ["COPY", key, self.commands.key(), "DB", database])) for each in (0, 1)],
-            [Pipeline(client, calls(["HELLO", self.pick([2, 3])]))],
-            [Pipeline(client, calls(["FLUSHALL", *self.commands.options("SYNC", "ASYNC")]))],
-            [Pipeline(client, calls(["RANDOMKEY"], ["KEYS", "*"]))],
-            [Pipeline(client, calls(["PSETEX", key, 1, self.pick(FLOATS)]), 0.02), Pipeline(client, calls(["INCR", key]))],
-        ])
+        return self.pick(
+            [
+                [Pipeline(client, calls(["SELECT", database]))],
+                [
+                    Pipeline(each, calls(["SELECT", database], ["COPY", key, self.commands.key(), "DB", database]))
+                    for each in (0, 1)
+                ],
+                [Pipeline(client, calls(["HELLO", self.pick([2, 3])]))],
+                [Pipeline(client, calls(["FLUSHALL", *self.commands.options("SYNC", "ASYNC")]))],
+                [Pipeline(client, calls(["RANDOMKEY"]))],
+                [
+                    Pipeline(client, calls(["PSETEX", key, 1, self.pick(FLOATS)]), 0.02),
+                    Pipeline(client, calls(["INCR", key])),
+                ],
+            ]
+        )
