@@ -78,6 +78,11 @@ impl Fields {
     fn key(&self, default: Option<Database>) -> Result<Key, String> {
         let own = |number| Database::new(number).ok_or(format!("db is {number}; databases have the numbers 0 to 15"));
         let database = self.db.map(own).transpose()?.or(default);
+        if let Some(number) = self.db.filter(|_| default.is_some() && database != default) {
+            return Err(format!(
+                "it is of database {number}, not that of --db; to move it, remove its db: jq -c 'del(.db)'"
+            ));
+        }
         let key = match (&self.key, &self.key_base64) {
             (Some(name), None) => database.map_or(Scope::Text, Scope::Database).key(name.as_bytes()),
             (None, Some(encoded)) => {

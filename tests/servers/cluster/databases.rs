@@ -274,7 +274,8 @@ fn an_export_has_every_scope_and_an_import_restores_it() {
     let other = Cluster::new();
     other.succeed(&["import"], &export);
     assert_eq!(other.succeed(&["export", "--text"], ""), export);
-    other.succeed(&["import", "--db", "5"], &export);
+    assert!(other.run(&["import", "--db", "5"], lines[6]).1.contains("of database 9"));
+    other.succeed(&["import", "--db", "5"], &lines[..3].join("\n"));
     other.succeed(&["import", "--db", "5"], "key,value\nrow,1\n");
     assert_eq!(other.run(&["import", "--db", "5"], "key,value\n,1\n").0, 1);
     assert_eq!(other.listed("db/5/kv", ""), ["base64 ", "row", "z", "base64 /w=="]);
