@@ -32,9 +32,6 @@ use crate::table::{self, Handler};
 /// The time for all attempts of a request. Its answer comes within two seconds, before libraries give up and resend the
 /// command.
 pub const TIMEOUT: Duration = Duration::from_millis(1500);
-/// The time for the first attempt of a short run, which goes straight to the primary. The slowest script fits into it. If
-/// the link is broken, the rest of the time is for the way through the leader.
-const FIRST_ATTEMPT_FOR: Duration = Duration::from_millis(700);
 /// A request takes further steps up to this size, and this number.
 const BYTES_ENOUGH: usize = 1 << 20;
 const STEPS_MAX: usize = 1024;
@@ -108,8 +105,6 @@ struct Sent {
     /// The number of its steps.
     count: usize,
     deadline: Instant,
-    /// The limit of its next attempt.
-    attempt_for: Duration,
     /// The first error with an unknown outcome, or else the last one.
     error: Option<Box<Error>>,
 }
@@ -157,6 +152,13 @@ impl Lane {
     #[must_use]
     pub const fn replies(&self) -> &VecDeque<Reply> {
         &self.replies
+    }
+
+    /// Whether it has changed a key, may have, or still may.
+    #[must_use]
+    pub fn may_write(&self) -> bool {
+        let is_unknown = |reply: &Reply| matches!(reply, Reply::Error(failure) if failure.code == ErrorCode::Unknown);
+        self.tally.copies.is_some() || self.steps.iter().any(|it| !it.is_read) || self.replies.iter().any(is_unknown)
     }
 
     /// Replaces the waiting replies of more than `bytes_max` bytes, for which the caller has no memory.
@@ -217,8 +219,8 @@ impl Lane {
         if self.sent.is_none() && self.declined.is_none() {
             self.sent = self.begin(now, client, numbering);
         }
-        let sent = self.sent.as_mut()?;
-        let limit = sent.deadline.since(now).min(std::mem::replace(&mut sent.attempt_for, TIMEOUT));
+        let sent = self.sent.as_ref()?;
+        let limit = sent.deadline.since(now);
         Some(Request { operation: sent.operation.clone(), once: sent.once, timeout_ms: limit.as_millis() as u32 })
     }
 
@@ -297,14 +299,13 @@ impl Lane {
     /// Makes a request of the next steps.
     fn begin(&mut self, now: Instant, client: Client<'_>, numbering: &mut impl Numbering) -> Option<Sent> {
         let deadline = now + TIMEOUT;
-        let sent =
-            |operation, once, count, attempt_for| Sent { operation, once, count, deadline, attempt_for, error: None };
+        let sent = |operation, once, count| Sent { operation, once, count, deadline, error: None };
         if self.lone_read().is_some() {
             let read = Operation::Get { key: self.key.clone(), consistency: Consistency::Linearizable };
-            return Some(sent(read, None, 1, TIMEOUT));
+            return Some(sent(read, None, 1));
         }
         if let Some(put) = self.lone_put() {
-            return Some(sent(put, Some(numbering.next_blind()), 1, TIMEOUT));
+            return Some(sent(put, Some(numbering.next_blind()), 1));
         }
         let mut bytes = self.steps.front()?.step.bytes();
         if bytes > limits::RUN_BYTES_MAX {
@@ -312,7 +313,6 @@ impl Lane {
             self.declined = Some(Failure::new(ErrorCode::TooLarge, detail));
             return None;
         }
-        let attempt_for = if bytes < BYTES_ENOUGH { FIRST_ATTEMPT_FOR } else { TIMEOUT };
         let further = self.steps.iter().take(self.window).skip(1).take_while(|queued| {
             bytes += queued.step.bytes();
             bytes <= BYTES_ENOUGH
@@ -328,7 +328,7 @@ impl Lane {
             settled: settled.unwrap_or(0),
         };
         let attempt = if is_read { Attempt::Read } else { Attempt::First };
-        Some(sent(Operation::Run(attempt, Arc::new(run)), once, count, attempt_for))
+        Some(sent(Operation::Run(attempt, Arc::new(run)), once, count))
     }
 
     fn on_replies(&mut self, answer: RunReplies, numbering: &mut impl Numbering) {

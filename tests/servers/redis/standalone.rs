@@ -125,6 +125,23 @@ async fn without_a_quorum_it_gives_no_old_value_and_sends_the_client_away() {
 }
 
 #[tokio::test]
+async fn a_pipeline_that_may_have_written_gets_no_answer_after_which_libraries_resend_it() {
+    let mut served = Served::cluster(3, Level::NEWEST, |config| config.cluster.replicas = Replicas::Number(3)).await;
+    let (mut client, mut other) = (served.connect_standalone(0).await, served.connect_standalone(0).await);
+    // Its end is missing, so the pipeline goes on however long the nodes take to stop.
+    client.send_raw(b"INCR n\r\nGET").await;
+    assert_eq!(client.answer().await, ":1");
+    served.stop_node(1).await;
+    served.stop_node(2).await;
+    let answers = pipeline(&mut other, "GET n\nINCR n\n").await;
+    assert!(!answers[0].starts_with("!LOADING ") || answers[1].starts_with("!LOADING "), "{answers:?}");
+    until(async || served.connect_standalone(0).await.ask("PING").await.starts_with("!LOADING ")).await;
+    assert!(pipeline(&mut client, " n\n").await[0].starts_with("!UNAVAILABLE "));
+    assert_eq!(client.ask("ECHO open").await, "\"open\"");
+    until(async || client.ask("GET n").await.starts_with("!LOADING ")).await;
+}
+
+#[tokio::test]
 async fn before_level_3_it_says_how_to_get_databases() {
     let served = Served::cluster(1, Level::SECOND, |_| {}).await;
     let mut client = served.connect_standalone(0).await;

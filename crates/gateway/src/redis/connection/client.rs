@@ -63,6 +63,9 @@ const GROUP_ANNOUNCED_BYTES_MAX: usize = 16 << 20;
 const OUTPUT_BYTES: usize = 256 << 10;
 /// How long a client may take to close after its last answer.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A pipeline of this length may arrive in pieces, with such pauses between them.
+const PACKET_BYTES: usize = 1000;
+const PIPELINE_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The pause between attempts to reserve memory.
 const MEMORY_PAUSE: Duration = Duration::from_millis(10);
 
@@ -85,6 +88,10 @@ pub(super) struct Client {
     group: Group,
     /// All commands that the client has sent are read.
     is_idle: bool,
+    /// The bytes that it has sent since it was last idle.
+    burst_bytes: usize,
+    /// Until then, what arrives may be the rest of a pipeline.
+    may_go_on_until: Option<Instant>,
     /// It was told that this node can't serve it, and should connect anew.
     is_sent_away: bool,
     time_slice: TimeSlice,
@@ -133,6 +140,8 @@ impl Client {
             begun: None,
             group: Group::default(),
             is_idle: true,
+            burst_bytes: 0,
+            may_go_on_until: None,
             is_sent_away: false,
             time_slice: TimeSlice::begin(),
             shared,
@@ -199,6 +208,7 @@ impl Client {
             count += more.and_then(Result::ok).unwrap_or(0);
         }
         self.outgoing.on_received(count);
+        self.burst_bytes += count;
         Ok(count)
     }
 
@@ -257,6 +267,10 @@ impl Client {
             self.is_idle |= self.buffer.is_empty() && tokio::task::coop::has_budget_remaining();
         } else if std::mem::take(&mut self.is_idle) {
             self.executor.arrival = Arrival::now();
+            if self.may_go_on_until.take().is_none_or(|until| until < Instant::now()) {
+                self.executor.has_written = false;
+            }
+            self.burst_bytes = 0;
         }
         read
     }
@@ -334,7 +348,7 @@ impl Client {
     /// Executes all complete commands and sends the answers.
     async fn take_commands(&mut self) -> Result<KeepOpen, Disconnect> {
         let (mut group, mut bytes) = (std::mem::take(&mut self.group), 0);
-        (self.executor.gave_up, self.executor.has_written, self.time_slice) = (false, false, TimeSlice::begin());
+        (self.executor.gave_up, self.time_slice) = (false, TimeSlice::begin());
         loop {
             let length = match self.parser.next(&self.buffer) {
                 Ok(Some(length)) => length,
@@ -371,6 +385,9 @@ impl Client {
             return Ok(KeepOpen::No);
         }
         self.wait(Goal::Room).await?;
+        if self.executor.port == Port::Standalone && self.burst_bytes >= PACKET_BYTES {
+            self.may_go_on_until = Some(Instant::now() + PIPELINE_PAUSE_MAX);
+        }
         Ok(if self.is_sent_away { KeepOpen::No } else { KeepOpen::Yes })
     }
 
@@ -447,19 +464,21 @@ impl Client {
     }
 
     /// At the standalone port, turns the refusal of a node without a quorum into the error after which libraries try again.
-    /// Then the connection closes, so they may reach another node. Some resend a whole pipeline, so that happens only if none of
-    /// it may have been executed.
+    /// Then the connection closes, so they may reach another node. Some resend a whole pipeline after either, so both happen only if
+    /// none of it may be executed.
     fn for_port(&mut self, reply: Reply) -> Reply {
         let Reply::Error(failure) = &reply else { return reply };
         self.executor.has_written |= failure.code == ErrorCode::Unknown;
         if self.executor.port != Port::Standalone
             || failure.code != ErrorCode::Unavailable
-            || !is_cut_off(&*self.shared.core)
+            || self.executor.has_written
+            || !self.is_sent_away && !is_cut_off(&*self.shared.core)
         {
             return reply;
         }
-        self.is_sent_away = true;
-        if self.executor.has_written { reply } else { Failure::new(ErrorCode::Loading, failure.detail.clone()).into() }
+        // The rest must stay undone, also if the quorum returns.
+        (self.is_sent_away, self.executor.gave_up) = (true, true);
+        Failure::new(ErrorCode::Loading, failure.detail.clone()).into()
     }
 
     /// Executes a group and writes its answers as they become ready. The group is empty then.
@@ -474,7 +493,10 @@ impl Client {
             // Answers that are alike are counted together.
             let (mut took, mut alike) = (begun.elapsed(), None::<Tally>);
             while let Some(Answered { reply, spec, is_write }) = group.next_reply(&self.executor) {
-                self.executor.has_written |= is_write && !matches!(reply, Reply::Error(_));
+                self.executor.has_written |= match &reply {
+                    Reply::Error(failure) => failure.code == ErrorCode::Unavailable && group.may_write(),
+                    _ => is_write,
+                };
                 let reply = self.for_port(reply);
                 let verb = if is_write { Verb::Put } else { Verb::Get };
                 let reply = if is_write { reply } else { self.reserved_answer(reply) };

@@ -80,6 +80,11 @@ impl Group {
         }
     }
 
+    /// Whether a command in a database has changed a key, may have, or still may.
+    pub(crate) fn may_write(&self) -> bool {
+        self.pipeline.may_write()
+    }
+
     /// Adds a command with an immediate answer.
     pub(crate) fn add_reply(&mut self, core: &dyn Core, reply: Reply) {
         self.notes.push_back(Note::default());

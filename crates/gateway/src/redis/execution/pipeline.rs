@@ -123,6 +123,11 @@ impl Pipeline {
         !self.writes && command.is_read() || self.lanes.len() <= 1 && self.lanes.iter().all(is_one)
     }
 
+    /// Whether a command has changed a key, may have, or still may.
+    pub(super) fn may_write(&self) -> bool {
+        self.lanes.iter().any(|track| track.lane.may_write())
+    }
+
     /// Adds a command with an immediate answer.
     pub(super) fn add_reply(&mut self, reply: Reply) {
         self.commands.push_back(Pending::Reply(reply));
@@ -399,7 +404,13 @@ async fn take_other_way(shared: &Shared, executor: &mut Executor, lane: &Lane) -
     }
     match space {
         // Earlier releases have answered these, so this one must.
-        KeySpace::Main => frozen::execute(shared, executor, &queued.step).await.into(),
+        KeySpace::Main => match frozen::execute(shared, executor, &queued.step).await {
+            // The primary's limits are the ones in the manual.
+            Err(other) if other.code == ErrorCode::Generic && failure.code == ErrorCode::TooLarge => {
+                Failure::generic(failure.detail.clone()).into()
+            }
+            reply => reply.into(),
+        },
         KeySpace::Database(_) => Failure::generic(failure.detail.clone()).into(),
     }
 }
