@@ -403,6 +403,10 @@ impl<'a> Draft<'a> {
         self.source.should_yield()
     }
 
+    pub(crate) fn time_left(&self) -> std::time::Duration {
+        self.source.time_left()
+    }
+
     /// Begins a step. What came before can't be undone any more.
     pub(crate) fn begin_step(&mut self, is_one_command: bool) {
         self.undo.clear();

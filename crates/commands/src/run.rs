@@ -4,6 +4,7 @@
 //! gateway sends the remaining ones again.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
 
 use jumpgate_types::api::{Database, Key, KeySpace};
 use jumpgate_types::base::limits;
@@ -17,6 +18,8 @@ use crate::source::{Environment, Halt, Source};
 use crate::table::{self, Handler};
 use crate::{loaded_scripts, scripting};
 
+/// The time for a run that isn't executed under a lock. A script has a shorter one of its own.
+pub const TIME_MAX: Duration = Duration::from_millis(600);
 /// After so many bytes of replies a run ends, so that a long pipeline needs no memory for all of them.
 const REPLY_BYTES_ENOUGH: usize = 1 << 20;
 /// The replies of a run that writes are stored. Beyond this size, its reads get a run of their own.

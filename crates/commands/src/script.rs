@@ -1,5 +1,7 @@
 //! What an interpreter of scripts has to do. The crate `jumpgate-lua` has the real one, and the simulator has its own.
 
+use std::time::Duration;
+
 pub use jumpgate_types::redis::Digest;
 use jumpgate_types::redis::{Failure, Protocol, Reply, Words};
 
@@ -24,6 +26,11 @@ pub trait Host {
     /// default is for hosts that know no tokens.
     fn permits(&mut self, _words: &Words) -> Option<bool> {
         Some(true)
+    }
+
+    /// The time after which a script that begins now must end, even if its own limit is longer.
+    fn time_left(&self) -> Duration {
+        Duration::MAX
     }
 }
 

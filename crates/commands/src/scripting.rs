@@ -1,5 +1,7 @@
 //! `EVAL` and its variants: what a script may call, and what becomes of its failure.
 
+use std::time::Duration;
+
 use jumpgate_types::api::KeySpace;
 use jumpgate_types::base::Blob;
 use jumpgate_types::redis::{Failure, Reply, Script, Words};
@@ -84,6 +86,10 @@ pub(crate) fn eval(
     }
     let may_write = spec.is_write() && !flags.no_writes;
     let result = interpreter.run(&call, &mut Caller { draft, may_write });
+    // All scripts of a transaction share one time limit.
+    if draft.time_left().is_zero() {
+        return Err(draft.halt(Halt::TooLong));
+    }
     result.map_err(|error| match error {
         ScriptError::Failed(failure) => failure,
         // The draft keeps the first reason.
@@ -101,6 +107,10 @@ impl Host for Caller<'_, '_> {
     fn call(&mut self, words: Words) -> Result<Reply, Halted> {
         let reply = self.draft.spend(words.ranges().len(), 0).and_then(|()| self.execute(&words));
         if self.draft.is_halted() { Err(Halted) } else { Ok(reply.into()) }
+    }
+
+    fn time_left(&self) -> Duration {
+        self.draft.time_left()
     }
 
     fn permits(&mut self, words: &Words) -> Option<bool> {

@@ -1,5 +1,7 @@
 //! What a [draft](crate::draft) stands on: the data of a partition, the limits of its work, and its surroundings.
 
+use std::time::Duration;
+
 use jumpgate_types::api::{self, Database, Key};
 use jumpgate_types::redis::{Failure, Seen, Watch};
 
@@ -27,6 +29,11 @@ pub trait Source {
 
     /// Whether others have waited long enough, so that the run should begin no further step.
     fn should_yield(&mut self) -> bool;
+
+    /// The time that is left for scripts. The default is for sources that have no clock.
+    fn time_left(&self) -> Duration {
+        Duration::MAX
+    }
 }
 
 /// A question to a [`Source`].

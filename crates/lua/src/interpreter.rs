@@ -87,7 +87,8 @@ impl LuaInterpreter {
         work: impl FnOnce(&mut Stack<'_>, &mut usize) -> vm::Result<Result<Reply, Failure>>,
     ) -> Result<Reply, ScriptError> {
         let mut state = self.state.take().unwrap_or_else(State::new);
-        state.vm.meter().start(self.time_max, bytes_max);
+        let time_left = host.as_ref().map_or(Duration::MAX, |host| host.time_left());
+        state.vm.meter().start(self.time_max.min(time_left), bytes_max);
         let outcome = state.vm.enter(host, |stack| {
             let thrown = |stack: &Stack<'_>| Failure::generic(reply::line_of(message(stack)));
             work(stack, &mut state.cached_bytes).unwrap_or_else(|_| Err(thrown(stack)))

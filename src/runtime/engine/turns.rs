@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use jumpgate_commands::run::{self, Outcome};
+use jumpgate_commands::run::{self, Outcome, TIME_MAX};
 use jumpgate_commands::source::{Environment, Found, Halt, Query, Source};
 use jumpgate_core::node::Turn;
 use jumpgate_lua::LuaInterpreter;
@@ -29,8 +29,6 @@ const LARGE: Memory = Memory { script_bytes: 64 << 20, draft_bytes: 128 << 20 };
 const LARGE_MAX: usize = 2;
 /// After this time a run begins no further step, because others wait for its partition.
 const YIELD_AFTER: Duration = Duration::from_millis(20);
-/// The limit of a run. A script has a shorter one of its own.
-const TIME_MAX: Duration = Duration::from_millis(600);
 /// The clock is read after this much work.
 const WORK_BETWEEN_LOOKS: usize = 512;
 /// No single piece of work may be larger, because nothing could interrupt it.
@@ -102,21 +100,23 @@ impl Turns {
 
     fn work(&self) {
         let mut interpreter = LuaInterpreter::new();
-        while let Some((turn, engine)) = self.next().zip(self.engine.upgrade()) {
-            let result = match execute(&engine, &turn, &mut interpreter, SMALL) {
-                Err(Halt::TooLarge) => self.with_much_memory(|| execute(&engine, &turn, &mut interpreter, LARGE)),
-                result => result,
-            };
+        while let Some(((turn, may_have_waited), engine)) = self.next().zip(self.engine.upgrade()) {
+            let shard = engine.shard_with(turn.id.partition);
+            let is_over = may_have_waited && !engine.with_shard(shard, |state, _| state.shard.has_turn(turn.id));
+            let result =
+                match if is_over { Err(Halt::TooLong) } else { execute(&engine, &turn, &mut interpreter, SMALL) } {
+                    Err(Halt::TooLarge) => self.with_much_memory(|| execute(&engine, &turn, &mut interpreter, LARGE)),
+                    result => result,
+                };
             let mut state = self.lock();
             (state.free, state.awake) = (state.free + 1, state.awake + 1);
             drop(state);
-            let shard = engine.shard_with(turn.id.partition);
             engine.with_shard(shard, |state, now| state.shard.handle_turn_end(now, turn.id, result));
         }
     }
 
-    /// The next turn; `None` if there is none for long.
-    fn next(&self) -> Option<Box<Turn>> {
+    /// The next turn, and whether it may have waited for a thread; `None` if there is none for long.
+    fn next(&self) -> Option<(Box<Turn>, bool)> {
         let mut state = self.lock();
         state.awake -= 1;
         let waited = self.has_work.wait_timeout_while(state, IDLE_FOR, |state| state.queue.is_empty());
@@ -124,7 +124,7 @@ impl Turns {
         let turn = state.queue.pop_front();
         state.free -= 1;
         state.threads -= usize::from(turn.is_none());
-        turn
+        turn.map(|turn| (turn, state.threads >= self.threads_max))
     }
 
     fn with_much_memory(&self, act: impl FnOnce() -> Result<Outcome, Halt>) -> Result<Outcome, Halt> {
@@ -181,5 +181,9 @@ impl Source for InTurn<'_> {
 
     fn should_yield(&mut self) -> bool {
         self.begun.elapsed() >= YIELD_AFTER
+    }
+
+    fn time_left(&self) -> Duration {
+        TIME_MAX.saturating_sub(self.begun.elapsed())
     }
 }

@@ -106,6 +106,26 @@ async fn a_script_that_fails_or_never_ends_writes_nothing() {
 }
 
 #[tokio::test]
+async fn the_scripts_of_a_transaction_share_one_time_limit() {
+    let served = Served::new().await;
+    for (mut client, keys) in [(served.connect_standalone(0).await, "1 k"), (served.connect().await, "0")] {
+        let answer = transaction(&mut client, &format!("EVAL \"while true do end\" {keys}\n").repeat(5)).await;
+        assert!(answer.starts_with("!ERR the command took too long"), "{answer}");
+    }
+}
+
+#[tokio::test]
+async fn a_node_knows_what_it_has_evaluated_after_a_flush_if_that_compiles() {
+    let served = three_nodes().await;
+    let digest = served.connect().await.ask("SCRIPT LOAD return(7)").await.replace('"', "");
+    assert_eq!(served.connect().await.ask("SCRIPT FLUSH").await, "OK");
+    let mut client = served.connect_to(1).await;
+    talk(&mut client, &[("EVAL return(7) 0", ":7"), (&format!("EVALSHA {digest} 0"), ":7")]).await;
+    assert!(client.ask("EVAL a 0").await.starts_with("!ERR Error compiling"));
+    assert_eq!(client.ask("SCRIPT EXISTS 86f7e437faa5a7fce15d1ddcb9eaeaea377667b8").await, "[:0]");
+}
+
+#[tokio::test]
 async fn a_loaded_script_is_known_at_every_node_also_after_its_node_has_gone() {
     let mut served = three_nodes().await;
     let digest = served.connect_to(2).await.ask("SCRIPT LOAD return(7)").await.replace('"', "");

@@ -13,6 +13,7 @@ use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
 use jumpgate_types::base::{Blob, EvictInDatabases, Instant, Level, RequestId, Version, limits};
 
 use super::primary::Answer;
+use super::runs::Pins;
 use super::{Output, Replica};
 use crate::store::{Effect, IdempotentWrite, LastUse, Record, Remembered, Stored};
 
@@ -489,7 +490,9 @@ impl Replica {
 
     /// Whether it can order the deletes of expired records now.
     pub(super) fn may_expire(&self) -> bool {
-        self.check_writable().is_ok() && self.primary.as_ref().is_some_and(|primary| !primary.pins.has_all())
+        // The time of a script stands still, also for the keys that it hasn't read yet.
+        let waits = |pins: &Pins| pins.has_all() || forbids(Rule::TurnsPinTheirKeys, pins.is_turn);
+        self.check_writable().is_ok() && self.primary.as_ref().is_some_and(|primary| !waits(&primary.pins))
     }
 
     /// Orders the deletes of expired records.

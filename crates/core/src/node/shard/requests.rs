@@ -26,6 +26,9 @@ use crate::replica::Replica;
 const ANSWER_TRAVELS_FOR: Duration = SWEEP_EVERY.saturating_mul(3);
 /// How long runs go through the leader after one got no answer. The link to its primary may be broken.
 const DETOUR_FOR: Duration = Duration::from_secs(5);
+/// For this long after that, a run that goes straight to its primary keeps half of its time for the way through the leader.
+/// Other runs don't, because they would lose their place in a busy partition's queue.
+const DOUBT_FOR: Duration = Duration::from_secs(60);
 /// The capacity that the map of requests in flight keeps when it shrinks.
 const IN_FLIGHT_KEPT: usize = 512;
 
@@ -127,6 +130,10 @@ impl ShardCore {
             return self.route_degraded(now, partition, work);
         }
         match next {
+            Some(to) if self.is_doubtful(now, &work, to) => {
+                let deadline = now + work.deadline.since(now) / 2;
+                self.forward(now, partition, record.epoch, to, Work { deadline, ..work });
+            }
             Some(to) => self.forward(now, partition, record.epoch, to, work),
             None => self.wait(work),
         }
@@ -163,6 +170,18 @@ impl ShardCore {
         let is_first_run = matches!(work.request.operation, Operation::Run(Attempt::Read | Attempt::First, _));
         let to = if relays && (!is_first_run || now < self.runs.detour_until) { self.view.leader } else { primary };
         to.filter(|&to| to != self.view.me && self.view.peer(to.slot) == Some(to))
+    }
+
+    /// Whether `work` is a run that goes past the leader to `to`, although such a one got no answer lately.
+    fn is_doubtful(&self, now: Instant, work: &Work, to: NodeId) -> bool {
+        let detour_until = self.runs.detour_until;
+        let relays = self.options.followers != FollowerMode::Route && work.hops == 0 && !self.view.is_leader();
+        let is_run = matches!(work.request.operation, Operation::Run(..));
+        is_run
+            && relays
+            && detour_until != Instant::ZERO
+            && now < detour_until + DOUBT_FOR
+            && Some(to) != self.view.leader
     }
 
     /// Executes `work` on a partition that this node leads.

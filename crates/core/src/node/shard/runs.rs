@@ -33,6 +33,8 @@ pub const HOLD_WORK_MAX: usize = 4096;
 const BYTES_PER_WORK: usize = 1024;
 /// A turn ends after this time at the latest. Its thread has shorter limits, so that only happens on a stalled machine.
 const TURN_MAX: Duration = Duration::from_millis(1200);
+/// A script that has waited for its turn needs this much time for its commit.
+const COMMIT_TIME: Duration = Duration::from_millis(30);
 /// Smaller differences between the time of day and the node's clock are those of reading both.
 const CLOCK_STEP_MICROS_MIN: u64 = 5000;
 
@@ -94,6 +96,8 @@ struct Held {
     reads: Reads,
     is_full: bool,
     queue: VecDeque<Work>,
+    /// How long the longer ones took of the turns that it follows without a pause.
+    lately: Duration,
 }
 
 impl Runs {
@@ -191,7 +195,9 @@ impl ShardCore {
                 let (number, epoch) = (self.new_id(), self.replicas[index].status().epoch);
                 self.replicas[index].begin_turn();
                 let (reads, queue) = (Reads::new(clock, false), VecDeque::new());
-                self.runs.turns.insert(partition, Held { number, work, epoch, reads, is_full, queue });
+                self.runs
+                    .turns
+                    .insert(partition, Held { number, work, epoch, reads, is_full, queue, lately: Duration::ZERO });
                 let turn = Turn { id: TurnId { partition, number }, run, environment, places };
                 self.outputs.push_back(ShardOutput::Turn(Box::new(turn)));
             }
@@ -210,14 +216,23 @@ impl ShardCore {
         answer(replica, &mut self.runs.cursors, &mut held.reads, query)
     }
 
+    /// Whether a turn still holds its partition.
+    #[must_use]
+    pub fn has_turn(&self, id: TurnId) -> bool {
+        self.runs.turns.get(&id.partition).is_some_and(|held| held.number == id.number)
+    }
+
     /// Takes the result of a turn, and begins the requests that have waited for it.
     pub fn handle_turn_end(&mut self, now: Instant, id: TurnId, result: Result<Outcome, Halt>) {
         let partition = id.partition;
-        if self.runs.turns.get(&partition).is_none_or(|held| held.number != id.number) {
+        if !self.has_turn(id) {
             return;
         }
         self.catch_up(now, partition);
-        let Some(Held { work, epoch, reads, is_full, queue, .. }) = self.runs.turns.remove(&partition) else { return };
+        let Some(Held { work, epoch, reads, is_full, queue, lately, .. }) = self.runs.turns.remove(&partition) else {
+            return;
+        };
+        let lately = now.since(reads.clock.now).max(lately * 3 / 4).min(TURN_MAX / 2);
         let (index, serves) = (self.index(partition), serves_in(&self.replicas[self.index(partition)], epoch));
         self.replicas[index].unpin();
         match result {
@@ -229,11 +244,12 @@ impl ShardCore {
                 self.finish_run(now, partition, work, reads, Outcome::failed(run::beyond_limits(halt)), is_full)
             }
         }
-        self.after_turn(now, partition, queue);
+        self.after_turn(now, partition, queue, lately);
     }
 
-    /// Lets expiry and the waiting requests go on, until one of them takes the next turn.
-    fn after_turn(&mut self, now: Instant, partition: PartitionId, mut queue: VecDeque<Work>) {
+    /// Lets expiry and the waiting requests go on, until one of them takes the next turn. A script that has less time left
+    /// than turns have taken `lately` is refused. Otherwise each in a long queue would be begun just too late.
+    fn after_turn(&mut self, now: Instant, partition: PartitionId, mut queue: VecDeque<Work>, lately: Duration) {
         // Otherwise turns that follow each other could keep an expired key for ever.
         if self.replicas[self.index(partition)].table().next_deadline() <= now {
             let unix_micros = self.unix_micros(now);
@@ -243,10 +259,15 @@ impl ShardCore {
             && let Some(work) = queue.pop_front()
         {
             self.runs.queued -= 1;
-            self.route(now, work);
+            let is_script =
+                matches!(&work.request.operation, Operation::Run(_, run) if run.steps.iter().any(Step::has_script));
+            match is_script && work.deadline < now + lately + COMMIT_TIME {
+                true => self.reply(work.origin, Err(kept_busy(partition))),
+                false => self.route(now, work),
+            }
         }
         if let Some(held) = self.runs.turns.get_mut(&partition) {
-            held.queue = queue;
+            (held.queue, held.lately) = (queue, lately);
         }
         self.maybe_retry(now);
     }
@@ -266,10 +287,7 @@ impl ShardCore {
         }
         self.runs.queued -= overdue.len();
         for (partition, work) in overdue {
-            self.reply(
-                work.origin,
-                Err(Error::DeadlineBefore(format!("scripts or long commands have kept {partition} busy"))),
-            );
+            self.reply(work.origin, Err(kept_busy(partition)));
         }
         for id in stalled {
             let error = Error::DeadlineBefore("its time was over, and it has changed nothing".to_owned());
@@ -369,6 +387,10 @@ const fn needs_order(step: &Step) -> bool {
 
 fn serves_in(replica: &Replica, epoch: Epoch) -> bool {
     replica.is_serving() && replica.status().epoch == epoch
+}
+
+fn kept_busy(partition: PartitionId) -> Error {
+    Error::DeadlineBefore(format!("scripts or long commands have kept {partition} busy"))
 }
 
 fn refused(partition: PartitionId, detail: &str) -> Halt {

@@ -4,6 +4,7 @@
 //! again with a larger part.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use jumpgate_commands::edit::{Record, State};
 use jumpgate_commands::run::{self, Outcome};
@@ -36,6 +37,8 @@ struct Copies {
     charge: Charge,
     /// The first key that it lacks.
     needed: Option<Key>,
+    /// When its scripts must end.
+    ends: Instant,
 }
 
 /// Executes `step` on `records`, without its watches. What it builds counts against the executor's charge.
@@ -61,7 +64,7 @@ pub(super) async fn execute(
         script_bytes_max: 0,
         room: Room::ANY,
     };
-    let mut copies = Copies { records, charge: executor.charge.take(), needed: None };
+    let mut copies = Copies { records, charge: executor.charge.take(), needed: None, ends };
     let result;
     if has_script {
         let work = move |lua: &mut _| (copies.with_script(&run, environment, lua), copies);
@@ -79,6 +82,7 @@ pub(super) async fn execute(
             executor.charge.add(if has_script { reply.bytes() } else { 0 })?;
             Ok(Drafted::Done(reply, changes))
         }
+        (Err(Halt::TooLong), None) => Err(run::beyond_limits(Halt::TooLong)),
         (Err(_), None) => Err(Failure::generic("Error running script: not enough memory; a script may use 64 MiB")),
     }
 }
@@ -93,6 +97,7 @@ impl Copies {
         let before = self.charge.bytes();
         for script_bytes_max in SCRIPT_BYTES {
             self.spend(0, script_bytes_max)?;
+            self.ends = Instant::now() + run::TIME_MAX;
             match run::execute(run, Environment { script_bytes_max, ..environment }, self, Some(lua)) {
                 Err(Halt::TooLarge) if self.charge.check().is_ok() && self.needed.is_none() => self.charge.set(before),
                 result => return result.inspect(|_| self.charge.set(self.charge.bytes() - script_bytes_max)),
@@ -125,5 +130,9 @@ impl Source for Copies {
 
     fn should_yield(&mut self) -> bool {
         false
+    }
+
+    fn time_left(&self) -> Duration {
+        self.ends.saturating_duration_since(Instant::now())
     }
 }

@@ -42,9 +42,9 @@ pub(super) struct Scripts {
 #[derive(Clone, Copy)]
 enum Origin {
     Loaded,
-    /// Loaded by a client that may only read.
-    LoadedByReader,
-    /// By `EVAL`, or from the hidden database.
+    /// Loaded by a client that may only read, or found in the hidden database.
+    Other,
+    /// By `EVAL`. A flush at another node leaves these, because it may have come before them.
     Evaluated,
 }
 
@@ -73,6 +73,15 @@ impl Default for Scripts {
             known: Mutex::default(),
             running: Arc::new(Semaphore::new(cores.max(RUNNING_MIN))),
             interpreters: Arc::default(),
+        }
+    }
+}
+
+impl Shelf {
+    fn remove(&mut self, digest: &Digest) {
+        if let Some((script, _)) = self.by_digest.remove(digest) {
+            self.bytes -= script.text.len();
+            self.order.retain(|other| other != digest);
         }
     }
 }
@@ -121,7 +130,7 @@ impl Scripts {
             parse_digest(args.get(1)).and_then(|it| known.find(&it)).filter(|_| !(needs_check && known.is_check_due()))
         } else {
             let digest = digest(args.get(1));
-            let found = self.known().find(&digest);
+            let found = self.known().shelves[Origin::Evaluated as usize].by_digest.get(&digest).cloned();
             found.or_else(|| Some(self.known().add(digest, args.value(1), Origin::Evaluated)))
         };
         let Some((script, is_proven)) = found else { return false };
@@ -134,6 +143,11 @@ impl Scripts {
     pub(super) fn on_reply(&self, unproven: &[Digest], reply: &Reply) {
         let has_failed =
             matches!(reply, Reply::Error(it) if matches!(it.code, ErrorCode::Unavailable | ErrorCode::Unknown));
+        if let ([digest], Reply::Error(failure)) = (unproven, reply)
+            && failure.detail.starts_with("Error compiling script")
+        {
+            return self.known().shelves[Origin::Evaluated as usize].remove(digest);
+        }
         for digest in unproven.iter().filter(|_| !has_failed) {
             self.known()
                 .shelves
@@ -181,7 +195,7 @@ impl Executor {
             && let Ok(Some(Reply::Text(text))) =
                 self.ask_hidden(shared, Request::Find(&digest)).await.map(|mut it| it.pop())
         {
-            server.scripts.known().add(digest, text, Origin::Evaluated);
+            server.scripts.known().add(digest, text, Origin::Other);
         }
         server.scripts.resolve(command, &mut unproven, false);
         unproven
@@ -225,7 +239,7 @@ impl Executor {
         if !shared.core.is_degraded() {
             let _ = self.ask_hidden(shared, Request::Load(&digest, text)).await;
         }
-        let origin = if self.access.may_write { Origin::Loaded } else { Origin::LoadedByReader };
+        let origin = if self.access.may_write { Origin::Loaded } else { Origin::Other };
         self.server.scripts.known().add(digest, text.clone(), origin);
         Ok(Reply::text(digest.iter().fold(String::new(), |mut name, byte| {
             let _ = write!(name, "{byte:02x}");
@@ -253,7 +267,8 @@ impl Executor {
         if let Some(Reply::Number(generation)) = replies.next()
             && generation > known.generation
         {
-            (known.generation, known.shelves) = (generation, Default::default());
+            known.generation = generation;
+            known.shelves[..Origin::Evaluated as usize].fill_with(Shelf::default);
         }
         known.checked_at = Some(Instant::now());
         Ok(replies.collect())
