@@ -259,9 +259,13 @@ impl Lane {
         let count = sent.as_ref().map_or(usize::MAX, |sent| sent.count);
         let error = sent.and_then(|sent| sent.error).map_or(error, |earlier| *earlier);
         self.declined = None;
+        let lost = self.key.space().database().filter(|_| matches!(error, Error::PartitionLost(_)));
         for (nth, queued) in self.steps.drain(..).enumerate() {
             let may_be_done = nth < count && !queued.is_read;
-            let failure = if may_be_done { error.clone().into() } else { Failure::of_read(error.clone()) };
+            let mut failure = if may_be_done { error.clone().into() } else { Failure::of_read(error.clone()) };
+            if let Some(database) = lost {
+                failure.detail = format!("{error}, and with it all of database {}", database.number()).into();
+            }
             self.replies.push_back(failure.into());
         }
     }

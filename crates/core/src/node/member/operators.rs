@@ -12,7 +12,7 @@
 
 use std::time::Duration;
 
-use jumpgate_types::api::{AdminAction, AdminReport, AdminRequest, Error};
+use jumpgate_types::api::{AdminAction, AdminReport, AdminRequest, Database, Error};
 use jumpgate_types::base::{
     Generation, Instant, Level, LogIndex, NodeId, Options, Slot, SlotSet, SupportedLevels, Term,
 };
@@ -21,6 +21,7 @@ use super::Member;
 use crate::control::Roster;
 use crate::node::ControlOutput;
 use crate::node::supervisor::Upgrade;
+use crate::placement::KeyPlaces;
 
 /// How long a request waits before it is answered as "unknown".
 const DONE_WITHIN: Duration = Duration::from_secs(10);
@@ -244,15 +245,27 @@ impl Member {
         Ok((report(steps), (!dry_run).then_some(Awaited::Successor)))
     }
 
+    /// Names the databases in lost partitions. Each is a small part of the partitions, but may be most of the data.
+    fn lost_databases(&self) -> Option<String> {
+        let table = self.state.table();
+        // The place of a database doesn't depend on the hash.
+        let places = KeyPlaces::Xxh3(table.len() as u16);
+        let is_lost = |database: &Database| table[places.partition_of(&database.prefix()).index()].is_lost();
+        let lost: Vec<String> = Database::all().filter(is_lost).map(|database| database.number().to_string()).collect();
+        (self.state.level() >= Level::THIRD && !lost.is_empty())
+            .then(|| format!("all keys of these databases are lost with them: {}", lost.join(", ")))
+    }
+
     fn begin_accept_loss(&mut self, now: Instant, options: &Options, dry_run: bool) -> Begun {
         self.require_leadership(options)?;
         let lost = self.state.table().iter().filter(|record| record.is_lost()).count();
         if lost == 0 {
             return Ok((report(["no partition is lost: there is nothing to do".to_owned()]), None));
         }
-        let report = report([format!(
+        let summary = format!(
             "{lost} partitions have lost every copy. They start over empty, and their keys can be written again"
-        )]);
+        );
+        let report = report([summary].into_iter().chain(self.lost_databases()));
         if dry_run {
             return Ok((report, None));
         }
