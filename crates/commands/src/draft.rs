@@ -255,8 +255,12 @@ impl<'a> Draft<'a> {
         self.check_may_write()?;
         self.check(key)?;
         let undo_length = self.undo.len();
-        if self.entries.contains_key(key) {
-            self.spend(0, bytes)?;
+        if let Some(entry) = self.entries.get(key) {
+            // A value that this step has written is freed now.
+            let own =
+                entry.state.record.as_ref().filter(|_| entry.changed_at > self.kept_until && entry.state.has_new_value);
+            let freed = own.map_or(0, |record| record.value.len().min(bytes));
+            self.spend(freed / 1024, bytes - freed)?;
             self.keep_for_undo(key);
             return Ok(self.change(key, None, undo_length, change));
         }

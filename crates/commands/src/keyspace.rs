@@ -108,9 +108,9 @@ impl KeyspaceCommand {
             Self::Count => draft.count().map(Reply::number),
             Self::Flush => draft.flush().map(|()| Reply::OK),
             Self::FlushAll => Err(crosses_databases("FLUSHALL inside a transaction or script")),
-            Self::Keys(pattern) => Ok(Reply::List(list(draft, &prefix, pattern, None, u32::MAX)?.0)),
+            Self::Keys(pattern) => Ok(Reply::List(list(draft, &prefix, pattern, None, Until::End)?.0)),
             Self::Random => {
-                let (mut names, _) = list(draft, &prefix, b"*", None, SCANNED)?;
+                let (mut names, _) = list(draft, &prefix, b"*", None, Until::AnyKey)?;
                 let nth = draft.random().checked_rem(names.len() as u64);
                 Ok(nth.map_or(Reply::Null, |nth| names.swap_remove(nth as usize)))
             }
@@ -119,7 +119,7 @@ impl KeyspaceCommand {
                 // A cursor of an earlier primary is unknown. The listing begins again then, and misses nothing.
                 let after = if *cursor == 0 { None } else { draft.find_cursor(*cursor)? };
                 let (pattern, count) = (pattern.as_deref().unwrap_or(b"*"), count.unwrap_or(SCANNED).min(SCANNED_MAX));
-                let (names, reached) = list(draft, &prefix, pattern, after, count)?;
+                let (names, reached) = list(draft, &prefix, pattern, after, Until::Count(count))?;
                 Ok(page(reached.map_or(Ok(0), |reached| draft.open_cursor(reached))?, names))
             }
         }
@@ -132,20 +132,32 @@ pub fn page(cursor: u64, names: Vec<Reply>) -> Reply {
     Reply::List(vec![Reply::text(cursor.to_string()), Reply::List(names)])
 }
 
-/// Looks at about `count` keys after `after`. Returns the names that match, and the last key if there may be more.
+/// How far a listing goes.
+#[derive(Clone, Copy)]
+enum Until {
+    End,
+    /// The first page that has a key.
+    AnyKey,
+    /// This many keys, or a page that is short because its keys are long or have expired.
+    Count(u32),
+}
+
+/// Looks at the keys after `after`. Returns the names that match, and the last key if there may be more.
 fn list(
     draft: &mut Draft<'_>,
     prefix: &[u8],
     pattern: &[u8],
     mut after: Option<Key>,
-    mut count: u32,
+    until: Until,
 ) -> Result<(Vec<Reply>, Option<Key>), Failure> {
     draft.spend(pattern.len() / 64, 0)?;
     let pattern = Pattern::for_keys_of(limits::DATABASE_KEY_BYTES_MAX, pattern);
     let (comparisons, mut names) = (pattern.comparisons_per_byte(), Vec::new());
+    let mut left = if let Until::Count(count) = until { count } else { u32::MAX };
     loop {
+        let asked = left.min(SCANNED);
         let keys;
-        (keys, after) = draft.keys(prefix, after, count.min(SCANNED))?;
+        (keys, after) = draft.keys(prefix, after, asked)?;
         for key in &keys {
             draft.spend(comparisons * key.name().len() / 256, 0)?;
             if pattern.matches(key.name()) {
@@ -153,8 +165,13 @@ fn list(
                 names.push(Reply::Text(Blob::from(key.name())));
             }
         }
-        count = count.saturating_sub(keys.len() as u32);
-        if after.is_none() || count == 0 {
+        left -= asked;
+        let is_enough = match until {
+            Until::End => false,
+            Until::AnyKey => !keys.is_empty(),
+            Until::Count(_) => left == 0 || keys.len() < asked as usize,
+        };
+        if after.is_none() || is_enough {
             return Ok((names, after));
         }
     }

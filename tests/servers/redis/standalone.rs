@@ -110,6 +110,17 @@ async fn a_scan_goes_on_at_any_node_and_misses_nothing_when_one_fails() {
 }
 
 #[tokio::test]
+async fn a_page_of_scan_ends_before_it_is_too_large() {
+    let served = Served::new().await;
+    let mut client = served.connect_standalone(0).await;
+    for nth in 0..500 {
+        assert_eq!(client.ask(&format!("SET {nth}{} 1", "k".repeat(65_000))).await, "OK");
+    }
+    let page = client.ask("SCAN 0").await;
+    assert!(page.starts_with('[') && !page.starts_with("[\"0\""), "{page:.200}");
+}
+
+#[tokio::test]
 async fn without_a_quorum_it_gives_no_old_value_and_sends_the_client_away() {
     let mut served = Served::cluster(3, Level::NEWEST, |config| config.cluster.replicas = Replicas::Number(3)).await;
     assert_eq!(served.connect_standalone(0).await.ask("SET k old").await, "OK");

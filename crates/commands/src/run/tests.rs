@@ -13,6 +13,7 @@ use crate::source::{Found, Query, Room};
 struct Map {
     records: BTreeMap<Key, Record>,
     work_left: usize,
+    spent_bytes: usize,
 }
 
 impl Source for Map {
@@ -29,7 +30,8 @@ impl Source for Map {
         })
     }
 
-    fn spend(&mut self, work: usize, _: usize) -> Result<(), Halt> {
+    fn spend(&mut self, work: usize, bytes: usize) -> Result<(), Halt> {
+        self.spent_bytes += bytes;
         self.work_left = self.work_left.checked_sub(work).ok_or(Halt::TooLong)?;
         Ok(())
     }
@@ -41,7 +43,7 @@ impl Source for Map {
 
 impl Map {
     const fn new() -> Self {
-        Self { records: BTreeMap::new(), work_left: usize::MAX }
+        Self { records: BTreeMap::new(), work_left: usize::MAX, spent_bytes: 0 }
     }
 
     /// Executes a run, and applies its changes.
@@ -112,6 +114,13 @@ fn wherever_the_work_ends_each_step_is_whole_or_left_for_the_next_run() {
     }
     seen.dedup();
     assert_eq!(seen, [0, 1, 2]);
+}
+
+#[test]
+fn a_value_that_a_step_replaces_again_and_again_counts_once() {
+    let (mut map, set) = (Map::new(), format!("SET a {}", "v".repeat(10_000)));
+    map.run(vec![exec(&[set.as_str(); 100])]).expect("it has no limit");
+    assert!((10_000..30_000).contains(&map.spent_bytes), "{}", map.spent_bytes);
 }
 
 #[test]

@@ -481,6 +481,9 @@ impl Replica {
         if self.verifying.recount_at() <= now {
             self.go_on_recounting(now, out);
         }
+        if self.table.replies_old_at() <= now {
+            self.table.forget_old_marks(now);
+        }
         if self.primary.is_some() {
             self.on_primary_timeout(now, unix_micros, out);
         } else if self.reconciliation.is_some() {
@@ -499,7 +502,7 @@ impl Replica {
     #[must_use]
     pub fn next_deadline(&self) -> Instant {
         let own = self.primary_deadline().unwrap_or_else(|| self.following.nudge_at.min(self.merge_at()));
-        own.min(self.verifying.recount_at())
+        own.min(self.verifying.recount_at()).min(self.table.replies_old_at())
     }
 
     /// Whether this replica is the primary of its epoch, and the epoch's first effect is committed.

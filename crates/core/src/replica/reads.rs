@@ -38,7 +38,7 @@ impl Replica {
         }
         match record {
             Some(record) if !record.is_expired(now) => Ok(Some(record.to_value(now, false))),
-            Some(_) if !self.tells_by_clock() => Err(NotServing),
+            Some(_) if !self.tells_of(key) => Err(NotServing),
             _ => Ok(None),
         }
     }

@@ -27,7 +27,7 @@ use crate::store::{Effect, Recalled, Record, StoredRun};
 
 /// With more stored replies, a partition executes no further run. Gateways would have to hang for that.
 const REPLY_BYTES_MAX: usize = 128 << 20;
-/// A run that meets more expired keys waits until the timer has deleted them.
+/// A run that meets more expired keys only deletes these, and is sent again.
 const EXPIRED_MAX: usize = 2048;
 /// A page of keys ends after this many bytes.
 const PAGE_BYTES_MAX: usize = 1 << 20;
@@ -177,7 +177,8 @@ impl Replica {
     }
 
     fn note_expired(&self, key: &Key, reads: &mut Reads) {
-        if !self.tells_by_clock() && reads.expired.len() <= EXPIRED_MAX {
+        let tells = if reads.is_of_committed { self.tells_of(key) } else { self.tells_by_clock() };
+        if !tells && reads.expired.len() <= EXPIRED_MAX {
             reads.expired.push(key.clone());
         }
     }
@@ -230,7 +231,8 @@ impl Replica {
                 false => {}
             }
         }
-        let reached = reached.filter(|_| records.peek().is_some());
+        // With too many expired keys the draft is void, so it should end soon.
+        let reached = reached.filter(|_| records.peek().is_some() && reads.expired.len() <= EXPIRED_MAX);
         let is_covered = |key: &&Key| {
             let is_between = Some(*key) > after && reached.as_ref().is_none_or(|last| *key <= last);
             is_between && key.as_bytes().starts_with(prefix.as_bytes())
@@ -331,15 +333,18 @@ impl Replica {
         let FinishedRun { request, attempt, once, run, mut reads, outcome } = finished;
         let Outcome { replies, is_flushed, changes, hits, misses, .. } = outcome;
         let replies = RunReplies { replies: Arc::new(replies), copies: 0, hits, misses };
-        if reads.expired.len() > EXPIRED_MAX {
-            let error = Error::Busy("too many of its keys have just expired".to_owned());
-            return out.push(Output::Reply { request, result: Err(error) });
-        }
+        let has_met_too_many = reads.expired.len() > EXPIRED_MAX;
         for key in std::mem::take(&mut reads.expired) {
-            if self.find(now, &key).has_run_out {
+            if self.find(now, &key).has_run_out && (!has_met_too_many || self.check_writable().is_ok()) {
                 self.order_expiry(now, key, unix_micros);
             }
             reads.is_pending = true;
+        }
+        if has_met_too_many {
+            // The next attempt meets fewer.
+            let error = Error::Busy("too many of its keys have just expired".to_owned());
+            out.push(Output::Reply { request, result: Err(error) });
+            return self.stream_soon(now, out);
         }
         // Otherwise an earlier attempt that is still on its way could change what this one has left as it was.
         let is_repeat = forbids(Rule::RepeatsAreRemembered, matches!(attempt, Attempt::Repeat | Attempt::LookUp));

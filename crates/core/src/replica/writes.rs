@@ -476,7 +476,7 @@ impl Replica {
     /// value has expired must not see it again there.
     #[must_use]
     pub fn has_run_out(&self, now: Instant, key: &Key) -> bool {
-        self.table.read(key).is_some_and(|record| record.is_expired(now)) && !self.tells_by_clock()
+        self.table.read(key).is_some_and(|record| record.is_expired(now)) && !self.tells_of(key)
     }
 
     /// Whether this primary may report an expiry by its clock, before the delete is committed. It may if no other copy
@@ -486,6 +486,11 @@ impl Replica {
             return !self.is_giving_back();
         }
         self.record.members().len() == 1 || self.record.copies() < usize::from(self.options.min_copies)
+    }
+
+    /// The same for a read of `key`. A script that has seen the key alive may still give it more time.
+    pub(super) fn tells_of(&self, key: &Key) -> bool {
+        self.tells_by_clock() && self.primary.as_ref().is_none_or(|primary| !primary.pins.has(key.as_bytes()))
     }
 
     /// Whether it can order the deletes of expired records now.

@@ -19,6 +19,8 @@ use super::{Record, Stored};
 const KEPT_FOR: Duration = Duration::from_secs(3);
 /// The accounted size of a gateway, and of a run besides its replies.
 const OVERHEAD_BYTES: usize = 128;
+/// With less than this, a partition sets no timer to forget.
+const TIMED_BYTES_MIN: usize = 4 << 10;
 /// The number under which a gateway's `settled` travels to another copy.
 const SETTLED: u64 = u64::MAX;
 
@@ -138,6 +140,12 @@ impl StoredReplies {
     /// Whether [`Self::forget_old`] would forget anything.
     pub(super) fn has_old(&self, now: Instant) -> bool {
         self.gateways.iter().any(|gateway| gateway.heard < now - KEPT_FOR)
+    }
+
+    /// When replies that are worth a timer can be forgotten. Small ones wait for the next walk over all partitions.
+    pub(super) fn old_at(&self) -> Instant {
+        let heard = self.gateways.iter().filter(|_| self.bytes >= TIMED_BYTES_MIN).map(|gateway| gateway.heard).min();
+        heard.map_or(Instant::FAR, |heard| heard + KEPT_FOR + Duration::from_millis(1))
     }
 
     /// Forgets gateways that have been silent for too long. One that goes on settles its runs by itself.

@@ -186,6 +186,12 @@ impl Table {
         self.recent().map_or(0, |recent| recent.replies.bytes())
     }
 
+    /// When [`Self::forget_old_marks`] will free large replies; [`Instant::FAR`] if there are none.
+    #[must_use]
+    pub fn replies_old_at(&self) -> Instant {
+        self.recent().map_or(Instant::FAR, |recent| recent.replies.old_at())
+    }
+
     /// Forgets the replies that are too old `now`, and those of `gateway` below `settled`.
     pub fn settle(&mut self, now: Instant, gateway: u64, settled: u64) {
         if let Some(recent) = &mut self.recent {

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_commands::lane::{Client, Lane, OpenRuns, Queued};
+use jumpgate_core::node::Submitted;
 use jumpgate_sim::{World, command, script};
 use jumpgate_types::api::{Database, Error, Idempotency, Key, KeySpace, Operation, Outcome, Request, Response};
 use jumpgate_types::base::rule::{Rule, with_broken};
-use jumpgate_types::base::{Slot, limits};
+use jumpgate_types::base::{PartitionId, Slot, limits};
 use jumpgate_types::redis::{Access, Attempt, Call, ErrorCode, Protocol, Reply, Run, Step};
 
 use crate::support::{PATIENCE, formed};
@@ -20,12 +21,19 @@ fn primary(world: &World) -> Slot {
     world.copies_of(&key()).expect("it has a primary").0
 }
 
-/// Sends one attempt of the run with this number to the primary. Its gateway has the answers below `settled`.
-fn attempt(world: &mut World, attempt: Attempt, number: u64, settled: u64, call: Call) -> Result<Reply, Error> {
+fn request(attempt: Attempt, number: u64, settled: u64, call: Call) -> Request {
     let (steps, access) = (vec![Step::Call(call)], Access::ALL);
     let run = Arc::new(Run { key: key(), steps, access, protocol: Protocol::Resp2, settled });
-    let once = Some(Idempotency::of_gateway(7, number));
-    let request = Request { operation: Operation::Run(attempt, run), once, timeout_ms: 1500 };
+    Request {
+        operation: Operation::Run(attempt, run),
+        once: Some(Idempotency::of_gateway(7, number)),
+        timeout_ms: 1500,
+    }
+}
+
+/// Sends one attempt of the run with this number to the primary. Its gateway has the answers below `settled`.
+fn attempt(world: &mut World, attempt: Attempt, number: u64, settled: u64, call: Call) -> Result<Reply, Error> {
+    let request = request(attempt, number, settled, call);
     match world.ask(primary(world), request).unwrap_or_else(|| Err(Error::Busy("a check has failed".to_owned())))? {
         Response::Run(answer) => Ok(answer.replies[0].clone()),
         other => panic!("{other:?}"),
@@ -128,4 +136,68 @@ fn the_largest_commands_hold_a_lock_only_briefly() {
             reply.is_ok_and(|reply| !matches!(reply, Reply::Error(_))) && !world.is_broken()
         })
     });
+}
+
+#[test]
+fn a_queue_of_slow_scripts_that_is_always_too_long_keeps_its_partition_working() {
+    let mut world = formed(3, 1);
+    let mut asked = Vec::new();
+    for number in 0..100 {
+        let slot = primary(&world);
+        let submitted = world.submit(slot, request(Attempt::First, number, 0, script("sleep 200; INCR a")));
+        let Some((shard, Submitted::Later(id))) = submitted else { panic!("{submitted:?}") };
+        asked.push((slot, shard, id));
+        world.run(Duration::from_millis(50));
+    }
+    world.run(Duration::from_secs(2));
+    let answers: Vec<_> =
+        asked.into_iter().filter_map(|(slot, shard, id)| world.take_answer(slot, shard, id)).collect();
+    assert!(answers.iter().all(|answer| answer.as_ref().err().is_none_or(|it| it.outcome() == Outcome::Definite)));
+    // There is time for 32.
+    assert!(answers.iter().filter(|answer| answer.is_ok()).count() >= 28, "{answers:?}");
+}
+
+#[test]
+fn no_key_expires_while_a_script_runs() {
+    let mut world = formed(3, 1);
+    pipeline(&mut world, [command("SET a 1 PX 100"), command("SET b 1 PX 200")]);
+    let replies = pipeline(&mut world, [script("EXISTS a; sleep 400; EXISTS b")]);
+    assert_eq!(replies, [Reply::List(vec![Reply::Number(1); 2])]);
+    assert_eq!(get(&mut world, "b"), only(Reply::Null));
+}
+
+#[test]
+fn without_a_backup_no_client_sees_a_key_end_that_a_script_prolongs() {
+    let mut world = formed(1, 1);
+    pipeline(&mut world, [command("SET a 1 PX 100")]);
+    world.submit(Slot(0), request(Attempt::First, 0, 0, script("EXISTS a; sleep 400; PEXPIRE a 9000")));
+    world.run(Duration::from_millis(200));
+    assert_eq!(pipeline(&mut world, [command("GET a")]), [Reply::fixed("1")]);
+}
+
+#[test]
+fn listings_go_on_when_many_keys_end_at_once() {
+    let mut world = formed(3, 1);
+    pipeline(&mut world, (0..6000).map(|nth| command(&format!("SET k{nth} v PX 1000"))));
+    world.run(Duration::from_millis(700));
+    // They end during this script, so all are still there for the next command.
+    world.submit(primary(&world), request(Attempt::First, 0, 0, script("sleep 450")));
+    let replies = pipeline(&mut world, [command("SCAN 0 COUNT 10")]);
+    assert!(matches!(&replies[..], [Reply::List(page)] if page[0] != Reply::fixed("0")), "{replies:?}");
+    assert_eq!(pipeline(&mut world, [command("KEYS *")]), [Reply::List(Vec::new())]);
+}
+
+#[test]
+fn a_large_reply_is_forgotten_soon_although_its_gateway_says_no_more() {
+    let mut world = formed(3, 1);
+    pipeline(&mut world, [command("SETRANGE a 100000 x"), command("GETEX a EX 1000")]);
+    let stored_bytes = |world: &World| -> usize {
+        let shards = world.running().into_iter().flat_map(|slot| world.node(slot).expect("it runs").shards());
+        let partitions = || (0..world.options.partitions).map(PartitionId);
+        let replicas = shards.flat_map(|shard| partitions().filter_map(|partition| shard.replica(partition)));
+        replicas.map(|replica| replica.table().reply_bytes()).sum()
+    };
+    assert!(stored_bytes(&world) > 100_000);
+    world.run(Duration::from_millis(3100));
+    assert_eq!(stored_bytes(&world), 0);
 }

@@ -409,6 +409,7 @@ async fn take_other_way(shared: &Shared, executor: &mut Executor, lane: &Lane) -
             Err(other) if other.code == ErrorCode::Generic && failure.code == ErrorCode::TooLarge => {
                 Failure::generic(failure.detail.clone()).into()
             }
+            Err(other) if other.detail.ends_with(frozen::NOT_NAMED) => failure.clone().into(),
             reply => reply.into(),
         },
         KeySpace::Database(_) => Failure::generic(failure.detail.clone()).into(),

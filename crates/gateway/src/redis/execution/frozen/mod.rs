@@ -28,6 +28,7 @@ use jumpgate_types::redis::{Failure, Reply, Seen, Step, Watch};
 pub(super) use self::group::Group;
 pub(super) use self::task::IdempotencyKeys;
 use self::task::{Task, TaskResult};
+pub(super) use self::transaction::NOT_NAMED;
 use super::executor::Executor;
 use crate::shared::{Shared, is_degraded, no_quorum};
 

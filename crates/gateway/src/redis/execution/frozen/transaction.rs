@@ -37,6 +37,9 @@ const VALUES_BYTES_MAX: usize = 256 << 20;
 /// The longest pause after another client has changed a key. It is random.
 const YIELD_MAX: Duration = Duration::from_millis(8);
 
+/// How the error ends for a script with a key that this way hasn't read.
+pub(in crate::redis::execution) const NOT_NAMED: &str = "which the command doesn't name";
+
 /// What the keys hold, each with its version.
 type States = BTreeMap<Key, (Option<Version>, State)>;
 
@@ -143,7 +146,7 @@ async fn apply(
             Ok(reply)
         }
         Drafted::Needs(key) => Err(Failure::generic(format!(
-            "Error running script: the script uses the key {:.128}, which the command doesn't name",
+            "Error running script: the script uses the key {:.128}, {NOT_NAMED}",
             key.to_string()
         ))),
     }
