@@ -10,10 +10,10 @@ use std::time::Duration;
 use bytes::BytesMut;
 use jumpgate_core::control::Settings;
 use jumpgate_core::node::message::PeerMessage;
-use jumpgate_core::node::{ShardCore, ShardOutput, Submitted, View};
+use jumpgate_core::node::{HOLD_WORK_MAX, ShardCore, ShardOutput, Submitted, Turn, View};
 use jumpgate_core::placement::{KeyPlaces, PlacementMap};
 use jumpgate_core::replica::Replica;
-use jumpgate_types::api::{Idempotency, Operation, Request};
+use jumpgate_types::api::{Error, Idempotency, Operation, Request, Response};
 use jumpgate_types::base::{
     ClusterId, EvictInDatabases, FollowerMode, Generation, InSyncChange, Incarnation, Instant, KeyHash, Level, NodeId,
     Options, PartitionId, PartitionRecord, ShardId, Slot, SlotSet, Timing, WhenFull, limits,
@@ -28,6 +28,8 @@ const LINK_BYTES_PER_MICRO: u64 = 1250;
 const LATENCY: Duration = Duration::from_micros(100);
 /// A frame takes messages up to this size.
 const FRAME_BYTES: usize = 128 << 10;
+/// A server hands a shard at most so many messages under one hold.
+const MESSAGES_AT_ONCE: usize = 128;
 
 pub struct Cluster {
     nodes: Vec<Node>,
@@ -36,10 +38,14 @@ pub struct Cluster {
     pub record: PartitionRecord,
     /// The time of the latest input.
     pub now: Instant,
-    /// The longest input since it was reset. It includes the encoding of its messages.
-    pub longest_hold: Duration,
+    /// Each node's longest input since it was reset. It includes the encoding of its messages.
+    pub longest_holds: [Duration; NODES],
     pub proposals: Vec<InSyncChange>,
     pub writes: Writes,
+    /// The runs that have the partition's turn.
+    pub turns: VecDeque<Box<Turn>>,
+    /// Collects all answers if it is set. Otherwise no request may fail.
+    pub answers: Option<Vec<Result<Response, Error>>>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -50,6 +56,7 @@ pub struct Writes {
 
 struct Node {
     shard: ShardCore,
+    view: Arc<View>,
     busy_until: Instant,
     is_paused: bool,
 }
@@ -81,6 +88,7 @@ impl Cluster {
         let now = Instant(1_000_000_000);
         let node = |slot| Node {
             shard: ShardCore::new(ShardId(0), Arc::new(options(slot))),
+            view: Arc::new(view(slot, record)),
             busy_until: now,
             is_paused: false,
         };
@@ -97,9 +105,11 @@ impl Cluster {
             links: (0..NODES * NODES).map(link).collect(),
             record,
             now,
-            longest_hold: Duration::ZERO,
+            longest_holds: [Duration::ZERO; NODES],
             proposals: Vec::new(),
             writes: Writes::default(),
+            turns: VecDeque::new(),
+            answers: None,
         };
         cluster.change(|_| {});
         cluster
@@ -107,6 +117,10 @@ impl Cluster {
 
     pub fn shard(&self, slot: usize) -> &ShardCore {
         &self.nodes[slot].shard
+    }
+
+    pub fn shard_mut(&mut self, slot: usize) -> &mut ShardCore {
+        &mut self.nodes[slot].shard
     }
 
     pub fn replica(&self, slot: usize) -> &Replica {
@@ -134,28 +148,42 @@ impl Cluster {
         self.proposals.clear();
         for slot in 0..NODES {
             if !self.nodes[slot].is_paused {
-                let view = Arc::new(view(slot, self.record));
-                self.input(slot, |shard, now| shard.catch_up_with(now, &view, Instant::FAR));
+                self.nodes[slot].view = Arc::new(view(slot, self.record));
+                self.input(slot, |_, _| {});
             }
         }
     }
 
     /// Gives the primary these writes together. If they `are_marked`, most have idempotency keys of a gateway.
     pub fn write(&mut self, operations: Vec<Operation>, are_marked: bool) {
-        let (first, mut done) = (self.writes.sent, 0);
-        self.writes.sent += operations.len() as u64;
-        self.input(self.primary(), |shard, now| {
-            for (number, operation) in (first..).zip(operations) {
-                // A partition takes fewer than 40,000 of them a second.
-                let once = (are_marked && number % 4 > 0).then(|| Idempotency::of_gateway(1, number));
-                match shard.handle_request(now, Request { once, ..Request::new(operation, 60_000) }) {
-                    Submitted::Now(Ok(_)) => done += 1,
-                    Submitted::Now(Err(error)) => panic!("a write was refused: {error}"),
-                    Submitted::Later(_) => {}
+        let request = |(number, operation)| {
+            // A partition takes fewer than 40,000 of them a second.
+            let once = (are_marked && number % 4 > 0).then(|| Idempotency::of_gateway(1, number));
+            Request { once, ..Request::new(operation, 60_000) }
+        };
+        self.submit(self.primary(), (self.writes.sent..).zip(operations).map(request).collect());
+    }
+
+    /// Gives a node these requests together.
+    pub fn submit(&mut self, slot: usize, requests: Vec<Request>) {
+        let mut answers = Vec::new();
+        self.writes.sent += requests.len() as u64;
+        self.input(slot, |shard, now| {
+            for request in requests {
+                if let Submitted::Now(answer) = shard.handle_request(now, request) {
+                    answers.push(answer);
                 }
             }
         });
-        self.writes.done += done;
+        answers.into_iter().for_each(|answer| self.on_answer(answer));
+    }
+
+    fn on_answer(&mut self, answer: Result<Response, Error>) {
+        self.writes.done += 1;
+        match &mut self.answers {
+            Some(answers) => answers.push(answer),
+            None => drop(answer.expect("no write fails")),
+        }
     }
 
     /// Handles the next frames or timer, if they are due until `until`. Otherwise that time comes, and it returns false.
@@ -186,45 +214,56 @@ impl Cluster {
         let messages = frame::messages(&frame.payload).map(|message| decode(message).expect("it is a message"));
         let messages: Vec<PeerMessage> = messages.collect();
         self.nodes[to].busy_until = self.now.max(self.nodes[to].busy_until) + (thread_time() - began);
-        self.input(to, |shard, now| {
-            shard.prefetch_messages(&messages);
-            for message in messages {
-                match message {
-                    PeerMessage::Shard(partition, message) => shard.handle_message(now, id(from), partition, message),
-                    PeerMessage::EveryShard(message) => shard.handle_node_message(now, id(from), message),
-                    other => unreachable!("{other:?} is not expected"),
+        let mut messages = messages.into_iter();
+        while messages.len() > 0 {
+            self.input(to, |shard, now| {
+                shard.prefetch_messages(&messages.as_slice()[..messages.len().min(MESSAGES_AT_ONCE)]);
+                for message in messages.by_ref().take(MESSAGES_AT_ONCE) {
+                    match message {
+                        PeerMessage::Shard(partition, it) => shard.handle_message(now, id(from), partition, it),
+                        PeerMessage::EveryShard(message) => shard.handle_node_message(now, id(from), message),
+                        PeerMessage::Answer(request, answer) => shard.handle_answer(now, id(from), request, answer),
+                        PeerMessage::Control(_) => unreachable!("there is no control core"),
+                    }
+                    if shard.hold_work() >= HOLD_WORK_MAX / 2 {
+                        break;
+                    }
                 }
-            }
-        });
+            });
+        }
     }
 
     /// One hold of a shard's lock.
     pub fn input(&mut self, slot: usize, act: impl FnOnce(&mut ShardCore, Instant)) {
         let (began, now) = (thread_time(), self.now.max(self.nodes[slot].busy_until));
-        act(&mut self.nodes[slot].shard, now);
-        let mut garbage = Vec::new();
+        let Node { shard, view, .. } = &mut self.nodes[slot];
+        shard.catch_up_with(now, view, Instant::FAR);
+        act(shard, now);
+        // A server seals and writes frames without the lock.
+        let (mut garbage, mut unlocked) = (Vec::new(), Duration::ZERO);
         while let Some(output) = self.nodes[slot].shard.poll_output() {
             match output {
                 ShardOutput::Peer { to, message, .. } if !self.nodes[to.slot.index()].is_paused => {
                     let link = &mut self.links[slot * NODES + to.slot.index()];
                     link.payload.append(&message).expect("it fits into a frame");
                     if link.payload.len() >= FRAME_BYTES {
-                        link.send(slot, to.slot.index(), now + (thread_time() - began));
+                        let sending = thread_time();
+                        link.send(slot, to.slot.index(), now + (sending - began));
+                        unlocked += thread_time() - sending;
                     }
                 }
-                ShardOutput::Reply { result: Ok(_), .. } => self.writes.done += 1,
-                ShardOutput::Reply { result: Err(error), .. } => panic!("a write has failed: {error}"),
+                ShardOutput::Reply { result, .. } => self.on_answer(result),
+                ShardOutput::Turn(turn) => self.turns.push_back(turn),
                 ShardOutput::Propose(change) => self.proposals.push(change),
                 // A server frees it on another thread. If this one is idle meanwhile, the allocator leaves it the most to do.
                 ShardOutput::Garbage(more) => garbage.push(more),
                 _ => {}
             }
         }
-        let sent_at = now + (thread_time() - began);
-        (0..NODES).for_each(|to| self.links[slot * NODES + to].send(slot, to, sent_at));
         let took = thread_time() - began;
-        self.longest_hold = self.longest_hold.max(took);
-        self.nodes[slot].busy_until = now + took;
+        self.longest_holds[slot] = self.longest_holds[slot].max(took - unlocked);
+        (0..NODES).for_each(|to| self.links[slot * NODES + to].send(slot, to, now + took));
+        self.nodes[slot].busy_until = now + (thread_time() - began);
         if !garbage.is_empty() {
             std::thread::spawn(move || drop(garbage)).join().expect("it only frees");
         }

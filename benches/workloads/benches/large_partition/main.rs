@@ -1,9 +1,10 @@
 //! What a database of ten million keys costs its shard: the longest hold of the shard's lock while it is loaded, copied, taken
-//! over, compared, called back from the reserve and flushed.
+//! over, compared, called back from the reserve and flushed. And the same for the worst of Redis' commands.
 //!
-//! `cargo bench -p jumpgate-workloads --bench large_partition [-- KEYS]` needs about 7 GB.
+//! `cargo bench -p jumpgate-workloads --bench large_partition [-- [KEYS] [commands]]` needs about 7 GB.
 
 mod cluster;
+mod commands;
 
 use std::time::Duration;
 
@@ -36,6 +37,12 @@ fn main() {
     let is_bench = std::env::args().any(|argument| argument == "--bench");
     let keys = std::env::args().find_map(|argument| argument.parse().ok());
     let keys = keys.unwrap_or(if is_bench { 10_000_000 } else { 1000 });
+    if !is_bench || std::env::args().any(|argument| argument == "commands") {
+        commands::measure(keys);
+        if is_bench {
+            return;
+        }
+    }
     println!("| phase | longest hold | time | |\n|---|--:|--:|---|");
     Bench::new(0).phase("failover, empty", Bench::fail_over);
     let mut bench = Bench::new(keys);
@@ -78,11 +85,12 @@ impl Bench {
 
     fn phase(&mut self, name: &str, run: fn(&mut Self) -> String) {
         let began = self.cluster.now;
-        self.cluster.longest_hold = Duration::ZERO;
+        self.cluster.longest_holds.fill(Duration::ZERO);
         let remark = run(self);
         let took = self.cluster.now.since(began);
         self.settle();
-        println!("| {name} | {:.1?} | {took:.1?} | {remark} |", self.cluster.longest_hold);
+        let longest = self.cluster.longest_holds.into_iter().max().unwrap_or_default();
+        println!("| {name} | {longest:.1?} | {took:.1?} | {remark} |");
     }
 
     /// Waits for all answers, and until all copies know that.
