@@ -1,12 +1,15 @@
 //! Runs in situations that seeds meet too rarely: late attempts, new copies, panics, stalled turns and very many keys.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_commands::lane::{Client, Lane, OpenRuns, Queued};
 use jumpgate_core::node::Submitted;
 use jumpgate_sim::{World, command, script};
-use jumpgate_types::api::{Database, Error, Idempotency, Key, KeySpace, Operation, Outcome, Request, Response};
+use jumpgate_types::api::{
+    BatchPart, Database, Error, Idempotency, Key, KeySpace, Operation, Outcome, Precondition, Request, Response,
+};
 use jumpgate_types::base::rule::{Rule, with_broken};
 use jumpgate_types::base::{PartitionId, Slot, limits};
 use jumpgate_types::redis::{Access, Attempt, Call, ErrorCode, Protocol, Reply, Run, Step};
@@ -200,4 +203,39 @@ fn a_large_reply_is_forgotten_soon_although_its_gateway_says_no_more() {
     assert!(stored_bytes(&world) > 100_000);
     world.run(Duration::from_millis(3100));
     assert_eq!(stored_bytes(&world), 0);
+}
+
+/// The most of twelve large batches behind a script that are begun at one time.
+fn batches_begun_at_once() -> usize {
+    let mut world = formed(3, 1);
+    let slot = primary(&world);
+    world.submit(slot, request(Attempt::First, 0, 0, script("sleep 100")));
+    let check = |nth: usize| {
+        let key = Key::in_space(key().space(), nth.to_string().as_bytes()).expect("a key");
+        BatchPart { key, change: None, precondition: Precondition::NONE }
+    };
+    // These write nothing, so each is answered as soon as it is begun.
+    let batch = Request::new(Operation::Batch((0..limits::BATCH_OPS_MAX).map(check).collect()), 1500);
+    let (mut waiting, mut most) = (VecDeque::new(), 0);
+    for _ in 0..12 {
+        let Some((shard, Submitted::Later(id))) = world.submit(slot, batch.clone()) else { panic!("it doesn't wait") };
+        waiting.push_back((shard, id));
+    }
+    for _ in 0..2000 {
+        world.run(Duration::from_micros(100));
+        let before = waiting.len();
+        while let Some(answer) = waiting.front().and_then(|(shard, id)| world.poll_answer(slot, *shard, *id)) {
+            assert!(answer.is_ok(), "{answer:?}");
+            waiting.pop_front();
+        }
+        most = most.max(before - waiting.len());
+    }
+    assert!(waiting.is_empty());
+    most
+}
+
+#[test]
+fn a_long_queue_behind_a_script_is_begun_in_parts() {
+    assert_eq!(batches_begun_at_once(), 3);
+    assert_eq!(with_broken(Rule::HoldsAreBounded, batches_begun_at_once), 12);
 }

@@ -31,6 +31,10 @@ use crate::replica::{FinishedRun, Reads, Replica, RunClock};
 pub const HOLD_WORK_MAX: usize = 4096;
 /// So many bytes are copied in the time of one search.
 const BYTES_PER_WORK: usize = 1024;
+/// Requests that have waited for a turn are begun under one hold until they have so many keys. A run counts as one.
+const BEGUN_KEYS_MAX: usize = 2048;
+/// The pause before the next of them.
+const BEGUN_EVERY: Duration = Duration::from_millis(1);
 /// A turn ends after this time at the latest. Its thread has shorter limits, so that only happens on a stalled machine.
 const TURN_MAX: Duration = Duration::from_millis(1200);
 /// A script that has waited for its turn needs this much time for its commit.
@@ -73,7 +77,9 @@ impl Turn {
 #[derive(Debug)]
 pub(super) struct Runs {
     turns: BTreeMap<PartitionId, Held>,
-    /// The number of requests that wait for a turn's end.
+    /// Queues whose turns have ended, and that were too long for one hold. Later writes still wait behind them.
+    backlogs: VecDeque<(PartitionId, VecDeque<Work>)>,
+    /// The number of requests that wait for a turn's end, or in a backlog.
     pub(super) queued: usize,
     /// The work under the current hold of the lock.
     pub(super) hold_work: usize,
@@ -105,6 +111,7 @@ impl Runs {
         let (turns, cursors) = (BTreeMap::new(), Cursors::new(seed));
         Self {
             turns,
+            backlogs: VecDeque::new(),
             queued: 0,
             hold_work: 0,
             #[cfg(any(test, feature = "sim"))]
@@ -124,15 +131,16 @@ impl Runs {
     }
 
     pub(super) fn has_turns(&self) -> bool {
-        !self.turns.is_empty()
+        !self.turns.is_empty() || !self.backlogs.is_empty()
     }
 
-    /// Lets `work` wait if another run has the turn of `partition`. Otherwise returns it.
+    /// Lets `work` wait if another run has the turn of `partition`, or behind its backlog. Otherwise returns it.
     pub(super) fn maybe_queue(&mut self, partition: PartitionId, work: Work) -> Option<Work> {
         let is_run = matches!(work.request.operation, Operation::Run(..));
         let held = self.turns.get_mut(&partition).filter(|_| is_run || holds(Rule::WritesAwaitTheTurn));
-        let Some(held) = held else { return Some(work) };
-        held.queue.push_back(work);
+        let backlog = self.backlogs.iter_mut().find(|(of, _)| *of == partition).map(|(_, queue)| queue);
+        let Some(queue) = held.map(|held| &mut held.queue).or(backlog) else { return Some(work) };
+        queue.push_back(work);
         self.queued += 1;
         None
     }
@@ -255,10 +263,13 @@ impl ShardCore {
             let unix_micros = self.unix_micros(now);
             self.with_replica(now, partition, |replica, out| replica.handle_timeout(now, unix_micros, out));
         }
+        let mut keys = 0;
         while !self.runs.turns.contains_key(&partition)
+            && requires(Rule::HoldsAreBounded, keys < BEGUN_KEYS_MAX)
             && let Some(work) = queue.pop_front()
         {
             self.runs.queued -= 1;
+            keys += if let Operation::Batch(parts) = &work.request.operation { parts.len() } else { 1 };
             let is_script =
                 matches!(&work.request.operation, Operation::Run(_, run) if run.steps.iter().any(Step::has_script));
             match is_script && work.deadline < now + lately + COMMIT_TIME {
@@ -268,19 +279,26 @@ impl ShardCore {
         }
         if let Some(held) = self.runs.turns.get_mut(&partition) {
             (held.queue, held.lately) = (queue, lately);
+        } else if !queue.is_empty() {
+            self.runs.backlogs.push_back((partition, queue));
+            self.sweep_at = self.sweep_at.min(now + BEGUN_EVERY);
         }
         self.maybe_retry(now);
     }
 
-    /// Ends turns that take too long, and refuses overdue requests that wait for one.
+    /// Ends turns that take too long, refuses overdue requests that wait for one, and goes on with a backlog.
     pub(super) fn sweep_turns(&mut self, now: Instant) {
         let (mut overdue, mut stalled) = (Vec::new(), Vec::new());
-        for (partition, held) in &mut self.runs.turns {
-            if held.queue.iter().any(|work| now >= work.deadline) {
+        let mut take_overdue = |partition: PartitionId, queue: &mut VecDeque<Work>| {
+            if queue.iter().any(|work| now >= work.deadline) {
                 let late: VecDeque<Work>;
-                (late, held.queue) = held.queue.drain(..).partition(|work| now >= work.deadline);
-                overdue.extend(late.into_iter().map(|work| (*partition, work)));
+                (late, *queue) = queue.drain(..).partition(|work| now >= work.deadline);
+                overdue.extend(late.into_iter().map(|work| (partition, work)));
             }
+        };
+        self.runs.backlogs.iter_mut().for_each(|(partition, queue)| take_overdue(*partition, queue));
+        for (partition, held) in &mut self.runs.turns {
+            take_overdue(*partition, &mut held.queue);
             if now >= (held.reads.clock.now + TURN_MAX).min(held.work.deadline) {
                 stalled.push(TurnId { partition: *partition, number: held.number });
             }
@@ -293,6 +311,9 @@ impl ShardCore {
             let error = Error::DeadlineBefore("its time was over, and it has changed nothing".to_owned());
             self.handle_turn_end(now, id, Err(Halt::Refused(error)));
         }
+        if let Some((partition, queue)) = self.runs.backlogs.pop_front() {
+            self.after_turn(now, partition, queue, Duration::ZERO);
+        }
     }
 
     /// Drops all turns, because the replicas are gone. Their requests wait like others.
@@ -301,6 +322,7 @@ impl ShardCore {
         for held in std::mem::take(&mut self.runs.turns).into_values() {
             [held.work].into_iter().chain(held.queue).for_each(|work| self.wait(work));
         }
+        std::mem::take(&mut self.runs.backlogs).into_iter().flat_map(|(_, queue)| queue).for_each(|it| self.wait(it));
     }
 
     fn environment(&mut self, index: usize, clock: RunClock, attempt: Attempt, is_full: bool) -> Environment {
