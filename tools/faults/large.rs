@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use jumpgate_testing::bank::redis::Redis;
-use jumpgate_testing::processes::{Cluster, add_redis_standalone, until};
+use jumpgate_testing::processes::{Cluster, add_redis_standalone, until, until_within};
 use jumpgate_types::api::Location;
 
 use super::report::{Row, Times, Verdict};
@@ -17,6 +17,8 @@ const VALUE_BYTES: usize = 100;
 const KEYS_PER_MSET: usize = 1000;
 /// `[limits] memory` for each key: enough for one node to hold them all.
 const MEMORY_PER_KEY: u64 = 600;
+/// Enough for gigabytes on a busy machine.
+const FILLED_WITHIN: Duration = Duration::from_secs(600);
 const WRITER_PAUSE: Duration = Duration::from_millis(5);
 /// How long writes are watched before and after `FLUSHDB`, whose memory is freed in the background.
 const WATCHED_FOR: Duration = Duration::from_secs(15);
@@ -103,7 +105,7 @@ fn fail_over(cluster: &mut Cluster, writers: &Writers) -> (Duration, Duration) {
     cluster.kill(&[primary]);
     let id = &cluster.config.nodes[primary].id;
     let is_replaced = |at: &Location| at.in_sync.len() == 2 && !at.in_sync.contains(id);
-    until("the copy is replaced", || locate(cluster, (primary + 1) % NODES).filter(is_replaced));
+    until_within(FILLED_WITHIN, "the copy is replaced", || locate(cluster, (primary + 1) % NODES).filter(is_replaced));
     let (gap, filled) = (writers.longest_gap(begin), begin.elapsed());
     say(&format!("no write for {gap:.1?}, a new copy after {filled:.1?}"));
     cluster.spawn(primary);
@@ -112,12 +114,13 @@ fn fail_over(cluster: &mut Cluster, writers: &Writers) -> (Duration, Duration) {
 
 /// Waits until the database is with its owners alone. Returns its primary.
 fn settled(cluster: &Cluster) -> usize {
-    cluster.wait_until_whole();
-    until("the database is with its owners", || {
+    let primary = until_within(FILLED_WITHIN, "the database is with its owners", || {
         let at = locate(cluster, 0).filter(|at| at.primary.as_ref() == at.owners.first() && at.learners.is_empty())?;
         let is_settled = at.in_sync.len() == 2 && at.owners.iter().all(|id| at.in_sync.contains(id));
         cluster.config.nodes.iter().position(|node| is_settled && Some(&node.id) == at.primary.as_ref())
-    })
+    });
+    cluster.wait_until_whole();
+    primary
 }
 
 fn locate(cluster: &Cluster, node: usize) -> Option<Location> {

@@ -26,13 +26,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const PARTITIONS: u16 = 256;
 
 /// Repeats `attempt` until it returns something.
-pub fn until<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
-    let end = Instant::now() + TIMEOUT;
+pub fn until<T>(what: &str, attempt: impl FnMut() -> Option<T>) -> T {
+    until_within(TIMEOUT, what, attempt)
+}
+
+/// The same for something that takes longer than a test.
+pub fn until_within<T>(timeout: Duration, what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
+    let end = Instant::now() + timeout;
     loop {
         if let Some(found) = attempt() {
             return found;
         }
-        assert!(Instant::now() < end, "after {TIMEOUT:?} it had not happened: {what}");
+        assert!(Instant::now() < end, "after {timeout:?} it had not happened: {what}");
         std::thread::sleep(POLL_INTERVAL);
     }
 }
