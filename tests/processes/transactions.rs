@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use jumpgate_testing::bank::redis::{Failure, Redis, Reply};
 use jumpgate_testing::bank::{Bank, Clients, Method, TAGS, Transfer};
 use jumpgate_testing::overlap::Drill;
 use jumpgate_testing::processes::{Cluster, add_redis, add_redis_standalone, until};
@@ -41,4 +42,23 @@ fn transfers_within_a_tag_are_executed_once() {
 #[test]
 fn transfers_in_a_database_are_executed_once_and_a_scan_misses_no_key() {
     transfer_under_faults(Some(3), 2000, 2);
+}
+
+#[test]
+fn a_node_that_can_t_look_a_loaded_script_up_doesn_t_deny_it() {
+    let cluster = Cluster::start_with(3, add_redis_standalone);
+    let [mut first, mut second, mut third] =
+        [0, 1, 2].map(|node| Redis::new(cluster.redis_standalone_port(node), None));
+    let digest = until("another node knows the script", || {
+        let Ok(Reply::Text(digest)) = first.ask(&["SCRIPT", "LOAD", "return 7"]) else { return None };
+        second.ask(&["EVALSHA", &digest, "0"]).ok().map(|_| digest)
+    });
+    let call = ["EVALSHA", &digest, "0"];
+    (0..2).for_each(|node| cluster.process(node).signal("STOP"));
+    until("the third node has no quorum", || (third.ask(&["PING"]) == Err(Failure::Loading)).then_some(()));
+    let answer = until("it answers", || Some(third.ask(&call)).filter(|answer| *answer != Err(Failure::NoAnswer)));
+    assert_eq!(answer, Err(Failure::Loading));
+    (0..2).for_each(|node| cluster.process(node).signal("CONT"));
+    let answer = until("the script runs", || third.transaction(&[&call]).ok());
+    assert_eq!(answer, Reply::List(vec![Reply::text("7")]));
 }

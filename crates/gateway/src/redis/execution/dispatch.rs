@@ -29,7 +29,12 @@ impl Executor {
             (Some(KeyspaceCommand::FlushAll), _) => return Ok(self.flush_databases(shared).await),
             _ => {}
         }
-        let unproven = if command.is_script() { self.resolve(shared, &mut command).await } else { None };
+        let resolved = if command.is_script() { self.resolve(shared, &mut command).await } else { Ok(None) };
+        let unproven = match resolved {
+            // The client sends the script's text then, which may still read an old copy.
+            Err(_) if command.space == KeySpace::Main && cluster::is_cut_off(&*shared.core) => None,
+            resolved => resolved?,
+        };
         if command.is_script() && command.call.script.is_none() {
             return Err(run::no_script());
         }

@@ -76,7 +76,7 @@ impl Executor {
         let mut unproven = Vec::new();
         for command in &mut *commands {
             match command {
-                Command::Data(command) if command.is_script() => unproven.extend(self.resolve(shared, command).await),
+                Command::Data(command) if command.is_script() => unproven.extend(self.resolve(shared, command).await?),
                 // A later command may name the script. Loading it again for the answer does no harm.
                 Command::Local(LocalCommand::Script(args))
                     if args.first().is_some_and(|it| it.eq_ignore_ascii_case(b"load")) =>

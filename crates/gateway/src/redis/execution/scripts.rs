@@ -181,24 +181,38 @@ impl Scripts {
 
 impl Executor {
     /// Gives a command its script, if that is known anywhere. Returns the digest if no call of it has ever ended.
-    pub(super) async fn resolve(&mut self, shared: &Shared, command: &mut DataCommand) -> Option<Digest> {
+    ///
+    /// It fails if the hidden database can't be asked. With `NOSCRIPT`, a transaction would go on without its script.
+    pub(super) async fn resolve(
+        &mut self,
+        shared: &Shared,
+        command: &mut DataCommand,
+    ) -> Result<Option<Digest>, Failure> {
         let (server, mut unproven) = (Arc::clone(&self.server), None);
         if server.scripts.resolve_at_once(command, &mut unproven) {
-            return unproven;
+            return Ok(unproven);
         }
-        let digest = parse_digest(command.args().get(1))?;
+        let Some(digest) = parse_digest(command.args().get(1)) else { return Ok(None) };
         if server.scripts.known().find(&digest).is_some() {
             server.scripts.known().checked_at = Some(Instant::now());
             let _ = timeout(CHECK_TIMEOUT, self.ask_hidden(shared, Request::Exists(&[]))).await;
         }
-        if server.scripts.known().find(&digest).is_none()
-            && let Ok(Some(Reply::Text(text))) =
-                self.ask_hidden(shared, Request::Find(&digest)).await.map(|mut it| it.pop())
-        {
-            server.scripts.known().add(digest, text, Origin::Other);
+        if server.scripts.known().find(&digest).is_none() {
+            // Until then, a node that has just started doesn't know the level.
+            self.require_cluster(&*shared.core).await?;
+            match self.ask_hidden(shared, Request::Find(&digest)).await?.pop() {
+                Some(Reply::Text(text)) => _ = server.scripts.known().add(digest, text, Origin::Other),
+                None if shared.core.level() >= Level::THIRD => {
+                    return Err(Failure::new(
+                        ErrorCode::Unavailable,
+                        "without a quorum, the script can't be looked up",
+                    ));
+                }
+                _ => {}
+            }
         }
         server.scripts.resolve(command, &mut unproven, false);
-        unproven
+        Ok(unproven)
     }
 
     /// The answer to `SCRIPT`, with the arguments after its name.
