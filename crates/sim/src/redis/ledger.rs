@@ -2,7 +2,7 @@
 //!
 //! | promise | check |
 //! |---|---|
-//! | a run does what its commands say, as a whole | each committed one is replayed on the model, with the same replies and changes |
+//! | a run does what it says, as a whole | each committed one gives the same replies and changes in the model |
 //! | it is done once | no request is committed twice, under whatever idempotency key |
 //! | a repeat gets the first answer | the answer has the committed replies |
 //! | what has ended changes nothing later | no request is committed after its answer or a definite failure |
