@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use jumpgate_types::api::{Database, Key};
+use jumpgate_types::api::{Database, Key, KeySpace};
 use jumpgate_types::base::{HASH_SLOTS, KeyHash, PartitionId, Slot, SlotSet, hash_slot};
 
 use super::hash::partition_of;
@@ -72,10 +72,18 @@ impl KeyPlaces {
     /// The partition of a key with these stored bytes.
     #[must_use]
     pub fn partition_of(&self, key: &[u8]) -> PartitionId {
-        if let Some(database) = Database::of_stored(key) {
-            return PartitionId(OF_DATABASES[usize::from(database.number())] % self.partitions());
+        if key.first().is_none_or(|first| *first < KeySpace::BINARY_PREFIX[0]) {
+            return self.partition_of_name(key);
         }
-        let key = Key::name_of(key);
+        match Database::of_stored(key) {
+            Some(database) => PartitionId(OF_DATABASES[usize::from(database.number())] % self.partitions()),
+            None => self.partition_of_name(Key::name_of(key)),
+        }
+    }
+
+    /// The partition of the main key space's key with this name.
+    #[inline(always)]
+    fn partition_of_name(&self, key: &[u8]) -> PartitionId {
         match self {
             Self::Xxh3(partitions) => partition_of(key, *partitions),
             Self::Crc16(order) => of_hash_slot(order, hash_slot(key)),
