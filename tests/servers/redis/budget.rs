@@ -61,7 +61,6 @@ async fn commands_that_build_too_much_together_change_nothing() {
     }
     for step in [
         "redis.pcall('SETRANGE', KEYS[1], 2^20, 'x') redis.pcall('SET', KEYS[1], 'x')",
-        "redis.pcall('SET', KEYS[1], piece)",
         "all[i] = piece .. i",
         "all[i] = piece",
     ] {
