@@ -402,6 +402,10 @@ impl ControlState {
             let others = up.difference(change.remove);
             changed.learners = changed.learners.union(self.stand_ins(change.partition, changed.members(), others));
             changed.learners = changed.learners.union(targets.intersection(up).difference(changed.in_sync));
+            if forbids(Rule::LateReplacementsReturn, self.level >= Level::THIRD) {
+                // So does an expelled stand-in, if there is no other.
+                changed.learners = changed.learners.union(self.stand_ins(change.partition, changed.members(), up));
+            }
         }
         forget_former(&mut changed);
         dismiss_stand_ins(&mut changed, targets, self.min_copies());

@@ -46,7 +46,8 @@ pub struct Primary {
     pub(super) expelled: SlotSet,
     /// Nodes that are unresponsive in other partitions are expelled at once, but not before this time.
     pub(super) may_expel_unresponsive_at: Instant,
-    /// Whether it has proposed to end the role of the former primary.
+    /// Whether it proposes a change even if no copy enters or leaves: to end the role of the former primary or of the reserve,
+    /// or to let a learner count again.
     pub(super) dismisses: bool,
     pub(super) handback: Handback,
     pub(super) proposed_under: ChangeNumber,
@@ -816,7 +817,14 @@ impl Replica {
         let Some(PrimaryState { primary, context, record, applied, .. }) = self.primary_state(now) else { return };
         let ready = primary.members.iter().filter(|(_, member)| member.is_caught_up(record, applied.seq));
         let ready: SlotSet = ready.map(|(slot, _)| *slot).collect();
-        let dismisses = record.former.is_some() || record.reserve.is_called_back;
+        // An expelled copy doesn't count, and its filling may take minutes. Any change without an expulsion lets it count.
+        let is_short = context.level >= Level::THIRD && record.copies() < usize::from(context.options.min_copies);
+        let answers_again = |(slot, member): &(Slot, PeerCopy)| {
+            let is_current = member.stands_under(record.change) && member.matched >= context.tail.last().seq;
+            member.is_filled() && is_current && !record.counting.contains(*slot)
+        };
+        let recounts = forbids(Rule::LateReplacementsReturn, is_short && primary.members.iter().any(answers_again));
+        let dismisses = primary.dismisses || recounts || record.former.is_some() || record.reserve.is_called_back;
         if ready.is_subset(primary.proposed) && dismisses == primary.dismisses {
             return;
         }

@@ -142,6 +142,8 @@ rules! {
     EvictionNeedsProof,
     /// Unresponsive nodes replace each other without end.
     ReplacementsGetTime,
+    /// Writes stop until the next node comes or goes, because the only replacement was late once.
+    LateReplacementsReturn,
     /// Leadership is handed over while leases run.
     TransferAwaitsLeases,
     /// A node is declared dead while its lease runs.
@@ -366,7 +368,7 @@ mod switch {
 
     impl Rule {
         /// All rules except those below, each with its heading in `docs/protocol.md`.
-        pub const ALL: [(Self, &'static str); 86] = [
+        pub const ALL: [(Self, &'static str); 87] = [
             (Self::RulesAwaitTheLevel, "Levels"),
             (Self::LateCopiesAreKept, "Late copies"),
             (Self::ReserveHasAckedWrites, "Late copies"),
@@ -379,6 +381,7 @@ mod switch {
             (Self::EvictedCopiesAckUntilCommitted, "In-sync sets"),
             (Self::EvictionNeedsProof, "In-sync sets"),
             (Self::ReplacementsGetTime, "In-sync sets"),
+            (Self::LateReplacementsReturn, "In-sync sets"),
             (Self::DeathNeedsMajority, "Failed nodes"),
             (Self::StreamsMustMove, "Failed nodes"),
             (Self::StreamsAnswerForThemselves, "Failed nodes"),

@@ -391,6 +391,30 @@ fn an_evicted_node_is_filled_again_and_has_a_stand_in_until_then() {
 }
 
 #[test]
+fn from_level_3_on_the_only_stand_in_starts_over_when_it_is_expelled() {
+    for (level, copies) in [(Level::SECOND, 1), (Level::THIRD, 2)] {
+        let mut state = founded(3, 2);
+        state.apply(LogIndex(2), &Command::RaiseLevel { to: level });
+        state.apply(LogIndex(3), &down(0, 1));
+        let partition = state.table().iter().position(|record| !record.counting.is_empty()).expect("one");
+        for (index, remove) in [(4, state.table()[partition].counting), (5, SlotSet::EMPTY)] {
+            let record = state.table()[partition];
+            let change = InSyncChange {
+                partition: PartitionId(partition as u16),
+                proposer: state.node(record.primary.expect("a primary")).node.expect("registered"),
+                epoch: record.epoch,
+                change: record.change,
+                add: SlotSet::EMPTY,
+                remove,
+                give_to: None,
+            };
+            assert!(state.apply(LogIndex(index), &Command::ChangeInSync(vec![change])));
+        }
+        assert_eq!(state.table()[partition].copies(), copies, "{level}");
+    }
+}
+
+#[test]
 fn learners_count_while_too_few_are_in_sync_and_no_longer() {
     let mut state = founded(3, 2);
     state.apply(LogIndex(2), &down(0, 1));

@@ -1,5 +1,6 @@
 //! Copies that are known to be unresponsive from other partitions.
 
+use jumpgate_types::base::Level;
 use jumpgate_types::base::rule::{Rule, with_broken};
 
 use super::*;
@@ -35,4 +36,23 @@ fn is_expelled_at_once() -> bool {
 fn a_replacement_of_an_unresponsive_copy_has_time_to_answer() {
     assert!(!is_expelled_at_once());
     assert!(with_broken(Rule::ReplacementsGetTime, is_expelled_at_once));
+}
+
+/// The only other copy is a learner that doesn't count. Returns whether the primary proposes a change once it answers, long
+/// before it is filled.
+fn proposes_to_count_again() -> bool {
+    let mut net = Net::new(2, &[0], 2);
+    net.replicas.iter_mut().for_each(|replica| replica.set_level(Level::THIRD));
+    net.replicas[0].set_scan_permit(ScanPermit { may_send: false, is_hurried: true, shut_out: SlotSet::EMPTY });
+    net.change(|record| record.learners = set(&[1]));
+    net.tell_all();
+    assert!(net.proposals.is_empty(), "it hasn't answered yet");
+    net.deliver();
+    net.proposals.iter().any(|change| change.add.union(change.remove).is_empty())
+}
+
+#[test]
+fn a_learner_that_writes_need_counts_again_once_it_answers() {
+    assert!(proposes_to_count_again());
+    assert!(!with_broken(Rule::LateReplacementsReturn, proposes_to_count_again));
 }
