@@ -200,7 +200,12 @@ impl Executor {
         if server.scripts.known().find(&digest).is_none() {
             // Until then, a node that has just started doesn't know the level.
             self.require_cluster(&*shared.core).await?;
-            match self.ask_hidden(shared, Request::Find(&digest)).await?.pop() {
+            let found = match self.ask_hidden(shared, Request::Find(&digest)).await {
+                // Its partition is lost, so the client has to send the text.
+                Err(failure) if failure.code == ErrorCode::Generic => return Ok(None),
+                found => found?.pop(),
+            };
+            match found {
                 Some(Reply::Text(text)) => _ = server.scripts.known().add(digest, text, Origin::Other),
                 None if shared.core.level() >= Level::THIRD => {
                     return Err(Failure::new(
