@@ -58,6 +58,8 @@ pub struct Reads {
     is_of_committed: bool,
     /// It has seen an uncommitted effect.
     is_pending: bool,
+    /// It has listed or counted keys.
+    has_seen_all: bool,
     /// The keys that it has found, up to a limit.
     pub keys: Vec<Key>,
     /// Those that have expired, and whose deletes must be committed before a client is told.
@@ -70,7 +72,15 @@ impl Reads {
     /// For a draft on the last ordered effects, or only on committed data.
     #[must_use]
     pub const fn new(clock: RunClock, is_of_committed: bool) -> Self {
-        Self { clock, is_of_committed, is_pending: false, keys: Vec::new(), expired: Vec::new(), work: 0 }
+        Self {
+            clock,
+            is_of_committed,
+            is_pending: false,
+            has_seen_all: false,
+            keys: Vec::new(),
+            expired: Vec::new(),
+            work: 0,
+        }
     }
 
     /// Whether its replies may be given at once.
@@ -204,6 +214,7 @@ impl Replica {
 
     /// The number of keys in `database`. As in Redis, an expired one counts until it is deleted.
     fn count(&mut self, database: Database, reads: &mut Reads) -> u64 {
+        reads.has_seen_all = true;
         self.pin_for_turn(None, reads);
         let (pending, is_flushed) = self.pending_in(database, reads);
         reads.work += pending.len();
@@ -217,6 +228,7 @@ impl Replica {
 
     /// The keys among the next `count` stored ones after `after` that begin with `prefix`, with the uncommitted ones between.
     fn list(&mut self, prefix: &Key, after: Option<&Key>, count: usize, reads: &mut Reads) -> Found {
+        reads.has_seen_all = true;
         self.pin_for_turn(None, reads);
         let Some(database) = prefix.space().database() else { return Found::Keys(Vec::new(), None) };
         let (now, (pending, is_flushed)) = (reads.clock.now, self.pending_in(database, reads));
@@ -260,9 +272,13 @@ impl Replica {
         self.primary.iter_mut().for_each(|primary| primary.pins.is_turn = true);
     }
 
-    /// The same for what a draft has read without a turn.
-    pub fn pin(&mut self, reads: &Reads) {
+    /// The same for what a finished draft has read. Keys that it has only listed or counted stay too, if it `fits` without
+    /// their memory.
+    pub fn pin(&mut self, reads: &Reads, fits: bool) {
         let Some(primary) = &mut self.primary else { return };
+        if reads.has_seen_all && fits {
+            return primary.pins.add(None);
+        }
         reads.keys.iter().for_each(|key| primary.pins.add(Some(key)));
     }
 

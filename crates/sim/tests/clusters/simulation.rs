@@ -480,6 +480,11 @@ fn three_nodes_survive_faults() {
 }
 
 #[test]
+fn no_key_is_evicted_for_a_run_that_has_listed_it() {
+    run(2080..2081, 3);
+}
+
+#[test]
 fn four_nodes_survive_faults() {
     run(0..150, 4);
 }

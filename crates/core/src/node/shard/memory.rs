@@ -98,7 +98,8 @@ impl ShardCore {
             // Other partitions may have taken that room during its turn.
             return if bytes <= self.room(index, true).overdraft_bytes { Admission::Now } else { Admission::Never };
         }
-        self.replicas[index].pin(reads);
+        let fits = self.too_full_for(index, bytes, FITS_PERCENT).is_empty();
+        self.replicas[index].pin(reads, fits);
         let admission = self.evict_for(now, index, &work.request.operation, bytes);
         self.replicas[index].unpin();
         admission
