@@ -16,7 +16,7 @@ const MODULES: [(&str, &str); 16] = [
     ("observe", "http::transport::observe"),
     ("problem", "http::problem"),
     ("redis", "redis"),
-    ("redis::task", "redis::execution::task"),
+    ("redis::task", "redis::execution::frozen::task"),
     ("routes", "http::routes"),
     ("tls", "shared::tls"),
     ("token_guard", "shared::guard"),
@@ -58,8 +58,11 @@ mod tests {
             ("R:observe=debug,warn", "warn,T:http::transport::observe=debug"),
             ("R:listen", "T:listen,T:http::transport::server"),
             ("R:files=info", "T:shared::collector=info,T:http::handlers::files::download=info"),
-            ("R:redis=debug", "T:redis=debug,T:redis::execution::task=debug"),
-            ("R:redis::task=off,R:redis", "T:redis,T:redis::execution::task,T:redis::execution::task=off"),
+            ("R:redis=debug", "T:redis=debug,T:redis::execution::frozen::task=debug"),
+            (
+                "R:redis::task=off,R:redis",
+                "T:redis,T:redis::execution::frozen::task,T:redis::execution::frozen::task=off",
+            ),
             // That module wrote no lines; today's folder of its name does.
             ("R:shared=off", "R:shared=off"),
             ("T:files=off", "T:files=off"),
