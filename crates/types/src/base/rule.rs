@@ -368,7 +368,7 @@ mod switch {
 
     impl Rule {
         /// All rules except those below, each with its heading in `docs/protocol.md`.
-        pub const ALL: [(Self, &'static str); 87] = [
+        pub const ALL: [(Self, &'static str); 86] = [
             (Self::RulesAwaitTheLevel, "Levels"),
             (Self::LateCopiesAreKept, "Late copies"),
             (Self::ReserveHasAckedWrites, "Late copies"),
@@ -381,7 +381,6 @@ mod switch {
             (Self::EvictedCopiesAckUntilCommitted, "In-sync sets"),
             (Self::EvictionNeedsProof, "In-sync sets"),
             (Self::ReplacementsGetTime, "In-sync sets"),
-            (Self::LateReplacementsReturn, "In-sync sets"),
             (Self::DeathNeedsMajority, "Failed nodes"),
             (Self::StreamsMustMove, "Failed nodes"),
             (Self::StreamsAnswerForThemselves, "Failed nodes"),
@@ -486,6 +485,9 @@ mod switch {
         /// has gone through more terms than the survivors. Then two nodes may serve one partition, which the
         /// simulator's seeds must avoid.
         pub const OF_RECOVERY: [Self; 1] = [Self::MessagesNameGeneration];
+
+        /// `crates/core/src/replica/tests/unresponsive.rs` notices this. No data is wrong, but writes stop for seconds.
+        pub const OF_REPLACEMENTS: [Self; 1] = [Self::LateReplacementsReturn];
 
         /// `crates/sim/tests/clusters/membership/firewalls.rs` notices this. No data is wrong, but none can be written.
         pub const OF_FIREWALLS: [Self; 1] = [Self::LeaderNeedsStreamAnswers];
