@@ -13,7 +13,7 @@ use jumpgate_types::base::{
 };
 use jumpgate_types::codec::encoded_bytes;
 use jumpgate_types::codec::frame::MESSAGE_BYTES_MAX;
-use jumpgate_types::redis::{Attempt, Run, Step};
+use jumpgate_types::redis::{Attempt, Run};
 
 use super::memory::Admission;
 use super::{SWEEP_EVERY, ShardCore, ShardOutput};
@@ -166,19 +166,26 @@ impl ShardCore {
         if work.hops >= limits::HOPS_MAX {
             return None;
         }
-        let relays = self.options.followers != FollowerMode::Route && work.hops == 0 && !self.view.is_leader();
         let is_first_run = matches!(work.request.operation, Operation::Run(Attempt::Read | Attempt::First, _));
-        let to = if relays && (!is_first_run || now < self.runs.detour_until) { self.view.leader } else { primary };
+        let to = if self.relays(work) && (!is_first_run || now < self.runs.detour_until) {
+            self.view.leader
+        } else {
+            primary
+        };
         to.filter(|&to| to != self.view.me && self.view.peer(to.slot) == Some(to))
+    }
+
+    /// Whether this node is a follower that passes `work` to the leader by its settings.
+    fn relays(&self, work: &Work) -> bool {
+        self.options.followers != FollowerMode::Route && work.hops == 0 && !self.view.is_leader()
     }
 
     /// Whether `work` is a run that goes past the leader to `to`, although such a one got no answer lately.
     fn is_doubtful(&self, now: Instant, work: &Work, to: NodeId) -> bool {
         let detour_until = self.runs.detour_until;
-        let relays = self.options.followers != FollowerMode::Route && work.hops == 0 && !self.view.is_leader();
         let is_run = matches!(work.request.operation, Operation::Run(..));
         is_run
-            && relays
+            && self.relays(work)
             && detour_until != Instant::ZERO
             && now < detour_until + DOUBT_FOR
             && Some(to) != self.view.leader
@@ -447,8 +454,7 @@ impl ShardCore {
             // This is also true with an idempotency key. The write would be executed only once, but the refusal of a
             // second attempt would say nothing about the first. Clients know this when they retry.
             // A script may have killed the node, so its gateway decides even if it only reads.
-            let has_script =
-                matches!(&work.request.operation, Operation::Run(_, run) if run.steps.iter().any(Step::has_script));
+            let has_script = super::runs::has_script(&work);
             if forbids(Rule::WritesAreForwardedOnce, work.request.operation.is_write() || has_script) {
                 let name = self.options.name(to.slot);
                 self.reply(work.origin, Err(Error::OutcomeUnknown(format!("{name} went down while it worked on it"))));

@@ -175,7 +175,7 @@ impl ShardCore {
         let (attempt, run, index) = (*attempt, Arc::clone(run), self.index(partition));
         let clock = RunClock { now, unix_micros: self.runs.unix_micros_at_zero + now.0 / 1000 };
         let environment = self.environment(index, clock, attempt, is_full);
-        let has_script = run.steps.iter().any(Step::has_script);
+        let has_script = has_script(&work);
         if attempt == Attempt::Read && !has_script && run.steps.iter().all(|step| !needs_order(step)) {
             let mut reads = Reads::new(clock, true);
             if let Ok(Outcome { replies, hits, misses, .. }) = self.draft(partition, &run, environment, &mut reads)
@@ -270,9 +270,7 @@ impl ShardCore {
         {
             self.runs.queued -= 1;
             keys += if let Operation::Batch(parts) = &work.request.operation { parts.len() } else { 1 };
-            let is_script =
-                matches!(&work.request.operation, Operation::Run(_, run) if run.steps.iter().any(Step::has_script));
-            match is_script && work.deadline < now + lately + COMMIT_TIME {
+            match has_script(&work) && work.deadline < now + lately + COMMIT_TIME {
                 true => self.reply(work.origin, Err(kept_busy(partition))),
                 false => self.route(now, work),
             }
@@ -396,6 +394,11 @@ impl ShardCore {
         let finished = FinishedRun { request, attempt: *attempt, once: work.request.once, run, reads, outcome };
         self.with_replica(now, partition, |replica, out| replica.finish_run(now, unix_micros, finished, out));
     }
+}
+
+/// Whether `work` is a run with a script.
+pub(super) fn has_script(work: &Work) -> bool {
+    matches!(&work.request.operation, Operation::Run(_, run) if run.steps.iter().any(Step::has_script))
 }
 
 /// Whether a step must see uncommitted effects although it only reads. A watch must miss none of them.
