@@ -26,7 +26,7 @@ pub enum Command {
     Session(SessionCommand),
 }
 
-/// A command on keys. It keeps its words, which whoever executes it parses.
+/// A command on keys. The primary parses its words; below level 3 the gateway does.
 #[derive(Clone, Debug)]
 pub struct DataCommand {
     /// Its row.

@@ -151,10 +151,10 @@ impl RedisClients {
     fn poll_request(&mut self, now: Instant, local: Instant, client: usize) -> Result<Option<Request>, String> {
         let connection = self.clients[client].connection.as_mut().expect("it is connected");
         let numbering = self.gateways.entry(connection.gateway).or_insert_with(|| OpenRuns::new(self.rng.bits()));
-        let who = lane::Client { access: &connection.access, protocol: Protocol::Resp2 };
+        let sender = lane::Client { access: &connection.access, protocol: Protocol::Resp2 };
         let request = match connection.is_plain {
             true => Some(plain_put(connection.lane.key(), &connection.steps[0].calls()[0].words)),
-            false => connection.lane.poll_request(local, who, numbering),
+            false => connection.lane.poll_request(local, sender, numbering),
         };
         let Some(request) = request else { return self.take_failures(client).map(|()| None) };
         let run = if let Operation::Run(_, run) = &request.operation { Some(run) } else { None };

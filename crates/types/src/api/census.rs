@@ -3,7 +3,7 @@
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-/// Which keys are counted, and by whom.
+/// The keys that a census counts, and the nodes that count them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CensusScope {
     /// The main key space, by its primaries. Every acknowledged write counts.

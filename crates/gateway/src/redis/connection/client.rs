@@ -458,7 +458,7 @@ impl Client {
         admission
     }
 
-    /// Tells the executor who the client is now.
+    /// Gives the executor the session's present permissions and protocol.
     fn introduce(&mut self) {
         (self.executor.access, self.executor.protocol) = (self.session.access(), self.session.protocol);
     }
