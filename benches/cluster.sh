@@ -71,7 +71,7 @@ find_leader() {
         status=$(curl -s "http://127.0.0.1:$((port + 1))/v1/cluster" || true)
         leader=$(grep -o '"leader_url":"[^"]*"' <<<"$status" | cut -d'"' -f4 || true)
         # Every partition has all its copies.
-        if [ -n "$leader" ] && grep -q '"full":4096' <<<"$status"; then return; fi
+        if [ -n "$leader" ] && grep -Eq '"total":([1-9][0-9]*),"full":\1,' <<<"$status"; then return; fi
         sleep 0.1
     done
     echo "no leader came up; the last words of each node:" >&2

@@ -103,7 +103,8 @@ class Stores:
         with open(path := f"{self.folder}/{port}.toml", "wb") as file:
             file.write(config)
         servers = [self.launch(program, "serve", "--config", path, "--node", f"n{nth}") for nth in (1, 2, 3)]
-        wait_until(lambda: '"full":4096' in get(port + 1, "/v1/cluster"), "all copies")
+        is_full = lambda partitions: partitions["full"] == partitions["total"] > 0
+        wait_until(lambda: is_full(json.loads(get(port + 1, "/v1/cluster"))["partitions"]), "all copies")
         return servers, b"redis_standalone" in config
 
 

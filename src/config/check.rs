@@ -98,7 +98,7 @@ fn cluster(table: &Table<'_>, nodes: usize) -> Result<ClusterConfig, ConfigError
         replicas,
         // Both are within their upper limits, so they fit.
         min_copies: min_copies.map_or_else(|| ClusterConfig::min_copies_default(copies), |number| number as u8),
-        partitions: partitions.map_or(default.partitions, |number| number as u16),
+        partitions: partitions.map_or(ClusterConfig::partitions_default(nodes), |number| number as u16),
         keep: table.optional("keep", values::path)?,
         sync_interval: table.optional("sync_interval", values::duration)?.unwrap_or(default.sync_interval),
         replace_after: table.optional("replace_after", values::duration)?.unwrap_or(default.replace_after),

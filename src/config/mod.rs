@@ -283,6 +283,7 @@ impl Config {
             cluster: ClusterConfig {
                 name: name.to_owned(),
                 min_copies: ClusterConfig::min_copies_default(replicas),
+                partitions: ClusterConfig::partitions_default(nodes.len()),
                 ..ClusterConfig::default()
             },
             timing: TimingConfig::default(),
@@ -382,6 +383,15 @@ impl ClusterConfig {
     fn min_copies_default(replicas: u8) -> u8 {
         replicas.min(2)
     }
+
+    /// Writes to one partition share their messages, so there are only as many as give no node over a sixth more than its share.
+    pub(crate) const fn partitions_default(nodes: usize) -> u16 {
+        match nodes {
+            ..=6 => 256,
+            7..=12 => 1024,
+            _ => 4096,
+        }
+    }
 }
 
 impl Default for ClusterConfig {
@@ -390,7 +400,7 @@ impl Default for ClusterConfig {
             name: "store".to_owned(),
             replicas: Replicas::Auto,
             min_copies: 2,
-            partitions: 4096,
+            partitions: Self::partitions_default(3),
             keep: None,
             sync_interval: Duration::from_secs(10),
             replace_after: Duration::from_secs(10),

@@ -1,5 +1,7 @@
 //! Valid and invalid files. Each invalid one has its message.
 
+use jumpgate_types::base::SlotSet;
+
 use super::*;
 
 /// Three valid nodes. Each has five lines, with an empty line in between.
@@ -41,7 +43,7 @@ fn nodes_alone_make_a_configuration_with_the_documented_defaults() {
     assert_eq!(warnings, []);
     assert_eq!(config.cluster.name, "store");
     assert_eq!((config.cluster.replicas, config.replicas(), config.cluster.min_copies), (Replicas::Auto, 2, 2));
-    assert_eq!(config.cluster.partitions, 4096);
+    assert_eq!(config.cluster.partitions, 256);
     let cluster = &config.cluster;
     let seconds = [cluster.sync_interval, cluster.replace_after, cluster.demote_after].map(|time| time.as_secs());
     assert_eq!(seconds, [10, 10, 30]);
@@ -603,4 +605,17 @@ fn a_comment_keeps_its_distance_from_a_long_value() {
     let text = Config::loopback("a-name-that-is-longer-than-any-column", &[ports]).to_toml();
     let beside: Vec<&str> = text.lines().filter(|line| !line.starts_with('#') && line.contains('#')).collect();
     assert!(beside.len() > 10 && beside.iter().all(|line| line.contains(" # ")), "{text}");
+}
+
+#[test]
+fn the_default_partitions_give_no_node_over_a_sixth_more_than_its_share() {
+    for nodes in 1..=17 {
+        let partitions = ClusterConfig::partitions_default(nodes);
+        let map = jumpgate_core::placement::PlacementMap::derive(partitions, SlotSet::first(nodes), 1);
+        let most = SlotSet::first(nodes).iter().map(|slot| map.primaries_of(slot)).max().expect("there are nodes");
+        assert!(
+            most * nodes * 6 <= usize::from(partitions) * 7,
+            "one of {nodes} nodes leads {most} of {partitions}"
+        );
+    }
 }

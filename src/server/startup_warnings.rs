@@ -8,7 +8,7 @@ use jumpgate_types::api::ClusterStatus;
 use tracing::warn;
 
 use super::Server;
-use crate::config::{Config, NodeConfig, Replicas};
+use crate::config::{ClusterConfig, Config, NodeConfig, Replicas};
 use crate::net::listen;
 
 /// How long a node looks for its cluster before it logs that, and the shortest time between two such lines.
@@ -55,10 +55,13 @@ fn ignored(config: &Config, status: &ClusterStatus) -> Vec<String> {
         Replicas::Number(_) => u64::from(config.replicas()),
         Replicas::Auto => u64::from(status.replicas),
     };
+    // The default follows the number of nodes, and earlier releases had another one.
+    let is_default = cluster.partitions == ClusterConfig::partitions_default(config.nodes.len());
+    let partitions = if is_default { status.partitions.total } else { cluster.partitions.into() };
     let settings = [
         ("replicas", replicas, u64::from(status.replicas)),
         ("min_copies", u64::from(cluster.min_copies.min(config.replicas())), u64::from(status.min_copies)),
-        ("partitions", u64::from(cluster.partitions), u64::from(status.partitions.total)),
+        ("partitions", u64::from(partitions), u64::from(status.partitions.total)),
     ];
     let others = settings.into_iter().filter(|(_, said, counts)| said != counts && status.partitions.total > 0);
     others.map(|(name, said, counts)| format!("{name} = {said}, and the cluster has {counts}")).collect()
@@ -85,6 +88,12 @@ mod tests {
         config.cluster.replicas = Replicas::Auto;
         config.cluster.partitions = 128;
         assert_eq!(ignored(&config, &status), ["partitions = 128, and the cluster has 64"]);
+        config.cluster.partitions = ClusterConfig::default().partitions;
+        assert_eq!(
+            ignored(&config, &status),
+            [] as [&str; 0],
+            "an earlier release has founded it with its own default"
+        );
         status.partitions.total = 0;
         assert_eq!(ignored(&config, &status), [] as [&str; 0], "there is no cluster yet");
     }

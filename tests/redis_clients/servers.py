@@ -48,7 +48,7 @@ class Cluster:
         )
         settings = printed.stdout.decode()
         if not has_faults:
-            settings = settings.replace("partitions = 4096", "partitions = 64") + NO_FAILOVER
+            settings = settings.replace("partitions = 256", "partitions = 64") + NO_FAILOVER
         (self.work / "cluster.toml").write_text(settings)
         self.nodes = {}
         for node in (1, 2, 3):

@@ -20,7 +20,7 @@ use super::report::{Row, Times, Verdict};
 /// The nodes of a cluster.
 pub const NODES: usize = 3;
 /// The partitions of a cluster with default settings.
-pub const PARTITIONS: u16 = 4096;
+pub const PARTITIONS: u16 = 256;
 /// The deadline of a request. After it the client tries elsewhere.
 const DEADLINE: Duration = Duration::from_millis(500);
 /// A final read is repeated as long as the cluster may take to recover.

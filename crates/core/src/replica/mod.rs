@@ -328,6 +328,11 @@ impl Replica {
         }
     }
 
+    /// Sets the cluster's number of partitions.
+    pub(crate) fn set_partitions(&mut self, partitions: u16) {
+        self.table.set_partitions(partitions);
+    }
+
     /// Sets the cluster's level.
     pub const fn set_level(&mut self, level: Level) {
         self.level = level;

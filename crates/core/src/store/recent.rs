@@ -21,8 +21,9 @@ use super::stored_replies::StoredReplies;
 
 /// How long a write is remembered: longer than any client retries by itself.
 const KEPT_FOR: Duration = Duration::from_secs(10 * 60);
-/// Beyond this number of writes to one partition, only those of the last [`KEPT_AT_LEAST_FOR`] are remembered. With
-/// 4096 partitions, this takes up to 100 MB.
+/// Beyond its share of this number of writes, a partition remembers only those of the last [`KEPT_AT_LEAST_FOR`]. They take
+/// up to 100 MB. Its share is at least [`COUNT_USUAL`].
+const COUNT_OF_CLUSTER: usize = 1 << 20;
 const COUNT_USUAL: usize = 256;
 /// How long a write to a busy partition is remembered: three times as long as clients retry by themselves.
 const KEPT_AT_LEAST_FOR: Duration = Duration::from_secs(30);
@@ -63,8 +64,26 @@ pub struct Recent {
     /// The new numbers of counters. In [`Kept`] they would more than double the size of all other writes.
     sums: FxHashMap<IdempotencyKey, Decimal>,
     order: Order,
+    pub(super) share: Share,
     pub(super) of_gateways: GatewayWrites,
     pub(super) replies: StoredReplies,
+}
+
+/// How many writes one partition remembers for the whole time.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Share(u16);
+
+impl Share {
+    /// That of one of so many `partitions`.
+    pub(super) fn of(partitions: u16) -> Self {
+        Self((COUNT_OF_CLUSTER / usize::from(partitions.max(1))).clamp(COUNT_USUAL, COUNT_MAX) as u16)
+    }
+}
+
+impl Default for Share {
+    fn default() -> Self {
+        Self(COUNT_USUAL as u16)
+    }
 }
 
 /// What is kept of a write beside its key.
@@ -204,7 +223,7 @@ impl Recent {
     pub fn forget_old(&mut self, now: Instant) {
         self.of_gateways.forget_old(now);
         self.replies.forget_old(now);
-        while is_old(&self.order, now)
+        while self.is_first_old(now)
             && let Some((_, key)) = self.order.pop_front()
         {
             if self.by_key.remove(&key).is_some_and(|kept| kept.kind == Kind::Added) {
@@ -220,7 +239,14 @@ impl Recent {
 
     /// Whether the oldest write is too old `now`.
     pub fn has_old(&self, now: Instant) -> bool {
-        is_old(&self.order, now) || self.of_gateways.has_old(now) || self.replies.has_old(now)
+        self.is_first_old(now) || self.of_gateways.has_old(now) || self.replies.has_old(now)
+    }
+
+    /// Whether the oldest write of a client is too old `now`, or one of too many.
+    fn is_first_old(&self, now: Instant) -> bool {
+        let Some(&(oldest, _)) = self.order.front() else { return false };
+        let (age, count) = (now.since(oldest), self.order.len());
+        age > KEPT_FOR || count > COUNT_MAX || count > usize::from(self.share.0) && age > KEPT_AT_LEAST_FOR
     }
 
     /// Whether there are none.
@@ -242,13 +268,6 @@ impl Recent {
 
 /// The writes in the order of their arrival.
 type Order = VecDeque<(Instant, IdempotencyKey)>;
-
-/// Whether the oldest write is too old `now`, or one of too many.
-fn is_old(order: &Order, now: Instant) -> bool {
-    let Some(&(oldest, _)) = order.front() else { return false };
-    let (age, count) = (now.since(oldest), order.len());
-    age > KEPT_FOR || count > COUNT_MAX || count > COUNT_USUAL && age > KEPT_AT_LEAST_FOR
-}
 
 #[cfg(test)]
 mod tests {
@@ -306,6 +325,15 @@ mod tests {
         assert!(!knows(&busy, 499) && knows(&busy, 500));
         busy.remember(at(KEPT_AT_LEAST_FOR * 3), done(1001));
         assert_eq!(count(&busy), COUNT_USUAL);
+    }
+
+    #[test]
+    fn one_of_fewer_partitions_remembers_more() {
+        assert_eq!([16_384, 4096, 256, 1].map(|partitions| Share::of(partitions).0), [256, 256, 4096, 16_384]);
+        let mut recent = Recent { share: Share::of(256), ..Recent::default() };
+        (0..5000).for_each(|nth| recent.remember(at(Duration::ZERO), done(nth)));
+        recent.forget_old(at(KEPT_FOR));
+        assert_eq!(count(&recent), 4096);
     }
 
     /// The primary had forgotten the first write, but this copy had not.

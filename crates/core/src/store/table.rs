@@ -14,7 +14,7 @@ use jumpgate_types::base::{Blob, Instant, Version};
 use super::digest::{BucketSet, Buckets, Digest, RecordHash};
 use super::garbage::{Garbage, is_slow_to_free};
 use super::index::Index;
-use super::recent::{Aged, Recent};
+use super::recent::{Aged, Recent, Share};
 use super::records::{Census, Records};
 use super::refill::Refill;
 use super::{Effect, LastUse, Recalled, Remembered, Stored};
@@ -100,6 +100,7 @@ pub struct Table {
     pub(super) refill: Option<Box<Refill>>,
     /// `None` if no write had an idempotency key.
     recent: Option<Box<Recent>>,
+    share: Share,
     /// `None` if nobody [takes it](Table::take_garbage). Then everything is freed at once.
     garbage: Option<Garbage>,
 }
@@ -164,9 +165,21 @@ impl Table {
         self.recent.as_deref()
     }
 
+    fn recent_mut(&mut self) -> &mut Recent {
+        let recent = self.recent.get_or_insert_default();
+        recent.share = self.share;
+        recent
+    }
+
+    /// Says that it is one of so many `partitions`. With fewer of them, each remembers more writes.
+    pub(crate) fn set_partitions(&mut self, partitions: u16) {
+        self.share = Share::of(partitions);
+        self.recent.iter_mut().for_each(|recent| recent.share = self.share);
+    }
+
     /// Remembers a write whose effect arrived at `at`.
     pub fn remember(&mut self, at: Instant, done: Remembered) {
-        self.recent.get_or_insert_default().remember(at, done);
+        self.recent_mut().remember(at, done);
     }
 
     /// Remembers a write that another copy told of `now`.
@@ -177,7 +190,7 @@ impl Table {
     /// The same for many writes.
     pub(crate) fn remember_page(&mut self, now: Instant, page: &[Aged]) {
         if !page.is_empty() {
-            self.recent.get_or_insert_default().merge(now, page);
+            self.recent_mut().merge(now, page);
         }
     }
 
@@ -266,9 +279,7 @@ impl Table {
             }
             Effect::Delete { key, version, .. } | Effect::Evict { key, version } => self.delete(key, *version),
             Effect::Rows { version, id, changes } => self.apply_rows(*id, *version, changes),
-            Effect::Run { version, run, .. } => {
-                self.recent.get_or_insert_default().replies.remember(received, *version, run)
-            }
+            Effect::Run { version, run, .. } => self.recent_mut().replies.remember(received, *version, run),
             Effect::EpochStart { .. } | Effect::BatchStart { .. } => {}
         }
     }
@@ -326,7 +337,7 @@ impl Table {
     /// Inserts a record that another table held under `hash`. If it was rotten there, it counts as rotten here.
     pub fn insert_hashed(&mut self, key: &Key, record: Record, hash: RecordHash) -> bool {
         if let Some((gateway, number)) = key.reply() {
-            self.recent.get_or_insert_default().replies.insert(gateway, number, &record);
+            self.recent_mut().replies.insert(gateway, number, &record);
             return false;
         }
         if !holds(Rule::NewerRecordsStay) {
@@ -445,8 +456,8 @@ impl Table {
 
     /// Removes everything.
     pub fn clear(&mut self) {
-        let garbage = self.garbage.take();
-        let cleared = std::mem::replace(self, Self { garbage, ..Self::default() });
+        let (garbage, share) = (self.garbage.take(), self.share);
+        let cleared = std::mem::replace(self, Self { garbage, share, ..Self::default() });
         let deleted = cleared.tombstones.as_deref().map_or(0, BTreeMap::len);
         self.discard(cleared.len() + deleted, cleared.bytes(), cleared);
     }

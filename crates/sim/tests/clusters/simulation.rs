@@ -390,7 +390,8 @@ fn what_has_run_out_is_not_there_again_after_a_death() {
 /// another node. Then the value is replaced, and hundreds of writes follow, until no node remembers the key. The leader
 /// continues and reads the request from its socket. Returns the final value.
 fn after_a_request_that_waited_for(pause: Duration, seed: u64) -> Option<Vec<u8>> {
-    let mut world = formed(3, seed);
+    let mut world = World::new(WorldOptions { has_tiny_steps: true, ..WorldOptions::default() }, seed);
+    assert!(world.run_until(PATIENCE, is_whole), "the cluster did not form");
     let leader = world.leader().expect("it has one");
     let gateway = Slot((leader.0 + 1) % 3);
     let is_led_elsewhere = |world: &World, name: &String| {

@@ -191,6 +191,12 @@ impl ShardCore {
         self.acts += 1;
         self.acted_on_at = vec![self.acts; self.replicas.len()];
         self.restore_kept();
+        #[cfg(any(test, feature = "sim"))]
+        if self.has_tiny_steps {
+            // So that copies forget idempotency keys early.
+            return;
+        }
+        self.replicas.iter_mut().for_each(|replica| replica.set_partitions(settings.partitions));
     }
 
     /// Tells replicas their new record, if it or its registered nodes have changed.
