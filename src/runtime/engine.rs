@@ -15,7 +15,7 @@ use arc_swap::ArcSwap;
 use jumpgate_core::keep::Offer;
 use jumpgate_core::node::message::{NodeMessage, PeerMessage};
 use jumpgate_core::node::{
-    ControlEvent, Destination, HOLD_WORK_MAX, HostAction, Load, ShardCore, ShardOutput, Submitted, Turn, View,
+    ControlEvent, Destination, HOLD_WORK_MAX, HostAction, Load, Path, ShardCore, ShardOutput, Submitted, Turn, View,
 };
 use jumpgate_core::replica::KeptCopy;
 use jumpgate_gateway::service::{Answer, Completion, Deliveries, FeedItem, FeedSender};
@@ -545,10 +545,16 @@ struct Batch {
 
 impl ShardState {
     /// Submits requests, and passes each answer to `give`. Their batch is queued under the same lock, before any reply.
-    fn submit(&mut self, now: Instant, requests: impl ExactSizeIterator<Item = Request>, mut give: impl FnMut(Answer)) {
+    fn submit(
+        &mut self,
+        now: Instant,
+        path: Path,
+        requests: impl ExactSizeIterator<Item = Request>,
+        mut give: impl FnMut(Answer),
+    ) {
         let (count, mut batch) = (requests.len(), None);
         for request in requests {
-            give(match self.shard.handle_request(now, request) {
+            give(match self.shard.handle_request_by(now, path, request) {
                 Submitted::Now(result) => Answer::Now(result),
                 Submitted::Later(id) => {
                     let batch = batch.get_or_insert_with(|| Batch {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jumpgate_core::node::Submitted;
+use jumpgate_core::node::{Path, Submitted};
 use jumpgate_types::api::{
     AdminAction, AdminReport, AdminRequest, Error, FeedEvent, Idempotency, Key, Operation, Request, Response,
 };
@@ -123,9 +123,13 @@ impl World {
 
     /// Sends `request` to a node, outside of the clients' history.
     pub fn submit(&mut self, slot: Slot, request: Request) -> Option<(ShardId, Submitted)> {
+        self.submit_by(slot, Path::Configured, request)
+    }
+
+    fn submit_by(&mut self, slot: Slot, path: Path, request: Request) -> Option<(ShardId, Submitted)> {
         let process = &mut self.nodes[slot.index()];
         let local = process.clock.show(self.now);
-        let (shard, submitted) = process.node.as_mut()?.handle_request(local, request);
+        let (shard, submitted) = process.node.as_mut()?.handle_request_by(local, path, request);
         if let Submitted::Later(id) = submitted {
             self.answers.insert((slot, shard, id), None);
         }
@@ -160,7 +164,12 @@ impl World {
 
     /// Sends a request and lets time pass until its answer, at most two seconds.
     pub fn ask(&mut self, slot: Slot, request: Request) -> Option<Result<Response, Error>> {
-        match self.submit(slot, request)? {
+        self.ask_by(slot, Path::Configured, request)
+    }
+
+    /// The same on this path.
+    pub fn ask_by(&mut self, slot: Slot, path: Path, request: Request) -> Option<Result<Response, Error>> {
+        match self.submit_by(slot, path, request)? {
             (_, Submitted::Now(result)) => Some(result),
             (shard, Submitted::Later(id)) => {
                 self.run_until(Duration::from_secs(2), |world| world.has_answer(slot, shard, id));

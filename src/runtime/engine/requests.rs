@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use jumpgate_core::node::{Destination, Load};
+use jumpgate_core::node::{Destination, Load, Path};
 use jumpgate_gateway::service::{
     Answer, BoxFuture, Core, DatabaseNodes, Deliveries, FeedSubscription, Health, Leadership, Usage, stopped,
 };
@@ -16,6 +16,7 @@ use jumpgate_types::api::{
 use jumpgate_types::base::Blob;
 use jumpgate_types::base::{Instant, KeyHash, Level, NodeId, PartitionId, ShardId};
 use jumpgate_types::redis::{TopicCount, TopicKind};
+use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use super::{Engine, FEED_SHARD};
@@ -36,29 +37,24 @@ impl Core for Engine {
     fn submit(&self, request: Request) -> Answer {
         let shard = self.shard_of(&request);
         let mut answer = None;
-        self.with_shard(shard, |state, now| state.submit(now, [request].into_iter(), |given| answer = Some(given)));
+        self.with_shard(shard, |state, now| {
+            state.submit(now, Path::Configured, [request].into_iter(), |given| answer = Some(given));
+        });
         answer.expect("the request was handed to its shard")
     }
 
-    /// Locks each shard once, and combines its messages to each peer.
     fn submit_batch(&self, requests: Vec<Request>) -> Vec<Answer> {
-        let shards: Vec<ShardId> = requests.iter().map(|request| self.shard_of(request)).collect();
-        // The requests of a pipeline often have one tag.
-        if let Some(&shard) = shards.first().filter(|first| shards.iter().all(|shard| shard == *first)) {
-            return self.submit_to(shard, requests);
-        }
-        let mut by_shard: Vec<Vec<Request>> = self.shards.iter().map(|_| Vec::new()).collect();
-        for (request, shard) in requests.into_iter().zip(&shards) {
-            by_shard[shard.index()].push(request);
-        }
-        let submit = |(shard, requests)| self.submit_to(ShardId(shard), requests).into_iter();
-        let mut answers: Vec<_> = (0..).zip(by_shard).map(submit).collect();
-        shards.iter().map(|shard| answers[shard.index()].next().expect("each request has an answer")).collect()
+        self.submit_all(Path::Configured, requests)
+    }
+
+    fn submit_direct(&self, requests: Vec<Request>) -> Vec<Answer> {
+        self.submit_all(Path::Direct, requests)
     }
 
     fn read_at_once(&self, keys: &[&Key]) -> Vec<Option<Option<Value>>> {
         if let [key] = keys {
-            return vec![self.with_shard(self.shard_of_key(key), |state, now| state.shard.read_at_once(now, key))];
+            let shard = self.shard_of_key(key);
+            return vec![self.with_shard(shard, |state, now| state.shard.read_at_once(now, key))];
         }
         let shards: Vec<ShardId> = keys.iter().map(|key| self.shard_of_key(key)).collect();
         let mut found = vec![None; keys.len()];
@@ -278,13 +274,34 @@ impl Core for Engine {
 }
 
 impl Engine {
+    /// Submits requests, and locks each shard once.
+    fn submit_all(&self, path: Path, requests: Vec<Request>) -> Vec<Answer> {
+        if self.shards.len() == 1 {
+            return self.submit_to(ShardId(0), path, requests);
+        }
+        let shards: SmallVec<[ShardId; 8]> = requests.iter().map(|request| self.shard_of(request)).collect();
+        // The requests of a pipeline often have one tag.
+        if let Some(&shard) = shards.first().filter(|first| shards.iter().all(|shard| shard == *first)) {
+            return self.submit_to(shard, path, requests);
+        }
+        let mut by_shard: Vec<Vec<Request>> = self.shards.iter().map(|_| Vec::new()).collect();
+        for (request, shard) in requests.into_iter().zip(&shards) {
+            by_shard[shard.index()].push(request);
+        }
+        let submit = |(shard, requests)| self.submit_to(ShardId(shard), path, requests).into_iter();
+        let mut answers: Vec<_> = (0..).zip(by_shard).map(submit).collect();
+        shards.iter().map(|shard| answers[shard.index()].next().expect("each request has an answer")).collect()
+    }
+
     /// Submits requests of one shard.
-    fn submit_to(&self, shard: ShardId, requests: Vec<Request>) -> Vec<Answer> {
+    fn submit_to(&self, shard: ShardId, path: Path, requests: Vec<Request>) -> Vec<Answer> {
         let mut answers = Vec::with_capacity(requests.len());
         if !requests.is_empty() {
             self.with_shard(shard, |state, now| {
-                state.shard.prefetch_keys(requests.iter().filter_map(|request| request.operation.key()));
-                state.submit(now, requests.into_iter(), |answer| answers.push(answer));
+                if requests.len() > 1 {
+                    state.shard.prefetch_keys(requests.iter().filter_map(|request| request.operation.key()));
+                }
+                state.submit(now, path, requests.into_iter(), |answer| answers.push(answer));
             });
         }
         answers
@@ -292,6 +309,9 @@ impl Engine {
 
     /// The shard that has `key`.
     fn shard_of_key(&self, key: &Key) -> ShardId {
+        if self.shards.len() == 1 {
+            return ShardId(0);
+        }
         Destination::of_key(key, &self.view.load(), self.options.shards)
     }
 

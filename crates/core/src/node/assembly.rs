@@ -19,8 +19,8 @@ use jumpgate_types::redis::{Delivery, TopicCount};
 
 use super::message::{NodeMessage, PeerMessage, PulseMessage};
 use super::{
-    ControlCore, ControlEvent, ControlOutput, HostAction, Load, ShardCore, ShardOutput, Submitted, Turn, TurnId, View,
-    event,
+    ControlCore, ControlEvent, ControlOutput, HostAction, Load, Path, ShardCore, ShardOutput, Submitted, Turn, TurnId,
+    View, event,
 };
 use crate::keep::{Folder, KeptData, KeptError};
 use crate::replica::KeptCopy;
@@ -232,8 +232,13 @@ impl Node {
 
     /// Handles a client's request. A later answer has the returned shard and number.
     pub fn handle_request(&mut self, now: Instant, request: Request) -> (ShardId, Submitted) {
+        self.handle_request_by(now, Path::Configured, request)
+    }
+
+    /// See [`ShardCore::handle_request_by`].
+    pub fn handle_request_by(&mut self, now: Instant, path: Path, request: Request) -> (ShardId, Submitted) {
         let shard = Destination::of_request(&request, self.control.view(), self.options.shards);
-        let submitted = self.shard(now, shard).handle_request(now, request);
+        let submitted = self.shard(now, shard).handle_request_by(now, path, request);
         self.drain(now);
         (shard, submitted)
     }

@@ -40,6 +40,12 @@ pub trait Core: Send + Sync + 'static {
         requests.into_iter().map(|request| self.submit(request)).collect()
     }
 
+    /// The same for a caller that repeats requests which get no answer in time. A follower asks their primaries itself,
+    /// and the leader only after that has failed.
+    fn submit_direct(&self, requests: Vec<Request>) -> Vec<Answer> {
+        self.submit_batch(requests)
+    }
+
     /// The values that this node can read at once, as for linearizable reads. `None` for a key that needs a request.
     fn read_at_once(&self, keys: &[&Key]) -> Vec<Option<Option<Value>>> {
         vec![None; keys.len()]

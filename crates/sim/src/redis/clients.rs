@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use jumpgate_commands::lane::{self, Lane, Numbering, OpenRuns, Queued};
-use jumpgate_core::node::Submitted;
+use jumpgate_core::node::{Path, Submitted};
 use jumpgate_core::replica::Replica;
 use jumpgate_types::api::{Error, Key, KeySpace, Operation, Outcome, Request, Response};
 use jumpgate_types::base::{Blob, ClusterId, Generation, Instant, Level, RequestId, Rng, ShardId, Slot};
@@ -375,7 +375,7 @@ impl World {
         }
         let local = self.clock(slot);
         let node = self.nodes[slot.index()].node.as_mut().expect("a connection ends with its process");
-        match node.handle_request(local, request) {
+        match node.handle_request_by(local, Path::Direct, request) {
             (shard, Submitted::Later(id)) => {
                 let connection = self.redis.as_mut().and_then(|redis| redis.clients[client].connection.as_mut());
                 connection.expect("it is connected").waits_for = Some((shard, id));

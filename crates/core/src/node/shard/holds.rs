@@ -103,6 +103,7 @@ impl ShardCore {
         let operation = Operation::Run(Attempt::First, Arc::new(run));
         let request = Request { operation, once, timeout_ms: PUT_BACK_WITHIN.as_millis() as u32 };
         let origin = Origin::Peer { node: self.view.me, id: self.new_id(), until: deadline };
-        self.route(now, Work { origin, request, deadline, is_extended: false, hops: 0, epoch_min: Epoch::ZERO });
+        let (path, epoch_min) = (super::Path::Direct, Epoch::ZERO);
+        self.route(now, Work { origin, request, deadline, is_extended: false, path, hops: 0, epoch_min });
     }
 }

@@ -65,6 +65,7 @@ use jumpgate_types::base::{Epoch, InSyncChange, Instant, NodeId, Options, Partit
 use jumpgate_types::redis::Delivery;
 use listings::Gather;
 use partitions::{KeptCopies, Unresponsive};
+pub use requests::Path;
 use requests::{InFlight, Origin, Work};
 use runs::Runs;
 pub use runs::{COMMAND_TIME_MAX, HOLD_WORK_MAX, Turn, TurnId};
@@ -309,6 +310,11 @@ impl ShardCore {
 
     /// Handles a client's request: a listing, or an operation on a key of this shard.
     pub fn handle_request(&mut self, now: Instant, request: Request) -> Submitted {
+        self.handle_request_by(now, Path::Configured, request)
+    }
+
+    /// The same for a request that takes this path if another node leads its partition.
+    pub fn handle_request_by(&mut self, now: Instant, path: Path, request: Request) -> Submitted {
         if let Operation::Get { key, consistency: Consistency::Linearizable } = &request.operation
             && let Some(value) = self.read_at_once(now, key)
         {
@@ -328,7 +334,7 @@ impl ShardCore {
             return Submitted::Later(id);
         }
         let (origin, epoch_min) = (Origin::Client(id), Epoch::ZERO);
-        let work = Work { origin, request, deadline, is_extended: false, hops: 0, epoch_min };
+        let work = Work { origin, request, deadline, is_extended: false, path, hops: 0, epoch_min };
         self.route(now, work);
         // If the reply is there already, the caller needn't prepare to wait for it.
         match self.outputs.pop_back() {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use jumpgate_commands::lane;
 use jumpgate_types::api::{
     BatchPart, Change, Consistency, ContentType, Error, Idempotency, Key, KeySpace, Operation, Request, Response, Value,
 };
@@ -26,10 +27,10 @@ use crate::replica::Replica;
 /// The receiver of a forwarded request gives up this much earlier than the sender, at most by a quarter of the time
 /// left. So its answer that it never began a write arrives before the sender has to report an unknown outcome.
 const ANSWER_TRAVELS_FOR: Duration = SWEEP_EVERY.saturating_mul(3);
-/// How long runs go through the leader after one got no answer. The link to its primary may be broken.
+/// How long runs go through the leader after a direct request got no answer. The link to its primary may be broken.
 const DETOUR_FOR: Duration = Duration::from_secs(5);
 /// For this long after that, a run that goes straight to its primary keeps half of its time for the way through the leader.
-/// Other runs don't, because they would lose their place in a busy partition's queue.
+/// Other runs don't, because they would lose their place in a busy partition's queue. A `Get` or `Put` goes through the leader.
 const DOUBT_FOR: Duration = Duration::from_secs(60);
 /// The capacity that the map of requests in flight keeps when it shrinks.
 const IN_FLIGHT_KEPT: usize = 512;
@@ -135,7 +136,7 @@ impl ShardCore {
             return self.route_degraded(now, partition, work);
         }
         match next {
-            Some(to) if self.is_doubtful(now, &work, to) => {
+            Some(to) if self.keeps_time(now, &work, to) => {
                 let deadline = now + work.deadline.since(now) / 2;
                 self.forward(now, partition, record.epoch, to, Work { deadline, ..work });
             }
@@ -165,18 +166,18 @@ impl ShardCore {
         requires(Rule::LeaderReadsInSync, record.in_sync.contains(self.view.me.slot))
     }
 
-    /// The next node for `work`: the leader, which forwards it if necessary, or the primary, as configured. A run goes
-    /// straight to the primary while that works.
+    /// The next node for `work`: the leader, which forwards it if necessary, or the primary.
     fn next_hop(&self, now: Instant, work: &Work, primary: Option<NodeId>) -> Option<NodeId> {
         if work.hops >= limits::HOPS_MAX {
             return None;
         }
-        let is_first_run = matches!(work.request.operation, Operation::Run(Attempt::Read | Attempt::First, _));
-        let to = if self.relays(work) && (!is_first_run || now < self.runs.detour_until) {
-            self.view.leader
-        } else {
-            primary
+        let is_direct = match (&work.request.operation, work.path) {
+            (Operation::Run(Attempt::Read | Attempt::First, _), _) => now >= self.runs.detour_until,
+            (Operation::Run(..), _) | (_, Path::Configured) => false,
+            // Without a leader it waits here, so that a write is known not to have happened.
+            (_, Path::Direct) => self.view.leader.is_some() && !self.doubts_links(now),
         };
+        let to = if self.relays(work) && !is_direct { self.view.leader } else { primary };
         to.filter(|&to| to != self.view.me && self.view.peer(to.slot) == Some(to))
     }
 
@@ -185,16 +186,19 @@ impl ShardCore {
         self.options.followers != FollowerMode::Route && work.hops == 0 && !self.view.is_leader()
     }
 
-    /// Whether `work` is a run that goes past the leader to `to`, although such a one got no answer lately.
-    fn is_doubtful(&self, now: Instant, work: &Work, to: NodeId) -> bool {
+    /// Whether a request that went past the leader has lately got no answer.
+    fn doubts_links(&self, now: Instant) -> bool {
         let detour_until = self.runs.detour_until;
-        let is_run = matches!(work.request.operation, Operation::Run(..));
-        is_run
-            && !is_wait(work)
-            && self.relays(work)
-            && detour_until != Instant::ZERO
-            && now < detour_until + DOUBT_FOR
-            && Some(to) != self.view.leader
+        detour_until != Instant::ZERO && now < detour_until + DOUBT_FOR
+    }
+
+    /// Whether `work` goes past the leader to `to`, and keeps half of its time for a repeat through the leader.
+    fn keeps_time(&self, now: Instant, work: &Work, to: NodeId) -> bool {
+        let may_be_repeated = match work.request.operation {
+            Operation::Run(..) => self.doubts_links(now) && !is_wait(work),
+            _ => work.deadline.since(now) > lane::TIMEOUT / 2,
+        };
+        may_be_repeated && self.relays(work) && Some(to) != self.view.leader
     }
 
     /// Executes `work` on a partition that this node leads.
@@ -372,7 +376,10 @@ impl ShardCore {
             return self.answer_survivor(now, origin, partition, &forward);
         }
         let Forward { request, hops, epoch: epoch_min, .. } = forward;
-        self.route(now, Work { origin, request, deadline, is_extended: false, hops, epoch_min });
+        self.route(
+            now,
+            Work { origin, request, deadline, is_extended: false, path: Path::Configured, hops, epoch_min },
+        );
     }
 
     pub(super) fn wait(&mut self, work: Work) {
@@ -490,7 +497,7 @@ impl ShardCore {
         }
     }
 
-    /// A run got no answer, so the next ones go through the leader.
+    /// A direct request got no answer, so the next ones go through the leader.
     pub(super) fn begin_detour(&mut self, now: Instant) {
         self.runs.detour_until = now + DETOUR_FOR;
     }
@@ -506,7 +513,8 @@ impl ShardCore {
         self.in_flight.shrink_to(IN_FLIGHT_KEPT.max(4 * self.in_flight.len()));
         for id in self.in_flight_where(|in_flight| now >= in_flight.deadline()) {
             let Some(in_flight) = self.in_flight.remove(&id) else { continue };
-            if matches!(&in_flight, InFlight::Forwarded { work, .. } if matches!(work.request.operation, Operation::Run(..)))
+            if let InFlight::Forwarded { work, .. } = &in_flight
+                && (work.path == Path::Direct || matches!(work.request.operation, Operation::Run(..)))
             {
                 self.begin_detour(now);
             }
@@ -543,6 +551,15 @@ pub(super) fn found(value: Option<Value>) -> Response {
 // ---- in flight ------------------------------------------------------------------------------------------------------
 // Requests that a shard works on, and their origins.
 
+/// How a follower passes a `Get` or a `Put` to its primary. A run always takes the direct path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Path {
+    /// As [`FollowerMode`] says.
+    Configured,
+    /// Past the leader, while that works. The caller must repeat a request that fails before its time is over.
+    Direct,
+}
+
 /// A request and its origin.
 #[derive(Debug)]
 pub(super) struct Work {
@@ -551,6 +568,7 @@ pub(super) struct Work {
     /// It isn't begun after this time. That holds even if it `is_extended`.
     pub(super) deadline: Instant,
     pub(super) is_extended: bool,
+    pub(super) path: Path,
     pub(super) hops: u8,
     pub(super) epoch_min: Epoch,
 }

@@ -359,10 +359,7 @@ impl Pipeline {
             sent.push(place);
             requests.push(request);
         }
-        let answers = match requests.len() {
-            0 | 1 => requests.into_iter().map(|request| core.submit(request)).collect(),
-            _ => core.submit_batch(requests),
-        };
+        let answers = core.submit_direct(requests);
         let (ends, mut pause) = (Instant::now() + time_limit + GRACE, Duration::ZERO);
         for (place, answer) in sent.into_iter().zip(answers) {
             let answer = match answer.or_now() {
