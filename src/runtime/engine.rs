@@ -94,6 +94,14 @@ pub struct Engine {
     kept: ArcSwap<KeptStatus>,
 }
 
+/// What happens to a shard's new writes before its lock is released.
+#[derive(Clone, Copy)]
+enum Writes {
+    Send,
+    /// The shard's task sends them. Those of several clients to one partition then share a Prepare, an ack and a commit.
+    Gather,
+}
+
 /// What remains to be done after the shard's lock is released.
 #[derive(Default)]
 struct Deferred {
@@ -225,18 +233,30 @@ impl Engine {
         (workers_at > 0).then(|| Instant(shards.fold(workers_at, u64::min)))
     }
 
-    /// Runs one shard's timers until `shutdown`.
+    /// Runs one shard's timers, and sends the writes that it has gathered, until `shutdown`.
     pub async fn drive_shard(self: Arc<Self>, shard: ShardId, shutdown: CancellationToken) {
         let locked = &self.shards[shard.index()];
-        loop {
-            self.maybe_end_feed(shard);
-            let (wake_at, now) = self.with_shard(shard, |state, now| (state.handle_timeout(now), now));
-            tokio::select! {
-                () = shutdown.cancelled() => return,
-                () = locked.wake.notified() => {}
-                // Without a deadline, another branch ends the sleep.
-                () = tokio::time::sleep(wake_at.since(now).min(Duration::from_secs(3600))) => {}
+        let timers = async {
+            loop {
+                self.maybe_end_feed(shard);
+                let (wake_at, now) = self.with_shard(shard, |state, now| (state.handle_timeout(now), now));
+                // Without a deadline, a notification ends the sleep.
+                let pause = wake_at.since(now).min(Duration::from_secs(3600));
+                let _ = tokio::time::timeout(pause, locked.wake.notified()).await;
             }
+        };
+        // This task's turn comes after those of the clients whose commands have arrived together.
+        let gathered = async {
+            loop {
+                locked.has_gathered.notified().await;
+                self.with_shard(shard, |_, _| ());
+            }
+        };
+        tokio::select! {
+            biased;
+            () = shutdown.cancelled() => {}
+            () = gathered => {}
+            () = timers => {}
         }
     }
 
@@ -292,7 +312,16 @@ impl Engine {
 
     /// Runs `act` on a shard under its lock, then passes on its outputs, also to other shards.
     fn with_shard<T>(&self, shard: ShardId, act: impl FnOnce(&mut ShardState, Instant) -> T) -> T {
-        let (result, deferred) = self.act_on(shard, act);
+        self.with_shard_and(Writes::Send, shard, act)
+    }
+
+    /// The same for a client, whose writes are gathered.
+    fn with_shard_for_client<T>(&self, shard: ShardId, act: impl FnOnce(&mut ShardState, Instant) -> T) -> T {
+        self.with_shard_and(Writes::Gather, shard, act)
+    }
+
+    fn with_shard_and<T>(&self, writes: Writes, shard: ShardId, act: impl FnOnce(&mut ShardState, Instant) -> T) -> T {
+        let (result, deferred) = self.act_on(shard, writes, act);
         if !deferred.is_empty() {
             self.carry_out(deferred);
         }
@@ -312,19 +341,26 @@ impl Engine {
             for message in now_due.every_shard {
                 for other in (0..self.shards.len()).map(|other| ShardId(other as u16)) {
                     let message = message.clone();
-                    let (_, more) = self.act_on(other, |state, now| state.shard.handle_node_message(now, me, message));
+                    let (_, more) = self
+                        .act_on(other, Writes::Send, |state, now| state.shard.handle_node_message(now, me, message));
                     deferred.add(more);
                 }
             }
             for message in now_due.messages {
                 let Destination::Shard(to) = Destination::of(&message, self.options.shards) else { continue };
-                let (_, more) = self.act_on(to, |state, now| hand_over(&mut state.shard, now, me, message));
+                let (_, more) =
+                    self.act_on(to, Writes::Send, |state, now| hand_over(&mut state.shard, now, me, message));
                 deferred.add(more);
             }
         }
     }
 
-    fn act_on<T>(&self, shard: ShardId, act: impl FnOnce(&mut ShardState, Instant) -> T) -> (T, Deferred) {
+    fn act_on<T>(
+        &self,
+        shard: ShardId,
+        writes: Writes,
+        act: impl FnOnce(&mut ShardState, Instant) -> T,
+    ) -> (T, Deferred) {
         let locked = &self.shards[shard.index()];
         let mut state = locked.lock();
         let now = self.now();
@@ -337,7 +373,8 @@ impl Engine {
         state.shard.handle_neighbours(locked.others_bytes.load(Ordering::Relaxed));
         state.shard.catch_up_with(now, &view, lease_until);
         let result = act(&mut state, now);
-        let deferred = self.carry(&mut state, &view);
+        let deferred = self.carry(&mut state, writes, &view);
+        let has_gathered = state.shard.has_gathered();
         // Decided under the lock. Otherwise the timer could go to sleep with an outdated deadline.
         let is_earlier = state.next_wake() < state.wake_at;
         if is_earlier {
@@ -348,13 +385,19 @@ impl Engine {
         if is_earlier {
             locked.wake.notify_one();
         }
+        if has_gathered {
+            locked.has_gathered.notify_one();
+        }
         (result, deferred)
     }
 
     /// Passes on a shard's outputs. Messages to peers are queued under the shard's lock, to keep their order.
-    fn carry(&self, state: &mut ShardState, view: &View) -> Deferred {
+    fn carry(&self, state: &mut ShardState, writes: Writes, view: &View) -> Deferred {
         let mut deferred = Deferred::default();
-        while let Some(output) = state.shard.poll_output() {
+        while let Some(output) = match writes {
+            Writes::Send => state.shard.poll_output(),
+            Writes::Gather => state.shard.poll_output_and_gather(),
+        } {
             match output {
                 ShardOutput::Peer { to, message, until } => {
                     let envelope = Envelope { cluster: view.cluster, generation: view.generation, from: view.me, to };
@@ -457,6 +500,8 @@ struct LockedShard {
     core: Mutex<ShardState>,
     /// Wakes the shard's timer: for a view, a lease, or an earlier deadline.
     wake: Notify,
+    /// Wakes the shard's task to send [gathered](Writes::Gather) writes.
+    has_gathered: Notify,
     /// When its lock was last acquired, in nanoseconds of the clock.
     progress_at: AtomicU64,
     /// The memory that the shard used then.
@@ -495,6 +540,7 @@ impl LockedShard {
                 rests_until: Instant::ZERO,
             }),
             wake: Notify::new(),
+            has_gathered: Notify::new(),
             progress_at: AtomicU64::new(now.0),
             memory_bytes: AtomicU64::new(0),
             others_bytes: AtomicU64::new(0),

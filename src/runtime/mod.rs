@@ -2,9 +2,10 @@
 //!
 //! ```text
 //! thread "pulse"   its own runtime with only the control core: datagrams, timers, control messages
-//! worker threads   everything else: gateways, streams, shards
+//! worker threads   everything else: gateways, streams, and a shard for each of them
 //!
 //!   gateway ─submit─▶ lock shard ─▶ answered at once, or noted in a batch ─▶ unlock
+//!   the shard's task ▶ lock shard ─▶ the writes of all these clients into the peers' queues ─▶ unlock
 //!   stream  ─frame──▶ decode, group by shard, lock each shard once ─▶ outputs into the peers' queues ─▶ unlock
 //! ```
 //!

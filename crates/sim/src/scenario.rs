@@ -110,6 +110,7 @@ impl Scenario {
             options.evict_in_databases = EvictInDatabases::All;
         }
         options.has_tiny_steps |= Rng::new(seed ^ 0x57e9).below(2) == 0;
+        options.gathers |= Rng::new(seed ^ 0x6a74).below(2) == 0;
         let mut upgrades = Upgrades::of(seed).filter(|_| options.releases.is_empty());
         if let Some(upgrades) = &mut upgrades {
             options.releases = upgrades.first_releases(options.nodes);

@@ -70,6 +70,8 @@ pub struct WorldOptions {
     pub is_staggered: bool,
     /// Whether a chunk of a scan, a message of effects and a slice of a commit have only a few records.
     pub has_tiny_steps: bool,
+    /// Whether shards gather writes for a moment before they send them.
+    pub gathers: bool,
 }
 
 impl Default for WorldOptions {
@@ -91,6 +93,7 @@ impl Default for WorldOptions {
             releases: Vec::new(),
             is_staggered: true,
             has_tiny_steps: false,
+            gathers: false,
         }
     }
 }
@@ -275,6 +278,9 @@ impl World {
         let mut node = Node::new(options, local);
         if is_staggered {
             node.stagger(Rng::new(lag_seed));
+        }
+        if self.options.gathers {
+            node.gather(Rng::new(!lag_seed));
         }
         if self.options.has_tiny_steps {
             node.shrink_steps();

@@ -37,7 +37,7 @@ impl Core for Engine {
     fn submit(&self, request: Request) -> Answer {
         let shard = self.shard_of(&request);
         let mut answer = None;
-        self.with_shard(shard, |state, now| {
+        self.with_shard_for_client(shard, |state, now| {
             state.submit(now, Path::Configured, [request].into_iter(), |given| answer = Some(given));
         });
         answer.expect("the request was handed to its shard")
@@ -54,13 +54,13 @@ impl Core for Engine {
     fn read_at_once(&self, keys: &[&Key]) -> Vec<Option<Option<Value>>> {
         if let [key] = keys {
             let shard = self.shard_of_key(key);
-            return vec![self.with_shard(shard, |state, now| state.shard.read_at_once(now, key))];
+            return vec![self.with_shard_for_client(shard, |state, now| state.shard.read_at_once(now, key))];
         }
         let shards: Vec<ShardId> = keys.iter().map(|key| self.shard_of_key(key)).collect();
         let mut found = vec![None; keys.len()];
         for shard in (0..self.options.shards).map(ShardId).filter(|shard| shards.contains(shard)) {
             let nths = (0..shards.len()).filter(|nth| shards[*nth] == shard);
-            self.with_shard(shard, |state, now| state.shard.read_all_at_once(now, keys, nths, &mut found));
+            self.with_shard_for_client(shard, |state, now| state.shard.read_all_at_once(now, keys, nths, &mut found));
         }
         found
     }
@@ -297,7 +297,7 @@ impl Engine {
     fn submit_to(&self, shard: ShardId, path: Path, requests: Vec<Request>) -> Vec<Answer> {
         let mut answers = Vec::with_capacity(requests.len());
         if !requests.is_empty() {
-            self.with_shard(shard, |state, now| {
+            self.with_shard_for_client(shard, |state, now| {
                 if requests.len() > 1 {
                     state.shard.prefetch_keys(requests.iter().filter_map(|request| request.operation.key()));
                 }

@@ -143,11 +143,19 @@ pub struct Node {
     crowding: u32,
     /// When each shard learns of a new view or lease, unless it acts earlier; [`Instant::FAR`] if it knows.
     hears_at: Vec<Instant>,
+    /// Draws the time for which a shard gathers writes after a request; `None` if it sends them at once.
+    #[cfg(any(test, feature = "sim"))]
+    gathering: Option<Rng>,
+    /// Until when each shard does that; [`Instant::FAR`] if it doesn't.
+    gathers_until: Vec<Instant>,
 }
 
 /// The longest delay before a shard learns of a new view.
 #[cfg(any(test, feature = "sim"))]
 const LAG_MAX: std::time::Duration = std::time::Duration::from_micros(500);
+/// The longest time for which a shard gathers writes.
+#[cfg(any(test, feature = "sim"))]
+const GATHERED_FOR_MAX: std::time::Duration = std::time::Duration::from_millis(2);
 
 impl Node {
     /// A process that has just started.
@@ -167,6 +175,9 @@ impl Node {
             lag: None,
             #[cfg(any(test, feature = "sim"))]
             crowding: 0,
+            #[cfg(any(test, feature = "sim"))]
+            gathering: None,
+            gathers_until: hears_at.clone(),
             hears_at,
         };
         node.drain(now);
@@ -177,6 +188,12 @@ impl Node {
     #[cfg(any(test, feature = "sim"))]
     pub fn stagger(&mut self, rng: Rng) {
         self.lag = Some(rng);
+    }
+
+    /// Lets shards gather writes for a moment before they send them, as in a busy process. Any input may come meanwhile.
+    #[cfg(any(test, feature = "sim"))]
+    pub fn gather(&mut self, rng: Rng) {
+        self.gathering = Some(rng);
     }
 
     /// Lets the replicas that it opens do long work in steps of a few records.
@@ -239,6 +256,11 @@ impl Node {
     pub fn handle_request_by(&mut self, now: Instant, path: Path, request: Request) -> (ShardId, Submitted) {
         let shard = Destination::of_request(&request, self.control.view(), self.options.shards);
         let submitted = self.shard(now, shard).handle_request_by(now, path, request);
+        #[cfg(any(test, feature = "sim"))]
+        if let Some(rng) = self.gathering.as_mut().filter(|_| self.shards[shard.index()].has_gathered()) {
+            let until = &mut self.gathers_until[shard.index()];
+            *until = (*until).min(now + rng.duration(GATHERED_FOR_MAX));
+        }
         self.drain(now);
         (shard, submitted)
     }
@@ -391,7 +413,7 @@ impl Node {
     #[must_use]
     pub fn poll_timeout(&self) -> Instant {
         let shards = self.shards.iter().map(ShardCore::poll_timeout).chain(self.hears_at.iter().copied());
-        shards.fold(self.control.poll_timeout(), Instant::min)
+        shards.chain(self.gathers_until.iter().copied()).fold(self.control.poll_timeout(), Instant::min)
     }
 
     /// The next output, until there is none.
@@ -476,7 +498,13 @@ impl Node {
                 self.on_control_output(now, output);
             }
             for index in 0..self.shards.len() {
-                while let Some(output) = self.shards[index].poll_output() {
+                if self.gathers_until[index] <= now {
+                    self.gathers_until[index] = Instant::FAR;
+                }
+                while let Some(output) = match self.gathers_until[index] {
+                    Instant::FAR => self.shards[index].poll_output(),
+                    _ => self.shards[index].poll_output_and_gather(),
+                } {
                     carried = true;
                     self.on_shard_output(now, ShardId(index as u16), output);
                 }

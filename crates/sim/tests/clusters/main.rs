@@ -18,6 +18,7 @@ mod membership;
 mod memory;
 mod model;
 mod outcasts;
+mod paths;
 mod runs;
 mod simulation;
 mod stopping;

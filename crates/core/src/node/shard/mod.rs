@@ -551,6 +551,18 @@ impl ShardCore {
         self.outputs.pop_front()
     }
 
+    /// The same, but new effects and acks stay gathered, so that those of later inputs can share their messages. While it
+    /// [has gathered](Self::has_gathered) some, call [`Self::poll_output`] before waiting for anything.
+    pub fn poll_output_and_gather(&mut self) -> Option<ShardOutput> {
+        self.outputs.pop_front()
+    }
+
+    /// Whether replicas wait for [`Self::poll_output`].
+    #[must_use]
+    pub const fn has_gathered(&self) -> bool {
+        !self.unflushed.is_empty()
+    }
+
     // ---- read access -------------------------------------------------------------------------------------------
 
     /// The load of its tables.

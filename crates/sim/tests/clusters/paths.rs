@@ -1,0 +1,80 @@
+//! The ways of writes and reads: past the leader or through it, and alone or in one message.
+
+use std::time::Duration;
+
+use jumpgate_commands::lane::{Client, Lane, OpenRuns, Queued};
+use jumpgate_core::node::{Path, Submitted};
+use jumpgate_sim::{World, WorldOptions, command, is_whole};
+use jumpgate_types::api::{Key, Operation, Precondition, PutMode, Request};
+use jumpgate_types::base::{Blob, Slot};
+use jumpgate_types::redis::{Access, Protocol, Reply, Step};
+
+use crate::support::{PATIENCE, formed};
+
+/// A follower, and a key of which it has no copy and that the other follower leads.
+fn follower_and_key(world: &World) -> (Slot, Key) {
+    let leader = world.leader().expect("it has one");
+    let follower = Slot((leader.0 + 1) % 3);
+    let is_wanted = |key: &Key| {
+        world.copies_of(key).is_some_and(|(primary, copies)| primary != leader && !copies.contains(&follower))
+    };
+    (follower, (0..).map(|nth| format!("key{nth}").parse().expect("a key")).find(is_wanted).expect("one is"))
+}
+
+/// Sends a lone command as the gateway of `slot` does. Returns its reply and the number of attempts.
+fn send(world: &mut World, slot: Slot, key: &Key, line: &str) -> (Reply, usize) {
+    let (mut lane, mut numbering) = (Lane::new(key.clone()), OpenRuns::new(world.now.0));
+    lane.push(Queued { step: Step::Call(command(line)), is_read: line.starts_with("GET"), is_unproven: false });
+    let (client, mut attempts) = (Client { access: &Access::ALL, protocol: Protocol::Resp2 }, 0);
+    while let Some(request) = lane.poll_request(world.now, client, &mut numbering) {
+        let answer = world.ask_by(slot, Path::Direct, request).expect("an answer");
+        let pause = lane.on_answer(world.now, answer, &mut numbering);
+        world.run(pause);
+        attempts += 1;
+    }
+    (lane.poll_reply().expect("it is done"), attempts)
+}
+
+#[test]
+fn a_follower_asks_the_primary_itself_and_the_leader_if_their_link_is_broken() {
+    for line in ["GET", "SET"] {
+        let mut world = formed(3, 1);
+        let (follower, key) = follower_and_key(&world);
+        let (line, reply) = match line {
+            "GET" => (format!("GET {key}"), Reply::Null),
+            _ => (format!("SET {key} 1"), Reply::OK),
+        };
+        assert_eq!(send(&mut world, follower, &key, &line), (reply.clone(), 1));
+        let (primary, _) = world.copies_of(&key).expect("it has copies");
+        world.network.cut_both_ways(follower, primary, false, true);
+        assert_eq!(send(&mut world, follower, &key, &line), (reply.clone(), 2), "{line}");
+        world.run(Duration::from_secs(10));
+        assert_eq!(send(&mut world, follower, &key, &line), (reply, 1), "{line} keeps to the leader");
+        assert_eq!(world.complaints(), &[] as &[String]);
+    }
+}
+
+#[test]
+fn writes_of_several_clients_that_are_gathered_are_committed_together() {
+    let commits = |gathers| {
+        let mut world = World::new(WorldOptions { gathers, ..WorldOptions::default() }, 1);
+        assert!(world.run_until(PATIENCE, is_whole));
+        let (_, key) = follower_and_key(&world);
+        let (primary, _) = world.copies_of(&key).expect("it has copies");
+        let (value, mode, precondition) = (Blob::default(), PutMode::Upsert, Precondition::NONE);
+        let put = Operation::Put { key, value, content_type: None, ttl_ms: None, mode, precondition };
+        let submit = |_| match world.submit(primary, Request::new(put.clone(), 1500)) {
+            Some((shard, Submitted::Later(id))) => (shard, id),
+            other => panic!("{other:?}"),
+        };
+        let requests: Vec<_> = (0..20).map(submit).collect();
+        let answered =
+            |world: &World| requests.iter().filter(|(shard, id)| world.has_answer(primary, *shard, *id)).count();
+        while answered(&world) == 0 {
+            world.run(Duration::from_micros(1));
+        }
+        answered(&world)
+    };
+    assert_eq!(commits(true), 20);
+    assert!(commits(false) < 20);
+}
