@@ -152,7 +152,12 @@ impl<'a> Draft<'a> {
             spec.key_positions(args)?.try_for_each(|nth| self.check(&args.key(nth)?))?;
         }
         match spec.handler {
-            Handler::Edit(parse) => self.edit_and_notify(&args.key(1)?, &parse(args)?),
+            Handler::Edit(parse) => match (args.key(1)?, parse(args)?) {
+                (key, edit) if edit.is_read() && self.step.is_one_command && !self.entries.contains_key(&key) => {
+                    self.read_once(&key, &edit)
+                }
+                (key, edit) => self.edit_and_notify(&key, &edit),
+            },
             Handler::Each(fold, parse) => {
                 if spec.is_denyoom() {
                     spec.key_positions(args)?.try_for_each(|nth| self.check_size(args.get(nth + 1).len()))?;
@@ -352,13 +357,32 @@ impl<'a> Draft<'a> {
     fn load(&mut self, key: &Key) -> Result<&Entry, Failure> {
         self.check(key)?;
         if !self.entries.contains_key(key) {
-            let found = self.ask(Query::Read(key.clone()))?;
-            let record = if let Some(Found::Record(record)) = found { record } else { None };
-            let copied_bytes = record.as_ref().map_or(0, |record| record.value.len().min(COPIED_BYTES_MAX));
-            self.spend(0, size_of::<Entry>() + key.as_bytes().len() + copied_bytes)?;
+            let record = self.fetch(key)?;
             self.entries.insert(key.clone(), Entry::of(record));
         }
         Ok(&self.entries[key])
+    }
+
+    fn fetch(&mut self, key: &Key) -> Result<Option<Record>, Failure> {
+        let found = self.ask(Query::Read(key.clone()))?;
+        let record = if let Some(Found::Record(record)) = found { record } else { None };
+        let copied_bytes = record.as_ref().map_or(0, |record| record.value.len().min(COPIED_BYTES_MAX));
+        self.spend(0, size_of::<Entry>() + key.as_bytes().len() + copied_bytes)?;
+        Ok(record)
+    }
+
+    /// Answers a read that is a step of its own, of a key without an entry. The reads of a pipeline rarely meet again, and
+    /// an entry would cost more than the read.
+    fn read_once(&mut self, key: &Key, edit: &Edit) -> Result<Reply, Failure> {
+        self.check(key)?;
+        let mut state = State::of(self.fetch(key)?);
+        if edit.is_lookup() {
+            self.count_lookup(state.record.is_some());
+        }
+        if let Edit::String(edit) = edit {
+            self.spend(0, edit.allocated_bytes(state.record.as_ref(), self.context()))?;
+        }
+        Ok(edit.apply(&mut state, self.context()))
     }
 
     /// Lets `change` replace or delete the record of `key` without reading it. So a damaged record can be replaced, too.

@@ -11,6 +11,7 @@
 //! A turn that takes too long, or outlasts its epoch, has changed nothing.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +28,7 @@ use super::{ShardCore, ShardOutput, Work};
 use crate::node::feed::Audience;
 use crate::placement::KeyPlaces;
 use crate::replica::{FinishedRun, Reads, Replica, RunClock, Sight};
+use crate::store::Table;
 
 /// The work for runs under one hold of the lock, in searches for a key: a few milliseconds. Further runs take turns.
 pub const HOLD_WORK_MAX: usize = 4096;
@@ -46,6 +48,9 @@ const TURN_MAX: Duration = Duration::from_millis(1200);
 const COMMIT_TIME: Duration = Duration::from_millis(30);
 /// Smaller differences between the time of day and the node's clock are those of reading both.
 const CLOCK_STEP_MICROS_MIN: u64 = 5000;
+/// Fewer steps gain nothing from fetching their records together, and the records of more would leave the cache again.
+const PREFETCHED_STEPS: Range<usize> = 4..256;
+const PREFETCHED_KEY_BYTES_MAX: usize = 256;
 
 /// Names a turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -404,6 +409,9 @@ impl ShardCore {
         let index = self.index(partition);
         let places = self.view.keys.as_ref().ok_or_else(|| refused(partition, "no cluster is known"))?;
         let (replica, Runs { cursors, hold_work, .. }) = (&mut self.replicas[index], &mut self.runs);
+        if PREFETCHED_STEPS.start <= run.steps.len() {
+            prefetch(replica, run);
+        }
         run::execute(
             run,
             environment,
@@ -472,6 +480,16 @@ impl ShardCore {
         self.on_run_ordered(index);
         self.wake_waiters(now);
     }
+}
+
+/// Fetches the records of a pipeline from memory together. Most commands name their key first.
+fn prefetch(replica: &Replica, run: &Run) {
+    let calls = run.steps.iter().take(PREFETCHED_STEPS.end).filter_map(|step| step.calls().first());
+    let mut names: Vec<&[u8]> = calls.filter_map(|call| call.words.iter().nth(1)).collect();
+    names.dedup();
+    let short = names.into_iter().filter(|name| name.len() <= PREFETCHED_KEY_BYTES_MAX);
+    let keys: Vec<Key> = short.filter_map(|name| Key::in_space(run.key.space(), name).ok()).collect();
+    Table::prefetch(&keys.iter().map(|key| (replica.table(), key)).collect::<Vec<_>>());
 }
 
 /// Whether `work` is a run with a script.

@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
-use std::io::Write as _;
 
 use bytes::{Buf as _, Bytes};
 use jumpgate_types::base::Blob;
@@ -140,8 +139,7 @@ impl Output {
     }
 
     fn head(&mut self, kind: u8, number: i64) {
-        self.bytes.push(kind);
-        write!(self.bytes, "{number}\r\n").expect("a vector takes everything");
+        self.line(kind, itoa::Buffer::new().format(number).as_bytes());
     }
 
     fn line(&mut self, kind: u8, text: &[u8]) {
