@@ -166,7 +166,8 @@ impl<L: PulseTransport> Pulse<L> {
                 self.engine.handle_kept_status(self.core.kept_status(now));
                 self.carry();
             }
-            let due = self.core.poll_timeout().min(load_at);
+            // The core wakes often enough for the load, unless it has ended.
+            let due = self.core.poll_timeout().min(load_at + LOAD_EVERY);
             tokio::select! {
                 biased;
                 received = self.link.recv(&mut buffer) => match received {

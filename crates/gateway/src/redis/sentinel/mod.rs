@@ -35,7 +35,7 @@ use jumpgate_types::base::Slot;
 use jumpgate_types::redis::{Failure, Reply};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::{Notify, OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use self::session::Session;
@@ -58,6 +58,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct Sentinel {
     shared: Arc<Shared>,
     watched: watch::Sender<Watched>,
+    has_client: Notify,
     clients: AtomicU64,
 }
 
@@ -71,23 +72,35 @@ struct Watched {
 
 impl Sentinel {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, watched: watch::Sender::default(), clients: AtomicU64::new(0) }
+        Self { shared, watched: watch::Sender::default(), has_client: Notify::new(), clients: AtomicU64::new(0) }
     }
 
-    /// Wakes the clients whenever the master changes, until the gateway ends.
+    /// Wakes the clients whenever the master changes, until the gateway ends. It sleeps while there are none.
     pub(crate) async fn watch_master(self: Arc<Self>) {
         let watching = async {
             loop {
-                let master = self.topology(self.shared.options.advertised_addresses()).master();
-                let is_cut_off = is_cut_off(&*self.shared.core);
+                self.has_client.notified().await;
+                while self.watched.receiver_count() > 0 {
+                    self.look();
+                    sleep(LOOKED_AT_EVERY).await;
+                }
+                // The master would be outdated when the next client comes. One that has just come keeps it.
                 self.watched.send_if_modified(|watched| {
-                    let now = Watched { master: master.or(watched.master), is_cut_off };
-                    std::mem::replace(watched, now) != now
+                    watched.master.take_if(|_| self.watched.receiver_count() == 0);
+                    false
                 });
-                sleep(LOOKED_AT_EVERY).await;
             }
         };
         self.shared.shutdown.run_until_cancelled(watching).await;
+    }
+
+    fn look(&self) {
+        let master = self.topology(self.shared.options.advertised_addresses()).master();
+        let is_cut_off = is_cut_off(&*self.shared.core);
+        self.watched.send_if_modified(|watched| {
+            let now = Watched { master: master.or(watched.master), is_cut_off };
+            std::mem::replace(watched, now) != now
+        });
     }
 
     /// Serves one connection. `_permit` is its place within the limit.
@@ -122,6 +135,8 @@ impl Client<'_> {
     async fn serve(mut self) -> io::Result<()> {
         let options = &self.sentinel.shared.options;
         let mut watched = self.sentinel.watched.subscribe();
+        self.sentinel.look();
+        self.sentinel.has_client.notify_one();
         let mut seen = *watched.borrow_and_update();
         let (mut parser, mut buffer) = (Parser::new(COMMAND_BYTES_MAX), BytesMut::new());
         // Pools and subscribers keep idle connections. So only the first command, and one that has begun, have a limit.
