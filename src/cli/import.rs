@@ -17,8 +17,8 @@
 //!
 //! A small collection is gathered like any record, and goes to `/v1/restore`. `collections` sends a larger one part by part.
 //!
-//! A line whose key is under way waits for the answer, so that the later of two lines wins. The client retries writes
-//! with an unknown outcome, and each is done once.
+//! A line whose key is under way waits for the answer, so that the later of two lines wins. Writes with an unknown
+//! outcome are retried, and no late attempt replaces a value.
 //!
 //! A record that says when it ends gets what is left of its life when it is sent, by this machine's clock. If nothing is left,
 //! it is counted and changes nothing.
@@ -42,6 +42,8 @@ mod table;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use clap::Args;
@@ -179,6 +181,8 @@ impl Import {
             report,
             concurrency: usize::from(self.concurrency),
             mode: if self.create { PutMode::Create } else { PutMode::Upsert },
+            // With `--create`, a record that came twice would be counted as one whose key had a value.
+            are_new: Arc::new(AtomicBool::new(!self.create)),
             continue_on_error: self.continue_on_error,
             relative_ttl: self.relative_ttl,
             started: Instant::now(),
@@ -262,17 +266,48 @@ impl NotStored {
 }
 
 /// Stores records of different keys, and returns the result of each.
-async fn store(client: &Client, records: Vec<Record>) -> Vec<Result<Stored, NotStored>> {
+async fn store(client: &Client, records: Vec<Record>, are_new: &AtomicBool) -> Vec<Result<Stored, NotStored>> {
     let are_strings: Vec<bool> = records.iter().map(|record| record.chunk.is_none()).collect();
     let (strings, others) = records.into_iter().partition(|record| record.chunk.is_none());
-    let (strings, others) = tokio::join!(store_strings(client, strings), collections::store(client, others));
+    let (strings, others) = tokio::join!(store_strings(client, strings, are_new), collections::store(client, others));
     let (mut strings, mut others) = (strings.into_iter(), others.into_iter());
     are_strings.into_iter().filter_map(|is_string| if is_string { strings.next() } else { others.next() }).collect()
 }
 
-async fn store_strings(client: &Client, records: Vec<Record>) -> Vec<Result<Stored, NotStored>> {
+/// Idempotency keys would take half as much memory as small records. A create needs none: if it comes twice or late, it finds
+/// the key taken. So strings are first created, while most keys `are_new`.
+async fn store_strings(client: &Client, records: Vec<Record>, are_new: &AtomicBool) -> Vec<Result<Stored, NotStored>> {
+    if records.len() < 2 || !are_new.load(Ordering::Relaxed) {
+        return put_strings(client, records).await;
+    }
+    let ops: Vec<_> = records.iter().map(|record| record.to_op(PutMode::Create)).collect();
+    let results = match client.repeatable_batch_in(Scope::of(&records[0].key), &ops, &BatchOptions::default()).await {
+        Ok(results) => results,
+        Err(error) if is_about_batch(&error) => return put_one_by_one(client, records).await,
+        Err(error) => return records.iter().map(|_| Err(NotStored::of(&error))).collect(),
+    };
+    if results.iter().filter(|result| result.status == 409).count() > results.len() / 2 {
+        are_new.store(false, Ordering::Relaxed);
+    }
+    let needs_put = |result: &BatchResultJson| matches!(result.status, 409 | 429 | 503 | 504);
+    let others = records.into_iter().zip(&results).filter(|(_, result)| needs_put(result));
+    let mut others = put_strings(client, others.map(|(record, _)| record).collect()).await.into_iter();
+    let classify = |result: BatchResultJson| match needs_put(&result).then(|| others.next()).flatten() {
+        // The refusal of the put says nothing about the create.
+        Some(Err(error)) if result.outcome.as_deref() == Some("unknown") => {
+            Err(NotStored { is_unreachable: error.is_unreachable, ..NotStored::of_result(result) })
+        }
+        Some(stored) => stored,
+        None if result.is_done() => Ok(Stored::Now),
+        None => Err(NotStored::of_result(result)),
+    };
+    results.into_iter().map(classify).collect()
+}
+
+/// Stores strings with idempotency keys.
+async fn put_strings(client: &Client, records: Vec<Record>) -> Vec<Result<Stored, NotStored>> {
     if records.len() > 1 {
-        let ops: Vec<_> = records.iter().map(Record::to_op).collect();
+        let ops: Vec<_> = records.iter().map(|record| record.to_op(record.options.mode)).collect();
         match client.batch_in(Scope::of(&records[0].key), &ops, &BatchOptions::default()).await {
             Ok(results) => {
                 let classify = |(result, record): (BatchResultJson, &Record)| match result {
@@ -282,12 +317,20 @@ async fn store_strings(client: &Client, records: Vec<Record>) -> Vec<Result<Stor
                 };
                 return results.into_iter().zip(&records).map(classify).collect();
             }
-            // One of the records can't be stored, or the gateway has no batches. Nothing was done, so send them one by
-            // one. Any other refusal, such as a wrong token, would be repeated a thousand times.
-            Err(ClientError::Refused { problem, .. }) if matches!(problem.status, 400 | 404 | 405 | 413 | 415) => {}
+            Err(error) if is_about_batch(&error) => {}
             Err(error) => return records.iter().map(|_| Err(NotStored::of(&error))).collect(),
         }
     }
+    put_one_by_one(client, records).await
+}
+
+/// Whether one of the records can't be stored, or the gateway has no batches. Nothing was done then. Any other refusal, such as
+/// a wrong token, would meet each record again.
+fn is_about_batch(error: &ClientError) -> bool {
+    matches!(error, ClientError::Refused { problem, .. } if matches!(problem.status, 400 | 404 | 405 | 413 | 415))
+}
+
+async fn put_one_by_one(client: &Client, records: Vec<Record>) -> Vec<Result<Stored, NotStored>> {
     stream::iter(records).map(|record| record.put(client)).buffered(PUTS_AT_ONCE).collect().await
 }
 
@@ -306,6 +349,8 @@ struct Importer {
     report: Report,
     concurrency: usize,
     mode: PutMode,
+    /// See [`store_strings`].
+    are_new: Arc<AtomicBool>,
     continue_on_error: bool,
     relative_ttl: bool,
     started: Instant,
@@ -432,10 +477,10 @@ impl Importer {
         let value_bytes = size(&records);
         self.keys_in_flight.extend(records.iter().map(|(_, record)| record.key.clone()));
         self.bytes_in_flight += value_bytes;
-        let client = self.client.clone();
+        let (client, are_new) = (self.client.clone(), Arc::clone(&self.are_new));
         self.in_flight.spawn(async move {
             let names: Vec<(u64, Key)> = records.iter().map(|(number, record)| (*number, record.key.clone())).collect();
-            let results = store(&client, records.into_iter().map(|(_, record)| record).collect()).await;
+            let results = store(&client, records.into_iter().map(|(_, record)| record).collect(), &are_new).await;
             let records = names.into_iter().zip(results).map(|((number, key), result)| (number, key, result));
             Done { records: records.collect(), value_bytes }
         });

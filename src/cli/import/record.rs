@@ -225,8 +225,8 @@ impl Record {
         self.chunk.as_ref().map_or(self.value.len(), |chunk| chunk.members.iter().map(Member::bytes).sum())
     }
 
-    pub(super) fn to_op(&self) -> Keyed<BatchOpJson> {
-        let mut op = match self.options.mode {
+    pub(super) fn to_op(&self, mode: PutMode) -> Keyed<BatchOpJson> {
+        let mut op = match mode {
             PutMode::Create => BatchOpJson::create(&self.key, &self.value),
             PutMode::Upsert => BatchOpJson::put(&self.key, &self.value),
         };

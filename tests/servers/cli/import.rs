@@ -163,6 +163,22 @@ fn an_import_sends_batches_and_large_records_alone() {
 }
 
 #[test]
+fn only_records_that_replace_a_value_need_an_idempotency_key() {
+    let (gateway, scratch) = (MockGateway::start(), Scratch::new());
+    ["00007", "00042"].into_iter().for_each(|key| gateway.store(key, b"old"));
+    let import = succeed(&gateway, &["import", &numbered(&scratch, 100)], b"");
+    assert!(import.text().starts_with("imported 100 keys in "), "{import:?}");
+    assert_eq!((gateway.idempotency_keys(), gateway.entry("00042").expect("it is there").value), (2, b"v".to_vec()));
+
+    let file = numbered(&scratch, 10_000);
+    succeed(&gateway, &["import", &file], b"");
+    let before = gateway.asked().len();
+    succeed(&gateway, &["import", &file, "--concurrency", "1"], b"");
+    let requests = gateway.asked().len() - before;
+    assert!(requests < 20, "{requests} requests: records whose keys are taken were all sent twice");
+}
+
+#[test]
 fn a_batch_that_is_refused_as_a_whole_is_put_record_by_record() {
     let (gateway, scratch) = (MockGateway::start(), Scratch::new());
     gateway.answer_next(Canned::problem(413, Some("definite")));

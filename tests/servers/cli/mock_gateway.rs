@@ -72,6 +72,7 @@ struct State {
     recovered: Option<serde_json::Value>,
     entries: BTreeMap<String, Entry>,
     last_version: u64,
+    idempotency_keys: usize,
     canned: VecDeque<Canned>,
     asked: Vec<String>,
     cluster: String,
@@ -110,6 +111,11 @@ impl MockGateway {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("the mock did not panic")
+    }
+
+    /// How many operations of batches had an idempotency key.
+    pub fn idempotency_keys(&self) -> usize {
+        self.state().idempotency_keys
     }
 
     pub fn entry(&self, key: &str) -> Option<Entry> {
@@ -365,7 +371,11 @@ impl State {
         assert!(body.len() <= limits::BATCH_BYTES_MIN, "a batch of {} bytes", body.len());
         let mut results = BatchResultsJson::default();
         for op in ops {
-            assert!(matches!(op.op, BatchOpKind::Put | BatchOpKind::Create) && op.idempotency_key.is_some(), "{op:?}");
+            assert!(
+                op.op == BatchOpKind::Create || op.op == BatchOpKind::Put && op.idempotency_key.is_some(),
+                "{op:?}"
+            );
+            self.idempotency_keys += usize::from(op.idempotency_key.is_some());
             if op.op == BatchOpKind::Create && self.entries.contains_key(&op.key) {
                 results.results.push(BatchResultJson { status: 409, ..BatchResultJson::default() });
                 continue;

@@ -66,6 +66,20 @@ impl Client {
         self.run_batch(scope, ops.to_vec(), options).await
     }
 
+    /// Like [`Client::batch_in`], for writes that do no harm if they happen twice, or late. They get no idempotency keys, so
+    /// the cluster needs no memory to remember them. Only the request as a whole is retried.
+    ///
+    /// # Errors
+    /// As for [`Client::batch`].
+    pub async fn repeatable_batch_in(
+        &self,
+        scope: Scope,
+        ops: &[Keyed<BatchOpJson>],
+        options: &BatchOptions,
+    ) -> Result<Vec<BatchResultJson>, ClientError> {
+        self.ask_batch(scope, ops, Instant::now() + options.timeout.unwrap_or(self.timeout)).await
+    }
+
     async fn run_batch(
         &self,
         scope: Scope,
