@@ -3,7 +3,8 @@
 use jumpgate_testing::resp::Resp;
 use jumpgate_types::api::{Database, Key, KeySpace};
 use jumpgate_types::base::Level;
-use tokio::net::TcpSocket;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpSocket, TcpStream};
 
 use super::budget::{eval, transaction};
 use super::nodes::until;
@@ -31,6 +32,13 @@ async fn blocked(served: &Served, node: usize, nth: usize, command: &str) -> Res
     client.send(command).await;
     until_blocked(served, node, nth).await;
     client
+}
+
+/// A client of `node` that can't acknowledge a job of 32 KiB until it reads. The node's socket takes all of it.
+async fn narrow(served: &Served, node: usize) -> TcpStream {
+    let socket = TcpSocket::new_v4().expect("a socket");
+    socket.set_recv_buffer_size(1024).expect("a size");
+    socket.connect(served.standalone_address(node)).await.expect("it listens")
 }
 
 #[tokio::test]
@@ -140,13 +148,32 @@ async fn a_job_goes_back_if_its_connection_breaks_unless_its_list_is_a_semaphore
     for list in ["sem:q", "q"] {
         producer.send_words(&[b"RPUSH", list.as_bytes(), &large, b"second"]).await;
         assert_eq!(producer.answer().await, ":2");
-        // The node's socket takes the whole reply, but this one can't acknowledge it.
-        let narrow = TcpSocket::new_v4().expect("a socket");
-        narrow.set_recv_buffer_size(1024).expect("a size");
-        let mut worker = Resp::over(narrow.connect(served.standalone_address(1)).await.expect("it listens"));
+        let mut worker = Resp::over(narrow(&served, 1).await);
         worker.send(&format!("BLPOP {list} 0")).await;
         until(async || producer.ask(&format!("LLEN {list}")).await == ":1").await;
     }
     until(async || producer.ask("LLEN q").await == ":2").await;
     talk(&mut producer, &[("LINDEX q 1", "\"second\""), ("LLEN sem:q", ":1")]).await;
+}
+
+/// Celery closes all its connections when one ends, and drops a job that has just come.
+#[tokio::test]
+async fn a_job_goes_back_if_it_reaches_its_worker_while_their_node_stops() {
+    let mut served = three_nodes().await;
+    let (staying, stopping) = (primary(&served), (primary(&served) + 1) % 3);
+    let mut producer = served.connect_standalone(staying).await;
+    producer.send_words(&[b"RPUSH", b"q", &vec![b'j'; 32 << 10]]).await;
+    assert_eq!(producer.answer().await, ":1");
+    let (mut worker, mut idle) = (narrow(&served, stopping).await, narrow(&served, stopping).await);
+    idle.write_all(b"PING\r\n").await.expect("it is open");
+    idle.read_exact(&mut [0; 7]).await.expect("it is answered");
+    worker.write_all(b"BLPOP q 0\r\n").await.expect("it is open");
+    worker.readable().await.expect("the job begins to arrive");
+    let closes_all = async {
+        idle.read_to_end(&mut Vec::new()).await.expect("the node closes it");
+        worker.shutdown().await.expect("it is open");
+        let _ = worker.read_to_end(&mut Vec::new()).await;
+    };
+    tokio::join!(served.stop_node(stopping), closes_all);
+    until(async || producer.ask("LLEN q").await == ":1").await;
 }
