@@ -613,9 +613,6 @@ fn the_default_partitions_give_no_node_over_a_sixth_more_than_its_share() {
         let partitions = ClusterConfig::partitions_default(nodes);
         let map = jumpgate_core::placement::PlacementMap::derive(partitions, SlotSet::first(nodes), 1);
         let most = SlotSet::first(nodes).iter().map(|slot| map.primaries_of(slot)).max().expect("there are nodes");
-        assert!(
-            most * nodes * 6 <= usize::from(partitions) * 7,
-            "one of {nodes} nodes leads {most} of {partitions}"
-        );
+        assert!(most * nodes * 6 <= usize::from(partitions) * 7, "one of {nodes} nodes leads {most} of {partitions}");
     }
 }

@@ -14,10 +14,8 @@ use crate::support::{PATIENCE, formed};
 /// A follower, and a key of which it has no copy and that the other follower leads.
 fn follower_and_key(world: &World) -> (Slot, Key) {
     let leader = world.leader().expect("it has one");
-    let follower = Slot((leader.0 + 1) % 3);
-    let is_wanted = |key: &Key| {
-        world.copies_of(key).is_some_and(|(primary, copies)| primary != leader && !copies.contains(&follower))
-    };
+    let (follower, other) = (Slot((leader.0 + 1) % 3), Slot((leader.0 + 2) % 3));
+    let is_wanted = |key: &Key| world.copies_of(key) == Some((other, vec![leader]));
     (follower, (0..).map(|nth| format!("key{nth}").parse().expect("a key")).find(is_wanted).expect("one is"))
 }
 
