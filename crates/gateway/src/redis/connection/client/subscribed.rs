@@ -8,8 +8,9 @@ use jumpgate_commands::pubsub::SubscriptionChange;
 use jumpgate_commands::released::NEEDS_UPGRADE;
 use jumpgate_types::base::{Blob, Level};
 use jumpgate_types::redis::{Failure, Reply};
+use tokio::time::Instant;
 
-use super::{Client, OUTPUT_BYTES};
+use super::{Client, Goal, OUTPUT_BYTES};
 use crate::redis::pubsub::Subscriber;
 
 impl Client {
@@ -26,7 +27,10 @@ impl Client {
     /// Writes all waiting messages as fast as the client reads. The others stay shared with other subscribers meanwhile.
     async fn write_all_messages(&mut self) -> io::Result<()> {
         while self.write_messages()? {
-            self.make_way().await?;
+            // Room for more answers isn't enough: it is there at once, and this would go round without waiting.
+            let begun = Instant::now();
+            self.wait(Goal::Sent).await?;
+            self.waited += begun.elapsed();
         }
         Ok(())
     }

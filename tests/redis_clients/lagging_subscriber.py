@@ -1,0 +1,38 @@
+"""A subscriber sends a command while messages wait for it. A node with one thread must go on, and deliver all of them.
+
+    python3 tests/redis_clients/lagging_subscriber.py JUMPGATE
+"""
+
+import os
+import sys
+import tempfile
+
+from held_jobs import expect
+from resp import Connection
+from servers import Cluster
+
+MESSAGE = b"m" * 1000
+
+
+def main(program):
+    os.environ["JUMPGATE_LIMITS_THREADS"] = "1"
+    with tempfile.TemporaryDirectory() as work:
+        cluster = Cluster(program, work, has_faults=False)
+        try:
+            port = cluster.standalone_port(1)
+            for count, command, answer in [(1000, "PING", b"pong"), (8000, "UNSUBSCRIBE", b"unsubscribe")]:
+                subscriber, publisher = Connection(port), Connection(port)
+                subscriber.ask("SUBSCRIBE", command)
+                for _ in range(count // 100):
+                    publisher.pipeline([["PUBLISH", command, MESSAGE]] * 100)
+                subscriber.send([[command]])
+                expect(publisher.ask("PING").value, b"PONG")
+                kinds = [subscriber.read().value[0].value for _ in range(count + 1)]
+                expect(kinds, [b"message"] * count + [answer])
+        finally:
+            cluster.stop()
+    print("a lagging subscriber gets its messages, and then its answer")
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
