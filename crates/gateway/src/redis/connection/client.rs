@@ -39,7 +39,7 @@ use super::receipts::Receipts;
 use super::session::{Admission, ReplyMode, Session, no_token};
 use crate::redis::Port;
 use crate::redis::execution::{
-    Answered, Charge, Executor, Group, Refusal, ServerState, TimeSlice, is_cut_off, loading, not_tried,
+    Answered, Charge, Executor, Group, Refusal, ServerState, TimeSlice, count_items, is_cut_off, loading, not_tried,
 };
 use crate::redis::inspection::{Batch, Killed, Listed, Monitor};
 use crate::redis::protocol::{Parser, ProtocolError};
@@ -180,15 +180,20 @@ impl Client {
 
     /// Serves the client until the connection ends.
     pub(super) async fn serve(mut self) -> io::Result<()> {
-        let served = self.serve_commands().await;
-        self.settle_receipts().await;
-        served
+        let long_work = self.executor.long_work.clone();
+        let serving = async move {
+            let served = self.serve_commands().await;
+            self.settle_receipts().await;
+            served
+        };
+        long_work.drive(serving).await.unwrap_or(Ok(()))
     }
 
     async fn serve_commands(&mut self) -> io::Result<()> {
         let shared = Arc::clone(&self.shared);
         let mut shutdown_signal = cancelled(&shared.shutdown);
         loop {
+            self.executor.long_work.end();
             let read = tokio::select! {
                 biased;
                 read = self.read() => read?,
@@ -402,6 +407,10 @@ impl Client {
 
     /// Executes all complete commands and sends the answers.
     async fn take_commands(&mut self) -> Result<KeepOpen, Disconnect> {
+        // A long command that is still arriving is no work yet.
+        if self.parser.awaited() <= self.buffer.len() {
+            self.executor.join_round(self.buffer.len()).await;
+        }
         let (mut group, mut bytes) = (std::mem::take(&mut self.group), 0);
         (self.executor.gave_up, self.time_slice) = (false, TimeSlice::begin());
         loop {
@@ -415,6 +424,7 @@ impl Client {
             };
             self.begun = None;
             bytes += length;
+            self.executor.long_work.begin_for(self.parser.count()).await;
             let parts = self.charge_parts();
             let refusal = parts.as_ref().and_then(|parts| parts.check().err());
             if let Some(admission) = self.next_command(length, refusal)
@@ -638,6 +648,7 @@ impl Client {
 
     /// Writes an answer. A list goes item by item as the client reads, because it may name one value many times.
     async fn write(&mut self, reply: Reply) -> io::Result<()> {
+        self.executor.long_work.begin_for(count_items(std::slice::from_ref(&reply))).await;
         let (mut next, mut lists) = (Some(reply), Vec::new());
         loop {
             match next {
@@ -816,6 +827,7 @@ impl Client {
             Ok(both) => both,
             Err(failure) => return self.write_counted(spec, failure.into(), Verb::Other, begun.elapsed()).await,
         };
+        self.executor.long_work.begin_for(commands.len()).await;
         let watches = std::mem::take(&mut self.session.watched);
         match self.executor.is_atomic(&self.shared, &commands, &watches).await {
             Ok(true) => {}

@@ -17,8 +17,10 @@ use super::budget::{Budget, Charge};
 use super::cluster::{self, Redirects};
 use super::cursors::Cursors;
 use super::frozen::IdempotencyKeys;
+use super::long_work::LongWork;
 use super::scripts::Scripts;
 use super::statistics::Statistics;
+use super::time_slice::Rounds;
 use crate::redis::Port;
 use crate::redis::inspection::{ClientList, Monitors, SlowLog};
 use crate::redis::pubsub::Hub;
@@ -41,6 +43,7 @@ pub(crate) struct ServerState {
     clients: ClientList,
     slow_log: SlowLog,
     monitors: Arc<Monitors>,
+    rounds: Rounds,
     begun: Instant,
 }
 
@@ -61,6 +64,7 @@ impl ServerState {
             clients: ClientList::default(),
             slow_log: SlowLog::default(),
             monitors: Arc::default(),
+            rounds: Rounds::new(),
             begun: Instant::now(),
         }
     }
@@ -117,6 +121,7 @@ pub(crate) struct Executor {
     pub(crate) protocol: Protocol,
     /// The number of nodes that have the client's last write, for `WAIT`.
     pub(super) copies: Option<u8>,
+    pub(crate) long_work: LongWork,
 }
 
 impl Executor {
@@ -133,6 +138,7 @@ impl Executor {
             access: Access { may_write: false, may_flush: false, prefixes: Vec::new() },
             protocol: Protocol::default(),
             copies: None,
+            long_work: LongWork::default(),
             port,
             peer,
             server,
@@ -159,6 +165,11 @@ impl Executor {
 
     pub(crate) fn monitors(&self) -> &Arc<Monitors> {
         &self.server.monitors
+    }
+
+    /// See [`Rounds::join`].
+    pub(crate) async fn join_round(&self, bytes: usize) {
+        self.server.rounds.join(bytes).await;
     }
 
     /// An empty charge against the node's budget.

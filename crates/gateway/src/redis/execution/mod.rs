@@ -20,7 +20,8 @@
 //! | `statistics` | the counters of `INFO`, since `CONFIG RESETSTAT` |
 //! | `cluster` | the map of hash slots for clients of Redis Cluster, and redirections |
 //! | `budget` | the memory for what commands build |
-//! | `time_slice` | shares a worker thread during long work |
+//! | `time_slice` | shares a worker thread among pipelines |
+//! | `long_work` | takes commands and replies with very many parts off that thread |
 
 mod blocking;
 mod budget;
@@ -35,6 +36,7 @@ mod group;
 mod info;
 mod listing;
 mod local_draft;
+mod long_work;
 mod multi;
 mod pipeline;
 mod scripts;
@@ -49,6 +51,7 @@ pub(crate) use executor::ServerState;
 pub(super) use group::{Answered, Group};
 pub(super) use info::REDIS_VERSION;
 use jumpgate_types::redis::{ErrorCode, Failure};
+pub(super) use long_work::count_items;
 pub(super) use time_slice::TimeSlice;
 
 const NOT_TRIED: &str = "the commands before this one got no answer in time";

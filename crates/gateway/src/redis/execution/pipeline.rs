@@ -13,7 +13,7 @@ use std::time::Duration;
 use jumpgate_commands::command::{ANSWER_BYTES_MAX, DataCommand, Fold};
 use jumpgate_commands::lane::{Client, Lane, Queued};
 use jumpgate_commands::released;
-use jumpgate_types::api::{Database, Error, Key, KeySpace};
+use jumpgate_types::api::{Database, Error, Key, KeySpace, Response};
 use jumpgate_types::base::{hash_slot, limits};
 use jumpgate_types::redis::{ErrorCode, Failure, Reply, Step};
 use rustc_hash::FxHashMap;
@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use super::budget::{Charge, FREE_BYTES, Refusal, SMALL_BYTES, own_bytes};
 use super::executor::Executor;
-use super::frozen;
+use super::{count_items, frozen};
 use crate::service::{Answer, Core};
 use crate::shared::clock::now;
 use crate::shared::{GRACE, Shared, wait};
@@ -370,6 +370,9 @@ impl Pipeline {
                     answer
                 }
             };
+            if let Ok(Response::Run(run)) = &answer {
+                executor.long_work.begin_for(count_items(&run.replies)).await;
+            }
             pause = pause.max(self.lanes[place].lane.on_answer(at, answer, numbering));
         }
         pause

@@ -2,8 +2,33 @@
 
 use std::time::{Duration, Instant};
 
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+
 /// How long one client may keep a worker. The shards run on the same threads.
 const SLICE_MAX: Duration = Duration::from_millis(2);
+/// The bytes of pipelines that a worker begins before it looks at its sockets and timers again: some tens of milliseconds.
+const ROUND_BYTES: usize = 256 << 10;
+/// Fewer bytes don't wait for a round, and more count no further.
+const PIPELINE_BYTES_MIN: usize = 2 << 10;
+const PIPELINE_BYTES_MAX: usize = 64 << 10;
+
+/// Spreads pipelines over the rounds of the workers. Otherwise acks and timers would wait behind those of all clients.
+pub(super) struct Rounds(Semaphore);
+
+impl Rounds {
+    pub(super) fn new() -> Self {
+        Self(Semaphore::new(ROUND_BYTES * Handle::try_current().map_or(1, |it| it.metrics().num_workers())))
+    }
+
+    /// Waits for a round that has room for so many `bytes` of commands.
+    pub(super) async fn join(&self, bytes: usize) {
+        if bytes >= PIPELINE_BYTES_MIN {
+            let _room = self.0.acquire_many(bytes.min(PIPELINE_BYTES_MAX) as u32).await;
+            tokio::task::yield_now().await;
+        }
+    }
+}
 
 /// The time since a task last let others run.
 pub(crate) struct TimeSlice(Instant);

@@ -118,6 +118,7 @@ impl Client {
         command: &DataCommand,
         registration: &mut Option<Registration>,
     ) -> io::Result<Result<T, Interruption>> {
+        self.executor.long_work.end();
         let registration = registration.get_or_insert_with(|| {
             self.session.listed.description().is_blocked = true;
             self.executor.register_as_blocked(command, self.shared.blocked.count(self.session.space))
