@@ -36,6 +36,7 @@ const MEMORY_BYTES_MIN: u64 = 1 << 20;
 
 /// No process may have more file descriptors.
 const CONNECTIONS_MAX: u64 = 1_000_000;
+const THREADS_MAX: u64 = 1024;
 
 pub(super) fn parse(
     file_name: &str,
@@ -192,6 +193,7 @@ fn limits(table: &Table<'_>) -> Result<LimitsConfig, ConfigError> {
         when_full: table.optional("when_full", |raw| values::choice(raw, &WHEN_FULL))?.unwrap_or_default(),
         evict_in_databases: evict_in_databases.unwrap_or_default(),
         connections: connections.map_or(default.connections, |number| number as usize),
+        threads: table.optional("threads", |raw| values::number(raw, 1..=THREADS_MAX))?.map(|number| number as usize),
     })
 }
 

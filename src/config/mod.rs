@@ -194,6 +194,8 @@ pub struct LimitsConfig {
     pub evict_in_databases: EvictInDatabases,
     /// The most simultaneous connections of clients.
     pub connections: usize,
+    /// The threads that serve clients and replicate; by default half as many as there are cores.
+    pub threads: Option<usize>,
 }
 
 /// `[security]`: files with secrets. None is required on loopback.
@@ -467,6 +469,7 @@ impl Default for LimitsConfig {
             when_full: WhenFull::default(),
             evict_in_databases: EvictInDatabases::default(),
             connections: 10_000,
+            threads: None,
         }
     }
 }

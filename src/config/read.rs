@@ -44,7 +44,7 @@ const TABLES: [(&str, &[&str]); 8] = [
         ],
     ),
     ("stream", &["transport", "certificate", "key", "authority"]),
-    ("limits", &["key", "value", "memory", "when_full", "evict_in_databases", "connections"]),
+    ("limits", &["key", "value", "memory", "when_full", "evict_in_databases", "connections", "threads"]),
     ("security", &["secret_file", "tls_cert", "tls_key", "tls_authority", "tokens_file"]),
     (
         NODE,

@@ -43,7 +43,7 @@ fn nodes_alone_make_a_configuration_with_the_documented_defaults() {
     assert_eq!(warnings, []);
     assert_eq!(config.cluster.name, "store");
     assert_eq!((config.cluster.replicas, config.replicas(), config.cluster.min_copies), (Replicas::Auto, 2, 2));
-    assert_eq!(config.cluster.partitions, 256);
+    assert_eq!((config.cluster.partitions, config.limits.threads), (256, None));
     let cluster = &config.cluster;
     let seconds = [cluster.sync_interval, cluster.replace_after, cluster.demote_after].map(|time| time.as_secs());
     assert_eq!(seconds, [10, 10, 30]);
@@ -59,6 +59,7 @@ fn nodes_alone_make_a_configuration_with_the_documented_defaults() {
         when_full: WhenFull::Refuse,
         evict_in_databases: EvictInDatabases::Expiring,
         connections: 10_000,
+        threads: None,
     };
     assert_eq!(config.limits, limits);
     assert_eq!(config.security, SecurityConfig::default());
@@ -102,6 +103,7 @@ fn every_setting_is_read() {
         when_full = "evict"
         evict_in_databases = "all"
         connections = 7
+        threads = 3
         [security]
         secret_file = "/run/secret"
         tls_cert = "{node}/cert.pem"
@@ -143,6 +145,7 @@ fn every_setting_is_read() {
         when_full: WhenFull::Evict,
         evict_in_databases: EvictInDatabases::All,
         connections: 7,
+        threads: Some(3),
     };
     assert_eq!(config.limits, limits);
     let security = &config.security;

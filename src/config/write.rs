@@ -66,6 +66,9 @@ fn write_to(out: &mut String, config: &Config) -> fmt::Result {
         setting(out, "evict_in_databases", scope, "keys with an expiry | all keys")?;
     }
     setting(out, "connections", config.limits.connections, "clients at once, on each node")?;
+    if let Some(threads) = config.limits.threads {
+        setting(out, "threads", threads, "that serve clients and replicate")?;
+    }
 
     write_security(out, config)?;
     writeln!(out, "\n# The nodes. Their order counts: add new ones at the end.")?;

@@ -29,6 +29,7 @@ mod startup_warnings;
 mod stdout;
 mod streams;
 mod tokens;
+mod workers;
 
 use std::io;
 use std::net::TcpListener;
@@ -53,7 +54,7 @@ use thiserror::Error;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tracing::{Level, debug, info, warn};
+use tracing::{Level, info, warn};
 
 use crate::config::{Address, Config, NodeConfig, Ports, Replicas, Transport};
 pub use crate::logging::LogFormat;
@@ -64,7 +65,11 @@ use crate::net::udp::PulseSocket;
 use crate::net::{Addresses, Counters};
 use crate::runtime::{Clock, ControlInput, Engine, EventSink, PulseThread, PulseTransport};
 
-/// The most waiting requests of one shard.
+/// A node has a shard for each worker thread, up to this number.
+const SHARDS_MAX: usize = 64;
+/// A shard has the limits of so many cores at most.
+const CORES_EACH_MAX: usize = 4;
+/// The most waiting requests for each core.
 const REQUESTS_MAX: usize = 16 << 10;
 /// The most uncommitted effects of one partition.
 const TAIL_EFFECTS_MAX: usize = 4096;
@@ -300,7 +305,7 @@ pub fn serve(config: Config, slot: Slot, insecure: bool, format: LogFormat) -> R
     open_files::warn_where_short(open_files::raise(), config.limits.connections, has_sentinel);
     let (out, _printed) = Lines::to_stdout();
     let sockets = Sockets::bind(&config, slot)?;
-    run(async move {
+    workers::run(workers::count(&config, 1), async move {
         let signal = stop_signal().map_err(ServerError::system("waiting for signals"))?;
         let leaders = LeaderLines::to(out, format);
         let events: EventSink = Arc::new(move |event, options| leaders.tell(event, options));
@@ -415,7 +420,7 @@ pub fn dev(
         node.redis_sentinel = sockets.redis_sentinel_port().map(loopback);
     }
     change(&mut config)?;
-    run(async move {
+    workers::run(workers::count(&config, nodes.into()), async move {
         let signal = stop_signal().map_err(ServerError::system("waiting for signals"))?;
         let leaders = Arc::new(LeaderLines::to(out.clone(), format));
         let mut servers = Vec::new();
@@ -462,7 +467,8 @@ fn trust(
 
 /// The core's options from the configuration.
 fn options(config: &Config, slot: Slot) -> Options {
-    let shards = std::thread::available_parallelism().map_or(1, std::num::NonZero::get).min(64) as u16;
+    let shards = tokio::runtime::Handle::current().metrics().num_workers().min(SHARDS_MAX);
+    let cores_each = workers::cores().min(SHARDS_MAX).div_ceil(shards).min(CORES_EACH_MAX);
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Options {
         cluster_name: config.cluster.name.clone(),
@@ -482,17 +488,17 @@ fn options(config: &Config, slot: Slot) -> Options {
         timing: config.timing.timing(),
         timing_adapts: !config.timing.is_fixed(),
         followers: config.gateway.followers,
-        shards: shards.min(config.cluster.partitions),
+        shards: (shards as u16).min(config.cluster.partitions),
         value_bytes_max: config.limits.value_bytes.min(limits::VALUE_BYTES_MAX),
         key_bytes_max: config.limits.key_bytes.min(limits::KEY_BYTES_MAX),
         memory_bytes_max: config.limits.memory_bytes,
         when_full: config.limits.when_full,
         evict_in_databases: config.limits.evict_in_databases,
-        requests_max: REQUESTS_MAX,
+        requests_max: REQUESTS_MAX * cores_each,
         tail_effects_max: TAIL_EFFECTS_MAX,
         filling_bytes_max: FILLING_BYTES_MAX,
         moving_bytes_per_second: MOVING_BYTES_PER_SECOND,
-        feed_effects_max: limits::FEED_EFFECTS_MAX,
+        feed_effects_max: limits::FEED_EFFECTS_MAX * cores_each,
         unix_micros_at_zero: since_epoch.as_micros() as u64,
         seed: rand::random(),
     }
@@ -571,21 +577,6 @@ fn guarantee(config: &Config) -> String {
         0 => format!("1 copy of each value on {nodes} node(s): no node may be lost"),
         survived => format!("{copies} copies of each value on {nodes} nodes: any {survived} may vanish at once"),
     }
-}
-
-/// Runs a server on its runtime. Huge pages are switched off: the kernel clears 2 MiB when one is first touched,
-/// which can take milliseconds while a shard's lock is held.
-fn run(server: impl Future<Output = Result<(), ServerError>>) -> Result<(), ServerError> {
-    #[cfg(target_os = "linux")]
-    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
-        debug!("huge pages stay on: {error}");
-    }
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-    let runtime = runtime.map_err(ServerError::system("starting the runtime"))?;
-    let result = runtime.block_on(server);
-    // An unresponsive name server may block a thread for longer than a container has to stop.
-    runtime.shutdown_background();
-    result
 }
 
 /// Waits for a SIGINT or SIGTERM that comes after this call. A server calls it before it starts, because the first process of a

@@ -212,7 +212,7 @@ pub struct Start {
     pub program: Option<PathBuf>,
     /// The program that starts it, with arguments; empty to start it directly.
     pub prefix: Vec<String>,
-    /// Its environment. It has no other variables.
+    /// Its environment. It has no other variables, but for its number of threads.
     pub environment: Vec<(String, String)>,
 }
 
@@ -289,6 +289,8 @@ impl Cluster {
         let mut command = Command::new(words.next().expect("there is a program"));
         command.args(words);
         let mut command = clean(command, &arguments);
+        // On a small machine all nodes would have one worker. Earlier releases know this variable, too.
+        command.env("TOKIO_WORKER_THREADS", (1 + node % 2).to_string());
         command.envs(environment.iter().map(|(name, value)| (name, value)));
         command
     }

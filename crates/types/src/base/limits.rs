@@ -49,7 +49,7 @@ pub const PAGE_ITEMS_MAX: usize = 10_000;
 pub const PAGE_BYTES_MAX: usize = 2 << 20;
 /// The size of all pages that a node gathers at the same time. Further ones wait.
 pub const PAGES_BYTES_MAX: usize = 8 << 20;
-/// Committed effects that a shard keeps for returning viewers.
+/// Committed effects that a shard keeps for returning viewers, for each of its cores.
 pub const FEED_EFFECTS_MAX: usize = 1 << 16;
 /// Their size in bytes.
 pub const FEED_BYTES_MAX: usize = 32 << 20;

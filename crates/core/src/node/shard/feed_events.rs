@@ -70,9 +70,10 @@ impl ShardCore {
     fn bound_rings(&mut self, now: Instant, index: usize) {
         let has_viewers = self.source.expects_viewers(now) || !self.publisher.source().is_empty();
         let effects_max = self.options.feed_effects_max;
+        let cores = effects_max.div_ceil(limits::FEED_EFFECTS_MAX).max(1);
         let effects_max = if has_viewers { effects_max } else { effects_max.min(UNSEEN_EFFECTS_MAX) };
         let memory = self.options.memory_bytes_max / u64::from(self.options.shards);
-        let bytes_max = (limits::FEED_BYTES_MAX as u64).min(memory / MEMORY_PART);
+        let bytes_max = ((cores * limits::FEED_BYTES_MAX) as u64).min(memory / MEMORY_PART);
         let is_busy = |ring: &Ring| {
             // A single large value is no reason to drop the newest effect before the oldest.
             has_viewers && ring.held() > 1 && (ring.held() > effects_max / 2 || ring.bytes() as u64 > bytes_max / 2)

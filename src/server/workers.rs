@@ -1,0 +1,56 @@
+//! The worker threads of a process: how many there are, and the runtime that has them.
+
+use std::num::NonZero;
+
+use tokio::runtime::Builder;
+
+use super::ServerError;
+use crate::config::Config;
+
+/// The number of workers of a process with so many `nodes`.
+pub(super) fn count(config: &Config, nodes: usize) -> usize {
+    let of_tokio = || Some(std::env::var("TOKIO_WORKER_THREADS").ok()?.parse::<NonZero<usize>>().ok()?.get());
+    config.limits.threads.or_else(of_tokio).unwrap_or_else(|| by_default(cores(), nodes))
+}
+
+/// The cores that this process may use.
+pub(super) fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, NonZero::get)
+}
+
+/// Half of the cores for a node. The others are for the kernel's network code, the pulse and scripts.
+fn by_default(cores: usize, nodes: usize) -> usize {
+    (cores * nodes / 2).clamp(1, cores)
+}
+
+/// Runs `server` on so many workers. A single one takes its tasks in the order in which they became ready, and no request
+/// changes threads.
+///
+/// Huge pages are switched off: the kernel clears 2 MiB when one is first touched, which can take milliseconds while a
+/// shard's lock is held.
+pub(super) fn run(workers: usize, server: impl Future<Output = Result<(), ServerError>>) -> Result<(), ServerError> {
+    #[cfg(target_os = "linux")]
+    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
+        tracing::debug!("huge pages stay on: {error}");
+    }
+    let runtime = match workers {
+        1 => Builder::new_current_thread().enable_all().build(),
+        _ => Builder::new_multi_thread().worker_threads(workers).enable_all().build(),
+    };
+    let runtime = runtime.map_err(ServerError::system("starting the runtime"))?;
+    let result = runtime.block_on(server);
+    // An unresponsive name server may block a thread for longer than a container has to stop.
+    runtime.shutdown_background();
+    result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_takes_half_of_the_cores_and_a_dev_cluster_all() {
+        assert_eq!([1, 2, 3, 4, 16].map(|cores| by_default(cores, 1)), [1, 1, 1, 2, 8]);
+        assert_eq!([1, 2, 16].map(|cores| by_default(cores, 3)), [1, 2, 16]);
+    }
+}
