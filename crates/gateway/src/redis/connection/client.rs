@@ -827,7 +827,7 @@ impl Client {
             Ok(both) => both,
             Err(failure) => return self.write_counted(spec, failure.into(), Verb::Other, begun.elapsed()).await,
         };
-        self.executor.long_work.begin_for(commands.len()).await;
+        self.executor.long_work.begin_for(commands.iter().map(parts_of).sum()).await;
         let watches = std::mem::take(&mut self.session.watched);
         match self.executor.is_atomic(&self.shared, &commands, &watches).await {
             Ok(true) => {}
@@ -857,10 +857,13 @@ impl Client {
         self.begin_list(commands.len());
         let mut group = Group::default();
         for (spec, command) in specs.into_iter().zip(commands) {
-            if !matches!(&command, Command::Data(command) if group.may_go_with(command)) {
+            let may_join = matches!(&command, Command::Data(command) if group.may_go_with(command));
+            if !may_join || group.len() >= GROUP_PARTS_MAX {
                 self.run_group(&mut group).await?;
+                self.executor.long_work.end();
                 self.time_slice.maybe_yield().await;
             }
+            self.executor.long_work.begin_for(parts_of(&command)).await;
             let alone = match command {
                 Command::Data(it) if !self.executor.gave_up => {
                     group.add(&*self.shared.core, &self.executor, it).map(Command::Data)
@@ -918,6 +921,11 @@ impl Client {
 /// polls it only after a wake-up.
 pub(super) fn cancelled(token: &CancellationToken) -> FuturesUnordered<WaitForCancellationFuture<'_>> {
     [token.cancelled()].into_iter().collect()
+}
+
+/// The work of a queued command, in arguments.
+fn parts_of(command: &Command) -> usize {
+    if let Command::Data(command) = command { command.args().count() } else { 1 }
 }
 
 /// Answers that count alike in the metrics.
