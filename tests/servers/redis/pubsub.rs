@@ -164,6 +164,24 @@ async fn a_subscriber_that_does_not_read_is_cut_off_and_slows_no_other() {
 }
 
 #[tokio::test]
+async fn many_subscriptions_end_in_steps_which_spare_those_made_after_a_reset() {
+    let served = Served::new().await;
+    let [mut client, mut publisher] = [served.connect().await, served.connect().await];
+    let names: Vec<String> = (0..5500).map(|nth| format!("c{nth:04}")).collect();
+    let words: Vec<&[u8]> =
+        ["SUBSCRIBE"].into_iter().chain(names.iter().map(String::as_str)).map(str::as_bytes).collect();
+    client.send_words(&words).await;
+    for (nth, name) in names.iter().enumerate() {
+        assert_eq!(client.answer().await, format!("[\"subscribe\", \"{name}\", :{}]", nth + 1));
+    }
+    assert_eq!(client.ask("RESET").await, "RESET");
+    subscribe(&mut client, "SUBSCRIBE c5499").await;
+    until(async || publisher.ask("PUBSUB CHANNELS").await == list("c5499")).await;
+    publisher.ask("PUBLISH c5499 1").await;
+    expect(&mut client, &["message c5499 1"]).await;
+}
+
+#[tokio::test]
 async fn a_run_that_is_applied_in_slices_has_each_event_once() {
     let served = three_nodes().await;
     let (mut subscriber, mut writer) = (served.connect_standalone(0).await, served.connect_standalone(1).await);

@@ -4,7 +4,7 @@
 //! wait. So what reached the node before a change is delivered by the earlier subscriptions.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
 
 use jumpgate_commands::topics::Topics;
@@ -30,9 +30,10 @@ const SUBSCRIPTION_BYTES: usize = 224;
 pub(crate) struct Hub {
     state: Mutex<State>,
     dispatcher: Once,
+    numbers: AtomicU64,
 }
 
-/// Mailboxes by the numbers of their clients.
+/// Mailboxes by the numbers of their subscribers.
 type Mailboxes = BTreeMap<u64, Arc<Mailbox>>;
 
 #[derive(Default)]
@@ -51,7 +52,7 @@ struct State {
 
 impl Default for Hub {
     fn default() -> Self {
-        Self { state: Mutex::default(), dispatcher: Once::new() }
+        Self { state: Mutex::default(), dispatcher: Once::new(), numbers: AtomicU64::new(0) }
     }
 }
 
@@ -70,11 +71,16 @@ impl Hub {
         }
     }
 
-    /// Adds subscriptions that `client` doesn't have yet. Returns what must be live for them.
+    /// The number for a new subscriber.
+    pub(super) fn next_number(&self) -> u64 {
+        self.numbers.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Adds subscriptions that `subscriber` doesn't have yet. Returns what must be live for them.
     pub(super) fn add(
         self: &Arc<Self>,
         shared: &Arc<Shared>,
-        (client, mailbox): (u64, &Arc<Mailbox>),
+        (subscriber, mailbox): (u64, &Arc<Mailbox>),
         kind: TopicKind,
         names: &[Blob],
     ) -> Result<Coverage, Failure> {
@@ -84,20 +90,20 @@ impl Hub {
         if state.subscription_bytes + bytes > SUBSCRIPTION_BYTES_MAX {
             return Err(Failure::generic("this node has as many subscriptions as it can; use another, or a pattern"));
         }
-        state.mailboxes.insert(client, Arc::clone(mailbox));
+        state.mailboxes.insert(subscriber, Arc::clone(mailbox));
         let covering = state.covering;
-        let counts = names.iter().map(|name| state.change(shared, client, Some(mailbox), kind, name)).collect();
+        let counts = names.iter().map(|name| state.change(shared, subscriber, Some(mailbox), kind, name)).collect();
         state.tell(&*shared.core, counts);
         Ok(if state.covering > covering && state.wants_key_events() { Coverage::KeyEvents } else { Coverage::Messages })
     }
 
-    /// Removes subscriptions that `client` has. If `is_last`, it has no others.
-    pub(super) fn remove(&self, shared: &Shared, client: u64, kind: TopicKind, names: &[Blob], is_last: bool) {
+    /// Removes subscriptions that `subscriber` has. If `is_last`, it has no others.
+    pub(super) fn remove(&self, shared: &Shared, subscriber: u64, kind: TopicKind, names: &[Blob], is_last: bool) {
         let mut state = self.dispatched(shared);
         if is_last {
-            state.mailboxes.remove(&client);
+            state.mailboxes.remove(&subscriber);
         }
-        let counts = names.iter().map(|name| state.change(shared, client, None, kind, name)).collect();
+        let counts = names.iter().map(|name| state.change(shared, subscriber, None, kind, name)).collect();
         state.tell(&*shared.core, counts);
     }
 
@@ -142,7 +148,7 @@ impl State {
     fn change(
         &mut self,
         shared: &Shared,
-        client: u64,
+        subscriber: u64,
         mailbox: Option<&Arc<Mailbox>>,
         kind: TopicKind,
         name: &Blob,
@@ -150,11 +156,11 @@ impl State {
         let subscribers = self.topics[kind].entry(name.clone()).or_default();
         let gauge = &shared.options.traffic.redis.pubsub.subscriptions;
         let step = if let Some(mailbox) = mailbox {
-            subscribers.insert(client, Arc::clone(mailbox));
+            subscribers.insert(subscriber, Arc::clone(mailbox));
             gauge.add();
             usize::saturating_add
         } else {
-            subscribers.remove(&client);
+            subscribers.remove(&subscriber);
             gauge.remove();
             usize::saturating_sub
         };

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::task::Waker;
+use std::time::Duration;
 
 use jumpgate_commands::lane::TIMEOUT;
 use jumpgate_commands::pubsub::SubscriptionChange;
@@ -9,7 +10,7 @@ use jumpgate_commands::topics::Topics;
 use jumpgate_types::api::KeySpace;
 use jumpgate_types::base::Blob;
 use jumpgate_types::redis::{ErrorCode, Failure, Reply, TopicKind};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::hub::Hub;
 use super::mailbox::{Cut, Letter, Mailbox};
@@ -17,21 +18,25 @@ use crate::redis::Port;
 use crate::shared::Shared;
 use crate::shared::waiting_clients::Counted;
 
+/// Subscriptions change in steps of so many, with a pause between them. Each step holds a worker of every node.
+const STEP_NAMES: usize = 1000;
+const STEP_PAUSE: Duration = Duration::from_millis(1);
+
 /// A client that subscribes, or has done so.
 pub(crate) struct Subscriber {
     shared: Arc<Shared>,
     hub: Arc<Hub>,
-    /// The client's number on this node.
-    client: u64,
+    /// Its number in the hub. After `RESET` a client gets a new one, because its old subscriptions may still be ending.
+    number: u64,
     mailbox: Arc<Mailbox>,
     topics: Topics<()>,
     _counted: Counted,
 }
 
 impl Subscriber {
-    pub(crate) fn new(shared: Arc<Shared>, hub: Arc<Hub>, client: u64, port: Port, space: KeySpace) -> Self {
-        let _counted = shared.subscribers.count(space);
-        Self { shared, hub, client, mailbox: Arc::new(Mailbox::new(port)), topics: Topics::default(), _counted }
+    pub(crate) fn new(shared: Arc<Shared>, hub: Arc<Hub>, port: Port, space: KeySpace) -> Self {
+        let (_counted, number) = (shared.subscribers.count(space), hub.next_number());
+        Self { shared, hub, number, mailbox: Arc::new(Mailbox::new(port)), topics: Topics::default(), _counted }
     }
 
     /// The number of its subscriptions, by [`TopicKind`].
@@ -53,20 +58,30 @@ impl Subscriber {
             (false, TopicKind::Pattern) => "punsubscribe",
             (false, TopicKind::ShardChannel) => "sunsubscribe",
         };
-        let (mut changed, mut replies) = (Vec::new(), Vec::new());
-        for name in names {
-            if self.set(kind, &name, subscribes) {
-                changed.push(name.clone());
+        let (mut replies, mut added) = (Vec::new(), Vec::new());
+        for (nth, step) in names.chunks(STEP_NAMES).enumerate() {
+            if nth > 0 {
+                sleep(STEP_PAUSE).await;
             }
-            replies.push(self.confirmation(word, kind, Reply::Text(name)));
+            let mut changed = Vec::new();
+            for name in step {
+                if self.set(kind, name, subscribes) {
+                    changed.push(name.clone());
+                }
+                replies.push(self.confirmation(word, kind, Reply::Text(name.clone())));
+            }
+            if changed.is_empty() {
+                continue;
+            }
+            if !subscribes {
+                self.hub.remove(&self.shared, self.number, kind, &changed, self.topics.is_empty());
+            } else if let Err(failure) = self.begin(kind, changed, &mut added).await {
+                self.undo(kind, &added).await;
+                return Err(failure);
+            }
         }
         if replies.is_empty() {
             replies.push(self.confirmation(word, kind, Reply::Null));
-        }
-        if subscribes && !changed.is_empty() {
-            self.begin(kind, &changed).await?;
-        } else if !changed.is_empty() {
-            self.hub.remove(&self.shared, self.client, kind, &changed, self.topics.is_empty());
         }
         Ok(replies)
     }
@@ -96,19 +111,25 @@ impl Subscriber {
         self.mailbox.take()
     }
 
-    /// Registers new subscriptions, and waits until no message for them is missed. If that fails, they are undone.
-    async fn begin(&mut self, kind: TopicKind, names: &[Blob]) -> Result<(), Failure> {
-        let added = self.hub.add(&self.shared, (self.client, &self.mailbox), kind, names);
-        if let (Ok(coverage), Some(deliveries)) = (&added, self.shared.core.deliveries())
-            && timeout(TIMEOUT, deliveries.until_live(*coverage)).await.is_ok()
-        {
-            return Ok(());
+    /// Registers new subscriptions and moves them to `added`. Then it waits until no message for them is missed.
+    async fn begin(&mut self, kind: TopicKind, mut names: Vec<Blob>, added: &mut Vec<Blob>) -> Result<(), Failure> {
+        let coverage = self.hub.add(&self.shared, (self.number, &self.mailbox), kind, &names);
+        let coverage = coverage.inspect_err(|_| names.iter().for_each(|name| _ = self.set(kind, name, false)))?;
+        added.append(&mut names);
+        match self.shared.core.deliveries() {
+            Some(deliveries) if timeout(TIMEOUT, deliveries.until_live(coverage)).await.is_ok() => Ok(()),
+            _ => Err(Failure::new(ErrorCode::Unavailable, "not every node has confirmed that it sends its messages")),
         }
-        names.iter().for_each(|name| _ = self.set(kind, name, false));
-        added?;
-        self.hub.remove(&self.shared, self.client, kind, names, self.topics.is_empty());
+    }
+
+    /// Ends the subscriptions that a failed command has `added`, and drops their messages.
+    async fn undo(&mut self, kind: TopicKind, added: &[Blob]) {
+        for step in added.chunks(STEP_NAMES) {
+            step.iter().for_each(|name| _ = self.set(kind, name, false));
+            self.hub.remove(&self.shared, self.number, kind, step, self.topics.is_empty());
+            sleep(STEP_PAUSE).await;
+        }
         self.mailbox.retain(|letter| self.topics[letter.kind].contains_key(&letter.topic));
-        Err(Failure::new(ErrorCode::Unavailable, "not every node has confirmed that it sends its messages"))
     }
 
     /// Adds or removes a name. Returns whether that is a change.
@@ -142,9 +163,24 @@ impl Drop for Subscriber {
         if !self.topics.is_empty() {
             counts.subscribers.remove();
         }
-        for kind in TopicKind::ALL.into_iter().filter(|kind| !self.topics[*kind].is_empty()) {
-            let names: Vec<Blob> = self.topics[kind].keys().cloned().collect();
-            self.hub.remove(&self.shared, self.client, kind, &names, true);
+        for kind in TopicKind::ALL {
+            let (shared, hub, number) = (Arc::clone(&self.shared), Arc::clone(&self.hub), self.number);
+            let mut names = std::mem::take(&mut self.topics[kind]).into_keys();
+            // Returns whether names are left.
+            let mut step = move || {
+                let some: Vec<Blob> = names.by_ref().take(STEP_NAMES).collect();
+                if !some.is_empty() {
+                    hub.remove(&shared, number, kind, &some, true);
+                }
+                names.len() > 0
+            };
+            if step() {
+                tokio::spawn(async move {
+                    while step() {
+                        sleep(STEP_PAUSE).await;
+                    }
+                });
+            }
         }
     }
 }

@@ -82,13 +82,7 @@ impl Client {
         }
         let subscriber = self.subscriber.get_or_insert_with(|| {
             let (shared, executor) = (Arc::clone(&self.shared), &self.executor);
-            Box::new(Subscriber::new(
-                shared,
-                Arc::clone(executor.hub()),
-                executor.client,
-                executor.port,
-                self.session.space,
-            ))
+            Box::new(Subscriber::new(shared, Arc::clone(executor.hub()), executor.port, self.session.space))
         });
         Box::pin(subscriber.change(change)).await
     }
