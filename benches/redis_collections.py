@@ -9,6 +9,8 @@ costs    One command among a thousand members and among N (ten million, which ne
 memory   Resident memory for each copy of N (a million) small hashes, or members of one collection. Each load has new servers.
 suite    The default tests of redis-benchmark, at the primary.
 waiters  The time from a push to the answer of a client in BRPOP, and the cost at rest, with one waiter and with N (10,000).
+latency  SETs of 100,000 random keys at half of the highest rate: alone, while a hash of N (a million) members is deleted, and
+         from the death of the backup until a new copy of such a hash is filled.
 largest  The time of an RPUSH of 64 MiB, and of LRANGE 0 -1 with N (a million) jobs of 200 bytes.
 
 Needs redis-server and redis-tools (Debian).
@@ -255,6 +257,44 @@ def waiters(options):
                 print(f"| {store.name} | {count:,} | {at_rest * 100:.1f} | {times} |", flush=True)
 
 
+def latency(options):
+    count = options.members or 1_000_000
+    print("| store | beside | SETs a second | median µs | p99 | p99 in medians | longest |\n|---|---|--:|--:|--:|--:|--:|")
+    with contextlib.ExitStack() as stack:
+        for store in start(stack, options.jumpgate):
+            words = [options.jumpgate, "bench", "--redis", f"redis://127.0.0.1:{store.port}", *["--wait"] * (store.name == "Redis")]
+            words += ["--keys", "100000", "--read", "0", "--unprepared", "--json"]
+            begin = lambda *more: subprocess.Popen([*words, *more], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
+            report = lambda bench: json.loads(bench.communicate()[0])["all"]
+            half = round(report(begin("--duration", "5s"))["per_second"] / 2)
+            fill = lambda: send(store, filling(b"HSET", b"large", count, lambda nth: [member(nth), score(nth)]), depth=4)
+
+            def show(beside, act, before=lambda: None, rounds=options.rounds):
+                reports = []
+                for _ in range(rounds):
+                    before()
+                    bench = begin("--rate", str(half), "--duration", "10m")
+                    time.sleep(0.5)
+                    act()
+                    bench.send_signal(signal.SIGINT)
+                    reports.append(report(bench))
+                median, p99, longest = (statistics.median(it[name] for it in reports) for name in ("p50_us", "p99_us", "longest_us"))
+                print(f"| {store.name} | {beside} | {half:,} | {median:.0f} | {p99:.0f} | {p99 / median:.1f} | {longest:.0f} |", flush=True)
+
+            show("nothing", lambda: time.sleep(3))
+            show("`UNLINK`", lambda: (milliseconds(store, b"UNLINK", b"large"), time.sleep(3)), fill)
+            if store.name == "jumpgate":
+                show("a new copy", lambda: replace_backup(store), fill, rounds=1)
+
+
+def replace_backup(store):
+    """Kills the backup of database 0, and waits until another node has a copy."""
+    locate = lambda: json.loads(get(store.port - 60, "/v1/db/0/locate/any"))
+    [backup] = set(locate()["in_sync"]) - {locate()["primary"]}
+    store.servers[int(backup[1:]) - 1].kill()
+    wait_until(lambda: len(set(locate()["in_sync"]) - {backup}) == COPIES, "the new copy")
+
+
 def largest(options):
     count = options.members or 1_000_000
     print(f"| store | RPUSH of 64 MiB in jobs of 200 bytes, ms | LRANGE of {count:,} such jobs |\n|---|--:|--:|")
@@ -271,7 +311,7 @@ def largest(options):
                 print(f"| {store.name} | {pushed:.0f} | {(time.monotonic() - began) * 1000:.0f} |", flush=True)
 
 
-LOADS = {"costs": costs, "memory": memory, "suite": suite, "waiters": waiters, "largest": largest}
+LOADS = {"costs": costs, "memory": memory, "suite": suite, "waiters": waiters, "latency": latency, "largest": largest}
 
 
 def main():

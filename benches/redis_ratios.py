@@ -133,8 +133,9 @@ def main():
         ways = [
             ("cluster client", spread, clusters),
             ("at the database's primary", at_primary, singles),
-            ("at another node", at(nodes, port + 60 + first % 3 + 1), singles),
-            ("plain client at the cluster port", at(nodes, port + 40 + leader), singles),
+            # The leader reads its own backup.
+            ("at another node", at(nodes, port + 60 + min({1, 2, 3} - {first, leader})), singles),
+            ("plain client at a follower's cluster port", at(nodes, port + 40 + leader % 3 + 1), singles),
         ]
         http = ("HTTP", Target(nodes, None, ["--url", f"http://127.0.0.1:{port + leader}"]), clusters)
         table = [(name, load, depth, ways + [http] * (depth == 1)) for depth in DEPTHS for name, load in [("GET", loads.get), ("SET", loads.set)]]
