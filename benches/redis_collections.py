@@ -10,7 +10,7 @@ memory   Resident memory for each copy of N (a million) small hashes, or members
 suite    The default tests of redis-benchmark, at the primary.
 waiters  The time from a push to the answer of a client in BRPOP, and the cost at rest, with one waiter and with N (10,000).
 latency  SETs of 100,000 random keys at half of the highest rate: alone, while a hash of N (a million) members is deleted, and
-         from the death of the backup until a new copy of such a hash is filled.
+         while a new copy of such a hash is filled, after the backup was declared down.
 largest  The time of an RPUSH of 64 MiB, and of LRANGE 0 -1 with N (a million) jobs of 200 bytes.
 
 Needs redis-server and redis-tools (Debian).
@@ -284,15 +284,19 @@ def latency(options):
             show("nothing", lambda: time.sleep(3))
             show("`UNLINK`", lambda: (milliseconds(store, b"UNLINK", b"large"), time.sleep(3)), fill)
             if store.name == "jumpgate":
-                show("a new copy", lambda: replace_backup(store), fill, rounds=1)
+                is_filled = lambda: len(locate(store)["in_sync"]) == COPIES
+                show("a new copy", lambda: wait_until(is_filled, "the new copy"), lambda: (fill(), kill_backup(store)), rounds=1)
 
 
-def replace_backup(store):
-    """Kills the backup of database 0, and waits until another node has a copy."""
-    locate = lambda: json.loads(get(store.port - 60, "/v1/db/0/locate/any"))
-    [backup] = set(locate()["in_sync"]) - {locate()["primary"]}
+def locate(store):
+    return json.loads(get(store.port - 60, "/v1/db/0/locate/any"))
+
+
+def kill_backup(store):
+    """Kills the backup of database 0, and waits until it has left the in-sync set."""
+    [backup] = set(locate(store)["in_sync"]) - {locate(store)["primary"]}
     store.servers[int(backup[1:]) - 1].kill()
-    wait_until(lambda: len(set(locate()["in_sync"]) - {backup}) == COPIES, "the new copy")
+    wait_until(lambda: backup not in locate(store)["in_sync"], "the backup's death")
 
 
 def largest(options):
