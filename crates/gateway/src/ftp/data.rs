@@ -10,12 +10,12 @@ use rustls::ServerConfig;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::timeout;
-use tokio_rustls::{TlsAcceptor, TlsStream};
 use tokio_util::either::Either;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::command::Reply;
 use crate::shared::tls::Socket;
+use crate::shared::tls_handshake::handshake;
 
 /// How long a client may take to connect.
 const WAIT: Duration = Duration::from_secs(15);
@@ -72,8 +72,7 @@ async fn accept(listener: TcpListener, peer: IpAddr) -> io::Result<TcpStream> {
 
 /// Adds TLS to the connection.
 pub(super) async fn secure(stream: TcpStream, config: &Arc<ServerConfig>, time: Duration) -> io::Result<Socket> {
-    let accepted = timeout(time, TlsAcceptor::from(Arc::clone(config)).accept(stream)).await??;
-    Ok(Either::Right(Box::new(TlsStream::Server(accepted))))
+    Ok(Either::Right(timeout(time, handshake(stream, Arc::clone(config))).await??))
 }
 
 /// An open data connection. A drop before [`DataConnection::end`] resets it, because the client must not take the received part

@@ -7,6 +7,7 @@
 //! | `connection` | an accepted connection, and its place within the connection limit |
 //! | `subnets` | tells clients of the nodes' own network from those that come through a published port |
 //! | `tls` | the gateway's certificate, and TLS beside a plain protocol on one port |
+//! | `tls_handshake` | makes the signatures of handshakes on other threads |
 //! | `guard` | the valid tokens, and the rate limit for unknown ones |
 //! | `password_checks` | passwords that wait for their slow hash, and the results |
 //! | `memory`, `pages` | memory limits: for bytes in transit, and for pages of listings |
@@ -26,6 +27,7 @@ mod password_checks;
 mod submit;
 pub(crate) mod subnets;
 pub(crate) mod tls;
+pub(crate) mod tls_handshake;
 pub(crate) mod waiting_clients;
 
 use std::sync::{Arc, Mutex};

@@ -22,10 +22,11 @@ use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 use thiserror::Error;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
-use tokio_rustls::{TlsAcceptor, TlsStream};
+use tokio_rustls::TlsStream;
 use tokio_util::either::Either;
 
 use super::connection::refuse;
+use super::tls_handshake::handshake;
 
 /// A client's connection, with or without TLS.
 pub(crate) type Socket = Either<TcpStream, Box<TlsStream<TcpStream>>>;
@@ -201,9 +202,9 @@ pub(crate) async fn accept(
     if first == [HANDSHAKE] {
         let identity = tls.identity();
         let server = if accept_options.has_alpn { Arc::clone(&identity.server) } else { Arc::new(identity.server()) };
-        let (acceptor, deadline) = (TlsAcceptor::from(server), deadline.min(Instant::now() + HANDSHAKE_TIMEOUT));
-        return match timeout_at(deadline, acceptor.accept(stream)).await {
-            Ok(Ok(stream)) => Some(Socket::Right(Box::new(TlsStream::Server(stream)))),
+        let deadline = deadline.min(Instant::now() + HANDSHAKE_TIMEOUT);
+        return match timeout_at(deadline, Box::pin(handshake(stream, server))).await {
+            Ok(Ok(stream)) => Some(Socket::Right(stream)),
             Ok(Err(error)) => {
                 tracing::debug!(%peer, %error, "a TLS handshake failed");
                 None
