@@ -165,7 +165,8 @@ async fn a_subscriber_that_does_not_read_is_cut_off_and_slows_no_other() {
 
 #[tokio::test]
 async fn many_subscriptions_end_in_steps_which_spare_those_made_after_a_reset() {
-    let served = Served::new().await;
+    let options = GatewayOptions::default();
+    let (traffic, served) = (Arc::clone(&options.traffic), Served::start(options).await);
     let [mut client, mut publisher] = [served.connect().await, served.connect().await];
     let names: Vec<String> = (0..5500).map(|nth| format!("c{nth:04}")).collect();
     let words: Vec<&[u8]> =
@@ -174,11 +175,14 @@ async fn many_subscriptions_end_in_steps_which_spare_those_made_after_a_reset() 
     for (nth, name) in names.iter().enumerate() {
         assert_eq!(client.answer().await, format!("[\"subscribe\", \"{name}\", :{}]", nth + 1));
     }
-    assert_eq!(client.ask("RESET").await, "RESET");
+    client.send_raw(b"RESET\r\nPUBLISH c5498 late\r\n").await;
+    assert_eq!(client.answer().await, "RESET");
+    assert!(client.answer().await.starts_with(':'));
     subscribe(&mut client, "SUBSCRIBE c5499").await;
     until(async || publisher.ask("PUBSUB CHANNELS").await == list("c5499")).await;
     publisher.ask("PUBLISH c5499 1").await;
     expect(&mut client, &["message c5499 1"]).await;
+    assert!(traffic.redis.pubsub.messages.value() <= 1, "a message was kept for the ended subscriptions");
 }
 
 #[tokio::test]

@@ -197,8 +197,9 @@ impl State {
         let message = Arc::new(Posted::new(message, key.cloned(), receivers, &self.posted_bytes));
         for (kind, topic, mailboxes) in topics {
             for mailbox in mailboxes.values().filter(|mailbox| port.is_none_or(|port| port == mailbox.port)) {
-                mailbox.post(Letter { kind, topic: topic.clone(), message: Arc::clone(&message) });
-                counts.messages.add();
+                if mailbox.post(Letter { kind, topic: topic.clone(), message: Arc::clone(&message) }) {
+                    counts.messages.add();
+                }
             }
         }
         drop(message);

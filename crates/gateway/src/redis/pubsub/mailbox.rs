@@ -79,6 +79,8 @@ pub(crate) enum Cut {
     TooSlow,
     #[error("this node may have missed messages")]
     Gap,
+    #[error("the subscriber has left")]
+    Left,
 }
 
 /// The queue of one subscriber.
@@ -101,11 +103,11 @@ impl Mailbox {
         Self { port, queue: Mutex::default(), waker: AtomicWaker::new() }
     }
 
-    /// Adds a message, or closes the mailbox if it is full.
-    pub(super) fn post(&self, letter: Letter) {
+    /// Adds a message, or closes the mailbox if it is full. Returns whether it was open.
+    pub(super) fn post(&self, letter: Letter) -> bool {
         let mut queue = self.lock();
         if queue.cut.is_some() {
-            return;
+            return false;
         }
         queue.bytes += letter.bytes();
         queue.letters.push_back(letter);
@@ -116,6 +118,7 @@ impl Mailbox {
         } else if is_first {
             self.waker.wake();
         }
+        true
     }
 
     /// Drops its messages, and takes no more.

@@ -158,7 +158,8 @@ impl Drop for Subscriber {
         match self.mailbox.cut() {
             Some(Cut::TooSlow) => counts.cut_too_slow.add(),
             Some(Cut::Gap) => counts.cut_at_gap.add(),
-            None => {}
+            // Its subscriptions end in steps, and until then its messages would count against other subscribers.
+            Some(Cut::Left) | None => self.mailbox.close(Cut::Left),
         }
         if !self.topics.is_empty() {
             counts.subscribers.remove();
