@@ -39,7 +39,8 @@ use super::receipts::Receipts;
 use super::session::{Admission, ReplyMode, Session, no_token};
 use crate::redis::Port;
 use crate::redis::execution::{
-    Answered, Charge, Executor, Group, Refusal, ServerState, TimeSlice, count_items, is_cut_off, loading, not_tried,
+    Answered, Charge, Executor, GROUP_PARTS_MAX, Group, Refusal, ServerState, TimeSlice, count_items, is_cut_off,
+    loading, not_tried,
 };
 use crate::redis::inspection::{Batch, Killed, Listed, Monitor};
 use crate::redis::protocol::{Parser, ProtocolError};
@@ -63,10 +64,6 @@ const UNAUTHENTICATED_BYTES_MAX: usize = 16 << 10;
 const PART_BYTES: usize = 192;
 /// The memory of an argument of a command that has one key.
 const ARGUMENT_BYTES: usize = 16;
-/// Limits of a group: parts, bytes of commands, and bytes that they announce to build.
-const GROUP_PARTS_MAX: usize = 1000;
-const GROUP_BYTES_MAX: usize = 1 << 20;
-const GROUP_ANNOUNCED_BYTES_MAX: usize = 16 << 20;
 /// Answers of this length are sent before the following ones are ready.
 const OUTPUT_BYTES: usize = 256 << 10;
 /// How long a client may take to close after its last answer.
@@ -411,7 +408,7 @@ impl Client {
         if self.parser.awaited() <= self.buffer.len() {
             self.executor.join_round(self.buffer.len()).await;
         }
-        let (mut group, mut bytes) = (std::mem::take(&mut self.group), 0);
+        let mut group = std::mem::take(&mut self.group);
         (self.executor.gave_up, self.time_slice) = (false, TimeSlice::begin());
         loop {
             let length = match self.parser.next(&self.buffer) {
@@ -423,7 +420,6 @@ impl Client {
                 }
             };
             self.begun = None;
-            bytes += length;
             self.executor.long_work.begin_for(self.parser.count()).await;
             let parts = self.charge_parts();
             let refusal = parts.as_ref().and_then(|parts| parts.check().err());
@@ -439,10 +435,8 @@ impl Client {
             if self.session.replies != ReplyMode::On {
                 self.count_skipped(&mut group).await?;
             }
-            let builds_much = group.announced_bytes() >= GROUP_ANNOUNCED_BYTES_MAX;
-            if group.len() >= GROUP_PARTS_MAX || bytes >= GROUP_BYTES_MAX || builds_much {
+            if group.is_full() {
                 self.run_timed_group(&mut group, 0).await?;
-                bytes = 0;
             }
         }
         self.session.describe(self.time_slice.begun());
@@ -858,7 +852,7 @@ impl Client {
         let mut group = Group::default();
         for (spec, command) in specs.into_iter().zip(commands) {
             let may_join = matches!(&command, Command::Data(command) if group.may_go_with(command));
-            if !may_join || group.len() >= GROUP_PARTS_MAX {
+            if !may_join || group.is_full() {
                 self.run_group(&mut group).await?;
                 self.executor.long_work.end();
                 self.time_slice.maybe_yield().await;

@@ -17,6 +17,11 @@ use super::pipeline::{Pipeline, has_one_lane};
 use crate::service::Core;
 use crate::shared::Shared;
 
+/// Limits of a group: parts, bytes of commands, and bytes that they announce to build.
+pub(crate) const GROUP_PARTS_MAX: usize = 1000;
+const GROUP_BYTES_MAX: usize = 1 << 20;
+const GROUP_ANNOUNCED_BYTES_MAX: usize = 16 << 20;
+
 /// Commands and their progress. Only one of its two halves has any.
 #[derive(Default)]
 pub(crate) struct Group {
@@ -26,6 +31,8 @@ pub(crate) struct Group {
     way: Option<Way>,
     /// What is known of each command without an answer.
     notes: VecDeque<Note>,
+    /// The size of the commands.
+    bytes: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -60,9 +67,11 @@ impl Group {
         self.pipeline.len() + self.frozen.len()
     }
 
-    /// How many bytes the commands build in this node, as far as that shows beforehand.
-    pub(crate) const fn announced_bytes(&self) -> usize {
-        self.frozen.announced_bytes()
+    /// Whether it must be executed before another command is added.
+    pub(crate) fn is_full(&self) -> bool {
+        self.len() >= GROUP_PARTS_MAX
+            || self.bytes >= GROUP_BYTES_MAX
+            || self.frozen.announced_bytes() >= GROUP_ANNOUNCED_BYTES_MAX
     }
 
     fn way(&mut self, core: &dyn Core) -> Way {
@@ -103,6 +112,7 @@ impl Group {
         mut command: DataCommand,
     ) -> Option<DataCommand> {
         let mut note = Note { spec: Some(command.spec), is_write: !command.is_read(), unproven: None };
+        let bytes = command.call.words.bytes().len();
         match (self.way(core), command.spec.handler) {
             (Way::Frozen, Handler::Edit(_) | Handler::Each(..))
                 if command.space == KeySpace::Main && released::has(command.spec) =>
@@ -124,6 +134,7 @@ impl Group {
             (Way::Frozen, _) => return Some(command),
         }
         self.notes.push_back(note);
+        self.bytes += bytes;
         None
     }
 
@@ -151,5 +162,6 @@ impl Group {
             None => {}
         }
         self.notes.shrink_to(64);
+        self.bytes = 0;
     }
 }

@@ -48,7 +48,7 @@ pub(super) use budget::{Charge, Refusal};
 pub(super) use cluster::{disabled, id as node_id, is_cut_off, loading};
 pub(super) use executor::Executor;
 pub(crate) use executor::ServerState;
-pub(super) use group::{Answered, Group};
+pub(super) use group::{Answered, GROUP_PARTS_MAX, Group};
 pub(super) use info::REDIS_VERSION;
 use jumpgate_types::redis::{ErrorCode, Failure};
 pub(super) use long_work::count_items;
