@@ -6,10 +6,10 @@ import os
 import socket
 import sys
 import tempfile
-import time
 
+from checks import check, until
 from resp import Connection, Reply
-from servers import PATIENCE, Cluster, RealServer
+from servers import Cluster, RealServer
 
 CONNECTIONS = 20
 # Their replies are the same.
@@ -20,19 +20,6 @@ EQUAL = """PING; PING text; PING a b; ROLE; SENTINEL; SENTINEL MASTER; SENTINEL 
 # Their replies have the same types and names, and errors the same first word.
 ALIKE = """SENTINEL MASTERS; SENTINEL MASTER mymaster; SENTINEL SENTINELS mymaster; SENTINEL GET-MASTER-ADDR-BY-NAME mymaster; SENTINEL MYID;
     SENTINEL CKQUORUM mymaster; SENTINEL NOTHING; HELLO; HELLO 4; CLIENT ID; GET key; SET key value; SELECT 0; CONFIG GET port; PUBLISH a b"""
-
-
-def check(what, found, expected):
-    if found != expected:
-        sys.exit(f"{what}: {found!r}, not {expected!r}")
-
-
-def until(what, has_happened):
-    end = time.monotonic() + PATIENCE
-    while not has_happened():
-        if time.monotonic() > end:
-            sys.exit(f"{what} hasn't happened")
-        time.sleep(0.02)
 
 
 def shape(reply):

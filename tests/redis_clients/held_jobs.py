@@ -9,25 +9,12 @@ import socket
 import subprocess
 import sys
 import tempfile
-import time
 
+from checks import expect, until
 from resp import Connection
-from servers import PATIENCE, Cluster
+from servers import Cluster
 
 JOB = b"j" * 32768
-
-
-def until(has_happened):
-    end = time.monotonic() + PATIENCE
-    while not has_happened():
-        if time.monotonic() > end:
-            raise SystemExit("it did not happen in time")
-        time.sleep(0.02)
-
-
-def expect(found, wanted):
-    if found != wanted:
-        raise SystemExit(f"{found!r:.300} is not {wanted!r:.300}")
 
 
 def take(cluster, client, node, key):
@@ -36,7 +23,7 @@ def take(cluster, client, node, key):
     worker.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1024)
     worker.connect(("127.0.0.1", cluster.standalone_port(node)))
     worker.sendall(f"BLPOP {key} 0\r\n".encode())
-    until(lambda: client.ask("LLEN", key).value == b"%d" % (length - 1))
+    until("the pop", lambda: client.ask("LLEN", key).value == b"%d" % (length - 1))
     return worker
 
 
@@ -66,7 +53,7 @@ def main(program):
             client.ask("RPUSH", "q", JOB, "second")
             workers.append(take(cluster, client, 2, "q"))
             cluster.kill(2)
-            until(lambda: client.ask("LLEN", "q").value == b"2")
+            until("the return of the job", lambda: client.ask("LLEN", "q").value == b"2")
             expect(exported(cluster), {"q": [JOB, b"second"]})
         finally:
             cluster.stop()

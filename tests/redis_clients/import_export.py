@@ -16,7 +16,7 @@ import sys
 import tempfile
 import urllib.request
 
-from held_jobs import expect, until
+from checks import expect, until
 from resp import Connection
 from servers import Cluster, RealServer, free_port
 
@@ -104,7 +104,7 @@ def a_cluster_goes_to_the_main_key_space_and_back(stage):
         node.client.ask("CLUSTER", "SET-CONFIG-EPOCH", half + 1)
         node.client.ask("CLUSTER", "ADDSLOTS", *range(half * 8192, half * 8192 + 8192))
     nodes[0].client.ask("CLUSTER", "MEET", "127.0.0.1", nodes[1].port)
-    until(lambda: all(b"cluster_state:ok" in node.client.ask("CLUSTER", "INFO").value for node in nodes))
+    until("the start of Redis Cluster", lambda: all(b"cluster_state:ok" in node.client.ask("CLUSTER", "INFO").value for node in nodes))
     for node in nodes:
         node.client.pipeline([["RPUSH", b"%d\xff" % n if n % 2 else n, n] for n in range(100)] + [["SAVE"]])
     sizes = [node.client.ask("DBSIZE") for node in nodes]
@@ -210,7 +210,7 @@ def a_dry_run_foretells_the_memory(stage):
     foretold = [float(size) * (1024 if unit == "K" else 1 << 20) for size, unit in re.findall(r"database \d+: .* about (\S+) (.)", told)]
     stage.run(0, "import", server.url)
     databases = lambda: json.loads(stage.cluster.wait(1, "/v1/cluster")).get("databases", [])
-    until(lambda: [it["keys"] for it in databases()] == [4000, 4000, 1, 1, 1, 1, 1, 500])
+    until("the count of the keys", lambda: [it["keys"] for it in databases()] == [4000, 4000, 1, 1, 1, 1, 1, 500])
     ratios = [round(size / it["bytes"], 2) for size, it in zip(foretold, databases(), strict=True)]
     assert all(0.85 < ratio < 1.15 for ratio in ratios), ratios
     server.client.ask("SET", "large", b"x" * (9 << 20))

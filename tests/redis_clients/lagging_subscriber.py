@@ -7,7 +7,7 @@ import os
 import sys
 import tempfile
 
-from held_jobs import expect
+from checks import expect
 from resp import Connection
 from servers import Cluster
 
