@@ -5,12 +5,13 @@
 
 use std::process::ExitCode;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use jumpgate_sim::Scenario;
 use jumpgate_types::base::rule::{Rule, with_broken};
 
 const SIZES: [usize; 4] = [3, 4, 5, 7];
+/// After so many seeds it names the rules that are left.
+const PROGRESS_EVERY: u64 = 250;
 
 /// A part of a complaint, and the check that it comes from. The first match counts.
 const CHECKS: [(&str, &str); 59] = [
@@ -110,26 +111,7 @@ fn main() -> ExitCode {
         eprintln!("there is no rule {}", only.unwrap_or_default());
         return ExitCode::from(2);
     }
-    let deaths = Mutex::new(chosen.iter().map(|_| None).collect::<Vec<Option<Death>>>());
-    let next = AtomicUsize::new(0);
-    std::thread::scope(|scope| {
-        for _ in 0..threads {
-            scope.spawn(|| {
-                while let Some((rule, _)) = chosen.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    let death = hunt(*rule, most);
-                    match &death {
-                        Some(death) => {
-                            println!("{rule:?}: seed {}, {} nodes: {}", death.seed, death.nodes, death.words)
-                        }
-                        None => println!("{rule:?}: SURVIVES {most} seeds"),
-                    }
-                    let place = chosen.iter().position(|(other, _)| other == rule).expect("it is one of them");
-                    deaths.lock().expect("no thread panics with it")[place] = death;
-                }
-            });
-        }
-    });
-    let deaths = deaths.into_inner().expect("no thread panicked with it");
+    let deaths = hunt(&chosen.iter().map(|(rule, _)| *rule).collect::<Vec<_>>(), most, threads);
     let mut table = String::from("| rule | broken | noticed by | seeds |\n|---|---|---|---|\n");
     for ((rule, heading), death) in chosen.iter().zip(&deaths) {
         let (check, seeds) = match death {
@@ -142,16 +124,46 @@ fn main() -> ExitCode {
     if deaths.iter().all(Option::is_some) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// The first seed in which the simulator finds an error.
-fn hunt(rule: Rule, most: u64) -> Option<Death> {
-    (0..most).find_map(|seed| {
-        let nodes = SIZES[seed as usize % SIZES.len()];
-        // Some rules only prevent losses that a single death may cause, and others forgive those.
-        let scenario = Scenario { is_strict: true, ..Scenario::of(nodes) };
-        let outcome = with_broken(rule, || scenario.run(seed));
-        let words = outcome.complaints.first()?.chars().take(200).collect();
-        Some(Death { seed, nodes, words })
-    })
+/// For each rule, the first seed in which the simulator finds an error. All rules get a seed before any gets the next, so one
+/// that survives holds up no other.
+fn hunt(rules: &[Rule], most: u64, threads: u64) -> Vec<Option<Death>> {
+    let deaths = Mutex::new(rules.iter().map(|_| None).collect::<Vec<Option<Death>>>());
+    let known = || deaths.lock().expect("no thread panics with it");
+    let trials = Mutex::new((0..most).flat_map(|seed| (0..rules.len()).map(move |nth| (seed, nth))));
+    let next = || trials.lock().expect("no thread panics with it").next();
+    let work = || {
+        while let Some((seed, nth)) = next() {
+            let is_open = |death: &Option<Death>| death.as_ref().is_none_or(|death| seed < death.seed);
+            if nth == 0 && seed > 0 && seed % PROGRESS_EVERY == 0 {
+                let left: Vec<_> = rules.iter().zip(&*known()).filter(|it| is_open(it.1)).map(|it| it.0).collect();
+                if !left.is_empty() {
+                    eprintln!("not noticed in {seed} seeds: {left:?}");
+                }
+            }
+            if !is_open(&known()[nth]) {
+                continue;
+            }
+            if let Some(death) = run(rules[nth], seed)
+                && let place = &mut known()[nth]
+                && is_open(place)
+            {
+                println!("{:?}: seed {seed}, {} nodes: {}", rules[nth], death.nodes, death.words);
+                *place = Some(death);
+            }
+        }
+    };
+    std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
+    deaths.into_inner().expect("no thread panicked with it")
+}
+
+/// Runs one seed with `rule` broken.
+fn run(rule: Rule, seed: u64) -> Option<Death> {
+    let nodes = SIZES[seed as usize % SIZES.len()];
+    // Some rules only prevent losses that a single death may cause, and others forgive those.
+    let scenario = Scenario { is_strict: true, ..Scenario::of(nodes) };
+    let outcome = with_broken(rule, || scenario.run(seed));
+    let words = outcome.complaints.first()?.chars().take(200).collect();
+    Some(Death { seed, nodes, words })
 }
 
 fn check(words: &str) -> &'static str {
