@@ -4,11 +4,13 @@
 //! all of them would hold up the replication, and its node would be declared down.
 
 use std::io;
+use std::mem::MaybeUninit;
 use std::sync::{Arc, LazyLock};
 
 use rustls::ServerConfig;
 use rustls::server::Acceptor;
-use tokio::io::{AsyncRead, AsyncWrite};
+use socket2::SockRef;
+use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Runtime};
 use tokio_rustls::{LazyConfigAcceptor, TlsStream};
 use tokio_util::task::AbortOnDropHandle;
@@ -21,24 +23,34 @@ static SIGNERS: LazyLock<Runtime> = LazyLock::new(|| {
 });
 
 /// Does the handshake. If it is dropped while it waits for a thread, nothing is signed.
-pub(crate) async fn handshake<S>(stream: S, config: Arc<ServerConfig>) -> io::Result<Box<TlsStream<S>>>
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
+pub(crate) async fn handshake(stream: TcpStream, config: Arc<ServerConfig>) -> io::Result<Box<TlsStream<TcpStream>>> {
     let hello = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
-    let signed = AbortOnDropHandle::new(SIGNERS.spawn_blocking(move || hello.into_stream(config))).await?;
+    let signing = SIGNERS.spawn_blocking(move || check_open(&hello.io).map(|()| hello.into_stream(config)));
+    let signed = AbortOnDropHandle::new(signing).await??;
     Ok(Box::new(TlsStream::Server(signed.await?)))
+}
+
+/// Fails if the client has given up. When clients time out and connect again, the queue would soon have only such ones.
+fn check_open(stream: &TcpStream) -> io::Result<()> {
+    match SockRef::from(stream).peek(&mut [MaybeUninit::uninit()]) {
+        Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
+        Err(error) if error.kind() != io::ErrorKind::WouldBlock => Err(error),
+        _ => Ok(()),
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::Read as _;
+    use std::net::Shutdown;
     use std::sync::OnceLock;
     use std::thread::{self, ThreadId};
 
     use rustls::server::{ClientHello, ResolvesServerCert};
     use rustls::sign::CertifiedKey;
-    use rustls::{ClientConfig, RootCertStore};
-    use tokio_rustls::TlsConnector;
+    use rustls::{ClientConfig, ClientConnection, ContentType, RootCertStore};
+    use tokio::io::Interest;
+    use tokio::net::TcpListener;
 
     use super::*;
 
@@ -53,18 +65,40 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn another_thread_signs_and_the_client_hears_of_its_failure() {
+    /// Answers a client that has sent its hello, and has then ended its half if it `gives_up`. Returns the first byte of the
+    /// answer, and the thread that has asked for the key.
+    async fn answer(gives_up: bool) -> (Option<u8>, Option<ThreadId>) {
         let (provider, key) = (Arc::new(rustls::crypto::ring::default_provider()), Arc::new(NoKey::default()));
         let server = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions();
         let server = server.expect("versions").with_no_client_auth().with_cert_resolver(Arc::clone(&key) as _);
         let client = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let client = client.expect("versions").with_root_certificates(RootCertStore::empty()).with_no_client_auth();
-        let (near, far) = tokio::io::duplex(1 << 16);
-        let connecting = TlsConnector::from(Arc::new(client)).connect("localhost".try_into().expect("a name"), far);
-        let (accepted, connected) = tokio::join!(handshake(near, Arc::new(server)), connecting);
-        assert!(accepted.is_err());
-        assert_eq!(connected.expect_err("there is no key").to_string(), "received fatal alert: AccessDenied");
-        assert_ne!(key.0.get().expect("it has asked"), &thread::current().id());
+        let mut client =
+            ClientConnection::new(Arc::new(client), "localhost".try_into().expect("a name")).expect("a client");
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let mut far = std::net::TcpStream::connect(listener.local_addr().expect("its address")).expect("it listens");
+        client.write_tls(&mut far).expect("there is room");
+        if gives_up {
+            far.shutdown(Shutdown::Write).expect("it is open");
+        }
+        let (near, _) = listener.accept().await.expect("the client");
+        while gives_up && !near.ready(Interest::READABLE).await.expect("it is open").is_read_closed() {
+            tokio::task::yield_now().await;
+        }
+        assert!(handshake(near, Arc::new(server)).await.is_err());
+        let mut first = [0];
+        (far.read_exact(&mut first).ok().map(|()| first[0]), key.0.get().copied())
+    }
+
+    #[tokio::test]
+    async fn another_thread_signs_and_the_client_hears_of_its_failure() {
+        let (first, signer) = answer(false).await;
+        assert_eq!(first, Some(ContentType::Alert.into()));
+        assert_ne!(signer.expect("it has asked"), thread::current().id());
+    }
+
+    #[tokio::test]
+    async fn nothing_is_signed_for_a_client_that_has_given_up() {
+        assert_eq!(answer(true).await, (None, None));
     }
 }
