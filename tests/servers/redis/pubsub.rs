@@ -164,6 +164,25 @@ async fn a_subscriber_that_does_not_read_is_cut_off_and_slows_no_other() {
 }
 
 #[tokio::test]
+async fn messages_that_are_posted_in_steps_all_arrive_in_their_order() {
+    let served = Served::new().await;
+    let [mut client, mut publisher] = [served.connect().await, served.connect().await];
+    // Each message makes 400 letters, so their run takes two steps.
+    let patterns: Vec<String> = (0..400).map(|nth| format!("[c{nth}]")).collect();
+    for pattern in &patterns {
+        subscribe(&mut client, &format!("PSUBSCRIBE {pattern}")).await;
+    }
+    let lines: String = (0..150).map(|nth| format!("PUBLISH c {nth}\n")).collect();
+    transaction(&mut publisher, &lines).await;
+    for nth in 0..150 {
+        for _ in &patterns {
+            let message = client.answer().await;
+            assert!(message.ends_with(&format!("\"c\", \"{nth}\"]")), "{message} in place of {nth}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn many_subscriptions_end_in_steps_which_spare_those_made_after_a_reset() {
     let options = GatewayOptions::default();
     let (traffic, served) = (Arc::clone(&options.traffic), Served::start(options).await);

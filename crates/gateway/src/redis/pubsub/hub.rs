@@ -1,15 +1,15 @@
 //! All subscriptions of a node's clients. It puts each publication into the mailboxes of its subscribers.
 //!
-//! Publications are taken from the core's queue only under the hub's lock, and a change of subscriptions first takes all that
+//! Publications are taken from the core's queue only under the hub's lock, and a change of subscriptions first posts all that
 //! wait. So what reached the node before a change is delivered by the earlier subscriptions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
 
 use jumpgate_commands::topics::Topics;
 use jumpgate_types::api::{Key, KeySpace};
-use jumpgate_types::base::Blob;
+use jumpgate_types::base::{Blob, shrink_if_sparse};
 use jumpgate_types::redis::{Coverage, Failure, Publication, TopicCount, TopicKind};
 
 use super::key_events::{EventFlags, covers_key_events, names_key_events};
@@ -25,6 +25,8 @@ const POSTED_BYTES_MAX: usize = 256 << 20;
 const SUBSCRIPTION_BYTES_MAX: usize = 256 << 20;
 /// What a subscription takes besides its name.
 const SUBSCRIPTION_BYTES: usize = 224;
+/// Other tasks run after so many letters, which take some milliseconds.
+const STEP_LETTERS: usize = 50_000;
 
 /// The subscribers of one node, at both ports.
 pub(crate) struct Hub {
@@ -38,6 +40,8 @@ type Mailboxes = BTreeMap<u64, Arc<Mailbox>>;
 
 #[derive(Default)]
 struct State {
+    /// Publications that were taken from the core; `None` for a gap.
+    unposted: VecDeque<Option<Publication>>,
     topics: Topics<Mailboxes>,
     /// Those with a subscription.
     mailboxes: Mailboxes,
@@ -115,26 +119,23 @@ impl Hub {
     async fn drive(self: Arc<Self>, shared: Arc<Shared>) {
         let Some(deliveries) = shared.core.deliveries() else { return };
         while shared.shutdown.run_until_cancelled(deliveries.arrival()).await.is_some() {
-            self.dispatch(&shared);
-            // Lets the subscribers of this thread write.
-            tokio::task::yield_now().await;
+            self.lock().fetch(&shared);
+            loop {
+                let is_done = self.lock().post_some(&shared, STEP_LETTERS);
+                // Lets the subscribers of this thread write.
+                tokio::task::yield_now().await;
+                if is_done {
+                    break;
+                }
+            }
         }
     }
 
     /// The state, after all that has reached this node is posted.
     fn dispatched(&self, shared: &Shared) -> MutexGuard<'_, State> {
-        let (state, counts) = (self.lock(), &shared.options.traffic.redis.pubsub);
-        for publication in shared.core.deliveries().map(|deliveries| deliveries.take()).unwrap_or_default() {
-            match publication {
-                Some(Publication::Message(it)) => state.post(it.is_sharded, (it.channel, it.payload), None, counts),
-                Some(Publication::KeyEvent(event)) => {
-                    for message in state.flags.unwrap_or_default().messages(&event) {
-                        state.post(false, message, Some(&event.key), counts);
-                    }
-                }
-                None => state.mailboxes.values().for_each(|mailbox| mailbox.close(Cut::Gap)),
-            }
-        }
+        let mut state = self.lock();
+        state.fetch(shared);
+        state.post_some(shared, usize::MAX);
         state
     }
 
@@ -144,6 +145,33 @@ impl Hub {
 }
 
 impl State {
+    /// Takes the publications that wait in the core's queue.
+    fn fetch(&mut self, shared: &Shared) {
+        self.unposted.extend(shared.core.deliveries().into_iter().flat_map(|deliveries| deliveries.take()));
+    }
+
+    /// Posts publications until they have made `letters_max` letters. Returns whether none is left.
+    fn post_some(&mut self, shared: &Shared, letters_max: usize) -> bool {
+        let (counts, mut letters) = (&shared.options.traffic.redis.pubsub, 0);
+        while letters < letters_max
+            && let Some(publication) = self.unposted.pop_front()
+        {
+            match publication {
+                Some(Publication::Message(it)) => {
+                    letters += self.post(it.is_sharded, (it.channel, it.payload), None, counts);
+                }
+                Some(Publication::KeyEvent(event)) => {
+                    for message in self.flags.unwrap_or_default().messages(&event) {
+                        letters += self.post(false, message, Some(&event.key), counts);
+                    }
+                }
+                None => self.mailboxes.values().for_each(|mailbox| mailbox.close(Cut::Gap)),
+            }
+        }
+        shrink_if_sparse(&mut self.unposted);
+        self.unposted.is_empty()
+    }
+
     /// Adds a subscription, or without a mailbox removes it.
     fn change(
         &mut self,
@@ -184,7 +212,8 @@ impl State {
     }
 
     /// Posts a channel and its payload. With a key it is a keyspace notification, which only clients of that key's port get.
-    fn post(&self, is_sharded: bool, message: (Blob, Blob), key: Option<&Key>, counts: &PubSubCounts) {
+    /// Returns the number of subscriptions that it matches.
+    fn post(&self, is_sharded: bool, message: (Blob, Blob), key: Option<&Key>, counts: &PubSubCounts) -> usize {
         let port = key.map(|key| if key.space() == KeySpace::Main { Port::Cluster } else { Port::Standalone });
         let is_for_all = key.is_none() || self.flags.is_some();
         let channel = message.0.clone();
@@ -192,7 +221,7 @@ impl State {
         let topics: Vec<_> = topics.filter(|(kind, name, _)| is_for_all || names_key_events(*kind, name)).collect();
         let receivers = topics.iter().map(|(_, _, mailboxes)| mailboxes.len()).sum();
         if receivers == 0 {
-            return;
+            return 0;
         }
         let message = Arc::new(Posted::new(message, key.cloned(), receivers, &self.posted_bytes));
         for (kind, topic, mailboxes) in topics {
@@ -208,5 +237,6 @@ impl State {
         {
             fullest.close(Cut::TooSlow);
         }
+        receivers
     }
 }
