@@ -15,6 +15,7 @@ use jumpgate_types::api::json::{from_base64, read_body};
 use jumpgate_types::api::members::{Part, PartResult, PartResultsJson, PartsJson, STAGING};
 use jumpgate_types::base::limits;
 use jumpgate_types::redis::{Access, Protocol, Reply, Step};
+use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use warp::http::header::ORIGIN;
 
@@ -29,6 +30,8 @@ use crate::shared::{GRACE, Shared, wait};
 
 /// Parts under way at once.
 const PARTS_AT_ONCE: usize = 64;
+/// Their members. More would keep the workers of a primary and its backups for too long.
+const MEMBERS_AT_ONCE: usize = 40_000;
 /// The largest body, as a multiple of the largest value: a field and its value, and a third for base64.
 const BODY_VALUES: usize = 3;
 /// So many random names are tried. Each is in the right partition with a chance of one in their number.
@@ -48,16 +51,19 @@ where
     call.redirect(shared)?;
     let limit = BodyLimit::Batch(BODY_VALUES * shared.options.value_bytes_max + 2 * limits::BATCH_BYTES_MIN);
     let (bytes, _charge) = body.read_within(limit, &shared.options, &shared.body_bytes).await?;
-    let PartsJson { parts } = read_body(&bytes).map_err(Problem::bad_request)?;
-    drop(bytes);
+    // A million members would keep the worker for too long.
+    let parsed = spawn_blocking(move || read_body(&bytes)).await.map_err(|_| Problem::internal())?;
+    let PartsJson { parts } = parsed.map_err(Problem::bad_request)?;
     if parts.len() > limits::BATCH_OPS_MAX {
         return Err(Problem::batch_too_large(format!("at most {} parts are allowed", limits::BATCH_OPS_MAX)));
     }
+    let members_max = parts.iter().map(|part| part.members.len()).fold(1, usize::max);
+    let at_once = (MEMBERS_AT_ONCE / members_max).clamp(1, PARTS_AT_ONCE);
     let results = stream::iter(parts).map(|part| async {
         let failed = |problem: Problem| PartResult { result: problem.into_result(true), upload: None };
         restore(shared, call, part).await.unwrap_or_else(failed)
     });
-    json(&PartResultsJson { results: results.buffered(PARTS_AT_ONCE).collect().await })
+    json(&PartResultsJson { results: results.buffered(at_once).collect().await })
 }
 
 async fn restore(shared: &Shared, call: &Call, part: Part) -> Result<PartResult, Problem> {
