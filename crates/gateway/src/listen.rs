@@ -27,6 +27,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::service::{BoxFuture, Core};
+use crate::shared::client_tasks::{self, ClientTask};
 use crate::shared::connection::{Connection, refuse};
 use crate::shared::{Shared, collector};
 use crate::{GatewayOptions, http, redis};
@@ -223,11 +224,19 @@ impl Acceptor {
         };
         let connection = |permit| Connection::new(Arc::clone(&self.shared), peer.ip(), permit, &self.tracker);
         match protocol {
-            Protocol::Http => tokio::spawn(Arc::clone(&self.http).serve(stream, peer, connection(permit), is_spare)),
-            Protocol::Redis(port) => {
-                tokio::spawn(redis::serve(stream, peer, Arc::new(connection(permit)), Arc::clone(&self.redis), port))
+            Protocol::Http => {
+                client_tasks::spawn(Arc::clone(&self.http).serve(stream, peer, connection(permit), is_spare))
             }
-            Protocol::Sentinel => self.tracker.spawn(Arc::clone(&self.sentinel).serve(stream, peer, permit)),
+            Protocol::Redis(port) => client_tasks::spawn(redis::serve(
+                stream,
+                peer,
+                Arc::new(connection(permit)),
+                Arc::clone(&self.redis),
+                port,
+            )),
+            Protocol::Sentinel => {
+                self.tracker.spawn(ClientTask::new(Arc::clone(&self.sentinel).serve(stream, peer, permit)))
+            }
         };
     }
 

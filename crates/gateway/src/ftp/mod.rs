@@ -42,6 +42,7 @@ use self::replacements::Replacements;
 use self::session::Session;
 use crate::GatewayOptions;
 use crate::service::{BoxFuture, Core};
+use crate::shared::client_tasks::ClientTask;
 use crate::shared::file_store::CoreStore;
 use crate::shared::tls::{TlsIdentity, TlsPems};
 
@@ -159,7 +160,7 @@ impl Ftp {
             };
             match (accepted, Arc::clone(&sessions).try_acquire_owned()) {
                 (Ok((stream, peer)), Ok(permit)) => {
-                    let (serving, abort) = (serve(Arc::clone(&server), stream, peer), abort.clone());
+                    let (serving, abort) = (ClientTask::new(serve(Arc::clone(&server), stream, peer)), abort.clone());
                     tracker.spawn(async move {
                         abort.run_until_cancelled(serving).await;
                         drop(permit);

@@ -5,6 +5,7 @@
 //! | `options` | [`GatewayOptions`]: limits and time-outs |
 //! | `submit` | how a request reaches the core |
 //! | `connection` | an accepted connection, and its place within the connection limit |
+//! | `client_tasks` | lets the node's own tasks run between those of its clients |
 //! | `subnets` | tells clients of the nodes' own network from those that come through a published port |
 //! | `tls` | the gateway's certificate, and TLS beside a plain protocol on one port |
 //! | `tls_handshake` | makes the signatures of handshakes on other threads |
@@ -15,6 +16,7 @@
 //! | `waiting_clients` | the numbers of blocked and subscribed clients in each key space |
 //! | `clock` | the gateway's clocks |
 
+pub(crate) mod client_tasks;
 pub(crate) mod clock;
 pub(crate) mod collector;
 pub(crate) mod connection;

@@ -23,6 +23,7 @@ use tokio::time::Instant;
 use warp::http::{Request, Response};
 
 use super::byte_stream::Timer;
+use crate::shared::client_tasks;
 
 /// The largest slice: the frame size that every client accepts.
 const SLICE_BYTES_MAX: usize = 16 << 10;
@@ -42,7 +43,7 @@ pub(crate) struct StreamExecutor {
 impl<F: Future<Output = ()> + Send + 'static> Executor<F> for StreamExecutor {
     fn execute(&self, stream: F) {
         let stream = TimedStream { stream, timer: Timer::default(), write_timeout: self.write_timeout };
-        tokio::spawn(WAITS_SINCE.scope(Cell::new(None), stream));
+        client_tasks::spawn(WAITS_SINCE.scope(Cell::new(None), stream));
     }
 }
 

@@ -16,6 +16,7 @@ use super::hub::Hub;
 use super::mailbox::{Cut, Letter, Mailbox};
 use crate::redis::Port;
 use crate::shared::Shared;
+use crate::shared::client_tasks;
 use crate::shared::waiting_clients::Counted;
 
 /// Subscriptions change in steps of so many, with a pause between them. Each step holds a worker of every node.
@@ -176,7 +177,7 @@ impl Drop for Subscriber {
                 names.len() > 0
             };
             if step() {
-                tokio::spawn(async move {
+                client_tasks::spawn(async move {
                     while step() {
                         sleep(STEP_PAUSE).await;
                     }

@@ -34,6 +34,7 @@ use crate::http::problem::Problem;
 use crate::http::request::call::Call;
 use crate::service::{FeedEnd, FeedSubscription};
 use crate::shared::Shared;
+use crate::shared::client_tasks;
 
 const ALLOWED: &str = "GET, OPTIONS";
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
@@ -66,7 +67,7 @@ pub(crate) async fn handle(connection: &Arc<HttpConnection>, call: &Call) -> Han
     // The stream lasts longer than any request, so the idle time-out doesn't apply.
     let streaming = connection.on_stream();
     let (sender, receiver) = mpsc::channel(WAITING_MAX);
-    tokio::spawn(serve(subscription, parameters, streaming, call.grant().clone(), sender));
+    client_tasks::spawn(serve(subscription, parameters, streaming, call.grant().clone(), sender));
     let events = stream::unfold(receiver, |mut receiver| async move {
         let event = receiver.recv().await?;
         Some((Ok::<_, Infallible>(event), receiver))

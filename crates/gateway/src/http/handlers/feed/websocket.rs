@@ -32,6 +32,7 @@ use crate::http::connection::HttpConnection;
 use crate::http::problem::Problem;
 use crate::http::request::call::Call;
 use crate::service::FeedEnd;
+use crate::shared::client_tasks::ClientTask;
 
 const ALLOWED: &str = "GET, OPTIONS";
 
@@ -71,17 +72,18 @@ pub(crate) async fn handle(connection: &Arc<HttpConnection>, call: &Call, handsh
     connection.on_upgrade();
     let connection = Arc::clone(connection);
     let grant = call.grant().clone();
-    let answer = handshake.max_message_size(INCOMING_BYTES_MAX).max_frame_size(INCOMING_BYTES_MAX).on_upgrade(
-        move |socket| async move {
-            let events = EventStream::new(&connection.shared, subscription, parameters);
-            let viewer = Viewer { socket, events, grant };
-            // The connection is held until here, with its permit. A shutdown waits for it.
-            tokio::select! {
-                () = viewer.serve(&connection) => {}
-                () = connection.shared.abort.cancelled() => {}
-            }
-        },
-    );
+    let answer =
+        handshake.max_message_size(INCOMING_BYTES_MAX).max_frame_size(INCOMING_BYTES_MAX).on_upgrade(move |socket| {
+            ClientTask::new(async move {
+                let events = EventStream::new(&connection.shared, subscription, parameters);
+                let viewer = Viewer { socket, events, grant };
+                // The connection is held until here, with its permit. A shutdown waits for it.
+                tokio::select! {
+                    () = viewer.serve(&connection) => {}
+                    () = connection.shared.abort.cancelled() => {}
+                }
+            })
+        });
     let mut response = answer.into_response();
     // A page that offers subprotocols, to send its token, rejects an answer that accepts none.
     if token::subprotocols(&call.headers).any(|offered| offered == token::SUBPROTOCOL) {

@@ -24,6 +24,7 @@ use crate::http::request::conditional::{
     Selection, date_value, file_conditions, file_selection, is_not_modified_since,
 };
 use crate::shared::Shared;
+use crate::shared::client_tasks;
 use crate::shared::file_store::CoreStore;
 use crate::shared::memory::Reservation;
 
@@ -108,7 +109,7 @@ fn streamed(
     let reservation = Reservation::new(&shared.download_bytes, bytes, shared.options.bodies_bytes_max)?;
     let download = Download::new(store, &entry.manifest, range);
     let (sender, receiver) = mpsc::channel(1);
-    tokio::spawn(send(Arc::clone(shared), grant.clone(), download, sender, reservation));
+    client_tasks::spawn(send(Arc::clone(shared), grant.clone(), download, sender, reservation));
     let pieces = stream::unfold(receiver, async |mut receiver| Some((receiver.recv().await?, receiver)));
     Ok(warp::reply::stream(pieces).into_response())
 }

@@ -1,0 +1,164 @@
+//! Lets the node's own tasks run between those of its clients.
+//!
+//! A worker takes its tasks in order. If thousands of clients are ready at once, replication waits behind all of them, and the
+//! node is declared down. So when clients have used [`SHARE`] of a worker, the others among them are held back until it has looked
+//! at its sockets and timers, and has run what else was ready. Then they go on in their order.
+
+use std::cell::RefCell;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
+
+use pin_project_lite::pin_project;
+use tokio::runtime::{Handle, Id};
+use tokio::task::JoinHandle;
+
+/// How long clients keep a worker, apart from the last one's turn. A write passes a few of the node's tasks, and may wait this
+/// long for each.
+const SHARE: Duration = Duration::from_millis(10);
+
+thread_local! {
+    static WORKER: RefCell<Worker> = const { RefCell::new(Worker { used: Duration::ZERO, pause: None }) };
+}
+
+/// Spawns a task that serves a client.
+pub(crate) fn spawn<F: Future<Output: Send> + Send + 'static>(future: F) -> JoinHandle<F::Output> {
+    tokio::spawn(ClientTask::new(future))
+}
+
+pin_project! {
+    /// The future of a task that serves a client.
+    pub(crate) struct ClientTask<F> {
+        #[pin]
+        future: F,
+    }
+}
+
+impl<F> ClientTask<F> {
+    pub(crate) const fn new(future: F) -> Self {
+        Self { future }
+    }
+}
+
+impl<F: Future> Future for ClientTask<F> {
+    type Output = F::Output;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
+        if WORKER.with_borrow_mut(|worker| worker.holds_back(context.waker())) {
+            return Poll::Pending;
+        }
+        let begun = Instant::now();
+        let polled = self.project().future.poll(context);
+        if let Some(pause) = WORKER.with_borrow_mut(|worker| worker.charge(begun.elapsed())) {
+            tokio::spawn(pause.end_after_round());
+        }
+        polled
+    }
+}
+
+/// The clients' account at one thread.
+struct Worker {
+    /// Their time since the last pause.
+    used: Duration,
+    /// The last pause, and its runtime: another one on this thread would never see its end.
+    pause: Option<(Id, HeldBack)>,
+}
+
+impl Worker {
+    /// Whether the task of `waker` has to wait. Then it is woken.
+    fn holds_back(&mut self, waker: &Waker) -> bool {
+        let Some((runtime, held_back)) = &self.pause else { return false };
+        if *runtime == Handle::current().id()
+            && let Some(wakers) = &mut *held_back.lock()
+        {
+            wakers.push(waker.clone());
+            return true;
+        }
+        self.pause = None;
+        false
+    }
+
+    /// Counts a client's turn. Returns a pause if that has begun one.
+    fn charge(&mut self, took: Duration) -> Option<Pause> {
+        self.used += took;
+        (self.used >= SHARE).then(|| {
+            let held_back = HeldBack(Arc::new(Mutex::new(Some(Vec::new()))));
+            *self = Self { used: Duration::ZERO, pause: Some((Handle::current().id(), held_back.clone())) };
+            Pause(held_back)
+        })
+    }
+}
+
+/// The tasks that wait for the end of a pause; `None` after it.
+#[derive(Clone)]
+struct HeldBack(Arc<Mutex<Option<Vec<Waker>>>>);
+
+impl HeldBack {
+    fn lock(&self) -> MutexGuard<'_, Option<Vec<Waker>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Clients are held back until this is dropped.
+struct Pause(HeldBack);
+
+impl Pause {
+    async fn end_after_round(self) {
+        tokio::task::yield_now().await;
+        let earlier = self.0.lock().as_mut().map(std::mem::take);
+        // Clients that have just become ready are ahead in the worker's queue. They still meet the pause, and so line up behind
+        // the earlier ones, which would otherwise never get a turn beside a few busy clients.
+        tokio::spawn(async move { drop(self) });
+        earlier.into_iter().flatten().for_each(Waker::wake);
+    }
+}
+
+impl Drop for Pause {
+    fn drop(&mut self) {
+        let later = self.0.lock().take();
+        later.into_iter().flatten().for_each(Waker::wake);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::mpsc::unbounded_channel;
+    use tokio::task::yield_now;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_node_has_a_turn_between_long_ones_of_clients_which_keep_their_order() {
+        let (turns, mut taken) = unbounded_channel();
+        for client in ["a", "b", "c"] {
+            let turns = turns.clone();
+            spawn(async move {
+                for _ in 0..2 {
+                    std::thread::sleep(SHARE);
+                    turns.send(client).expect("the test waits");
+                    yield_now().await;
+                }
+            });
+        }
+        drop(turns);
+        // As a task of the node, it sees each turn before the next one.
+        let node = tokio::spawn(async move {
+            let mut seen = Vec::new();
+            while let Some(client) = taken.recv().await {
+                seen.push((client, taken.len()));
+            }
+            seen
+        });
+        assert_eq!(node.await.expect("it ends"), ["a", "b", "c", "a", "b", "c"].map(|client| (client, 0)));
+    }
+
+    #[test]
+    fn a_pause_of_another_runtime_holds_no_client_back() {
+        let runtimes = [(); 2].map(|()| tokio::runtime::Builder::new_current_thread().build().expect("a runtime"));
+        runtimes[0].block_on(ClientTask::new(async { std::thread::sleep(SHARE) }));
+        let _entered = runtimes[1].enter();
+        let client = std::pin::pin!(ClientTask::new(async {}));
+        assert!(client.poll(&mut Context::from_waker(Waker::noop())).is_ready());
+    }
+}
