@@ -41,8 +41,8 @@ struct Cluster {
     votes: BTreeMap<(Term, NodeId), NodeId>,
     /// The start of its log: 0, or a later index in a generation that a survivor began.
     begins_at: LogIndex,
-    /// The entries from the next index on.
-    committed: Vec<Committed>,
+    /// The entries from the next index on. `None` for those that a leader committed and compacted in one input.
+    committed: Vec<Option<Committed>>,
     entries: BTreeMap<(LogIndex, Term), Known>,
     states: BTreeMap<LogIndex, ControlState>,
 }
@@ -226,6 +226,7 @@ impl Cluster {
             return Err(format!("{me} leads term {term} without the votes of a quorum of {}", raft.membership()));
         }
         for (offset, committed) in self.committed.iter().enumerate() {
+            let Some(committed) = committed else { continue };
             let index = LogIndex(self.begins_at.0 + offset as u64 + 1);
             let concerns = committed.in_term < term && index > raft.snapshot_index();
             if concerns && !raft.entry(index).is_some_and(|entry| is_same(entry, *committed)) {
@@ -249,15 +250,19 @@ impl Cluster {
         let from = before.map_or(LogIndex::ZERO, |before| before.commit).max(self.begins_at);
         let may_commit = raft.is_leader() || before.is_some_and(|before| before.role == RaftRole::Leader);
         for index in (from.0 + 1..=raft.commit_index().0).map(LogIndex) {
-            let Some(entry) = raft.entry(index) else { continue };
             let offset = (index.0 - self.begins_at.0) as usize;
+            let may_be_first = may_commit && offset == self.committed.len() + 1;
+            let Some(entry) = raft.entry(index) else {
+                self.committed.extend(may_be_first.then_some(None));
+                continue;
+            };
             if let Some(committed) = self.committed.get(offset - 1) {
-                if !is_same(entry, *committed) {
+                if let Some(committed) = committed.filter(|committed| !is_same(entry, *committed)) {
                     return Err(format!("{me} commits {entry}, and term {} was committed there", committed.term));
                 }
                 continue;
             }
-            if offset != self.committed.len() + 1 || !may_commit {
+            if !may_be_first {
                 return Err(format!("{me} commits {entry}, which no leader has committed"));
             }
             let in_force = self.membership_before(raft, before);
@@ -269,7 +274,7 @@ impl Cluster {
                 return Err(format!("{me} commits {entry}, which no quorum of {in_force} has"));
             }
             let in_term = raft.term();
-            self.committed.push(Committed { term: entry.term, digest: digest(&entry.payload), in_term });
+            self.committed.push(Some(Committed { term: entry.term, digest: digest(&entry.payload), in_term }));
             let lacks = |(_, leader): &&(NodeId, &Raft)| leader.term() > in_term && !holds(leader, entry.position());
             if let Some((other, _)) = leaders.iter().find(lacks) {
                 return Err(format!("{other} leads a later term than {in_term} and lacks {entry}, which {me} commits"));
@@ -336,4 +341,29 @@ fn is_quorum(members: &Membership, agrees: impl Fn(NodeId) -> bool) -> bool {
     let majority =
         |set: &std::collections::BTreeSet<NodeId>| 2 * set.iter().filter(|id| agrees(**id)).count() > set.len();
     majority(&members.voters) && (members.outgoing.is_empty() || majority(&members.outgoing))
+}
+
+#[cfg(test)]
+mod tests {
+    use jumpgate_core::raft::RaftOptions;
+    use jumpgate_types::base::{Blob, Incarnation, Instant, Rng, Slot, Timing};
+
+    use super::*;
+
+    #[test]
+    fn a_leader_may_commit_and_compact_an_entry_in_one_input() {
+        let me = NodeId::new(Slot(0), Incarnation(1));
+        let options = RaftOptions::new(me, Timing::default());
+        let mut raft = Raft::founder(options, Membership::of_voters([me].into()), Instant::ZERO, Rng::new(1));
+        let (mut cluster, now) = (Cluster::default(), raft.poll_timeout());
+        raft.handle_timeout(now);
+        for compacts in [true, false] {
+            let index = raft.propose_noop(now).expect("it leads");
+            if compacts {
+                raft.compact(index, Blob::default());
+            }
+            assert_eq!(cluster.check_commits(me, &raft, None, &|_, _| true, &[]), Ok(()));
+            assert_eq!(cluster.committed.len() as u64, index.0);
+        }
+    }
 }
