@@ -217,6 +217,12 @@ fn recorded_datagrams_are_refused_in_the_same_run_by_others_and_after_a_restart(
 }
 
 #[test]
+#[should_panic(expected = "a datagram that was to be refused")]
+fn without_the_rule_recorded_datagrams_count_again() {
+    with_broken(Rule::DatagramsCountOnce, recorded_datagrams_are_refused_in_the_same_run_by_others_and_after_a_restart);
+}
+
+#[test]
 fn signed_messages_to_another_incarnation_or_cluster_change_nothing() {
     let mut world = formed(5);
     let slot = world.leader().expect("it has one");

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_types::api::{self, EventKind, FeedEvent, Idempotency, IdempotencyKey, Key, Match, Precondition, PutMode};
+use jumpgate_types::base::rule::with_broken;
 use jumpgate_types::base::{Blob, Incarnation, Rng, Slot, SlotSet};
 
 use super::simulation::committed_since;
@@ -352,8 +353,8 @@ fn a_primary_of_a_fenced_epoch_is_rejected_and_steps_down() {
     net.write(0, 1, put("k", "v"));
     net.write(0, 2, create("k"));
     net.deliver();
+    assert!(!net.replicas[0].is_serving(), "the old primary goes on");
     assert!(matches!(net.replies()[..], [(1, Err(Error::OutcomeUnknown(_))), (2, Err(Error::Unavailable { .. }))]));
-    assert!(!net.replicas[0].is_serving());
     net.write(0, 3, put("k", "v"));
     assert!(matches!(net.replies()[..], [(3, Err(Error::Unavailable { .. }))]));
     // Its old record, handled again, doesn't make it the primary.
@@ -361,6 +362,12 @@ fn a_primary_of_a_fenced_epoch_is_rejected_and_steps_down() {
     let nodes = net.nodes.clone();
     net.run(0, |replica, now, out| replica.handle_record(now, &old, &nodes, out));
     assert_eq!(net.replicas[0].status().epoch, Epoch(20));
+}
+
+#[test]
+#[should_panic(expected = "the old primary goes on")]
+fn without_the_rule_the_primary_of_a_fenced_epoch_goes_on() {
+    with_broken(Rule::NewestEpochCounts, a_primary_of_a_fenced_epoch_is_rejected_and_steps_down);
 }
 
 #[test]

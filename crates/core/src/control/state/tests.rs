@@ -3,6 +3,7 @@
 mod reserve;
 mod target_primary;
 
+use jumpgate_types::base::rule::with_broken;
 use jumpgate_types::base::{ChangeNumber, Incarnation};
 use jumpgate_types::codec;
 
@@ -42,6 +43,12 @@ fn a_cluster_hashes_keys_as_it_was_founded_whatever_its_level() {
         codec::encode_into(&state, &mut snapshot).expect("it is small");
         assert_eq!(codec::decode(&snapshot), Ok(state));
     }
+}
+
+#[test]
+#[should_panic(expected = "its keys are where they are")]
+fn without_the_rule_keys_move_with_the_level() {
+    with_broken(Rule::KeysStayInPlace, a_cluster_hashes_keys_as_it_was_founded_whatever_its_level);
 }
 
 #[test]
@@ -211,17 +218,21 @@ fn a_change_of_the_in_sync_set_is_judged_when_it_is_applied() {
     let record = state.table()[partition];
     let stale = InSyncChange { change: ChangeNumber(record.change.0 - 1), ..change };
     let foreign = InSyncChange { proposer: node(record.primary.expect("it has one").0, 9), ..change };
-    assert!(!state.apply(LogIndex(4), &Command::ChangeInSync(vec![stale, foreign])));
+    assert!(!state.apply(LogIndex(4), &Command::ChangeInSync(vec![stale, foreign])), "one of them applies");
     assert!(state.apply(LogIndex(5), &Command::ChangeInSync(vec![change, change])), "the first of two equal ones");
     assert_eq!(state.table()[partition].change, record.change.next(), "the second came too late");
     assert!(state.table()[partition].in_sync.contains(Slot(0)));
 }
 
+#[test]
+#[should_panic(expected = "one of them applies")]
+fn without_the_rule_a_change_for_an_older_record_applies() {
+    with_broken(Rule::ChangesFitTheRecord, a_change_of_the_in_sync_set_is_judged_when_it_is_applied);
+}
+
 /// The new process becomes a learner of the same partitions, so the record looks the same.
 #[test]
 fn a_proposal_for_a_learner_does_not_apply_after_its_restart() {
-    use jumpgate_types::base::rule::{Rule, with_broken};
-
     let with_restart = |state: &mut ControlState| {
         state.apply(LogIndex(2), &down(0, 1));
         state.apply(LogIndex(3), &Command::NodeUp { node: node(0, 2) });

@@ -1,6 +1,7 @@
 //! Logs and snapshots: the claims of the Raft paper's sections 5.3 to 5.5 and 7 (Ongaro and Ousterhout, "In Search of an
 //! Understandable Consensus Algorithm", 2014). Sections 5.1, 5.2 and 5.6 are in `elections`, section 6 in `changes`.
 
+use jumpgate_types::base::rule::{Rule, with_broken};
 use jumpgate_types::base::{Blob, LogIndex, Term};
 
 use super::lone::{Lone, entry, position, snapshot};
@@ -70,6 +71,15 @@ fn log_matching_an_append_after_a_missing_entry_is_answered_with_the_last_possib
     assert_eq!(conflict(&mut lone, (9, 3)), expected, "the log ends before");
     let expected = ["n2 <- append-answer term=3 conflict: has 3@2, that term from 2"];
     assert_eq!(conflict(&mut lone, (3, 3)), expected, "another term there");
+}
+
+#[test]
+#[should_panic(expected = "another term there")]
+fn without_the_rule_an_append_after_another_term_matches() {
+    with_broken(
+        Rule::AppendsMatchTheLog,
+        log_matching_an_append_after_a_missing_entry_is_answered_with_the_last_possible_match,
+    );
 }
 
 #[test]

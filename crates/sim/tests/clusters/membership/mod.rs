@@ -100,6 +100,25 @@ fn a_leader_hands_over_to_the_named_node_in_one_term() {
 }
 
 #[test]
+fn no_lease_of_a_leader_outlasts_its_transfer() {
+    let reads_afterwards = || {
+        let mut world = formed(3, 1);
+        let leader = world.leader().expect("one leads");
+        let [successor, other] = [1, 2].map(|nth| Slot((leader.0 + nth) % 3));
+        let leads = |key: &_| world.copies_of(key).is_some_and(|(primary, _)| primary == other);
+        let key = (0..100).map(crate::support::key).find(leads).expect("it leads a third");
+        // So it gets no lease from the successor.
+        world.network.cut_both_ways(successor, other, true, true);
+        world.admin(leader, AdminAction::Transfer { to: Some(name(successor)) });
+        assert!(world.run_until(PATIENCE, |world| world.leader() == Some(successor)));
+        let read = Request::new(Operation::Get { key, consistency: Consistency::Linearizable }, 1500);
+        matches!(world.submit(other, read), Some((_, Submitted::Now(Ok(_)))))
+    };
+    assert!(!reads_afterwards());
+    assert!(with_broken(Rule::TransferAwaitsLeases, reads_afterwards));
+}
+
+#[test]
 fn a_plan_changes_nothing() {
     let mut world = formed(3, 2);
     let leader = world.leader().expect("one leads");

@@ -55,6 +55,12 @@ fn it_leads_only_while_fewer_copies_than_a_write_takes_are_missing() {
 }
 
 #[test]
+#[should_panic(expected = "both have restarted")]
+fn without_the_rule_it_leads_although_writes_are_missing() {
+    with_broken(Rule::ReserveHasAckedWrites, it_leads_only_while_fewer_copies_than_a_write_takes_are_missing);
+}
+
+#[test]
 fn the_reserve_ends_when_all_owners_are_in_sync_and_snapshots_have_it_until_then() {
     let (mut state, partition) = with_a_late_copy(Level::SECOND);
     state.apply(LogIndex(4), &Command::NodeUp { node: node(LATE.0, 1) });
