@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use pin_project_lite::pin_project;
 use tokio::runtime::{Handle, Id};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, yield_now};
 
 /// How long clients keep a worker, apart from the last one's turn. A write passes a few of the node's tasks, and may wait this
 /// long for each.
@@ -105,7 +105,11 @@ struct Pause(HeldBack);
 
 impl Pause {
     async fn end_after_round(self) {
-        tokio::task::yield_now().await;
+        // Each of several workers queues only 256 tasks. The others wait in a global queue, and a yield goes ahead of them.
+        while Handle::current().metrics().global_queue_depth() > 0 {
+            yield_now().await;
+        }
+        yield_now().await;
         let earlier = self.0.lock().as_mut().map(std::mem::take);
         // Clients that have just become ready are ahead in the worker's queue. They still meet the pause, and so line up behind
         // the earlier ones, which would otherwise never get a turn beside a few busy clients.
@@ -123,8 +127,9 @@ impl Drop for Pause {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
     use tokio::sync::mpsc::unbounded_channel;
-    use tokio::task::yield_now;
 
     use super::*;
 
@@ -151,6 +156,23 @@ mod tests {
             seen
         });
         assert_eq!(node.await.expect("it ends"), ["a", "b", "c", "a", "b", "c"].map(|client| (client, 0)));
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn the_node_has_a_turn_amid_more_clients_than_a_worker_can_queue() {
+        static TURNS: AtomicUsize = AtomicUsize::new(0);
+        let client = || async {
+            if TURNS.fetch_add(1, Ordering::Relaxed) < 20 {
+                std::thread::sleep(SHARE);
+            }
+        };
+        let node = tokio::spawn(async move {
+            (0..2000).for_each(|_| drop(spawn(client())));
+            let node = tokio::spawn(async { TURNS.load(Ordering::Relaxed) });
+            (0..2000).for_each(|_| drop(spawn(client())));
+            node.await
+        });
+        assert_eq!(node.await.flatten().expect("it ends"), 1);
     }
 
     #[test]
