@@ -283,6 +283,25 @@ async fn shutdown_finishes_requests_in_flight() {
 }
 
 #[tokio::test]
+async fn shutdown_answers_requests_that_have_arrived_but_had_no_turn() {
+    let (served, mut clients) = (Served::new().await, Vec::new());
+    for _ in 0..20 {
+        let mut client = served.connect().await;
+        assert_eq!(client.ask("GET /v1/kv/a", b"").await.status, 404);
+        clients.push(client);
+    }
+    for client in &clients {
+        client.stream.try_write(b"GET /v1/kv/a HTTP/1.1\r\nHost: localhost\r\n\r\n").expect("there is room");
+    }
+    // The runtime looks at its sockets, and comes back here before it runs their tasks.
+    tokio::task::yield_now().await;
+    served.shutdown.cancel();
+    for client in &mut clients {
+        assert_eq!(client.answer(false).await.map(|answer| answer.status), Some(404));
+    }
+}
+
+#[tokio::test]
 async fn shutdown_does_not_wait_for_ever() {
     let served = Served::start(GatewayOptions { drain_timeout: Duration::from_millis(50), ..Default::default() }).await;
     let (mut busy, mut two) = (served.connect().await, served.connect().await);

@@ -98,7 +98,9 @@ impl Server {
             has_alpn: true,
             refusal: (!shared.options.http).then_some(PLAIN_REFUSAL),
         };
+        // A request that has arrived before a shutdown is answered, however long this task has waited for its turn.
         let socket = tokio::select! {
+            biased;
             accepted = tls::accept(stream, peer.ip(), shared.options.tls.as_deref(), &accept_options) => accepted,
             () = shared.shutdown.cancelled() => None,
         };
@@ -127,6 +129,7 @@ impl Server {
         tokio::pin!(spare_time);
         let result = loop {
             tokio::select! {
+                biased;
                 result = served.as_mut() => break result,
                 () = spare_time.as_mut(), if is_spare && !is_ending => {
                     is_ending = true;
