@@ -164,20 +164,25 @@ async fn a_subscriber_that_does_not_read_is_cut_off_and_slows_no_other() {
 }
 
 #[tokio::test]
-async fn messages_that_are_posted_in_steps_all_arrive_in_their_order() {
+async fn messages_that_are_posted_in_steps_arrive_in_their_order_and_before_later_answers() {
     let served = Served::new().await;
     let [mut client, mut publisher] = [served.connect().await, served.connect().await];
-    // Each message makes 400 letters, so their run takes two steps.
-    let patterns: Vec<String> = (0..400).map(|nth| format!("[c{nth}]")).collect();
-    for pattern in &patterns {
-        subscribe(&mut client, &format!("PSUBSCRIBE {pattern}")).await;
+    // Each message is compared with all patterns, so their run takes many steps.
+    let patterns: String = (0..200).map(|nth| format!(" *x{nth}")).collect();
+    client.send_raw(format!("PSUBSCRIBE c*{patterns}\r\n").as_bytes()).await;
+    for _ in 0..=200 {
+        client.answer().await;
     }
-    let lines: String = (0..150).map(|nth| format!("PUBLISH c {nth}\n")).collect();
-    transaction(&mut publisher, &lines).await;
-    for nth in 0..150 {
-        for _ in &patterns {
-            let message = client.answer().await;
-            assert!(message.ends_with(&format!("\"c\", \"{nth}\"]")), "{message} in place of {nth}");
+    let lines: String = (0..1000).map(|nth| format!("PUBLISH c {nth}\n")).collect();
+    let afterwards = [("", None), ("PING\r\n", Some("pong")), ("PUNSUBSCRIBE c*\r\n", Some("punsubscribe"))];
+    for (command, answer) in afterwards {
+        transaction(&mut publisher, &lines).await;
+        client.send_raw(command.as_bytes()).await;
+        for nth in 0..1000 {
+            assert_eq!(client.answer().await, list(&format!("pmessage c* c {nth}")), "before {command}");
+        }
+        if let Some(answer) = answer {
+            assert!(client.answer().await.contains(answer));
         }
     }
 }

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use jumpgate_types::base::shrink_if_sparse;
 use jumpgate_types::redis::{Coverage, Delivery, Publication};
 use tokio::sync::{Notify, watch};
 
@@ -23,6 +24,14 @@ struct Waiting {
     /// `None` where publications are missing.
     publications: VecDeque<Option<Publication>>,
     bytes: usize,
+    /// How many have left the queue.
+    taken: u64,
+}
+
+impl Waiting {
+    fn arrived(&self) -> u64 {
+        self.taken + self.publications.len() as u64
+    }
 }
 
 impl Deliveries {
@@ -40,14 +49,28 @@ impl Deliveries {
         waiting.bytes += next.as_ref().map_or(0, Publication::bytes);
         waiting.publications.push_back(next);
         if waiting.bytes > WAITING_BYTES_MAX {
-            *waiting = Waiting { publications: [None].into(), bytes: 0 };
+            // The gap takes the place of the last one.
+            *waiting = Waiting { publications: [None].into(), bytes: 0, taken: waiting.arrived() - 1 };
         }
         self.arrival.notify_one();
     }
 
-    /// All that wait, in their order; `None` where some are missing.
-    pub(crate) fn take(&self) -> VecDeque<Option<Publication>> {
-        std::mem::take(&mut *self.lock()).publications
+    /// How many publications and gaps have arrived so far.
+    pub(crate) fn arrived(&self) -> u64 {
+        self.lock().arrived()
+    }
+
+    /// Takes the next one, if it is among the first `count` that have arrived. `Some(None)` where some are missing.
+    pub(crate) fn take_among(&self, count: u64) -> Option<Option<Publication>> {
+        let mut waiting = self.lock();
+        if waiting.taken >= count {
+            return None;
+        }
+        let next = waiting.publications.pop_front()?;
+        waiting.taken += 1;
+        waiting.bytes -= next.as_ref().map_or(0, Publication::bytes);
+        shrink_if_sparse(&mut waiting.publications);
+        Some(next)
     }
 
     /// Waits until there may be something to take.
@@ -63,5 +86,28 @@ impl Deliveries {
 
     fn lock(&self) -> MutexGuard<'_, Waiting> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jumpgate_types::base::Blob;
+    use jumpgate_types::redis::Message;
+
+    use super::*;
+
+    #[test]
+    fn later_arrivals_are_left_and_an_overflow_counts_as_all_that_it_drops() {
+        let (deliveries, payload) = (Deliveries::default(), Blob::from(vec![0; WAITING_BYTES_MAX / 3]));
+        let message = Publication::Message(Message { is_sharded: false, channel: Blob::default(), payload });
+        let send = |count| (0..count).for_each(|_| deliveries.send(Delivery::Publication(message.clone())));
+        let take_among = |count| deliveries.take_among(count).map(|next| next.is_some());
+        send(2);
+        assert_eq!([take_among(1), take_among(1)], [Some(true), None]);
+        send(1);
+        assert_eq!(take_among(3), Some(true), "what was taken still counts as waiting");
+        send(3);
+        assert_eq!(deliveries.arrived(), 6);
+        assert_eq!([take_among(5), take_among(5), take_among(6)], [Some(false), None, Some(true)]);
     }
 }

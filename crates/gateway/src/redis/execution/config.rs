@@ -65,7 +65,7 @@ impl Value {
 }
 
 /// `CONFIG` and its subcommands. `may_write` is whether the client may change any key.
-pub(super) fn answer(
+pub(super) async fn answer(
     shared: &Shared,
     executor: &Executor,
     words: &[String],
@@ -78,7 +78,7 @@ pub(super) fn answer(
         "get" => Ok(get(&settings(shared, executor), arguments)),
         "set" if arguments.len() < 2 => Err(Failure::wrong_arity("config|set")),
         "set" if arguments.len() % 2 == 1 => Err(Failure::generic("syntax error")),
-        "set" => set(shared, executor, arguments),
+        "set" => set(shared, executor, arguments).await,
         "resetstat" if !arguments.is_empty() => Err(Failure::wrong_arity("config|resetstat")),
         "resetstat" if !may_write => {
             Err(Failure::new(ErrorCode::NoPerm, "CONFIG RESETSTAT needs a token that may write"))
@@ -104,7 +104,7 @@ fn get(settings: &[Setting], patterns: &[String]) -> Reply {
     Reply::Map(found.map(|setting| (Reply::fixed(setting.name), Reply::text(setting.value.text()))).collect())
 }
 
-fn set(shared: &Shared, executor: &Executor, pairs: &[String]) -> Result<Reply, Failure> {
+async fn set(shared: &Shared, executor: &Executor, pairs: &[String]) -> Result<Reply, Failure> {
     let (settings, mut flags, mut numbers) = (settings(shared, executor), None, Vec::new());
     for pair in pairs.chunks(2) {
         if pair[0].eq_ignore_ascii_case(EVENTS) {
@@ -121,7 +121,7 @@ fn set(shared: &Shared, executor: &Executor, pairs: &[String]) -> Result<Reply, 
     // It concerns the subscribers of all tokens.
     let (hub, may_change) = (executor.hub(), executor.access.may_write && executor.access.reaches(b""));
     match flags {
-        Some(flags) if may_change => hub.set_flags(shared, flags),
+        Some(flags) if may_change => hub.set_flags(shared, flags).await,
         Some(flags) if flags != hub.flags() => {
             return Err(Failure::new(ErrorCode::NoPerm, format!("'{EVENTS}' needs a token that may write all keys")));
         }

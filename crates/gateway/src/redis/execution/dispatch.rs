@@ -123,7 +123,7 @@ impl Executor {
                 Ok(Reply::Number(i64::from(copies.saturating_sub(1))))
             }
             LocalCommand::Info(sections) => Ok(info::answer(shared, self, &sections).await),
-            LocalCommand::Config(args) => config::answer(shared, self, &args, self.access.may_write),
+            LocalCommand::Config(args) => Box::pin(config::answer(shared, self, &args, self.access.may_write)).await,
             LocalCommand::Slowlog(args) => self.slow_log().answer(&args),
             LocalCommand::Latency(args) => inspection::latency(&args),
             LocalCommand::PubSub(query) => Ok(pubsub::answer(&*shared.core, self.port, &self.access, query).await),

@@ -1,32 +1,37 @@
 //! All subscriptions of a node's clients. It puts each publication into the mailboxes of its subscribers.
 //!
-//! Publications are taken from the core's queue only under the hub's lock, and a change of subscriptions first posts all that
-//! wait. So what reached the node before a change is delivered by the earlier subscriptions.
+//! Publications are taken from the core's queue only under the hub's lock, so they keep their order. A client catches up before
+//! it changes its subscriptions, so what has reached the node until then is delivered by the earlier ones.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
+use std::time::{Duration, Instant};
 
 use jumpgate_commands::topics::Topics;
 use jumpgate_types::api::{Key, KeySpace};
-use jumpgate_types::base::{Blob, shrink_if_sparse};
+use jumpgate_types::base::Blob;
 use jumpgate_types::redis::{Coverage, Failure, Publication, TopicCount, TopicKind};
+use tokio::task::yield_now;
 
 use super::key_events::{EventFlags, covers_key_events, names_key_events};
 use super::mailbox::{Cut, Letter, Mailbox, Posted};
 use crate::redis::Port;
-use crate::service::Core;
+use crate::service::{Core, Deliveries};
 use crate::shared::Shared;
+use crate::shared::client_tasks::ClientTask;
 use crate::telemetry::redis::PubSubCounts;
 
 /// The most memory for the messages in all mailboxes. Beyond it, the subscriber with the most is disconnected.
 const POSTED_BYTES_MAX: usize = 256 << 20;
+/// Beyond this, every subscriber has a turn between two steps. Otherwise the hub would outrun thousands that read.
+const POSTED_BYTES_AHEAD: usize = POSTED_BYTES_MAX / 4;
 /// The most memory for the subscriptions of a node: about a million with short names.
 const SUBSCRIPTION_BYTES_MAX: usize = 256 << 20;
 /// What a subscription takes besides its name.
 const SUBSCRIPTION_BYTES: usize = 224;
-/// Other tasks run after so many letters, which take some milliseconds.
-const STEP_LETTERS: usize = 50_000;
+/// How long messages are posted before other tasks run.
+const STEP: Duration = Duration::from_millis(2);
 
 /// The subscribers of one node, at both ports.
 pub(crate) struct Hub {
@@ -40,8 +45,6 @@ type Mailboxes = BTreeMap<u64, Arc<Mailbox>>;
 
 #[derive(Default)]
 struct State {
-    /// Publications that were taken from the core; `None` for a gap.
-    unposted: VecDeque<Option<Publication>>,
     topics: Topics<Mailboxes>,
     /// Those with a subscription.
     mailboxes: Mailboxes,
@@ -67,8 +70,9 @@ impl Hub {
     }
 
     /// Sets `notify-keyspace-events` for this node's subscribers.
-    pub(crate) fn set_flags(&self, shared: &Shared, flags: EventFlags) {
-        let mut state = self.dispatched(shared);
+    pub(crate) async fn set_flags(&self, shared: &Shared, flags: EventFlags) {
+        self.catch_up(shared).await;
+        let mut state = self.lock();
         state.flags = Some(flags);
         if !state.topics.is_empty() {
             state.tell(&*shared.core, Vec::new());
@@ -89,7 +93,7 @@ impl Hub {
         names: &[Blob],
     ) -> Result<Coverage, Failure> {
         self.dispatcher.call_once(|| drop(tokio::spawn(Arc::clone(self).drive(Arc::clone(shared)))));
-        let mut state = self.dispatched(shared);
+        let mut state = self.lock();
         let bytes: usize = names.iter().map(|name| SUBSCRIPTION_BYTES + name.len()).sum();
         if state.subscription_bytes + bytes > SUBSCRIPTION_BYTES_MAX {
             return Err(Failure::generic("this node has as many subscriptions as it can; use another, or a pattern"));
@@ -103,7 +107,7 @@ impl Hub {
 
     /// Removes subscriptions that `subscriber` has. If `is_last`, it has no others.
     pub(super) fn remove(&self, shared: &Shared, subscriber: u64, kind: TopicKind, names: &[Blob], is_last: bool) {
-        let mut state = self.dispatched(shared);
+        let mut state = self.lock();
         if is_last {
             state.mailboxes.remove(&subscriber);
         }
@@ -111,32 +115,30 @@ impl Hub {
         state.tell(&*shared.core, counts);
     }
 
-    /// Posts what has reached this node.
-    pub(super) fn dispatch(&self, shared: &Shared) {
-        drop(self.dispatched(shared));
+    /// Posts what has reached this node so far, in steps between which other tasks run.
+    pub(super) async fn catch_up(&self, shared: &Shared) {
+        let Some(deliveries) = shared.core.deliveries() else { return };
+        let (arrived, counts) = (deliveries.arrived(), &shared.options.traffic.redis.pubsub);
+        while !self.lock().post_some(deliveries, arrived, counts) {
+            self.let_subscribers_write().await;
+        }
     }
 
     async fn drive(self: Arc<Self>, shared: Arc<Shared>) {
         let Some(deliveries) = shared.core.deliveries() else { return };
         while shared.shutdown.run_until_cancelled(deliveries.arrival()).await.is_some() {
-            self.lock().fetch(&shared);
-            loop {
-                let is_done = self.lock().post_some(&shared, STEP_LETTERS);
-                // Lets the subscribers of this thread write.
-                tokio::task::yield_now().await;
-                if is_done {
-                    break;
-                }
-            }
+            self.catch_up(&shared).await;
+            self.let_subscribers_write().await;
         }
     }
 
-    /// The state, after all that has reached this node is posted.
-    fn dispatched(&self, shared: &Shared) -> MutexGuard<'_, State> {
-        let mut state = self.lock();
-        state.fetch(shared);
-        state.post_some(shared, usize::MAX);
-        state
+    async fn let_subscribers_write(&self) {
+        if self.lock().posted_bytes() > POSTED_BYTES_AHEAD {
+            // Waits in line with the clients.
+            ClientTask::new(yield_now()).await;
+        } else {
+            yield_now().await;
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -145,31 +147,32 @@ impl Hub {
 }
 
 impl State {
-    /// Takes the publications that wait in the core's queue.
-    fn fetch(&mut self, shared: &Shared) {
-        self.unposted.extend(shared.core.deliveries().into_iter().flat_map(|deliveries| deliveries.take()));
+    fn posted_bytes(&self) -> usize {
+        self.posted_bytes.load(Ordering::Relaxed)
     }
 
-    /// Posts publications until they have made `letters_max` letters. Returns whether none is left.
-    fn post_some(&mut self, shared: &Shared, letters_max: usize) -> bool {
-        let (counts, mut letters) = (&shared.options.traffic.redis.pubsub, 0);
-        while letters < letters_max
-            && let Some(publication) = self.unposted.pop_front()
-        {
+    /// Posts for a [`STEP`], up to the publication that makes the count `arrived`. Returns whether it is done.
+    fn post_some(&mut self, deliveries: &Deliveries, arrived: u64, counts: &PubSubCounts) -> bool {
+        let begun = Instant::now();
+        while begun.elapsed() < STEP {
+            if self.posted_bytes() > POSTED_BYTES_MAX
+                && let Some(fullest) = self.mailboxes.values().filter(|it| it.bytes() > 0).max_by_key(|it| it.bytes())
+            {
+                fullest.close(Cut::TooSlow);
+                continue;
+            }
+            let Some(publication) = deliveries.take_among(arrived) else { return true };
             match publication {
-                Some(Publication::Message(it)) => {
-                    letters += self.post(it.is_sharded, (it.channel, it.payload), None, counts);
-                }
+                Some(Publication::Message(it)) => self.post(it.is_sharded, (it.channel, it.payload), None, counts),
                 Some(Publication::KeyEvent(event)) => {
                     for message in self.flags.unwrap_or_default().messages(&event) {
-                        letters += self.post(false, message, Some(&event.key), counts);
+                        self.post(false, message, Some(&event.key), counts);
                     }
                 }
                 None => self.mailboxes.values().for_each(|mailbox| mailbox.close(Cut::Gap)),
             }
         }
-        shrink_if_sparse(&mut self.unposted);
-        self.unposted.is_empty()
+        false
     }
 
     /// Adds a subscription, or without a mailbox removes it.
@@ -212,8 +215,7 @@ impl State {
     }
 
     /// Posts a channel and its payload. With a key it is a keyspace notification, which only clients of that key's port get.
-    /// Returns the number of subscriptions that it matches.
-    fn post(&self, is_sharded: bool, message: (Blob, Blob), key: Option<&Key>, counts: &PubSubCounts) -> usize {
+    fn post(&self, is_sharded: bool, message: (Blob, Blob), key: Option<&Key>, counts: &PubSubCounts) {
         let port = key.map(|key| if key.space() == KeySpace::Main { Port::Cluster } else { Port::Standalone });
         let is_for_all = key.is_none() || self.flags.is_some();
         let channel = message.0.clone();
@@ -221,7 +223,7 @@ impl State {
         let topics: Vec<_> = topics.filter(|(kind, name, _)| is_for_all || names_key_events(*kind, name)).collect();
         let receivers = topics.iter().map(|(_, _, mailboxes)| mailboxes.len()).sum();
         if receivers == 0 {
-            return 0;
+            return;
         }
         let message = Arc::new(Posted::new(message, key.cloned(), receivers, &self.posted_bytes));
         for (kind, topic, mailboxes) in topics {
@@ -231,12 +233,5 @@ impl State {
                 }
             }
         }
-        drop(message);
-        while self.posted_bytes.load(Ordering::Relaxed) > POSTED_BYTES_MAX
-            && let Some(fullest) = self.mailboxes.values().filter(|it| it.bytes() > 0).max_by_key(|it| it.bytes())
-        {
-            fullest.close(Cut::TooSlow);
-        }
-        receivers
     }
 }

@@ -59,6 +59,7 @@ impl Subscriber {
             (false, TopicKind::Pattern) => "punsubscribe",
             (false, TopicKind::ShardChannel) => "sunsubscribe",
         };
+        self.catch_up().await;
         let (mut replies, mut added) = (Vec::new(), Vec::new());
         for (nth, step) in names.chunks(STEP_NAMES).enumerate() {
             if nth > 0 {
@@ -103,8 +104,8 @@ impl Subscriber {
     }
 
     /// Fetches all messages that have reached this node.
-    pub(crate) fn catch_up(&self) {
-        self.hub.dispatch(&self.shared);
+    pub(crate) async fn catch_up(&self) {
+        self.hub.catch_up(&self.shared).await;
     }
 
     /// The next message.

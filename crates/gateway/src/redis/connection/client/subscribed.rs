@@ -68,7 +68,9 @@ impl Client {
 
     /// `PING` in RESP2's subscribed mode. It follows all messages that have reached this node.
     pub(super) async fn subscribed_ping(&mut self, text: Option<Blob>) -> io::Result<Reply> {
-        self.subscriber.iter().for_each(|subscriber| subscriber.catch_up());
+        if let Some(subscriber) = &self.subscriber {
+            subscriber.catch_up().await;
+        }
         self.write_all_messages().await?;
         Ok(Reply::List(vec![Reply::fixed("pong"), Reply::Text(text.unwrap_or_default())]))
     }
