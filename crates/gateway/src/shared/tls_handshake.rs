@@ -3,34 +3,32 @@
 //! A signature takes up to milliseconds, and after a failover thousands of clients connect at once. A worker that signed for
 //! all of them would hold up the replication, and its node would be declared down.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::mem::MaybeUninit;
-use std::sync::{Arc, LazyLock};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 
 use rustls::ServerConfig;
 use rustls::server::Acceptor;
 use socket2::SockRef;
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Runtime};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio_rustls::{LazyConfigAcceptor, TlsStream};
-use tokio_util::task::AbortOnDropHandle;
 
-/// Only its blocking threads are used: a queue, with a thread for every other core while there is work.
-static SIGNERS: LazyLock<Runtime> = LazyLock::new(|| {
-    let threads = std::thread::available_parallelism().map_or(1, usize::from).div_ceil(2);
-    let runtime = Builder::new_current_thread().max_blocking_threads(threads).thread_name("tls").build();
-    runtime.expect("a runtime without sockets needs nothing of the system")
-});
+/// A thread for every other core, while there is work.
+static SIGNERS: LazyLock<Signers> =
+    LazyLock::new(|| Signers::new(std::thread::available_parallelism().map_or(1, usize::from).div_ceil(2)));
 
 /// Does the handshake. If it is dropped while it waits for a thread, nothing is signed.
 pub(crate) async fn handshake(stream: TcpStream, config: Arc<ServerConfig>) -> io::Result<Box<TlsStream<TcpStream>>> {
     let hello = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
-    let signing = SIGNERS.spawn_blocking(move || check_open(&hello.io).map(|()| hello.into_stream(config)));
-    let signed = AbortOnDropHandle::new(signing).await??;
+    let signed = SIGNERS.run(move || check_open(&hello.io).map(|()| hello.into_stream(config))).await??;
     Ok(Box::new(TlsStream::Server(signed.await?)))
 }
 
-/// Fails if the client has given up. When clients time out and connect again, the queue would soon have only such ones.
+/// Fails if the client has given up.
 fn check_open(stream: &TcpStream) -> io::Result<()> {
     match SockRef::from(stream).peek(&mut [MaybeUninit::uninit()]) {
         Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
@@ -39,13 +37,77 @@ fn check_open(stream: &TcpStream) -> io::Result<()> {
     }
 }
 
+/// Threads that do the newest job first. In the order of arrival, a crowd that times out and connects again would never get
+/// in: each client would have its turn just before it gives up.
+struct Signers {
+    /// Only its blocking threads are used.
+    threads: Runtime,
+    /// A permit for each thread that does no jobs.
+    idle: Arc<Semaphore>,
+    jobs: Jobs,
+    numbers: AtomicU64,
+}
+
+type Job = Box<dyn FnOnce() + Send>;
+
+/// The waiting jobs, by their numbers.
+#[derive(Clone, Default)]
+struct Jobs(Arc<Mutex<BTreeMap<u64, Job>>>);
+
+/// Withdraws a job when it is dropped.
+struct Ticket<'a>(&'a Jobs, u64);
+
+impl Signers {
+    fn new(threads: usize) -> Self {
+        let idle = Arc::new(Semaphore::new(threads));
+        let threads = Builder::new_current_thread().max_blocking_threads(threads).thread_name("tls").build();
+        let threads = threads.expect("a runtime without sockets needs nothing of the system");
+        Self { threads, idle, jobs: Jobs::default(), numbers: AtomicU64::new(0) }
+    }
+
+    async fn run<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
+        let (done, result) = oneshot::channel();
+        let ticket = Ticket(&self.jobs, self.numbers.fetch_add(1, Ordering::Relaxed));
+        self.jobs.lock().insert(ticket.1, Box::new(move || drop(done.send(job()))));
+        if let Ok(thread) = Arc::clone(&self.idle).try_acquire_owned() {
+            let jobs = self.jobs.clone();
+            self.threads.spawn_blocking(move || jobs.do_all(thread));
+        }
+        result.await.map_err(io::Error::other)
+    }
+}
+
+impl Jobs {
+    fn do_all(&self, thread: OwnedSemaphorePermit) {
+        let mut waiting = self.lock();
+        while let Some((_, job)) = waiting.pop_last() {
+            drop(waiting);
+            job();
+            waiting = self.lock();
+        }
+        // Under the lock, so that the next job finds an idle thread.
+        drop(thread);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Job>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Ticket<'_> {
+    fn drop(&mut self) {
+        let _job = self.0.lock().remove(&self.1);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::io::Read as _;
     use std::net::Shutdown;
-    use std::sync::OnceLock;
+    use std::sync::{OnceLock, mpsc};
     use std::thread::{self, ThreadId};
 
+    use futures_util::FutureExt as _;
     use rustls::server::{ClientHello, ResolvesServerCert};
     use rustls::sign::CertifiedKey;
     use rustls::{ClientConfig, ClientConnection, ContentType, RootCertStore};
@@ -100,5 +162,22 @@ mod tests {
     #[tokio::test]
     async fn nothing_is_signed_for_a_client_that_has_given_up() {
         assert_eq!(answer(true).await, (None, None));
+    }
+
+    #[test]
+    fn the_newest_job_is_done_first_and_a_withdrawn_one_never() {
+        let (signers, (begins, begun), (go, may_go)) = (Signers::new(1), mpsc::channel(), mpsc::channel::<()>());
+        let may_go = Arc::new(Mutex::new(may_go));
+        let submit = |name| {
+            let (begins, may_go) = (begins.clone(), Arc::clone(&may_go));
+            let mut job = Box::pin(signers.run(move || (begins.send(name), may_go.lock().map(|it| it.recv()).is_ok())));
+            assert!(job.as_mut().now_or_never().is_none());
+            job
+        };
+        let _first = submit("first");
+        assert_eq!(begun.recv(), Ok("first"));
+        let [_old, withdrawn, _new] = ["old", "withdrawn", "new"].map(submit);
+        drop((withdrawn, go));
+        assert_eq!([begun.recv(), begun.recv()], [Ok("new"), Ok("old")]);
     }
 }
