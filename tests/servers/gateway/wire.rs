@@ -290,6 +290,8 @@ async fn shutdown_answers_requests_that_have_arrived_but_had_no_turn() {
         assert_eq!(client.ask("GET /v1/kv/a", b"").await.status, 404);
         clients.push(client);
     }
+    // This puts the listener's task, which passes the shutdown on, ahead of theirs.
+    let _new = std::net::TcpStream::connect(clients[0].stream.peer_addr().expect("it is open"));
     for client in &clients {
         client.stream.try_write(b"GET /v1/kv/a HTTP/1.1\r\nHost: localhost\r\n\r\n").expect("there is room");
     }

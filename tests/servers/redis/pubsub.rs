@@ -177,8 +177,11 @@ async fn messages_that_are_posted_in_steps_arrive_in_their_order_and_before_late
     let afterwards = [("", None), ("PING\r\n", Some("pong")), ("PUNSUBSCRIBE c*\r\n", Some("punsubscribe"))];
     for (command, answer) in afterwards {
         transaction(&mut publisher, &lines).await;
+        // All reach the gateway under one hold of a shard's lock, which `KEYS` waits for.
+        expect(&mut client, &["pmessage c* c 0"]).await;
+        publisher.ask("KEYS *").await;
         client.send_raw(command.as_bytes()).await;
-        for nth in 0..1000 {
+        for nth in 1..1000 {
             assert_eq!(client.answer().await, list(&format!("pmessage c* c {nth}")), "before {command}");
         }
         if let Some(answer) = answer {
