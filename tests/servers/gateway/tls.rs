@@ -226,7 +226,6 @@ async fn the_client_speaks_tls_and_shows_its_token() {
     let refused = stranger.get(&key, Consistency::Linearizable).await.expect_err("no token");
     assert!(matches!(&refused, ClientError::Refused { problem, .. } if problem.status == 401), "{refused}");
     let misled = Client::with_credentials(url("https"), &Made::new().credentials(Some(&token))).expect("credentials");
-    let misled = misled.with_timeout(Duration::from_millis(300));
     let error = misled.get(&key, Consistency::Linearizable).await.expect_err("another authority");
     assert!(error.is_unreachable() && error.to_string().contains("certificate"), "{error}");
     assert!(Client::new(url("https")).is_err_and(|error| error.is_usage()), "no server could be identified");

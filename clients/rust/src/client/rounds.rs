@@ -83,7 +83,7 @@ impl<'a> Rounds<'a> {
             inner,
             deadline: now + timeout,
             attempt_begun: now,
-            patience_ends: now + timeout.min(CONNECT_PATIENCE),
+            patience_ends: now + CONNECT_PATIENCE,
             begin: inner.preferred.load(Ordering::Relaxed),
             tried: 0,
             pause: PAUSE_FIRST,
@@ -130,10 +130,9 @@ impl<'a> Rounds<'a> {
     pub(super) async fn next(&mut self) -> Result<&'a GatewayUrl, ClientError> {
         let count = self.inner.gateways.len();
         if self.tried == count {
-            let ends = if self.reached_any { self.ends() } else { self.patience_ends };
             let pause = self.pause / 2 + self.rng.duration(self.pause);
-            let needed = if self.reached_any { ATTEMPT_MIN } else { Duration::ZERO };
-            if Instant::now() + pause + needed >= ends {
+            let begins = Instant::now() + pause;
+            if begins + ATTEMPT_MIN >= self.ends() || !self.reached_any && begins >= self.patience_ends {
                 return Err(self.give_up());
             }
             tokio::time::sleep(pause).await;
@@ -237,6 +236,17 @@ mod tests {
         let refused = ClientError::NoAnswer { url: String::new(), reason: String::new() };
         rounds.failed(Failure::Definite(refused)).expect("another could be made");
         assert!(matches!(rounds.next().await, Err(ClientError::NoAnswer { .. })));
+    }
+
+    /// Its silence would hide why the earlier ones have failed, such as a wrong certificate.
+    #[tokio::test]
+    async fn an_unreachable_gateway_is_not_tried_again_just_before_the_deadline() {
+        let client = Client::new(vec!["http://127.0.0.1:7401".to_owned()]).expect("a URL");
+        let mut rounds = Rounds::new(&client.inner, ATTEMPT_MIN);
+        rounds.next().await.expect("the first is made in any case");
+        let unreachable = ClientError::Unreachable { urls: String::new(), reason: String::new() };
+        rounds.failed(Failure::Definite(unreachable)).expect("another could be made");
+        assert!(matches!(rounds.next().await, Err(ClientError::Unreachable { .. })));
     }
 
     #[tokio::test]
