@@ -1,7 +1,7 @@
 //! Breaks the rules of the protocol one by one, and prints how many seeds the simulator needs to notice, and by which
 //! check.
 //!
-//! `cargo run --release -p jumpgate-sim --example mutants -- [SEEDS] [RULE] [--threads N]`
+//! `cargo run --release -p jumpgate-sim --example mutants -- [SEEDS] [RULE]... [--threads N]`
 
 use std::process::ExitCode;
 use std::sync::Mutex;
@@ -14,7 +14,7 @@ const SIZES: [usize; 4] = [3, 4, 5, 7];
 const PROGRESS_EVERY: u64 = 250;
 
 /// A part of a complaint, and the check that it comes from. The first match counts.
-const CHECKS: [(&str, &str); 59] = [
+const CHECKS: [(&str, &str); 64] = [
     ("Collections:", "heads and rows fit together"),
     ("subscribers at", "Redis: subscribers get the committed messages"),
     ("is committed twice", "Redis: a run is committed once"),
@@ -29,6 +29,11 @@ const CHECKS: [(&str, &str); 59] = [
     ("Demotion:", "probe: a node that was away for long gets its vote back"),
     ("Viewers:", "probe: returning viewers see everything"),
     ("Recover:", "probe: survivors continue by force"),
+    ("OutdatedBackup:", "probe: an expelled backup returns no old value"),
+    ("UnreachableCopies:", "probe: copies aren't replaced without pause"),
+    ("was told to stop, and", "probe: a planned stop needs no failover"),
+    ("Upgrade:", "probe: an upgrade is finished"),
+    ("is elected in term", "no lease outlasts an election"),
     ("both lead in term", "one leader a term"),
     ("voted for", "one vote a term"),
     ("without the votes of a quorum", "elections take a quorum"),
@@ -93,24 +98,22 @@ fn main() -> ExitCode {
     if std::env::args().any(|word| word == "--help") {
         return help();
     }
-    let (mut most, mut only, mut threads) = (10_000, None, 1);
+    let (mut most, mut only, mut threads) = (10_000, Vec::new(), 1);
     let mut words = std::env::args().skip(1);
     while let Some(word) = words.next() {
         match (word.as_str(), word.parse::<u64>()) {
             ("--threads", _) => threads = words.next().and_then(|word| word.parse().ok()).unwrap_or(1),
             (_, Ok(number)) => most = number,
-            (_, Err(_)) => only = Some(word),
+            (_, Err(_)) => only.push(word),
         }
     }
     std::panic::set_hook(Box::new(|_| {}));
-    let chosen: Vec<_> = Rule::ALL
-        .into_iter()
-        .filter(|(rule, _)| only.as_ref().is_none_or(|only| *only == format!("{rule:?}")))
-        .collect();
-    if chosen.is_empty() {
-        eprintln!("there is no rule {}", only.unwrap_or_default());
+    if let Some(unknown) = only.iter().find(|name| Rule::ALL.iter().all(|(rule, _)| **name != format!("{rule:?}"))) {
+        eprintln!("there is no rule {unknown}");
         return ExitCode::from(2);
     }
+    let chosen: Vec<_> =
+        Rule::ALL.into_iter().filter(|(rule, _)| only.is_empty() || only.contains(&format!("{rule:?}"))).collect();
     let deaths = hunt(&chosen.iter().map(|(rule, _)| *rule).collect::<Vec<_>>(), most, threads);
     let mut table = String::from("| rule | broken | noticed by | seeds |\n|---|---|---|---|\n");
     for ((rule, heading), death) in chosen.iter().zip(&deaths) {

@@ -89,6 +89,9 @@ impl World {
                 }
             }
         };
+        // A process can't tell whether the hello of one that it doesn't know is old.
+        let names_me = decoded.as_ref().is_ok_and(|datagram| datagram.envelope.to == me);
+        let is_replay = is_known && names_me && !process.keyring.is_empty();
         let Some(why_idle) = why_idle else {
             node.handle_decoded(local, decoded);
             return self.settle(slot);
@@ -105,7 +108,11 @@ impl World {
             let words = format!("a datagram that was {why_idle} changed {slot} from {before:?} to {after:?}");
             self.complain(words);
         }
+        let sent = self.datagrams_sent;
         self.settle(slot);
+        if is_replay && self.datagrams_sent > sent {
+            self.complain(format!("{slot} answers a datagram that was signed, and that it has had before"));
+        }
     }
 
     pub(super) fn deliver_frame(&mut self, from: Slot, slot: Slot, local: Instant, bytes: Vec<u8>, is_damaged: bool) {
@@ -174,6 +181,9 @@ impl World {
         let is_known =
             |shard: &ShardCore| process.reads_by.get(shard.id().index()).is_some_and(|seen| is_same(seen, shard));
         let (readers, now, clock, generation) = (&mut self.readers, self.now, process.clock, node.view().generation);
+        if let Some(raft) = node.control().raft().filter(|raft| raft.is_leader()) {
+            readers.check_leader(now, slot, (node.view().cluster, generation), raft.term())?;
+        }
         let mut note_reader = |shard: &ShardCore, partition: PartitionId| {
             let until = match shard.serves_until(partition) {
                 Instant::ZERO => Instant::ZERO,

@@ -45,6 +45,8 @@ enum Fault {
     Corruption,
     Replays,
     Reset,
+    /// The frames of one connection wait, and are overtaken by those of all others.
+    Stall,
     /// Some messages of a node meet a full queue.
     Crowd,
     Admin,
@@ -56,7 +58,7 @@ enum Fault {
 }
 
 /// The kinds with their names and weights.
-const KINDS: [(Fault, &str, u32); 23] = [
+const KINDS: [(Fault, &str, u32); 24] = [
     (Fault::Deaths, "deaths at once", 2),
     (Fault::RoughDeath, "death under fire", 2),
     (Fault::Pause, "pause", 3),
@@ -75,6 +77,7 @@ const KINDS: [(Fault, &str, u32); 23] = [
     (Fault::Corruption, "corruption", 1),
     (Fault::Replays, "replays", 1),
     (Fault::Reset, "reset of connections", 1),
+    (Fault::Stall, "stalled connection", 2),
     (Fault::Crowd, "full queues", 1),
     (Fault::Admin, "operator's request", 1),
     (Fault::Probe, "probe", 2),
@@ -87,6 +90,8 @@ const SHORTAGE: (Fault, &str, u32) = (Fault::Shortage, "shortage of memory", 4);
 /// The used percentages of a node's memory: around the limits, and far above.
 const TAKEN: [u64; 5] = [0, 92, 101, 101, 170];
 
+/// The longest stall of a connection: enough for an expulsion and a failover.
+const STALL_MAX: Duration = Duration::from_millis(900);
 /// How long a fault that needs a complete cluster waits for it.
 const WHOLE_WITHIN: Duration = Duration::from_millis(1500);
 /// How often stopping nodes are checked.
@@ -153,7 +158,7 @@ impl Nemesis {
 
     /// Causes one fault after another for `time`.
     pub(super) fn harm(&mut self, world: &mut World, time: Duration) {
-        let end = world.now + time;
+        let mut end = world.now + time;
         let total: u32 = self.enabled.iter().map(|(_, _, weight)| weight).sum();
         while world.now < end && !world.is_broken() {
             let mut drawn = self.rng.below(u64::from(total)) as u32;
@@ -169,6 +174,14 @@ impl Nemesis {
             }
             if let Some(upgrades) = &mut self.upgrades {
                 upgrades.maybe_finish(world);
+            }
+            let begin = world.now;
+            if self.upgrades.as_mut().is_some_and(|upgrades| upgrades.is_rolled_out(world))
+                && self.probe(world, Probe::Upgrade)
+            {
+                world.count("rolling upgrade");
+                // The new level gets its share of faults.
+                end = end + world.now.since(begin);
             }
             let most = if self.rng.below(3) == 0 { 600 } else { 150 };
             let time = self.rng.duration(Duration::from_millis(most));
@@ -310,6 +323,11 @@ impl Nemesis {
         Slot(self.rng.below(world.options.nodes as u64) as u8)
     }
 
+    fn other_than(&mut self, world: &World, slot: Slot) -> Slot {
+        let nodes = world.options.nodes as u8;
+        Slot((slot.0 + 1 + self.rng.below(u64::from(nodes) - 1) as u8) % nodes)
+    }
+
     /// A random node. The leader is more likely than the others.
     fn target(&mut self, world: &World) -> Slot {
         let any = self.any_slot(world);
@@ -352,18 +370,26 @@ impl Nemesis {
             Fault::Corruption => world.network.corruption = self.rng.below(50_000) as u32,
             Fault::Replays => world.network.replays = self.rng.below(100_000) as u32,
             Fault::Reset => world.network.break_all(slot),
+            Fault::Stall => {
+                let (other, time) = (self.other_than(world, slot), self.rng.duration(STALL_MAX));
+                world.network.stall(slot, other, world.now + time);
+            }
             Fault::Crowd => world.crowd(slot, self.rng.below(100_000) as u32),
             Fault::Shortage => world.take_memory(slot, TAKEN[self.rng.below(TAKEN.len() as u64) as usize]),
             Fault::Admin => return self.admin(world),
             Fault::Stop => return self.tell_to_stop(world, slot),
             Fault::Probe => {
                 let probe = Probe::draw(&mut self.rng, world.options.nodes);
-                // A waiting operator's request could change the leader in the middle of the probe.
-                return self.calm_down(world) && world.admin_requests.is_empty() && probe.run(world, &mut self.rng);
+                return self.probe(world, probe);
             }
             _ => self.cut(world, fault, slot),
         }
         true
+    }
+
+    fn probe(&mut self, world: &mut World, probe: Probe) -> bool {
+        // A waiting operator's request could change the leader in the middle of the probe.
+        self.calm_down(world) && world.admin_requests.is_empty() && probe.run(world, &mut self.rng)
     }
 
     fn make_noise(&mut self, world: &mut World) {
@@ -373,8 +399,7 @@ impl Nemesis {
     }
 
     fn cut(&mut self, world: &mut World, fault: Fault, slot: Slot) {
-        let other =
-            Slot((slot.0 + 1 + self.rng.below(world.options.nodes as u64 - 1) as u8) % world.options.nodes as u8);
+        let other = self.other_than(world, slot);
         let others = (0..world.options.nodes).map(|slot| Slot(slot as u8)).filter(|other| *other != slot);
         match fault {
             Fault::OneWayCut => world.network.cuts.push(Cut { from: slot, to: other, pulse: true, stream: true }),

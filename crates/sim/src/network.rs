@@ -229,6 +229,12 @@ impl Network {
         self.connections[from.index()][to.index()].life == life
     }
 
+    /// New frames from one slot to another wait until then, as they do behind a packet that must be sent again.
+    pub(super) fn stall(&mut self, from: Slot, to: Slot, until: Instant) {
+        let busy_until = &mut self.connections[from.index()][to.index()].busy_until;
+        *busy_until = busy_until.map(|at| at.max(until));
+    }
+
     /// Breaks the stream from one slot to another.
     pub fn break_connection(&mut self, from: Slot, to: Slot) {
         self.connections[from.index()][to.index()].life += 1;

@@ -5,20 +5,33 @@
 mod calling_back;
 mod demoting;
 mod draining;
+mod expelling;
 mod forcing;
+mod stalling;
+mod stopping;
 mod viewing;
 
 use std::time::Duration;
 
-use jumpgate_types::base::{Rng, Slot, Term};
+use jumpgate_core::node::Submitted;
+use jumpgate_core::raft::Raft;
+use jumpgate_types::api::{AdminAction, Key, Request};
+use jumpgate_types::base::{PartitionId, PartitionRecord, Rng, Slot, SlotSet, Term};
 
 use super::network::Cut;
+use super::requests::node_name;
 use super::scenario::put;
-use super::world::World;
+use super::world::{Answer, World};
 
 /// How soon another node must lead if the leader can't. An election takes a fifth of a second. The rest is for times
 /// that have adapted.
 const ELECTED_WITHIN: Duration = Duration::from_secs(3);
+/// How long a probe waits for a failover or an answer. Silent nodes still have their votes then.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// How long it waits for a complete cluster, so that the next fault doesn't count on one in vain.
+const WHOLE_WITHIN: Duration = Duration::from_secs(20);
+/// The steps of [`run_closely`]. A new copy is in sync within some milliseconds.
+const STEP: Duration = Duration::from_micros(250);
 
 /// The kinds of probes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,9 +84,22 @@ pub(super) enum Probe {
     Recover,
     /// A copy with uncommitted batches is cut off, its successor dies, and it is called back. No batch is torn.
     CallBack,
+    /// A backup is expelled, doesn't hear of it, and still has its lease. It returns no old value.
+    OutdatedBackup,
+    /// A primary reaches no node but the leader. Its copies don't replace each other as fast as the log can.
+    UnreachableCopies,
+    /// The proposal of a filled learner arrives after that has restarted. The empty process isn't taken for in sync.
+    LateProposal,
+    /// The writes of a primary arrive after it was replaced. No copy takes them.
+    LateWrites,
+    /// A node is told to stop. It is let go, and no partition fails over.
+    Stop,
+    /// The nodes of an earlier release are stopped like this and replaced, and the level rises. It isn't drawn, because
+    /// only some seeds have such nodes.
+    Upgrade,
 }
 
-const ALL: [Probe; 21] = [
+const ALL: [Probe; 26] = [
     Probe::LostLeader,
     Probe::LeaderWithoutPulse,
     Probe::LeaderWithoutAnswers,
@@ -93,6 +119,11 @@ const ALL: [Probe; 21] = [
     Probe::Viewers,
     Probe::Recover,
     Probe::Corruption,
+    Probe::OutdatedBackup,
+    Probe::UnreachableCopies,
+    Probe::LateProposal,
+    Probe::LateWrites,
+    Probe::Stop,
     // Twice, because it has many variants.
     Probe::CallBack,
     Probe::CallBack,
@@ -105,6 +136,10 @@ impl Probe {
             // If the leader and one other node can't vote, too few are left to elect another leader.
             Self::LeaderWithoutStream if nodes < 4 => Self::DeafLeader,
             Self::SleepingLeader if nodes < 5 => Self::DeafLeader,
+            // The leader needs a majority without the primary and the restarted node.
+            Self::LateProposal if nodes < 5 => Self::OutdatedBackup,
+            // The leader is one of the primary's two others, and it is reached.
+            Self::UnreachableCopies if nodes < 4 => Self::Stop,
             probe => probe,
         }
     }
@@ -133,7 +168,7 @@ impl Probe {
                 world.pause(other, Duration::from_millis(400));
             }
             Self::SleepingLeader => return sleep(world, rng, leader, other),
-            Self::LeadersInTurn => return self.lose_leaders(world, rng, leader),
+            Self::LeadersInTurn => return self.lose_leaders(world, rng, leader, other),
             Self::FollowerWithoutStream => return self.lose_stream(world, rng, leader, other),
             Self::DeafPrimary => return self.deafen(world, rng),
             Self::Drain | Self::DrainDisturbed => return draining::drain(self, world, rng, leader, other),
@@ -141,6 +176,12 @@ impl Probe {
             Self::Viewers => return viewing::view(world, rng),
             Self::Recover => return forcing::recover(world, rng),
             Self::CallBack => return calling_back::call_back(world, rng),
+            Self::OutdatedBackup => return expelling::outdate_backup(world, rng, leader),
+            Self::UnreachableCopies => return expelling::cut_off_copies(world, leader, other),
+            Self::LateProposal => return stalling::stall_proposal(world, rng, leader),
+            Self::LateWrites => return stalling::stall_writes(world, rng),
+            Self::Stop => return stopping::restart(self, world, if rng.below(2) == 0 { leader } else { other }),
+            Self::Upgrade => return stopping::upgrade(world),
             Self::Corruption => return world.probe_decay(rng),
             Self::LostFollower | Self::HalfLostFollower | Self::Bridge => {
                 return self.lose_follower(world, rng, leader, other);
@@ -227,11 +268,19 @@ impl Probe {
         true
     }
 
-    fn lose_leaders(self, world: &mut World, rng: &mut Rng, first: Slot) -> bool {
+    fn lose_leaders(self, world: &mut World, rng: &mut Rng, first: Slot, other: Slot) -> bool {
         let mut lost = first;
         for _ in 0..2 {
             world.network.calm();
             world.network.isolate(lost, true, true);
+            if lost == first && rng.below(2) == 0 {
+                // An entry that no other node gets.
+                world.admin(first, AdminAction::Drain { node: node_name(other) });
+                if let Some(second) = deafen_successor(world, first) {
+                    lost = second;
+                    continue;
+                }
+            }
             let has_another = |world: &World| world.leader().is_some_and(|slot| slot != lost);
             if !world.run_until(ELECTED_WITHIN, has_another) && !world.is_broken() {
                 world.complain(format!("{self:?}: no other node leads within {ELECTED_WITHIN:?}"));
@@ -296,6 +345,20 @@ impl Probe {
     }
 }
 
+/// Waits for the leader after `lost`, and lets its first entry arrive without an answer. So it appends no other one.
+fn deafen_successor(world: &mut World, lost: Slot) -> Option<Slot> {
+    let slots = SlotSet::first(world.options.nodes).without(lost);
+    let successor = |world: &World| {
+        slots.iter().find(|slot| world.node(*slot).and_then(|node| node.control().raft()).is_some_and(Raft::is_leader))
+    };
+    world.network.delay_min = STEP * 2;
+    run_closely(world, ELECTED_WITHIN, |world| successor(world).is_some());
+    let to = successor(world)?;
+    world.network.cuts.extend(slots.iter().map(|from| Cut { from, to, pulse: true, stream: true }));
+    world.run(STEP * 4);
+    Some(to)
+}
+
 /// Slows the links for a while, so that the times become longer and stay so.
 fn widen(world: &mut World) {
     world.network.delay_jitter = Duration::from_millis(90);
@@ -319,6 +382,56 @@ fn run_within_timeouts(world: &mut World, leader: Slot, is_there: impl Fn(&World
             return false;
         }
     }
+}
+
+/// Lets time pass in small steps until `is_there`, at most `most`. Returns whether it came about.
+fn run_closely(world: &mut World, most: Duration, is_there: impl Fn(&World) -> bool) -> bool {
+    let end = world.now + most;
+    while !is_there(world) && world.now < end && !world.is_broken() {
+        world.run(STEP);
+    }
+    is_there(world)
+}
+
+/// Sends a request, and returns as soon as it is answered.
+fn ask_closely(world: &mut World, slot: Slot, request: Request) -> Option<Answer> {
+    match world.submit(slot, request)? {
+        (_, Submitted::Now(answer)) => Some(answer),
+        (shard, Submitted::Later(id)) => {
+            run_closely(world, PATIENCE, |world| world.has_answer(slot, shard, id));
+            world.poll_answer(slot, shard, id)
+        }
+    }
+}
+
+/// A key that no client uses, with its partition, primary and one of its backups.
+struct Copies {
+    key: String,
+    partition: PartitionId,
+    primary: Slot,
+    backup: Slot,
+}
+
+/// Draws a key whose primary and backup aren't `avoided`, in a partition that no fault has taken.
+fn draw_copies(world: &World, rng: &mut Rng, avoided: Option<Slot>) -> Option<Copies> {
+    (0..40).find_map(|_| {
+        let name = format!("probe-{}", 100 + rng.below(900));
+        let key: Key = name.parse().ok()?;
+        let (partition, (primary, mut backups)) = (world.partition_of(&key), world.copies_of(&key)?);
+        backups.retain(|slot| Some(*slot) != avoided);
+        let is_fit = Some(primary) != avoided && !backups.is_empty() && !world.clients.is_void(partition);
+        is_fit.then(|| Copies {
+            key: name,
+            partition,
+            primary,
+            backup: backups[rng.below(backups.len() as u64) as usize],
+        })
+    })
+}
+
+/// The record of `partition` that the node in `slot` knows.
+fn record(world: &World, slot: Slot, partition: PartitionId) -> Option<&PartitionRecord> {
+    world.node(slot)?.view().record(partition)
 }
 
 /// Writes `text` through `slot` several times, with a pause of `every`. The checks judge the results.

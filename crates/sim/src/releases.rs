@@ -16,6 +16,8 @@ use crate::world::NAME;
 
 /// One of this many seeds has nodes of different releases.
 const SEEDS_FOR_RELEASES: u64 = 5;
+/// In those seeds, one of this many faults is followed by a rolling upgrade.
+const FAULTS_FOR_A_ROLLOUT: u64 = 20;
 
 /// Changes the release of restarted nodes, and sometimes finishes the upgrade.
 pub(super) struct Upgrades {
@@ -45,6 +47,11 @@ impl Upgrades {
         let is_finished = world.level() > self.earlier;
         let is_old = self.rng.below(if is_finished { 8 } else { 2 }) == 0;
         world.install(slot, if is_old { self.earlier } else { Level::NEWEST });
+    }
+
+    /// Whether all nodes of an earlier release are to be replaced now. By chance alone few upgrades would be finished.
+    pub(super) fn is_rolled_out(&mut self, world: &World) -> bool {
+        world.level() < Level::NEWEST && self.rng.below(FAULTS_FOR_A_ROLLOUT) == 0
     }
 
     /// Sometimes asks to finish the upgrade, whether that is possible or not.

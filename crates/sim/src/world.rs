@@ -142,6 +142,7 @@ pub struct World {
     /// The answers to operators' requests that a test waits for, by ticket.
     pub(super) awaited: BTreeMap<u64, Option<Result<AdminReport, Error>>>,
     pub(super) rng: Rng,
+    pub(super) datagrams_sent: u64,
     recorded: Vec<(Slot, Vec<u8>)>,
     /// Requests that wait in the sockets of paused gateways, by number.
     pub(super) late_requests: BTreeMap<u64, Request>,
@@ -240,6 +241,7 @@ impl World {
             admin_requests: BTreeMap::new(),
             departing: Vec::new(),
             awaited: BTreeMap::new(),
+            datagrams_sent: 0,
             recorded: Vec::new(),
             late_requests: BTreeMap::new(),
             releases: options.releases.clone(),
@@ -616,6 +618,7 @@ impl World {
     }
 
     fn send_datagram(&mut self, from: Slot, to: Slot, bytes: Vec<u8>) {
+        self.datagrams_sent += 1;
         if self.options.recording {
             self.recorded.push((to, bytes.clone()));
         }

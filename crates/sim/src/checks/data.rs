@@ -35,6 +35,8 @@ pub(crate) struct Data {
     given_back: u64,
     /// The same for copies of the reserve that became primary.
     called_back: u64,
+    /// How often a partition has got a new primary that the old one hadn't given it to.
+    failovers: u64,
     /// Nothing is expected of any partition, also in later clusters.
     is_void: bool,
 }
@@ -67,8 +69,14 @@ impl Data {
             applied: jumpgate_types::base::LogIndex::ZERO,
             given_back: 0,
             called_back: 0,
+            failovers: 0,
             is_void: false,
         }
+    }
+
+    /// The number of failovers in this generation.
+    pub(crate) const fn failovers(&self) -> u64 {
+        self.failovers
     }
 
     /// How often a copy of the reserve has become primary since the last call.
@@ -150,8 +158,11 @@ impl Data {
         for (number, record) in state.table().iter().enumerate() {
             let Some(partition) = self.partitions.get_mut(number) else { continue };
             if partition.record != *record {
-                let is_given_back = record.epoch > partition.record.epoch && record.former.is_some();
-                self.given_back += u64::from(is_given_back && record.former == partition.record.primary);
+                if record.epoch > partition.record.epoch && partition.record.primary.is_some() {
+                    let is_given = record.former == partition.record.primary;
+                    self.given_back += u64::from(is_given);
+                    self.failovers += u64::from(!is_given && !partition.is_void);
+                }
                 if record.reserve.is_called_back && record.epoch > partition.record.epoch {
                     // Its effects are numbered from the start. The histories check whether acknowledged writes are
                     // there.

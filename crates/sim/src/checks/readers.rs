@@ -1,9 +1,11 @@
 //! Checks that two nodes never answer reads of one partition at the same time.
 //!
 //! This is stronger than any history of clients: it notices a second reader at once, even if no client asks it, and by
-//! the world's time instead of the nodes' clocks.
+//! the world's time instead of the nodes' clocks. It also checks what that depends on: no lease outlasts an election.
 
-use jumpgate_types::base::{Generation, Instant, PartitionId, Slot};
+use std::collections::BTreeMap;
+
+use jumpgate_types::base::{ClusterId, Generation, Instant, PartitionId, Slot, Term};
 
 /// The partitions whose reads each node may answer, and until when in the world's time if it hears nothing more.
 #[derive(Debug)]
@@ -11,6 +13,8 @@ pub(crate) struct Readers {
     by_slot: Vec<Vec<Instant>>,
     /// The generation of each node. Two generations that were forced independently are two clusters.
     generations: Vec<Generation>,
+    /// The last term that had a leader.
+    last_terms: BTreeMap<(ClusterId, Generation), Term>,
 }
 
 impl Readers {
@@ -18,6 +22,31 @@ impl Readers {
         Self {
             by_slot: vec![vec![Instant::ZERO; usize::from(partitions)]; slots],
             generations: vec![Generation::ZERO; slots],
+            last_terms: BTreeMap::new(),
+        }
+    }
+
+    /// Notes that the node in `slot` leads `term`. Returns an error if it was just elected and another node still has
+    /// a lease: the new leader knows nothing of that lease, and could move its partitions.
+    pub(crate) fn check_leader(
+        &mut self,
+        now: Instant,
+        slot: Slot,
+        cluster: (ClusterId, Generation),
+        term: Term,
+    ) -> Result<(), String> {
+        let last = self.last_terms.entry(cluster).or_default();
+        if term <= *last {
+            return Ok(());
+        }
+        *last = term;
+        let others = self.by_slot.iter().enumerate();
+        let others = others.filter(|(other, _)| *other != slot.index() && self.generations[*other] == cluster.1);
+        match others.filter_map(|(other, theirs)| Some((*theirs.iter().max()?, Slot(other as u8)))).max() {
+            Some((until, other)) if now < until => {
+                Err(format!("at {now} {slot} is elected in term {term}, and the lease of {other} runs until {until}"))
+            }
+            _ => Ok(()),
         }
     }
 

@@ -1,23 +1,17 @@
 //! A primary is cut off with uncommitted batches. Its successor acknowledges others, and dies before a new copy is
-//! filled. So a copy of the reserve is called back, and must not mix the two histories.
+//! filled. So a copy of the reserve is called back, and must not mix the two histories. If the learner with the
+//! newest writes is cut off, too, the partition must wait for it.
 
 use std::time::Duration;
 
-use jumpgate_core::node::Submitted;
 use jumpgate_types::api::{Operation, Request};
-use jumpgate_types::base::{Instant, Level, Rng, Slot};
+use jumpgate_types::base::{Level, Rng, Slot};
 
+use super::{PATIENCE, WHOLE_WITHIN, ask_closely, record, run_closely};
 use crate::network::Cut;
 use crate::scenario::is_whole;
 use crate::transactions::{Step, Transactions, Transfer, journal};
 use crate::world::World;
-
-/// The steps in which the probe lets time pass. A new copy is in sync within some milliseconds.
-const STEP: Duration = Duration::from_micros(250);
-/// How long it waits for a failover or an answer. Silent nodes still have their votes then.
-const PATIENCE: Duration = Duration::from_secs(1);
-/// How long it waits for a complete cluster, so that the next fault doesn't count on one in vain.
-const WHOLE_WITHIN: Duration = Duration::from_secs(20);
 
 /// Returns false if the cluster has no reserves, or no majority without the copies that are to be cut off.
 pub(super) fn call_back(world: &mut World, rng: &mut Rng) -> bool {
@@ -43,18 +37,24 @@ pub(super) fn call_back(world: &mut World, rng: &mut Rng) -> bool {
         world.network.isolate(slot, true, true);
         world.run(rng.duration(Duration::from_millis(30)));
     }
-    let end = world.now + PATIENCE;
-    if run_closely(world, end, |world| world.copies_of(&journal()) == Some((successor, Vec::new()))) {
+    if run_closely(world, PATIENCE, |world| world.copies_of(&journal()) == Some((successor, Vec::new()))) {
         let transfer = world.clients.transactions.transfer(Transfer { from: 0, to: 2, amount: 1 });
         ask(world, successor, transfer);
         ask(world, successor, Transactions::take_lock());
         ask(world, successor, world.clients.transactions.read_guarded());
     }
     world.network.calm();
+    let learner = record(world, successor, world.partition_of(&journal())).and_then(|record| record.counting.lowest());
+    let learner = learner.filter(|learner| rng.below(2) == 0 && world.has_quorum_without(&[successor, *learner]));
     if world.has_quorum_without(&[successor]) && !world.is_broken() {
+        learner.iter().for_each(|learner| world.network.isolate(*learner, true, true));
         world.kill(successor);
         world.run(rng.duration(Duration::from_millis(300)));
         world.start(successor);
+        if learner.is_some() {
+            world.run(PATIENCE);
+            world.network.calm();
+        }
     }
     world.run_until(WHOLE_WITHIN, is_whole);
     true
@@ -62,21 +62,6 @@ pub(super) fn call_back(world: &mut World, rng: &mut Rng) -> bool {
 
 fn ask(world: &mut World, slot: Slot, request: (Step, Operation)) {
     let (step, operation) = request;
-    let answer = match world.submit(slot, Request::new(operation, 1000)) {
-        Some((_, Submitted::Now(answer))) => Some(answer),
-        Some((shard, Submitted::Later(id))) => {
-            run_closely(world, world.now + PATIENCE, |world| world.has_answer(slot, shard, id));
-            world.poll_answer(slot, shard, id)
-        }
-        None => None,
-    };
+    let answer = ask_closely(world, slot, Request::new(operation, 1000));
     answer.iter().for_each(|answer| world.clients.transactions.end(step, answer));
-}
-
-/// Lets time pass in small steps until `is_there`, at most until `end`. Returns whether it came about.
-fn run_closely(world: &mut World, end: Instant, is_there: impl Fn(&World) -> bool) -> bool {
-    while !is_there(world) && world.now < end && !world.is_broken() {
-        world.run(STEP);
-    }
-    is_there(world)
 }

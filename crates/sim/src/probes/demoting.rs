@@ -54,9 +54,14 @@ fn make_up_for_another(world: &mut World, leader: Slot, follower: Slot) -> bool 
     world.run(DEMOTED_WITHIN);
     world.options.think = think;
     world.kill(restarted);
-    world.start(restarted);
-    world.run(Duration::from_millis(300));
+    world.run(Duration::from_millis(500));
     world.network.calm();
+    // Before the new process runs: with it, the others could start a generation by themselves.
+    let has_leader = |world: &World| world.leader().is_some_and(|slot| slot != restarted);
+    if !world.run_until(BACK_WITHIN, has_leader) && !world.is_broken() {
+        world.complain(format!("Demotion: {follower} is back, {restarted} is dead, and no node leads"));
+    }
+    world.start(restarted);
     if !world.run_until(BACK_WITHIN, is_whole) && !world.is_broken() {
         world.complain(format!("Demotion: {follower} is back, {restarted} has restarted, and the cluster isn't whole"));
     }
