@@ -25,6 +25,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsStream;
 use tokio_util::either::Either;
 
+use super::Shared;
 use super::connection::refuse;
 use super::tls_handshake::handshake;
 
@@ -185,8 +186,22 @@ pub(crate) struct AcceptOptions {
     pub(crate) refusal: Option<&'static [u8]>,
 }
 
-/// Detects TLS and does the handshake. `None` if the connection is over.
+/// Detects TLS and does the handshake. `None` if the connection is over, or the gateway shuts down first.
 pub(crate) async fn accept(
+    stream: TcpStream,
+    peer: IpAddr,
+    shared: &Shared,
+    accept_options: &AcceptOptions,
+) -> Option<Socket> {
+    tokio::select! {
+        // What has arrived before a shutdown is answered, however long this task has waited for its turn.
+        biased;
+        accepted = negotiate(stream, peer, shared.options.tls.as_deref(), accept_options) => accepted,
+        () = shared.shutdown.cancelled() => None,
+    }
+}
+
+async fn negotiate(
     stream: TcpStream,
     peer: IpAddr,
     tls: Option<&Tls>,

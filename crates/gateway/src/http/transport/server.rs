@@ -98,13 +98,7 @@ impl Server {
             has_alpn: true,
             refusal: (!shared.options.http).then_some(PLAIN_REFUSAL),
         };
-        // A request that has arrived before a shutdown is answered, however long this task has waited for its turn.
-        let socket = tokio::select! {
-            biased;
-            accepted = tls::accept(stream, peer.ip(), shared.options.tls.as_deref(), &accept_options) => accepted,
-            () = shared.shutdown.cancelled() => None,
-        };
-        let Some(socket) = socket else { return };
+        let Some(socket) = tls::accept(stream, peer.ip(), &shared, &accept_options).await else { return };
         let service = TowerToHyperService::new(warp::service(routes(&connection)));
         let service = Observed::new(
             Arc::clone(&connection),

@@ -76,10 +76,5 @@ pub(super) async fn accept(stream: TcpStream, peer: SocketAddr, shared: &Shared)
     // Connection pools connect long before their first command.
     let refusal = (!shared.options.http).then_some(PLAIN_REFUSAL);
     let accept_options = AcceptOptions { first_byte_timeout: shared.options.idle_timeout, has_alpn: false, refusal };
-    tokio::select! {
-        // Commands that have arrived before a shutdown are answered.
-        biased;
-        accepted = tls::accept(stream, peer.ip(), shared.options.tls.as_deref(), &accept_options) => accepted,
-        () = shared.shutdown.cancelled() => None,
-    }
+    tls::accept(stream, peer.ip(), shared, &accept_options).await
 }

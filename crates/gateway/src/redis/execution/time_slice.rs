@@ -42,9 +42,13 @@ impl TimeSlice {
         self.0
     }
 
+    pub(crate) fn is_used_up(&self) -> bool {
+        self.0.elapsed() >= SLICE_MAX
+    }
+
     /// Lets other tasks run if the slice is used up.
     pub(crate) async fn maybe_yield(&mut self) {
-        if self.0.elapsed() >= SLICE_MAX {
+        if self.is_used_up() {
             tokio::task::yield_now().await;
             *self = Self::begin();
         }

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
-use std::time::{Duration, Instant};
 
 use jumpgate_commands::topics::Topics;
 use jumpgate_types::api::{Key, KeySpace};
@@ -17,6 +16,7 @@ use tokio::task::yield_now;
 use super::key_events::{EventFlags, covers_key_events, names_key_events};
 use super::mailbox::{Cut, Letter, Mailbox, Posted};
 use crate::redis::Port;
+use crate::redis::execution::TimeSlice;
 use crate::service::{Core, Deliveries};
 use crate::shared::Shared;
 use crate::shared::client_tasks::ClientTask;
@@ -30,8 +30,6 @@ const POSTED_BYTES_AHEAD: usize = POSTED_BYTES_MAX / 4;
 const SUBSCRIPTION_BYTES_MAX: usize = 256 << 20;
 /// What a subscription takes besides its name.
 const SUBSCRIPTION_BYTES: usize = 224;
-/// How long messages are posted before other tasks run.
-const STEP: Duration = Duration::from_millis(2);
 
 /// The subscribers of one node, at both ports.
 pub(crate) struct Hub {
@@ -151,10 +149,10 @@ impl State {
         self.posted_bytes.load(Ordering::Relaxed)
     }
 
-    /// Posts for a [`STEP`], up to the publication that makes the count `arrived`. Returns whether it is done.
+    /// Posts for a [`TimeSlice`], up to the publication that makes the count `arrived`. Returns whether it is done.
     fn post_some(&mut self, deliveries: &Deliveries, arrived: u64, counts: &PubSubCounts) -> bool {
-        let begun = Instant::now();
-        while begun.elapsed() < STEP {
+        let slice = TimeSlice::begin();
+        while !slice.is_used_up() {
             if self.posted_bytes() > POSTED_BYTES_MAX
                 && let Some(fullest) = self.mailboxes.values().filter(|it| it.bytes() > 0).max_by_key(|it| it.bytes())
             {
