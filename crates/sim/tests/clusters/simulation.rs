@@ -481,11 +481,6 @@ fn three_nodes_survive_faults() {
 }
 
 #[test]
-fn no_key_is_evicted_for_a_run_that_has_listed_it() {
-    run(2080..2081, 3);
-}
-
-#[test]
 fn four_nodes_survive_faults() {
     run(0..150, 4);
 }
@@ -547,6 +542,11 @@ fn broken_rules_are_noticed() {
         Rule::PrimaryKnowsIdempotencyKeys,
         Rule::ReserveKeepsOneHistory,
     ]);
+}
+
+#[test]
+fn broken_rules_of_stops_and_upgrades_are_noticed() {
+    assert_noticed(&[Rule::TransferAwaitsLeases, Rule::StoppingNodesLeadNothing, Rule::KeysStayInPlace]);
 }
 
 /// `runs.rs` breaks the other rules of runs.

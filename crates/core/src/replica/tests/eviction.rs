@@ -4,6 +4,8 @@ use jumpgate_types::api::{Database, KeySpace};
 use jumpgate_types::base::Level;
 use jumpgate_types::base::rule::{Rule, with_broken};
 
+use jumpgate_commands::source::Query;
+
 use super::*;
 use crate::store::{LastUse, Record};
 
@@ -53,6 +55,23 @@ fn files_and_values_that_are_being_written_stay() {
     with_broken(Rule::PendingValuesStay, || assert!(evict(&mut net, "a", Level::SECOND)));
     net.settle();
     assert_eq!(net.read(0, "a"), None, "the rule saves what was just written");
+}
+
+/// The eviction would be ordered before the run, whose reply names the key.
+#[test]
+fn no_key_is_evicted_for_a_run_that_has_counted_it_and_fits() {
+    let expires_at = Some(Instant(u64::MAX / 2));
+    let is_evicted = |fits| {
+        let mut net = Net::new(2, &[0, 1], 2);
+        let record = Record { value: Blob::default(), content_type: None, version: Version(1), expires_at };
+        net.replicas[0].forge(&key("0:k"), Some(record));
+        let mut reads = Reads::new(RunClock { now: net.now, unix_micros: CLOCK }, Sight::Ordered);
+        net.replicas[0].query(&Query::Count(Database::new(0).expect("a database")), &mut reads).expect("it is sound");
+        net.replicas[0].pin(&reads, fits);
+        evict(&mut net, "0:k", Level::THIRD)
+    };
+    assert!(!is_evicted(true));
+    assert!(is_evicted(false), "a run that needs the room is executed again");
 }
 
 #[test]
