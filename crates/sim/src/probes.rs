@@ -172,7 +172,7 @@ impl Probe {
             Self::FollowerWithoutStream => return self.lose_stream(world, rng, leader, other),
             Self::DeafPrimary => return self.deafen(world, rng),
             Self::Drain | Self::DrainDisturbed => return draining::drain(self, world, rng, leader, other),
-            Self::Demotion => return demoting::demote(world, leader, other),
+            Self::Demotion => return demoting::demote(world, rng, leader, other),
             Self::Viewers => return viewing::view(world, rng),
             Self::Recover => return forcing::recover(world, rng),
             Self::CallBack => return calling_back::call_back(world, rng),
@@ -276,10 +276,12 @@ impl Probe {
             if lost == first && rng.below(2) == 0 {
                 // An entry that no other node gets.
                 world.admin(first, AdminAction::Drain { node: node_name(other) });
-                if let Some(second) = deafen_successor(world, first) {
-                    lost = second;
-                    continue;
+                match deafen_successor(world, first) {
+                    Some(second) => lost = second,
+                    None if world.is_broken() => {}
+                    None => world.complain(format!("{self:?}: no other node leads within {ELECTED_WITHIN:?}")),
                 }
+                continue;
             }
             let has_another = |world: &World| world.leader().is_some_and(|slot| slot != lost);
             if !world.run_until(ELECTED_WITHIN, has_another) && !world.is_broken() {

@@ -35,7 +35,7 @@ pub(crate) struct Data {
     given_back: u64,
     /// The same for copies of the reserve that became primary.
     called_back: u64,
-    /// How often a partition has got a new primary that the old one hadn't given it to.
+    /// How often a primary has lost a partition that it hadn't given away.
     failovers: u64,
     /// Nothing is expected of any partition, also in later clusters.
     is_void: bool,

@@ -26,8 +26,8 @@ impl Readers {
         }
     }
 
-    /// Notes that the node in `slot` leads `term`. Returns an error if it was just elected and another node still has
-    /// a lease: the new leader knows nothing of that lease, and could move its partitions.
+    /// Notes that the node in `slot` leads `term`. Returns an error if it was just elected and another node may still
+    /// answer reads: the new leader knows nothing of its lease, and could move its partitions.
     pub(crate) fn check_leader(
         &mut self,
         now: Instant,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jumpgate_types::base::Slot;
+use jumpgate_types::base::{Rng, Slot};
 
 use super::term;
 use crate::scenario::is_whole;
@@ -19,10 +19,10 @@ const DEMOTED_WITHIN: Duration = Duration::from_secs(6);
 const BACK_WITHIN: Duration = Duration::from_secs(8);
 
 /// With an odd number of voters, two lose their votes together. If `leader` is replaced meanwhile, nothing is judged.
-pub(super) fn demote(world: &mut World, leader: Slot, follower: Slot) -> bool {
+pub(super) fn demote(world: &mut World, rng: &mut Rng, leader: Slot, follower: Slot) -> bool {
     let nodes = world.options.nodes;
     if nodes == 3 {
-        return make_up_for_another(world, leader, follower);
+        return make_up_for_another(world, rng, leader, follower);
     }
     let before = term(world, leader);
     let others = (1..nodes as u8).map(|nth| Slot((follower.0 + nth) % nodes as u8)).filter(|slot| *slot != leader);
@@ -47,21 +47,27 @@ pub(super) fn demote(world: &mut World, leader: Slot, follower: Slot) -> bool {
 }
 
 /// None of three voters loses its vote. The absent one makes up for another one that restarts.
-fn make_up_for_another(world: &mut World, leader: Slot, follower: Slot) -> bool {
+fn make_up_for_another(world: &mut World, rng: &mut Rng, leader: Slot, follower: Slot) -> bool {
     let restarted = Slot(3 - leader.0 - follower.0);
     let think = std::mem::replace(&mut world.options.think, THINK);
     world.network.isolate(follower, true, true);
     world.run(DEMOTED_WITHIN);
     world.options.think = think;
     world.kill(restarted);
-    world.run(Duration::from_millis(500));
-    world.network.calm();
-    // Before the new process runs: with it, the others could start a generation by themselves.
-    let has_leader = |world: &World| world.leader().is_some_and(|slot| slot != restarted);
-    if !world.run_until(BACK_WITHIN, has_leader) && !world.is_broken() {
-        world.complain(format!("Demotion: {follower} is back, {restarted} is dead, and no node leads"));
+    let is_back_first = rng.below(2) == 0;
+    if is_back_first {
+        world.start(restarted);
     }
-    world.start(restarted);
+    world.run(Duration::from_millis(400));
+    world.network.calm();
+    if !is_back_first {
+        // With the new process, the others could also start a generation by themselves.
+        let has_leader = |world: &World| world.leader().is_some_and(|slot| slot != restarted);
+        if !world.run_until(BACK_WITHIN, has_leader) && !world.is_broken() {
+            world.complain(format!("Demotion: {follower} is back, {restarted} is dead, and no node leads"));
+        }
+        world.start(restarted);
+    }
     if !world.run_until(BACK_WITHIN, is_whole) && !world.is_broken() {
         world.complain(format!("Demotion: {follower} is back, {restarted} has restarted, and the cluster isn't whole"));
     }

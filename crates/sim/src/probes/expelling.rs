@@ -44,7 +44,7 @@ pub(super) fn outdate_backup(world: &mut World, rng: &mut Rng, leader: Slot) -> 
 pub(super) fn cut_off_copies(world: &mut World, leader: Slot, primary: Slot) -> bool {
     let changes = |world: &World| -> Vec<u64> {
         let table = world.node(leader).into_iter().flat_map(|node| node.view().table.iter());
-        table.map(|record| u64::from(record.change.0)).collect()
+        table.map(|record| record.change.0).collect()
     };
     let before = changes(world);
     let others = (0..world.options.nodes as u8).map(Slot).filter(|slot| ![leader, primary].contains(slot));
