@@ -50,6 +50,8 @@ pub(super) struct Rounds<'a> {
     /// When the present attempt started.
     attempt_begun: Instant,
     patience_ends: Instant,
+    /// Until then the next gateway has nearly as much time as the first one had.
+    early_until: Instant,
     /// The index of the first gateway in this round.
     begin: usize,
     /// The number of gateways that were tried in this round.
@@ -84,6 +86,7 @@ impl<'a> Rounds<'a> {
             deadline: now + timeout,
             attempt_begun: now,
             patience_ends: now + CONNECT_PATIENCE,
+            early_until: now + timeout / 4,
             begin: inner.preferred.load(Ordering::Relaxed),
             tried: 0,
             pause: PAUSE_FIRST,
@@ -139,12 +142,16 @@ impl<'a> Rounds<'a> {
             self.pause = (self.pause * 2).min(PAUSE_LONGEST);
             self.begin = self.inner.preferred.load(Ordering::Relaxed);
             self.tried = 0;
-        } else if self.tried > 0 && Instant::now() + ATTEMPT_MIN >= self.ends() {
+        } else if self.tried > 0 && !self.is_refused_early() && Instant::now() + ATTEMPT_MIN >= self.ends() {
             return Err(self.give_up());
         }
         let index = (self.begin + self.tried) % count;
         self.tried += 1;
         Ok(&self.inner.gateways[index])
+    }
+
+    fn is_refused_early(&self) -> bool {
+        !self.reached_any && Instant::now() < self.early_until
     }
 
     /// An attempt failed. An error means that the whole call has failed.
@@ -236,6 +243,19 @@ mod tests {
         let refused = ClientError::NoAnswer { url: String::new(), reason: String::new() };
         rounds.failed(Failure::Definite(refused)).expect("another could be made");
         assert!(matches!(rounds.next().await, Err(ClientError::NoAnswer { .. })));
+    }
+
+    #[tokio::test]
+    async fn a_short_call_goes_on_after_a_refused_connection() {
+        let urls = ["http://127.0.0.1:7401", "http://127.0.0.1:7402"].map(str::to_owned).to_vec();
+        let client = Client::new(urls).expect("URLs");
+        let mut rounds = Rounds::new(&client.inner, ATTEMPT_MIN);
+        // However slow this machine is.
+        rounds.early_until += Duration::from_secs(600);
+        let first = rounds.next().await.expect("the first is made in any case").to_string();
+        let unreachable = ClientError::Unreachable { urls: String::new(), reason: String::new() };
+        rounds.failed(Failure::Definite(unreachable)).expect("another could be made");
+        assert_ne!(rounds.next().await.expect("it has all the time").to_string(), first);
     }
 
     /// Its silence would hide why the earlier ones have failed, such as a wrong certificate.
