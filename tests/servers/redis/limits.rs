@@ -350,3 +350,30 @@ async fn a_node_that_stops_answers_what_has_come_and_lets_go_of_the_rest() {
     served.task.await.expect("it ends");
     assert!(tokio::net::TcpStream::connect(served.http).await.is_err());
 }
+
+#[tokio::test]
+async fn a_node_that_stops_waits_for_the_rest_of_a_command() {
+    let served = Mocked::new().await;
+    let (mut idle, mut client) = (served.connect().await, served.connect().await);
+    client.send_raw(b"PING\r\nECHO fir").await;
+    assert_eq!([idle.ask("PING").await, client.answer().await], ["PONG"; 2]);
+    served.shutdown.cancel();
+    assert_eq!(idle.answer().await, "closed");
+    client.send_raw(b"st\r\n").await;
+    assert_eq!([client.answer().await, client.answer().await], ["\"first\"", "closed"]);
+}
+
+#[tokio::test]
+async fn a_node_that_stops_loses_no_answer_of_a_client_that_sends_before_it_reads() {
+    let served = Mocked::new().await;
+    let (mut idle, socket) = (served.connect().await, tokio::net::TcpSocket::new_v4().expect("a socket"));
+    // So most of the answer waits in the node's socket.
+    socket.set_recv_buffer_size(2048).expect("it can be set");
+    let (mut client, text) = (Resp::over(socket.connect(served.redis).await.expect("it listens")), "x".repeat(12_000));
+    client.send_raw(format!("PING\r\nECHO {text}\r\n").as_bytes()).await;
+    assert_eq!([client.answer().await, idle.ask("PING").await], ["PONG"; 2]);
+    served.shutdown.cancel();
+    assert_eq!(idle.answer().await, "closed");
+    client.send("PING").await;
+    assert!(client.answer().await == format!("{text:?}"), "the answer is cut off");
+}

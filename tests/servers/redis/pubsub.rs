@@ -163,16 +163,33 @@ async fn a_subscriber_that_does_not_read_is_cut_off_and_slows_no_other() {
     assert!(sent >= 32, "it is cut off after {sent} MiB");
 }
 
-#[tokio::test]
-async fn messages_that_are_posted_in_steps_arrive_in_their_order_and_before_later_answers() {
-    let served = Served::new().await;
-    let [mut client, mut publisher] = [served.connect().await, served.connect().await];
-    // Each message is compared with all patterns, so their run takes many steps.
+/// Subscribes to `c*`. Each message is compared with all its patterns, so a long run of them takes many steps.
+async fn subscribe_to_many_patterns(client: &mut Resp) {
     let patterns: String = (0..200).map(|nth| format!(" *x{nth}")).collect();
     client.send_raw(format!("PSUBSCRIBE c*{patterns}\r\n").as_bytes()).await;
     for _ in 0..=200 {
         client.answer().await;
     }
+}
+
+#[tokio::test]
+async fn a_new_subscriber_gets_none_of_the_messages_that_wait_to_be_posted() {
+    let served = Served::new().await;
+    let [mut old, mut new, mut publisher] = [served.connect().await, served.connect().await, served.connect().await];
+    subscribe_to_many_patterns(&mut old).await;
+    transaction(&mut publisher, &"PUBLISH c earlier\n".repeat(5000)).await;
+    expect(&mut old, &["pmessage c* c earlier"]).await;
+    publisher.ask("KEYS *").await;
+    subscribe(&mut new, "SUBSCRIBE c").await;
+    publisher.ask("PUBLISH c later").await;
+    expect(&mut new, &["message c later"]).await;
+}
+
+#[tokio::test]
+async fn messages_that_are_posted_in_steps_arrive_in_their_order_and_before_later_answers() {
+    let served = Served::new().await;
+    let [mut client, mut publisher] = [served.connect().await, served.connect().await];
+    subscribe_to_many_patterns(&mut client).await;
     let lines: String = (0..1000).map(|nth| format!("PUBLISH c {nth}\n")).collect();
     let afterwards = [("", None), ("PING\r\n", Some("pong")), ("PUNSUBSCRIBE c*\r\n", Some("punsubscribe"))];
     for (command, answer) in afterwards {

@@ -60,8 +60,14 @@ impl Deliveries {
         self.lock().arrived()
     }
 
-    /// Takes the next one, if it is among the first `count` that have arrived. `Some(None)` where some are missing.
-    pub(crate) fn take_among(&self, count: u64) -> Option<Option<Publication>> {
+    /// How many of them have left the queue.
+    pub(crate) fn taken(&self) -> u64 {
+        self.lock().taken
+    }
+
+    /// Takes the next one with its number, if it is among the first `count` that have arrived. It is `None` where some are
+    /// missing.
+    pub(crate) fn take_among(&self, count: u64) -> Option<(u64, Option<Publication>)> {
         let mut waiting = self.lock();
         if waiting.taken >= count {
             return None;
@@ -70,7 +76,7 @@ impl Deliveries {
         waiting.taken += 1;
         waiting.bytes -= next.as_ref().map_or(0, Publication::bytes);
         shrink_if_sparse(&mut waiting.publications);
-        Some(next)
+        Some((waiting.taken, next))
     }
 
     /// Waits until there may be something to take.
@@ -101,7 +107,7 @@ mod tests {
         let (deliveries, payload) = (Deliveries::default(), Blob::from(vec![0; WAITING_BYTES_MAX / 3]));
         let message = Publication::Message(Message { is_sharded: false, channel: Blob::default(), payload });
         let send = |count| (0..count).for_each(|_| deliveries.send(Delivery::Publication(message.clone())));
-        let take_among = |count| deliveries.take_among(count).map(|next| next.is_some());
+        let take_among = |count| deliveries.take_among(count).map(|(_, next)| next.is_some());
         send(2);
         assert_eq!([take_among(1), take_among(1)], [Some(true), None]);
         send(1);

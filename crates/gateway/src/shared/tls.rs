@@ -194,7 +194,8 @@ pub(crate) async fn accept(
     accept_options: &AcceptOptions,
 ) -> Option<Socket> {
     tokio::select! {
-        // What has arrived before a shutdown is answered, however long this task has waited for its turn.
+        // A plain request that has arrived before a shutdown is answered, however long this task has waited for its turn. A
+        // handshake is given up: its client has sent no request yet, and may try another node.
         biased;
         accepted = negotiate(stream, peer, shared.options.tls.as_deref(), accept_options) => accepted,
         () = shared.shutdown.cancelled() => None,

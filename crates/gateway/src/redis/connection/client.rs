@@ -9,6 +9,7 @@
 //! While answers wait for a slow reader, further commands are executed if there is memory for their answers ([`Outgoing`]).
 
 mod blocked;
+mod closing;
 mod inspected;
 mod subscribed;
 
@@ -30,8 +31,8 @@ use jumpgate_types::api::Key;
 use jumpgate_types::base::Blob;
 use jumpgate_types::base::limits::COMMAND_BYTES_MAX;
 use jumpgate_types::redis::{ErrorCode, Failure, Protocol, Reply};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::io::AsyncReadExt as _;
+use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFuture};
 
 use super::outgoing::{BYTES_PER_SECOND_MIN, Outgoing};
@@ -66,8 +67,6 @@ const PART_BYTES: usize = 192;
 const ARGUMENT_BYTES: usize = 16;
 /// Answers of this length are sent before the following ones are ready.
 const OUTPUT_BYTES: usize = 256 << 10;
-/// How long a client may take to close after its last answer.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A pipeline of this length may arrive in pieces, with such pauses between them.
 const PACKET_BYTES: usize = 1000;
 const PIPELINE_PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -123,6 +122,8 @@ enum Goal {
     Room,
     /// All answers have left.
     Sent,
+    /// Nothing: messages are sent until the caller stops waiting.
+    Never,
 }
 
 /// Whether the connection stays open.
@@ -189,22 +190,21 @@ impl Client {
     async fn serve_commands(&mut self) -> io::Result<()> {
         let shared = Arc::clone(&self.shared);
         let mut shutdown_signal = cancelled(&shared.shutdown);
+        let mut reads_until = None;
         loop {
             self.executor.long_work.end();
             let read = tokio::select! {
+                // The signal comes first, or a client that sends all the time would hide it.
                 biased;
-                read = self.read() => read?,
                 _ = futures_util::StreamExt::next(&mut shutdown_signal) => {
-                    // Commands that have already arrived are still answered.
-                    match self.read().now_or_never() {
-                        Some(read) => read?,
-                        None => {
-                            self.wait(Goal::Sent).await?;
-                            self.settle_receipts().await;
-                            return self.socket.shutdown().await;
-                        }
+                    // The rest of the time is for the last answers.
+                    let until = *reads_until.get_or_insert(Instant::now() + shared.options.drain_timeout * 4 / 5);
+                    match Box::pin(self.read_during_shutdown(until)).await? {
+                        Some(read) => read,
+                        None => return Box::pin(self.close_for_shutdown()).await,
                     }
                 }
+                read = self.read() => read?,
             };
             if read == 0 {
                 return self.wait(Goal::Sent).await.map(|_| ());
@@ -284,18 +284,23 @@ impl Client {
 
     fn poll(&mut self, goal: Goal, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         self.check_killed()?;
-        let is_between_answers = matches!(goal, Goal::Received | Goal::ReceivedWhileBlocked);
-        let has_more = self.poll_messages(context, is_between_answers)?
-            || is_between_answers && self.monitor.is_some() && self.write_monitored()?;
-        let is_sent = match self.outgoing.poll_send(&mut self.socket, context) {
-            Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
-            sent => sent.is_ready(),
+        let is_between_answers = matches!(goal, Goal::Received | Goal::ReceivedWhileBlocked | Goal::Never);
+        let mut slice = None;
+        let is_sent = loop {
+            let has_more = self.poll_messages(context, is_between_answers)?
+                || is_between_answers && self.monitor.is_some() && self.write_monitored()?;
+            let is_sent = self.outgoing.poll_send(&mut self.socket, context)?.is_ready();
+            if !(has_more && is_sent) {
+                break is_sent;
+            }
+            // In a crowd the next turn is far away, so a subscriber uses all of this one.
+            if slice.get_or_insert_with(TimeSlice::begin).is_used_up() {
+                context.waker().wake_by_ref();
+                break true;
+            }
         };
         if let Some(receipts) = &mut self.receipts {
             receipts.poll(&self.socket, is_sent, context);
-        }
-        if has_more && is_sent {
-            context.waker().wake_by_ref();
         }
         let shared = &self.shared;
         let bytes_max = if self.session.is_authenticated() { shared.options.bodies_bytes_max } else { 0 };
@@ -306,6 +311,7 @@ impl Client {
             Goal::Received => self.poll_read(context),
             Goal::ReceivedWhileBlocked => self.poll_read_ahead(context),
             Goal::Room | Goal::Sent => Poll::Ready(Ok(0)),
+            Goal::Never => Poll::Pending,
         }
     }
 
@@ -895,18 +901,6 @@ impl Client {
             self.time_slice.maybe_yield().await;
         }
         self.executor.charge.clear();
-        Ok(())
-    }
-
-    /// Sends the last answers and waits for the client to close. Closing with unread bytes would reset the connection before
-    /// the client has read the last answer.
-    async fn close(&mut self) -> io::Result<()> {
-        self.wait(Goal::Sent).await?;
-        self.settle_receipts().await;
-        self.socket.shutdown().await?;
-        let mut thrown_away = [0; 1024];
-        let gone = async { while self.socket.read(&mut thrown_away).await.is_ok_and(|count| count > 0) {} };
-        let _ = timeout(CLOSE_TIMEOUT, gone).await;
         Ok(())
     }
 }

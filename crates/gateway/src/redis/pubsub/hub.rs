@@ -1,9 +1,9 @@
 //! All subscriptions of a node's clients. It puts each publication into the mailboxes of its subscribers.
 //!
-//! Publications are taken from the core's queue only under the hub's lock, so they keep their order. A client catches up before
-//! it changes its subscriptions, so what has reached the node until then is delivered by the earlier ones.
+//! Publications are taken from the core's queue only under the hub's lock, so they keep their order. A subscription gets
+//! those that reach the node after its start. A client waits for the hub to catch up before it ends one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
 
@@ -11,6 +11,7 @@ use jumpgate_commands::topics::Topics;
 use jumpgate_types::api::{Key, KeySpace};
 use jumpgate_types::base::Blob;
 use jumpgate_types::redis::{Coverage, Failure, Publication, TopicCount, TopicKind};
+use tokio::sync::oneshot;
 use tokio::task::yield_now;
 
 use super::key_events::{EventFlags, covers_key_events, names_key_events};
@@ -39,7 +40,19 @@ pub(crate) struct Hub {
 }
 
 /// Mailboxes by the numbers of their subscribers.
-type Mailboxes = BTreeMap<u64, Arc<Mailbox>>;
+type Mailboxes = BTreeMap<u64, Recipient>;
+
+#[derive(Clone)]
+struct Recipient {
+    mailbox: Arc<Mailbox>,
+    /// The number of the last publication that is too old for it.
+    after: u64,
+}
+
+/// The mailboxes that get the publication with this number.
+fn recipients(mailboxes: &Mailboxes, number: u64) -> impl Iterator<Item = &Mailbox> {
+    mailboxes.values().filter(move |recipient| recipient.after < number).map(|recipient| &*recipient.mailbox)
+}
 
 #[derive(Default)]
 struct State {
@@ -53,6 +66,8 @@ struct State {
     naming: usize,
     subscription_bytes: usize,
     posted_bytes: Arc<AtomicUsize>,
+    /// Clients that wait until the publication with this number is posted, in the order of the numbers.
+    waiting: VecDeque<(u64, oneshot::Sender<()>)>,
 }
 
 impl Default for Hub {
@@ -69,7 +84,7 @@ impl Hub {
 
     /// Sets `notify-keyspace-events` for this node's subscribers.
     pub(crate) async fn set_flags(&self, shared: &Shared, flags: EventFlags) {
-        self.catch_up(shared).await;
+        self.post_arrived(shared).await;
         let mut state = self.lock();
         state.flags = Some(flags);
         if !state.topics.is_empty() {
@@ -96,9 +111,11 @@ impl Hub {
         if state.subscription_bytes + bytes > SUBSCRIPTION_BYTES_MAX {
             return Err(Failure::generic("this node has as many subscriptions as it can; use another, or a pattern"));
         }
-        state.mailboxes.insert(subscriber, Arc::clone(mailbox));
+        let after = shared.core.deliveries().map_or(0, Deliveries::arrived);
+        let recipient = Recipient { mailbox: Arc::clone(mailbox), after };
+        state.mailboxes.entry(subscriber).or_insert_with(|| recipient.clone());
         let covering = state.covering;
-        let counts = names.iter().map(|name| state.change(shared, subscriber, Some(mailbox), kind, name)).collect();
+        let counts = names.iter().map(|name| state.change(shared, subscriber, Some(&recipient), kind, name)).collect();
         state.tell(&*shared.core, counts);
         Ok(if state.covering > covering && state.wants_key_events() { Coverage::KeyEvents } else { Coverage::Messages })
     }
@@ -113,8 +130,24 @@ impl Hub {
         state.tell(&*shared.core, counts);
     }
 
+    /// Waits until all that has reached this node so far is posted, or the gateway shuts down.
+    pub(super) async fn catch_up(self: Arc<Self>, shared: Arc<Shared>) {
+        let Some(deliveries) = shared.core.deliveries() else { return };
+        let posted = {
+            let (mut state, arrived) = (self.lock(), deliveries.arrived());
+            // Before the first subscription no task posts.
+            if state.topics.is_empty() || deliveries.taken() >= arrived {
+                return;
+            }
+            let (sender, posted) = oneshot::channel();
+            state.waiting.push_back((arrived, sender));
+            posted
+        };
+        shared.shutdown.run_until_cancelled(posted).await;
+    }
+
     /// Posts what has reached this node so far, in steps between which other tasks run.
-    pub(super) async fn catch_up(&self, shared: &Shared) {
+    async fn post_arrived(&self, shared: &Shared) {
         let Some(deliveries) = shared.core.deliveries() else { return };
         let (arrived, counts) = (deliveries.arrived(), &shared.options.traffic.redis.pubsub);
         while !self.lock().post_some(deliveries, arrived, counts) {
@@ -125,7 +158,7 @@ impl Hub {
     async fn drive(self: Arc<Self>, shared: Arc<Shared>) {
         let Some(deliveries) = shared.core.deliveries() else { return };
         while shared.shutdown.run_until_cancelled(deliveries.arrival()).await.is_some() {
-            self.catch_up(&shared).await;
+            self.post_arrived(&shared).await;
             self.let_subscribers_write().await;
         }
     }
@@ -154,38 +187,47 @@ impl State {
         let slice = TimeSlice::begin();
         while !slice.is_used_up() {
             if self.posted_bytes() > POSTED_BYTES_MAX
-                && let Some(fullest) = self.mailboxes.values().filter(|it| it.bytes() > 0).max_by_key(|it| it.bytes())
+                && let Some(fullest) = self
+                    .mailboxes
+                    .values()
+                    .map(|it| &it.mailbox)
+                    .filter(|it| it.bytes() > 0)
+                    .max_by_key(|it| it.bytes())
             {
                 fullest.close(Cut::TooSlow);
                 continue;
             }
-            let Some(publication) = deliveries.take_among(arrived) else { return true };
+            let Some((number, publication)) = deliveries.take_among(arrived) else { return true };
             match publication {
-                Some(Publication::Message(it)) => self.post(it.is_sharded, (it.channel, it.payload), None, counts),
+                Some(Publication::Message(it)) => {
+                    self.post(number, it.is_sharded, (it.channel, it.payload), None, counts)
+                }
                 Some(Publication::KeyEvent(event)) => {
                     for message in self.flags.unwrap_or_default().messages(&event) {
-                        self.post(false, message, Some(&event.key), counts);
+                        self.post(number, false, message, Some(&event.key), counts);
                     }
                 }
-                None => self.mailboxes.values().for_each(|mailbox| mailbox.close(Cut::Gap)),
+                None => recipients(&self.mailboxes, number).for_each(|mailbox| mailbox.close(Cut::Gap)),
             }
+            // A client goes on when its sender is dropped.
+            self.waiting.drain(..self.waiting.partition_point(|(awaited, _)| *awaited <= number));
         }
         false
     }
 
-    /// Adds a subscription, or without a mailbox removes it.
+    /// Adds a subscription, or without a recipient removes it.
     fn change(
         &mut self,
         shared: &Shared,
         subscriber: u64,
-        mailbox: Option<&Arc<Mailbox>>,
+        recipient: Option<&Recipient>,
         kind: TopicKind,
         name: &Blob,
     ) -> TopicCount {
         let subscribers = self.topics[kind].entry(name.clone()).or_default();
         let gauge = &shared.options.traffic.redis.pubsub.subscriptions;
-        let step = if let Some(mailbox) = mailbox {
-            subscribers.insert(subscriber, Arc::clone(mailbox));
+        let step = if let Some(recipient) = recipient {
+            subscribers.insert(subscriber, recipient.clone());
             gauge.add();
             usize::saturating_add
         } else {
@@ -213,7 +255,7 @@ impl State {
     }
 
     /// Posts a channel and its payload. With a key it is a keyspace notification, which only clients of that key's port get.
-    fn post(&self, is_sharded: bool, message: (Blob, Blob), key: Option<&Key>, counts: &PubSubCounts) {
+    fn post(&self, number: u64, is_sharded: bool, message: (Blob, Blob), key: Option<&Key>, counts: &PubSubCounts) {
         let port = key.map(|key| if key.space() == KeySpace::Main { Port::Cluster } else { Port::Standalone });
         let is_for_all = key.is_none() || self.flags.is_some();
         let channel = message.0.clone();
@@ -225,7 +267,8 @@ impl State {
         }
         let message = Arc::new(Posted::new(message, key.cloned(), receivers, &self.posted_bytes));
         for (kind, topic, mailboxes) in topics {
-            for mailbox in mailboxes.values().filter(|mailbox| port.is_none_or(|port| port == mailbox.port)) {
+            for mailbox in recipients(mailboxes, number).filter(|mailbox| port.is_none_or(|port| port == mailbox.port))
+            {
                 if mailbox.post(Letter { kind, topic: topic.clone(), message: Arc::clone(&message) }) {
                     counts.messages.add();
                 }

@@ -59,7 +59,6 @@ impl Subscriber {
             (false, TopicKind::Pattern) => "punsubscribe",
             (false, TopicKind::ShardChannel) => "sunsubscribe",
         };
-        self.catch_up().await;
         let (mut replies, mut added) = (Vec::new(), Vec::new());
         for (nth, step) in names.chunks(STEP_NAMES).enumerate() {
             if nth > 0 {
@@ -103,9 +102,9 @@ impl Subscriber {
         self.mailbox.cut().map_or(Ok(()), Err)
     }
 
-    /// Fetches all messages that have reached this node.
-    pub(crate) async fn catch_up(&self) {
-        self.hub.catch_up(&self.shared).await;
+    /// Waits until its mailbox has all messages that have reached this node.
+    pub(crate) fn catch_up(&self) -> impl Future<Output = ()> + use<> {
+        Arc::clone(&self.hub).catch_up(Arc::clone(&self.shared))
     }
 
     /// The next message.

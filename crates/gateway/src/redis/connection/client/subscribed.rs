@@ -24,6 +24,19 @@ impl Client {
         if is_between_answers { self.write_messages() } else { Ok(false) }
     }
 
+    /// Waits for all messages that have reached this node. It writes them meanwhile, or its mailbox might overflow.
+    async fn catch_up(&mut self) -> io::Result<()> {
+        let Some(subscriber) = &self.subscriber else { return Ok(()) };
+        let (caught_up, begun) = (Box::pin(subscriber.catch_up()), Instant::now());
+        tokio::select! {
+            biased;
+            () = caught_up => {}
+            ended = self.wait(Goal::Never) => return ended.map(drop),
+        }
+        self.waited += begun.elapsed();
+        Ok(())
+    }
+
     /// Writes all waiting messages as fast as the client reads. The others stay shared with other subscribers meanwhile.
     async fn write_all_messages(&mut self) -> io::Result<()> {
         while self.write_messages()? {
@@ -53,6 +66,9 @@ impl Client {
     /// `SUBSCRIBE` and its like, outside of a transaction. Messages for ended subscriptions come before their confirmations.
     pub(super) async fn change_subscriptions(&mut self, change: SubscriptionChange) -> io::Result<Reply> {
         let subscribes = change.subscribes;
+        if !subscribes {
+            self.catch_up().await?;
+        }
         let confirmations = self.confirmations(change).await;
         if !subscribes {
             self.write_all_messages().await?;
@@ -62,15 +78,16 @@ impl Client {
 
     /// The same inside of a transaction's answer.
     pub(super) async fn change_subscriptions_in_exec(&mut self, change: SubscriptionChange) -> Reply {
+        if let Some(caught_up) = self.subscriber.as_ref().filter(|_| !change.subscribes).map(|it| it.catch_up()) {
+            Box::pin(caught_up).await;
+        }
         let confirmations = self.confirmations(change).await;
         self.confirm(confirmations)
     }
 
     /// `PING` in RESP2's subscribed mode. It follows all messages that have reached this node.
     pub(super) async fn subscribed_ping(&mut self, text: Option<Blob>) -> io::Result<Reply> {
-        if let Some(subscriber) = &self.subscriber {
-            subscriber.catch_up().await;
-        }
+        self.catch_up().await?;
         self.write_all_messages().await?;
         Ok(Reply::List(vec![Reply::fixed("pong"), Reply::Text(text.unwrap_or_default())]))
     }
