@@ -250,9 +250,9 @@ impl Acceptor {
         self.tracker.close();
         if timeout(self.shared.options.drain_timeout, self.tracker.wait()).await.is_err() {
             tracing::warn!(connections = self.tracker.len(), "the drain time-out has passed; connections are cut off");
-            self.shared.abort.cancel();
-            self.tracker.wait().await;
         }
+        self.shared.abort.cancel();
+        self.tracker.wait().await;
     }
 }
 

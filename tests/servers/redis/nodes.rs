@@ -201,7 +201,7 @@ pub struct Listening<C: ?Sized> {
 }
 
 impl Listening<dyn Core> {
-    async fn start(core: Arc<dyn Core>, options: GatewayOptions) -> Self {
+    pub async fn start(core: Arc<dyn Core>, options: GatewayOptions) -> Self {
         let bind = || async { TcpListener::bind("127.0.0.1:0").await.expect("a free port") };
         let (http, redis) = (bind().await, bind().await);
         let address = |listener: &TcpListener| listener.local_addr().expect("it is bound");

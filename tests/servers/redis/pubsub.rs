@@ -9,7 +9,7 @@ use jumpgate_types::api::{Key, KeySpace, Operation, Precondition, PutMode};
 use jumpgate_types::base::{Blob, Level};
 
 use super::budget::{eval, transaction};
-use super::nodes::until;
+use super::nodes::{Listening, until};
 use super::{Served, talk};
 
 async fn three_nodes() -> Served {
@@ -161,6 +161,22 @@ async fn a_subscriber_that_does_not_read_is_cut_off_and_slows_no_other() {
         assert!(sent < 200, "it isn't cut off");
     }
     assert!(sent >= 32, "it is cut off after {sent} MiB");
+}
+
+#[tokio::test]
+async fn a_subscriber_gets_its_messages_for_as_long_as_a_stopping_node_serves_it() {
+    let served = Served::new().await;
+    let gateway = Listening::start(served.core(0), GatewayOptions::default()).await;
+    let (mut idle, mut client) = (Resp::connect(gateway.redis).await, Resp::connect(gateway.redis).await);
+    let mut publisher = served.connect().await;
+    talk(&mut idle, &[("PING", "PONG")]).await;
+    // The half command keeps it connected.
+    client.send_raw(b"SUBSCRIBE c\r\nPI").await;
+    client.answer().await;
+    gateway.shutdown.cancel();
+    assert_eq!(idle.answer().await, "closed");
+    publisher.ask("PUBLISH c late").await;
+    expect(&mut client, &["message c late"]).await;
 }
 
 /// Subscribes to `c*`. Each message is compared with all its patterns, so a long run of them takes many steps.

@@ -73,7 +73,7 @@ pub(crate) struct Shared {
     pub(crate) restores: Mutex<OpenRuns>,
     /// Cancelled when connections should finish their requests and close.
     pub(crate) shutdown: CancellationToken,
-    /// Cancelled when the drain time-out has passed: connections close at once.
+    /// Cancelled when all connections have closed, or the drain time-out has passed: then they close at once.
     pub(crate) abort: CancellationToken,
 }
 

@@ -130,7 +130,7 @@ impl Hub {
         state.tell(&*shared.core, counts);
     }
 
-    /// Waits until all that has reached this node so far is posted, or the gateway shuts down.
+    /// Waits until all that has reached this node so far is posted.
     pub(super) async fn catch_up(self: Arc<Self>, shared: Arc<Shared>) {
         let Some(deliveries) = shared.core.deliveries() else { return };
         let posted = {
@@ -143,7 +143,7 @@ impl Hub {
             state.waiting.push_back((arrived, sender));
             posted
         };
-        shared.shutdown.run_until_cancelled(posted).await;
+        _ = posted.await;
     }
 
     /// Posts what has reached this node so far, in steps between which other tasks run.
@@ -157,7 +157,8 @@ impl Hub {
 
     async fn drive(self: Arc<Self>, shared: Arc<Shared>) {
         let Some(deliveries) = shared.core.deliveries() else { return };
-        while shared.shutdown.run_until_cancelled(deliveries.arrival()).await.is_some() {
+        // It goes on during a shutdown: a subscriber that is still answered must miss no message.
+        while shared.abort.run_until_cancelled(deliveries.arrival()).await.is_some() {
             self.post_arrived(&shared).await;
             self.let_subscribers_write().await;
         }

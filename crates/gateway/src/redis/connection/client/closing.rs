@@ -12,6 +12,8 @@ use crate::redis::connection::tcp_state::TcpState;
 
 /// How long a client may take to close after its last answer.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a shutdown waits for the next bytes of a command.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 impl Client {
     /// Reads commands that have arrived, or the rest of one that has begun to. `None` if there is nothing, or after `until`.
@@ -22,7 +24,7 @@ impl Client {
             // A task that has used up its turn would read nothing.
             tokio::task::coop::unconstrained(self.read()).now_or_never().transpose()
         } else {
-            timeout_at(until, self.read()).await.ok().transpose()
+            timeout_at(until.min(Instant::now() + PAUSE_MAX), self.read()).await.ok().transpose()
         }
     }
 
@@ -42,7 +44,9 @@ impl Client {
         self.wait(Goal::Sent).await?;
         self.settle_receipts().await;
         self.socket.shutdown().await?;
-        let until = Instant::now() + self.shared.options.write_timeout;
+        // Messages that a client hasn't read are no reason to wait: the end tells it that it misses some.
+        let gets_messages = self.subscriber.is_some() || self.monitor.is_some();
+        let until = Instant::now() + if gets_messages { CLOSE_TIMEOUT } else { self.shared.options.write_timeout };
         while timeout(CLOSE_TIMEOUT, self.discard_input()).await.is_err()
             && self.are_answers_under_way()
             && Instant::now() < until
