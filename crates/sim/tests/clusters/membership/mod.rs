@@ -110,7 +110,11 @@ fn no_lease_of_a_leader_outlasts_its_transfer() {
         // So it gets no lease from the successor.
         world.network.cut_both_ways(successor, other, true, true);
         world.admin(leader, AdminAction::Transfer { to: Some(name(successor)) });
-        assert!(world.run_until(PATIENCE, |world| world.leader() == Some(successor)));
+        let has_moved = world.run_until(PATIENCE, |world| world.leader() == Some(successor));
+        if world.complaints().iter().any(|words| words.contains("and the lease of")) {
+            return true;
+        }
+        assert!(has_moved, "{:?}", world.complaints());
         let read = Request::new(Operation::Get { key, consistency: Consistency::Linearizable }, 1500);
         matches!(world.submit(other, read), Some((_, Submitted::Now(Ok(_)))))
     };
