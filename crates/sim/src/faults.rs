@@ -176,7 +176,7 @@ impl Nemesis {
                 upgrades.maybe_finish(world);
             }
             let begin = world.now;
-            if self.upgrades.as_mut().is_some_and(|upgrades| upgrades.is_rolled_out(world))
+            if self.upgrades.as_mut().is_some_and(|upgrades| upgrades.draws_rollout(world))
                 && self.probe(world, Probe::Upgrade)
             {
                 world.count("rolling upgrade");
@@ -323,11 +323,6 @@ impl Nemesis {
         Slot(self.rng.below(world.options.nodes as u64) as u8)
     }
 
-    fn other_than(&mut self, world: &World, slot: Slot) -> Slot {
-        let nodes = world.options.nodes as u8;
-        Slot((slot.0 + 1 + self.rng.below(u64::from(nodes) - 1) as u8) % nodes)
-    }
-
     /// A random node. The leader is more likely than the others.
     fn target(&mut self, world: &World) -> Slot {
         let any = self.any_slot(world);
@@ -371,7 +366,7 @@ impl Nemesis {
             Fault::Replays => world.network.replays = self.rng.below(100_000) as u32,
             Fault::Reset => world.network.break_all(slot),
             Fault::Stall => {
-                let (other, time) = (self.other_than(world, slot), self.rng.duration(STALL_MAX));
+                let (other, time) = (world.draw_other(&mut self.rng, slot), self.rng.duration(STALL_MAX));
                 world.network.stall(slot, other, world.now + time);
             }
             Fault::Crowd => world.crowd(slot, self.rng.below(100_000) as u32),
@@ -399,7 +394,7 @@ impl Nemesis {
     }
 
     fn cut(&mut self, world: &mut World, fault: Fault, slot: Slot) {
-        let other = self.other_than(world, slot);
+        let other = world.draw_other(&mut self.rng, slot);
         let others = (0..world.options.nodes).map(|slot| Slot(slot as u8)).filter(|other| *other != slot);
         match fault {
             Fault::OneWayCut => world.network.cuts.push(Cut { from: slot, to: other, pulse: true, stream: true }),

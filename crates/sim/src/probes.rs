@@ -149,7 +149,7 @@ impl Probe {
         let Some(leader) = world.leader() else { return false };
         world.note(|| format!("probe {self:?}, {leader} leads"));
         let nodes = world.options.nodes as u8;
-        let other = Slot((leader.0 + 1 + rng.below(u64::from(nodes) - 1) as u8) % nodes);
+        let other = world.draw_other(rng, leader);
         let others: Vec<Slot> = (0..nodes).map(Slot).filter(|slot| *slot != leader).collect();
         let one_way = |from, to| Cut { from, to, pulse: true, stream: true };
         match self {
@@ -248,7 +248,7 @@ impl Probe {
         widen(world);
         let Some(leader) = world.leader() else { return false };
         let nodes = world.options.nodes as u8;
-        let deaf = Slot((leader.0 + 1 + rng.below(u64::from(nodes) - 1) as u8) % nodes);
+        let deaf = world.draw_other(rng, leader);
         let others = (0..nodes).map(Slot).filter(|slot| *slot != deaf);
         world.network.cuts.extend(others.map(|from| Cut { from, to: deaf, pulse: false, stream: true }));
         // It accepts writes, and no acks for them arrive.

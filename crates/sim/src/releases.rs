@@ -50,7 +50,7 @@ impl Upgrades {
     }
 
     /// Whether all nodes of an earlier release are to be replaced now. By chance alone few upgrades would be finished.
-    pub(super) fn is_rolled_out(&mut self, world: &World) -> bool {
+    pub(super) fn draws_rollout(&mut self, world: &World) -> bool {
         world.level() < Level::NEWEST && self.rng.below(FAULTS_FOR_A_ROLLOUT) == 0
     }
 

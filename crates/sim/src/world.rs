@@ -360,6 +360,12 @@ impl World {
         (0..self.nodes.len()).map(|slot| Slot(slot as u8)).filter(|&slot| self.node(slot).is_some()).collect()
     }
 
+    /// Any slot but `slot`.
+    pub(super) fn draw_other(&self, rng: &mut Rng, slot: Slot) -> Slot {
+        let nodes = self.options.nodes as u8;
+        Slot((slot.0 + 1 + rng.below(u64::from(nodes) - 1) as u8) % nodes)
+    }
+
     /// The leader, as a majority of all nodes sees it.
     #[must_use]
     pub fn leader(&self) -> Option<Slot> {

@@ -133,7 +133,7 @@ pub(super) fn view(world: &mut World, rng: &mut Rng) -> bool {
 fn late_answers(world: &mut World, rng: &mut Rng, writes: &mut Writes) {
     let nodes = world.options.nodes as u64;
     let from = Slot(rng.below(nodes) as u8);
-    let to = Slot(((u64::from(from.0) + 1 + rng.below(nodes - 1)) % nodes) as u8);
+    let to = world.draw_other(rng, from);
     world.network.cuts.push(Cut { from, to, pulse: false, stream: true });
     writes.go_on_viewing(world, LATE_ROUNDS);
     (0..VIEWERS).for_each(|viewer| world.disconnect(viewer));

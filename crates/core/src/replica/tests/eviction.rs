@@ -1,10 +1,9 @@
 //! Values that make room for others.
 
+use jumpgate_commands::source::Query;
 use jumpgate_types::api::{Database, KeySpace};
 use jumpgate_types::base::Level;
 use jumpgate_types::base::rule::{Rule, with_broken};
-
-use jumpgate_commands::source::Query;
 
 use super::*;
 use crate::store::{LastUse, Record};
