@@ -19,8 +19,10 @@ impl Level {
     pub const SECOND: Self = Self(2);
     /// The level of release 0.3.0.
     pub const THIRD: Self = Self(3);
+    /// The level of release 0.4.0.
+    pub const FOURTH: Self = Self(4);
     /// The highest level that this program knows.
-    pub const NEWEST: Self = Self::THIRD;
+    pub const NEWEST: Self = Self::FOURTH;
 
     /// What this level adds, for users.
     #[must_use]
@@ -41,6 +43,7 @@ impl Level {
                 "there are 16 databases, for the port `redis_standalone`, and keys may be any bytes",
                 "a full cache evicts the least recently used values, whichever node leads them",
             ],
+            Self::FOURTH => &["a full node has room for what a worker notes about the job that it has popped"],
             _ => &[],
         }
     }
@@ -79,6 +82,8 @@ impl Release {
     pub const FIRST: Self = Self { major: 0, minor: 1, patch: 0 };
     /// The release that brought level 2.
     pub const SECOND: Self = Self { major: 0, minor: 2, patch: 0 };
+    /// The release that brought level 3.
+    pub const THIRD: Self = Self { major: 0, minor: 3, patch: 0 };
     /// The release of this program.
     pub const THIS: Self = Self {
         major: number(env!("CARGO_PKG_VERSION_MAJOR")),
@@ -123,6 +128,7 @@ impl SupportedLevels {
         let release = match newest {
             Level::FIRST => Release::FIRST,
             Level::SECOND => Release::SECOND,
+            Level::THIRD => Release::THIRD,
             _ => Release::THIS,
         };
         Self { newest, release, cluster }
@@ -139,7 +145,7 @@ mod tests {
     #[test]
     fn a_release_is_the_version_of_the_package() {
         assert_eq!(Release::THIS.to_string(), env!("CARGO_PKG_VERSION"));
-        assert!(Release::FIRST < Release::SECOND && Release::SECOND < Release::THIS);
+        assert!([Release::FIRST, Release::SECOND, Release::THIRD, Release::THIS].is_sorted_by(|a, b| a < b));
     }
 
     #[test]
