@@ -79,7 +79,7 @@ structs! {
     VerificationStatus { verified_ms: Option<u64>, differences: u64, repairs: u64 };
 }
 
-// `AdminAction::DeleteSetAside`, `Change::Rewrite` and both `Run` are newer than 0.2.0. New variants break exhaustive matches.
+// `AdminAction::DeleteSetAside`, `Change::Rewrite` and both `Run` came with 0.3.0.
 enums! {
     AdminAction { Transfer { to: Option<String> }, AddNode { node: String }, RemoveNode { node: String },
         Drain { node: String }, InitForce { without: Vec<String> }, UnsafeRecover, AcceptLoss, FinishUpgrade,

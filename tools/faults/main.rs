@@ -26,6 +26,7 @@
 //! | `transactions` | faults overlap while Redis clients transfer, count and lock |
 //! | `collections` | the same faults while clients change a large list, hash and sorted set |
 //! | `upgrade` | the same clients while a release is replaced, and the databases afterwards |
+//! | `queues` | producers, workers and subscribers, for that upgrade |
 //! | `large` | a failover, a new copy and `FLUSHDB` with millions of keys in one database |
 //! | `soak` | a long load with faults, in which nothing may grow |
 //! | `expiry` | many keys expire at once |
@@ -69,6 +70,7 @@ mod network;
 mod orderly;
 mod pauses;
 use jumpgate_testing::processes;
+mod queues;
 mod report;
 mod slow;
 mod soak;

@@ -1,9 +1,11 @@
 //! Redis clients while the nodes of an earlier release are replaced, and the databases of the upgraded cluster.
 //!
-//! Release 0.1.0 has no Redis port, and its clusters have no tags. So there the clients begin with the databases.
+//! Release 0.1.0 has no Redis port, and its clusters have no tags. So there the clients begin with the databases. From
+//! 0.3.0 on, a database, collections, queues and subscribers are in use all the time.
 
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use jumpgate_testing::bank::redis::{Failure, Redis, Reply};
@@ -12,6 +14,7 @@ use jumpgate_testing::overlap::Drill;
 use jumpgate_testing::processes::{Cluster, Scratch, Start, add_redis, add_redis_standalone, program, until};
 use jumpgate_types::base::Rng;
 
+use super::queues::Queues;
 use super::report::{Row, Verdict};
 use super::stage::NODES;
 use super::{say, transactions};
@@ -28,36 +31,42 @@ pub fn run(old: &Path, rounds: usize, writes: u64, seed: u64) -> Row {
     let done = format!("an upgrade from {version}, a failover, {rounds} rounds of faults, a stop of all, seed {seed}");
     let mut row = Row::new("upgrade", done, "sums stay, all counts once, databases and loaded scripts are kept");
     let (has_redis, kept, mut rng) = (!version.ends_with(" 0.1.0"), Scratch::new(), Rng::new(seed));
+    let has_databases = has_redis && !version.ends_with(" 0.2.0");
     let mut cluster = Cluster::prepare(NODES as u16, |config| {
         config.cluster.partitions = PARTITIONS;
         if has_redis {
             add_redis(config);
         }
+        if has_databases {
+            add_redis_standalone(config);
+        }
     });
     (0..NODES).for_each(|node| cluster.start_by(node, Start { program: Some(old.to_owned()), ..Start::default() }));
     let mut drill = Drill::start(cluster, seed);
     let mut banks = Vec::from_iter(has_redis.then(|| Bank::new(&drill.cluster, None)));
-    banks.iter().for_each(|bank| bank.set_level_three(false));
+    banks.iter().for_each(|bank| bank.set_level_three(has_databases));
     let mut clients = Vec::from_iter(banks.iter().map(|bank| Clients::start(bank, 0, CLIENT_PAUSE_MAX, &mut rng)));
+    let in_database = has_databases.then(|| use_database(&drill.cluster, &mut banks, &mut clients, &mut rng));
+    let queues = has_databases.then(|| Queues::start(&drill.cluster));
 
     add_redis_standalone(&mut drill.cluster.config);
     drill.cluster.config.cluster.keep = Some(kept.file("{node}"));
     drill.cluster.set_views(|node, config| drill.relays.view(node, config));
     for node in 0..NODES {
         banks.iter().for_each(|bank| bank.wait_for_writes(writes));
-        replace(&mut drill, node);
-        require_refusals(&mut row, drill.cluster.redis_standalone_port(node));
+        with_held_jobs(queues.as_ref(), || replace(&mut drill, node));
+        if !has_databases {
+            require_refusals(&mut row, drill.cluster.redis_standalone_port(node));
+        }
     }
     banks.iter().for_each(|bank| bank.wait_for_writes(writes));
-    finish(&drill.cluster);
-    for bank in &banks {
+    with_held_jobs(queues.as_ref(), || finish(&drill.cluster));
+    for bank in banks.iter().filter(|_| !has_databases) {
         until("the script is loaded for all nodes", || bank.load_script(&mut bank.client(0)).ok());
         bank.set_level_three(true);
     }
 
-    let in_database = Bank::new(&drill.cluster, Some(DATABASE));
-    clients.push(Clients::start(&in_database, OTHER_KEYS, CLIENT_PAUSE_MAX, &mut rng));
-    banks.push(in_database.clone());
+    let in_database = in_database.unwrap_or_else(|| use_database(&drill.cluster, &mut banks, &mut clients, &mut rng));
     banks.iter().for_each(|bank| bank.wait_for_writes(writes));
     say("the primary of the database is killed");
     drill.kill_primary(&in_database, TAGS[0], |other| use_loaded_script(&in_database, other));
@@ -66,10 +75,13 @@ pub fn run(old: &Path, rounds: usize, writes: u64, seed: u64) -> Row {
         say(&drill.overlap(&mut rng));
         drill.cluster.wait_until_whole();
     }
-    stop_and_start_all(&mut drill);
+    with_held_jobs(queues.as_ref(), || stop_and_start_all(&mut drill));
     (0..NODES).for_each(|node| use_loaded_script(&in_database, node));
     banks.iter().for_each(|bank| bank.wait_for_writes(writes));
     drop(clients);
+    if let Some(queues) = queues {
+        queues.enter(&mut row);
+    }
     banks.iter().for_each(|bank| transactions::enter(&mut row, &drill, bank));
     for database in 0..16 {
         let mut redis = Redis::new(drill.cluster.redis_standalone_port(0), Some(database));
@@ -78,6 +90,21 @@ pub fn run(old: &Path, rounds: usize, writes: u64, seed: u64) -> Row {
         row.require(is_kept, Verdict::Broken, || format!("database {database} has {found:?} as its own number"));
     }
     row
+}
+
+/// Adds a bank in a database, and its clients.
+fn use_database(cluster: &Cluster, banks: &mut Vec<Arc<Bank>>, clients: &mut Vec<Clients>, rng: &mut Rng) -> Arc<Bank> {
+    let bank = Bank::new(cluster, Some(DATABASE));
+    clients.push(Clients::start(&bank, OTHER_KEYS, CLIENT_PAUSE_MAX, rng));
+    banks.push(Arc::clone(&bank));
+    bank
+}
+
+fn with_held_jobs(queues: Option<&Queues>, step: impl FnOnce()) {
+    match queues {
+        Some(queues) => queues.hold_jobs_during(step),
+        None => step(),
+    }
 }
 
 /// Stops a node in order, and starts the program under test in its place.
@@ -91,7 +118,7 @@ fn replace(drill: &mut Drill, node: usize) {
     drill.cluster.wait_until_whole();
 }
 
-/// Until the upgrade is finished, the standalone port has to say so, whatever a client does with keys.
+/// Below level 3, the standalone port has to name `upgrade --finish`, whatever a client does with keys.
 fn require_refusals(row: &mut Row, port: u16) {
     let script = ["EVAL", "return redis.call('SET', 'a', 1)", "0"];
     let requests: [&[&[&str]]; 8] = [

@@ -1,7 +1,7 @@
-//! Programs that were written for release 0.2.0 of this crate still compile: these are its public items.
+//! Programs that were written for releases 0.2.0 and 0.3.0 of this crate still compile: these are its public items.
 //!
-//! The crate `jumpgate` offers the same items, and its `tests/released` checks their members and signatures. If this
-//! doesn't compile, keep the old name in `src/released.rs`.
+//! The crate `jumpgate` offers the same items, and its `tests/released` checks their fields, variants and
+//! signatures. If this doesn't compile, keep the old name in `src/released.rs`.
 
 #![allow(unused_imports, reason = "naming an item is the test")]
 
@@ -95,6 +95,70 @@ mod codec {
         CODE_BYTES, CodecError, Envelope, Frame, FrameDecoder, HeaderWriter, Keyring, KeyringError, NameHash,
         PartReader, PartWriter, Payload, SECRET_BYTES_MIN, SECRETS_MAX, StreamKey, decode, encode_into, encoded_bytes,
     };
+}
+
+/// What release 0.3.0 added.
+mod since_0_3_0 {
+    mod api {
+        use jumpgate_client::api::{
+            ADDRESS_BYTES_MAX, CensusScope, ClusterCensus, CollectionId, CollectionKind, Database, DatabaseStatus,
+            FullStatus, HashSlotMap, HashSlotRange, Idempotency, KeptStatus, KeyCounts, KeySpace, Scope,
+            SetAsideStatus, StreamId, collection_length,
+        };
+    }
+
+    mod api_batch {
+        use jumpgate_client::api::batch::{BatchRequest, KeyedBatchRequest, read_keyed};
+    }
+
+    mod api_held {
+        use jumpgate_client::api::held::{HeldJson, HeldPageJson};
+    }
+
+    mod api_json {
+        use jumpgate_client::api::json::{FeedMessage, Keyed, Listed, text_name};
+    }
+
+    mod api_members {
+        use jumpgate_client::api::members::{
+            Cursor, Member, MemberJson, MemberPage, Order, PAGE_BYTES_MAX, PageAnswer, PageQuery, Part, PartResult,
+            PartResultsJson, PartsJson, STAGING, score_text, take_page,
+        };
+    }
+
+    mod api_redis {
+        use jumpgate_client::api::redis::{
+            Access, Attempt, BlockedClient, Blocking, Call, Coverage, Delivery, Digest, ErrorCode, EventClass, Failure,
+            Hold, KeyEvent, Message, Protocol, Publication, REPLY_DEPTH_MAX, Reply, Run, RunReplies, Script, Seen,
+            Settlement, Step, Ticket, TicketId, TopicCount, TopicKind, Tried, Watch, Words,
+        };
+    }
+
+    mod api_stream_members {
+        use jumpgate_client::api::stream_members::{
+            ConsumerMember, GroupMember, Name, PendingMember, StreamMember, StreamState,
+        };
+    }
+
+    mod base {
+        use jumpgate_client::base::{EvictInDatabases, SupportedLevels};
+    }
+
+    mod base_limits {
+        use jumpgate_client::base::limits::{
+            BATCH_EFFECTS_BYTES_MAX, COMMAND_BYTES_MAX, DATABASE_KEY_BYTES_MAX, LONG_BYTES, LONG_MESSAGE_BYTES_MAX,
+            READ_REPLY_BYTES_MAX, RUN_BYTES_MAX, RUN_CHANGES_BYTES_MAX, RUN_KEYS_MAX, STORED_REPLY_BYTES_MAX,
+            TTL_MS_MAX,
+        };
+    }
+
+    mod client {
+        use jumpgate_client::client::MemberPages;
+    }
+
+    mod codec_fragments {
+        use jumpgate_client::codec::fragments::{LongQueue, Reassembler, is_fragment, split};
+    }
 }
 
 #[test]

@@ -39,14 +39,16 @@ impl Restarts {
     #[must_use]
     pub fn run(&self, seed: u64) -> Outcome {
         let mut rng = Rng::new(seed ^ 0x4e57_a475);
-        let is_upgrading = rng.below(3) == 0;
-        let releases = vec![if is_upgrading { Level::SECOND } else { Level::NEWEST }; self.world.nodes];
+        // Not drawn from `rng`, so that the seeds in tests keep their course.
+        let earlier = if matches!(seed % 5, 0 | 2) { Level::THIRD } else { Level::SECOND };
+        let upgrades_from = (rng.below(3) == 0).then_some(earlier);
+        let releases = vec![upgrades_from.unwrap_or(Level::NEWEST); self.world.nodes];
         let has_tiny_steps = seed.is_multiple_of(2);
         let world = World::new(WorldOptions { keeps: true, releases, has_tiny_steps, ..self.world.clone() }, seed);
         let forgets = rng.below(3) == 0;
         outcome_of(world, |world| {
             world.expect_losses();
-            let mut operator = Operator { world, rng, is_upgrading, forgets };
+            let mut operator = Operator { world, rng, upgrades_from, forgets };
             operator.world.run_until(ANSWERS_WITHIN, serves);
             for _ in 0..ROUNDS {
                 operator.round();
@@ -60,8 +62,8 @@ impl Restarts {
 struct Operator<'a> {
     world: &'a mut World,
     rng: Rng,
-    /// Whether releases differ between starts.
-    is_upgrading: bool,
+    /// The level of the first processes, if they are of an earlier release.
+    upgrades_from: Option<Level>,
     /// Whether some starts lack the setting.
     forgets: bool,
 }
@@ -105,7 +107,7 @@ impl Operator<'_> {
             14 => self.each(World::kill),
             _ if self.world.node(slot).is_none() => self.world.kept_file(slot).bytes = None,
             _ => {
-                if let Some(leader) = self.world.leader().filter(|_| self.is_upgrading) {
+                if let Some(leader) = self.world.leader().filter(|_| self.upgrades_from.is_some()) {
                     self.world.admin(leader, AdminAction::FinishUpgrade);
                 }
             }
@@ -143,8 +145,8 @@ impl Operator<'_> {
     fn configure(&mut self, slot: Slot, lacks_setting: bool) {
         let lacks_setting = lacks_setting || self.forgets && self.rng.below(12) == 0;
         self.world.set_keeps(slot, !lacks_setting);
-        if self.is_upgrading {
-            let release = [Level::FIRST, Level::SECOND, Level::SECOND].get(self.rng.below(10) as usize).copied();
+        if let Some(earlier) = self.upgrades_from {
+            let release = [Level(earlier.0 - 1), earlier, earlier].get(self.rng.below(10) as usize).copied();
             self.world.install(slot, release.unwrap_or(Level::NEWEST));
         }
     }

@@ -254,7 +254,8 @@ fn contents(redis: &mut Redis, key: &str) -> Vec<String> {
     words
 }
 
-fn texts(reply: Reply) -> Vec<String> {
+/// The strings in a reply, also those in lists within lists.
+pub fn texts(reply: Reply) -> Vec<String> {
     match reply {
         Reply::Nil => Vec::new(),
         Reply::Text(text) => vec![text],

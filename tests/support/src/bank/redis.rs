@@ -114,6 +114,17 @@ impl Redis {
         answers
     }
 
+    /// The next message for a subscriber; `None` if none comes for a while.
+    pub fn receive(&mut self) -> Result<Option<Reply>, Failure> {
+        let mut connection = self.connection.take().ok_or(Failure::NoConnection)?;
+        let message = match connection.fill_buf() {
+            Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => None,
+            _ => Some(read(&mut connection).unwrap_or(Err(Failure::NoAnswer))?),
+        };
+        self.connection = Some(connection);
+        Ok(message)
+    }
+
     /// Runs a script.
     pub fn eval(&mut self, script: &str, keys: &[&str], args: &[&str]) -> Result<Reply, Failure> {
         self.ask(&[&["EVAL", script, &keys.len().to_string()], keys, args].concat())

@@ -452,17 +452,22 @@ fn a_removed_node_is_neither_awaited_nor_a_member_again() {
 
 #[test]
 fn a_stop_and_start_leaves_an_upgrade_unfinished() {
+    stop_and_start_during_an_upgrade(Level::SECOND, FORMAT);
+    stop_and_start_during_an_upgrade(Level::THIRD, FORMAT_WITH_LEVEL);
+}
+
+fn stop_and_start_during_an_upgrade(earlier: Level, earlier_format: u32) {
     let format = |world: &mut World| world.kept_file(Slot(0)).bytes.as_ref().map(|bytes| u32::from(bytes[8]));
     check(Rule::ResumingKeepsTheLevel, 0..1, |seed| {
-        let releases = vec![Level::SECOND; 3];
+        let releases = vec![earlier; 3];
         let mut world = with_markers(World::new(WorldOptions { releases, ..options(3) }, seed));
-        for release in [Level::NEWEST, Level::SECOND, Level::NEWEST] {
+        for release in [Level::NEWEST, earlier, Level::NEWEST] {
             world.stop_all(Duration::ZERO);
-            assert_eq!(format(&mut world), Some(FORMAT));
+            assert_eq!(format(&mut world), Some(earlier_format));
             slots(&world).into_iter().for_each(|slot| world.install(slot, release));
             start_all(&mut world);
             expect_everything(&mut world);
-            assert_eq!(world.level(), Level::SECOND);
+            assert_eq!(world.level(), earlier);
         }
         let (leader, action) = (world.leader().expect("one leads"), AdminAction::FinishUpgrade);
         world

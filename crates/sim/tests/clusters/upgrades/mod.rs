@@ -1,6 +1,7 @@
 //! A cluster is upgraded node by node and loses nothing.
 
 mod released;
+mod stored;
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use jumpgate_types::base::{Blob, Level, Slot};
 const PATIENCE: Duration = Duration::from_secs(10);
 const NODES: usize = 3;
 /// The level of each earlier release, with its name.
-const RELEASED: [(Level, &str); 2] = [(Level::FIRST, "0.1.0"), (Level::SECOND, "0.2.0")];
+const RELEASED: [(Level, &str); 3] = [(Level::FIRST, "0.1.0"), (Level::SECOND, "0.2.0"), (Level::THIRD, "0.3.0")];
 
 fn world(releases: [Level; NODES], seed: u64) -> World {
     let mut world = World::new(WorldOptions { releases: releases.to_vec(), ..WorldOptions::default() }, seed);

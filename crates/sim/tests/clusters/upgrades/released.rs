@@ -3,11 +3,13 @@
 //!
 //! Each release has a folder beside this file, with bytes that its code wrote. Those of 0.1.0 come from simulations with
 //! faults. For 0.2.0, the messages were built for its encoder, one for each variant. Its logs come from simulations, and
-//! from random commands that reach rare states such as a copy that is called back.
+//! from random commands that reach rare states such as a copy that is called back. The same holds for 0.3.0, whose
+//! logs are all random. Level 2 would apply each of them in another way.
 //!
 //! | file | a line is |
 //! |---|---|
 //! | `messages-N.txt` | the plane, a message of level N in hexadecimal, and its meaning |
+//! | `values.txt` | the type of a value that nodes put into records, commands or replies, its bytes, and its meaning |
 //! | `log-*.txt` | an entry's index, its command in hexadecimal or `-`, and from 0.2.0 on the XXH3 of the state after it |
 //! | | or `snapshot`, and the state at that point in hexadecimal |
 //!
@@ -24,15 +26,17 @@ use std::path::{Path, PathBuf};
 use bincode::{Decode, Encode};
 use jumpgate_core::control::{Command, ControlState};
 use jumpgate_core::node::message::{PeerMessage, PulseMessage};
+use jumpgate_types::api::members::{PageAnswer, PageQuery, Part};
 use jumpgate_types::base::{Level, LogIndex};
 use jumpgate_types::codec;
+use jumpgate_types::redis::{Hold, Reply, Seen, Tried};
 use xxhash_rust::xxh3::xxh3_64;
 
 fn folder(release: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/upgrades").join(release)
 }
 
-fn read(release: &str, name: &str) -> String {
+pub(super) fn read(release: &str, name: &str) -> String {
     fs::read_to_string(folder(release).join(name)).expect("it is in the repository")
 }
 
@@ -93,6 +97,45 @@ fn messages_of_0_2_0_are_understood_and_written_as_before() {
     assert!(missing.is_empty(), "no message has {missing:?}");
 }
 
+#[test]
+fn messages_of_0_3_0_are_understood_and_written_as_before() {
+    let messages = check_messages("0.3.0", Level::THIRD);
+    let names: BTreeSet<&str> = messages.iter().flatten().map(String::as_str).collect();
+    let added = "Folder KeptReport FoundingWaits Evict AskOldest AskCensus Interest FetchPublications Topics Published \
+                 Renewed EvictionOffer Census Extended AttachWithHistory AskHistory History AskNewerIn Rewrite Run Rows \
+                 Read First Repeat LookUp Degraded Call Exec Watch Script Try Wait Leave Settle Message KeyEvent";
+    let missing: Vec<_> = added.split(' ').filter(|name| !names.contains(name)).collect();
+    assert!(missing.is_empty(), "no message has {missing:?}");
+}
+
+/// Like [`decoded`], for a value that travels as a reply.
+fn check_reply<T: Debug>(digits: &str, says: &str, read: fn(Reply) -> T, write: fn(T) -> Reply) {
+    let value = read(codec::decode(&from_hex(digits)).expect("a reply"));
+    assert_eq!(format!("{value:?}"), says, "the bytes {digits} mean something else");
+    assert_eq!(encoded(&write(value)), from_hex(digits), "{says} is written in another way");
+}
+
+#[test]
+fn values_of_0_3_0_are_understood_and_written_as_before() {
+    let (values, mut types) = (read("0.3.0", "values.txt"), BTreeSet::new());
+    for line in values.lines() {
+        let mut parts = line.splitn(3, ' ');
+        let mut part = || parts.next().expect("a line has three parts");
+        let (name, digits, says) = (part(), part(), part());
+        match name {
+            "Hold" => assert_eq!(Hold::node_in(&from_hex(digits)), Some(decoded::<Hold>(digits, says).node)),
+            "PageQuery" => _ = decoded::<PageQuery>(digits, says),
+            "PageAnswer" => _ = decoded::<PageAnswer>(digits, says),
+            "Part" => _ = decoded::<Part>(digits, says),
+            "Tried" => check_reply(digits, says, Tried::of_reply, Tried::into_reply),
+            "Seen" => check_reply(digits, says, |reply| Seen::of_reply(&reply), Seen::to_reply),
+            other => panic!("there is no type called {other}"),
+        }
+        types.insert(name);
+    }
+    assert_eq!(types.len(), 6, "{types:?}");
+}
+
 /// Applies one log and compares the states. Returns its commands.
 fn replay(release: &str, name: &str) -> Vec<Command> {
     let (mut state, mut commands) = (ControlState::default(), Vec::new());
@@ -147,4 +190,10 @@ fn a_log_of_0_1_0_leads_to_the_same_state() {
 #[test]
 fn a_log_of_0_2_0_leads_to_the_same_state_after_every_entry() {
     assert_eq!(replay_all("0.2.0"), [&FIRST_COMMANDS[..], &["2 RaiseLevel", "2 Resume"]].concat());
+}
+
+#[test]
+fn a_log_of_0_3_0_leads_to_the_same_state_after_every_entry() {
+    let commands = ["1 ChangeInSync", "1 Found", "1 NodeDown", "1 NodeUp", "1 Stopping", "2 RaiseLevel", "2 Resume"];
+    assert_eq!(replay_all("0.3.0"), commands);
 }
