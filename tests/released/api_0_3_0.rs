@@ -3,6 +3,7 @@
 mod api {
     use std::fmt::{Debug, Display};
     use std::hash::Hash;
+    use std::ops::RangeInclusive;
 
     use jumpgate::api;
     use jumpgate::api::redis::TicketId;
@@ -263,6 +264,7 @@ mod api_json {
 
 mod api_members {
     use std::fmt::Debug;
+    use std::iter::Peekable;
 
     use jumpgate::api::batch::BatchResultJson;
     use jumpgate::api::members::{
