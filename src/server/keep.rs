@@ -341,13 +341,15 @@ impl Keeper {
         // Reserve first: if the data doesn't fit, no copy has been freed yet.
         keep_space::reserve(&file, self.folder(), engine.kept_bytes())?;
         let out = BufWriter::with_capacity(BUFFER_BYTES, file);
-        let mut writer = Writer::begin_at(engine.level(), out, &self.cluster, offer, unix_ms())?;
+        // A reader counts every time to live from the time in the head, so all copies are written as of that moment.
+        let (now, now_unix_ms) = (engine.now(), unix_ms());
+        let mut writer = Writer::begin_at(engine.level(), out, &self.cluster, offer, now_unix_ms)?;
         let mut keys = 0;
         for partition in (0..offer.copies.len()).map(|number| PartitionId(number as u16)) {
             // Each copy is freed once it is written, so a file on tmpfs can reuse its memory.
             if let Some(copy) = engine.take_kept(partition) {
                 keys += copy.table.len() as u64;
-                writer.copy(engine.now(), partition, &copy)?;
+                writer.copy(now, partition, &copy)?;
             }
         }
         let mut file = writer.end()?.into_inner().map_err(io::IntoInnerError::into_error)?;

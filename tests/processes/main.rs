@@ -26,6 +26,7 @@ mod failures;
 mod faults;
 mod hostile;
 mod keep;
+mod keep_expiry;
 mod operations;
 mod pauses;
 mod secrets;

@@ -102,7 +102,7 @@ impl<W: Write> Writer<W> {
         Ok(writer)
     }
 
-    /// Writes one copy, as it is `now`.
+    /// Writes one copy. `now` must be the moment of the file's Unix time, from which a reader counts times to live.
     ///
     /// # Errors
     /// As for [`Writer::begin`].
