@@ -235,6 +235,21 @@ def an_export_has_only_what_redis_can_use(stage):
     expect(sorted(key.value for key in server.client.ask("KEYS", "*").value), [b"both", b"files/plain"])
 
 
+def a_trimmed_stream_keeps_its_lags(stage):
+    server, source = stage.redis(), stage.databases
+    for key, length in (("some", 100), ("none", 0)):
+        source.pipeline([["XADD", key, n + 1, "a", 1] for n in range(1000)])
+        for group, count in (("all", 1000), ("most", 950)):
+            source.pipeline([["XGROUP", "CREATE", key, group, 0], ["XREADGROUP", "GROUP", group, "c", "COUNT", count, "NOACK", "STREAMS", key, ">"]])
+        source.ask("XTRIM", key, "MAXLEN", length)
+    commands = stage.run(0, "export", "--format", "redis")
+    subprocess.run(["redis-cli", "-p", str(server.port), "--pipe"], input=commands, capture_output=True, check=True)
+    # Each group ends with `entries-read` and `lag`.
+    counts = lambda key: [(group.value[-3].value, group.value[-1].value) for group in server.client.ask("XINFO", "GROUPS", key).value]
+    expect(counts("some"), [(b"1000", b"0"), (b"950", b"50")])
+    expect(counts("none")[0], (b"1000", b"0"))
+
+
 def main(program, server_program=None):
     os.environ["JUMPGATE_LIMITS_MEMORY"] = "64MiB"
     with tempfile.TemporaryDirectory() as work:
@@ -250,6 +265,7 @@ def main(program, server_program=None):
                 what_is_not_kept_is_named,
                 a_dry_run_foretells_the_memory,
                 an_export_has_only_what_redis_can_use,
+                a_trimmed_stream_keeps_its_lags,
             ):
                 with contextlib.ExitStack() as stack:
                     test(Stage(cluster, server_program, stack))

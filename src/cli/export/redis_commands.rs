@@ -5,7 +5,7 @@
 use std::collections::HashSet;
 
 use jumpgate_types::api::members::{Member, score_text};
-use jumpgate_types::api::stream_members::{PendingMember, StreamMember, StreamState};
+use jumpgate_types::api::stream_members::{GroupMember, PendingMember, StreamMember, StreamState};
 use jumpgate_types::api::{CollectionKind, Key, KeySpace, StreamId};
 use redis::{Cmd, cmd};
 
@@ -24,10 +24,10 @@ pub(super) struct Commands {
     pub(super) twice: Vec<Key>,
     /// Pending entries whose entry was deleted or trimmed. No command makes such a one.
     pub(super) pending_without_entry: u64,
-    /// Of the stream that is being written: its state, and the IDs of its entries in their order.
+    /// Of the stream that is being written: its state, the IDs of its entries in their order, and its groups.
     state: StreamState,
     ids: Vec<StreamId>,
-    has_groups: bool,
+    groups: Vec<GroupMember>,
     bytes: Vec<u8>,
 }
 
@@ -49,7 +49,7 @@ impl Commands {
         if chunk.offset == 0 {
             self.begin(key);
             self.add(cmd("DEL").arg(key.name()));
-            (self.state, self.ids, self.has_groups) = (StreamState::default(), Vec::new(), false);
+            (self.state, self.ids, self.groups) = (StreamState::default(), Vec::new(), Vec::new());
         }
         let mut command = cmd(match chunk.kind {
             CollectionKind::Hash => "HSET",
@@ -116,12 +116,8 @@ impl Commands {
                 self.add(cmd("XADD").arg(name).arg(id.to_string()).arg(words));
             }
             StreamMember::Group(group) => {
-                self.has_groups = true;
-                let last_id = group.last_id.to_string();
-                self.add(group_command("CREATE", &group.name.0).arg(&last_id).arg("MKSTREAM"));
-                if let Some(count) = group.entries_read {
-                    self.add(group_command("SETID", &group.name.0).arg(&last_id).arg("ENTRIESREAD").arg(count));
-                }
+                self.add(group_command("CREATE", &group.name.0).arg(group.last_id.to_string()).arg("MKSTREAM"));
+                self.groups.push(group.clone());
             }
             StreamMember::Consumer(it) => self.add(group_command("CREATECONSUMER", &it.group.0).arg(&it.name.0[..])),
             StreamMember::Pending(it) if self.ids.binary_search(&it.id).is_err() => self.pending_without_entry += 1,
@@ -136,13 +132,14 @@ impl Commands {
     }
 
     fn end_stream(&mut self, name: &[u8]) {
-        if self.ids.is_empty() && !self.has_groups {
+        if self.ids.is_empty() && self.groups.is_empty() {
             // Nothing else makes a stream without entries and leaves its last ID at 0-0.
             self.add(cmd("XGROUP").arg("CREATE").arg(name).arg("").arg(0).arg("MKSTREAM"));
             self.add(cmd("XGROUP").arg("DESTROY").arg(name).arg(""));
         }
         // Entries may have come since the state was read.
         let (StreamState { last_id, max_deleted_id, entries_added }, length) = (self.state, self.ids.len() as i64);
+        let entries_added = entries_added.saturating_add(self.ids.iter().filter(|id| **id > last_id).count() as i64);
         let last_entry = self.ids.last().copied().unwrap_or(StreamId::MIN);
         let mut command = cmd("XSETID");
         command.arg(name).arg(last_id.max(last_entry).to_string());
@@ -152,6 +149,14 @@ impl Commands {
         if entries_added > length || max_deleted_id > StreamId::MIN {
             command.arg("ENTRIESADDED").arg(entries_added.max(length));
             self.add(command.arg("MAXDELETEDID").arg(max_deleted_id.to_string()));
+        }
+        // This comes last, because Redis 8 lowers a group's count to the stream's.
+        for GroupMember { name: group, last_id, entries_read } in std::mem::take(&mut self.groups) {
+            if let Some(count) = entries_read {
+                let mut command = cmd("XGROUP");
+                command.arg("SETID").arg(name).arg(&group.0[..]).arg(last_id.to_string());
+                self.add(command.arg("ENTRIESREAD").arg(count));
+            }
         }
     }
 }
