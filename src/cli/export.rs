@@ -7,17 +7,16 @@ mod redis_commands;
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
-use std::pin::pin;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, ValueEnum};
-use futures_util::{StreamExt as _, stream};
+use futures_util::future::join_all;
 use indicatif::{BinaryBytes, ProgressBar};
 use jumpgate_client::client::{Client, ClientError};
 use jumpgate_gateway::files::Backup;
 use jumpgate_types::api::json::{ItemJson, Listed, from_base64, to_base64};
 use jumpgate_types::api::members::STAGING;
-use jumpgate_types::api::{ContentType, Database, HeadersJson, Key, RESERVED, Scope};
+use jumpgate_types::api::{ContentType, Database, HeadersJson, Key, KeySpace, RESERVED, Scope};
 use serde::Serialize;
 
 use self::collections::Reading;
@@ -26,13 +25,13 @@ use super::import::LINE_BYTES_MAX;
 use super::key_options::database;
 use super::output::{note, printable};
 use super::signals::Signals;
-use super::sink::{Sink, is_stdout};
+use super::sink::{Sink, is_drafted};
 use super::{Failure, Target};
 
 /// Keys in one request, with their values. Each page searches all partitions, and a longer one holds a shard for longer.
 const PAGE_ITEMS: u32 = 1000;
 /// The first pages of so many keys are requested at once.
-const COLLECTIONS_AHEAD: usize = 16;
+const COLLECTIONS_AT_ONCE: usize = 16;
 /// What is wrong with listings without a quorum.
 pub(super) const SURVIVORS: &str =
     "there is no quorum: this is what the surviving copies have, and newer values may be missing";
@@ -56,6 +55,9 @@ A collection or a stream has type and members, in lines of up to 1000 members. R
 An export is no snapshot. A string that changes meanwhile is in it as it was before or after. A collection has every member that
 stays, once and in its order; those that come or go may be missing. If a file changes, or a collection is replaced again and again,
 its name is printed and the exit code is 1. An export with a prefix has no contents of files.
+
+If the export is less than half the size of the file that --output replaces, that file is kept beside it as FILE.old-TIME. No
+export replaces or deletes such a file.
 
 With --format redis, the export is commands for `redis-cli --pipe`. Database N goes to database N, and the main key space to
 database 0, or to that of `redis-cli -n`. Files and content types are left out.
@@ -102,8 +104,8 @@ impl Export {
         if self.text && self.format == Format::Redis {
             return Err(Failure::Usage("--text is for JSON, not for --format redis".to_owned()));
         }
-        if self.output.as_deref().is_none_or(is_stdout) {
-            // A signal ends the process at once, even if the reader of stdout has stopped reading.
+        if !self.output.as_deref().is_some_and(is_drafted) {
+            // A signal ends the process at once, even if the reader of a pipe has stopped reading.
             return self.export().await;
         }
         let mut signals = Signals::new()?;
@@ -114,11 +116,19 @@ impl Export {
         }
     }
 
-    /// The scope and prefix of each listing, in the order of their keys.
-    fn listings(&self) -> Vec<(Scope, &str)> {
-        let is_wanted = |scope: &Scope| self.db.is_none_or(|database| *scope == Scope::Database(database));
-        let mut listings: Vec<_> = Scope::all().filter(is_wanted).map(|scope| (scope, self.prefix.as_str())).collect();
-        if self.db.is_none() && self.prefix.is_empty() && self.format == Format::Json {
+    /// The key spaces to export, in the order of their keys.
+    fn spaces(&self) -> Vec<KeySpace> {
+        match self.db {
+            Some(database) => vec![KeySpace::Database(database)],
+            None => std::iter::once(KeySpace::Main).chain(Database::all().map(KeySpace::Database)).collect(),
+        }
+    }
+
+    /// The scope and prefix of each listing of `space`, in the order of their keys.
+    fn listings(&self, space: KeySpace) -> Vec<(Scope, &str)> {
+        let scopes = Scope::all().filter(|scope| scope.space() == space);
+        let mut listings: Vec<_> = scopes.map(|scope| (scope, self.prefix.as_str())).collect();
+        if space == KeySpace::Main && self.prefix.is_empty() && self.format == Format::Json {
             // The chunks of files are not in listings, but a full export needs them. They come after all other text.
             listings.insert(1, (Scope::Text, RESERVED));
         }
@@ -127,12 +137,7 @@ impl Export {
 
     async fn export(self) -> Result<(), Failure> {
         let (client, sink) = (self.target.client()?, Sink::open(self.output.as_deref())?);
-        let held = match client.held_jobs(self.prefix.as_bytes()).await {
-            Err(error) if is_unknown_scope(&error) => Vec::new(),
-            held => held?,
-        };
         let mut exporter = Exporter {
-            held: held::by_list(held, self.db),
             client,
             as_text: self.text,
             commands: (self.format == Format::Redis).then(Commands::default),
@@ -144,28 +149,36 @@ impl Export {
             bytes: 0,
             is_degraded: false,
             left_out: Vec::new(),
+            held: BTreeMap::new(),
+            no_longer_lists: Vec::new(),
+            may_lack_held: false,
         };
         let mut files = Backup::default();
-        for (scope, prefix) in self.listings() {
-            let mut pages = exporter.client.pages_in(scope, prefix.as_bytes(), PAGE_ITEMS, true);
-            let mut page = match pages.next_keyed().await {
-                // An earlier release, or an unfinished upgrade: there are only text keys.
-                Err(error) if scope == Scope::Binary && is_unknown_scope(&error) => break,
-                page => page?,
-            };
-            while let Some(mut items) = page {
-                if scope == Scope::Text && self.format == Format::Redis {
-                    let listed = items.len();
-                    items.retain(|item| !is_of_tree(&item.json));
-                    exporter.files_left_out += listed - items.len();
-                } else if scope == Scope::Text && self.prefix.is_empty() {
-                    items.retain(|item| is_wanted(&mut files, &item.json));
+        'spaces: for space in self.spaces() {
+            exporter.read_held(space, self.prefix.as_bytes()).await?;
+            for (scope, prefix) in self.listings(space) {
+                let mut pages = exporter.client.pages_in(scope, prefix.as_bytes(), PAGE_ITEMS, true);
+                let mut page = match pages.next_keyed().await {
+                    // An earlier release, or an unfinished upgrade: there are only text keys.
+                    Err(error) if scope == Scope::Binary && is_unknown_scope(&error) => break 'spaces,
+                    page => page?,
+                };
+                while let Some(mut items) = page {
+                    if scope == Scope::Text && self.format == Format::Redis {
+                        let listed = items.len();
+                        items.retain(|item| !is_of_tree(&item.json));
+                        exporter.files_left_out += listed - items.len();
+                    } else if scope == Scope::Text && self.prefix.is_empty() {
+                        items.retain(|item| is_wanted(&mut files, &item.json));
+                    }
+                    items.retain(|item| item.kind.is_none() || !item.name().starts_with(STAGING.as_bytes()));
+                    exporter.write_page(scope, &items).await?;
+                    exporter.on_progress(pages.is_degraded())?;
+                    page = pages.next_keyed().await?;
                 }
-                items.retain(|item| item.kind.is_none() || !item.name().starts_with(STAGING.as_bytes()));
-                exporter.write_page(scope, items).await?;
-                exporter.on_progress(pages.is_degraded())?;
-                page = pages.next_keyed().await?;
             }
+            // Not later: commands for Redis can't select the main key space's database again.
+            exporter.write_held_lists()?;
         }
         exporter.finish(&files)
     }
@@ -186,20 +199,28 @@ struct Exporter {
     is_degraded: bool,
     /// Collections that were replaced during each attempt.
     left_out: Vec<Key>,
+    /// The held jobs of the key space that is being written.
     held: BTreeMap<Key, held::Held>,
+    /// Keys that have held jobs, and another type.
+    no_longer_lists: Vec<Key>,
+    /// Whether a gateway was too old to list all held jobs.
+    may_lack_held: bool,
 }
 
 impl Exporter {
-    async fn write_page(&mut self, scope: Scope, items: Vec<Listed>) -> Result<(), Failure> {
+    async fn write_page(&mut self, scope: Scope, items: &[Listed]) -> Result<(), Failure> {
         // Writing the page may take long, while its times to live count from now.
-        let (listed_at_ms, client) = (unix_ms(), self.client.clone());
-        let begin = async |item: Listed| (Reading::begin(&client, scope, &item).await, item);
-        let mut items = pin!(stream::iter(items).map(begin).buffered(COLLECTIONS_AHEAD));
-        while let Some((reading, item)) = items.next().await {
-            match reading {
-                Some(reading) => self.write_pages(reading).await?,
-                None if item.kind.is_some() => self.write_small(scope, &item, listed_at_ms)?,
-                None => self.write_string(scope, &item, listed_at_ms)?,
+        let listed_at_ms = unix_ms();
+        for items in items.chunks(COLLECTIONS_AT_ONCE) {
+            // All are answered before any is written. A write blocks for as long as the reader likes: a request under way
+            // would miss its deadline, or its time to live would count from too late.
+            let readings = join_all(items.iter().map(|item| Reading::begin(&self.client, scope, item))).await;
+            for (item, reading) in items.iter().zip(readings) {
+                match reading {
+                    Some(reading) => self.write_pages(reading).await?,
+                    None if item.kind.is_some() => self.write_small(scope, item, listed_at_ms)?,
+                    None => self.write_string(scope, item, listed_at_ms)?,
+                }
             }
         }
         Ok(())
@@ -238,15 +259,26 @@ impl Exporter {
         Ok(())
     }
 
-    fn finish(mut self, files: &Backup) -> Result<(), Failure> {
-        let taken = self.write_held_lists()?;
+    fn finish(self, files: &Backup) -> Result<(), Failure> {
         self.bar.finish_and_clear();
-        self.sink.finish()?;
+        let kept = self.sink.finish_keeping_larger()?;
         note(&format!("exported {} keys ({}) in {:.2?}", self.keys, BinaryBytes(self.bytes), self.started.elapsed()));
+        if let Some(kept) = kept {
+            note(&format!(
+                "this export is less than half the size of the file that it replaces, so that file is kept as {}",
+                printable(&kept.to_string_lossy())
+            ));
+        }
+        if self.may_lack_held {
+            note(
+                "jobs that are on their way to workers may be missing, except in database 0: a node of release 0.3.0 can't \
+                 list them. Stop the workers first, or export through an upgraded node",
+            );
+        }
         for key in &self.left_out {
             note(&format!("{} was replaced each time it was read, and is missing", printable(&key.to_string())));
         }
-        for key in &taken {
+        for key in &self.no_longer_lists {
             note(&format!(
                 "{} is no list any more, so the jobs that are held for it are missing",
                 printable(&key.to_string())
@@ -269,7 +301,7 @@ impl Exporter {
                 "these keys of database 0 replace those of the main key space, unless `redis-cli -n` puts that elsewhere"
                     .to_owned(),
             )),
-            [] if self.left_out.is_empty() && taken.is_empty() => Ok(()),
+            [] if self.left_out.is_empty() && self.no_longer_lists.is_empty() => Ok(()),
             [] => Err(Failure::Failed("all other keys are complete. Export again".to_owned())),
             [first, ref more @ ..] => Err(Failure::Failed(format!(
                 "{} changed during the export, so its copy is unusable{}. All other values are complete. Export again",

@@ -1,6 +1,6 @@
 //! Where `--output` leads: stdout, a device, or a file that appears when it is complete.
 
-use std::fs::{File, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
@@ -8,9 +8,17 @@ use super::Failure;
 use super::draft::Draft;
 use super::output::Output;
 
+/// So many symbolic links are followed, as by Linux.
+const LINKS_MAX: usize = 40;
+
 /// Whether an option means stdout instead of a file.
 pub(super) fn is_stdout(path: &Path) -> bool {
     path.as_os_str() == "-"
+}
+
+/// Whether an option means a file that is written as a draft, not stdout, a pipe or a device.
+pub(super) fn is_drafted(path: &Path) -> bool {
+    !is_stdout(path) && fs::metadata(path).ok().is_none_or(|found| found.is_file())
 }
 
 /// Where a command writes what it has fetched.
@@ -26,17 +34,17 @@ impl Sink {
     /// Opens the file of an option; stdout without one.
     pub(super) fn open(path: Option<&Path>) -> Result<Self, Failure> {
         let Some(path) = path.filter(|path| !is_stdout(path)) else { return Ok(Self::Stdout(Output::new())) };
-        // A link stays, and the file that it names is replaced.
-        let path = &path.canonicalize().unwrap_or_else(|_| path.to_owned());
-        let cannot = |error| cannot_write(path, &error);
-        let replaced = std::fs::metadata(path).ok();
-        if replaced.as_ref().is_some_and(|replaced| !replaced.is_file()) {
+        if !is_drafted(path) {
+            let cannot = |error| cannot_write(path, &error);
             let file = OpenOptions::new().write(true).open(path).map_err(cannot)?;
             return Ok(Self::Device(path.to_owned(), BufWriter::new(file)));
         }
+        // A link stays, and the file that it names is replaced or made.
+        let path = &behind_links(path);
+        let cannot = |error| cannot_write(path, &error);
         let draft = Draft::beside(path, 0o666).map_err(cannot)?;
         // A file that was private stays private.
-        if let Some(replaced) = replaced {
+        if let Ok(replaced) = fs::metadata(path) {
             draft.take_after(&replaced).map_err(cannot)?;
         }
         Ok(Self::File(path.to_owned(), BufWriter::new(draft)))
@@ -82,6 +90,19 @@ impl Sink {
             }
         }
     }
+
+    /// The same for a backup, which must not destroy a much larger one: see [`Draft::replace_keeping_larger`].
+    pub(super) fn finish_keeping_larger(self) -> Result<Option<PathBuf>, Failure> {
+        let Self::File(path, writer) = self else { return self.finish().map(|()| None) };
+        let draft = writer.into_inner().map_err(io::IntoInnerError::into_error);
+        draft.and_then(Draft::replace_keeping_larger).map_err(|error| cannot_write(&path, &error))
+    }
+}
+
+/// The file that `path` names, even if that doesn't exist yet.
+fn behind_links(path: &Path) -> PathBuf {
+    let target = |link: &PathBuf| Some(link.parent()?.join(fs::read_link(link).ok()?));
+    std::iter::successors(Some(path.to_owned()), target).take(LINKS_MAX + 1).last().unwrap_or_default()
 }
 
 fn cannot_write(path: &Path, error: &io::Error) -> Failure {

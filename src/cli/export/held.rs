@@ -1,4 +1,4 @@
-//! Jobs that were on their way to workers when an export began. It has them at the ends of their lists, as if they had gone back.
+//! Jobs that were on their way to workers when the export of their key space began. It has them at the ends of their lists, as if they had gone back.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use jumpgate_types::api::members::Member;
 use jumpgate_types::api::{CollectionKind, Database, Key, KeySpace};
 
 use super::collections::Chunk;
-use super::{Exporter, unix_ms};
+use super::{Exporter, is_unknown_scope, unix_ms};
 use crate::cli::Failure;
 
 /// The held jobs of one list, in its order.
@@ -21,12 +21,11 @@ pub(super) struct Held {
     pub(super) exported_as: Option<Option<CollectionKind>>,
 }
 
-/// Sorts the jobs of the `wanted` database, or of all key spaces, by their lists.
-pub(super) fn by_list(mut items: Vec<HeldJson>, wanted: Option<Database>) -> BTreeMap<Key, Held> {
+/// Sorts the jobs of `space` by their lists.
+fn by_list(mut items: Vec<HeldJson>, space: KeySpace) -> BTreeMap<Key, Held> {
     items.sort_by_key(|item| item.popped_at_us);
     let mut lists: BTreeMap<Key, Held> = BTreeMap::new();
-    for item in items.into_iter().filter(|item| wanted.is_none_or(|database| item.db == Some(database.number()))) {
-        let space = item.db.and_then(Database::new).map_or(KeySpace::Main, KeySpace::Database);
+    for item in items.into_iter().filter(|item| item.db == space.database().map(Database::number)) {
         let Some(key) = from_base64(&item.key_base64).ok().and_then(|name| Key::in_space(space, &name).ok()) else {
             continue;
         };
@@ -40,6 +39,29 @@ pub(super) fn by_list(mut items: Vec<HeldJson>, wanted: Option<Database>) -> BTr
 }
 
 impl Exporter {
+    /// Reads the held jobs of `space`, which is exported next.
+    pub(super) async fn read_held(&mut self, space: KeySpace, prefix: &[u8]) -> Result<(), Failure> {
+        let items = match self.client.held_jobs_in(space, prefix).await {
+            Ok(held) => {
+                self.is_degraded |= held.is_degraded;
+                held.items
+            }
+            Err(error) if is_unknown_scope(&error) => match self.client.held_jobs(prefix).await {
+                // Release 0.3.0 looks only into the partition of database 0.
+                Ok(items) => {
+                    self.may_lack_held |= space != KeySpace::Database(Database::FIRST);
+                    items
+                }
+                // Below level 3 no job is held.
+                Err(error) if is_unknown_scope(&error) => Vec::new(),
+                Err(error) => return Err(error.into()),
+            },
+            Err(error) => return Err(error.into()),
+        };
+        self.held = by_list(items, space);
+        Ok(())
+    }
+
     /// Writes members of a collection. A list's held jobs get a line each, before its first members and after its last.
     pub(super) fn write_chunk(&mut self, key: &Key, chunk: &Chunk<'_>) -> Result<(), Failure> {
         let Some(held) = self.held.get_mut(key) else { return self.write_line(key, chunk) };
@@ -55,9 +77,8 @@ impl Exporter {
         self.write_parts(key, parts.collect(), Chunk { offset, ..*chunk })
     }
 
-    /// Writes the lists of which only held jobs are left. Returns the keys that have another type, so that theirs are missing.
-    pub(super) fn write_held_lists(&mut self) -> Result<Vec<Key>, Failure> {
-        let mut taken = Vec::new();
+    /// Writes the lists of which only held jobs are left. Notes the keys that have another type, so that theirs are missing.
+    pub(super) fn write_held_lists(&mut self) -> Result<(), Failure> {
         for (key, Held { left, right, expires_at_ms, exported_as }) in std::mem::take(&mut self.held) {
             let (kind, read_at_ms) = (CollectionKind::List, unix_ms());
             if exported_as.is_none() {
@@ -66,10 +87,10 @@ impl Exporter {
                 self.write_parts(&key, left.chunks(1).chain(right.chunks(1)).collect(), chunk)?;
                 self.keys += 1;
             } else if exported_as != Some(Some(kind)) {
-                taken.push(key);
+                self.no_longer_lists.push(key);
             }
         }
-        Ok(taken)
+        Ok(())
     }
 
     /// Writes a line for each part, in place of `chunk`.

@@ -4,6 +4,7 @@ mod admin;
 mod batch;
 mod change;
 mod check;
+mod export;
 mod import;
 mod import_expiry;
 mod import_formats;

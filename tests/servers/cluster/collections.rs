@@ -10,12 +10,12 @@ use serde_json::{Value, json};
 use super::Cluster;
 
 /// The port for the main key space, and that for database 0.
-const MAIN: usize = 0;
-const DATABASE: usize = 1;
+pub(super) const MAIN: usize = 0;
+pub(super) const DATABASE: usize = 1;
 
 impl Cluster {
     /// The reply to a command whose words are separated by spaces. It must not be an error.
-    fn redis(&self, port: usize, command: &str) -> String {
+    pub(super) fn redis(&self, port: usize, command: &str) -> String {
         let reply = self.retry(|| Some(self.try_redis(port, command)).filter(|it| !it.starts_with("!UNAVAILABLE")));
         assert!(!reply.starts_with('!'), "{command:.80}: {reply}");
         reply

@@ -4,6 +4,7 @@
 
 mod collections;
 mod databases;
+mod export;
 mod search;
 
 use std::sync::Arc;

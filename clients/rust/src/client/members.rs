@@ -4,7 +4,7 @@ use bytes::Bytes;
 use hyper::StatusCode;
 use jumpgate_types::api::held::{HeldJson, HeldPageJson};
 use jumpgate_types::api::members::{MemberPage, Order, Part, PartResult, PartResultsJson};
-use jumpgate_types::api::{Key, Outcome, Scope};
+use jumpgate_types::api::{Key, KeySpace, Outcome, Scope};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -22,6 +22,16 @@ pub struct MemberPages {
     cursor: Option<String>,
     ended: bool,
     degraded: bool,
+}
+
+/// The jobs that are on their way to workers.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct HeldJobs {
+    /// In no particular order.
+    pub items: Vec<HeldJson>,
+    /// Whether some came from surviving copies without a quorum. Newer ones may be missing then.
+    pub is_degraded: bool,
 }
 
 /// The body of a request to restore.
@@ -46,16 +56,30 @@ impl Client {
     }
 
     /// The jobs that blocking commands have popped from lists whose names begin with `prefix`, and that their workers haven't
-    /// acknowledged yet. A cluster needs level 3 for that.
+    /// acknowledged yet. A cluster needs level 3 for that. Lost partitions are left out, and a gateway of release 0.3.0 lists
+    /// only the partition of database 0; [`Self::held_jobs_in`] fails instead.
     ///
     /// # Errors
     /// If a page was refused, or did not come in time.
     pub async fn held_jobs(&self, prefix: &[u8]) -> Result<Vec<HeldJson>, ClientError> {
-        let (mut held, mut more) = (Vec::new(), Some(String::new()));
+        Ok(self.held_jobs_below(Scope::Text, prefix).await?.items)
+    }
+
+    /// The same for one key space. For a database it needs only that database's partition.
+    ///
+    /// # Errors
+    /// As for [`Self::held_jobs`]. Gateways before release 0.4.0 refuse it with 404.
+    pub async fn held_jobs_in(&self, space: KeySpace, prefix: &[u8]) -> Result<HeldJobs, ClientError> {
+        self.held_jobs_below(space.database().map_or(Scope::Binary, Scope::Database), prefix).await
+    }
+
+    async fn held_jobs_below(&self, scope: Scope, prefix: &[u8]) -> Result<HeldJobs, ClientError> {
+        let (mut held, mut more) = (HeldJobs::default(), Some(String::new()));
         while let Some(cursor) = more {
-            let call = Call::read(format!("/v1/held?prefix={}{cursor}", encode_query(prefix)));
-            let (page, _): (HeldPageJson, bool) = self.read_json(&call).await?;
-            held.extend(page.items);
+            let call = Call::read(format!("{}/held?prefix={}{cursor}", scope.root(), encode_query(prefix)));
+            let (page, is_degraded): (HeldPageJson, bool) = self.read_json(&call).await?;
+            held.items.extend(page.items);
+            held.is_degraded |= is_degraded;
             more = page.cursor.map(|cursor| format!("&cursor={}", encode_query(&cursor)));
         }
         Ok(held)

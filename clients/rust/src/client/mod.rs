@@ -86,7 +86,7 @@ use jumpgate_types::api::{
     ClusterStatus, Consistency, ContentType, Key, Location, Match, Precondition, PutMode, Scope, Value,
 };
 use jumpgate_types::base::{Blob, Version};
-pub use members::MemberPages;
+pub use members::{HeldJobs, MemberPages};
 use rounds::{Failure, Rounds};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;

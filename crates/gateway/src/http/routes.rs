@@ -90,7 +90,7 @@ where
     }
     match route.strip_suffix('/').unwrap_or(route) {
         BATCH => batch::handle(shared, call, body).await,
-        _ if route == HELD && is_text => held::handle(shared, call).await,
+        _ if route == HELD => held::handle(shared, call).await,
         RESTORE => restore::handle(shared, call, body).await,
         _ if route == SEARCH => search::handle(shared, call, body).await,
         _ if route == MEMBERS => members::handle_posted(shared, call, body).await,

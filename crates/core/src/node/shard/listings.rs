@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::time::Duration;
 
-use jumpgate_types::api::{Database, Error, Item, Key, Operation, Page, Request, Response};
+use jumpgate_types::api::{Database, Error, Item, Key, KeySpace, Operation, Page, Request, Response};
 use jumpgate_types::base::rule::{Rule, requires};
 use jumpgate_types::base::{Instant, PartitionId, RequestId, SlotSet, Version, limits};
 
@@ -59,15 +59,22 @@ impl ShardCore {
             return self.fail_gather(id, Error::BadRequest(detail.to_owned()));
         }
         let only = gather.database().and_then(|database| self.view.partition_of(&database.prefix()));
+        let lost = || (0..).zip(self.view.table.iter()).filter(|(_, it)| it.is_lost()).map(|(nth, _)| PartitionId(nth));
+        let skips_lost = gather.skips_lost();
         if gather.scan.wanted.is_empty() {
             match only {
                 Some(partition) => gather.scan.wanted.insert(partition),
                 None => gather.scan.wanted = PartitionSet::first(settings.partitions),
             }
+            if skips_lost && lost().count() < gather.scan.wanted.count() {
+                let mut skipped = PartitionSet::default();
+                lost().for_each(|partition| skipped.insert(partition));
+                gather.scan.wanted.remove_all(&skipped);
+            }
         }
         let lost = match only {
             Some(_) => only.filter(|partition| self.view.table[partition.index()].is_lost()),
-            None => self.view.table.iter().position(|record| record.is_lost()).map(|lost| PartitionId(lost as u16)),
+            None => lost().find(|partition| !skips_lost || gather.scan.wanted.contains(*partition)),
         };
         if let Some(lost) = lost {
             return self.fail_gather(id, Error::PartitionLost(lost));
@@ -276,9 +283,19 @@ impl Gather {
         self.client
     }
 
-    /// The database that is listed. All its keys are in one partition.
+    /// The database whose keys or holds are listed. All of them are in its partition. Other holds may be in any.
     fn database(&self) -> Option<Database> {
-        Database::of_stored(&self.scan.prefix)
+        let prefix = &self.scan.prefix;
+        match Database::of_stored(prefix)? {
+            Database::HOLDS => Database::all().find(|it| prefix.starts_with(&Key::holds_of(KeySpace::Database(*it)))),
+            database => Some(database),
+        }
+    }
+
+    /// Whether it lists the holds of all key spaces. Release 0.3.0 asks for those even to export one database, which
+    /// must work while other partitions are lost.
+    fn skips_lost(&self) -> bool {
+        self.scan.prefix[..] == Database::HOLDS.prefix()
     }
 
     /// About how many bytes this round will bring.

@@ -1,8 +1,10 @@
 //! GET of `/v1/held`: pages of the jobs that are on their way to workers, so that an export can put them into their lists.
+//!
+//! `/v1/db/{n}/held` has those of one database, and `/v1/binary/held` those of the main key space, whatever their lists' names.
 
 use jumpgate_types::api::held::{HeldJson, HeldPageJson};
 use jumpgate_types::api::json::to_base64;
-use jumpgate_types::api::{self, Database, Key, Operation};
+use jumpgate_types::api::{self, Database, Key, Operation, Scope};
 use jumpgate_types::base::Blob;
 use jumpgate_types::codec;
 use jumpgate_types::redis::Hold;
@@ -25,7 +27,11 @@ pub(crate) async fn handle(shared: &Shared, call: &Call) -> HandlerResult {
     let timeout = call.timeout(&shared.options)?;
     call.redirect(shared)?;
     let mut permit = shared.pages.reserve(limit, true, timeout).await?;
-    let list = Operation::List { prefix: Blob::from(&Database::HOLDS.prefix()[..]), after, limit, values: true };
+    let holds = match call.scope() {
+        Scope::Text => Blob::from(&Database::HOLDS.prefix()[..]),
+        scope => Blob::from(&Key::holds_of(scope.space())[..]),
+    };
+    let list = Operation::List { prefix: holds, after, limit, values: true };
     let page = match shared.submit(list, timeout).await? {
         api::Response::Page(page) => page,
         other => return Err(unexpected(&other)),

@@ -11,7 +11,7 @@ use warp::reply::Response;
 use crate::http::answers::compress;
 
 /// The routes that every scope has.
-const ROUTES: [&str; 10] = [
+const ROUTES: [&str; 11] = [
     "/kv",
     "/kv/{key}",
     "/members/{key}",
@@ -22,6 +22,7 @@ const ROUTES: [&str; 10] = [
     "/feed/sse",
     "/locate/{key}",
     "/search",
+    "/held",
 ];
 /// The schemas that get a second form, whose keys may be binary.
 const WITH_KEYS: [&str; 5] = ["Page", "Matches", "Item", "Batch", "Location"];

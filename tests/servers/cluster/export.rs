@@ -1,0 +1,175 @@
+//! Exports of real nodes: held jobs, slow readers, and the counters of streams.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read as _;
+use std::process::{Command, Stdio};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use jumpgate::config::Replicas;
+use jumpgate::server::{Server, Sockets};
+use jumpgate_testing::resp::Resp;
+use jumpgate_types::base::{Level, Slot};
+use serde_json::Value;
+use tokio::net::TcpSocket;
+
+use super::Cluster;
+use super::collections::{DATABASE, MAIN};
+
+/// More than the socket of a worker takes.
+const JOB_BYTES: usize = 32 << 10;
+
+impl Cluster {
+    /// Pushes one job to `list`. Returns a worker that has popped it, and whose side can't acknowledge it.
+    fn hold_job(&self, database: Option<u8>, list: &str) -> Resp {
+        let address = ([127, 0, 0, 1], self.redis_ports[if database.is_some() { DATABASE } else { MAIN }]).into();
+        self.runtime.block_on(async {
+            let socket = TcpSocket::new_v4().expect("a socket");
+            socket.set_recv_buffer_size(1024).expect("a size");
+            let mut worker = Resp::over(socket.connect(address).await.expect("it listens"));
+            let mut producer = Resp::connect(address).await;
+            for client in [&mut worker, &mut producer] {
+                assert_eq!(client.ask(&format!("SELECT {}", database.unwrap_or(0))).await, "OK");
+            }
+            let push = format!("RPUSH {list} {}", "j".repeat(JOB_BYTES));
+            while producer.ask(&push).await.starts_with("!UNAVAILABLE") {}
+            worker.send(&format!("BLPOP {list} 0")).await;
+            let popped = async { while producer.ask(&format!("LLEN {list}")).await != ":0" {} };
+            tokio::time::timeout(super::PATIENCE, popped).await.expect("the worker pops");
+            worker
+        })
+    }
+}
+
+fn lines(export: &str) -> impl Iterator<Item = Value> {
+    export.lines().map(|line| serde_json::from_str(line).expect("a line of JSON"))
+}
+
+/// The lists that have a job, as `database/name`. It may be held still, or have gone back.
+fn lists_with_job(export: &str) -> BTreeSet<String> {
+    let has_job = |line: &Value| line["members"][0]["text"].as_str().is_some_and(|job| job.len() == JOB_BYTES);
+    lines(export)
+        .filter(has_job)
+        .map(|line| format!("{}/{}", line["db"], line["key"].as_str().expect("text")))
+        .collect()
+}
+
+#[test]
+fn an_export_has_the_held_jobs_of_every_key_space() {
+    for level in [Level::THIRD, Level::NEWEST] {
+        let cluster = Cluster::start_at(Some(level), |_| {});
+        let lists = [(None, "a"), (None, "b"), (None, "c"), (Some(0), "q"), (Some(1), "q"), (Some(15), "r")];
+        let _workers = lists.map(|(database, list)| cluster.hold_job(database, list));
+        let exported = |more: &[&str]| lists_with_job(&cluster.succeed(&[&["export", "--text"], more].concat(), ""));
+        let all = ["0/q", "1/q", "15/r", "null/a", "null/b", "null/c"];
+        assert_eq!(Vec::from_iter(exported(&[])), all);
+        assert_eq!(Vec::from_iter(exported(&["--db", "1"])), ["1/q"]);
+        assert_eq!(Vec::from_iter(exported(&["--prefix", "q"])), ["0/q", "1/q"]);
+
+        // `redis-cli -n` chooses the database of all that comes before the first SELECT.
+        cluster.redis(DATABASE, "SET selected 1");
+        let commands = cluster.succeed(&["export", "--format", "redis"], "");
+        assert_eq!(commands.split("SELECT").next().map(|main| main.matches("\r\nDEL\r\n").count()), Some(3));
+    }
+}
+
+#[test]
+fn held_jobs_are_listed_in_pages_for_all_key_spaces_or_one() {
+    let cluster = Cluster::new();
+    let listed = |path: &str| {
+        let (mut databases, mut cursor) = (Vec::new(), Some(String::new()));
+        while let Some(after) = cursor {
+            let page = cluster.ask(1, &format!("GET /v1/{path}?limit=1&cursor={after}"), b"").json();
+            let items = page["items"].as_array().unwrap_or_else(|| panic!("{page}"));
+            databases.extend(items.iter().map(|item| item["db"].to_string()));
+            cursor = page["cursor"].as_str().map(|cursor| cursor.replace('+', "%2B"));
+        }
+        databases.join(" ")
+    };
+    let _workers =
+        [(None, "a"), (None, "b"), (Some(0), "q"), (Some(7), "q")].map(|(db, list)| cluster.hold_job(db, list));
+    let found = ["held", "binary/held", "db/7/held", "db/8/held"].map(listed);
+    // On a very slow machine the first job may have gone back.
+    let has_gone_back = cluster.redis(MAIN, "LLEN a") != ":0";
+    assert!(has_gone_back || found == ["null null 0 7", "null null", "7", ""], "{found:?}");
+}
+
+#[test]
+fn a_database_is_exported_with_its_held_jobs_while_other_partitions_are_lost() {
+    let mut settings = None;
+    let mut cluster = Cluster::start(|config| {
+        (config.cluster.replicas, config.cluster.min_copies) = (Replicas::Number(1), 1);
+        settings = Some(config.clone());
+    });
+    // The first three databases have different primaries, and clients talk to the first node.
+    let primary =
+        |database: &u8| cluster.ask(0, &format!("GET /v1/db/{database}/locate/q"), b"").json()["primary"].clone();
+    let (left, lost) =
+        ((1..3).find(|it| primary(it) != "n3").expect("one of two"), (0..3).find(|it| primary(it) == "n3"));
+    let lost = lost.expect("one of three");
+    let last = cluster.servers.pop().expect("three nodes");
+    // Its partitions are lost once it is back without them.
+    cluster.servers.push(cluster.runtime.block_on(async {
+        last.stop().await;
+        let config = settings.expect("the cluster has started");
+        let sockets = cluster.retry(|| Sockets::bind(&config, Slot(2)).ok());
+        Server::start_at_level(Level::NEWEST, &config, Slot(2), sockets).expect("it starts")
+    }));
+    let is_lost = |path: &str| {
+        cluster
+            .client(0)
+            .ask(&format!("GET /v1/{path}"), b"")
+            .is_ok_and(|it| it.status == 503 && it.json()["type"] == "urn:jumpgate:problem:partition-lost")
+    };
+    cluster.retry(|| is_lost("kv").then_some(()));
+    let _worker = cluster.hold_job(Some(left), "q");
+    let export = cluster.succeed(&["export", "--text", "--db", &left.to_string()], "");
+    assert_eq!(Vec::from_iter(lists_with_job(&export)), [format!("{left}/q")]);
+    assert!(is_lost(&format!("db/{lost}/held")) && is_lost("binary/held"));
+    // Release 0.3.0 asks this for any export.
+    assert_eq!(cluster.ask(0, "GET /v1/held", b"").status, 200);
+}
+
+#[test]
+fn an_export_is_whole_and_exact_although_its_reader_pauses_for_longer_than_the_timeout() {
+    const PAUSE: Duration = Duration::from_secs(6);
+    let cluster = Cluster::new();
+    let end_ms = SystemTime::now().duration_since(UNIX_EPOCH).expect("a time").as_millis() as u64 + 3_600_000;
+    // The first page of the first list fills the pipe. No list is short enough for a listing.
+    let lengths: BTreeMap<String, usize> =
+        (0..21).map(|nth| (format!("{nth:02}"), if nth == 0 { 2500 } else { 200 })).collect();
+    for (list, length) in &lengths {
+        cluster.redis(DATABASE, &format!("RPUSH {list} {}", vec!["m".repeat(200); *length].join(" ")));
+        cluster.redis(DATABASE, &format!("PEXPIREAT {list} {end_ms}"));
+    }
+    let mut command = Command::new(env!("CARGO_BIN_EXE_jumpgate"));
+    command.args(["export", "--timeout", "5s", "--url", &format!("http://127.0.0.1:{}", cluster.ports[0].gateway)]);
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts");
+    let mut first = [0];
+    child.stdout.as_mut().expect("a pipe").read_exact(&mut first).expect("it writes");
+    std::thread::sleep(PAUSE);
+    let output = child.wait_with_output().expect("it ends");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let mut found = BTreeMap::new();
+    for line in lines(&String::from_utf8([&first[..], &output.stdout].concat()).expect("text")) {
+        let list = line["key"].as_str().expect("a key").to_owned();
+        if line["more"].is_null() {
+            let off_ms = line["expires_at_ms"].as_u64().expect("an end").abs_diff(end_ms);
+            assert!(Duration::from_millis(off_ms) < PAUSE / 2, "the end of {list} is off by {off_ms} ms");
+        }
+        *found.entry(list).or_default() += line["members"].as_array().map_or(0, Vec::len);
+    }
+    assert_eq!(found, lengths);
+}
+
+/// Redis 8 lowers a group's count to the stream's. `tests/redis_clients/import_export.py` asks a real server.
+#[test]
+fn redis_gets_the_count_of_a_trimmed_stream_before_those_of_its_groups() {
+    let cluster = Cluster::new();
+    let commands =
+        ["XADD s 1 a b", "XADD s 2 a b", "XGROUP CREATE s g 0", "XREADGROUP GROUP g c STREAMS s >", "XTRIM s MAXLEN 1"];
+    commands.iter().for_each(|command| drop(cluster.redis(DATABASE, command)));
+    let export = cluster.succeed(&["export", "--format", "redis"], "");
+    let words: Vec<&str> = export.lines().filter(|line| !line.starts_with(['*', '$'])).collect();
+    let end = "XSETID s 2-0 ENTRIESADDED 2 MAXDELETEDID 0-0 XGROUP SETID s g 2-0 ENTRIESREAD 2";
+    assert!(words.join(" ").ends_with(end), "{words:?}");
+}
