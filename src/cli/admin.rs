@@ -199,7 +199,7 @@ If the cluster waits because its kept data may lack writes, this founds it with 
 Examples:
   jumpgate accept-loss --dry-run     how many partitions are lost
   jumpgate accept-loss
-  jumpgate import export.ndjson --create      restore what an export has of them")]
+  jumpgate import export.ndjson --merge       restore what an export has of them")]
 pub struct AcceptLoss {
     /// The common options.
     #[command(flatten)]

@@ -16,6 +16,7 @@
 //! `redis_server` and `rdb` read a Redis and its file, and `redis_keys` makes the same records of their keys.
 //!
 //! A small collection is gathered like any record, and goes to `/v1/restore`. `collections` sends a larger one part by part.
+//! With `--merge` they go to `/v1/merge` instead. A dry run takes the same way, and `dry_run` answers in the cluster's place.
 //!
 //! A line whose key is under way waits for the answer, so that the later of two lines wins. Writes with an unknown
 //! outcome are retried, and no late attempt replaces a value.
@@ -46,19 +47,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use collections::Upload;
+use dry_run::DryRun;
 use futures_util::{StreamExt as _, stream};
-use jumpgate_client::client::{BatchOptions, Client, ClientError};
+use jumpgate_client::client::{BatchOptions, Client, ClientError, ListEnd};
 use jumpgate_types::api::batch::BatchResultJson;
-use jumpgate_types::api::{Database, Key, KeySpace, PutMode, Scope};
+use jumpgate_types::api::{CollectionKind, Database, Key, KeySpace, PutMode, Scope};
 use jumpgate_types::base::limits;
 pub(super) use lines::LINE_BYTES_MAX;
 #[cfg(fuzzing)]
 pub(super) use lines::testing::found_in_pieces;
 use lines::{Line, Outlet, Reading, Source};
 use record::{Record, Written};
-use redis_keys::Choice;
+use redis_keys::{Choice, space_name};
 use redis_server::{Server, TlsOptions};
 use report::Report;
 use table::TableOptions;
@@ -96,6 +98,10 @@ expired by this machine's clock is left out. A record may have key_base64 instea
 A collection is {\"key\":…,\"type\":\"list\",\"members\":[{\"text\":…},…]}, or several such lines as `jumpgate export` writes them.
 It is stored whole or not at all. Members of a hash also have field, and those of a zset have score.
 
+--merge restores a backup into a cluster that is in use. Lists, sets, sorted sets and hashes get the members that they lack, and
+all that is present stays. The cluster remembers each merged collection for a day, so a merge that is repeated or resumed adds
+nothing twice. Jobs that were done since the backup run again. With --merge and --create, each key that is left out is named.
+
 The source may also be a running Redis or Valkey, a cluster of them, or an RDB file. Database N goes to database N, and the keys
 of a cluster go to the main key space. A URL that ends with /N means only that database. The password may be in REDISCLI_AUTH,
 where other users of this machine can't see it. Stop the writers first, because a running server is no snapshot. A file is
@@ -108,6 +114,8 @@ Examples:
   jumpgate import dump.rdb
   jumpgate import store.ndjson
   jumpgate import store.ndjson.gz
+  jumpgate import store.ndjson --merge                  missing keys and members: newer ones stay
+  jumpgate import store.ndjson --merge --merge-at left  for workers that pop with LPOP or BLPOP
   jumpgate import store.ndjson --create                 only missing keys: newer values stay
   jumpgate import store.ndjson --continue-on-error      report bad lines and continue
   jumpgate import store.ndjson --relative-ttl           expired values live again
@@ -126,13 +134,19 @@ pub struct Import {
     /// Store only keys without a value; keep all others
     #[arg(long)]
     pub create: bool,
+    /// Like --create, but add the missing members to lists, sets, sorted sets and hashes
+    #[arg(long, conflicts_with = "create")]
+    merge: bool,
+    /// The end of a list that gets them: where workers pop, so that old jobs run first [default: right]
+    #[arg(long, value_name = "END", requires = "merge")]
+    merge_at: Option<MergeAt>,
     /// Report lines that fail and continue with the next
     #[arg(long)]
     pub continue_on_error: bool,
     /// Count ttl_ms from now even if expires_at_ms says that the value ends earlier
     #[arg(long)]
     pub relative_ttl: bool,
-    /// Store nothing; say how much memory the source needs, and what wouldn't fit
+    /// Store nothing; say how much memory the source needs, and what would be refused
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -150,11 +164,19 @@ pub struct Import {
     pub target: Target,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum MergeAt {
+    Left,
+    Right,
+}
+
 impl Import {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let client = self.target.client()?;
         let into = self.db.map(KeySpace::Database).or(self.main.then_some(KeySpace::Main));
-        let choice = Choice { from: self.from_db, into };
+        let choice = Choice { from: self.from_db, into, revives_fields: self.relative_ttl };
+        let end = if self.merge_at == Some(MergeAt::Left) { ListEnd::Left } else { ListEnd::Right };
+        let (merge, keeps_values) = (self.merge.then_some(end), self.create || self.merge);
         let (report, mut chunks) = match self.file {
             Some(url) if redis_server::is_url(&url) => {
                 let server = Server::new(&url, &self.tls, self.target.timeout)?;
@@ -173,17 +195,20 @@ impl Import {
                 (report, source.read(Reading { table: self.table, choice, is_named_rdb }))
             }
         };
-        if self.dry_run {
-            return dry_run::run(report, chunks, &client, self.relative_ttl).await;
+        let dry_run = if self.dry_run { Some(DryRun::new(&client, &report, self.merge).await?) } else { None };
+        if self.merge && dry_run.as_ref().is_none_or(DryRun::knows_cluster) {
+            collections::check_merges(&client).await?;
         }
         let mut importer = Importer {
             client,
             report,
             concurrency: usize::from(self.concurrency),
-            mode: if self.create { PutMode::Create } else { PutMode::Upsert },
+            mode: if keeps_values { PutMode::Create } else { PutMode::Upsert },
+            merge,
+            dry_run,
             // With `--create`, a record that came twice would be counted as one whose key had a value.
-            are_new: Arc::new(AtomicBool::new(!self.create)),
-            continue_on_error: self.continue_on_error,
+            are_new: Arc::new(AtomicBool::new(!keeps_values)),
+            continue_on_error: self.continue_on_error || self.dry_run,
             relative_ttl: self.relative_ttl,
             started: Instant::now(),
             gathered: Gathered::default(),
@@ -193,6 +218,8 @@ impl Import {
             bytes_in_flight: 0,
             stored: 0,
             kept: 0,
+            joined: 0,
+            merged_before: 0,
             expired: 0,
             is_clock_behind: false,
             failed: 0,
@@ -238,8 +265,12 @@ impl Gathered {
 /// The result of a record.
 enum Stored {
     Now,
-    /// Its key has a value, which was kept (`--create`).
-    Before,
+    /// Its key has a value, which was kept. The type is that of the record, if it is a collection.
+    Before(Option<CollectionKind>),
+    /// Its key had a collection, which has all its members now.
+    Joined,
+    /// An earlier merge has added it.
+    MergedBefore,
 }
 
 /// Whether a status means that the key has a value, and that is no failure.
@@ -266,10 +297,16 @@ impl NotStored {
 }
 
 /// Stores records of different keys, and returns the result of each.
-async fn store(client: &Client, records: Vec<Record>, are_new: &AtomicBool) -> Vec<Result<Stored, NotStored>> {
+async fn store(
+    client: &Client,
+    records: Vec<Record>,
+    are_new: &AtomicBool,
+    merge: Option<ListEnd>,
+) -> Vec<Result<Stored, NotStored>> {
     let are_strings: Vec<bool> = records.iter().map(|record| record.chunk.is_none()).collect();
     let (strings, others) = records.into_iter().partition(|record| record.chunk.is_none());
-    let (strings, others) = tokio::join!(store_strings(client, strings, are_new), collections::store(client, others));
+    let (strings, others) =
+        tokio::join!(store_strings(client, strings, are_new), collections::store(client, others, merge));
     let (mut strings, mut others) = (strings.into_iter(), others.into_iter());
     are_strings.into_iter().filter_map(|is_string| if is_string { strings.next() } else { others.next() }).collect()
 }
@@ -312,7 +349,7 @@ async fn put_strings(client: &Client, records: Vec<Record>) -> Vec<Result<Stored
             Ok(results) => {
                 let classify = |(result, record): (BatchResultJson, &Record)| match result {
                     result if result.is_done() => Ok(Stored::Now),
-                    result if is_kept(record.options.mode, result.status) => Ok(Stored::Before),
+                    result if is_kept(record.options.mode, result.status) => Ok(Stored::Before(None)),
                     result => Err(NotStored::of_result(result)),
                 };
                 return results.into_iter().zip(&records).map(classify).collect();
@@ -349,6 +386,10 @@ struct Importer {
     report: Report,
     concurrency: usize,
     mode: PutMode,
+    /// Collections are merged, and lists at this end.
+    merge: Option<ListEnd>,
+    /// It gets all that would be sent.
+    dry_run: Option<DryRun>,
     /// See [`store_strings`].
     are_new: Arc<AtomicBool>,
     continue_on_error: bool,
@@ -363,6 +404,8 @@ struct Importer {
     stored: u64,
     /// Keys that had a value, which was kept.
     kept: u64,
+    joined: u64,
+    merged_before: u64,
     /// Records that had ended.
     expired: u64,
     /// A record was exported later than now.
@@ -474,25 +517,71 @@ impl Importer {
         if records.is_empty() {
             return;
         }
+        if self.dry_run.is_some() {
+            return self.rehearse(records);
+        }
         let value_bytes = size(&records);
         self.keys_in_flight.extend(records.iter().map(|(_, record)| record.key.clone()));
         self.bytes_in_flight += value_bytes;
-        let (client, are_new) = (self.client.clone(), Arc::clone(&self.are_new));
+        let (client, are_new, merge) = (self.client.clone(), Arc::clone(&self.are_new), self.merge);
         self.in_flight.spawn(async move {
             let names: Vec<(u64, Key)> = records.iter().map(|(number, record)| (*number, record.key.clone())).collect();
-            let results = store(&client, records.into_iter().map(|(_, record)| record).collect(), &are_new).await;
+            let results =
+                store(&client, records.into_iter().map(|(_, record)| record).collect(), &are_new, merge).await;
             let records = names.into_iter().zip(results).map(|((number, key), result)| (number, key, result));
             Done { records: records.collect(), value_bytes }
         });
     }
 
+    /// Lets the dry run judge records. Each refusal gets a message of its own.
+    fn rehearse(&mut self, records: Vec<(u64, Record)>) {
+        for (number, record) in records {
+            let key = record.key.clone();
+            match self.dry_run.as_mut().map_or(Ok(()), |dry_run| dry_run.take_record(record)) {
+                Ok(()) => self.stored += 1,
+                Err(error) => self.note_failed(Some((number, key, 0, error))),
+            }
+        }
+        self.report.bar.set_message(format!("{} keys", self.stored));
+    }
+
     fn leave_out_expired(&mut self, records: &mut Vec<(u64, Record)>, now_ms: u64) {
-        records.retain_mut(|(_, record)| {
+        records.retain_mut(|(number, record)| {
             self.is_clock_behind |= record.exported_at_ms().is_some_and(|at_ms| at_ms > now_ms + CLOCK_SLACK_MS);
             let is_alive = record.count_down(now_ms);
-            self.expired += u64::from(!is_alive);
+            if !is_alive {
+                self.note_expired(*number, &record.key);
+            }
             is_alive
         });
+    }
+
+    /// Expired keys may be millions, and are only counted. With `--relative-ttl` the user expects that there are none.
+    fn note_expired(&mut self, number: u64, key: &Key) {
+        self.expired += 1;
+        if self.relative_ttl {
+            self.name_left_out(number, key, "it has expired, and has no time to live that could count from now");
+        }
+    }
+
+    fn note_stored(&mut self, number: u64, key: &Key, stored: &Stored) {
+        let (count, reason) = match stored {
+            Stored::Now => return self.stored += 1,
+            Stored::Joined => return self.joined += 1,
+            Stored::MergedBefore => (&mut self.merged_before, "it was merged before"),
+            Stored::Before(None) => (&mut self.kept, "the key has a value"),
+            Stored::Before(Some(CollectionKind::Stream)) => {
+                (&mut self.kept, "the key has a value, and streams aren't merged")
+            }
+            Stored::Before(Some(_)) if self.merge.is_some() => (&mut self.kept, "the key has a value of another type"),
+            Stored::Before(Some(_)) => (&mut self.kept, "the key has a value; --merge adds the members that it lacks"),
+        };
+        *count += 1;
+        self.name_left_out(number, key, reason);
+    }
+
+    fn name_left_out(&self, number: u64, key: &Key, reason: &str) {
+        self.report.tell(number, &format!("{key} in {} is left out: {reason}", space_name(key.space())));
     }
 
     /// Waits for the end of one request; false if none is under way.
@@ -512,8 +601,7 @@ impl Importer {
         for (number, key, result) in records {
             self.keys_in_flight.remove(&key);
             match (result, &mut alike) {
-                (Ok(Stored::Now), _) => self.stored += 1,
-                (Ok(Stored::Before), _) => self.kept += 1,
+                (Ok(stored), _) => self.note_stored(number, &key, &stored),
                 (Err(error), Some((_, _, more, known))) if error.reason == known.reason => *more += 1,
                 (Err(error), _) => {
                     let known = alike.replace((number, key, 0, error));
@@ -522,8 +610,12 @@ impl Importer {
             }
         }
         self.note_failed(alike);
-        let rate = self.stored as f64 / self.started.elapsed().as_secs_f64().max(0.001);
-        self.report.bar.set_message(format!("{} keys, {rate:.0} keys/s", self.stored));
+        let rate = self.keys_done() as f64 / self.started.elapsed().as_secs_f64().max(0.001);
+        self.report.bar.set_message(format!("{} keys, {rate:.0} keys/s", self.keys_done()));
+    }
+
+    const fn keys_done(&self) -> u64 {
+        self.stored + self.kept + self.joined + self.merged_before
     }
 
     /// Reports lines of a batch that failed for the same reason: the first one, and the number of others.
@@ -549,10 +641,18 @@ impl Importer {
 
     fn finish(self) -> Result<(), Failure> {
         self.report.bar.finish_and_clear();
-        if self.stored + self.kept + self.expired + self.failed == 0 {
+        if let Some(dry_run) = &self.dry_run {
+            self.report.ended_early()?;
+            return dry_run.finish(self.expired, self.failed + self.report.lost());
+        }
+        if self.keys_done() + self.expired + self.failed == 0 {
             self.report.ended_early()?;
         }
         let mut text = format!("imported {} keys in {:.2?}", self.stored, self.started.elapsed());
+        if self.merge.is_some() {
+            text +=
+                &format!("; {} were joined with present ones; {} were merged before", self.joined, self.merged_before);
+        }
         if self.mode == PutMode::Create {
             text += &format!("; {} had values, which stay", self.kept);
         }
@@ -587,7 +687,8 @@ impl Importer {
             ))),
             (_, true) => Err(Failure::Failed(format!(
                 "the import stopped after {} stored keys ({lines} of {} failed); --continue-on-error skips bad {unit}s",
-                self.stored, self.report.name
+                self.stored + self.joined,
+                self.report.name
             ))),
         }
     }

@@ -1,4 +1,4 @@
-//! The commands that gateways send for HTTP: one reads a page of a collection, the other restores one in parts.
+//! The commands that gateways send for HTTP: they read a page of a collection, restore one in parts, or [`merge`] it.
 //!
 //! They aren't in the [table](crate::table), so neither Redis clients nor scripts can call them.
 //!
@@ -6,9 +6,12 @@
 //! first part ─▶ a staging key, which expires ─▶ further parts ─▶ last part: renamed to the collection's key
 //! ```
 
+pub mod merge;
+
 use std::time::Duration;
 
-use jumpgate_collections::{Collection, End, Hash, Head, List, Set, SortedSet, Stream, Typed};
+pub use jumpgate_collections::End;
+use jumpgate_collections::{Collection, Hash, Head, List, Set, SortedSet, Stream, Typed};
 use jumpgate_types::api::members::{Member, MemberPage, PageAnswer, PageQuery, Part};
 use jumpgate_types::api::{CollectionKind, Item, Key};
 use jumpgate_types::base::limits;
@@ -29,7 +32,7 @@ static RESTORE: Spec = row("jumpgate.restore", 4, FILL, TWO, "", "", "", "", Han
 
 /// The row of one of these commands.
 pub(crate) fn find(name: &[u8]) -> Option<&'static Spec> {
-    [&PAGE, &RESTORE].into_iter().find(|spec| spec.name.as_bytes() == name)
+    [&PAGE, &RESTORE, &merge::MERGE].into_iter().find(|spec| spec.name.as_bytes() == name)
 }
 
 // ---- at the gateway -------------------------------------------------------------------------------------------------
@@ -133,10 +136,7 @@ fn restore(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     if staged == part.offset {
         add_members(draft, &staging, &part)?;
     } else if staged != part.offset.saturating_add(part.members.len() as u64) {
-        return Err(Failure::generic(format!(
-            "the upload has {staged} members, not {}: a part is missing, or the upload has ended or expired",
-            part.offset
-        )));
+        return Err(missing_part(staged, &part));
     }
     if part.more {
         return expire(draft, &staging, Some(STAGING_TTL.as_millis() as u64));
@@ -162,35 +162,21 @@ fn expire(draft: &mut Draft<'_>, key: &Key, ttl_ms: Option<u64>) -> Result<Reply
     draft.edit(key, &ttl_ms.map_or(Edit::Persist, expire)).map(|_| Reply::Number(1))
 }
 
+fn missing_part(staged: u64, part: &Part) -> Failure {
+    Failure::generic(format!(
+        "the upload has {staged} members, not {}: a part is missing, or the upload has ended or expired",
+        part.offset
+    ))
+}
+
 fn add_members(draft: &mut Draft<'_>, key: &Key, part: &Part) -> Result<(), Failure> {
-    part.members.iter().flat_map(Member::strings).try_for_each(|string| draft.check_size(string.len()))?;
-    draft.spend(part.members.len(), part.members.iter().map(Member::bytes).sum())?;
     match part.kind {
-        CollectionKind::Hash => extend(
-            draft,
-            key,
-            part,
-            |hash: &mut Hash, member| matches!(member, Member::Field(field, value) if hash.insert(field, value)),
-        ),
-        CollectionKind::List => extend(draft, key, part, |list: &mut List, member| {
-            member.strings().for_each(|value| list.push(End::Right, value));
-            true
-        }),
-        CollectionKind::Set => extend(
-            draft,
-            key,
-            part,
-            |set: &mut Set, member| matches!(member, Member::Plain(value) if set.insert(value)),
-        ),
-        CollectionKind::SortedSet => extend(
-            draft,
-            key,
-            part,
-            |set: &mut SortedSet, member| matches!(member, Member::Scored(value, score) if set.insert(value, *score).is_none()),
-        ),
+        CollectionKind::Hash => extend::<Hash>(draft, key, part),
+        CollectionKind::List => extend::<List>(draft, key, part),
+        CollectionKind::Set => extend::<Set>(draft, key, part),
+        CollectionKind::SortedSet => extend::<SortedSet>(draft, key, part),
         CollectionKind::Stream => {
-            let add = |stream: &mut Stream, member: &Member| matches!(member, Member::Stream(it) if stream.restore(it));
-            extend(draft, key, part, add)?;
+            extend::<Stream>(draft, key, part)?;
             let mut stream: Stream = draft.open(key)?;
             stream.set_restored(part.more.then(|| part.offset + part.members.len() as u64));
             draft.save(key, stream)
@@ -198,21 +184,60 @@ fn add_members(draft: &mut Draft<'_>, key: &Key, part: &Part) -> Result<(), Fail
     }
 }
 
-/// Adds the members of `part` with `add`, which returns whether a member is new. The first part replaces what `key` holds.
-fn extend<T: Typed>(
-    draft: &mut Draft<'_>,
-    key: &Key,
-    part: &Part,
-    add: impl Fn(&mut T, &Member) -> bool,
-) -> Result<(), Failure> {
+/// Adds the members of `part`. The first part replaces what `key` holds.
+fn extend<T: Restorable>(draft: &mut Draft<'_>, key: &Key, part: &Part) -> Result<(), Failure> {
     let mut collection = if part.offset == 0 { T::default() } else { draft.open(key)? };
+    add_all(draft, &mut collection, part)?;
+    if part.offset == 0 { draft.store(key, collection) } else { draft.save(key, collection) }
+}
+
+fn add_all<T: Restorable>(draft: &mut Draft<'_>, collection: &mut T, part: &Part) -> Result<(), Failure> {
+    part.members.iter().flat_map(Member::strings).try_for_each(|string| draft.check_size(string.len()))?;
+    draft.spend(part.members.len(), part.members.iter().map(Member::bytes).sum())?;
     for (member, number) in part.members.iter().zip(part.offset + 1..) {
         if !member.fits(T::KIND) {
             return Err(Failure::generic(format!("member {number} doesn't have the fields of a {}'s", T::KIND.name())));
         }
-        if !add(&mut collection, member) {
+        if !collection.add(member) {
             return Err(Failure::generic(format!("member {number} is in the {} twice", T::KIND.name())));
         }
     }
-    if part.offset == 0 { draft.store(key, collection) } else { draft.save(key, collection) }
+    Ok(())
+}
+
+/// A collection that is built from the members of parts.
+trait Restorable: Typed {
+    /// Adds a member that fits. Returns whether it is new.
+    fn add(&mut self, member: &Member) -> bool;
+}
+
+impl Restorable for Hash {
+    fn add(&mut self, member: &Member) -> bool {
+        matches!(member, Member::Field(field, value) if self.insert(field, value))
+    }
+}
+
+impl Restorable for List {
+    fn add(&mut self, member: &Member) -> bool {
+        member.strings().for_each(|value| self.push(End::Right, value));
+        true
+    }
+}
+
+impl Restorable for Set {
+    fn add(&mut self, member: &Member) -> bool {
+        matches!(member, Member::Plain(value) if self.insert(value))
+    }
+}
+
+impl Restorable for SortedSet {
+    fn add(&mut self, member: &Member) -> bool {
+        matches!(member, Member::Scored(value, score) if self.insert(value, *score).is_none())
+    }
+}
+
+impl Restorable for Stream {
+    fn add(&mut self, member: &Member) -> bool {
+        matches!(member, Member::Stream(member) if self.restore(member))
+    }
 }

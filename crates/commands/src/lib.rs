@@ -21,7 +21,7 @@
 //! | [`script`], [`loaded_scripts`] | what an interpreter has to do, and what `SCRIPT LOAD` has loaded |
 //! | [`pubsub`], [`topics`] | the commands of publish and subscribe; which channels and patterns a message is for |
 //! | [`blocking`] | commands that wait, and the jobs that they hold |
-//! | [`internal`] | the commands that only gateways send: pages of collections, and restoring one |
+//! | [`internal`] | the commands that only gateways send: pages of collections, and restoring or merging one |
 //! | [`lane`] | a gateway's requests for commands that must keep their order |
 //! | [`released`] | the commands that work below level 3 |
 //! | [`retry`] | whether and when any other failed write is sent again |

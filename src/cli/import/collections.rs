@@ -2,17 +2,21 @@
 //!
 //! The lines of a large one follow each other, and each says how many members came before it. They are sent in their order, and
 //! the cluster gives the key the collection with the last one. If a line is missing or fails, the others are discarded.
+//! A merge has the same parts, and the cluster decides what is added.
 
-use jumpgate_client::client::Client;
+use jumpgate_client::client::{Client, ClientError, ListEnd};
 use jumpgate_types::api::json::to_base64;
 use jumpgate_types::api::members::{Member, PAGE_BYTES_MAX, Part, PartResult, take_page};
 use jumpgate_types::api::{CollectionKind, Key, PutMode, Scope};
 
 use super::record::Record;
 use super::{Importer, NotStored, Stored};
+use crate::cli::Failure;
 use crate::cli::export::unix_ms;
 use crate::cli::members::PAGE_MEMBERS;
 use crate::cli::values::milliseconds;
+
+const LEVEL_TOO_LOW: &str = "urn:jumpgate:problem:level-too-low";
 
 /// The members in one line.
 #[derive(Clone, Debug)]
@@ -48,26 +52,60 @@ pub(super) fn is_whole(record: &Record) -> bool {
 }
 
 /// Stores whole collections of different keys in one scope, and returns the result of each.
-pub(super) async fn store(client: &Client, records: Vec<Record>) -> Vec<Result<Stored, NotStored>> {
+pub(super) async fn store(
+    client: &Client,
+    records: Vec<Record>,
+    merge: Option<ListEnd>,
+) -> Vec<Result<Stored, NotStored>> {
     let Some(scope) = records.first().map(|record| Scope::of(&record.key)) else { return Vec::new() };
-    let whole = |mut record: Record| record.chunk.take().map(|chunk| part(&record, chunk));
+    let whole = |mut record: Record| record.chunk.take().map(|chunk| part(&record, chunk, merge));
     let parts: Vec<Part> = records.into_iter().filter_map(whole).collect();
-    match client.restore(scope, &parts).await {
-        Ok(results) => results.into_iter().map(classify).collect(),
+    match send(client, scope, &parts, merge).await {
+        Ok(results) => results.into_iter().zip(&parts).map(|(result, part)| classify(result, part.kind)).collect(),
         Err(error) => parts.iter().map(|_| Err(NotStored::of(&error))).collect(),
     }
 }
 
-fn part(record: &Record, Chunk { kind, offset, more, members }: Chunk) -> Part {
-    let (ttl_ms, create) = (record.options.ttl.map(milliseconds), record.options.mode == PutMode::Create);
+/// Refuses a cluster that can't merge, before any string is stored.
+pub(super) async fn check_merges(client: &Client) -> Result<(), Failure> {
+    match client.merge(Scope::Text, &[], ListEnd::default()).await {
+        Ok(_) => Ok(()),
+        Err(ClientError::Refused { problem, .. }) if problem.status == 404 || problem.kind == LEVEL_TOO_LOW => {
+            Err(Failure::Failed(
+                "--merge needs a cluster of level 4: upgrade all nodes to release 0.4.0 or later, then run `jumpgate upgrade \
+                 --finish`. Nothing was stored. --create works at any level, and names the keys that it leaves out"
+                    .to_owned(),
+            ))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+async fn send(
+    client: &Client,
+    scope: Scope,
+    parts: &[Part],
+    merge: Option<ListEnd>,
+) -> Result<Vec<PartResult>, ClientError> {
+    match merge {
+        Some(end) => client.merge(scope, parts, end).await,
+        None => client.restore(scope, parts).await,
+    }
+}
+
+pub(super) fn part(record: &Record, Chunk { kind, offset, more, members }: Chunk, merge: Option<ListEnd>) -> Part {
+    let ttl_ms = record.options.ttl.map(milliseconds);
+    let create = record.options.mode == PutMode::Create && merge.is_none();
     Part { key_base64: to_base64(record.key.name()), kind, offset, members, more, upload: None, ttl_ms, create }
 }
 
-fn classify(PartResult { result, .. }: PartResult) -> Result<Stored, NotStored> {
+fn classify(PartResult { result, .. }: PartResult, kind: CollectionKind) -> Result<Stored, NotStored> {
     let is_unknown = result.outcome.as_deref() == Some("unknown");
     match result.kind.as_deref() {
+        _ if result.status == 200 => Ok(Stored::Joined),
+        _ if result.status == 208 => Ok(Stored::MergedBefore),
         _ if result.is_done() => Ok(Stored::Now),
-        Some("urn:jumpgate:problem:exists") => Ok(Stored::Before),
+        Some("urn:jumpgate:problem:exists") => Ok(Stored::Before(Some(kind))),
         _ if is_unknown => {
             let NotStored { reason, is_unreachable } = NotStored::of_result(result);
             Err(NotStored {
@@ -104,7 +142,7 @@ impl Importer {
             self.fail(line, &format!("{key} is not stored: this is not the line with its member {missing}"));
         } else if !more && !record.count_down(unix_ms()) {
             self.discard(&mut upload).await;
-            self.expired += 1;
+            self.note_expired(upload.line, &record.key);
         } else {
             self.send_chunk(line, &mut upload, &record, chunk).await;
         }
@@ -133,36 +171,42 @@ impl Importer {
         loop {
             let members = take_page(&mut left, PAGE_MEMBERS as usize);
             let (count, more) = (members.len() as u64, chunk.more || left.peek().is_some());
-            let part = part(record, Chunk { kind: chunk.kind, offset: upload.offset, more, members });
+            let part = part(record, Chunk { kind: chunk.kind, offset: upload.offset, more, members }, self.merge);
             match self.send_part(upload, part).await {
                 Ok(Stored::Now) if more => upload.offset += count,
-                Ok(Stored::Now) => return self.stored += 1,
-                Ok(Stored::Before) => {
+                Ok(stored) => {
                     (upload.id, upload.is_skipped) = (None, true);
-                    return self.kept += 1;
+                    return self.note_stored(upload.line, &upload.key, &stored);
                 }
                 Err(error) => {
                     self.note_failed(Some((line, upload.key.clone(), 0, error)));
                     return self.discard(upload).await;
                 }
             }
-            self.report.bar.set_message(format!("{} keys, and {} members of the next", self.stored, upload.offset));
+            self.report.bar.set_message(format!(
+                "{} keys, and {} members of the next",
+                self.keys_done(),
+                upload.offset
+            ));
             if left.peek().is_none() {
                 return;
             }
         }
     }
 
-    async fn send_part(&self, upload: &mut Upload, part: Part) -> Result<Stored, NotStored> {
+    async fn send_part(&mut self, upload: &mut Upload, part: Part) -> Result<Stored, NotStored> {
+        if let Some(dry_run) = &mut self.dry_run {
+            return dry_run.take_part(&upload.key, &part).map(|()| Stored::Now);
+        }
         let parts = [Part { upload: upload.id.clone(), ..part }];
-        let results = self.client.restore(Scope::of(&upload.key), &parts).await;
+        let results = send(&self.client, Scope::of(&upload.key), &parts, self.merge).await;
         let result = results.map_err(|error| NotStored::of(&error))?.swap_remove(0);
         upload.id = result.upload.clone().or(upload.id.take());
-        classify(result)
+        classify(result, upload.kind)
     }
 
     /// Frees what the cluster holds of `upload`, and skips its other lines.
-    async fn discard(&self, upload: &mut Upload) {
+    async fn discard(&mut self, upload: &mut Upload) {
         if upload.id.is_some() {
             let (key_base64, kind, members) = (to_base64(upload.key.name()), upload.kind, Vec::new());
             let part =

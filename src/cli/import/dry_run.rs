@@ -1,25 +1,28 @@
-//! `jumpgate import --dry-run`: reads all of the source, and says how much memory it needs and what wouldn't fit.
+//! `jumpgate import --dry-run`: stands in for the cluster, and says how much memory the source needs.
+//!
+//! The import itself reads the source and puts the lines of collections together. What it would send comes here, and is refused
+//! where a node would refuse it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use indicatif::BinaryBytes;
-use jumpgate_client::client::Client;
+use jumpgate_client::client::{Client, ClientError};
+use jumpgate_commands::internal::merge::FINGERPRINT_BYTES;
 use jumpgate_core::store::RECORD_OVERHEAD_BYTES;
-use jumpgate_types::api::members::Member;
+use jumpgate_types::api::members::{Member, Part};
 use jumpgate_types::api::stream_members::StreamMember;
-use jumpgate_types::api::{ClusterStatus, CollectionKind, KeySpace};
-use jumpgate_types::base::limits;
-use tokio::sync::mpsc;
+use jumpgate_types::api::{ClusterStatus, CollectionKind, Key, KeyError, KeySpace};
+use jumpgate_types::base::{Level, limits};
 
-use super::collections::Chunk;
-use super::lines::Line;
+use super::NotStored;
+use super::collections::part;
 use super::record::Record;
 use super::redis_keys::{size_as_value, space_name, too_large};
 use super::report::Report;
 use crate::cli::Failure;
-use crate::cli::export::unix_ms;
 use crate::cli::failure::explain;
 use crate::cli::output::{Output, note, one_line};
+use crate::cli::values::milliseconds;
 use crate::config::LimitsConfig;
 
 /// What a table accounts for a key's place in the expiry index, beside a second copy of the key.
@@ -32,6 +35,8 @@ const TREE_BYTES: usize = 416;
 const ROW_BYTES: usize = 30;
 /// The IDs and times in a stream's row that is no entry.
 const STREAM_ROW_BYTES: usize = 32;
+/// What a merged collection takes in its ledger, which is a sorted set.
+const LEDGER_BYTES: usize = 2 * FINGERPRINT_BYTES + ROW_BYTES + 50;
 
 /// What one copy of a key space needs.
 #[derive(Clone, Copy, Default)]
@@ -40,78 +45,94 @@ struct Need {
     bytes: u64,
 }
 
-struct DryRun {
-    report: Report,
-    relative_ttl: bool,
-    needs: BTreeMap<KeySpace, Need>,
-    /// Of the collection whose last line hasn't come yet: its memory, and its largest member.
-    open: (usize, usize),
-    expired: u64,
-    problems: u64,
+/// What the cluster accepts. If it doesn't tell, these are the defaults.
+struct Rules {
+    level: Level,
+    key_bytes: usize,
+    /// `None` for the default.
+    value_bytes: Option<usize>,
+    may_write: bool,
+    /// Empty if the token reaches all keys.
+    prefixes: Vec<Vec<u8>>,
 }
 
-pub(super) async fn run(
-    report: Report,
-    mut chunks: mpsc::Receiver<Vec<Line>>,
-    client: &Client,
-    relative_ttl: bool,
-) -> Result<(), Failure> {
-    let mut run = DryRun { report, relative_ttl, needs: BTreeMap::new(), open: (0, 0), expired: 0, problems: 0 };
-    while let Some(chunk) = chunks.recv().await {
-        for line in chunk {
-            let number = line.number;
-            match run.report.take(line) {
-                Some(Ok(record)) => run.take(number, record),
-                Some(Err(reason)) => run.object(number, &reason),
-                None => {}
-            }
-        }
-        if !run.needs.is_empty() {
-            run.report.bar.set_message(format!("{} keys", run.total().keys));
-        }
-    }
-    run.report.bar.finish_and_clear();
-    run.report.ended_early()?;
-    let status = client.status().await.inspect_err(|error| {
-        note(&one_line(&format!("whether the cluster has room is unknown: {}", explain(error))));
-    });
-    run.finish(status.ok().as_ref())
+pub(super) struct DryRun {
+    status: Option<ClusterStatus>,
+    rules: Rules,
+    is_merge: bool,
+    needs: BTreeMap<KeySpace, Need>,
+    /// Of the collection whose last part hasn't come yet: its memory, and the names of its members.
+    open_bytes: usize,
+    open_names: BTreeSet<u128>,
 }
 
 impl DryRun {
-    fn take(&mut self, number: u64, mut record: Record) {
-        let (mut bytes, mut largest) = std::mem::take(&mut self.open);
-        match &record.chunk {
-            None => (bytes, largest) = (record.value.len(), record.value.len()),
-            Some(Chunk { offset: 0, more: false, members, .. }) if members.is_empty() => return,
-            Some(chunk) => {
-                bytes += memory_of(chunk);
-                largest = chunk.members.iter().map(size_as_value).fold(largest, usize::max);
-                if chunk.more {
-                    return self.open = (bytes, largest);
-                }
+    /// Asks the cluster for its rules. A source can be checked without a cluster, too.
+    pub(super) async fn new(client: &Client, report: &Report, is_merge: bool) -> Result<Self, Failure> {
+        let (status, is_reached) = match client.status().await {
+            Ok(status) => (Some(status), true),
+            Err(error) if matches!(&error, ClientError::Refused { problem, .. } if problem.status == 401) => {
+                return Err(error.into());
             }
-        }
-        if !(self.relative_ttl && record.options.ttl.is_some() || record.count_down(unix_ms())) {
-            return self.expired += 1;
-        }
-        if largest > limits::VALUE_BYTES_MAX {
-            return self.object(number, &self.report.about(&record.key, &too_large(largest)));
-        }
-        if largest > LimitsConfig::default().value_bytes {
-            let text = format!("a value has {largest} bytes, and needs more than the default of [limits] value");
-            self.object(number, &self.report.about(&record.key, &text));
-        }
-        let key_bytes = record.key.as_bytes().len();
-        let expiry_bytes = if record.options.ttl.is_some() { key_bytes + EXPIRY_BYTES } else { 0 };
-        let need = self.needs.entry(record.key.space()).or_default();
-        need.keys += 1;
-        need.bytes += (RECORD_OVERHEAD_BYTES + key_bytes + expiry_bytes + bytes) as u64;
+            Err(error) => {
+                let text =
+                    format!("whether the cluster has room, and what it refuses, is unknown: {}", explain(&error));
+                report.bar.suspend(|| note(&one_line(&text)));
+                (None, !error.is_unreachable())
+            }
+        };
+        let told = if is_reached { client.write_limits().await.ok() } else { None };
+        let rules = Rules {
+            level: status.as_ref().map_or(Level::NEWEST, |status| Level(status.level)),
+            key_bytes: told.as_ref().map_or(limits::KEY_BYTES_MAX, |told| told.key_bytes),
+            value_bytes: told.as_ref().map(|told| told.value_bytes),
+            may_write: told.as_ref().is_none_or(|told| told.may_write),
+            prefixes: told.map(|told| told.prefixes()).unwrap_or_default(),
+        };
+        Ok(Self { status, rules, is_merge, needs: BTreeMap::new(), open_bytes: 0, open_names: BTreeSet::new() })
     }
 
-    fn object(&mut self, number: u64, text: &str) {
-        self.problems += 1;
-        self.report.tell(number, text);
+    pub(super) const fn knows_cluster(&self) -> bool {
+        self.status.is_some()
+    }
+
+    /// Takes a string, or a collection that is one part.
+    pub(super) fn take_record(&mut self, mut record: Record) -> Result<(), NotStored> {
+        if let Some(chunk) = record.chunk.take() {
+            return self.take_part(&record.key, &part(&record, chunk, None));
+        }
+        let (ttl_ms, bytes) = (record.options.ttl.map(milliseconds), record.value.len());
+        self.rules.check(&record.key, record.key.level(), ttl_ms, bytes).map_err(refusal)?;
+        self.count(&record.key, ttl_ms, bytes);
+        Ok(())
+    }
+
+    /// Takes the parts of a collection in their order.
+    pub(super) fn take_part(&mut self, key: &Key, part: &Part) -> Result<(), NotStored> {
+        if part.offset == 0 {
+            (self.open_bytes, self.open_names) = Default::default();
+        }
+        let largest = part.members.iter().map(size_as_value).max().unwrap_or(0);
+        self.rules.check(key, Level::THIRD, part.ttl_ms, largest).map_err(refusal)?;
+        for (member, number) in part.members.iter().zip(part.offset + 1..) {
+            if part.kind != CollectionKind::List && name_of(member).is_some_and(|name| !self.open_names.insert(name)) {
+                return Err(refusal(format!("member {number} is in the {} twice", part.kind.name())));
+            }
+        }
+        self.open_bytes += memory_of(part);
+        if !part.more {
+            let is_remembered = self.is_merge && part.kind != CollectionKind::Stream;
+            self.count(key, part.ttl_ms, self.open_bytes + if is_remembered { LEDGER_BYTES } else { 0 });
+        }
+        Ok(())
+    }
+
+    fn count(&mut self, key: &Key, ttl_ms: Option<u64>, bytes: usize) {
+        let key_bytes = key.as_bytes().len();
+        let expiry_bytes = if ttl_ms.is_some() { key_bytes + EXPIRY_BYTES } else { 0 };
+        let need = self.needs.entry(key.space()).or_default();
+        need.keys += 1;
+        need.bytes += (RECORD_OVERHEAD_BYTES + key_bytes + expiry_bytes + bytes) as u64;
     }
 
     fn total(&self) -> Need {
@@ -119,13 +140,15 @@ impl DryRun {
         self.needs.values().fold(Need::default(), add)
     }
 
-    fn finish(self, status: Option<&ClusterStatus>) -> Result<(), Failure> {
+    /// `named` counts the messages about what can't be stored.
+    pub(super) fn finish(&self, expired: u64, named: u64) -> Result<(), Failure> {
+        let status = self.status.as_ref();
         let mut output = Output::new();
         for (space, Need { keys, bytes }) in &self.needs {
             output.line(format!("{}: {keys} keys, about {}", space_name(*space), BinaryBytes(*bytes)))?;
         }
         let Need { keys, bytes } = self.total();
-        let expired = if self.expired > 0 { format!("; {} have expired", self.expired) } else { String::new() };
+        let expired = if expired > 0 { format!("; {expired} have expired") } else { String::new() };
         output.line(format!("would import {keys} keys, about {} for each copy{expired}", BinaryBytes(bytes)))?;
         let mut objections = Vec::new();
         if let Some(Room { needed, held, limit }) = status.and_then(|status| self.room_in(status)) {
@@ -138,9 +161,17 @@ impl DryRun {
             }
         }
         output.flush()?;
-        match self.problems + self.report.lost() {
-            0 => {}
-            count => objections.push(format!("not all of it can be stored (named above: {count})")),
+        if !self.rules.may_write {
+            objections.push("an import needs a token with the role write".to_owned());
+        }
+        if status.is_some_and(|status| !status.quorum) {
+            objections.push("the cluster has no quorum, so it refuses writes".to_owned());
+        }
+        if status.is_some_and(|status| !status.lost.is_empty()) {
+            objections.push("lost partitions refuse their keys until `jumpgate accept-loss` resets them".to_owned());
+        }
+        if named > 0 {
+            objections.push(format!("not all of it can be stored (named above: {named})"));
         }
         if objections.is_empty() { Ok(()) } else { Err(Failure::Failed(objections.join(", and "))) }
     }
@@ -156,6 +187,49 @@ impl DryRun {
     }
 }
 
+impl Rules {
+    /// Refuses a write to `key` that needs this `level`, and whose value or largest member has so many `bytes`.
+    fn check(&self, key: &Key, level: Level, ttl_ms: Option<u64>, bytes: usize) -> Result<(), String> {
+        let (name, value_bytes) = (key.name(), self.value_bytes.unwrap_or(LimitsConfig::default().value_bytes));
+        Err(if level > self.level {
+            format!(
+                "collections, databases and binary keys need level {level}, and the cluster has level {}: upgrade all nodes, \
+                 then run `jumpgate upgrade --finish`",
+                self.level
+            )
+        } else if key.space() == KeySpace::Main && name.len() > self.key_bytes {
+            KeyError::TooLong { bytes: name.len(), bytes_max: self.key_bytes }.to_string()
+        } else if !self.prefixes.is_empty() && !self.prefixes.iter().any(|prefix| name.starts_with(prefix)) {
+            "this token is limited to keys with other prefixes".to_owned()
+        } else if ttl_ms.is_some_and(|ttl_ms| ttl_ms > limits::TTL_MS_MAX) {
+            "its time to live is longer than 100 years".to_owned()
+        } else if bytes > limits::VALUE_BYTES_MAX {
+            too_large(bytes)
+        } else if bytes > value_bytes {
+            let which = if self.value_bytes.is_some() { "" } else { "the default of " };
+            format!("a value has {bytes} bytes, and needs more than {which}[limits] value, which is {value_bytes}")
+        } else {
+            return Ok(());
+        })
+    }
+}
+
+const fn refusal(reason: String) -> NotStored {
+    NotStored { reason, is_unreachable: false }
+}
+
+/// A hash of what no other member of a hash, a set, a sorted set or a stream may have, too.
+fn name_of(member: &Member) -> Option<u128> {
+    let hash = match member {
+        Member::Plain(name) | Member::Field(name, _) | Member::Scored(name, _) => blake3::hash(name),
+        Member::Stream(member) => match &**member {
+            StreamMember::Entry(id, _) => blake3::hash(id.to_string().as_bytes()),
+            _ => return None,
+        },
+    };
+    hash.as_bytes().first_chunk().copied().map(u128::from_le_bytes)
+}
+
 /// The memory of the fullest node, in bytes.
 struct Room {
     needed: u64,
@@ -164,7 +238,7 @@ struct Room {
 }
 
 /// About what a table accounts for these members. tests/redis_clients/import_export.py compares it with a cluster's figure.
-fn memory_of(Chunk { kind, offset, more, members }: &Chunk) -> usize {
+fn memory_of(Part { kind, offset, more, members, .. }: &Part) -> usize {
     let size = |member: &Member| match member {
         Member::Plain(value) => value.len(),
         Member::Scored(value, _) => size_of::<f64>() + value.len(),

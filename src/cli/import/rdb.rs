@@ -122,7 +122,7 @@ impl<R: Read> Read for FirstPass<'_, R> {
 /// # Errors
 /// What is wrong with the file, and where.
 pub(super) fn read(source: &mut dyn BufRead, tell: &mut dyn FnMut(Found)) -> Result<bool, String> {
-    let mut file = RdbFile { scanner: Scanner::new(source), tell, is_valkey: false, is_cluster: false };
+    let mut file = RdbFile { scanner: Scanner::new(source), tell, version: 0, is_valkey: false, is_cluster: false };
     let flaw = match file.read_all() {
         Ok(()) => return Ok(file.is_cluster),
         Err(flaw) => flaw,
@@ -132,6 +132,11 @@ pub(super) fn read(source: &mut dyn BufRead, tell: &mut dyn FnMut(Found)) -> Res
         Flaw::Cut => format!("it is cut off or damaged: it ends after {offset} bytes, in the middle of its data"),
         Flaw::Damaged(what) => format!("it is damaged: {what} before byte {offset}"),
         Flaw::Unknown(what) => format!("{what}; if its server runs, import from that: jumpgate import redis://HOST"),
+        Flaw::TooOld(what) => format!(
+            "its format, {}, is too old: it has {what}. Load it into Redis 6.2 or later, and import from that server, or the \
+             file that it saves",
+            file.version
+        ),
         Flaw::Unreadable(error) => format!("it cannot be read: {error}"),
     })
 }
@@ -140,6 +145,7 @@ pub(super) fn read(source: &mut dyn BufRead, tell: &mut dyn FnMut(Found)) -> Res
 struct RdbFile<'a> {
     scanner: Scanner<'a>,
     tell: &'a mut dyn FnMut(Found),
+    version: u32,
     /// Since they parted, Redis and Valkey give the same numbers to different things.
     is_valkey: bool,
     is_cluster: bool,
@@ -151,7 +157,7 @@ impl RdbFile<'_> {
         if version > if is_valkey { VALKEY_VERSION_MAX } else { REDIS_VERSION_MAX } {
             return Err(Flaw::Unknown(format!("its format, {version}, is newer than those of Redis 8.8 and Valkey 9")));
         }
-        self.is_valkey = is_valkey;
+        (self.is_valkey, self.version) = (is_valkey, version);
         self.read_keys()?;
         if version >= CHECKSUM_SINCE {
             let (computed, stored) = (self.scanner.checksum(), u64::from_le_bytes(self.scanner.array()?));

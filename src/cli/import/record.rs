@@ -274,7 +274,7 @@ impl Record {
         match client.put(&self.key, self.value, &self.options).await {
             Ok(_) => Ok(Stored::Now),
             Err(ClientError::Refused { problem, .. }) if is_kept(self.options.mode, problem.status) => {
-                Ok(Stored::Before)
+                Ok(Stored::Before(None))
             }
             Err(error) => Err(NotStored::of(&error)),
         }

@@ -60,6 +60,8 @@ pub(super) struct Expiry {
 pub(super) struct Choice {
     pub(super) from: Option<u64>,
     pub(super) into: Option<KeySpace>,
+    /// Fields of hashes that have ended are kept like those that will: `--relative-ttl`.
+    pub(super) revives_fields: bool,
 }
 
 impl Choice {
@@ -96,6 +98,7 @@ pub(super) struct RedisKeys<'a> {
     open: Option<OpenKey>,
     /// The key that has begun is not wanted, or was left out.
     is_skipping: bool,
+    revives_fields: bool,
 }
 
 /// A key whose end hasn't come yet.
@@ -108,6 +111,7 @@ struct OpenKey {
     chunk: Option<Chunk>,
     bytes: usize,
     expiring_fields: u64,
+    has_ended_fields: bool,
 }
 
 impl<'a> RedisKeys<'a> {
@@ -127,7 +131,7 @@ impl<'a> RedisKeys<'a> {
             }));
         }
         outlet.flush();
-        Ok(Self { outlet, places, open: None, is_skipping: false })
+        Ok(Self { outlet, places, open: None, is_skipping: false, revives_fields: choice.revives_fields })
     }
 
     /// Whether the import still takes keys of this database.
@@ -147,7 +151,9 @@ impl<'a> RedisKeys<'a> {
                 }
             }
             Found::Member(kind, member) => self.add(kind, member),
-            Found::ExpiringField(_, at_ms) if at_ms <= unix_ms() => {}
+            Found::ExpiringField(_, at_ms) if at_ms <= unix_ms() && !self.revives_fields => {
+                self.open.iter_mut().for_each(|open| open.has_ended_fields = true);
+            }
             Found::ExpiringField(member, _) => {
                 self.open.iter_mut().for_each(|open| open.expiring_fields += 1);
                 self.add(CollectionKind::Hash, member);
@@ -175,7 +181,15 @@ impl<'a> RedisKeys<'a> {
                 "keys that begin with U+10FFFF are jumpgate's own".to_owned()
             }
             Ok(key) => {
-                self.open = Some(OpenKey { key, db, value: None, chunk: None, bytes: 0, expiring_fields: 0 });
+                self.open = Some(OpenKey {
+                    key,
+                    db,
+                    value: None,
+                    chunk: None,
+                    bytes: 0,
+                    expiring_fields: 0,
+                    has_ended_fields: false,
+                });
                 return self.is_skipping = false;
             }
             Err(error) => error.to_string(),
@@ -222,8 +236,14 @@ impl<'a> RedisKeys<'a> {
         if let Some(fields) = self.open.as_ref().map(|open| open.expiring_fields).filter(|fields| *fields > 0) {
             self.take(Found::Lost(format!("stored without the expiry that {fields} of its fields have")));
         }
-        let open = self.open.take().filter(|open| open.value.is_some() || open.chunk.is_some());
-        let Some(OpenKey { key, value, chunk, .. }) = open else { return };
+        let Some(OpenKey { key, value, chunk, has_ended_fields, .. }) = self.open.take() else { return };
+        if value.is_none() && chunk.is_none() {
+            if has_ended_fields {
+                // A hash ends with its last field, and is counted like any key that has expired.
+                self.pass_on(Record { expires_at_ms: Some(0), ..record(key, Bytes::new(), None) });
+            }
+            return;
+        }
         let mut record = record(key, value.unwrap_or_default(), chunk);
         if let Some(Expiry { at_ms, read_at_ms }) = expiry {
             // Some programs write the year 9999 for "never".
@@ -262,7 +282,7 @@ mod tests {
     use super::*;
 
     fn places(from: Option<u64>, into: Option<KeySpace>, databases: &[u64], is_cluster: bool) -> String {
-        match (Choice { from, into }).places(databases.iter().copied(), is_cluster) {
+        match (Choice { from, into, revives_fields: false }).places(databases.iter().copied(), is_cluster) {
             Ok(places) => places.iter().map(|(from, into)| format!("{from} to {};", space_name(*into))).collect(),
             Err(reason) => reason,
         }

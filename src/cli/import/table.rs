@@ -120,6 +120,8 @@ struct Layout {
     is_padded: bool,
     /// The first row is taken for a record, although it could be a header.
     is_doubtful: bool,
+    /// Nothing says that the first row is a record. If it is the only one, it may be another program's error message.
+    is_guessed: bool,
 }
 
 impl Layout {
@@ -156,6 +158,7 @@ impl Layout {
             rows_before: at + usize::from(has_header),
             is_padded: has_header && first.iter().skip(1).any(|cell| cell.starts_with(' ')),
             is_doubtful: is_guessed && first.iter().all(is_word),
+            is_guessed,
         })
     }
 
@@ -280,6 +283,8 @@ pub(super) fn read(input: &mut Input, sample: &[u8], options: &TableOptions) {
     };
     let mut reader = reader(Recorder { input, bytes: Vec::new(), start: 0, line: 1, last: 0 }, layout.delimiter);
     let (mut row, mut nth) = (ByteRecord::new(), 0);
+    // A first row that may be a sentence waits for a second one.
+    let mut waiting: Option<(u64, Record)> = None;
     loop {
         let before = reader.position().byte();
         let read = reader.read_byte_record(&mut row);
@@ -290,18 +295,42 @@ pub(super) fn read(input: &mut Input, sample: &[u8], options: &TableOptions) {
         match read {
             Ok(true) if is_sound && row.iter().all(is_blank) => continue,
             Ok(true) => nth += 1,
-            Ok(false) => return,
-            Err(error) => return recorder.input.push_unreadable(line, &error),
+            Ok(false) => return refuse_lone_row(recorder.input, waiting),
+            Err(error) => {
+                refuse_lone_row(recorder.input, waiting);
+                return recorder.input.push_unreadable(line, &error);
+            }
+        }
+        if let Some((line, record)) = waiting.take() {
+            push_first(recorder.input, &layout, line, Ok(record));
         }
         if !is_sound {
             let reason = "a cell begins with a quote and doesn't end with one; a quote within quotes is written twice";
             recorder.input.push(line, Err(reason.to_owned()));
         } else if nth > layout.rows_before {
-            if layout.is_doubtful && nth == layout.rows_before + 1 {
-                recorder.input.push_note(line, "the first row is read as a record; --header skips it");
+            match layout.record(&row, recorder.input.database) {
+                record if nth > layout.rows_before + 1 => recorder.input.push(line, record),
+                Ok(record) if layout.is_guessed && record.key.name().contains(&b' ') => waiting = Some((line, record)),
+                record => push_first(recorder.input, &layout, line, record),
             }
-            recorder.input.push(line, layout.record(&row, recorder.input.database));
         }
+    }
+}
+
+fn push_first(input: &mut Input, layout: &Layout, line: u64, record: Result<Record, String>) {
+    if layout.is_doubtful {
+        input.push_note(line, "the first row is read as a record; --header skips it");
+    }
+    input.push(line, record);
+}
+
+fn refuse_lone_row(input: &mut Input, row: Option<(u64, Record)>) {
+    if let Some((line, Record { key, .. })) = row {
+        let reason = format!(
+            "the only row looks like a message, because its key would be {:?}; if it is a record, say --no-header",
+            key.as_str()
+        );
+        input.push(line, Err(reason));
     }
 }
 
@@ -375,7 +404,7 @@ mod tests {
             ("a1,1\nb,\"2,5\"", &["1: a1=1", "2: b=2,5"][..]),
             ("{t}a;3,20\r{t}b;1,10\r", &["1: {t}a=3,20", "2: {t}b=1,10"]),
             ("a1,x;y\nb,z\n", &["1: a1=x;y", "2: b=z"]),
-            ("Smith, J.\t{\"a\":1}\n", &["1: Smith, J.={\"a\":1}"]),
+            ("Smith, J.\t{\"a\":1}\nb\t2\n", &["1: Smith, J.={\"a\":1}", "2: b=2"]),
             ("Prices,,\n,,\nValue,KEY,\n1,a,\n,,\n,b,\n", &["4: a=1", "6: b="]),
             ("a1,\"x;\ny;\nz;\"\n", &["1: a1=x;\ny;\nz;"]),
             ("a1,\"x\ty\"\n", &["1: a1=x\ty"]),

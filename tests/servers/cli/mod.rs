@@ -8,6 +8,7 @@ mod export;
 mod import;
 mod import_expiry;
 mod import_formats;
+mod import_refusals;
 mod mock_gateway;
 mod password;
 mod released;

@@ -5,6 +5,8 @@
 mod collections;
 mod databases;
 mod export;
+mod import_dry_run;
+mod import_merge;
 mod search;
 
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Reads the members of a hash, list, set, sorted set or stream in pages, and restores whole collections.
+//! Reads the members of a hash, list, set, sorted set or stream in pages, and restores or merges whole collections.
 
 use bytes::Bytes;
 use hyper::StatusCode;
@@ -32,6 +32,17 @@ pub struct HeldJobs {
     pub items: Vec<HeldJson>,
     /// Whether some came from surviving copies without a quorum. Newer ones may be missing then.
     pub is_degraded: bool,
+}
+
+/// The end of a list at which a merge adds the members that it lacks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ListEnd {
+    /// That of `LPOP`.
+    Left,
+    /// That of `RPOP`.
+    #[default]
+    Right,
 }
 
 /// The body of a request to restore.
@@ -91,8 +102,28 @@ impl Client {
     /// # Errors
     /// If the whole request was refused, did not happen in time, or may have happened.
     pub async fn restore(&self, scope: Scope, parts: &[Part]) -> Result<Vec<PartResult>, ClientError> {
+        self.send_parts(&format!("{}/restore", scope.root()), parts).await
+    }
+
+    /// Like [`Self::restore`], but a key that has the same type gets the members that it lacks. A cluster needs level 4 for that.
+    ///
+    /// | status of a last part | meaning |
+    /// |---|---|
+    /// | 204 | the key was missing |
+    /// | 200 | the collections are joined |
+    /// | 208 | the same collection was merged into this key within a day, perhaps by an attempt whose answer was lost |
+    /// | 409, `exists` | the key has another type, or the collection is a stream |
+    ///
+    /// # Errors
+    /// If the whole request was refused, did not happen in time, or may have happened.
+    pub async fn merge(&self, scope: Scope, parts: &[Part], end: ListEnd) -> Result<Vec<PartResult>, ClientError> {
+        let end = if end == ListEnd::Left { "left" } else { "right" };
+        self.send_parts(&format!("{}/merge?end={end}", scope.root()), parts).await
+    }
+
+    async fn send_parts(&self, target: &str, parts: &[Part]) -> Result<Vec<PartResult>, ClientError> {
         let (ends, mut pause) = (Instant::now() + self.timeout, PAUSE_FIRST);
-        let mut results = self.ask_restore(scope, parts.iter().collect(), ends).await?;
+        let mut results = self.ask_restore(target, parts.iter().collect(), ends).await?;
         loop {
             let again: Vec<usize> = (0..parts.len()).filter(|&nth| may_be_repeated(&results[nth].result)).collect();
             if again.is_empty() || Instant::now() + pause >= ends {
@@ -100,7 +131,7 @@ impl Client {
             }
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(PAUSE_LONGEST);
-            match self.ask_restore(scope, again.iter().map(|&nth| &parts[nth]).collect(), ends).await {
+            match self.ask_restore(target, again.iter().map(|&nth| &parts[nth]).collect(), ends).await {
                 Ok(newer) => {
                     for (nth, mut newer) in again.into_iter().zip(newer) {
                         if is_unknown(&results[nth].result) {
@@ -120,13 +151,13 @@ impl Client {
 
     async fn ask_restore(
         &self,
-        scope: Scope,
+        target: &str,
         parts: Vec<&Part>,
         ends: Instant,
     ) -> Result<Vec<PartResult>, ClientError> {
         let count = parts.len();
         let body = Bytes::from(serde_json::to_vec(&Body { parts }).expect("strings and numbers are JSON"));
-        let call = Call::write_json(format!("{}/restore", scope.root()), body);
+        let call = Call::write_json(target.to_owned(), body);
         let reply = self.call(&call, ends.saturating_duration_since(Instant::now())).await?;
         if reply.status != StatusCode::OK {
             return Err(reply.refusal());

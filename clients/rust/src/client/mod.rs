@@ -63,6 +63,7 @@ mod long_keys;
 mod members;
 mod rounds;
 mod tls;
+mod write_limits;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -86,11 +87,12 @@ use jumpgate_types::api::{
     ClusterStatus, Consistency, ContentType, Key, Location, Match, Precondition, PutMode, Scope, Value,
 };
 use jumpgate_types::base::{Blob, Version};
-pub use members::{HeldJobs, MemberPages};
+pub use members::{HeldJobs, ListEnd, MemberPages};
 use rounds::{Failure, Rounds};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tls::{Connector, Trust};
+pub use write_limits::WriteLimits;
 
 /// The default time for a call, including retries: longer than a gateway waits for a leader (5 s).
 pub const TIMEOUT: Duration = Duration::from_secs(10);

@@ -40,6 +40,15 @@ impl Draft<'_> {
         }
     }
 
+    /// Gives `key` a collection that was opened from any key, without writing its rows again. The expiry of `key` stays. If it
+    /// came from another key, delete that one in the same step.
+    pub(crate) fn adopt<T: Typed>(&mut self, key: &Key, collection: T) -> Result<(), Failure> {
+        let ttl = self.read(key)?.and_then(|record| record.ttl);
+        let mut collection = collection.into_collection();
+        collection.take_changed();
+        self.put_collection(key, collection, ttl)
+    }
+
     /// Replaces whatever `key` holds by a collection without expiry. An empty one deletes the key, with the event `del`.
     pub(crate) fn store<T: Typed>(&mut self, key: &Key, collection: T) -> Result<(), Failure> {
         let mut collection = collection.into_collection().copied();

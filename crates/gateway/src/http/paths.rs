@@ -18,6 +18,8 @@ pub(crate) const MEMBERS: &str = "/members";
 pub(crate) const HELD: &str = "/held";
 /// Stores whole collections.
 pub(crate) const RESTORE: &str = "/restore";
+/// Joins collections with those that are there.
+pub(crate) const MERGE: &str = "/merge";
 
 /// Paths that need no token.
 const OPEN: [&str; 7] = ["/", "/healthz", "/readyz", "/readyz/copies", "/leaderz", "/servez", "/openapi.json"];

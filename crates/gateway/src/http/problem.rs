@@ -10,7 +10,7 @@ use std::borrow::Cow;
 use jumpgate_types::api::batch::BatchResultJson;
 use jumpgate_types::api::json::ProblemJson;
 use jumpgate_types::api::{Error, KeyError, Outcome};
-use jumpgate_types::base::Version;
+use jumpgate_types::base::{Level, Version};
 use warp::http::header::{
     ALLOW, CONNECTION, CONTENT_RANGE, CONTENT_TYPE, ETAG, HeaderName, HeaderValue, LOCATION, RETRY_AFTER,
     WWW_AUTHENTICATE,
@@ -158,9 +158,11 @@ impl Problem {
         Self { detail: detail.into(), ..Self::no_such_path() }
     }
 
-    /// The cluster's level has no databases or binary keys.
-    pub(crate) fn level_too_low() -> Self {
-        let detail = "collections, databases and binary keys work only after the cluster's upgrade is finished (jumpgate upgrade --finish)";
+    /// The cluster's level is below the one that a route needs.
+    pub(crate) fn level_too_low(needed: Level) -> Self {
+        let what =
+            if needed <= Level::THIRD { "collections, databases and binary keys work" } else { "this route works" };
+        let detail = format!("{what} only after the cluster's upgrade is finished (jumpgate upgrade --finish)");
         Self::new(
             StatusCode::BAD_REQUEST,
             "level-too-low",

@@ -24,7 +24,7 @@ use super::connection::HttpConnection;
 use super::handlers::feed::{sse, websocket};
 use super::handlers::{admin, batch, delete_prefix, files, held, kv, list, local, members, restore, search};
 use super::headers::finalize;
-use super::paths::{BATCH, EVENTS, FEED, HELD, LIST, MEMBERS, RESTORE, SEARCH};
+use super::paths::{BATCH, EVENTS, FEED, HELD, LIST, MEMBERS, MERGE, RESTORE, SEARCH};
 use super::problem::Problem;
 use super::request::body::Body;
 use super::request::call::{Call, call};
@@ -91,7 +91,11 @@ where
     match route.strip_suffix('/').unwrap_or(route) {
         BATCH => batch::handle(shared, call, body).await,
         _ if route == HELD => held::handle(shared, call).await,
-        RESTORE => restore::handle(shared, call, body).await,
+        RESTORE => restore::handle(shared, call, body, false).await,
+        MERGE => {
+            require_level(shared, Level::FOURTH)?;
+            restore::handle(shared, call, body, true).await
+        }
         _ if route == SEARCH => search::handle(shared, call, body).await,
         _ if route == MEMBERS => members::handle_posted(shared, call, body).await,
         _ if is_below(MEMBERS, route) => members::handle(shared, call).await,
@@ -114,7 +118,7 @@ fn require_level(shared: &Shared, level: Level) -> Result<(), Problem> {
     }
     // A node that is starting doesn't know the level. An export must not conclude that there are no databases.
     let is_known = shared.core.serves_reads();
-    Err(if is_known { Problem::level_too_low() } else { Problem::not_ready("this node can't answer reads yet") })
+    Err(if is_known { Problem::level_too_low(level) } else { Problem::not_ready("this node can't answer reads yet") })
 }
 
 /// Adds `Connection: close` if the node is about to stop or the connection exceeds the limit. A WebSocket handshake

@@ -59,7 +59,7 @@ labels! {
         Kv => "kv",
         /// `/v1/kv`, `/v1/members/{key}`
         List => "list",
-        /// `/v1/batch`, `/v1/restore`
+        /// `/v1/batch`, `/v1/restore`, `/v1/merge`
         Batch => "batch",
         /// `/v1/feed`, `/v1/feed/sse`
         Feed => "feed",
@@ -138,14 +138,14 @@ impl Route {
             "kv" if rest.len() == first.len() => Self::List,
             "kv" => Self::Kv,
             "members" | "held" | "search" => Self::List,
-            "batch" | "restore" => Self::Batch,
+            "batch" | "restore" | "merge" => Self::Batch,
             "feed" => Self::Feed,
             "locate" => Self::Cluster,
             "list" if scope != Scope::Text => Self::List,
             _ if scope != Scope::Text => Self::Other,
             "files" => Self::Files,
             "admin" => Self::Admin,
-            "cluster" => Self::Cluster,
+            "cluster" | "limits" => Self::Cluster,
             _ => Self::Other,
         }
     }

@@ -16,6 +16,8 @@ pub(super) enum Flaw {
     Damaged(&'static str),
     /// It may be sound, but has what this release can't read.
     Unknown(String),
+    /// It has this encoding, which servers no longer write.
+    TooOld(&'static str),
     Unreadable(io::Error),
 }
 

@@ -11,9 +11,11 @@ use crate::cli::import::redis_keys::Found;
 const STRING: u8 = 0;
 const LIST: u8 = 1;
 const SET: u8 = 2;
+const SORTED_SET_OF_TEXTS: u8 = 3;
 const HASH: u8 = 4;
 const SORTED_SET: u8 = 5;
 const MODULE: u8 = 7;
+const HASH_ZIPMAP: u8 = 9;
 const LIST_ZIPLIST: u8 = 10;
 const SET_OF_INTEGERS: u8 = 11;
 const SORTED_SET_ZIPLIST: u8 = 12;
@@ -34,6 +36,9 @@ const STREAM_4: u8 = 26;
 const STREAM_5: u8 = 27;
 const ARRAY: u8 = 28;
 
+/// Files of this format and later ones have none of the encodings that are too old.
+const CURRENT_SINCE: u32 = 8;
+
 /// The name of a module's type has nine of these, in the upper bits of its id.
 const NAME_LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
@@ -49,6 +54,10 @@ impl RdbFile<'_> {
                 Ok(())
             }),
             VALKEY_EXPIRING_HASH.. if self.is_valkey => Err(unknown()),
+            SORTED_SET_OF_TEXTS if self.version < CURRENT_SINCE => {
+                Err(Flaw::TooOld("a sorted set with scores as text"))
+            }
+            HASH_ZIPMAP if self.version < CURRENT_SINCE => Err(Flaw::TooOld("a hash in a zipmap")),
             STRING => self.scanner.string().map(|value| (self.tell)(Found::String(value))),
             LIST => self.each(|file| file.read_items(List, one)),
             SET => self.each(|file| file.read_items(Set, one)),

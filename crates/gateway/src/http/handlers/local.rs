@@ -1,7 +1,7 @@
 //! What every node answers itself, leader or not: the dashboard, the cluster's state, metrics, health checks, and 404
 //! for unknown paths.
 
-use jumpgate_types::api::json::Keyed;
+use jumpgate_types::api::json::{Keyed, to_base64};
 use jumpgate_types::api::{CensusScope, ClusterStatus, Database, FullStatus, Key, KeySpace, Location, TrafficStatus};
 use serde::Serialize;
 use warp::http::Method;
@@ -28,6 +28,8 @@ const MAP: &str = "/v1/cluster/map";
 
 /// The numbers of the main key space. Every primary has to answer, so they would delay `/v1/cluster` in a failover.
 pub(crate) const KEYS: &str = "/v1/cluster/keys";
+
+const LIMITS: &str = "/v1/limits";
 
 /// Whether this node has all its copies. A rolling restart waits for this before the next node.
 const FILLED: &str = "/readyz/copies";
@@ -57,7 +59,7 @@ struct RedisClientsJson {
 
 pub(crate) async fn handle(shared: &Shared, origins: &Origins, call: &Call) -> HandlerResult {
     let path = call.path();
-    let is_known = matches!(path, "/" | "/v1/cluster" | MAP | KEYS | "/metrics" | OPENAPI);
+    let is_known = matches!(path, "/" | "/v1/cluster" | MAP | KEYS | LIMITS | "/metrics" | OPENAPI);
     if !is_known && !HEALTH.contains(&path) {
         return Err(Problem::no_such_path());
     }
@@ -76,6 +78,7 @@ pub(crate) async fn handle(shared: &Shared, origins: &Origins, call: &Call) -> H
         "/" => dashboard::page(origins),
         "/v1/cluster" => cluster(shared).await,
         KEYS => main_keys(shared).await,
+        LIMITS => limits(shared, call),
         MAP => json(&shared.core.partition_map()),
         "/metrics" => match tokio::time::timeout(STATUS_TIMEOUT, shared.options.metrics.text()).await {
             Ok(text) => Ok(compress::answer(PROMETHEUS_TEXT, text)),
@@ -84,6 +87,17 @@ pub(crate) async fn handle(shared: &Shared, origins: &Origins, call: &Call) -> H
         OPENAPI => Ok(openapi::answer()),
         _ => health_check(shared, path),
     }
+}
+
+/// What this node lets the client write, so that an import can be checked beforehand.
+fn limits(shared: &Shared, call: &Call) -> HandlerResult {
+    let access = call.grant().to_access();
+    json(&serde_json::json!({
+        "key_bytes": shared.options.key_bytes_max,
+        "value_bytes": shared.options.value_bytes_max,
+        "may_write": access.may_write,
+        "prefixes_base64": Vec::from_iter(access.prefixes.iter().map(|prefix| to_base64(prefix))),
+    }))
 }
 
 async fn cluster(shared: &Shared) -> HandlerResult {

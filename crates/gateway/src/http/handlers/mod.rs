@@ -5,7 +5,7 @@
 //! | `/v1/kv/{key}` | `kv`, and `patch` for PATCH |
 //! | `/v1/kv` | `list`, and `delete_prefix` for DELETE |
 //! | `/v1/search` | `search` |
-//! | `/v1/members/{key}`, `/v1/restore` | `members`, `restore` |
+//! | `/v1/members/{key}`, `/v1/restore`, `/v1/merge` | `members`, `restore` |
 //! | `/v1/held` | `held` |
 //! | `/v1/batch` | `batch` |
 //! | `/v1/files/{path}` | `files` |

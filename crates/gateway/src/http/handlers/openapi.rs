@@ -17,6 +17,7 @@ const ROUTES: [&str; 11] = [
     "/members/{key}",
     "/members",
     "/restore",
+    "/merge",
     "/batch",
     "/feed",
     "/feed/sse",

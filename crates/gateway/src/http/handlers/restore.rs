@@ -1,18 +1,22 @@
-//! `/v1/restore`: stores whole collections, for imports.
+//! `/v1/restore` and `/v1/merge`: store whole collections, or join them with those that are there, for imports.
 //!
 //! A collection may come in several parts. Those are gathered under a staging key of the same partition, so that the last one
 //! can rename it in one step. The *upload* is the random number in its name. Clients need no permission for that key.
+//!
+//! A merge has a route of its own, because an earlier release would ignore a parameter and replace the key.
 
-use std::sync::{MutexGuard, PoisonError};
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Buf;
 use futures_util::{Stream, StreamExt as _, stream};
-use jumpgate_commands::internal;
+use jumpgate_commands::internal::merge::{Keys, Merged, merge_step};
+use jumpgate_commands::internal::{self, End};
 use jumpgate_commands::lane::{self, Client, Lane, OpenRuns, Queued};
-use jumpgate_types::api::Key;
 use jumpgate_types::api::batch::BatchResultJson;
 use jumpgate_types::api::json::{from_base64, read_body};
 use jumpgate_types::api::members::{Part, PartResult, PartResultsJson, PartsJson, STAGING};
+use jumpgate_types::api::{Key, KeySpace};
 use jumpgate_types::base::limits;
 use jumpgate_types::redis::{Access, Protocol, Reply, Step};
 use tokio::task::spawn_blocking;
@@ -37,7 +41,20 @@ const BODY_VALUES: usize = 3;
 /// So many random names are tried. Each is in the right partition with a chance of one in their number.
 const NAMES_TRIED_MAX: usize = 32 * limits::PARTITIONS_MAX;
 
-pub(crate) async fn handle<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>) -> HandlerResult
+/// What the parts of one merge request share.
+struct Merge {
+    end: End,
+    ledgers: Mutex<Ledgers>,
+}
+
+/// The ledger of a partition is the first key in a series of names that is placed there. So all gateways choose the same one.
+#[derive(Default)]
+struct Ledgers {
+    tried: usize,
+    by_partition: BTreeMap<u16, Key>,
+}
+
+pub(crate) async fn handle<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>, is_merge: bool) -> HandlerResult
 where
     S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
     B: Buf,
@@ -49,6 +66,7 @@ where
         refuse_forms(call)?;
     }
     call.redirect(shared)?;
+    let merge = is_merge.then(|| Merge::of(call)).transpose()?;
     let limit = BodyLimit::Batch(BODY_VALUES * shared.options.value_bytes_max + 2 * limits::BATCH_BYTES_MIN);
     let (bytes, _charge) = body.read_within(limit, &shared.options, &shared.body_bytes).await?;
     // A million members would keep the worker for too long.
@@ -61,12 +79,12 @@ where
     let at_once = (MEMBERS_AT_ONCE / members_max).clamp(1, PARTS_AT_ONCE);
     let results = stream::iter(parts).map(|part| async {
         let failed = |problem: Problem| PartResult { result: problem.into_result(true), upload: None };
-        restore(shared, call, part).await.unwrap_or_else(failed)
+        restore(shared, call, part, merge.as_ref()).await.unwrap_or_else(failed)
     });
     json(&PartResultsJson { results: results.buffered(at_once).collect().await })
 }
 
-async fn restore(shared: &Shared, call: &Call, part: Part) -> Result<PartResult, Problem> {
+async fn restore(shared: &Shared, call: &Call, part: Part, merge: Option<&Merge>) -> Result<PartResult, Problem> {
     let name = from_base64(&part.key_base64).map_err(|why| Problem::bad_request(format!("key_base64 is {why}")))?;
     let key = key_named(call.scope(), &name, shared.options.key_bytes_max)?;
     call.may_key(shared, Role::Write, key.name())?;
@@ -77,6 +95,9 @@ async fn restore(shared: &Shared, call: &Call, part: Part) -> Result<PartResult,
     if part.ttl_ms.is_some_and(|ttl_ms| !(1..=limits::TTL_MS_MAX).contains(&ttl_ms)) {
         return Err(Problem::bad_request("ttl_ms is from 1 to 100 years; leave it out to keep a collection for ever"));
     }
+    if part.create && merge.is_some() {
+        return Err(Problem::bad_request("create is for /restore; a merge keeps what is present anyway"));
+    }
     let no_upload = || Problem::bad_request("a later part needs the upload from the result of the first one");
     let upload = match &part.upload {
         Some(text) => Some(u64::from_str_radix(text, 16).map_err(|_| no_upload())?),
@@ -85,16 +106,29 @@ async fn restore(shared: &Shared, call: &Call, part: Part) -> Result<PartResult,
         None => None,
     };
     let staging = upload.map_or_else(|| key.clone(), |upload| staging_key(&key, upload));
-    let step = internal::restore_step(&key, &staging, &part)?;
-    match execute(shared, call, key, step).await {
-        Some(Reply::Number(0)) => Err(Problem::exists()),
-        Some(Reply::Number(_)) => Ok(PartResult {
-            result: BatchResultJson { status: if part.more { 202 } else { 204 }, ..BatchResultJson::default() },
-            upload: upload.filter(|_| part.more).map(|upload| format!("{upload:016x}")),
-        }),
-        Some(Reply::Error(failure)) => Err(failure.into()),
-        _ => Err(Problem::internal()),
-    }
+    let more = part.more;
+    let step = match merge {
+        Some(merge) => {
+            let ledger = merge.ledger_of(shared, &key).await?;
+            merge_step(Keys { key: &key, staging: &staging, ledger: &ledger }, part, merge.end)?
+        }
+        None => internal::restore_step(&key, &staging, &part)?,
+    };
+    let merged = match execute(shared, call, key, step).await {
+        Some(Reply::Number(number)) => Merged::of(number),
+        Some(Reply::Error(failure)) => return Err(failure.into()),
+        _ => None,
+    };
+    let status = match merged {
+        Some(Merged::LeftOut) => return Err(Problem::exists()),
+        Some(Merged::Stored) if more => 202,
+        Some(Merged::Stored) => 204,
+        Some(Merged::Joined) => 200,
+        Some(Merged::Repeated) => 208,
+        _ => return Err(Problem::internal()),
+    };
+    let upload = upload.filter(|_| more).map(|upload| format!("{upload:016x}"));
+    Ok(PartResult { result: BatchResultJson { status, ..BatchResultJson::default() }, upload })
 }
 
 /// In the main key space it is an internal key, which listings and feeds leave out.
@@ -105,17 +139,61 @@ fn staging_key(key: &Key, upload: u64) -> Key {
 /// An upload whose staging key is in the partition of `key`. A `{tag}` wouldn't do: not every name can be one, and clusters
 /// that were founded by 0.1.0 have none.
 async fn new_upload(shared: &Shared, key: &Key) -> Result<u64, Problem> {
-    let partition_of = |key: &Key| shared.core.locate(key).map(|location| location.partition);
-    let unknown = || Problem::not_ready("this node knows no cluster yet");
-    let wanted = partition_of(key).ok_or_else(unknown)?;
+    let wanted = partition_of(shared, key)?;
     for _ in 0..NAMES_TRIED_MAX {
         let upload = rand::random();
-        if partition_of(&staging_key(key, upload)) == Some(wanted) {
+        if partition_of(shared, &staging_key(key, upload))? == wanted {
             return Ok(upload);
         }
         tokio::task::consume_budget().await;
     }
-    Err(unknown())
+    Err(Problem::internal())
+}
+
+fn partition_of(shared: &Shared, key: &Key) -> Result<u16, Problem> {
+    let location = shared.core.locate(key).ok_or_else(|| Problem::not_ready("this node knows no cluster yet"))?;
+    Ok(location.partition)
+}
+
+impl Merge {
+    fn of(call: &Call) -> Result<Self, Problem> {
+        let end = match call.query().text("end")?.as_deref() {
+            Some("left") => End::Left,
+            Some("right") | None => End::Right,
+            Some(_) => return Err(Problem::bad_request("end is left or right")),
+        };
+        Ok(Self { end, ledgers: Mutex::default() })
+    }
+
+    /// All keys of a request are in one key space.
+    async fn ledger_of(&self, shared: &Shared, key: &Key) -> Result<Key, Problem> {
+        let wanted = partition_of(shared, key)?;
+        loop {
+            if let Some(ledger) = self.find_or_try_next(shared, key.space(), wanted)? {
+                return Ok(ledger);
+            }
+            tokio::task::consume_budget().await;
+        }
+    }
+
+    fn find_or_try_next(&self, shared: &Shared, space: KeySpace, partition: u16) -> Result<Option<Key>, Problem> {
+        let mut ledgers = self.ledgers.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(ledger) = ledgers.by_partition.get(&partition) {
+            return Ok(Some(ledger.clone()));
+        }
+        if ledgers.tried == NAMES_TRIED_MAX {
+            return Err(Problem::internal());
+        }
+        let ledger = ledger_key(space, ledgers.tried);
+        ledgers.by_partition.entry(partition_of(shared, &ledger)?).or_insert(ledger);
+        ledgers.tried += 1;
+        Ok(None)
+    }
+}
+
+/// It begins as staging keys do, so exports leave it out.
+fn ledger_key(space: KeySpace, nth: usize) -> Key {
+    Key::in_space(space, format!("{STAGING}merged/{nth}").as_bytes()).expect("the name is short")
 }
 
 /// Has the primary of `key` execute `step` once, also across a failover.

@@ -1,0 +1,160 @@
+//! `import --merge` restores a backup into a cluster that is in use, and every import names the keys that it leaves out.
+
+use std::process::Command;
+
+use jumpgate_testing::resp::Resp;
+use jumpgate_testing::scratch::Scratch;
+use jumpgate_types::base::Level;
+use serde_json::json;
+
+use super::Cluster;
+
+/// The port for the main key space, and that for database 0.
+const PORTS: [usize; 2] = [0, DATABASE];
+const DATABASE: usize = 1;
+
+impl Cluster {
+    /// Imports a file with these lines. Returns the exit code, and stdout followed by stderr.
+    pub(super) fn import(&self, options: &[&str], lines: impl AsRef<[u8]>) -> (i32, String) {
+        let (scratch, url) = (Scratch::new(), format!("http://127.0.0.1:{}", self.ports[0].gateway));
+        std::fs::write(scratch.file_name("backup"), lines).expect("a file");
+        let mut command = Command::new(env!("CARGO_BIN_EXE_jumpgate"));
+        command.args(["import", &scratch.file_name("backup"), "--url", &url, "--timeout", "60s"]).args(options);
+        let output = command.output().expect("the program runs");
+        (
+            output.status.code().expect("no signal"),
+            String::from_utf8([output.stdout, output.stderr].concat()).expect("text"),
+        )
+    }
+
+    #[track_caller]
+    fn imports(&self, options: &[&str], lines: &str, words: &[&str]) {
+        let (code, text) = self.import(options, lines);
+        assert!(code == 0 && words.iter().all(|words| text.contains(words)), "{words:?}: {code}, {text}");
+    }
+}
+
+/// The line of a list in database 0.
+fn list(key: &str, jobs: impl Iterator<Item = usize>) -> String {
+    let members = Vec::from_iter(jobs.map(|job| json!({"text": job.to_string()})));
+    json!({"key": key, "db": 0, "type": "list", "members": members}).to_string() + "\n"
+}
+
+#[test]
+fn a_merge_joins_old_jobs_with_new_ones_once() {
+    let cluster = Cluster::new();
+    let redis = |port, commands: &[&str]| commands.iter().for_each(|command| drop(cluster.redis(port, command)));
+    for port in PORTS {
+        let jobs = Vec::from_iter((0..2500).map(|job| (job / 2).to_string())).join(" ");
+        redis(port, &[&format!("LPUSH q {jobs}"), "HSET h a old b old", "SADD s a", "ZADD z 1 a 2 b", "SET v old"]);
+        redis(port, &["XADD x 1-1 a old", "XADD lost 1-1 a old", "RPUSH other a", "RPUSH gone a"]);
+    }
+    let backup = cluster.succeed(&["export"], "");
+    for port in PORTS {
+        ["q", "h", "s", "z", "x", "lost", "other", "gone"].iter().for_each(|key| redis(port, &[&format!("DEL {key}")]));
+        redis(port, &["LPUSH q new", "EXPIRE q 5000", "HSET h a new", "SADD s n", "ZADD z 9 a", "SET v new"]);
+        redis(port, &["XADD x 2-2 a new", "SET other new"]);
+    }
+    let told = [
+        "imported 4 keys in ",
+        "; 8 were joined with present ones; 0 were merged before; 6 had values",
+        "x in database 0 is left out: the key has a value, and streams aren't merged",
+        "other in the main key space is left out: the key has a value of another type",
+        "v in database 0 is left out: the key has a value\n",
+    ];
+    cluster.imports(&["--merge"], &backup, &told);
+    for port in PORTS {
+        for (command, reply) in [
+            ("LLEN q", ":2501"),
+            ("LRANGE q 0 1", r#"["new", "1249"]"#),
+            ("RPOP q 3", r#"["0", "0", "1"]"#),
+            ("HMGET h a b", r#"["new", "old"]"#),
+            ("SCARD s", ":2"),
+            ("ZRANGE z 0 -1", r#"["b", "a"]"#),
+            ("ZREM z b", ":1"),
+            ("GET v", r#""new""#),
+            ("GET other", r#""new""#),
+            ("XLEN x", ":1"),
+            ("XLEN lost", ":1"),
+            ("LPOP gone", r#""a""#),
+            ("LPUSH q newer", ":2499"),
+        ] {
+            assert_eq!(cluster.redis(port, command), reply, "{command}");
+        }
+        let left = cluster.redis(port, "TTL q");
+        assert!(left[1..].parse().is_ok_and(|seconds| (4000..=5000).contains(&seconds)), "{left}");
+    }
+    let before = cluster.succeed(&["export", "--text"], "");
+    assert!(!before.contains("import/"), "an export has the ledger");
+    cluster.imports(
+        &["--merge"],
+        &backup,
+        &["imported 0 keys", "10 were merged before", "q in database 0 is left out"],
+    );
+    for port in PORTS {
+        assert_eq!(["LLEN q", "ZCARD z", "EXISTS gone"].map(|it| cluster.redis(port, it)), [":2499", ":1", ":0"]);
+    }
+    // Eight keys and the ledger, which goes with them.
+    assert_eq!(cluster.redis(DATABASE, "DBSIZE"), ":9");
+    cluster.redis(DATABASE, "FLUSHDB");
+    cluster.imports(&["--merge"], &backup, &["imported 9 keys"]);
+}
+
+#[test]
+fn a_merge_that_was_cut_off_is_resumed() {
+    let cluster = Cluster::new();
+    cluster.redis(DATABASE, "RPUSH second new");
+    let (first, second) = (list("first", 0..3), list("second", 0..1500));
+    let cut = second.replace("\"type\"", "\"more\":true,\"type\"");
+    assert_eq!(cluster.import(&["--merge"], first.clone() + &cut).0, 1);
+    assert_eq!(["LPOP first", "LLEN second"].map(|it| cluster.redis(DATABASE, it)), [r#""0""#, ":1"]);
+    cluster.imports(&["--merge", "--merge-at", "left"], &(first + &second), &["1 were joined", "1 were merged before"]);
+    let replies = ["LLEN first", "LLEN second", "LPOP second", "RPOP second"].map(|it| cluster.redis(DATABASE, it));
+    assert_eq!(replies, [":2", ":1501", r#""0""#, r#""new""#]);
+}
+
+#[test]
+fn a_merge_wakes_a_worker() {
+    let cluster = Cluster::new();
+    let address = ([127, 0, 0, 1], cluster.redis_ports[DATABASE]).into();
+    let worker = cluster.runtime.spawn(async move { Resp::connect(address).await.ask("BRPOP q 0").await });
+    cluster.retry(|| cluster.redis(DATABASE, "INFO clients").contains("blocked_clients:1").then_some(()));
+    cluster.imports(&["--merge"], &list("q", 0..1500), &["imported 1 keys"]);
+    assert_eq!(cluster.runtime.block_on(worker).expect("a reply"), r#"["q", "1499"]"#);
+}
+
+#[test]
+fn create_names_the_keys_that_it_leaves_out() {
+    let cluster = Cluster::new();
+    for command in ["RPUSH short new", "RPUSH long new", "SET a new", "SET b new"] {
+        cluster.redis(DATABASE, command);
+    }
+    let strings = ["a", "b"].map(|key| json!({"key": key, "db": 0, "text": "old"}).to_string() + "\n").concat();
+    let told = [
+        ":1: short in database 0 is left out: the key has a value; --merge adds",
+        ":2: long in database 0 is left out: the key has a value; --merge adds",
+        ":3: a in database 0 is left out",
+        ":4: b in database 0 is left out",
+    ];
+    cluster.imports(&["--create"], &(list("short", 0..3) + &list("long", 0..1500) + &strings), &told);
+}
+
+#[test]
+fn relative_ttl_revives_a_hash_whose_fields_have_ended() {
+    let cluster = Cluster::new();
+    let file = b"REDIS0012\xfe\x00\x18\x01h\x05\0\0\0\0\0\0\0\x01\x03\x01a\x01x\xff\0\0\0\0\0\0\0\0";
+    let (code, text) = cluster.import(&["--relative-ttl"], file);
+    assert!(code == 1 && text.contains("h (db 0): stored without the expiry that 1 of its fields"), "{code}, {text}");
+    assert_eq!(cluster.redis(DATABASE, "HGET h a"), r#""x""#);
+}
+
+#[test]
+fn a_merge_needs_level_4() {
+    let cluster = Cluster::start_at(Some(Level::THIRD), |_| {});
+    let lines = json!({"key": "a", "db": 0, "text": "old"}).to_string() + "\n" + &list("q", 0..3);
+    for options in [&["--merge"][..], &["--merge", "--dry-run"]] {
+        let (code, text) = cluster.import(options, &lines);
+        assert!(code == 1 && text.contains("--merge needs a cluster of level 4"), "{code}, {text}");
+    }
+    assert_eq!(cluster.redis(DATABASE, "DBSIZE"), ":0");
+}
