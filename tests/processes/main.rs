@@ -8,6 +8,7 @@
 //! | `service` | a healthy cluster: relayed requests, listings, the feed, expiry |
 //! | `failures` | the data after processes were killed and have returned |
 //! | `traffic` | acknowledged writes while processes are killed under load |
+//! | `held_jobs` | popped jobs whose workers close, vanish, or can't note them |
 //! | `hostile` | attacks and mistakes that must do no harm |
 //! | `faults` | a bad network, and a paused leader, as clients see them |
 //! | `operations` | operators' requests: a command returns when it is done |
@@ -24,6 +25,7 @@ mod access;
 mod bench;
 mod failures;
 mod faults;
+mod held_jobs;
 mod hostile;
 mod keep;
 mod keep_expiry;

@@ -7,6 +7,7 @@
 //!    │◀───────────────────── woken ─┤
 //!    ├─ Try, if the client is there ▶ pops, and keeps the job in a hold
 //!    ├─▶ client, whose TCP stack acknowledges the reply
+//!    ├─ the worker goes on, or nothing fails for a second
 //!    └─ Settle ───────────────────▶ deletes the hold, or puts the job back
 //! ```
 //!
@@ -18,11 +19,13 @@
 //! | `pops` | the rows and handlers of the blocking commands on lists and sorted sets |
 //! | `holds` | keeps popped jobs at the primary, and puts them back |
 //! | `waiter` | a gateway's requests for one blocking command |
+//! | `unconfirmed` | when a gateway confirms a job that its worker has got |
 //! | `settler` | a gateway's requests that end holds |
 
 mod holds;
 mod pops;
 mod settler;
+mod unconfirmed;
 mod waiter;
 
 use std::time::Duration;
@@ -34,6 +37,7 @@ use jumpgate_types::base::Blob;
 use jumpgate_types::redis::{BlockedClient, Blocking, ErrorCode, Failure, Reply, Ticket, Tried, Words};
 pub(crate) use pops::COMMANDS;
 pub use settler::Settler;
+pub use unconfirmed::{Doubts, Faults, Unconfirmed, is_refusal};
 pub use waiter::{Action, Ending, Gateway, Waiter};
 
 use crate::args::Args;

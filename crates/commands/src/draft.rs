@@ -120,6 +120,8 @@ struct StepState {
     may_overdraw: bool,
     /// It is a script whose first change a full node allows, such as a pop.
     drains: bool,
+    /// It pushes onto a list.
+    pushes: bool,
 }
 
 // ---- for commands ---------------------------------------------------------------------------------------------------
@@ -275,6 +277,11 @@ impl<'a> Draft<'a> {
     /// Lets the step be refused if the memory is full.
     pub(crate) const fn deny_oom(&mut self) {
         self.step.denies_oom = true;
+    }
+
+    /// Denies the step the [room that held jobs lend](Room::lent_bytes), or a full queue would never shrink.
+    pub(crate) const fn note_push(&mut self) {
+        self.step.pushes = true;
     }
 
     /// Lets the step use the [overdraft](Room::overdraft_bytes).
@@ -606,8 +613,9 @@ impl<'a> Draft<'a> {
     /// Refuses a step that adds more than there is room for. `reply_bytes` of its reply will be stored with it. Returns what
     /// the run adds so far, if the step needs room.
     pub(crate) fn check_room(&self, reply_bytes: usize) -> Result<Option<u64>, Failure> {
-        let Room { bytes, overdraft_bytes, memory_bytes_max } = self.environment.room;
-        let StepState { before, denies_oom, may_overdraw, drains, .. } = self.step;
+        let Room { bytes, lent_bytes, overdraft_bytes, memory_bytes_max } = self.environment.room;
+        let StepState { before, denies_oom, may_overdraw, drains, pushes, .. } = self.step;
+        let bytes = if pushes { bytes } else { bytes.saturating_add(lent_bytes) };
         let room = if may_overdraw || drains { overdraft_bytes } else { bytes };
         let added_bytes =
             self.totals.added_bytes + if self.has_step_changes() && !drains { reply_bytes as i64 } else { 0 };

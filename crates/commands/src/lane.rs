@@ -39,6 +39,8 @@ pub const EXTENSION: Duration = Duration::from_secs(15);
 /// it isn't repeated after an unknown outcome.
 const HUGE_TIMEOUT: Duration = Duration::from_secs(10);
 const HUGE_BYTES: usize = limits::FRAME_BYTES_MAX;
+/// A run that takes longer waits for more than a failover.
+const SLOW_AFTER: Duration = Duration::from_millis(250);
 /// A request takes further steps up to this size, and this number.
 const BYTES_ENOUGH: usize = 1 << 20;
 const STEPS_MAX: usize = 1024;
@@ -454,6 +456,13 @@ impl OpenRuns {
     #[must_use]
     pub const fn new(gateway: u64) -> Self {
         Self { gateway, first: 0, deadlines: VecDeque::new(), blind: 0 }
+    }
+
+    /// Whether the oldest one has been unanswered for long.
+    #[must_use]
+    pub fn has_slow_run(&self, now: Instant) -> bool {
+        let oldest = self.deadlines.iter().find(|deadline| now < **deadline);
+        oldest.is_some_and(|deadline| deadline.since(now) + SLOW_AFTER <= TIMEOUT)
     }
 }
 

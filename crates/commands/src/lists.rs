@@ -105,6 +105,7 @@ pub(crate) fn push<'a>(
     members: impl Iterator<Item = &'a [u8]>,
 ) -> Result<usize, Failure> {
     let mut list: List = draft.open(key)?;
+    draft.note_push();
     for member in members {
         draft.spend(1 + member.len() / 1024, 0)?;
         list.push(end, member);

@@ -149,6 +149,8 @@ pub struct Environment {
 pub struct Room {
     /// For ordinary commands.
     pub bytes: u64,
+    /// More than that, for steps that push nothing onto a list. Held jobs lend it, for the notes of their workers.
+    pub lent_bytes: u64,
     /// For scripts with the flag `allow-oom`.
     pub overdraft_bytes: u64,
     /// The node's limit, for the error.
@@ -157,5 +159,6 @@ pub struct Room {
 
 impl Room {
     /// No limit.
-    pub const ANY: Self = Self { bytes: u64::MAX, overdraft_bytes: u64::MAX, memory_bytes_max: u64::MAX };
+    pub const ANY: Self =
+        Self { bytes: u64::MAX, lent_bytes: 0, overdraft_bytes: u64::MAX, memory_bytes_max: u64::MAX };
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use jumpgate_core::node::{Destination, Load, Path};
 use jumpgate_gateway::service::{
-    Answer, BoxFuture, Core, DatabaseNodes, Deliveries, FeedSubscription, Health, Leadership, Usage, stopped,
+    Answer, BoxFuture, Core, DatabaseNodes, Deliveries, Faults, FeedSubscription, Health, Leadership, Usage, stopped,
 };
 use jumpgate_types::api::{
     AdminAction, AdminReport, AdminRequest, CensusScope, ClusterCensus, ClusterStatus, Database, Error, FeedCursor,
@@ -77,6 +77,10 @@ impl Core for Engine {
     fn was_paused_around(&self, ago: Duration) -> bool {
         let (now, view) = (self.now(), self.view.load());
         view.clocks.has_just_woken(now) || view.clocks.has_just_woken(now - ago)
+    }
+
+    fn faults(&self) -> Faults {
+        self.view.load().clocks.faults(self.now())
     }
 
     fn status(&self) -> BoxFuture<'_, ClusterStatus> {

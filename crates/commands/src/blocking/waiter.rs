@@ -125,6 +125,12 @@ impl Waiter {
         self.deadline
     }
 
+    /// Whether what it pops is held.
+    #[must_use]
+    pub const fn holds(&self) -> bool {
+        self.holds
+    }
+
     /// Whether a primary has had nothing for it.
     #[must_use]
     pub const fn has_waited(&self) -> bool {

@@ -19,6 +19,7 @@
 //! | `feed` | the change feed between nodes |
 //! | `assembly` | [`Node`], [`Destination`]: the wiring |
 //! | `message`, `message_bytes`, `long_messages` | what nodes tell each other; the encoding of frequent messages; those that take several frames |
+//! | `faults` | when the node last saw a fault, for the jobs that its gateway holds |
 //! | `view`, `load`, `event` | what the control core tells the shards ([`View`]), the shards tell it ([`Load`]), and both tell operators |
 //!
 //! Sockets, threads and clocks are in the crate `jumpgate`, JSON and HTTP in `jumpgate_gateway`.
@@ -26,6 +27,7 @@
 mod assembly;
 mod control_core;
 mod event;
+mod faults;
 mod feed;
 mod health;
 mod load;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
+use jumpgate_commands::blocking::Faults;
 use jumpgate_types::api::{HashSlotMap, Key, Location, PartitionMap, PartitionState, Prospect};
 use jumpgate_types::base::rule::{Rule, forbids};
 use jumpgate_types::base::{
@@ -15,6 +16,7 @@ use jumpgate_types::codec::Envelope;
 
 use super::Shortage;
 use super::event::is_settled;
+use super::faults::FaultWatch;
 use super::health::adaptive_timeouts::STOPPED_AFTER;
 use crate::control::{Roster, Settings};
 use crate::placement::{KeyPlaces, PlacementMap};
@@ -197,12 +199,13 @@ pub struct Clocks {
     awake_at: AtomicU64,
     /// When this process continued after its last pause; 0 without a pause.
     woke_at: AtomicU64,
+    pub(super) faults: FaultWatch,
 }
 
 impl Default for Clocks {
     fn default() -> Self {
         let ahead = std::array::from_fn(|_| AtomicI64::new(UNKNOWN));
-        Self { ahead, awake_at: AtomicU64::new(0), woke_at: AtomicU64::new(0) }
+        Self { ahead, awake_at: AtomicU64::new(0), woke_at: AtomicU64::new(0), faults: FaultWatch::default() }
     }
 }
 
@@ -240,6 +243,12 @@ impl Clocks {
     pub fn has_just_woken(&self, now: Instant) -> bool {
         let woke_at = self.woke_at.load(Ordering::Relaxed);
         self.stands_still(now) || woke_at > 0 && now.since(Instant(woke_at)) < SETTLES_WITHIN
+    }
+
+    /// What this node knows of recent faults.
+    #[must_use]
+    pub fn faults(&self, now: Instant) -> Faults {
+        self.faults.faults(now)
     }
 
     fn stands_still(&self, now: Instant) -> bool {

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 pub use answers::{Answer, Completion, LaterAnswer, stopped};
 pub use deliveries::Deliveries;
+pub use jumpgate_commands::blocking::Faults;
 use jumpgate_types::api::{
     AdminReport, AdminRequest, CensusScope, ClusterCensus, ClusterStatus, Database, Error, FeedCursor, FeedPart,
     HashSlotMap, KeptStatus, Key, LastCopies, Location, PartitionMap, Request, Value,
@@ -60,6 +61,11 @@ pub trait Core: Send + Sync + 'static {
     /// read at that moment may have waited until its client gave up.
     fn was_paused_around(&self, _ago: Duration) -> bool {
         false
+    }
+
+    /// What this node knows of recent faults. Cheap.
+    fn faults(&self) -> Faults {
+        Faults::new(None, Duration::ZERO)
     }
 
     /// The cluster as this node sees it.

@@ -1,17 +1,18 @@
 //! A job queue: a producer, workers with blocking pops, and an account of every job.
 //!
 //! Workers and gateways use the code of [`jumpgate_commands::blocking`]. A reply takes a while to reach its worker, and meanwhile its
-//! node may die or its connection may break.
+//! node may die or its connection may break. The worker notes its job at any node, and drops it and closes if that fails.
 //!
 //! | checked | when |
 //! |---|---|
-//! | every acknowledged job is queued, held or delivered | now and then, at a primary that serves |
+//! | every acknowledged job is queued, held or delivered, also if it was dropped beside a fault or refusal that its node has seen | now and then, at a primary that serves |
 //! | a worker that has waited gets no error | always |
 //! | a job is delivered promptly, and once | at the start, without faults |
 //! | all acknowledged jobs are delivered, and nothing stays held | in the end |
 
 mod account;
 mod actors;
+mod note;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -39,7 +40,11 @@ const DRAINED_WITHIN: Duration = Duration::from_secs(15);
 #[derive(Debug)]
 pub(crate) struct JobQueue {
     lists: [Key; 2],
+    /// The hash in which workers note their jobs.
+    notes: Key,
     phase: Phase,
+    /// The queue has filled the memory. From then on, some notes are larger than what their jobs lend.
+    was_filled: bool,
     producer: Option<Producer>,
     workers: Vec<Option<Worker>>,
     /// The living processes, by their slots.
@@ -55,6 +60,8 @@ enum Phase {
     Calm,
     /// Workers come and go, and connections break.
     Rough,
+    /// Long jobs come, and no worker takes any.
+    Filling,
     /// No more jobs come.
     Draining,
 }
@@ -67,9 +74,12 @@ impl World {
         // A cache may evict any key of the main key space.
         let may_be_main = !self.options.evicts && self.partition_of(&main[0]) == self.partition_of(&main[1]);
         let is_main = rng.below(3) == 0 && may_be_main;
+        let lists = if is_main { main } else { lists_in(KeySpace::Database(Database::new(3).expect("a database"))) };
         self.jobs = Some(Box::new(JobQueue {
-            lists: if is_main { main } else { lists_in(KeySpace::Database(Database::new(3).expect("a database"))) },
+            notes: Key::in_space(lists[0].space(), b"{r}notes").expect("a key"),
+            lists,
             phase: Phase::Calm,
+            was_filled: false,
             producer: None,
             workers: (0..WORKERS).map(|_| None).collect(),
             gateways: BTreeMap::new(),
@@ -89,7 +99,10 @@ impl World {
         jobs.ticks += 1;
         let mut checked = jobs.step(self);
         if jobs.phase == Phase::Calm {
-            checked = checked.and_then(|()| jobs.account.check_calm(self.now - PROMPTLY));
+            // A disturbed start casts doubt on the first jobs.
+            let faults = |slot| self.node(slot).and_then(|node| node.view().clocks.faults(self.clock(slot)).last_ago);
+            let was_fault = self.running().into_iter().any(|slot| faults(slot).is_some());
+            checked = checked.and_then(|()| jobs.account.check_calm(self.now - PROMPTLY, was_fault));
         }
         if jobs.ticks.is_multiple_of(TICKS_PER_AUDIT) {
             checked = checked.and_then(|()| self.audit(&jobs).map(drop));
@@ -101,12 +114,20 @@ impl World {
         self.push(self.now + TICK, Event::Jobs);
     }
 
+    /// Pushes jobs for `time` while the workers rest. With little memory, the nodes are full then.
+    pub fn fill_job_queue(&mut self, time: Duration) {
+        self.jobs.iter_mut().for_each(|jobs| (jobs.phase, jobs.was_filled) = (Phase::Filling, true));
+        self.run(time);
+    }
+
     /// Stops the producer, and checks that the workers get all jobs. The cluster must be whole.
     pub fn drain_job_queue(&mut self) {
         self.jobs.iter_mut().for_each(|jobs| jobs.phase = Phase::Draining);
         let is_drained = |world: &Self| {
             let jobs = world.jobs.as_deref().filter(|jobs| world.expects_jobs(jobs));
-            jobs.is_none_or(|jobs| jobs.producer.is_none() && world.audit(jobs) == Ok(Some(0)))
+            jobs.is_none_or(|jobs| {
+                jobs.producer.is_none() && !jobs.account.is_any_in_hand() && world.audit(jobs) == Ok(Some(0))
+            })
         };
         let is_drained = self.run_until(DRAINED_WITHIN, is_drained);
         let Some(jobs) = self.jobs.take() else { return };

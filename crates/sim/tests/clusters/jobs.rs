@@ -1,10 +1,15 @@
 //! A job queue under faults: no acknowledged job is missing, and each rule for that is needed.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_sim::{Outcome, Scenario, World, WorldOptions, is_whole};
+use jumpgate_types::api::{Idempotency, Operation, Request, Response};
 use jumpgate_types::base::rule::{Rule, with_broken};
 use jumpgate_types::base::{Rng, Slot};
+use jumpgate_types::redis::{
+    Access, Attempt, BlockedClient, Blocking, Call, Protocol, Reply, Run, Step, Ticket, TicketId, Words,
+};
 
 use crate::support::{PATIENCE, formed};
 
@@ -46,6 +51,72 @@ fn each_rule_of_job_queues_is_needed() {
         let seed = seed.unwrap_or_else(|| panic!("{rule:?} is broken, and all goes well"));
         assert_eq!(kill_each_node(seed), "", "seed {seed}");
     }
+}
+
+/// Lets the queue fill the nodes, and drains it. Returns the complaints.
+fn fill_and_drain(seed: u64) -> String {
+    let mut world = World::new(WorldOptions { memory_bytes: Some(256 << 10), ..WorldOptions::default() }, seed);
+    assert!(world.run_until(PATIENCE, is_whole));
+    world.add_job_queue(Rng::new(seed));
+    world.fill_job_queue(Duration::from_secs(6));
+    world.drain_job_queue();
+    world.complaints().join("; ")
+}
+
+#[test]
+fn each_rule_of_noted_jobs_is_needed() {
+    let (lost, stuck) = ("neither queued", "still queued or held");
+    let [kill, fill]: [fn(u64) -> String; 2] = [kill_each_node, fill_and_drain];
+    let cases = [(kill, lost), (kill, lost), (fill, lost), (fill, stuck)];
+    for (rule, (run, words)) in Rule::OF_NOTED_JOBS.into_iter().zip(cases) {
+        let seed = (0..2 * SEEDS).find(|seed| with_broken(rule, || run(*seed)).contains(words));
+        let seed = seed.unwrap_or_else(|| panic!("{rule:?} is broken, and all goes well"));
+        assert_eq!(run(seed), "", "{rule:?}, seed {seed}");
+    }
+}
+
+#[test]
+fn a_queue_that_has_filled_the_nodes_drains() {
+    for seed in 0..4 {
+        assert_eq!(fill_and_drain(seed), "", "seed {seed}");
+    }
+}
+
+#[test]
+fn without_a_fault_no_job_comes_twice_however_its_worker_closes() {
+    let mut world = formed(3, 1);
+    world.add_job_queue(Rng::new(1));
+    world.run(Duration::from_secs(12));
+    world.drain_job_queue();
+    assert!(!world.is_broken() && world.counts["job delivered"] > 300, "{:?}", world.complaints());
+    assert_eq!((world.counts["job delivered again"], world.counts["job dropped"]), (0, 0));
+}
+
+#[test]
+fn a_lapse_of_the_lease_does_not_restart_the_time_of_a_hold() {
+    let (mut world, slot) = (formed(1, 1), Slot(0));
+    let call = |line: &str| Call::from(line.split(' ').map(str::as_bytes).collect::<Words>());
+    let ask = |world: &mut World, number, step| {
+        let key = "q".parse().expect("a key");
+        let run = Run { key, steps: vec![step], access: Access::ALL, protocol: Protocol::Resp2, settled: 0 };
+        let request = Request::new(Operation::Run(Attempt::First, Arc::new(run)), 1500);
+        match world.ask(slot, Request { once: Some(Idempotency::of_gateway(1, number)), ..request }) {
+            Some(Ok(Response::Run(run))) => run.replies[0].clone(),
+            other => panic!("{other:?}"),
+        }
+    };
+    assert_eq!(ask(&mut world, 0, Step::Call(call("RPUSH q job"))), Reply::Number(1));
+    let ticket = Ticket { since: Ticket::NEW, id: TicketId { gateway: 1, number: 1 } };
+    let client = BlockedClient { call: call("BRPOP q 0"), ticket, node: world.node(slot).expect("it runs").view().me };
+    ask(&mut world, 1, Step::Blocking(Box::new(Blocking::Try { client, number: 0, holds: true })));
+    let lengths: Vec<_> = (2..6)
+        .map(|number| {
+            world.pause(slot, Duration::from_millis(500));
+            world.run(Duration::from_millis(3500));
+            ask(&mut world, number, Step::Call(call("LLEN q")))
+        })
+        .collect();
+    assert_eq!(lengths, [0, 0, 0, 1].map(Reply::Number));
 }
 
 #[test]

@@ -132,6 +132,14 @@ rules! {
     UndeliveredJobsGoBack,
     /// The jobs that a dead node was to deliver stay held for ever.
     AbandonedHoldsGoBack,
+    /// Time confirms a job although a node has failed beside its pop, and with it perhaps the worker's note.
+    FaultsCastDoubt,
+    /// Time confirms a job although its worker's note may have been refused.
+    RefusalsCastDoubt,
+    /// A close confirms a job at once, before the node can know why its worker has closed.
+    ClosesConfirmNothing,
+    /// A full node refuses the notes of workers, so its queue never drains.
+    HoldsLendRoom,
     /// A lost wake-up: a push between "nothing yet" and the wait wakes nobody.
     WaitsLookAtTheirKeys,
     /// A late attempt is executed although its reply was forgotten.
@@ -605,6 +613,10 @@ mod switch {
         /// `crates/sim/tests/clusters/jobs.rs` notices these. They need a job queue.
         pub const OF_JOBS: [Self; 3] =
             [Self::UndeliveredJobsGoBack, Self::AbandonedHoldsGoBack, Self::WaitsLookAtTheirKeys];
+
+        /// The same test notices these. They need workers that note their jobs.
+        pub const OF_NOTED_JOBS: [Self; 4] =
+            [Self::FaultsCastDoubt, Self::ClosesConfirmNothing, Self::RefusalsCastDoubt, Self::HoldsLendRoom];
 
         /// More rules of anti-entropy, which `crates/core/src/replica/tests/verify.rs` breaks. Each needs damage at a
         /// particular moment.

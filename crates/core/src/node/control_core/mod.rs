@@ -553,6 +553,9 @@ impl ControlCore {
         self.tell_view(now);
         let until = self.member().map_or(Instant::ZERO, Member::lease_until);
         if std::mem::replace(&mut self.lease_told, until) != until {
+            if let Some(member) = self.member() {
+                self.view.clocks.faults.note_lease(now, until, &member.raft().timing());
+            }
             self.outputs.push_back(ControlOutput::Lease(until));
         }
         // Raft and the state check their own invariants whenever they change.
@@ -627,7 +630,9 @@ impl ControlCore {
         let has_news = std::mem::take(&mut self.has_news_of_memory);
         let has_changed = has_changed || has_news && self.shortage() != self.view.shortage;
         if is_new_phase || has_changed {
-            self.view = Arc::new(self.make_view(now));
+            let view = Arc::new(self.make_view(now));
+            view.clocks.faults.note_view(now, &self.view, &view);
+            self.view = view;
             // Rename the files before anything that follows from this view is acknowledged.
             self.update_file_state();
             self.outputs.push_back(ControlOutput::View(Arc::clone(&self.view)));

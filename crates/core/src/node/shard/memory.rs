@@ -74,11 +74,22 @@ impl ShardCore {
     pub(super) fn room(&self, index: usize, is_full: bool) -> Room {
         let (memory_bytes_max, evicts) = (self.options.memory_bytes_max, self.options.when_full == WhenFull::Evict);
         if evicts && !is_full {
-            return Room { bytes: memory_bytes_max, overdraft_bytes: memory_bytes_max, memory_bytes_max };
+            return Room {
+                bytes: memory_bytes_max,
+                lent_bytes: 0,
+                overdraft_bytes: memory_bytes_max,
+                memory_bytes_max,
+            };
         }
         let free = |percent| self.memory_bytes_max(percent).saturating_sub(self.node_bytes());
         let bytes = if self.too_full_for(index, 0, 100).is_empty() { free(100) } else { 0 };
-        Room { bytes, overdraft_bytes: free(FITS_PERCENT), memory_bytes_max }
+        let overdraft_bytes = free(FITS_PERCENT);
+        Room {
+            bytes,
+            lent_bytes: self.lent_bytes(index).min(overdraft_bytes - bytes),
+            overdraft_bytes,
+            memory_bytes_max,
+        }
     }
 
     /// Whether a finished draft that adds `bytes` may be ordered. It was made with the [room](Self::room) of its start.

@@ -471,6 +471,7 @@ impl ShardCore {
                 _ => self.wait(work),
             };
         }
+        self.note_loans(index, &outcome);
         self.note_for_waiters(now, partition, run, &outcome);
         self.runs.hold_work += outcome.changes.len();
         let (request, unix_micros) = (self.begin_writing(now, &work), self.unix_micros(now));

@@ -289,6 +289,9 @@ impl Client {
         let is_sent = loop {
             let has_more = self.poll_messages(context, is_between_answers)?
                 || is_between_answers && self.monitor.is_some() && self.write_monitored()?;
+            if let Some(receipts) = self.receipts.as_mut().filter(|_| self.outgoing.len() > 0) {
+                receipts.before_sending(&self.socket);
+            }
             let is_sent = self.outgoing.poll_send(&mut self.socket, context)?.is_ready();
             if !(has_more && is_sent) {
                 break is_sent;
@@ -300,7 +303,7 @@ impl Client {
             }
         };
         if let Some(receipts) = &mut self.receipts {
-            receipts.poll(&self.socket, is_sent, context);
+            receipts.poll(&self.socket, is_sent, context)?;
         }
         let shared = &self.shared;
         let bytes_max = if self.session.is_authenticated() { shared.options.bodies_bytes_max } else { 0 };
@@ -689,6 +692,7 @@ impl Client {
     fn write_item(&mut self, reply: &Reply) {
         if let Reply::Error(failure) = reply {
             self.shared.options.traffic.redis.on_error(failure);
+            self.executor.note_error(failure.code);
         }
         if self.session.replies == ReplyMode::On || matches!(reply, Reply::Push(_)) {
             self.outgoing.output.write(self.session.protocol, reply);

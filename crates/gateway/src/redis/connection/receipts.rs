@@ -1,110 +1,192 @@
-//! Replies with held jobs, until the client's TCP stack has acknowledged them. If it never does, the jobs go back.
+//! Replies with held jobs, until the client's TCP stack has acknowledged them. If it never does, the jobs go back, and the
+//! connection ends. [`Unconfirmed`] decides about the jobs that it has acknowledged.
 
+use std::collections::VecDeque;
+use std::io;
 use std::pin::Pin;
 use std::task::Context;
 use std::time::Duration;
 
+use jumpgate_commands::blocking::Unconfirmed;
+use jumpgate_types::base::Instant;
 use jumpgate_types::redis::Settlement;
-use tokio::time::{Instant, Sleep, sleep};
+use socket2::{SockRef, TcpKeepalive};
+use tokio::time::{Sleep, sleep};
 
-use super::tcp_state::TcpState;
+use super::tcp_state::{TcpState, stream_of, unacknowledged};
 use crate::redis::execution::Settlements;
+use crate::shared::clock::now;
 use crate::shared::tls::Socket;
 
 /// No event tells of an acknowledgement, so the socket is asked: first after this time, and then less and less often.
 const ASKED_AFTER_MIN: Duration = Duration::from_millis(2);
 const ASKED_AFTER_MAX: Duration = Duration::from_millis(250);
-/// Some workers note a job in the store before they begin it, and forget it if that fails. So an acknowledged job is confirmed
-/// only with the connection's next one, or after this time. A failure until then puts it back.
-const CONFIRMED_AFTER: Duration = Duration::from_millis(250);
+/// A delivery has failed if nothing more is acknowledged for so long. The primary would put the job back after 10 s, and by
+/// then the connection must have ended, or it could get the job again.
+const STALLED_FOR_MAX: Duration = Duration::from_secs(8);
+/// A worker's connection is probed after this silence, and then every second. So when a delivery fails, all workers that have
+/// vanished with that one are known to be [silent](TcpState::is_silent), and their times don't add up.
+const PROBED_AFTER: Duration = Duration::from_secs(5);
+/// The most that Linux allows. A silent connection does no harm until there is a job for it.
+const PROBES_MAX: u32 = 127;
 /// How long a connection that ends waits for the last acknowledgement.
 const LAST_AWAITED_FOR: Duration = Duration::from_millis(500);
 
-/// The open receipts of one connection, in the order of their replies.
+/// The held jobs of one connection.
 pub(super) struct Receipts {
     settlements: Settlements,
-    /// Acknowledged, and not yet confirmed.
-    received: Vec<Settlement>,
-    open: Vec<Settlement>,
+    /// Those that aren't acknowledged, in the order of their replies.
+    open: VecDeque<Receipt>,
     /// The replies of so many are among the outgoing answers or beyond, and those of `sent` in the socket.
     written: usize,
     sent: usize,
-    /// So many are delivered when so many bytes are acknowledged. A long pipeline may never have all acknowledged.
-    mark: Option<(usize, u64)>,
+    /// The acknowledged and the unacknowledged bytes, and since when there have been so many.
+    progress: ((Option<u64>, u64), Instant),
+    unconfirmed: Unconfirmed,
     timer: Pin<Box<Sleep>>,
+    /// When the timer ends; [`Instant::FAR`] if it has.
+    timer_at: Instant,
+    /// When the socket is asked next, and the pause before that.
+    ask_at: Instant,
     pause: Duration,
 }
 
+struct Receipt {
+    settlement: Settlement,
+    popped_at: Instant,
+    /// It is delivered when so many bytes are acknowledged. Those of later replies may never be.
+    mark: Option<u64>,
+}
+
 impl Receipts {
-    pub(super) fn new(settlements: Settlements) -> Self {
-        let (timer, pause) = (Box::pin(sleep(Duration::ZERO)), ASKED_AFTER_MIN);
-        Self { settlements, received: Vec::new(), open: Vec::new(), written: 0, sent: 0, mark: None, timer, pause }
+    /// For a connection that begins to wait for jobs.
+    pub(super) fn new(socket: &Socket, settlements: Settlements) -> Self {
+        let probes =
+            TcpKeepalive::new().with_time(PROBED_AFTER).with_interval(Duration::from_secs(1)).with_retries(PROBES_MAX);
+        if let Err(error) = SockRef::from(stream_of(socket)).set_tcp_keepalive(&probes) {
+            tracing::debug!(%error, "a worker's connection can't be probed");
+        }
+        Self {
+            settlements,
+            open: VecDeque::new(),
+            written: 0,
+            sent: 0,
+            progress: ((None, 0), Instant::ZERO),
+            unconfirmed: Unconfirmed::default(),
+            timer: Box::pin(sleep(Duration::ZERO)),
+            timer_at: Instant::FAR,
+            ask_at: Instant::FAR,
+            pause: ASKED_AFTER_MIN,
+        }
+    }
+
+    /// The client goes on with another blocking command, which confirms the jobs that it has got.
+    pub(super) fn on_blocking_command(&mut self, socket: &Socket) {
+        if self.sent > 0 {
+            self.check(socket);
+        }
+        self.unconfirmed.on_blocking_command().for_each(|settlement| self.settlements.send(settlement));
     }
 
     /// Adds the hold of a reply that is written next. One without a reply ends at once.
-    pub(super) fn expect(&mut self, socket: &Socket, settlement: Settlement) {
-        // The client has sent another command, so it has most likely acknowledged the earlier replies.
-        self.check(socket);
-        self.confirm();
-        if settlement.delivered.is_some() { self.open.push(settlement) } else { self.settlements.send(settlement) }
+    pub(super) fn expect(&mut self, settlement: Settlement) {
+        if settlement.delivered.is_none() {
+            return self.settlements.send(settlement);
+        }
+        let popped_at = now();
+        if self.open.is_empty() {
+            self.progress.1 = popped_at;
+        }
+        self.open.push_back(Receipt { settlement, popped_at, mark: None });
+        (self.ask_at, self.pause) = (popped_at + ASKED_AFTER_MIN, ASKED_AFTER_MIN);
     }
 
     /// The replies of all holds are among the outgoing answers.
-    pub(super) const fn on_written(&mut self) {
+    pub(super) fn on_written(&mut self) {
         self.written = self.open.len();
     }
 
-    /// Asks the socket when that is due. If `is_sent`, it has taken all outgoing answers.
-    pub(super) fn poll(&mut self, socket: &Socket, is_sent: bool, context: &mut Context<'_>) {
-        if is_sent && self.sent < self.written {
-            (self.sent, self.pause) = (self.written, ASKED_AFTER_MIN);
-            self.timer.as_mut().reset(Instant::now() + self.pause);
-        }
-        while (self.sent > 0 || !self.received.is_empty()) && self.timer.as_mut().poll(context).is_ready() {
-            self.confirm();
+    /// Notes where the last reply ends in the socket, before further answers follow it.
+    pub(super) fn before_sending(&mut self, socket: &Socket) {
+        if self.sent.checked_sub(1).is_some_and(|last| self.open[last].mark.is_none()) {
             self.check(socket);
-            self.pause = if self.sent > 0 { (self.pause * 2).min(ASKED_AFTER_MAX) } else { CONFIRMED_AFTER };
-            self.timer.as_mut().reset(Instant::now() + self.pause);
         }
     }
 
-    /// Waits a moment for the last acknowledgement.
+    /// Asks the socket, and settles jobs, when that is due. If `is_sent`, the socket has taken all outgoing answers.
+    ///
+    /// # Errors
+    /// If a delivery has failed.
+    pub(super) fn poll(&mut self, socket: &Socket, is_sent: bool, context: &mut Context<'_>) -> io::Result<()> {
+        if is_sent {
+            self.sent = self.written;
+        }
+        loop {
+            let due_at = self.unconfirmed.due_at().min(if self.open.is_empty() { Instant::FAR } else { self.ask_at });
+            if due_at == Instant::FAR {
+                return Ok(());
+            } else if due_at != self.timer_at {
+                self.timer_at = due_at;
+                self.timer.as_mut().reset(tokio::time::Instant::now() + due_at.since(now()));
+            }
+            if self.timer.as_mut().poll(context).is_pending() {
+                return Ok(());
+            }
+            self.timer_at = Instant::FAR;
+            self.on_timeout(socket)?;
+        }
+    }
+
+    fn on_timeout(&mut self, socket: &Socket) -> io::Result<()> {
+        if !self.open.is_empty() {
+            self.check(socket);
+            self.pause = (self.pause * 2).min(ASKED_AFTER_MAX);
+            self.ask_at = now() + self.pause;
+        }
+        self.settlements.judge(&mut self.unconfirmed);
+        if self.open.is_empty() || now().since(self.progress.1) < STALLED_FOR_MAX {
+            return Ok(());
+        }
+        // A reset drops the reply, which could otherwise still arrive after its job has gone to another worker.
+        SockRef::from(stream_of(socket)).set_linger(Some(Duration::ZERO))?;
+        Err(io::Error::new(io::ErrorKind::TimedOut, "the client doesn't acknowledge the reply with its job"))
+    }
+
+    /// Waits a moment for the last acknowledgement. Acknowledged jobs wait for their fate without the connection.
     pub(super) async fn finish(mut self, socket: &Socket) {
-        let ends = Instant::now() + LAST_AWAITED_FOR;
-        while self.check(socket) && Instant::now() < ends {
+        let ends = now() + LAST_AWAITED_FOR;
+        while self.sent > 0 && self.check(socket) && now() < ends {
             sleep(ASKED_AFTER_MIN).await;
         }
-        // The client may still need this node for its job. Celery closes all its connections when one ends, and drops a job that
-        // has just come. So even a client that has closed this one may not have kept the job.
-        if !self.settlements.is_stopping() {
-            self.confirm();
-        }
         let settlements = self.settlements.clone();
+        settlements.judge_after_close(std::mem::take(&mut self.unconfirmed));
         drop(self);
         settlements.drain().await;
     }
 
-    fn confirm(&mut self) {
-        self.received.drain(..).for_each(|settlement| self.settlements.send(settlement));
-    }
-
-    /// Notes the sent replies that are acknowledged. Returns whether others still may be.
+    /// Notes the replies that are acknowledged. Returns whether others still may be.
     fn check(&mut self, socket: &Socket) -> bool {
-        let Some(state) = (self.sent > 0).then(|| TcpState::of(socket)) else { return false };
-        let reached = self.mark.take_if(|(_, bytes)| state.acknowledged >= *bytes).map_or(0, |(count, _)| count);
-        let count = if state.acknowledged == state.written_max { self.sent } else { reached };
-        self.received.extend(self.open.drain(..count));
+        // In this order, an acknowledgement between both questions makes a mark too high, which loses no job.
+        let (under_way, now) = (unacknowledged(socket), now());
+        let state = (under_way > 0 || self.sent < self.open.len()).then(|| TcpState::of(socket));
+        let acknowledged = state.and_then(|state| state.acknowledged);
+        if self.progress.0 != (acknowledged, under_way) {
+            self.progress = ((acknowledged, under_way), now);
+        }
+        for receipt in self.open.range_mut(..self.sent).filter(|receipt| receipt.mark.is_none()) {
+            receipt.mark = acknowledged.map(|bytes| bytes + under_way);
+        }
+        let is_delivered = |it: &&Receipt| under_way == 0 || it.mark.is_some_and(|mark| Some(mark) <= acknowledged);
+        let count = self.open.range(..self.sent).take_while(is_delivered).count();
+        self.open.drain(..count).for_each(|it| self.unconfirmed.push(now, it.popped_at, it.settlement));
         (self.written, self.sent) = (self.written - count, self.sent - count);
-        self.mark = self.mark.or(Some((self.sent, state.written_max))).filter(|_| self.sent > 0);
-        self.sent > 0 && !state.is_broken
+        self.sent > 0 && state.is_some_and(|state| !state.is_broken)
     }
 }
 
 impl Drop for Receipts {
     fn drop(&mut self) {
-        self.received
-            .drain(..)
-            .chain(self.open.drain(..))
-            .for_each(|open| self.settlements.send(Settlement { delivered: None, ..open }));
+        let open = self.open.drain(..).map(|open| Settlement { delivered: None, ..open.settlement });
+        self.unconfirmed.put_back().chain(open).for_each(|settlement| self.settlements.send(settlement));
     }
 }

@@ -1,58 +1,117 @@
-//! What the kernel knows of a client's connection, from Linux's `TCP_INFO`.
+//! What the kernel knows of a client's connection, from Linux's `TCP_INFO` and `SIOCOUTQ`.
 
-use nix::sys::socket::getsockopt;
+#![allow(unsafe_code, reason = "no safe wrapper takes a TCP_INFO that is shorter than expected")]
+
+use std::os::fd::AsRawFd as _;
+use std::sync::Once;
+
+use nix::libc;
+use tokio::net::TcpStream;
 use tokio_util::either::Either;
 
-use self::option::TcpInfo;
 use crate::shared::tls::Socket;
 
-/// The places of fields in `struct tcp_info`, in words. Its first byte is the state.
-const SEGMENT_BYTES: usize = 4;
-const UNACKED: usize = 6;
-const BYTES_ACKED: usize = 30;
-const NOT_SENT: usize = 36;
+/// The places of fields in `struct tcp_info`, in bytes. Every kernel since 4.1 has them all.
+const STATE: usize = 0;
+const PROBES: usize = 3;
+const BYTES_ACKED: usize = 120;
+const INFO_BYTES: usize = BYTES_ACKED + size_of::<u64>();
 const ESTABLISHED: u8 = 1;
 const CLOSE: u8 = 7;
 
-mod option {
-    use nix::{getsockopt_impl, libc, sockopt_impl};
-
-    sockopt_impl!(TcpInfo, GetOnly, libc::IPPROTO_TCP, libc::TCP_INFO, Words);
-
-    /// The beginning of `struct tcp_info`, which every kernel since 4.6 has.
-    type Words = [u32; super::NOT_SENT + 1];
-}
-
 /// The state of a connection.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TcpState {
     /// The client hasn't closed its side, even behind bytes that weren't read yet.
     pub(super) is_open: bool,
     /// It was reset, or has timed out.
     pub(super) is_broken: bool,
-    /// The bytes that the client's side has acknowledged.
-    pub(super) acknowledged: u64,
-    /// At least as many as were written, and equal to `acknowledged` if those are all.
-    pub(super) written_max: u64,
+    /// The client's side has left a keep-alive probe unanswered until the next one.
+    pub(super) is_silent: bool,
+    /// The bytes that the client's side has acknowledged; `None` where the kernel doesn't tell.
+    pub(super) acknowledged: Option<u64>,
 }
 
 impl TcpState {
     pub(super) fn of(socket: &Socket) -> Self {
-        let stream = match socket {
-            Either::Left(stream) => stream,
-            Either::Right(secured) => secured.get_ref().0,
+        let (stream, mut info, mut length) = (stream_of(socket), [0_u8; INFO_BYTES], INFO_BYTES as libc::socklen_t);
+        // SAFETY: the descriptor is open, and the kernel writes at most `length` bytes to `info`.
+        let result = unsafe {
+            libc::getsockopt(
+                stream.as_raw_fd(),
+                libc::IPPROTO_TCP,
+                libc::TCP_INFO,
+                info.as_mut_ptr().cast(),
+                &mut length,
+            )
         };
-        let Ok(info) = getsockopt(stream, TcpInfo) else {
-            // Where the kernel doesn't tell, a reply counts as delivered if no reset follows it.
-            let is_broken = stream.peer_addr().is_err();
-            return Self { is_open: !is_broken, is_broken, acknowledged: 0, written_max: is_broken.into() };
-        };
-        let [state, ..] = info[0].to_ne_bytes();
-        let (first, second) = (u64::from(info[BYTES_ACKED]), u64::from(info[BYTES_ACKED + 1]));
-        let acknowledged = if cfg!(target_endian = "little") { second << 32 | first } else { first << 32 | second };
-        let under_way = u64::from(info[UNACKED]) * u64::from(info[SEGMENT_BYTES]) + u64::from(info[NOT_SENT]);
-        // A reset empties the queue without any acknowledgement.
-        let written_max = if state == CLOSE { u64::MAX } else { acknowledged + under_way };
-        Self { is_open: state == ESTABLISHED, is_broken: state == CLOSE, acknowledged, written_max }
+        let told = if result == 0 { &info[..INFO_BYTES.min(length as usize)] } else { &[] };
+        let state = Self::parse(told, || stream.peer_addr().is_err());
+        if state.acknowledged.is_none() {
+            warn_of_ignorance();
+        }
+        state
+    }
+
+    /// Emulators and sandboxes tell only the beginning of `info`, or nothing.
+    fn parse(info: &[u8], has_no_peer: impl FnOnce() -> bool) -> Self {
+        let state = info.get(STATE).copied().filter(|state| *state != 0);
+        let state = state.unwrap_or_else(|| if has_no_peer() { CLOSE } else { ESTABLISHED });
+        let acknowledged = info.get(BYTES_ACKED..).and_then(|bytes| bytes.first_chunk()).copied();
+        Self {
+            is_open: state == ESTABLISHED,
+            is_broken: state == CLOSE,
+            is_silent: info.get(PROBES).is_some_and(|probes| *probes >= 2),
+            acknowledged: acknowledged.map(u64::from_ne_bytes),
+        }
+    }
+}
+
+/// The bytes that were written to `socket` and aren't acknowledged, also after a reset. Where the kernel doesn't tell, all
+/// count as acknowledged unless the connection is broken.
+pub(super) fn unacknowledged(socket: &Socket) -> u64 {
+    let (stream, mut bytes): (_, libc::c_int) = (stream_of(socket), 0);
+    // SAFETY: the descriptor is open, and this request writes one `int`.
+    if unsafe { libc::ioctl(stream.as_raw_fd(), libc::TIOCOUTQ, &mut bytes) } == 0 {
+        return bytes.unsigned_abs().into();
+    }
+    warn_of_ignorance();
+    stream.peer_addr().is_err().into()
+}
+
+pub(super) fn stream_of(socket: &Socket) -> &TcpStream {
+    match socket {
+        Either::Left(stream) => stream,
+        Either::Right(secured) => secured.get_ref().0,
+    }
+}
+
+fn warn_of_ignorance() {
+    static ONCE: Once = Once::new();
+    ONCE.call_once(|| {
+        tracing::warn!(
+            "this system doesn't tell what a client has acknowledged, as under emulators and sandboxes: if a connection breaks, \
+             the job that BLPOP, BRPOP or BLMPOP has popped for it may be lost, or delivered twice"
+        );
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_short_tcp_info_tells_what_it_has() {
+        let mut info = [0; INFO_BYTES];
+        (info[STATE], info[PROBES]) = (ESTABLISHED, 2);
+        info[BYTES_ACKED..].copy_from_slice(&77_u64.to_ne_bytes());
+        let whole = TcpState { is_open: true, is_broken: false, is_silent: true, acknowledged: Some(77) };
+        assert_eq!(TcpState::parse(&info, || true), whole);
+        for length in PROBES + 1..INFO_BYTES {
+            assert_eq!(TcpState::parse(&info[..length], || true), TcpState { acknowledged: None, ..whole });
+        }
+        let broken = TcpState { is_open: false, is_broken: true, is_silent: false, acknowledged: None };
+        assert_eq!(TcpState::parse(&[], || true), broken);
+        assert_eq!(TcpState::parse(&[], || false), TcpState { is_open: true, is_broken: false, ..broken });
     }
 }

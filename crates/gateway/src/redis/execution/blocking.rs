@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use jumpgate_commands::blocking::{Action, Gateway, Settler, Waiter};
+use jumpgate_commands::blocking::{Action, Gateway, Waiter};
 use jumpgate_commands::command::{DataCommand, check_slots};
 use jumpgate_commands::lane::Client;
 use jumpgate_commands::number;
@@ -15,15 +15,12 @@ use jumpgate_types::redis::{ErrorCode, Failure, Reply, Settlement, TicketId};
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::executor::{Executor, ServerState};
 use crate::shared::clock::now;
 use crate::shared::waiting_clients::Counted;
 use crate::shared::{GRACE, Shared, wait};
-
-/// How long a node that stops goes on settling holds.
-const SETTLES_AT_STOP_FOR: Duration = Duration::from_secs(1);
 
 /// The blocking commands of a node.
 pub(super) struct BlockedClients {
@@ -33,14 +30,12 @@ pub(super) struct BlockedClients {
     waiting: Mutex<FxHashMap<u64, oneshot::Sender<Reply>>>,
     /// The keys that they wait for, and how often each is named: by all commands, and by `XREADGROUP`.
     keys: Mutex<[HashMap<Key, usize>; 2]>,
-    /// By their routes. Each has a task.
-    settlers: Mutex<FxHashMap<Key, Settler>>,
 }
 
 impl BlockedClients {
     pub(super) fn new(gateway: u64) -> Self {
-        let (tickets, waiting, keys, settlers) = Default::default();
-        Self { gateway, tickets, waiting, keys, settlers }
+        let (tickets, waiting, keys) = Default::default();
+        Self { gateway, tickets, waiting, keys }
     }
 
     /// The number of clients that wait.
@@ -54,7 +49,7 @@ impl BlockedClients {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -81,70 +76,6 @@ impl Drop for Registration {
                 }
             }
         }
-    }
-}
-
-/// Ends the holds of one node.
-#[derive(Clone)]
-pub(crate) struct Settlements {
-    shared: Arc<Shared>,
-    server: Arc<ServerState>,
-}
-
-impl Settlements {
-    /// Sends `settlement` in the background.
-    pub(crate) fn send(&self, settlement: Settlement) {
-        let Some(route) = Key::route_of_hold(settlement.hold.as_bytes()) else { return };
-        let mut settlers = lock(&self.server.blocked.settlers);
-        let settler = settlers.entry(route.clone()).or_insert_with(|| {
-            // A connection may be dropped with its runtime. The primary puts its jobs back then.
-            if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-                runtime.spawn(self.clone().drive(route.clone()));
-            }
-            Settler::new(route)
-        });
-        settler.push(settlement);
-    }
-
-    pub(crate) fn is_stopping(&self) -> bool {
-        self.shared.shutdown.is_cancelled()
-    }
-
-    /// If the node stops, waits a moment until all are sent.
-    pub(crate) async fn drain(&self) {
-        let ends = Instant::now() + SETTLES_AT_STOP_FOR;
-        while self.shared.shutdown.is_cancelled()
-            && Instant::now() < ends
-            && !lock(&self.server.blocked.settlers).is_empty()
-        {
-            sleep(Duration::from_millis(5)).await;
-        }
-    }
-
-    async fn drive(self, route: Key) {
-        let (numbering, mut ends) = (&mut &self.server.runs, None);
-        while let Some(request) = self.next_request(&route, ends) {
-            let answer = submit(&self.shared, request).await;
-            let pause =
-                lock(&self.server.blocked.settlers).get_mut(&route).map(|it| it.on_answer(now(), answer, numbering));
-            if let Some(pause) = pause.filter(|pause| !pause.is_zero()) {
-                sleep(pause).await;
-            }
-            if self.shared.shutdown.is_cancelled() {
-                ends.get_or_insert(Instant::now() + SETTLES_AT_STOP_FOR);
-            }
-        }
-    }
-
-    /// Removes the settler if it is done, or its time `ends`.
-    fn next_request(&self, route: &Key, ends: Option<Instant>) -> Option<Request> {
-        let mut settlers = lock(&self.server.blocked.settlers);
-        let settler = settlers.get_mut(route).filter(|_| ends.is_none_or(|ends| Instant::now() < ends));
-        let request = settler.and_then(|settler| settler.poll_request(now(), &mut &self.server.runs));
-        if request.is_none() {
-            settlers.remove(route);
-        }
-        request
     }
 }
 
@@ -194,10 +125,6 @@ impl Executor {
         let (sender, unblocked) = oneshot::channel();
         lock(&self.server.blocked.waiting).insert(self.client, sender);
         Registration { server: Arc::clone(&self.server), client: self.client, keys, maps, _counted: counted, unblocked }
-    }
-
-    pub(crate) fn settlements(&self, shared: &Arc<Shared>) -> Settlements {
-        Settlements { shared: Arc::clone(shared), server: Arc::clone(&self.server) }
     }
 
     /// `CLIENT UNBLOCK`, with the arguments after these words. It finds only clients of this node.

@@ -19,6 +19,7 @@ use super::cursors::Cursors;
 use super::frozen::IdempotencyKeys;
 use super::long_work::LongWork;
 use super::scripts::Scripts;
+use super::settlements::SharedHolds;
 use super::statistics::Statistics;
 use super::time_slice::Rounds;
 use crate::redis::Port;
@@ -38,6 +39,7 @@ pub(crate) struct ServerState {
     pub(super) runs: SharedRuns,
     hub: Arc<Hub>,
     pub(super) blocked: BlockedClients,
+    pub(super) holds: SharedHolds,
     /// The number of the last client.
     last_client: AtomicU64,
     clients: ClientList,
@@ -60,6 +62,7 @@ impl ServerState {
             runs: SharedRuns(Mutex::new(OpenRuns::new(rand::random()))),
             hub: Arc::default(),
             blocked: BlockedClients::new(rand::random()),
+            holds: SharedHolds::new(),
             last_client: AtomicU64::new(0),
             clients: ClientList::default(),
             slow_log: SlowLog::default(),
@@ -78,7 +81,7 @@ impl ServerState {
 pub(super) struct SharedRuns(Mutex<OpenRuns>);
 
 impl SharedRuns {
-    fn lock(&self) -> MutexGuard<'_, OpenRuns> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, OpenRuns> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

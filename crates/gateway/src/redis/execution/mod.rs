@@ -12,7 +12,8 @@
 //! | `pipeline` | runs them in lanes |
 //! | `frozen` | the way of clusters at levels 1 and 2 |
 //! | `dispatch` | commands outside of groups; answers `PING`, `TIME`, `WAIT` and the like itself |
-//! | `blocking` | the requests of blocking commands, those that end holds, and `CLIENT UNBLOCK` |
+//! | `blocking` | the requests of blocking commands, and `CLIENT UNBLOCK` |
+//! | `settlements` | confirms held jobs, or puts them back |
 //! | `multi` | `WATCH`, and whether and how `EXEC` is atomic |
 //! | `scripts`, `local_draft` | known scripts and `SCRIPT`; steps that the gateway executes itself |
 //! | `listing`, `cursors` | commands on all keys of the main key space, and where their listings continue |
@@ -40,10 +41,11 @@ mod long_work;
 mod multi;
 mod pipeline;
 mod scripts;
+mod settlements;
 mod statistics;
 mod time_slice;
 
-pub(super) use blocking::{Registration, Settlements, submit};
+pub(super) use blocking::{Registration, submit};
 pub(super) use budget::{Charge, Refusal};
 pub(super) use cluster::{disabled, id as node_id, is_cut_off, loading};
 pub(super) use executor::Executor;
@@ -52,6 +54,7 @@ pub(super) use group::{Answered, GROUP_PARTS_MAX, Group};
 pub(super) use info::REDIS_VERSION;
 use jumpgate_types::redis::{ErrorCode, Failure};
 pub(super) use long_work::count_items;
+pub(super) use settlements::Settlements;
 pub(super) use time_slice::TimeSlice;
 
 const NOT_TRIED: &str = "the commands before this one got no answer in time";

@@ -19,6 +19,7 @@ pub(crate) struct Output {
     /// Large values that are still to be sent, each with its position in `bytes`. The first may be partly sent.
     large: VecDeque<(usize, Bytes)>,
     large_bytes: usize,
+    is_next_head_apart: bool,
 }
 
 impl Output {
@@ -65,7 +66,19 @@ impl Output {
 
     /// Begins a list. The caller writes its items.
     pub(crate) fn begin_list(&mut self, count: usize) {
+        let start = self.bytes.len();
         self.head(b'*', count as i64);
+        if std::mem::take(&mut self.is_next_head_apart) && count > 0 {
+            let head = Bytes::copy_from_slice(&self.bytes[start..]);
+            self.bytes.truncate(start);
+            self.large_bytes += head.len();
+            self.large.push_back((start, head));
+        }
+    }
+
+    /// Lets the head of the next list leave in a write of its own, like a large value.
+    pub(crate) const fn send_next_list_head_apart(&mut self) {
+        self.is_next_head_apart = true;
     }
 
     /// Begins a set. The caller writes its items.

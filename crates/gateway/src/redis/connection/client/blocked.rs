@@ -44,6 +44,7 @@ impl Client {
     /// Executes a blocking command, and writes its answer.
     pub(super) async fn block(&mut self, command: DataCommand) -> io::Result<KeepOpen> {
         self.wait(Goal::Room).await?;
+        self.receipts.iter_mut().for_each(|receipts| receipts.on_blocking_command(&self.socket));
         let (spec, begun) = (Some(command.spec), Instant::now());
         let mut waiter = match self.executor.new_waiter(&self.shared, &command).await {
             Ok(waiter) => waiter,
@@ -52,6 +53,9 @@ impl Client {
                 return Ok(KeepOpen::Yes);
             }
         };
+        if waiter.holds() && self.receipts.is_none() {
+            self.receipts = Some(Box::new(Receipts::new(&self.socket, self.executor.settlements(&self.shared))));
+        }
         let reply = self.drive_waiter(&mut waiter, &command).await;
         // The time of waiting is no latency.
         let mut took = begun.elapsed();
@@ -59,9 +63,14 @@ impl Client {
             self.waited += std::mem::take(&mut took);
         }
         self.session.listed.description().is_blocked = false;
-        if let Some(settlement) = self.executor.end_waiter(&self.shared, waiter) {
-            let settlements = || Box::new(Receipts::new(self.executor.settlements(&self.shared)));
-            self.receipts.get_or_insert_with(settlements).expect(&self.socket, settlement);
+        if let Some((settlement, receipts)) = self.executor.end_waiter(&self.shared, waiter).zip(self.receipts.as_mut())
+        {
+            // Linux delays the acknowledgement of one small segment by 40 ms, and a reset meanwhile drops it. Two it acknowledges
+            // as soon as the client has read them.
+            if settlement.delivered.is_some() {
+                self.outgoing.output.send_next_list_head_apart();
+            }
+            receipts.expect(settlement);
         }
         let Some(reply) = reply? else { return Ok(KeepOpen::No) };
         self.write_counted(spec, reply, if command.is_read() { Verb::Get } else { Verb::Put }, took).await?;
@@ -75,7 +84,8 @@ impl Client {
         let mut may_have_left = self.executor.arrival.check(&*shared.core).is_err();
         loop {
             if may_have_left && waiter.can_stop() {
-                if !TcpState::of(&self.socket).is_open || self.session.listed.is_killed() {
+                let state = TcpState::of(&self.socket);
+                if !state.is_open || state.is_silent && waiter.holds() || self.session.listed.is_killed() {
                     return Ok(None);
                 } else if !self.session.is_still_authenticated() {
                     return Ok(Some(no_token().into()));

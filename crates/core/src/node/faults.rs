@@ -1,0 +1,55 @@
+//! When a node last saw a fault. Its gateway doubts the jobs that were popped around that time.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use jumpgate_commands::blocking::Faults;
+use jumpgate_types::base::{Instant, Timing};
+
+use super::View;
+
+/// A longer time without a lease is a fault: the node has stood still, or can't know what has become of the others. Shorter
+/// ones come with every change of the leader, and only delay commands.
+const UNLEASED_FOR_MAX: Duration = Duration::from_millis(250);
+
+/// Written by a node's control core, and read by its gateway. Times are nanoseconds of the node's clock; 0 is never.
+#[derive(Debug, Default)]
+pub(super) struct FaultWatch {
+    fault_at: AtomicU64,
+    /// When the last lease ends, or has ended.
+    leased_until: AtomicU64,
+    /// The longest failover with the present times, in milliseconds.
+    failover_ms: AtomicU64,
+}
+
+impl FaultWatch {
+    /// Notes the view that replaces `before`.
+    pub(super) fn note_view(&self, now: Instant, before: &View, view: &View) {
+        let is_gone = |slot| !view.up.contains(slot) || view.registered(slot) != before.registered(slot);
+        if before.up.iter().any(is_gone) || !view.stopping.is_subset(before.stopping) {
+            self.fault_at.store(now.0, Ordering::SeqCst);
+        }
+    }
+
+    /// Notes a new lease, or its loss.
+    pub(super) fn note_lease(&self, now: Instant, until: Instant, timing: &Timing) {
+        // The fault comes first, so that a reader that sees the new lease sees the end of the lapse, too.
+        if self.is_unleased(now) {
+            self.fault_at.store(now.0, Ordering::SeqCst);
+        }
+        let ended = self.leased_until.load(Ordering::SeqCst).min(now.0);
+        self.leased_until.store(until.0.max(ended), Ordering::SeqCst);
+        self.failover_ms.store((timing.campaigns_within() + timing.down).as_millis() as u64, Ordering::Relaxed);
+    }
+
+    pub(super) fn faults(&self, now: Instant) -> Faults {
+        let fault_at = if self.is_unleased(now) { now.0 } else { self.fault_at.load(Ordering::SeqCst) };
+        let failover = Duration::from_millis(self.failover_ms.load(Ordering::Relaxed));
+        Faults::new((fault_at > 0).then(|| now.since(Instant(fault_at))), failover)
+    }
+
+    fn is_unleased(&self, now: Instant) -> bool {
+        let until = self.leased_until.load(Ordering::SeqCst);
+        until > 0 && now.since(Instant(until)) > UNLEASED_FOR_MAX
+    }
+}
