@@ -43,7 +43,7 @@ impl Level {
                 "there are 16 databases, for the port `redis_standalone`, and keys may be any bytes",
                 "a full cache evicts the least recently used values, whichever node leads them",
             ],
-            Self::FOURTH => &["a full node has room for what a worker notes about the job that it has popped"],
+            Self::FOURTH => &["`import --merge` joins the collections of a backup with those that are present"],
             _ => &[],
         }
     }
