@@ -11,7 +11,7 @@ use warp::reply::Response;
 use crate::http::answers::compress;
 
 /// The routes that every scope has.
-const ROUTES: [&str; 11] = [
+const ROUTES: [&str; 12] = [
     "/kv",
     "/kv/{key}",
     "/members/{key}",
