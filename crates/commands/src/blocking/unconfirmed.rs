@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use jumpgate_types::base::Instant;
-use jumpgate_types::base::rule::{Rule, holds};
+use jumpgate_types::base::rule::{Rule, holds, requires};
 use jumpgate_types::redis::{ErrorCode, Settlement};
 
 /// If a refusal is the only doubt, a connection that stays open for so long confirms. The producers of a full queue are refused
@@ -137,14 +137,13 @@ impl Job {
         let is_refused = refused_at.is_some_and(|at| is_recent(now.since(at))) && holds(Rule::RefusalsCastDoubt);
         if is_closed && (self.has_seen_fault || is_refused) {
             return Some(false);
-        } else if is_closed && !holds(Rule::ClosesConfirmNothing) {
-            return Some(true);
         }
         self.has_seen_slow_write |= has_slow_write && now >= self.acknowledged_at + grace;
         let wait = if self.has_seen_slow_write { grace + SLOW_WRITE_ANSWERED_WITHIN } else { grace };
         let wait = if is_refused { wait.max(CONFIRMED_DESPITE_REFUSAL) } else { wait };
         self.due_at = if self.has_seen_fault { Instant::FAR } else { self.acknowledged_at + wait };
-        (now >= self.due_at).then_some(true)
+        let is_due = now >= self.due_at;
+        (is_due || is_closed && requires(Rule::ClosesConfirmNothing, is_due)).then_some(true)
     }
 }
 
