@@ -96,8 +96,10 @@ fn a_merge_joins_old_jobs_with_new_ones_once() {
     }
     // Eight keys and the ledger, which goes with them.
     assert_eq!(cluster.redis(DATABASE, "DBSIZE"), ":9");
-    cluster.redis(DATABASE, "FLUSHDB");
-    cluster.imports(&["--merge"], &backup, &["imported 9 keys"]);
+    for port in PORTS {
+        cluster.redis(port, "FLUSHDB");
+        cluster.imports(&["--merge"], &backup, &["imported 9 keys"]);
+    }
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::time::Duration;
 use jumpgate_commands::glob::{self, Pattern};
 use jumpgate_commands::keyspace::{self, KeyspaceCommand, SCANNED, Scan};
 use jumpgate_commands::retry;
+use jumpgate_types::api::members::STAGING;
 use jumpgate_types::api::{
     CensusScope, ClusterCensus, ClusterStatus, CollectionKind, Error, Item, Key, KeySpace, Match, Operation, Page,
     Precondition, RESERVED, Request, Response,
@@ -179,9 +180,11 @@ pub(super) fn estimated_keys(status: &ClusterStatus, census: &ClusterCensus) -> 
 
 /// Deletes the listed versions, so newer values stay.
 async fn flush(shared: &Shared, executor: &Executor) -> Result<Reply, Failure> {
-    let (mut after, mut moved_at, mut has_begun) = (None, Moment::now(), false);
+    // A merge's ledger is hidden from listings. If it stayed, the next merge would restore nothing.
+    let mut hidden = (shared.core.level() >= Level::FOURTH).then_some(STAGING.as_bytes());
+    let (mut prefix, mut after, mut moved_at, mut has_begun) = (&b""[..], None, Moment::now(), false);
     loop {
-        let page = page(shared, b"", after.clone(), FLUSHED).await?;
+        let page = page(shared, prefix, after.clone(), FLUSHED).await?;
         match if page.degraded { Err(no_quorum()) } else { executor.arrival.check(&*shared.core) } {
             Ok(()) => has_begun = true,
             Err(error) if has_begun => {
@@ -217,7 +220,8 @@ async fn flush(shared: &Shared, executor: &Executor) -> Result<Reply, Failure> {
             None => after = page.next_after,
         }
         if after.is_none() {
-            return Ok(Reply::OK);
+            let Some(next) = hidden.take() else { return Ok(Reply::OK) };
+            prefix = next;
         }
     }
 }
