@@ -25,6 +25,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use jumpgate_core::node::message::PeerMessage;
 use jumpgate_core::node::{ControlEvent, HostAction, Load, View};
+use jumpgate_gateway::pool::Pool;
 use jumpgate_gateway::service::{Deliveries, FeedSender};
 use jumpgate_gateway::telemetry::metrics::Rejections;
 use jumpgate_types::api::{AdminReport, Error, KeptStatus};
@@ -44,6 +45,9 @@ const FEED_SHARD: ShardId = ShardId(0);
 const CENSUSES_MAX: usize = 64;
 /// A node without a lease for this long isn't ready. Elections and transfers of leadership take less.
 const UNLEASED_FOR_MAX: Duration = Duration::from_secs(2);
+
+/// The pool of an engine that isn't given one.
+const POOL_BYTES: usize = 2 << 30;
 
 /// Receives the core's events for operators.
 pub type EventSink = Arc<dyn Fn(&ControlEvent, &Options) + Send + Sync>;
@@ -91,6 +95,8 @@ pub struct Engine {
     /// Stream messages that reached no core.
     rejections: Rejections,
     turns: Arc<Turns>,
+    /// The memory for what clients cause.
+    pool: Arc<Pool>,
     events: EventSink,
     host: OnceLock<Arc<dyn Host>>,
     /// What the control core last knew about kept data.
@@ -107,12 +113,25 @@ impl Engine {
         control: mpsc::Sender<ControlInput>,
         events: EventSink,
     ) -> Arc<Self> {
+        Self::with_pool(options, clock, transport, control, events, Pool::new(POOL_BYTES))
+    }
+
+    /// Like [`Self::new`], with the `pool` that it shares with the node's gateway.
+    pub(crate) fn with_pool(
+        options: Options,
+        clock: Clock,
+        transport: Arc<dyn StreamTransport>,
+        control: mpsc::Sender<ControlInput>,
+        events: EventSink,
+        pool: Arc<Pool>,
+    ) -> Arc<Self> {
         let options = Arc::new(options);
         let view = Arc::new(View { me: options.me, ..View::default() });
         let locked = |shard| LockedShard::new(ShardId(shard), &options, clock.now());
         let shards = (0..options.shards).map(locked).collect();
         Arc::new_cyclic(|engine| Self {
             turns: Turns::new(engine.clone()),
+            pool,
             shards,
             advertised: options.advertised.iter().map(|url| Arc::from(url.as_str())).collect(),
             view: ArcSwap::new(view),
@@ -173,6 +192,11 @@ impl Engine {
     #[must_use]
     pub fn memory_bytes_max(&self) -> u64 {
         self.options.memory_bytes_max
+    }
+
+    /// The memory for what clients cause.
+    pub(crate) const fn pool(&self) -> &Arc<Pool> {
+        &self.pool
     }
 
     /// The load of all shards. The pulse thread calls this and must not wait, so a busy shard counts with its

@@ -40,6 +40,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use certificates::Source;
 pub(crate) use check::obstacles;
 use jumpgate_core::node::{ControlCore, Ending};
+use jumpgate_gateway::pool::Pool;
 use jumpgate_gateway::service::Core;
 use jumpgate_gateway::{Gateway, GatewayOptions, Guard, Listeners, Neighbours, PeerGateway, RedisAddress, Subnets};
 use jumpgate_types::base::{self, Incarnation, NodeId, Options, ShardId, Slot, limits};
@@ -168,6 +169,7 @@ impl Server {
     fn start_with(options: Options, config: &Config, sockets: Sockets, events: EventSink) -> Result<Self, ServerError> {
         let slot = options.me.slot;
         let counters = Arc::new(Counters::default());
+        let pool = Pool::new(2 << 30);
         let (shutdown, tasks) = (CancellationToken::new(), TaskTracker::new());
 
         let secret_file = config.security.secret_file.as_deref();
@@ -190,7 +192,8 @@ impl Server {
         let tally = Arc::new(metrics::Tally::default());
         let keeper = Keeper::of(config, slot)?;
         let events = tally.counting(events);
-        let engine = Engine::new(options.clone(), clock, Arc::<PeerStreams>::clone(&links), inbox.0.clone(), events);
+        let engine =
+            Engine::with_pool(options.clone(), clock, Arc::<PeerStreams>::clone(&links), inbox.0.clone(), events, pool);
         for shard in 0..options.shards {
             tasks.spawn(Arc::clone(&engine).drive_shard(ShardId(shard), shutdown.clone()));
         }
@@ -220,7 +223,9 @@ impl Server {
         let listeners = listeners(sockets.gateway, [sockets.redis, sockets.redis_standalone, sockets.redis_sentinel])
             .map_err(ServerError::system("watching the gateway's listeners"))?;
         let core: Arc<dyn Core> = Arc::<Engine>::clone(&engine);
-        let mut gateway_options = GatewayOptions { guard: Arc::clone(&guard), tls, ..gateway_options(config, slot) };
+        let pool = Some(Arc::clone(engine.pool()));
+        let mut gateway_options =
+            GatewayOptions { guard: Arc::clone(&guard), tls, pool, ..gateway_options(config, slot) };
         let (traffic, counted) = (Arc::clone(&gateway_options.traffic), Arc::clone(&counters));
         let numbers = Numbers { engine: Arc::clone(&engine), counters: counted, traffic, guard, tally, links, names };
         gateway_options.metrics = numbers.source();

@@ -44,6 +44,7 @@ use self::options::GatewayOptions;
 use self::pages::Pages;
 pub(crate) use self::submit::{Arrival, GRACE, SentWrite, is_degraded, no_quorum, wait};
 use self::waiting_clients::ClientCounts;
+use crate::pool::Pool;
 use crate::service::Core;
 use crate::telemetry::traffic::LogBudget;
 
@@ -57,6 +58,7 @@ const CENSUS_WAIT: Duration = Duration::from_millis(250);
 pub(crate) struct Shared {
     pub(crate) core: Arc<dyn Core>,
     pub(crate) options: GatewayOptions,
+    pub(crate) pool: Arc<Pool>,
     pub(crate) log_budget: LogBudget,
     pub(crate) body_bytes: Arc<BytesInUse>,
     /// Memory of files and large values that are being sent. It has its own limit, so that slow readers can't block
@@ -81,6 +83,7 @@ impl Shared {
     pub(crate) fn new(core: Arc<dyn Core>, options: GatewayOptions) -> Self {
         Self {
             core,
+            pool: options.pool.clone().unwrap_or_else(|| Pool::new((options.bodies_bytes_max / 4).saturating_mul(5))),
             options,
             log_budget: LogBudget::default(),
             body_bytes: Arc::default(),

@@ -11,6 +11,7 @@ use super::guard::Guard;
 use super::subnets::Subnets;
 use super::tls::Tls;
 use crate::access::Access;
+use crate::pool::Pool;
 use crate::telemetry::metrics::MetricsSource;
 use crate::telemetry::traffic::Traffic;
 
@@ -21,8 +22,9 @@ pub struct GatewayOptions {
     pub value_bytes_max: usize,
     /// The largest key; at most [`limits::KEY_BYTES_MAX`].
     pub key_bytes_max: usize,
-    /// Memory for the request bodies of all connections; beyond it a body is refused with 429. Downloads of files
-    /// have a second limit of the same size, and what commands of Redis clients build has a third.
+    /// The node's memory for what clients cause.
+    pub pool: Option<Arc<Pool>>,
+    /// Without a [`pool`](Self::pool), the gateway has one of its own, in which this much may be taken for large requests.
     pub bodies_bytes_max: usize,
     /// The largest request line and headers together; at least 8 KiB, which the parser requires.
     pub head_bytes_max: usize,
@@ -155,6 +157,7 @@ impl Default for GatewayOptions {
         Self {
             value_bytes_max: 8 << 20,
             key_bytes_max: limits::KEY_BYTES_MAX,
+            pool: None,
             bodies_bytes_max: 256 << 20,
             head_bytes_max: 64 << 10,
             connections_max: 10_000,
