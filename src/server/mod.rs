@@ -20,6 +20,7 @@ mod hand_over;
 mod host;
 mod keep;
 mod keep_space;
+mod machine_memory;
 mod metrics;
 mod open_files;
 mod renewal;
