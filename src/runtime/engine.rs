@@ -188,10 +188,10 @@ impl Engine {
         self.in_sync_changes.load(Ordering::Relaxed)
     }
 
-    /// The memory limit.
+    /// The limit for data that is in force.
     #[must_use]
     pub fn memory_bytes_max(&self) -> u64 {
-        self.options.memory_bytes_max
+        self.options.memory_bytes_max_at(self.view.load().level)
     }
 
     /// The memory for what clients cause.

@@ -143,6 +143,8 @@ fn number_after(text: &str, name: &str) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use jumpgate_testing::scratch::Scratch;
+
     use super::*;
 
     const MIB: u64 = 1 << 20;
@@ -151,16 +153,16 @@ mod tests {
 
     /// The limit in MiB on a made-up machine of 8 GiB, and its group below `/sys/fs/cgroup`.
     fn limit(groups: &str, mounts: &str, files: &[(&str, &str)]) -> (u64, Option<String>) {
-        let root = tempfile::tempdir().expect("a folder");
-        let top = root.path().join("sys/fs/cgroup");
+        let root = Scratch::new();
+        let top = root.folder().join("sys/fs/cgroup");
         let machine = "MemTotal:        8388608 kB\nMemFree:          100 kB\n";
         let of_proc = [("meminfo", machine), ("self/cgroup", groups), ("self/mountinfo", mounts)];
-        let of_proc = of_proc.map(|(name, text)| (root.path().join("proc").join(name), text));
+        let of_proc = of_proc.map(|(name, text)| (root.folder().join("proc").join(name), text));
         for (path, text) in files.iter().map(|(name, text)| (top.join(name), *text)).chain(of_proc) {
             fs::create_dir_all(path.parent().expect("a parent")).expect("a folder");
             fs::write(path, text).expect("a file");
         }
-        let found = MemoryLimit::find_below(root.path()).expect("a limit");
+        let found = MemoryLimit::find_below(root.folder()).expect("a limit");
         let name = |group: Cgroup| group.folder.strip_prefix(&top).expect("a group").display().to_string();
         (found.bytes / MIB, found.cgroup.map(name))
     }
@@ -196,7 +198,8 @@ mod tests {
         let mounts = "40 36 0:36 /a\\134x2db\\040c/1f /sys/fs/cgroup/memory ro master:9 - cgroup cgroup rw,memory\n\
                       41 36 0:37 / /sys/fs/cgroup/cpu ro - cgroup cgroup rw,cpu,cpuacct\n\
                       46 36 0:42 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n";
-        let found = |name, text| limit(groups, mounts, &[("memory/memory.limit_in_bytes", NO_LIMIT_IN_V1), (name, text)]);
+        let found =
+            |name, text| limit(groups, mounts, &[("memory/memory.limit_in_bytes", NO_LIMIT_IN_V1), (name, text)]);
         assert_eq!(found("memory/inner/memory.limit_in_bytes", NO_LIMIT_IN_V1), (8192, None));
         assert_eq!(found("memory/inner/memory.limit_in_bytes", "268435456\n"), of(256, "memory/inner"));
         let hidden_parent = "cache 0\nhierarchical_memory_limit 536870912\nhierarchical_memsw_limit 1\n";
@@ -207,6 +210,6 @@ mod tests {
     fn files_that_make_no_sense_set_no_limit() {
         assert_eq!(limit("nonsense", "1 2 - cgroup2\n - \n", &[]), (8192, None));
         assert_eq!(limit("0::/\n", V2, &[("memory.max", "-1\n")]), (8192, None));
-        assert_eq!(MemoryLimit::find_below(tempfile::tempdir().expect("a folder").path()), None);
+        assert_eq!(MemoryLimit::find_below(Scratch::new().folder()), None);
     }
 }

@@ -21,6 +21,7 @@ mod host;
 mod keep;
 mod keep_space;
 mod machine_memory;
+mod memory_plan;
 mod metrics;
 mod open_files;
 mod renewal;
@@ -48,6 +49,7 @@ use jumpgate_types::base::{self, Incarnation, NodeId, Options, ShardId, Slot, li
 use jumpgate_types::codec::frame::Frame;
 use jumpgate_types::codec::{Keyring, NameHash};
 use keep::Keeper;
+use memory_plan::MemoryPlan;
 use metrics::Numbers;
 pub use sockets::Sockets;
 use stdout::{LeaderLines, introduction};
@@ -139,6 +141,7 @@ pub struct Server {
     shutdown: CancellationToken,
     tasks: TaskTracker,
     keeper: Option<Arc<Keeper>>,
+    memory: MemoryPlan,
     /// How the process ends, once the control core has decided that.
     ending: watch::Receiver<Option<Ending>>,
 }
@@ -150,7 +153,9 @@ impl Server {
     /// # Errors
     /// If the configuration or the system prevents it.
     pub fn start(config: &Config, slot: Slot, sockets: Sockets, events: EventSink) -> Result<Self, ServerError> {
-        Self::start_with(options(config, slot), config, sockets, events)
+        let memory = MemoryPlan::find(&config.limits, 1);
+        memory.log(&config.nodes[slot.index()].id);
+        Self::start_with(options(config, slot, &memory), config, memory, sockets, events)
     }
 
     /// For tests: like [`Self::start`], but the node knows no level above `speaks`, like one of an earlier release.
@@ -164,13 +169,21 @@ impl Server {
         slot: Slot,
         sockets: Sockets,
     ) -> Result<Self, ServerError> {
-        Self::start_with(Options { speaks, ..options(config, slot) }, config, sockets, Arc::new(|_, _| {}))
+        let memory = MemoryPlan::find(&config.limits, 1);
+        let options = Options { speaks, ..options(config, slot, &memory) };
+        Self::start_with(options, config, memory, sockets, Arc::new(|_, _| {}))
     }
 
-    fn start_with(options: Options, config: &Config, sockets: Sockets, events: EventSink) -> Result<Self, ServerError> {
+    fn start_with(
+        options: Options,
+        config: &Config,
+        memory: MemoryPlan,
+        sockets: Sockets,
+        events: EventSink,
+    ) -> Result<Self, ServerError> {
         let slot = options.me.slot;
         let counters = Arc::new(Counters::default());
-        let pool = Pool::new(2 << 30);
+        let pool = Pool::new(memory.pool_bytes as usize);
         let (shutdown, tasks) = (CancellationToken::new(), TaskTracker::new());
 
         let secret_file = config.security.secret_file.as_deref();
@@ -225,10 +238,21 @@ impl Server {
             .map_err(ServerError::system("watching the gateway's listeners"))?;
         let core: Arc<dyn Core> = Arc::<Engine>::clone(&engine);
         let pool = Some(Arc::clone(engine.pool()));
+        let limits = Some(memory.limits(config.nodes[slot.index()].id.clone()));
         let mut gateway_options =
-            GatewayOptions { guard: Arc::clone(&guard), tls, pool, ..gateway_options(config, slot) };
+            GatewayOptions { guard: Arc::clone(&guard), tls, pool, memory: limits, ..gateway_options(config, slot) };
         let (traffic, counted) = (Arc::clone(&gateway_options.traffic), Arc::clone(&counters));
-        let numbers = Numbers { engine: Arc::clone(&engine), counters: counted, traffic, guard, tally, links, names };
+        let process_bytes_max = memory.process_bytes_max();
+        let numbers = Numbers {
+            engine: Arc::clone(&engine),
+            counters: counted,
+            traffic,
+            guard,
+            tally,
+            links,
+            names,
+            process_bytes_max,
+        };
         gateway_options.metrics = numbers.source();
         if let Some(listener) = sockets.ftp {
             let (core, options) = (Arc::clone(&core), gateway_options.clone());
@@ -236,7 +260,19 @@ impl Server {
         }
         let leaving = Arc::clone(&gateway_options.leaving);
         gateway.spawn(Gateway::serve_all(listeners, core, gateway_options, gateway_shutdown.clone()));
-        Ok(Self { engine, pulse, counters, leaving, gateway_shutdown, gateway, shutdown, tasks, keeper, ending })
+        Ok(Self {
+            engine,
+            pulse,
+            counters,
+            leaving,
+            gateway_shutdown,
+            gateway,
+            shutdown,
+            tasks,
+            keeper,
+            memory,
+            ending,
+        })
     }
 
     /// The node as gateways see it.
@@ -322,6 +358,7 @@ pub fn serve(config: Config, slot: Slot, insecure: bool, format: LogFormat) -> R
         let looks_around = async {
             startup_warnings::warn_until_ready(&server, node).await;
             startup_warnings::warn_of_ignored_settings(&server, &config).await;
+            startup_warnings::warn_of_earlier_memory_limit(&server, node);
         };
         tokio::select! {
             () = until_signalled_beside(signal, looks_around) => {}
@@ -426,6 +463,8 @@ pub fn dev(
         node.redis_sentinel = sockets.redis_sentinel_port().map(loopback);
     }
     change(&mut config)?;
+    let memory = MemoryPlan::find(&config.limits, nodes);
+    memory.log("each node");
     workers::run(workers::count(&config, nodes.into()), async move {
         let signal = stop_signal().map_err(ServerError::system("waiting for signals"))?;
         let leaders = Arc::new(LeaderLines::to(out.clone(), format));
@@ -433,7 +472,8 @@ pub fn dev(
         for (slot, sockets) in sockets.into_iter().enumerate() {
             let leaders = Arc::clone(&leaders);
             let events: EventSink = Arc::new(move |event, options| leaders.tell(event, options));
-            servers.push(Server::start(&config, Slot(slot as u8), sockets, events)?);
+            let options = options(&config, Slot(slot as u8), &memory);
+            servers.push(Server::start_with(options, &config, memory.clone(), sockets, events)?);
         }
         let told = async {
             until_ready(&servers).await;
@@ -472,7 +512,7 @@ fn trust(
 }
 
 /// The core's options from the configuration.
-fn options(config: &Config, slot: Slot) -> Options {
+fn options(config: &Config, slot: Slot, memory: &MemoryPlan) -> Options {
     let shards = tokio::runtime::Handle::current().metrics().num_workers().min(SHARDS_MAX);
     let cores_each = workers::cores().min(SHARDS_MAX).div_ceil(shards).min(CORES_EACH_MAX);
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -497,7 +537,8 @@ fn options(config: &Config, slot: Slot) -> Options {
         shards: (shards as u16).min(config.cluster.partitions),
         value_bytes_max: config.limits.value_bytes.min(limits::VALUE_BYTES_MAX),
         key_bytes_max: config.limits.key_bytes.min(limits::KEY_BYTES_MAX),
-        memory_bytes_max: config.limits.memory_bytes,
+        memory_bytes_max: memory.data_bytes,
+        earlier_memory_bytes_max: memory.earlier_data_bytes(),
         when_full: config.limits.when_full,
         evict_in_databases: config.limits.evict_in_databases,
         requests_max: REQUESTS_MAX * cores_each,

@@ -48,6 +48,13 @@ pub(super) async fn warn_of_ignored_settings(server: &Server, config: &Config) {
     }
 }
 
+/// Logs that a node of an upgraded cluster has a higher limit for data than fits its machine.
+pub(super) fn warn_of_earlier_memory_limit(server: &Server, node: &NodeConfig) {
+    if server.engine.memory_bytes_max() != server.memory.data_bytes {
+        server.memory.warn_of_earlier_limit(&node.id);
+    }
+}
+
 fn ignored(config: &Config, status: &ClusterStatus) -> Vec<String> {
     let cluster = &config.cluster;
     // "auto" follows the number of nodes.

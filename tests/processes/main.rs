@@ -15,6 +15,7 @@
 //! | `pauses` | writes that have waited for a paused node, in every gateway |
 //! | `secrets` | secrets that are replaced under load, and many connections without a secret |
 //! | `keep` | a planned stop of all nodes, which loses nothing |
+//! | `memory_limit` | nodes find their limit of memory, and warn of a setting that doesn't fit |
 //! | `stops` | stopping nodes that have the last copies |
 //! | `transactions` | transfers by Redis clients under overlapping faults |
 //! | `viewers` | a viewer of the feed that reads too slowly |
@@ -29,6 +30,7 @@ mod held_jobs;
 mod hostile;
 mod keep;
 mod keep_expiry;
+mod memory_limit;
 mod operations;
 mod pauses;
 mod secrets;

@@ -404,6 +404,7 @@ impl World {
             value_bytes_max: 1 << 20,
             key_bytes_max: 1024,
             memory_bytes_max: self.options.memory_bytes.unwrap_or(1 << 30),
+            earlier_memory_bytes_max: None,
             evict_in_databases: self.options.evict_in_databases,
             when_full: match self.options.evicts && self.releases[slot.index()] >= Level::SECOND {
                 true => WhenFull::Evict,

@@ -87,6 +87,8 @@ impl Status {
         let mut output = Output::new();
         let for_people = io::stdout().is_terminal();
         let mut has_answered = false;
+        // Limits change only with a restart, so `--watch` asks the nodes again only after one.
+        let (mut asked_of, mut warnings) = (Vec::new(), Vec::new());
         loop {
             let answer = match client.full_status().await {
                 Ok(answer) => answer,
@@ -111,6 +113,12 @@ impl Status {
                     output.line(format!("\n{databases}"))?;
                 }
                 super::kept::lines(&answer).iter().try_for_each(|line| output.line(line))?;
+                let processes: Vec<String> = answer.status.nodes.iter().map(|node| node.incarnation.clone()).collect();
+                if processes != asked_of {
+                    output.flush()?;
+                    (asked_of, warnings) = (processes, super::memory_limits::warnings(&client, &answer.status).await);
+                }
+                warnings.iter().try_for_each(|line| output.line(line))?;
             }
             output.flush()?;
             if !self.watch {

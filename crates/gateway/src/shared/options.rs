@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use jumpgate_types::api::MemoryLimits;
 use jumpgate_types::base::{EvictInDatabases, WhenFull, limits};
 
 use super::guard::Guard;
@@ -22,6 +23,8 @@ pub struct GatewayOptions {
     pub value_bytes_max: usize,
     /// The largest key; at most [`limits::KEY_BYTES_MAX`].
     pub key_bytes_max: usize,
+    /// What `/v1/limits` tells of the node's memory.
+    pub memory: Option<MemoryLimits>,
     /// The node's memory for what clients cause.
     pub pool: Option<Arc<Pool>>,
     /// Without a [`pool`](Self::pool), the gateway has one of its own, in which this much may be taken for large requests.
@@ -157,6 +160,7 @@ impl Default for GatewayOptions {
         Self {
             value_bytes_max: 8 << 20,
             key_bytes_max: limits::KEY_BYTES_MAX,
+            memory: None,
             pool: None,
             bodies_bytes_max: 256 << 20,
             head_bytes_max: 64 << 10,

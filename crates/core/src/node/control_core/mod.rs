@@ -277,7 +277,8 @@ impl ControlCore {
     /// Notes the load of this node's tables, for the status of all nodes.
     pub fn handle_load(&mut self, now: Instant, load: Load) {
         self.has_news_of_memory = true;
-        let event = self.load.handle(now, load, self.options.memory_bytes_max, self.options.when_full);
+        let event =
+            self.load.handle(now, load, self.options.memory_bytes_max_at(self.view.level), self.options.when_full);
         self.outputs.extend(event.map(ControlOutput::Event));
     }
 

@@ -72,7 +72,8 @@ impl ShardCore {
 
     /// How much a run may add to the partition at `index`. If `is_full`, nothing can be evicted for it.
     pub(super) fn room(&self, index: usize, is_full: bool) -> MemoryQuota {
-        let (memory_bytes_max, evicts) = (self.options.memory_bytes_max, self.options.when_full == WhenFull::Evict);
+        let (memory_bytes_max, evicts) =
+            (self.options.memory_bytes_max_at(self.view.level), self.options.when_full == WhenFull::Evict);
         if evicts && !is_full {
             return MemoryQuota {
                 bytes: memory_bytes_max,
@@ -223,7 +224,7 @@ impl ShardCore {
 
     /// `percent` of the node's memory limit.
     fn memory_bytes_max(&self, percent: u64) -> u64 {
-        self.options.memory_bytes_max / 100 * percent
+        self.options.memory_bytes_max_at(self.view.level) / 100 * percent
     }
 
     /// The nodes on which `bytes` more don't fit into the partition at `index`: this one if it would use more than `percent`
