@@ -169,6 +169,10 @@ mod gateway_telemetry_traffic {
     };
 }
 
+mod harness {
+    use jumpgate::harness::{Containers, Fault, Network, Nodes, Process, Processes, Signal, run};
+}
+
 mod keep {
     use jumpgate::keep::{Choice, FORMAT_WITH_LEVEL, FileName, Folder, KeptData, Offer, Plan, Report, Storage};
 
@@ -191,6 +195,8 @@ mod logging {
 }
 
 mod node {
+    #[cfg(feature = "sim")]
+    use jumpgate::node::ABOVE_LEVEL;
     use jumpgate::node::{
         COMMAND_TIME_MAX, ControlCore, ControlEvent, Ending, HOLD_WORK_MAX, HostAction, KeptEvent, LongMessage, Node,
         NodeOutput, Path, ShardCore, ShardOutput, Turn, TurnId, View,
@@ -297,6 +303,14 @@ mod service {
         Deliveries: send;
         LaterAnswer: is_extended;
     }
+}
+
+#[cfg(feature = "sim")]
+mod sim {
+    use jumpgate::sim::{
+        Chain, Corruption, FirewallRule, Passage, Plane, PortMatch, Restarts, check_data, check_linearizability,
+        command, script,
+    };
 }
 
 mod store {

@@ -103,6 +103,11 @@ fn our_own_code_uses_no_released_path() {
 }
 
 #[test]
+fn released_paths_are_exported_by_name() {
+    tidy(|sources| each(sources, check_released_globs));
+}
+
+#[test]
 fn pure_modules_touch_no_socket_clock_thread_or_lock() {
     tidy(|sources| check_purity(sources, &IMPURE, IMPURE_ALLOWED));
 }
@@ -202,6 +207,14 @@ fn check_released_paths(source: &Source) -> Vec<String> {
     let named = ["crate", "jumpgate"].into_iter().flat_map(|root| source.paths_below(root));
     let foreign = named.filter(|(_, module)| !OWN.contains(&module.as_str()));
     foreign.map(|(line, module)| format!("{}:{line}: name {module} through its own crate", source.path)).collect()
+}
+
+/// With a glob, whatever one of our crates offers to another would become a promise to users.
+fn check_released_globs(source: &Source) -> Vec<String> {
+    if !source.path.ends_with("src/released.rs") {
+        return Vec::new();
+    }
+    source.lines_with_globs().map(|line| format!("{}:{line}: name each item, without a glob", source.path)).collect()
 }
 
 /// Pure modules must not use any of `words` without an entry in `allowed`.
@@ -363,6 +376,16 @@ fn a_released_path_is_found() {
     breach(rule, "src/net/mod.rs", "use crate::{base::Term, net::Peer};", complaint);
     breach(rule, "src/main.rs", "fn main() { jumpgate::base::start() }", complaint);
     fine(rule, "src/net/mod.rs", "// crate::base\nuse jumpgate_types::base::Term;\nuse crate::config::Config;");
+}
+
+#[test]
+fn a_glob_among_released_paths_is_found() {
+    let (rule, complaint) = (check_released_globs, "1: name each item, without a glob");
+    breach(rule, "src/released.rs", "pub use jumpgate_core::keep::*;", complaint);
+    breach(rule, "clients/rust/src/released.rs", "pub use jumpgate_types::{Key as Name, *};", complaint);
+    breach(rule, "src/released.rs", "pub use jumpgate_core::keep::{*, Plan};", complaint);
+    fine(rule, "src/released.rs", "// keep::*;\npub use keep::Plan;\nfn free(block: *mut u8) -> u8 { 2 * 3 }");
+    fine(rule, "src/lib.rs", "pub use self::released::*;");
 }
 
 #[test]

@@ -41,6 +41,13 @@ impl Source {
         lines.into_iter()
     }
 
+    /// The lines with the `*` of a `use`. Any other star has an operand or a type after it.
+    pub(crate) fn lines_with_globs(&self) -> impl Iterator<Item = usize> {
+        let next = |at: usize| self.code[at + 1..].iter().find(|letter| !letter.is_whitespace());
+        let is_glob = move |at: &usize| self.code[*at] == '*' && matches!(next(*at), Some(';' | ',' | '}'));
+        (0..self.code.len()).filter(is_glob).map(|at| self.line_of(at))
+    }
+
     /// What is used directly below `path`, with line numbers: `b` and `c` for `a` in `use a::{b, c::d};`.
     pub(crate) fn paths_below(&self, path: &str) -> Vec<(usize, String)> {
         let mut found = Vec::new();

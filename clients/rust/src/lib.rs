@@ -10,5 +10,5 @@ pub mod client;
 mod released;
 
 #[doc(hidden)]
-pub use jumpgate_types::codec;
+pub use released::codec;
 pub use released::{api, base};

@@ -80,7 +80,73 @@ pub mod base {
         Blob, ChangeNumber, ClusterId, Epoch, EvictInDatabases, FollowerMode, Generation, HASH_SLOTS, InSyncChange,
         Incarnation, Instant, KeyHash, Level, LogIndex, NodeId, Options, PartitionId, PartitionRecord, PartitionTable,
         Position, Priority, Release, RequestId, Reserve, Rng, Seq, ShardId, Slot, SlotSet, SupportedLevels, Term,
-        Timing, Version, WhenFull, borrow_decode_bytes, decode_bytes, encode_bytes, hash_slot, limits, parse_duration,
-        pem, rule, shrink_if_sparse, text, touch, zero_copy,
+        Timing, Version, WhenFull, borrow_decode_bytes, decode_bytes, encode_bytes, hash_slot, parse_duration,
+        shrink_if_sparse, touch,
     };
+
+    /// Limits of sizes and numbers.
+    pub mod limits {
+        pub use jumpgate_types::base::limits::{
+            BATCH_BYTES_MIN, BATCH_EFFECTS_BYTES_MAX, BATCH_OPS_MAX, COMMAND_BYTES_MAX, CONTENT_HEADERS_BYTES_MAX,
+            CONTENT_TYPE_BYTES_MAX, DATABASE_KEY_BYTES_MAX, DATAGRAM_BYTES_MAX, FEED_BYTES_MAX, FEED_EFFECTS_MAX,
+            FRAME_BYTES_MAX, HOPS_MAX, KEY_BYTES_MAX, LONG_BYTES, LONG_MESSAGE_BYTES_MAX, NODES_MAX, PAGE_BYTES_MAX,
+            PAGE_ITEMS_MAX, PAGES_BYTES_MAX, PARTITIONS_MAX, READ_REPLY_BYTES_MAX, RUN_BYTES_MAX,
+            RUN_CHANGES_BYTES_MAX, RUN_KEYS_MAX, STORED_REPLY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX,
+        };
+    }
+
+    /// Certificates and keys in PEM files.
+    pub mod pem {
+        pub use jumpgate_types::base::pem::{certificates, certified, private_key};
+    }
+
+    /// Rules that a simulation breaks on purpose.
+    pub mod rule {
+        #[cfg(feature = "sim")]
+        pub use jumpgate_types::base::rule::with_broken;
+        pub use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
+    }
+
+    /// Text files.
+    pub mod text {
+        pub use jumpgate_types::base::text::{MARK, NotText, file_name, read, unmarked};
+    }
+
+    /// Encoding and decoding without copies of large values.
+    pub mod zero_copy {
+        pub use jumpgate_types::base::zero_copy::{LENT_BYTES_MIN, lent, share};
+    }
+}
+
+/// The bytes that nodes send each other.
+pub mod codec {
+    pub use jumpgate_types::codec::{
+        CODE_BYTES, CodecError, Envelope, Frame, FrameDecoder, HeaderWriter, Keyring, KeyringError, NameHash,
+        PartReader, PartWriter, Payload, SECRET_BYTES_MIN, SECRETS_MAX, StreamKey, decode, encode_into, encoded_bytes,
+    };
+
+    /// Datagrams.
+    pub mod datagram {
+        pub use jumpgate_types::codec::datagram::{Datagram, PAYLOAD_BYTES_MAX, decode, encode};
+    }
+
+    /// Long messages in parts.
+    pub mod fragments {
+        pub use jumpgate_types::codec::fragments::{LongQueue, Reassembler, is_fragment, split};
+    }
+
+    /// The frames of a stream.
+    pub mod frame {
+        pub use jumpgate_types::codec::frame::{
+            Frame, FrameDecoder, HEADER_BYTES, MESSAGE_BYTES_MAX, PAYLOAD_BYTES_MAX, SHORT_PAYLOAD_BYTES_MAX, messages,
+            seal,
+        };
+    }
+
+    /// The start of a stream.
+    pub mod handshake {
+        pub use jumpgate_types::codec::handshake::{
+            ANSWER_BYTES, Dialer, HELLO_BYTES, Listener, NONCE_BYTES, PROOF_BYTES, Session, is_handshake,
+        };
+    }
 }
