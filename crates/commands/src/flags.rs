@@ -59,6 +59,14 @@ impl CommandFlags {
     pub const BLOCK_OPTION: Self = Self::hidden(13);
     /// The deletion of a key ends its wait.
     pub const UNBLOCKS_ON_DELETE: Self = Self::hidden(14);
+    /// A Sentinel has it, too.
+    pub const SENTINEL: Self = Self::hidden(15);
+    /// Each of its arguments may be a password.
+    pub const SECRET_ARGUMENTS: Self = Self::hidden(16);
+    /// Its option `AUTH` has a password.
+    pub const SECRET_OPTION: Self = Self::hidden(17);
+    /// It takes names and values of settings, some of which are passwords.
+    pub const SECRET_SETTINGS: Self = Self::hidden(18);
 
     /// A flag that `COMMAND INFO` doesn't show.
     const fn hidden(nth: usize) -> Self {

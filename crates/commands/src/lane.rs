@@ -210,6 +210,7 @@ impl Lane {
     #[must_use]
     pub fn lone_read(&self) -> Option<&Key> {
         let args = self.lone_call().filter(|_| self.sent.is_none())?;
+        // A step has only its words, and every `GET` would pay for a second search of the table.
         (args.count() == 2 && args.is(0, "get")).then_some(&self.key)
     }
 

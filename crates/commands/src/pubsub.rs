@@ -22,27 +22,29 @@ const SUBSCRIBE: &str = "pubsub noscript loading stale";
 #[rustfmt::skip]
 pub(crate) static COMMANDS: &[Spec] = &[
     row("psubscribe", L3, -2, SUBSCRIBE, NO_KEYS, "pubsub slow", "pubsub", "2.0.0", "Listens to the channels that match patterns",
-        Handler::Connection(|args| parse_subscribe(args, TopicKind::Pattern))).flagged(CommandFlags::ALLOW_SUBSCRIBED),
+        Handler::Connection(|args| parse_subscribe(args, TopicKind::Pattern)))
+        .flagged(CommandFlags::ALLOW_SUBSCRIBED.union(CommandFlags::SENTINEL)),
     row("publish", L3, 3, PUBLISH, NO_KEYS, "pubsub fast", "pubsub", "2.0.0", "Sends a message to a channel",
         Handler::Draft(|args, draft| publish(args, draft, false))).flagged(CommandFlags::PUBLISHES),
     row("pubsub", L1, -2, "", NO_KEYS, "slow", "pubsub", "2.8.0", "Lists channels and counts their subscribers",
         Handler::Connection(|args| local(LocalCommand::PubSub(parse_pubsub(args)?)))),
     row("punsubscribe", L1, -1, SUBSCRIBE, NO_KEYS, "pubsub slow", "pubsub", "2.0.0", "Stops listening to patterns",
         Handler::Connection(|args| parse_unsubscribe(args, TopicKind::Pattern)))
-        .flagged(CommandFlags::ALLOW_SUBSCRIBED),
+        .flagged(CommandFlags::ALLOW_SUBSCRIBED.union(CommandFlags::SENTINEL)),
     row("spublish", L3, 3, PUBLISH, ONE, "pubsub fast", "pubsub", "7.0.0", "Sends a message to a shard channel",
         Handler::Draft(|args, draft| publish(args, draft, true))).flagged(CommandFlags::PUBLISHES),
     row("ssubscribe", L3, -2, SUBSCRIBE, EVERY, "pubsub slow", "pubsub", "7.0.0", "Listens to shard channels",
         Handler::Connection(|args| parse_subscribe(args, TopicKind::ShardChannel)))
         .flagged(CommandFlags::ALLOW_SUBSCRIBED),
     row("subscribe", L3, -2, SUBSCRIBE, NO_KEYS, "pubsub slow", "pubsub", "2.0.0", "Listens to channels",
-        Handler::Connection(|args| parse_subscribe(args, TopicKind::Channel))).flagged(CommandFlags::ALLOW_SUBSCRIBED),
+        Handler::Connection(|args| parse_subscribe(args, TopicKind::Channel)))
+        .flagged(CommandFlags::ALLOW_SUBSCRIBED.union(CommandFlags::SENTINEL)),
     row("sunsubscribe", L1, -1, SUBSCRIBE, EVERY, "pubsub slow", "pubsub", "7.0.0", "Stops listening to shard channels",
         Handler::Connection(|args| parse_unsubscribe(args, TopicKind::ShardChannel)))
         .flagged(CommandFlags::ALLOW_SUBSCRIBED),
     row("unsubscribe", L1, -1, SUBSCRIBE, NO_KEYS, "pubsub slow", "pubsub", "2.0.0", "Stops listening to channels",
         Handler::Connection(|args| parse_unsubscribe(args, TopicKind::Channel)))
-        .flagged(CommandFlags::ALLOW_SUBSCRIBED),
+        .flagged(CommandFlags::ALLOW_SUBSCRIBED.union(CommandFlags::SENTINEL)),
 ];
 
 /// A change of a client's subscriptions.

@@ -61,11 +61,13 @@ pub(crate) static COMMANDS: &[Spec] = &[
     row("xrange", L3, -4, "readonly", ONE, SLOW_READ, "stream", "5.0.0", "Returns the entries between two IDs",
         Handler::Draft(|args, draft| entries::range(args, draft, false))),
     row("xread", L3, -4, "readonly blocking movablekeys", NO_KEYS, "read stream slow blocking", "stream", "5.0.0",
-        "Returns the entries of streams after given IDs", Handler::Draft(read::read)).with(MoreKeys::Found(read::keys))
-        .blocks(read::wants).flagged(CommandFlags::BLOCK_OPTION),
+        "Returns the entries of streams after given IDs", Handler::Draft(|args, draft| read::read(args, draft, false)))
+        .with(MoreKeys::Found(|args| read::keys(args, false))).blocks(|args| read::wants(args, false))
+        .flagged(CommandFlags::BLOCK_OPTION),
     row("xreadgroup", L3, -7, "write blocking movablekeys", NO_KEYS, "write stream slow blocking", "stream", "5.0.0",
-        "Delivers entries to a consumer of a group", Handler::Draft(read::read)).with(MoreKeys::Found(read::keys))
-        .blocks(read::wants).flagged(CommandFlags::BLOCK_OPTION.union(CommandFlags::UNBLOCKS_ON_DELETE)),
+        "Delivers entries to a consumer of a group", Handler::Draft(|args, draft| read::read(args, draft, true)))
+        .with(MoreKeys::Found(|args| read::keys(args, true))).blocks(|args| read::wants(args, true))
+        .flagged(CommandFlags::BLOCK_OPTION.union(CommandFlags::UNBLOCKS_ON_DELETE)),
     row("xrevrange", L3, -4, "readonly", ONE, SLOW_READ, "stream", "5.0.0", "Returns the entries between two IDs, newest first",
         Handler::Draft(|args, draft| entries::range(args, draft, true))),
     row("xsetid", L3, -3, GROW, ONE, FAST_WRITE, "stream", "5.0.0", "Sets the last ID of a stream",

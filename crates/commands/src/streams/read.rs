@@ -42,8 +42,8 @@ struct Room {
 }
 
 impl<'a> Read<'a> {
-    fn parse(args: Args<'a>, now_ms: i64) -> Result<Self, Failure> {
-        let (mut read, mut nth, has_group) = (Self::default(), 1, args.is(0, "xreadgroup"));
+    fn parse(args: Args<'a>, has_group: bool, now_ms: i64) -> Result<Self, Failure> {
+        let (mut read, mut nth) = (Self::default(), 1);
         let only_with_group = |option| {
             let detail = || format!("The {option} option is only supported by XREADGROUP. You called XREAD instead.");
             if has_group { Ok(()) } else { Err(Failure::generic(detail())) }
@@ -195,9 +195,9 @@ fn timeout_ms(args: Args<'_>, nth: usize, now_ms: i64) -> Result<u64, Failure> {
     u64::try_from(ms).map_err(|_| Failure::generic("timeout is negative"))
 }
 
-/// `XREAD` and `XREADGROUP`
-pub(super) fn read(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
-    let (read, mut starts) = (Read::parse(args, now_ms(draft))?, Vec::new());
+/// `XREAD`, or `XREADGROUP` if it `has_group`.
+pub(super) fn read(args: Args<'_>, draft: &mut Draft<'_>, has_group: bool) -> Result<Reply, Failure> {
+    let (read, mut starts) = (Read::parse(args, has_group, now_ms(draft))?, Vec::new());
     for nth in read.keys.clone() {
         let key = args.key(nth)?;
         starts.push((read.start(&draft.view(&key)?, &key, args.get(nth + read.keys.len()))?, key));
@@ -222,20 +222,21 @@ pub(super) fn reply_bytes_enough(draft: &Draft<'_>) -> usize {
 }
 
 /// The positions of the keys; none if the options are wrong.
-pub(super) fn keys(args: Args<'_>) -> Range<usize> {
-    Read::parse(args, 0).map_or(0..0, |read| read.keys)
+pub(super) fn keys(args: Args<'_>, has_group: bool) -> Range<usize> {
+    Read::parse(args, has_group, 0).map_or(0..0, |read| read.keys)
 }
 
 /// What the command waits for, if it is valid and has `BLOCK`.
-pub(super) fn wants(args: Args<'_>) -> Option<Wants> {
-    let read = Read::parse(args, 0).ok()?;
+pub(super) fn wants(args: Args<'_>, has_group: bool) -> Option<Wants> {
+    let read = Read::parse(args, has_group, 0).ok()?;
     let demand = read.group.map_or(Demand::Entries, |(group, _)| Demand::Group(group.into()));
-    Some(Wants { resolve: Some(with_last_ids), ..Wants::new(Duration::from_millis(read.block_ms?), demand) })
+    let resolve = if has_group { with_last_ids::<true> } else { with_last_ids::<false> };
+    Some(Wants { resolve: Some(resolve), ..Wants::new(Duration::from_millis(read.block_ms?), demand) })
 }
 
 /// The same command with an ID for each `$`, so that it finds what comes from now on.
-fn with_last_ids(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Option<Words>, Failure> {
-    let (keys, mut words) = (keys(args), args.iter_from(0).map(Cow::Borrowed).collect::<Vec<_>>());
+fn with_last_ids<const HAS_GROUP: bool>(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Option<Words>, Failure> {
+    let (keys, mut words) = (keys(args, HAS_GROUP), args.iter_from(0).map(Cow::Borrowed).collect::<Vec<_>>());
     for (key, id) in keys.clone().zip(keys.end..).filter(|(_, id)| args.is(*id, "$")) {
         if let Reply::Text(last) = id_reply(draft.open::<Stream>(&args.key(key)?)?.state().last_id) {
             words[id] = Cow::Owned(last.to_vec());

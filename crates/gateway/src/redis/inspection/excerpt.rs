@@ -1,14 +1,17 @@
 //! A command as `SLOWLOG` and `MONITOR` show it: shortened, and without passwords.
 
 use jumpgate_commands::args::Args;
+use jumpgate_commands::flags::CommandFlags;
+use jumpgate_commands::table::{self, Spec};
 
 const REDACTED: &[u8] = b"(redacted)";
 
 /// At most `words_max` words, each with at most `bytes_max` bytes. What is left out is counted in Redis' words.
 pub(super) fn excerpt(args: Args<'_>, words_max: usize, bytes_max: usize) -> Vec<Vec<u8>> {
     let shown = if args.count() > words_max { words_max - 1 } else { args.count() };
+    let spec = table::find(args.get(0));
     let word = |nth| match args.get(nth) {
-        _ if may_be_secret(args, nth) => REDACTED.to_vec(),
+        _ if spec.is_some_and(|spec| may_be_secret(spec, args, nth)) => REDACTED.to_vec(),
         word if word.len() <= bytes_max => word.to_vec(),
         word => [&word[..bytes_max], format!("... ({} more bytes)", word.len() - bytes_max).as_bytes()].concat(),
     };
@@ -17,20 +20,20 @@ pub(super) fn excerpt(args: Args<'_>, words_max: usize, bytes_max: usize) -> Vec
 }
 
 /// This also holds for a command with wrong syntax, which a transaction may have queued.
-fn may_be_secret(args: Args<'_>, nth: usize) -> bool {
+fn may_be_secret(spec: &Spec, args: Args<'_>, nth: usize) -> bool {
     let follows = |word, distance| nth > distance && args.is(nth - distance, word);
     if nth == 0 {
         false
-    } else if args.is(0, "hello") {
+    } else if spec.has(CommandFlags::SECRET_OPTION) {
         let is_known = ["2", "3", "auth", "setname"].iter().any(|word| args.is(nth, word)) || follows("setname", 1);
         !is_known || follows("auth", 1) || follows("auth", 2)
-    } else if args.is(0, "config") {
+    } else if spec.has(CommandFlags::SECRET_SETTINGS) {
         // These settings of Redis are refused here, but deployment scripts still send them.
         ["requirepass", "masterauth", "primaryauth", "tls-key-file-pass", "tls-client-key-file-pass"]
             .iter()
             .any(|name| follows(name, 1))
     } else {
-        args.is(0, "auth")
+        spec.has(CommandFlags::SECRET_ARGUMENTS)
     }
 }
 

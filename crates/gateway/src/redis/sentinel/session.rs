@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use jumpgate_commands::args::Args;
 use jumpgate_commands::command::{self, Command};
 use jumpgate_commands::connection::{LocalCommand, SessionCommand};
+use jumpgate_commands::flags::CommandFlags;
 use jumpgate_commands::glob::Pattern;
 use jumpgate_commands::pubsub::SubscriptionChange;
 use jumpgate_commands::table;
@@ -16,10 +17,6 @@ use crate::redis::execution::{REDIS_VERSION, node_id};
 
 /// The only channel with messages.
 const SWITCH_MASTER: &str = "+switch-master";
-/// The commands that a subscriber may send in RESP2.
-const FOR_SUBSCRIBERS: [&str; 6] = ["ping", "psubscribe", "punsubscribe", "quit", "subscribe", "unsubscribe"];
-/// The other commands that Sentinels share with servers.
-const OTHERS: [&str; 5] = ["auth", "client", "hello", "info", "role"];
 /// More than Redis Sentinel has channels.
 const SUBSCRIPTIONS_MAX: usize = 64;
 /// The longest channel or pattern. Those of Redis Sentinel have less than half of it.
@@ -65,12 +62,13 @@ impl Session {
     fn execute(&mut self, args: Args<'_>, topology: &Topology<'_>) -> Result<Vec<Reply>, Failure> {
         let name = String::from_utf8_lossy(args.get(0)).to_ascii_lowercase();
         let is_in_subscribed_mode = self.protocol == Protocol::Resp2 && self.is_subscriber();
-        let is_for_subscribers = FOR_SUBSCRIBERS.contains(&name.as_str());
-        if is_in_subscribed_mode && !is_for_subscribers {
+        let spec = table::find(args.get(0)).filter(|spec| spec.has(CommandFlags::SENTINEL));
+        if is_in_subscribed_mode && !spec.is_some_and(|spec| spec.has(CommandFlags::ALLOW_SUBSCRIBED)) {
             return Err(Failure::generic(format!(
                 "Can't execute '{name:.64}': only (P)SUBSCRIBE / (P)UNSUBSCRIBE / PING / QUIT are allowed in this context"
             )));
         }
+        // Servers don't have this command, so it has no row.
         if name == "sentinel" {
             return Ok(vec![topology.answer(args)?]);
         }
@@ -79,7 +77,6 @@ impl Session {
                 "unknown command '{name:.64}': this is a Sentinel; SENTINEL MASTERS names the server that has the keys"
             ))
         };
-        let spec = table::find(args.get(0)).filter(|_| is_for_subscribers || OTHERS.contains(&name.as_str()));
         let reply = match command::parse(spec.ok_or_else(unknown)?, args)? {
             Command::Session(SessionCommand::Subscriptions(change)) => return self.change_subscriptions(change),
             // Nothing here is secret. An application that has a password for its Sentinels may go on sending it.
