@@ -9,12 +9,10 @@ use smallvec::SmallVec;
 
 use crate::args::Args;
 use crate::connection::{ConnectionCommand, LocalCommand, SessionCommand};
-use crate::edit::Edit;
 use crate::flags::CommandFlags;
 use crate::keyspace::KeyspaceCommand;
-use crate::strings::StringEdit;
+use crate::pubsub;
 use crate::table::{self, Handler, Spec};
-use crate::{number, pubsub};
 
 /// The most bytes of values in the answer to a command on several keys.
 pub const ANSWER_BYTES_MAX: usize = 64 << 20;
@@ -125,10 +123,7 @@ impl DataCommand {
     /// If one is invalid.
     pub fn check(&self) -> Result<(), Failure> {
         match self.spec.handler {
-            Handler::Edit(parse) => match parse(self.args())? {
-                Edit::String(StringEdit::IncrByFloat(None)) => Err(number::no_float()),
-                _ => Ok(()),
-            },
+            Handler::Edit(parse) => parse(self.args())?.check(),
             Handler::Keyspace(parse) => parse(self.args()).map(drop),
             _ => Ok(()),
         }

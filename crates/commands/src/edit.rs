@@ -8,6 +8,7 @@ use jumpgate_types::base::Blob;
 use jumpgate_types::base::limits::TTL_MS_MAX;
 use jumpgate_types::redis::{Failure, Reply};
 
+use crate::number;
 use crate::strings::{SetReply, StringEdit};
 
 /// The content of a key, and whether it has changed.
@@ -252,6 +253,14 @@ impl Edit {
             Self::String(edit) => edit.is_blind(),
             Self::Store { condition, .. } => matches!(condition, Condition::Always),
             _ => false,
+        }
+    }
+
+    /// Refuses an argument that parsing lets pass, because a wrong type of the key is reported first.
+    pub(crate) fn check(&self) -> Result<(), Failure> {
+        match self {
+            Self::String(StringEdit::IncrByFloat(None)) => Err(number::no_float()),
+            _ => Ok(()),
         }
     }
 
