@@ -7,6 +7,7 @@ mod collections;
 
 use std::borrow::Cow;
 
+use jumpgate_commands::level::needs_upgrade;
 use jumpgate_types::api::batch::BatchResultJson;
 use jumpgate_types::api::json::ProblemJson;
 use jumpgate_types::api::{Error, KeyError, Outcome};
@@ -162,14 +163,8 @@ impl Problem {
     pub(crate) fn level_too_low(needed: Level) -> Self {
         let what =
             if needed <= Level::THIRD { "collections, databases and binary keys work" } else { "this route works" };
-        let detail = format!("{what} only after the cluster's upgrade is finished (jumpgate upgrade --finish)");
-        Self::new(
-            StatusCode::BAD_REQUEST,
-            "level-too-low",
-            "The upgrade is not finished",
-            detail.into(),
-            Extra::Nothing,
-        )
+        let detail = needs_upgrade(what).detail;
+        Self::new(StatusCode::BAD_REQUEST, "level-too-low", "The upgrade is not finished", detail, Extra::Nothing)
     }
 
     /// The route doesn't support the method.
