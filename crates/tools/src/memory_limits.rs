@@ -23,10 +23,13 @@ pub(super) async fn warnings(client: &Client, status: &ClusterStatus) -> Vec<Str
     of_each_node(client, status, STATUS_WAITS).await.into_iter().filter_map(line).collect()
 }
 
-/// What finishing the upgrade does to the nodes' limits, as steps of its plan.
-pub(super) async fn upgrade_steps(client: &Client) -> Vec<String> {
+/// What finishing the upgrade does to the nodes' limits, as further steps of its `plan`.
+pub(super) async fn upgrade_steps(client: &Client, plan: &[String]) -> Vec<String> {
+    // Only this level changes limits.
+    if !Level::FOURTH.brings().iter().any(|what| plan.iter().any(|step| step.ends_with(what))) {
+        return Vec::new();
+    }
     match client.status().await {
-        Ok(status) if status.level >= Level::FOURTH.0 => Vec::new(),
         Ok(status) => {
             let nodes = of_each_node(client, &status, PLAN_WAITS).await;
             nodes.into_iter().filter_map(|(node, limits)| upgrade_step(node, limits.as_ref())).collect()

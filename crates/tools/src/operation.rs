@@ -48,7 +48,8 @@ impl Operating {
         let planner = client.clone().with_timeout(self.target.timeout.min(PLAN_TIMEOUT));
         let mut plan = planner.admin(&AdminRequest { action: action.clone(), dry_run: true }).await.map_err(failure)?;
         if action == AdminAction::FinishUpgrade {
-            plan.steps.extend(super::memory_limits::upgrade_steps(&planner).await);
+            let steps = super::memory_limits::upgrade_steps(&planner, &plan.steps).await;
+            plan.steps.extend(steps);
         }
         if self.dry_run {
             return self.tell("would be done", &plan).map(|()| client);
