@@ -141,7 +141,6 @@ pub struct Server {
     shutdown: CancellationToken,
     tasks: TaskTracker,
     keeper: Option<Arc<Keeper>>,
-    memory: MemoryPlan,
     /// How the process ends, once the control core has decided that.
     ending: watch::Receiver<Option<Ending>>,
 }
@@ -155,7 +154,7 @@ impl Server {
     pub fn start(config: &Config, slot: Slot, sockets: Sockets, events: EventSink) -> Result<Self, ServerError> {
         let memory = MemoryPlan::find(&config.limits, 1);
         memory.log(&config.nodes[slot.index()].id);
-        Self::start_with(options(config, slot, &memory), config, memory, sockets, events)
+        Self::start_with(options(config, slot, &memory), config, &memory, sockets, events)
     }
 
     /// For tests: like [`Self::start`], but the node knows no level above `speaks`, like one of an earlier release.
@@ -171,13 +170,13 @@ impl Server {
     ) -> Result<Self, ServerError> {
         let memory = MemoryPlan::find(&config.limits, 1);
         let options = Options { speaks, ..options(config, slot, &memory) };
-        Self::start_with(options, config, memory, sockets, Arc::new(|_, _| {}))
+        Self::start_with(options, config, &memory, sockets, Arc::new(|_, _| {}))
     }
 
     fn start_with(
         options: Options,
         config: &Config,
-        memory: MemoryPlan,
+        memory: &MemoryPlan,
         sockets: Sockets,
         events: EventSink,
     ) -> Result<Self, ServerError> {
@@ -191,15 +190,7 @@ impl Server {
         let (streams, secrets) = watch::channel(Arc::clone(&keyring));
         let guard = Arc::new(Guard::new(tokens::load(config.security.tokens_file.as_deref())?));
         let tls = gateway_tls::start(config, slot, &counters, &shutdown, &tasks)?;
-        let trust = trust(config, slot, &sockets.stream, secrets, &counters, &shutdown, &tasks)?;
-        let plane = Plane {
-            name: NameHash::of(&options.cluster_name),
-            me: slot,
-            trust,
-            counters: Arc::clone(&counters),
-            shutdown: shutdown.clone(),
-            tasks: tasks.clone(),
-        };
+        let plane = plane(config, slot, &sockets.stream, secrets, &counters, &shutdown, &tasks)?;
         let links = Arc::new(plane.start_links(config));
         let clock = Clock::start();
         let inbox = PulseThread::inbox();
@@ -232,47 +223,18 @@ impl Server {
         let pulse = PulseThread::start(core, Arc::clone(&engine), inbox, link)
             .map_err(ServerError::system("starting the pulse thread"))?;
 
-        let gateway_shutdown = CancellationToken::new();
-        let gateway = TaskTracker::new();
         let listeners = listeners(sockets.gateway, [sockets.redis, sockets.redis_standalone, sockets.redis_sentinel])
             .map_err(ServerError::system("watching the gateway's listeners"))?;
-        let core: Arc<dyn Core> = Arc::<Engine>::clone(&engine);
-        let pool = Some(Arc::clone(engine.pool()));
-        let limits = Some(memory.limits(config.nodes[slot.index()].id.clone()));
-        let mut gateway_options =
-            GatewayOptions { guard: Arc::clone(&guard), tls, pool, memory: limits, ..gateway_options(config, slot) };
-        let (traffic, counted) = (Arc::clone(&gateway_options.traffic), Arc::clone(&counters));
-        let process_bytes_max = memory.process_bytes_max();
-        let numbers = Numbers {
-            engine: Arc::clone(&engine),
-            counters: counted,
-            traffic,
-            guard,
-            tally,
-            links,
-            names,
-            process_bytes_max,
+        let (pool, limits) = (Some(Arc::clone(engine.pool())), Some(memory.limits(names[slot.index()].clone())));
+        let mut options = GatewayOptions { guard, tls, pool, memory: limits, ..gateway_options(config, slot) };
+        options.metrics = {
+            let (engine, counters, guard) = (Arc::clone(&engine), Arc::clone(&counters), Arc::clone(&options.guard));
+            let (traffic, process_bytes_max) = (Arc::clone(&options.traffic), memory.process_bytes_max());
+            Numbers { engine, counters, traffic, guard, tally, links, names, process_bytes_max }.source()
         };
-        gateway_options.metrics = numbers.source();
-        if let Some(listener) = sockets.ftp {
-            let (core, options) = (Arc::clone(&core), gateway_options.clone());
-            ftp::start(listener, config, core, options, gateway_shutdown.clone(), &gateway)?;
-        }
-        let leaving = Arc::clone(&gateway_options.leaving);
-        gateway.spawn(Gateway::serve_all(listeners, core, gateway_options, gateway_shutdown.clone()));
-        Ok(Self {
-            engine,
-            pulse,
-            counters,
-            leaving,
-            gateway_shutdown,
-            gateway,
-            shutdown,
-            tasks,
-            keeper,
-            memory,
-            ending,
-        })
+        let leaving = Arc::clone(&options.leaving);
+        let (gateway_shutdown, gateway) = start_gateway(config, &engine, options, listeners, sockets.ftp)?;
+        Ok(Self { engine, pulse, counters, leaving, gateway_shutdown, gateway, shutdown, tasks, keeper, ending })
     }
 
     /// The node as gateways see it.
@@ -302,6 +264,23 @@ impl Server {
         self.tasks.close();
         self.tasks.wait().await;
     }
+}
+
+/// Starts to serve clients. Returns what ends that, and the tasks.
+fn start_gateway(
+    config: &Config,
+    engine: &Arc<Engine>,
+    options: GatewayOptions,
+    listeners: Listeners,
+    ftp: Option<TcpListener>,
+) -> Result<(CancellationToken, TaskTracker), ServerError> {
+    let (shutdown, tasks) = (CancellationToken::new(), TaskTracker::new());
+    let core: Arc<dyn Core> = Arc::<Engine>::clone(engine);
+    if let Some(listener) = ftp {
+        ftp::start(listener, config, Arc::clone(&core), options.clone(), shutdown.clone(), &tasks)?;
+    }
+    tasks.spawn(Gateway::serve_all(listeners, core, options, shutdown.clone()));
+    Ok((shutdown, tasks))
 }
 
 /// Registers the gateway's sockets with the runtime.
@@ -358,7 +337,7 @@ pub fn serve(config: Config, slot: Slot, insecure: bool, format: LogFormat) -> R
         let looks_around = async {
             startup_warnings::warn_until_ready(&server, node).await;
             startup_warnings::warn_of_ignored_settings(&server, &config).await;
-            startup_warnings::warn_of_earlier_memory_limit(&server, node);
+            startup_warnings::warn_of_earlier_memory_limit(&server, &config, node);
         };
         tokio::select! {
             () = until_signalled_beside(signal, looks_around) => {}
@@ -473,7 +452,7 @@ pub fn dev(
             let leaders = Arc::clone(&leaders);
             let events: EventSink = Arc::new(move |event, options| leaders.tell(event, options));
             let options = options(&config, Slot(slot as u8), &memory);
-            servers.push(Server::start_with(options, &config, memory.clone(), sockets, events)?);
+            servers.push(Server::start_with(options, &config, &memory, sockets, events)?);
         }
         let told = async {
             until_ready(&servers).await;
@@ -482,6 +461,26 @@ pub fn dev(
         until_signalled_beside(signal, told).await;
         futures_util::future::join_all(servers.into_iter().map(Server::stop)).await;
         Ok(())
+    })
+}
+
+/// The streams between the node in `slot` and its peers.
+fn plane(
+    config: &Config,
+    slot: Slot,
+    socket: &StreamSocket,
+    secrets: watch::Receiver<Arc<Keyring>>,
+    counters: &Arc<Counters>,
+    shutdown: &CancellationToken,
+    tasks: &TaskTracker,
+) -> Result<Plane, ServerError> {
+    Ok(Plane {
+        name: NameHash::of(&config.cluster.name),
+        me: slot,
+        trust: trust(config, slot, socket, secrets, counters, shutdown, tasks)?,
+        counters: Arc::clone(counters),
+        shutdown: shutdown.clone(),
+        tasks: tasks.clone(),
     })
 }
 

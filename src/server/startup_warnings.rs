@@ -8,6 +8,7 @@ use jumpgate_types::api::ClusterStatus;
 use tracing::warn;
 
 use super::Server;
+use super::memory_plan::MemoryPlan;
 use crate::config::{ClusterConfig, Config, NodeConfig, Replicas};
 use crate::net::listen;
 
@@ -49,9 +50,10 @@ pub(super) async fn warn_of_ignored_settings(server: &Server, config: &Config) {
 }
 
 /// Logs that a node of an upgraded cluster has a higher limit for data than fits its machine.
-pub(super) fn warn_of_earlier_memory_limit(server: &Server, node: &NodeConfig) {
-    if server.engine.memory_bytes_max() != server.memory.data_bytes {
-        server.memory.warn_of_earlier_limit(&node.id);
+pub(super) fn warn_of_earlier_memory_limit(server: &Server, config: &Config, node: &NodeConfig) {
+    let memory = MemoryPlan::find(&config.limits, 1);
+    if memory.earlier_data_bytes() == Some(server.engine.memory_bytes_max()) {
+        memory.warn_of_earlier_limit(&node.id);
     }
 }
 
