@@ -143,18 +143,19 @@ impl Scripts {
 
     /// Notes the reply to a command with these scripts. Unless the cluster has failed, they have ended.
     pub(super) fn on_reply(&self, unproven: &[Digest], reply: &Reply) {
-        for digest in unproven {
-            match ScriptOutcome::of(reply) {
-                ScriptOutcome::Unknown => {}
-                ScriptOutcome::NotCompiled if unproven.len() == 1 => {
-                    self.known().shelves[Origin::Evaluated as usize].remove(digest);
+        match (unproven, ScriptOutcome::of(reply)) {
+            ([], _) | (_, ScriptOutcome::Unknown) => {}
+            ([digest], ScriptOutcome::NotCompiled) => {
+                self.known().shelves[Origin::Evaluated as usize].remove(digest);
+            }
+            _ => {
+                for shelf in &mut self.known().shelves {
+                    for digest in unproven {
+                        if let Some((_, is_proven)) = shelf.by_digest.get_mut(digest) {
+                            *is_proven = true;
+                        }
+                    }
                 }
-                _ => self
-                    .known()
-                    .shelves
-                    .iter_mut()
-                    .filter_map(|shelf| shelf.by_digest.get_mut(digest))
-                    .for_each(|it| it.1 = true),
             }
         }
     }
