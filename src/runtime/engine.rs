@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use jumpgate_core::node::message::PeerMessage;
-use jumpgate_core::node::{ControlEvent, HostAction, Load, View};
+use jumpgate_core::node::{ControlEvent, HostAction, Load, Resident, View};
 use jumpgate_gateway::pool::Pool;
 use jumpgate_gateway::service::{Deliveries, FeedSender};
 use jumpgate_gateway::telemetry::metrics::Rejections;
@@ -51,6 +51,9 @@ const POOL_BYTES: usize = 2 << 30;
 
 /// Receives the core's events for operators.
 pub type EventSink = Arc<dyn Fn(&ControlEvent, &Options) + Send + Sync>;
+
+/// Measures the process against its real limit. The pulse thread calls it, so it must not wait.
+pub(crate) type ResidentGauge = Box<dyn Fn() -> Option<Resident> + Send + Sync>;
 
 /// The process around a node.
 pub trait Host: Send + Sync {
@@ -99,6 +102,7 @@ pub struct Engine {
     pool: Arc<Pool>,
     events: EventSink,
     host: OnceLock<Arc<dyn Host>>,
+    resident_gauge: OnceLock<ResidentGauge>,
     /// What the control core last knew about kept data.
     kept: ArcSwap<KeptStatus>,
 }
@@ -152,6 +156,7 @@ impl Engine {
             rejections: Rejections::default(),
             events,
             host: OnceLock::new(),
+            resident_gauge: OnceLock::new(),
             kept: ArcSwap::default(),
             clock,
             options,
@@ -244,6 +249,15 @@ impl Engine {
     /// Sets the process that takes the control core's orders. Only the first call counts.
     pub fn set_host(&self, host: Arc<dyn Host>) {
         let _ = self.host.set(host);
+    }
+
+    /// From now on the node watches its resident size. Only the first call counts.
+    pub(crate) fn set_resident_gauge(&self, gauge: ResidentGauge) {
+        let _ = self.resident_gauge.set(gauge);
+    }
+
+    pub(super) fn resident(&self) -> Option<Resident> {
+        self.resident_gauge.get()?()
     }
 
     /// Gives the control core an input, unless its thread has ended.

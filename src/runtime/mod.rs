@@ -39,6 +39,7 @@ mod pulse;
 mod transport;
 
 pub use clock::Clock;
+pub(crate) use engine::ResidentGauge;
 pub use engine::{Engine, EventSink, Host};
 pub use pulse::{ControlCounts, ControlInput, PulseThread};
 pub use transport::{PulseTransport, StreamTransport};

@@ -75,7 +75,7 @@ impl Cgroup {
         self.read(name).trim().parse().ok()
     }
 
-    fn read(&self, name: &str) -> String {
+    pub(super) fn read(&self, name: &str) -> String {
         fs::read_to_string(self.folder.join(name)).unwrap_or_default()
     }
 }
@@ -134,7 +134,7 @@ fn unescape(path: &str) -> String {
 }
 
 /// The number in the line that starts with the word `name`.
-fn number_after(text: &str, name: &str) -> Option<u64> {
+pub(super) fn number_after(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| {
         let mut words = line.split_whitespace();
         (words.next()? == name).then(|| words.next()?.parse().ok())?

@@ -64,6 +64,11 @@ impl MemoryPlan {
         Self { process, data_bytes, pool_bytes, nodes, setting }
     }
 
+    /// What tells the node its resident size, if the limit is known.
+    pub(super) fn gauge(&self) -> Option<crate::runtime::ResidentGauge> {
+        super::resident_size::gauge(self.process.as_ref()?, self.nodes as usize)
+    }
+
     /// The most that the whole process may use, if that is known.
     pub(super) fn process_bytes_max(&self) -> Option<u64> {
         self.process.as_ref().map(|limit| limit.bytes)

@@ -25,6 +25,7 @@ mod memory_plan;
 mod metrics;
 mod open_files;
 mod renewal;
+mod resident_size;
 mod secrets;
 mod sockets;
 mod startup_warnings;
@@ -199,6 +200,9 @@ impl Server {
         let events = tally.counting(events);
         let engine =
             Engine::with_pool(options.clone(), clock, Arc::<PeerStreams>::clone(&links), inbox.0.clone(), events, pool);
+        if let Some(gauge) = memory.gauge() {
+            engine.set_resident_gauge(gauge);
+        }
         for shard in 0..options.shards {
             tasks.spawn(Arc::clone(&engine).drive_shard(ShardId(shard), shutdown.clone()));
         }

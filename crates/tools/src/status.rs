@@ -2,6 +2,7 @@
 
 mod databases;
 mod no_quorum;
+mod short_copies;
 
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
@@ -155,6 +156,7 @@ fn as_table(status: &ClusterStatus, for_people: bool) -> String {
     if let Some(healing) = &status.healing {
         text += &format!("\n{}", filling(healing));
     }
+    text.extend(short_copies::explain(status).map(|why| format!("\n{why}")));
     if let Some(upgrade) = &status.upgrade {
         text += &format!("\n{}", upgrading(upgrade));
     }

@@ -87,13 +87,16 @@ impl LockedShard {
         }
     }
 
-    /// The shard's load. If the lock is held, it is that of the last call.
+    /// The shard's load. If the lock is held, it is that of the last call, but for its memory.
     pub(super) fn load(&self) -> Load {
         let load = self.try_lock().map(|state| state.shard.load());
         // Held only for this copy.
         let mut known = self.load.lock().expect(POISONED);
         *known = load.unwrap_or(*known);
-        *known
+        Load {
+            memory_bytes: load.map_or_else(|| self.memory_bytes.load(Ordering::Relaxed), |it| it.memory_bytes),
+            ..*known
+        }
     }
 
     /// Tells each shard how much memory the others use. They share the node's limit. Returns the sum.

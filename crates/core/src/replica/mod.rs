@@ -195,7 +195,7 @@ pub struct ReplicaStatus {
     pub last: Position,
     /// The number of its records.
     pub records: usize,
-    /// The size of its table and tail.
+    /// The size of its table and tail, with the marks of a fill.
     pub bytes: usize,
     /// Records that are known to be damaged. They aren't returned by reads.
     pub rotten: usize,
@@ -610,10 +610,14 @@ impl Replica {
         self.table.take_garbage()
     }
 
+    fn bytes(&self) -> usize {
+        self.table.bytes() + self.table.fill_mark_bytes() + self.tail.bytes()
+    }
+
     fn counters(&self) -> Counters {
         Counters {
             records: self.table.len(),
-            bytes: self.table.bytes() + self.tail.bytes(),
+            bytes: self.bytes(),
             ring_bytes: self.ring.bytes(),
             ring_held: self.ring.held(),
             ring_pushed: self.ring.pushed(),
@@ -691,7 +695,7 @@ impl Replica {
             applied: self.applied,
             last: self.tail.last(),
             records: self.table.len(),
-            bytes: self.table.bytes() + self.tail.bytes(),
+            bytes: self.bytes(),
             rotten: self.verifying.rotten(),
         }
     }

@@ -156,7 +156,7 @@ impl ControlCore {
         status.held_back = self.held_back(now, slot);
         let view = self.view();
         status.outside = view.settings.is_some() && !view.roster.slots.contains(slot);
-        status.short_of_memory = self.view().shortage.tight.contains(slot);
+        status.short_of_memory = self.view().shortage.tight.union(self.room.unfit(self.view().up)).contains(slot);
         if let Some(node) = self.node_in(slot) {
             status.incarnation = format!("{:032x}", node.incarnation.0);
             status.release = Some(self.levels_of(node).release.to_string());
