@@ -22,7 +22,7 @@ use super::ControlEvent;
 use super::load::{Load, OVERFULL_PERCENT, TIGHT_PERCENT};
 use crate::control::Fullness;
 
-/// From this share of its real limit on, a node is full. The rest is for pops, reads and the copies that writes need.
+/// From this share of its real limit on, a node is full. The rest is for pops, reads and fills that have begun.
 const STRAINED_PERCENT: u64 = 85;
 /// From this share on it is overfull. The rest is for what is already on its way.
 const NO_ROOM_PERCENT: u64 = 92;
@@ -234,14 +234,19 @@ impl RoomWatch {
     pub(super) fn update(&mut self, now: Instant, me: Slot, load: &Load, data_bytes_max: u64) -> Option<RoomReport> {
         let (resident, (told, told_at)) = (self.resident?, self.told);
         let copy_bytes = |resident_percent, data_percent| {
-            let by_data = (data_bytes_max / 100).saturating_mul(data_percent).saturating_sub(load.memory_bytes);
             // Otherwise the rest of a fill that has ended early would keep the next one out.
-            by_data.min(resident.room_below(resident_percent) / RESIDENT_PERCENT * 100) + load.filling.replaceable_bytes
+            let replaceable = load.filling.replaceable_bytes;
+            let data_bytes = load.memory_bytes.saturating_sub(replaceable);
+            let process =
+                Resident { bytes: resident.bytes.saturating_sub(replaceable / 100 * RESIDENT_PERCENT), ..resident };
+            let by_data = (data_bytes_max / 100).saturating_mul(data_percent).saturating_sub(data_bytes);
+            by_data.min(process.room_below(resident_percent) / RESIDENT_PERCENT * 100)
         };
         let report = RoomReport {
             number: told.number + 1,
             bytes: resident.room_below(NO_ROOM_PERCENT),
-            needed_copy_bytes: copy_bytes(NO_ROOM_PERCENT, OVERFULL_PERCENT),
+            // Copies stay, so they leave the room above that to what is under way.
+            needed_copy_bytes: copy_bytes(STRAINED_PERCENT, OVERFULL_PERCENT),
             // A copy that isn't needed must not be the reason why writes are refused.
             spare_copy_bytes: copy_bytes(STRAINED_PERCENT - BACK_PERCENT, TIGHT_PERCENT),
             is_strained: self.fullness >= Fullness::Full,
