@@ -266,9 +266,7 @@ impl ControlEvent {
         let name = |node: &NodeId| options.name(node.slot).to_owned();
         let all = options.slots;
         match self {
-            Self::Founded { cluster, nodes } => {
-                format!("founded cluster {cluster} with {nodes} nodes")
-            }
+            Self::Founded { cluster, nodes } => format!("founded cluster {cluster} with {nodes} nodes"),
             Self::Reborn { before, now } => {
                 format!("starting over: incarnation {} is replaced by {}", before.incarnation, now.incarnation)
             }
