@@ -192,7 +192,7 @@ impl Server {
         let guard = Arc::new(Guard::new(tokens::load(config.security.tokens_file.as_deref())?));
         let tls = gateway_tls::start(config, slot, &counters, &shutdown, &tasks)?;
         let plane = plane(config, slot, &sockets.stream, secrets, &counters, &shutdown, &tasks)?;
-        let links = Arc::new(plane.start_links(config));
+        let links = Arc::new(plane.start_links(config, &pool));
         let clock = Clock::start();
         let inbox = PulseThread::inbox();
         let tally = Arc::new(metrics::Tally::default());
@@ -700,6 +700,10 @@ impl FrameSink for Sink {
 
     /// The listener has counted it.
     fn handle_rejected(&self, _reason: &'static str) {}
+
+    fn pool(&self) -> Option<&Arc<Pool>> {
+        Some(self.engine.pool())
+    }
 }
 
 /// Reads the secrets and the tokens again whenever their files change.

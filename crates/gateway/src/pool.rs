@@ -7,7 +7,7 @@
 //! - Charges that asked never add up to more than the pool.
 //! - Large charges leave a fifth of the pool to small ones. So locks, jobs and rate limits go on beside large commands.
 //! - Clients that don't read hold at most half of it, and idle connections a quarter: see [`Purpose`].
-//! - Nothing waits for the pool while it holds a part of it, or two could wait for each other.
+//! - Nothing waits for the pool without a time limit while it holds a part of it, or two could wait for each other.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -22,7 +22,7 @@ const SMALL_BYTES_MAX: usize = 2 << 20;
 /// At least so many small charges fit into the part that is left to them.
 const SMALL_CHARGES_MIN: usize = 32;
 /// The pause between looks for free memory.
-const PAUSE: Duration = Duration::from_millis(5);
+pub(crate) const PAUSE: Duration = Duration::from_millis(5);
 
 /// The memory that the clients of one node share.
 #[derive(Debug)]
@@ -101,7 +101,8 @@ impl Pool {
         self.refusals.load(Ordering::Relaxed)
     }
 
-    /// While the process is near its real limit, only small charges are granted.
+    /// While the process is near its real limit, large charges get only a third of the pool. With none at all, a
+    /// queue of large jobs couldn't drain.
     pub fn set_short(&self, is_short: bool) {
         self.is_short.store(is_short, Ordering::Relaxed);
     }
@@ -159,6 +160,12 @@ impl Pool {
         fits(&self.used, self.bytes_max) && fits(&self.used_for[purpose as usize], self.share(purpose))
     }
 
+    /// Whether only small charges find room.
+    #[must_use]
+    pub fn is_used_up(&self) -> bool {
+        !self.has_room(Purpose::Request, self.small_bytes() + 1)
+    }
+
     /// Waits until there is room for `bytes`. Returns `false` at `deadline`.
     pub async fn wait_for_room(&self, purpose: Purpose, bytes: usize, deadline: Instant) -> bool {
         while Instant::now() + PAUSE < deadline {
@@ -183,7 +190,7 @@ impl Pool {
         if charge_bytes <= self.small_bytes() {
             share
         } else if self.is_short.load(Ordering::Relaxed) {
-            0
+            without_fifth(share).min(self.bytes_max / 3)
         } else {
             without_fifth(share)
         }
@@ -320,9 +327,10 @@ mod tests {
     }
 
     #[test]
-    fn a_node_near_its_limit_grants_only_small_charges() {
-        let pool = Pool::new(40 * MIB);
+    fn a_node_near_its_limit_grants_few_large_charges() {
+        let pool = Pool::new(39 * MIB);
         pool.set_short(true);
+        let _one = pool.reserve(Purpose::Request, 13 * MIB).expect("room");
         assert!(pool.reserve(Purpose::Request, pool.small_bytes()).is_ok());
         assert_eq!(pool.charge(Purpose::Request).add(MIB), Err(Refusal::InUse { bytes: MIB }));
         pool.set_short(false);

@@ -9,7 +9,7 @@ use jumpgate_commands::table::Spec;
 use jumpgate_types::redis::{Failure, Reply};
 use tokio::time::Instant;
 
-use super::{Client, KeepOpen, OUTPUT_BYTES};
+use super::{Client, KeepOpen};
 use crate::redis::execution::Group;
 
 impl Client {
@@ -52,7 +52,7 @@ impl Client {
     /// If the client is no admin any more.
     pub(super) fn write_monitored(&mut self) -> io::Result<bool> {
         let Some(monitor) = &self.monitor else { return Ok(false) };
-        while self.outgoing.len() < OUTPUT_BYTES {
+        while !self.outgoing.is_due() {
             let Some(line) = monitor.take() else { return Ok(false) };
             if !self.session.is_still_admin() {
                 return Err(io::Error::other("the monitor's token isn't an admin's any more"));
