@@ -20,7 +20,8 @@ RULES = [
     (Kind.SHORT, r"HTTP 429 |HTTP 503 busy|ERR max number of clients|ERR this would build more than|FTP 4.*under way"),
     (Kind.SHORT, r"(UNAVAILABLE|UNKNOWN|ERR|HTTP (413|503)|FTP 4\d\d) .*memory"),
     (Kind.CUT, r"HTTP 408 "),
-    (Kind.LATE, r"(UNAVAILABLE|UNKNOWN|LOADING|CLUSTERDOWN|HTTP 50[34]|FTP 4\d\d) |ERR .*script.*(time|longer)"),
+    (Kind.LATE, r"(UNAVAILABLE|UNKNOWN|LOADING|CLUSTERDOWN|HTTP 50[34]|FTP 4\d\d) "),
+    (Kind.LATE, r"ERR Error running script: it took longer|ERR the command took too long"),
 ]
 
 

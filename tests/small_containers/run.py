@@ -106,10 +106,10 @@ def run_loads(options, groups, logs, courses):
             for node in cluster.nodes:
                 with open(cluster.work / f"n{node}.log", "a") as log:
                     print(f"== the drill begins the load {name}", file=log)
+            courses.append(course)
             course.run()
             if options.none_down and course.downs:
                 course.trial.fail(f"a living node was declared down, {course.downs} times")
-            courses.append(course)
             add_row(table, course)
             if course.trial.failures:
                 cluster.stop()
