@@ -135,6 +135,7 @@ impl Engine {
         let shards = (0..options.shards).map(locked).collect();
         Arc::new_cyclic(|engine| Self {
             turns: Turns::new(engine.clone()),
+            feed: FeedSender::default().within(Arc::clone(&pool)),
             pool,
             shards,
             advertised: options.advertised.iter().map(|url| Arc::from(url.as_str())).collect(),
@@ -145,7 +146,6 @@ impl Engine {
             workers_at: AtomicU64::new(0),
             transport,
             control,
-            feed: FeedSender::default(),
             feed_live: watch::channel(false).0,
             viewers: Arc::new(AtomicUsize::new(0)),
             deliveries: Deliveries::default(),

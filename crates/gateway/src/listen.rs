@@ -154,8 +154,8 @@ impl Acceptor {
         options.key_bytes_max = options.key_bytes_max.min(limits::KEY_BYTES_MAX);
         options.head_bytes_max = options.head_bytes_max.max(http::HEAD_BYTES_MIN);
         let permits = Arc::new(Semaphore::new(options.connections_max.min(Semaphore::MAX_PERMITS)));
-        let http = Arc::new(http::Server::new(&options));
         let shared = Arc::new(Shared::new(core, options));
+        let http = Arc::new(http::Server::new(&shared));
         let redis = Arc::new(redis::ServerState::new(&shared.pool));
         Self {
             http,
@@ -256,7 +256,7 @@ impl Acceptor {
     }
 }
 
-fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
+pub(crate) fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
     // An answer is one write. It must not wait for the acknowledgement of an earlier one.
     stream.set_nodelay(true)?;
     #[cfg(target_os = "linux")]

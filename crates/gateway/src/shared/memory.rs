@@ -14,13 +14,6 @@ const COUNTED_BYTES_MIN: usize = 64 << 10;
 #[derive(Debug, Default)]
 pub(crate) struct BytesInUse(AtomicUsize);
 
-#[cfg(test)]
-impl BytesInUse {
-    pub(crate) fn used(&self) -> usize {
-        self.0.load(Ordering::Relaxed)
-    }
-}
-
 /// A part of that memory that grows as bytes arrive. It is released on drop.
 pub(crate) struct Charge<'a> {
     total: &'a BytesInUse,
@@ -73,10 +66,6 @@ impl Drop for Reservation {
 impl<'a> Charge<'a> {
     pub(crate) const fn new(total: &'a BytesInUse) -> Self {
         Self { total, bytes: 0 }
-    }
-
-    pub(crate) const fn bytes(&self) -> usize {
-        self.bytes
     }
 
     /// Counts `bytes` more. Refuses if all charges together exceed `bytes_max`.

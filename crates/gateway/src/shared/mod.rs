@@ -11,7 +11,7 @@
 //! | `tls_handshake` | makes the signatures of handshakes on other threads |
 //! | `guard` | the valid tokens, and the rate limit for unknown ones |
 //! | `password_checks` | passwords that wait for their slow hash, and the results |
-//! | `memory`, `pages` | memory limits: for bytes in transit, and for pages of listings |
+//! | `unread`, `pages` | charges to the pool: for answers that wait for their clients, and for pages of listings |
 //! | `file_store`, `collector` | run [`crate::files`] on the core; delete chunks that no file uses |
 //! | `waiting_clients` | the numbers of blocked and subscribed clients in each key space |
 //! | `clock` | the gateway's clocks |
@@ -30,6 +30,7 @@ mod submit;
 pub(crate) mod subnets;
 pub(crate) mod tls;
 pub(crate) mod tls_handshake;
+pub(crate) mod unread;
 pub(crate) mod waiting_clients;
 
 use std::sync::{Arc, Mutex};
@@ -37,12 +38,14 @@ use std::time::Duration;
 
 use jumpgate_commands::lane::OpenRuns;
 use jumpgate_types::api::{CensusScope, ClusterCensus};
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use self::memory::BytesInUse;
 use self::options::GatewayOptions;
 use self::pages::Pages;
 pub(crate) use self::submit::{Arrival, GRACE, SentWrite, is_degraded, no_quorum, wait};
+use self::unread::SentValues;
 use self::waiting_clients::ClientCounts;
 use crate::pool::Pool;
 use crate::service::Core;
@@ -53,6 +56,9 @@ pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a census waits for other nodes. Libraries send `INFO` when they connect, also during a failover.
 const CENSUS_WAIT: Duration = Duration::from_millis(250);
+
+/// Searches whose keys are compared at once. Each takes a thread.
+const SEARCHES_MAX: usize = 8;
 
 /// Shared by all connections of a gateway.
 pub(crate) struct Shared {
@@ -65,8 +71,8 @@ pub(crate) struct Shared {
     /// writes.
     pub(crate) download_bytes: Arc<BytesInUse>,
     pub(crate) pages: Pages,
-    /// Memory of snapshots for clients of the feed that missed changes.
-    pub(crate) snapshots: Pages,
+    pub(crate) sent_values: SentValues,
+    pub(crate) searches: Arc<Semaphore>,
     /// Redis clients that wait in a blocking command.
     pub(crate) blocked: ClientCounts,
     /// Redis clients that subscribe, by the key space in which they began to.
@@ -81,15 +87,17 @@ pub(crate) struct Shared {
 
 impl Shared {
     pub(crate) fn new(core: Arc<dyn Core>, options: GatewayOptions) -> Self {
+        let pool = options.pool_or_new();
         Self {
             core,
-            pool: options.pool.clone().unwrap_or_else(|| Pool::new((options.bodies_bytes_max / 4).saturating_mul(5))),
             options,
             log_budget: LogBudget::default(),
             body_bytes: Arc::default(),
             download_bytes: Arc::default(),
-            pages: Pages::default(),
-            snapshots: Pages::default(),
+            pages: Pages::new(&pool),
+            sent_values: SentValues::new(&pool),
+            searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
+            pool,
             blocked: ClientCounts::default(),
             subscribers: ClientCounts::default(),
             restores: Mutex::new(OpenRuns::new(rand::random())),

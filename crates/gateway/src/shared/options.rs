@@ -133,6 +133,11 @@ pub(crate) struct GivenAddresses<'a> {
 }
 
 impl GatewayOptions {
+    /// The node's pool, or else a new one.
+    pub(crate) fn pool_or_new(&self) -> Arc<Pool> {
+        self.pool.clone().unwrap_or_else(|| Pool::new((self.bodies_bytes_max / 4).saturating_mul(5)))
+    }
+
     /// The addresses that a Redis client at `client` is given.
     pub(crate) fn addresses_for(&self, client: IpAddr) -> GivenAddresses<'_> {
         match self.neighbours.as_ref().filter(|neighbours| neighbours.subnets.has_neighbour(client)) {
