@@ -30,12 +30,14 @@
 //! | `engine` | [`Engine`]: the shards behind their locks; implements [`jumpgate_gateway::service::Core`] |
 //! | `garbage` | the thread that frees what the shards have dropped |
 //! | `pulse` | the control core's thread |
+//! | `sweeps` | the rounds in which threads give freed memory back to the system |
 //! | `transport` | [`StreamTransport`], [`PulseTransport`]: the network as the runtime needs it |
 
 mod clock;
 mod engine;
 mod garbage;
 mod pulse;
+pub(crate) mod sweeps;
 mod transport;
 
 pub use clock::Clock;

@@ -107,6 +107,12 @@ impl Pool {
         self.is_short.store(is_short, Ordering::Relaxed);
     }
 
+    /// Whether the process is near its real limit.
+    #[must_use]
+    pub fn is_short(&self) -> bool {
+        self.is_short.load(Ordering::Relaxed)
+    }
+
     /// Charges up to this size are small.
     #[must_use]
     pub fn small_bytes(&self) -> usize {
