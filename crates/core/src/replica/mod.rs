@@ -212,7 +212,7 @@ pub struct Changes {
     pub ring_bytes: i64,
     /// How many effects it has applied, and added to its ring.
     pub applied: u64,
-    /// The rows that they have changed.
+    /// The rows that they have changed. Large ones, and those of sorted sets, count several times.
     pub rows: u64,
     /// How many of them delete an expired key of a client.
     pub expired: u64,
@@ -505,7 +505,7 @@ impl Replica {
         }
         match self.unapplied.as_deref().copied().filter(|unapplied| unapplied.at <= now) {
             Some(_) if self.primary.is_some() => self.go_on_applying(now, out),
-            Some(Unapplied { through, .. }) => self.follow_commit(now, through, out),
+            Some(Unapplied { through, .. }) => self.follow_commit(now, through, true, out),
             None => {}
         }
         if self.primary.is_some() {

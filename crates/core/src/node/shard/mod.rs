@@ -491,9 +491,11 @@ impl ShardCore {
 
     /// Handles the passing of time. It may be called at any time.
     pub fn handle_timeout(&mut self, now: Instant) {
-        // Deletes of expired records are the only timer work that can pile up.
-        let mut budget = EXPIRED_AT_ONCE;
-        while let Some(&(_, index)) = self.timers.first().filter(|(at, _)| *at <= now && budget > 0) {
+        // Deletes of expired records and slices of large commits are the only timer work that can pile up.
+        let (mut budget, work_max) = (EXPIRED_AT_ONCE, self.hold_work() + HOLD_WORK_MAX);
+        while let Some(&(_, index)) = self.timers.first().filter(|(at, _)| *at <= now && budget > 0)
+            && self.hold_work() < work_max
+        {
             self.timers.pop_first();
             let index = usize::from(index);
             self.armed[index] = Instant::FAR;
