@@ -136,6 +136,7 @@ impl Engine {
         Arc::new_cyclic(|engine| Self {
             turns: Turns::new(engine.clone()),
             feed: FeedSender::default().within(Arc::clone(&pool)),
+            deliveries: Deliveries::new(&pool),
             pool,
             shards,
             advertised: options.advertised.iter().map(|url| Arc::from(url.as_str())).collect(),
@@ -148,7 +149,6 @@ impl Engine {
             control,
             feed_live: watch::channel(false).0,
             viewers: Arc::new(AtomicUsize::new(0)),
-            deliveries: Deliveries::default(),
             dropped: AtomicU64::new(0),
             in_sync_changes: AtomicU64::new(0),
             censuses: Semaphore::new(CENSUSES_MAX),

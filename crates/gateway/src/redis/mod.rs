@@ -26,6 +26,7 @@
 //! - A client without a token gets no share of the pool, but for its connection.
 //! - Web pages can't send commands: an HTTP request closes the connection before its body is parsed.
 
+mod backlog;
 mod connection;
 mod execution;
 mod inspection;

@@ -552,10 +552,10 @@ fn answer(
     match query {
         Query::OpenCursor(key) => Ok(Found::Number(cursors.open(key))),
         Query::FindCursor(cursor) => Ok(Found::Cursor(cursors.find(cursor))),
-        Query::Receivers { is_sharded, channel } => {
-            let (count, work) = audience.receivers(is_sharded, &channel);
+        Query::Receivers { is_sharded, channel, after } => {
+            let (found, work) = audience.receivers(is_sharded, &channel, after.as_ref());
             reads.work += work;
-            Ok(Found::Number(count))
+            Ok(found)
         }
         query => replica.query(&query, reads).map_err(|_| refused(replica.partition(), "a record is damaged")),
     }

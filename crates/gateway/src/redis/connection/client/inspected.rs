@@ -41,7 +41,7 @@ impl Client {
     /// `MONITOR`
     pub(super) fn begin_to_monitor(&mut self) -> Result<Reply, Failure> {
         if self.monitor.is_none() {
-            self.monitor = Some(self.executor.monitors().add(&self.session.listed)?);
+            self.monitor = Some(self.executor.monitors().add(&self.session.listed, &self.shared.pool)?);
         }
         Ok(Reply::OK)
     }
@@ -57,7 +57,7 @@ impl Client {
             if !self.session.is_still_admin() {
                 return Err(io::Error::other("the monitor's token isn't an admin's any more"));
             }
-            self.outgoing.output.status(&line);
+            self.outgoing.output.status(&line.text);
         }
         Ok(true)
     }

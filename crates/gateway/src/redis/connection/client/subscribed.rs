@@ -57,7 +57,7 @@ impl Client {
                 return subscriber.check().map(|()| false).map_err(io::Error::other);
             };
             if self.session.may_receive(letter.guarded_name()).map_err(|it| io::Error::other(it.to_string()))? {
-                self.outgoing.output.write(self.session.protocol, &letter.into_reply());
+                self.outgoing.output.write(self.session.protocol, &letter.to_reply());
             }
         }
         Ok(true)
