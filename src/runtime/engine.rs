@@ -8,6 +8,7 @@
 //! | `frames` | the messages of other nodes |
 //! | `tasks` | timers, gathered writes, and reports of progress |
 //! | `turns` | the threads for scripts |
+//! | `turn_memory` | what they take from the pool |
 //! | `kept` | copies that outlive the process |
 
 mod frames;
@@ -16,6 +17,7 @@ mod outputs;
 mod requests;
 mod shard;
 mod tasks;
+mod turn_memory;
 mod turns;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};

@@ -10,6 +10,7 @@
 //! | `traffic` | acknowledged writes while processes are killed under load |
 //! | `held_jobs` | popped jobs whose workers close, vanish, or can't note them |
 //! | `hostile` | attacks and mistakes that must do no harm |
+//! | `memory_returns` | the resident size after deletes, and under large scripts |
 //! | `faults` | a bad network, and a paused leader, as clients see them |
 //! | `operations` | operators' requests: a command returns when it is done |
 //! | `pauses` | writes that have waited for a paused node, in every gateway |
@@ -31,6 +32,7 @@ mod hostile;
 mod keep;
 mod keep_expiry;
 mod memory_limit;
+mod memory_returns;
 mod operations;
 mod pauses;
 mod secrets;
