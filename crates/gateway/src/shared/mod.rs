@@ -22,7 +22,6 @@ pub(crate) mod collector;
 pub(crate) mod connection;
 pub(crate) mod file_store;
 pub(crate) mod guard;
-pub(crate) mod memory;
 pub(crate) mod options;
 pub(crate) mod pages;
 mod password_checks;
@@ -41,7 +40,6 @@ use jumpgate_types::api::{CensusScope, ClusterCensus};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use self::memory::BytesInUse;
 use self::options::GatewayOptions;
 use self::pages::Pages;
 pub(crate) use self::submit::{Arrival, GRACE, SentWrite, is_degraded, no_quorum, wait};
@@ -66,10 +64,6 @@ pub(crate) struct Shared {
     pub(crate) options: GatewayOptions,
     pub(crate) pool: Arc<Pool>,
     pub(crate) log_budget: LogBudget,
-    pub(crate) body_bytes: Arc<BytesInUse>,
-    /// Memory of files and large values that are being sent. It has its own limit, so that slow readers can't block
-    /// writes.
-    pub(crate) download_bytes: Arc<BytesInUse>,
     pub(crate) pages: Pages,
     pub(crate) sent_values: SentValues,
     pub(crate) searches: Arc<Semaphore>,
@@ -92,8 +86,6 @@ impl Shared {
             core,
             options,
             log_budget: LogBudget::default(),
-            body_bytes: Arc::default(),
-            download_bytes: Arc::default(),
             pages: Pages::new(&pool),
             sent_values: SentValues::new(&pool),
             searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
