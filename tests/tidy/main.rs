@@ -300,13 +300,13 @@ fn check_finished(source: &Source) -> Vec<String> {
     found.map(|(line, word)| format!("{}:{line}: {word}", source.path)).collect()
 }
 
-/// `!holds(Rule::…)` may only open a block of its own.
+/// `!is_enforced(Rule::…)` may only open a block of its own.
 fn check_rules_are_positive(source: &Source) -> Vec<String> {
     let opens_a_block = |line: &str| {
-        let rule = line.strip_prefix("if !holds(Rule::").and_then(|rest| rest.strip_suffix(") {"));
+        let rule = line.strip_prefix("if !is_enforced(Rule::").and_then(|rest| rest.strip_suffix(") {"));
         rule.is_some_and(|rule| rule.chars().all(char::is_alphanumeric))
     };
-    let is_bad = |line: &str| line.contains("!holds(Rule::") && !line.starts_with("//") && !opens_a_block(line);
+    let is_bad = |line: &str| line.contains("!is_enforced(Rule::") && !line.starts_with("//") && !opens_a_block(line);
     let bad_lines = source.text.lines().enumerate().filter(|(_, line)| is_bad(line.trim()));
     bad_lines.map(|(nth, _)| format!("{}:{}: name the rule with requires or forbids", source.path, nth + 1)).collect()
 }
@@ -520,10 +520,14 @@ fn unfinished_work_is_found() {
 #[test]
 fn a_broken_rule_inside_a_condition_is_found() {
     let path = "crates/core/src/raft/mod.rs";
-    for text in ["if is_due || !holds(Rule::A) {", "if !holds(Rule::A) && (is_due) {", "let due = !holds(Rule::A);"] {
+    for text in [
+        "if is_due || !is_enforced(Rule::A) {",
+        "if !is_enforced(Rule::A) && (is_due) {",
+        "let due = !is_enforced(Rule::A);",
+    ] {
         breach(check_rules_are_positive, path, text, "1: name the rule with requires or forbids");
     }
-    fine(check_rules_are_positive, path, "    if !holds(Rule::A) {\nif requires(Rule::A, is_due) {");
+    fine(check_rules_are_positive, path, "    if !is_enforced(Rule::A) {\nif requires(Rule::A, is_due) {");
 }
 
 #[test]

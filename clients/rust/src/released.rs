@@ -104,7 +104,7 @@ pub mod base {
     pub mod rule {
         #[cfg(feature = "sim")]
         pub use jumpgate_types::base::rule::with_broken;
-        pub use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
+        pub use jumpgate_types::base::rule::{Rule, forbids, is_enforced as holds, requires};
     }
 
     /// Text files.

@@ -11,7 +11,7 @@ use std::ops::Bound;
 
 use jumpgate_collections::{ChangedRows, Collection};
 use jumpgate_types::api::{self, CollectionId, Database, Key, KeySpace};
-use jumpgate_types::base::rule::{Rule, holds, requires};
+use jumpgate_types::base::rule::{Rule, is_enforced, requires};
 use jumpgate_types::base::{Blob, limits};
 use jumpgate_types::redis::{ErrorCode, EventClass, Failure, Publication, Reply, Run, Seen, Watch};
 
@@ -601,7 +601,7 @@ impl<'a> Draft<'a> {
     }
 
     fn undo_to(&mut self, undo_length: usize, totals: Totals) {
-        if !holds(Rule::FailedStepsAreUndone) {
+        if !is_enforced(Rule::FailedStepsAreUndone) {
             return;
         }
         for undo in self.undo.drain(undo_length..).rev() {

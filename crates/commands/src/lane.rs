@@ -19,7 +19,7 @@ use std::time::Duration;
 use jumpgate_types::api::{
     Consistency, Error, Idempotency, Key, KeySpace, Operation, Outcome, Precondition, PutMode, Request, Response, Value,
 };
-use jumpgate_types::base::rule::{Rule, forbids, holds};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{Instant, limits};
 use jumpgate_types::redis::{Access, Attempt, Call, ErrorCode, Failure, Protocol, Reply, Run, RunReplies, Step};
 
@@ -74,7 +74,7 @@ pub trait Numbering {
     fn open(&mut self, now: Instant, deadline: Instant) -> (Idempotency, u64);
 
     /// The run won't be sent again.
-    fn close(&mut self, once: Idempotency);
+    fn close(&mut self, idempotency: Idempotency);
 }
 
 /// Steps for one partition, and the replies that weren't taken yet.
@@ -110,7 +110,7 @@ pub struct Tally {
 #[derive(Debug)]
 struct Sent {
     operation: Operation,
-    once: Option<Idempotency>,
+    idempotency: Option<Idempotency>,
     /// The number of its steps.
     count: usize,
     deadline: Instant,
@@ -225,7 +225,11 @@ impl Lane {
         }
         let sent = self.sent.as_ref()?;
         let limit = sent.deadline.since(now);
-        Some(Request { operation: sent.operation.clone(), once: sent.once, timeout_ms: limit.as_millis() as u32 })
+        Some(Request {
+            operation: sent.operation.clone(),
+            once: sent.idempotency,
+            timeout_ms: limit.as_millis() as u32,
+        })
     }
 
     /// Takes the answer to the request. Returns the pause before the next one.
@@ -311,7 +315,14 @@ impl Lane {
     /// Makes a request of the next steps.
     fn begin(&mut self, now: Instant, client: Client<'_>, numbering: &mut impl Numbering) -> Option<Sent> {
         let deadline = now + TIMEOUT;
-        let sent = |operation, once, count| Sent { operation, once, count, deadline, is_sent_once: false, error: None };
+        let sent = |operation, idempotency, count| Sent {
+            operation,
+            idempotency,
+            count,
+            deadline,
+            is_sent_once: false,
+            error: None,
+        };
         if self.lone_read().is_some() {
             let read = Operation::Get { key: self.key.clone(), consistency: Consistency::Linearizable };
             return Some(sent(read, None, 1));
@@ -333,7 +344,7 @@ impl Lane {
         });
         let count = 1 + further.count();
         let is_read = self.steps.range(..count).all(|queued| queued.is_read);
-        let (once, settled) = (!is_read).then(|| numbering.open(now, deadline)).unzip();
+        let (idempotency, settled) = (!is_read).then(|| numbering.open(now, deadline)).unzip();
         let run = Run {
             key: self.key.clone(),
             steps: self.steps.range(..count).map(|queued| queued.step.clone()).collect(),
@@ -345,7 +356,7 @@ impl Lane {
         Some(Sent {
             deadline,
             is_sent_once: is_huge && !is_read,
-            ..sent(Operation::Run(attempt, Arc::new(run)), once, count)
+            ..sent(Operation::Run(attempt, Arc::new(run)), idempotency, count)
         })
     }
 
@@ -364,7 +375,7 @@ impl Lane {
         for reply in Arc::unwrap_or_clone(replies).into_iter().take(sent.count) {
             match reply {
                 // A run that only reads may have longer replies.
-                Reply::Error(failure) if failure.code == ErrorCode::TooLarge && self.is_read_in(sent.once) => {
+                Reply::Error(failure) if failure.code == ErrorCode::TooLarge && self.is_read_in(sent.idempotency) => {
                     return self.window = 1;
                 }
                 Reply::Error(failure) if failure.code == ErrorCode::TooLarge => return self.declined = Some(failure),
@@ -373,9 +384,9 @@ impl Lane {
         }
     }
 
-    /// Whether the next step only reads, and was sent in a run that may write, which has the idempotency key `once`.
-    fn is_read_in(&self, once: Option<Idempotency>) -> bool {
-        once.is_some() && self.steps.front().is_some_and(|queued| queued.is_read)
+    /// Whether the next step only reads, and was sent in a run that may write, which has the idempotency key `idempotency`.
+    fn is_read_in(&self, idempotency: Option<Idempotency>) -> bool {
+        idempotency.is_some() && self.steps.front().is_some_and(|queued| queued.is_read)
     }
 
     fn on_error(&mut self, now: Instant, error: Error, numbering: &mut impl Numbering) -> Duration {
@@ -403,8 +414,8 @@ impl Lane {
             }
             _ => {}
         }
-        if !holds(Rule::RepeatsKeepTheirKey) {
-            sent.once = sent.once.map(|_| numbering.open(now, sent.deadline).0);
+        if !is_enforced(Rule::RepeatsKeepTheirKey) {
+            sent.idempotency = sent.idempotency.map(|_| numbering.open(now, sent.deadline).0);
         }
         // A later error says nothing about an earlier attempt.
         if !was_unknown {
@@ -421,8 +432,8 @@ impl Lane {
 
     fn close(&mut self, numbering: &mut impl Numbering) -> Option<Sent> {
         let sent = self.sent.take()?;
-        if let (Operation::Run(..), Some(once)) = (&sent.operation, sent.once) {
-            numbering.close(once);
+        if let (Operation::Run(..), Some(idempotency)) = (&sent.operation, sent.idempotency) {
+            numbering.close(idempotency);
         }
         Some(sent)
     }
@@ -469,12 +480,12 @@ impl Numbering for OpenRuns {
         }
         let number = self.first + self.deadlines.len() as u64;
         self.deadlines.push_back(deadline);
-        let settled = if holds(Rule::OnlyAnsweredRunsAreSettled) { self.first } else { number };
+        let settled = if is_enforced(Rule::OnlyAnsweredRunsAreSettled) { self.first } else { number };
         (Idempotency::of_gateway(self.gateway, number), settled)
     }
 
-    fn close(&mut self, once: Idempotency) {
-        let place = once.gateway_and_number().and_then(|(_, number)| number.checked_sub(self.first));
+    fn close(&mut self, idempotency: Idempotency) {
+        let place = idempotency.gateway_and_number().and_then(|(_, number)| number.checked_sub(self.first));
         if let Some(deadline) = place.and_then(|place| self.deadlines.get_mut(place as usize)) {
             *deadline = Instant::ZERO;
         }

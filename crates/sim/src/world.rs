@@ -8,7 +8,7 @@ use std::time::Duration;
 use jumpgate_core::node::{ControlEvent, KeptEvent, Node, NodeOutput};
 use jumpgate_core::replica::Fault;
 use jumpgate_types::api::{AdminAction, AdminReport, Error, FeedEvent, Request, Response};
-use jumpgate_types::base::rule::{Rule, holds};
+use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{
     EvictInDatabases, FollowerMode, Incarnation, Instant, Level, NodeId, Options, PartitionId, Position, Priority,
     RequestId, Rng, ShardId, Slot, Timing, WhenFull,
@@ -384,7 +384,7 @@ impl World {
         let names: Vec<String> = (1..=nodes).map(|node| format!("n{node}")).collect();
         let drawn = self.rng.bits_128();
         // Each process must draw a new incarnation. In a simulation, the world draws it.
-        let incarnation = if holds(Rule::ProcessesHaveNewIdentities) { drawn } else { u128::from(slot.0) + 1 };
+        let incarnation = if is_enforced(Rule::ProcessesHaveNewIdentities) { drawn } else { u128::from(slot.0) + 1 };
         Options {
             cluster_name: NAME.to_owned(),
             me: NodeId::new(slot, Incarnation(incarnation)),

@@ -154,11 +154,11 @@ impl Cluster {
         }
     }
 
-    /// Gives the primary these writes together. If they `are_marked`, most have idempotency keys of a gateway.
-    pub(crate) fn write(&mut self, operations: Vec<Operation>, are_marked: bool) {
+    /// Gives the primary these writes together. If they `are_idempotent`, most have idempotency keys of a gateway.
+    pub(crate) fn write(&mut self, operations: Vec<Operation>, are_idempotent: bool) {
         let request = |(number, operation)| {
             // A partition takes fewer than 40,000 of them a second.
-            let once = (are_marked && number % 4 > 0).then(|| Idempotency::of_gateway(1, number));
+            let once = (are_idempotent && number % 4 > 0).then(|| Idempotency::of_gateway(1, number));
             Request { once, ..Request::new(operation, 60_000) }
         };
         self.submit(self.primary(), (self.writes.sent..).zip(operations).map(request).collect());

@@ -6,7 +6,7 @@
 use jumpgate_collections::{End, List};
 use jumpgate_types::api::{CollectionKind, Key};
 use jumpgate_types::base::Blob;
-use jumpgate_types::base::rule::{Rule, holds};
+use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::codec;
 use jumpgate_types::redis::{BlockedClient, Failure, Hold, Reply, Settlement};
 
@@ -69,7 +69,7 @@ pub(super) fn pop(
     let reply = draft.call(spec, args)?;
     let jobs = jobs_in(&reply);
     let fits = jobs.iter().map(|job| job.len()).sum::<usize>() <= BYTES_MAX;
-    let Some((expires_at, list)) = first.filter(|_| fits && holds(Rule::UndeliveredJobsGoBack)) else {
+    let Some((expires_at, list)) = first.filter(|_| fits && is_enforced(Rule::UndeliveredJobsGoBack)) else {
         return Ok((reply, None));
     };
     let hold = Hold { node: client.node, try_number, popped_at, list, expires_at, is_left: end == End::Left, jobs };

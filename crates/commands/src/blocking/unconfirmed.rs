@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use jumpgate_types::base::Instant;
-use jumpgate_types::base::rule::{Rule, holds, requires};
+use jumpgate_types::base::rule::{Rule, is_enforced, requires};
 use jumpgate_types::redis::{ErrorCode, Settlement};
 
 /// If a refusal is the only doubt, a connection that stays open for so long confirms. The producers of a full queue are refused
@@ -133,8 +133,8 @@ impl Job {
     fn judge(&mut self, now: Instant, doubts: Doubts, is_closed: bool) -> Option<bool> {
         let Doubts { faults: Faults { last_ago, grace }, refused_at, has_slow_write } = doubts;
         let is_recent = |ago: Duration| ago <= now.since(self.popped_at) + grace;
-        self.has_seen_fault |= last_ago.is_some_and(is_recent) && holds(Rule::FaultsCastDoubt);
-        let is_refused = refused_at.is_some_and(|at| is_recent(now.since(at))) && holds(Rule::RefusalsCastDoubt);
+        self.has_seen_fault |= last_ago.is_some_and(is_recent) && is_enforced(Rule::FaultsCastDoubt);
+        let is_refused = refused_at.is_some_and(|at| is_recent(now.since(at))) && is_enforced(Rule::RefusalsCastDoubt);
         if is_closed && (self.has_seen_fault || is_refused) {
             return Some(false);
         }

@@ -185,8 +185,8 @@ const fn pack([first, second, third, fourth]: [u8; 4]) -> [u8; 3] {
 mod tests {
     use super::*;
 
-    fn sparse(runs: &[u8]) -> Result<Sketch, Invalid> {
-        Sketch::parse(&[&EMPTY_HEADER, runs].concat())
+    fn sparse(spans: &[u8]) -> Result<Sketch, Invalid> {
+        Sketch::parse(&[&EMPTY_HEADER, spans].concat())
     }
 
     #[test]
@@ -212,10 +212,10 @@ mod tests {
     }
 
     #[test]
-    fn runs_must_cover_exactly_all_registers() {
+    fn spans_must_cover_exactly_all_registers() {
         assert_eq!(sparse(b"\x7F\xFE\x80").map(|sketch| sketch.count()), Ok(1));
-        for runs in [&b""[..], b"\x7F", b"\x7F\xFE", b"\x7F\xFE\x81", b"\x7F\xFF\x80", b"\x7F\xFE\x7F\xFF"] {
-            assert_eq!(sparse(runs).err(), Some(Invalid::Registers), "{runs:?}");
+        for spans in [&b""[..], b"\x7F", b"\x7F\xFE", b"\x7F\xFE\x81", b"\x7F\xFF\x80", b"\x7F\xFE\x7F\xFF"] {
+            assert_eq!(sparse(spans).err(), Some(Invalid::Registers), "{spans:?}");
         }
     }
 }

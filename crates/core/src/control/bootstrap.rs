@@ -24,7 +24,7 @@
 use std::time::Duration;
 
 use bincode::{Decode, Encode};
-use jumpgate_types::base::rule::{Rule, holds};
+use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{ClusterId, Generation, Incarnation, Instant, NodeId, Rng, Slot, SlotSet};
 
 /// How often a process without a cluster announces itself. Founding takes a few of these intervals, and each costs one
@@ -298,7 +298,7 @@ impl Bootstrap {
     }
 
     fn every_peer(&self, now: Instant, condition: impl Fn(&Heard) -> bool) -> bool {
-        if !holds(Rule::FoundingNeedsAll) {
+        if !is_enforced(Rule::FoundingNeedsAll) {
             let fresh = self.heard.iter().flatten().filter(|heard| now.since(heard.at) < HEARD_FOR && condition(heard));
             return (fresh.count() + 1) * 2 > self.heard.len();
         }

@@ -16,7 +16,7 @@
 use std::time::Duration;
 
 use bincode::{Decode, Encode};
-use jumpgate_types::base::rule::{Rule, holds};
+use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{Instant, LogIndex, NodeId, Slot, Timing};
 
 /// How far a clock may drift, in parts per thousand.
@@ -122,7 +122,7 @@ impl LeaseHolder {
         if grant.asked_at > now.0 {
             return;
         }
-        let from = if holds(Rule::LeaseCountsFromRequest) { Instant(grant.asked_at) } else { now };
+        let from = if is_enforced(Rule::LeaseCountsFromRequest) { Instant(grant.asked_at) } else { now };
         let until = from + grant.valid;
         if until > self.until {
             self.counted = self.until(applied);

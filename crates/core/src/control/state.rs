@@ -11,7 +11,7 @@ use bincode::de::{BorrowDecode, BorrowDecoder, Decoder};
 use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
-use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{
     Epoch, InSyncChange, KeyHash, Level, LogIndex, NodeId, PartitionId, PartitionRecord, PartitionTable, Reserve, Slot,
     SlotSet, limits,
@@ -438,8 +438,11 @@ impl ControlState {
             self.fill_reserve(&before, &mut record, ended, up);
             forget_former(&mut record);
             if !record.primary.is_some_and(|primary| up.contains(primary) && record.in_sync.contains(primary)) {
-                let promotable =
-                    if holds(Rule::PrimaryIsInSync) { record.in_sync } else { record.learners.union(record.in_sync) };
+                let promotable = if is_enforced(Rule::PrimaryIsInSync) {
+                    record.in_sync
+                } else {
+                    record.learners.union(record.in_sync)
+                };
                 record.primary = self.promote(partition, promotable.intersection(up));
                 if record.primary.is_none() {
                     record.primary = self.call_back(partition, &mut record, up);
@@ -597,7 +600,7 @@ fn holds_anything(table: &PartitionTable, slot: Slot) -> bool {
 fn dismiss_stand_ins(record: &mut PartitionRecord, owners: SlotSet, min_copies: usize) {
     let are_enough = !owners.is_empty() && owners.len() >= min_copies.min(record.in_sync.len());
     if are_enough && owners.is_subset(record.in_sync) {
-        let former = record.former.filter(|_| holds(Rule::SuccessorServesFirst));
+        let former = record.former.filter(|_| is_enforced(Rule::SuccessorServesFirst));
         record.in_sync = record.primary.into_iter().chain(former).collect::<SlotSet>().union(owners);
         record.former = former;
         record.learners = record.learners.intersection(owners);
@@ -698,7 +701,7 @@ impl ControlState {
         if !(is_target && is_alone && requires(Rule::GiveBackToInSync, record.in_sync.contains(to))) {
             return false;
         }
-        if !holds(Rule::GiveBackToInSync) {
+        if !is_enforced(Rule::GiveBackToInSync) {
             record.learners.remove(to);
             record.counting.remove(to);
             record.in_sync.insert(to);
@@ -709,7 +712,7 @@ impl ControlState {
         record.change = record.change.next();
         // Leases granted from now on count only after the former primary has applied this entry. Until then it would
         // answer reads as the primary.
-        if holds(Rule::FormerPrimaryKnowsFirst) {
+        if is_enforced(Rule::FormerPrimaryKnowsFirst) {
             self.nodes[from.index()].up_since = LogIndex(epoch.0);
         }
         true

@@ -10,7 +10,7 @@
 use std::io::Read;
 use std::time::Duration;
 
-use jumpgate_types::base::rule::{Rule, holds};
+use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{Instant, Level, PartitionId};
 
 use super::{KeptData, KeptError, Reader, Report};
@@ -108,7 +108,7 @@ pub struct Folder {
 impl Folder {
     /// Loads the newest file of a node in the cluster `name`. Also returns why that file can't be used, if so.
     pub fn load(storage: &mut dyn Storage, name: &str, now: Instant, unix_ms: u64) -> (Self, Option<KeptError>) {
-        if holds(Rule::UnfinishedFilesCount) {
+        if is_enforced(Rule::UnfinishedFilesCount) {
             // Unless its end is there, it can't be used. But it shows that there was data.
             let present = storage.names();
             let is_alone = present.iter().all(|file| file.is_aside());
@@ -121,7 +121,8 @@ impl Folder {
         let is_used = |file: &&FileName| matches!(file, FileName::Used | FileName::Aside { was_used: true, .. });
         // `Used` comes first, then the others from the latest on.
         names.sort_by_key(|file| (file.is_aside(), std::cmp::Reverse(*file)));
-        for file in names.iter().filter(is_used).take(SUPERSEDED_MAX).filter(|_| holds(Rule::KeptDataCountsOnce)) {
+        for file in names.iter().filter(is_used).take(SUPERSEDED_MAX).filter(|_| is_enforced(Rule::KeptDataCountsOnce))
+        {
             let reader = storage.open(*file).and_then(|source| Reader::begin(source, name));
             folder.report.superseded.extend(reader.map(|reader| reader.offer().cluster));
         }

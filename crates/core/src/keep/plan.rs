@@ -14,7 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{ClusterId, KeyHash, Level, NodeId, PartitionId, Position, Slot, SlotSet};
 
 use super::{Holders, KeptData, Offer, Report};
@@ -143,7 +143,7 @@ impl Plan {
 
     fn of_cluster(offers: &Offers<'_>) -> Self {
         let by_age = |offer: &&&Offer| (offer.age(), offer.life);
-        let newest = if holds(Rule::NewestKeptStateCounts) {
+        let newest = if is_enforced(Rule::NewestKeptStateCounts) {
             offers.values().max_by_key(by_age)
         } else {
             offers.values().min_by_key(by_age)

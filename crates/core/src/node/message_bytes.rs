@@ -151,11 +151,11 @@ fn read_effect(parts: &mut PartReader<'_>) -> Option<Effect> {
     let content_type = if is_some(parts)? { Some(ContentType::from_stored_bytes(parts.bytes()?)?) } else { None };
     let version = Version(parts.int()?);
     let ttl_ms = if is_some(parts)? { Some(parts.int()?) } else { None };
-    let marked = if is_some(parts)? { Some(read_marked(parts)?) } else { None };
+    let marked = if is_some(parts)? { Some(read_idempotent_write(parts)?) } else { None };
     Some(Effect::Put { key, value, content_type, version, ttl_ms, marked })
 }
 
-fn read_marked(parts: &mut PartReader<'_>) -> Option<IdempotentWrite> {
+fn read_idempotent_write(parts: &mut PartReader<'_>) -> Option<IdempotentWrite> {
     let once = Idempotency { key: IdempotencyKey(parts.array()?), request: Fingerprint(parts.int()?) };
     let done = match parts.byte()? {
         0 => Done::Created,

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bincode::{Decode, Encode};
-use jumpgate_types::base::rule::{Rule, holds};
+use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{Instant, NodeId, Slot, SlotSet};
 
 use super::ControlEvent;
@@ -198,7 +198,7 @@ impl RoomWatch {
 
     /// Takes a new measurement. Returns an event if the fullness has changed.
     pub(super) fn handle_resident(&mut self, resident: Resident) -> Option<ControlEvent> {
-        self.resident = Some(resident).filter(|_| holds(Rule::ResidentSizeCounts));
+        self.resident = Some(resident).filter(|_| is_enforced(Rule::ResidentSizeCounts));
         let (Resident { bytes, bytes_max, .. }, before) = (self.resident?, self.fullness);
         let is_reached = |&(level, from): &(Fullness, u64)| {
             bytes >= resident.share(if level <= before { from - BACK_PERCENT } else { from })

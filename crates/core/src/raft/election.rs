@@ -17,7 +17,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{Instant, NodeId, Term};
 
 use super::message::{Output, PulseMessage, Verdict};
@@ -56,7 +56,7 @@ impl Raft {
 
     /// Whether a promise keeps this node from voting now.
     fn keeps_promise(&self) -> bool {
-        holds(Rule::PromisesHold) && self.now < self.promised_until
+        is_enforced(Rule::PromisesHold) && self.now < self.promised_until
             || match &self.role_state {
                 RoleState::Leading(leading) => self.now < self.contact_ends_at(leading, self.contact()),
                 RoleState::Following | RoleState::Campaigning(_) => false,
@@ -239,7 +239,7 @@ impl Raft {
     pub(super) fn become_pre_candidate(&mut self) {
         self.leader = None;
         self.leader_heard_at = None;
-        if holds(Rule::PreVoteFirst) {
+        if is_enforced(Rule::PreVoteFirst) {
             self.campaign(true, self.term.next(), false)
         } else {
             self.become_candidate(false)

@@ -1,6 +1,6 @@
 //! How all nodes handle a leader's messages.
 
-use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{LogIndex, NodeId, Term};
 
 use super::message::{AppendOutcome, INDEX_MAX, Output, Payload, PulseMessage, StreamMessage};
@@ -50,7 +50,7 @@ impl Raft {
         }
         self.heard_sequence = sequence;
         if requires(Rule::CommitsEndAtMatch, self.log.contains(matched)) {
-            self.commit_through(if holds(Rule::CommitsEndAtMatch) { commit.min(matched.index) } else { commit });
+            self.commit_through(if is_enforced(Rule::CommitsEndAtMatch) { commit.min(matched.index) } else { commit });
         }
         self.ack(from, sequence);
     }
@@ -110,7 +110,7 @@ impl Raft {
                 continue;
             }
             if entry.index <= self.log.last().index {
-                if !holds(Rule::ConflictingEntriesGo) {
+                if !is_enforced(Rule::ConflictingEntriesGo) {
                     continue;
                 }
                 assert!(entry.index > self.commit_index, "{entry} would replace what is committed");

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{Instant, LogIndex, NodeId, Term};
 
 use super::message::{AppendOutcome, Output, Payload, PulseMessage, StreamMessage};
@@ -90,7 +90,7 @@ impl Raft {
 
     /// When a leader with a stalled stream plane steps down.
     fn stalls_at(&self, leading: &Leading) -> Instant {
-        match holds(Rule::LeaderNeedsStreams) {
+        match is_enforced(Rule::LeaderNeedsStreams) {
             true => self.commits_stall_at(leading).min(self.answers_stall_at(leading)),
             false => Instant::FAR,
         }
@@ -106,7 +106,10 @@ impl Raft {
             let since = leading.progress.get(&node).and_then(Progress::unanswered_since);
             since.map_or(Instant::FAR, |since| since + self.timing.election * 2)
         };
-        self.membership().quorum_value(of).filter(|_| holds(Rule::LeaderNeedsStreamAnswers)).unwrap_or(Instant::FAR)
+        self.membership()
+            .quorum_value(of)
+            .filter(|_| is_enforced(Rule::LeaderNeedsStreamAnswers))
+            .unwrap_or(Instant::FAR)
     }
 
     /// When entries have waited for too long without any progress of a quorum; never while no entry waits.
@@ -123,7 +126,7 @@ impl Raft {
     pub(super) fn leader_deadline(&self, leading: &Leading, contact: Option<Instant>) -> Instant {
         let transfer = leading.transfer.map_or(Instant::FAR, |transfer| transfer.deadline);
         let contact_ends =
-            if holds(Rule::LeaderNeedsQuorum) { self.contact_ends_at(leading, contact) } else { Instant::FAR };
+            if is_enforced(Rule::LeaderNeedsQuorum) { self.contact_ends_at(leading, contact) } else { Instant::FAR };
         leading.heartbeat_at.min(transfer).min(contact_ends).min(self.stalls_at(leading))
     }
 
@@ -185,7 +188,7 @@ impl Raft {
                 term: self.term,
                 sequence,
                 matched,
-                commit: match holds(Rule::CommitsEndAtMatch) {
+                commit: match is_enforced(Rule::CommitsEndAtMatch) {
                     true => self.commit_index.min(matched.index),
                     false => self.commit_index,
                 },
@@ -212,7 +215,8 @@ impl Raft {
             leading.progress.entry(node).or_insert_with(|| {
                 // A new peer doesn't wait for the next round.
                 leading.heartbeat_at = self.now;
-                let numbered = if holds(Rule::HeartbeatNumbersRise) { leading.numbered } else { PulseSequence::ZERO };
+                let numbered =
+                    if is_enforced(Rule::HeartbeatNumbersRise) { leading.numbered } else { PulseSequence::ZERO };
                 Progress::new(next, numbered)
             });
         }
@@ -424,7 +428,7 @@ impl Raft {
     /// heartbeat acks alone, which don't show that the stream works.
     #[must_use]
     pub fn answered_index(&self, of: NodeId) -> Option<LogIndex> {
-        match holds(Rule::StreamsAnswerForThemselves) {
+        match is_enforced(Rule::StreamsAnswerForThemselves) {
             true => self.progress_of(of).map(Progress::answered),
             false => self.match_index(of),
         }

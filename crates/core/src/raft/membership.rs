@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use bincode::{Decode, Encode};
-use jumpgate_types::base::rule::{Rule, holds, requires};
+use jumpgate_types::base::rule::{Rule, is_enforced, requires};
 use jumpgate_types::base::{LogIndex, NodeId, limits};
 
 /// The members, as one log entry states them. A membership is in force from the moment when it is appended, committed
@@ -195,7 +195,7 @@ impl Membership {
                 return None;
             }
             let mut values: Vec<T> = set.iter().map(|node| of(*node)).collect();
-            if !holds(Rule::OnlyVotersCommit) {
+            if !is_enforced(Rule::OnlyVotersCommit) {
                 values.extend(self.learners.iter().map(|node| of(*node)));
             }
             values.sort_unstable_by(|left, right| right.cmp(left));
@@ -204,7 +204,7 @@ impl Membership {
         };
         let incoming = reached(&self.voters)?;
         Some(match reached(&self.outgoing) {
-            Some(outgoing) if holds(Rule::JointNeedsBothMajorities) => incoming.min(outgoing),
+            Some(outgoing) if is_enforced(Rule::JointNeedsBothMajorities) => incoming.min(outgoing),
             Some(_) | None => incoming,
         })
     }

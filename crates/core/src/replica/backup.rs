@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use jumpgate_types::api::Key;
-use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{ChangeNumber, Epoch, Instant, NodeId, Position, Seq, Version, limits};
 
 use super::message::{AttachId, Message, ScannedRecord};
@@ -251,7 +251,7 @@ impl Replica {
             self.applied = self.tail.base();
             self.table.apply(entry.received, &entry.effect);
             self.applied_version = entry.effect.version();
-            if !holds(Rule::EveryCopyHasRing) {
+            if !is_enforced(Rule::EveryCopyHasRing) {
                 self.ring.reset(self.applied.seq, None);
                 continue;
             }
@@ -335,7 +335,7 @@ impl Replica {
     pub(super) fn become_learner(&mut self) {
         self.role = ReplicaRole::Learner;
         let counts = self.record.reserve.slots().contains(self.options.me.slot);
-        let keeps = counts && holds(Rule::LateCopiesAreKept);
+        let keeps = counts && is_enforced(Rule::LateCopiesAreKept);
         if !self.following.attached && self.record.primary.is_some() && !keeps {
             // The old data is useless. Without a primary it is kept, because it may have the newest writes and no node
             // would fill this learner.
@@ -440,7 +440,7 @@ impl Replica {
                 self.following.is_filled = true;
             }
             self.insert_scanned(now, after.as_ref(), through.as_ref(), records, out);
-            if holds(Rule::LearnersGetIdempotencyKeys) {
+            if is_enforced(Rule::LearnersGetIdempotencyKeys) {
                 recent.retain(|aged| aged.done.version.0 < COUNTER_SANE_MAX);
                 self.table.remember_page(now, &recent);
             }

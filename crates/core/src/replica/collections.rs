@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use jumpgate_collections::{ChangedRows, Head, RowHash, Rows, Stamp};
 use jumpgate_types::api::{CollectionId, Key};
-use jumpgate_types::base::rule::{Rule, forbids, holds};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{Instant, Seq, Version};
 
 use super::Replica;
@@ -75,7 +75,7 @@ impl Replica {
     /// The rows of `id` after its last ordered effect, if that is uncommitted.
     pub(super) fn pending_rows(&self, id: CollectionId) -> Option<&Rows> {
         let pending = self.primary.as_ref()?.pending_rows.0.get(&id);
-        pending.filter(|_| holds(Rule::DraftsSeePendingRows)).map(|pending| &pending.rows)
+        pending.filter(|_| is_enforced(Rule::DraftsSeePendingRows)).map(|pending| &pending.rows)
     }
 
     /// The committed rows of `id` with all uncommitted changes.

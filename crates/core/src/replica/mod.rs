@@ -99,7 +99,7 @@ use backup::{AttachLearner, Following, Prepare, ScanChunk};
 use collections::Unapplied;
 pub use history::History;
 use jumpgate_types::api::{Error, Idempotency, Operation, Response};
-use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{
     ChangeNumber, Epoch, EvictInDatabases, InSyncChange, Instant, Level, NodeId, PartitionId, PartitionRecord,
     Position, RequestId, Seq, SlotSet, Version,
@@ -485,13 +485,13 @@ impl Replica {
         now: Instant,
         unix_micros: u64,
         request: RequestId,
-        once: Option<Idempotency>,
+        idempotency: Option<Idempotency>,
         operation: Operation,
         out: &mut Vec<Output>,
     ) {
         match operation {
-            Operation::Batch(parts) => self.on_batch(now, unix_micros, request, once, parts, out),
-            operation => self.on_write(now, unix_micros, request, once, operation, out),
+            Operation::Batch(parts) => self.on_batch(now, unix_micros, request, idempotency, parts, out),
+            operation => self.on_write(now, unix_micros, request, idempotency, operation, out),
         }
     }
 
@@ -882,7 +882,7 @@ impl Replica {
         let last = self.last_held()?;
         self.interrupt_reconciliation(false, &mut Vec::new());
         for (_, entry) in self.tail.range(self.applied.seq.next()..=last.seq) {
-            if holds(Rule::KeptCopiesHaveAckedWrites) {
+            if is_enforced(Rule::KeptCopiesHaveAckedWrites) {
                 self.table.apply(entry.received, &entry.effect);
             }
         }

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use jumpgate_types::api::{Done, Error, IdempotencyKey, Key, Response, Value};
-use jumpgate_types::base::rule::{Rule, forbids, holds};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{
     ChangeNumber, Instant, Level, NodeId, PartitionRecord, Position, RequestId, Seq, Slot, SlotSet, Version,
 };
@@ -155,8 +155,8 @@ impl Primary {
 
     /// All copies whose acks every commit needs.
     fn max_in_sync(&self, record: &PartitionRecord) -> SlotSet {
-        let remaining = if holds(Rule::EvictedCopiesAckUntilCommitted) { SlotSet::EMPTY } else { self.expelled };
-        let proposed = if holds(Rule::ProposedCopiesAck) { self.proposed } else { SlotSet::EMPTY };
+        let remaining = if is_enforced(Rule::EvictedCopiesAckUntilCommitted) { SlotSet::EMPTY } else { self.expelled };
+        let proposed = if is_enforced(Rule::ProposedCopiesAck) { self.proposed } else { SlotSet::EMPTY };
         record.in_sync.difference(remaining).union(proposed)
     }
 
@@ -175,11 +175,11 @@ impl Primary {
             slots.without(me).iter().map(|slot| stands(slot).unwrap_or_default()).min().unwrap_or(last)
         };
         let point = all_acked(self.max_in_sync(record));
-        let point = if holds(Rule::AckAfterCopies) { point } else { last };
+        let point = if is_enforced(Rule::AckAfterCopies) { point } else { last };
         let is_short = forbids(Rule::WritesNeedMinCopies, record.copies() < usize::from(min_copies));
         let counted = match is_short {
             true => Seq::ZERO,
-            false if holds(Rule::CountingLearnersAck) => all_stand(record.counting),
+            false if is_enforced(Rule::CountingLearnersAck) => all_stand(record.counting),
             false => last,
         };
         // If this primary dies, a copy of the reserve may replace it, and needs another copy with these effects.
@@ -251,7 +251,7 @@ impl Replica {
         self.leads_since.get_or_insert(self.epoch);
         self.table.end_scan();
         #[cfg(any(test, feature = "sim"))]
-        if !holds(Rule::PrimaryKnowsIdempotencyKeys) {
+        if !is_enforced(Rule::PrimaryKnowsIdempotencyKeys) {
             self.table.forget_recent();
         }
         (self.following.nudge_at, self.following.owes_ack) = (Instant::FAR, false);
@@ -347,7 +347,7 @@ impl Replica {
     pub(super) fn step_down(&mut self, out: &mut Vec<Output>) {
         // The reserve doesn't keep a primary's own effects, so its table must not end inside of a run.
         if let Some(unapplied) = self.unapplied.take_if(|_| self.primary.is_some())
-            && holds(Rule::PrimariesEndTheirSlices)
+            && is_enforced(Rule::PrimariesEndTheirSlices)
         {
             self.apply_and_answer(unapplied.through, out);
         }
@@ -569,13 +569,13 @@ impl Replica {
         if key.is_text() {
             return self.tail.entry(*pending.get(key)?);
         }
-        let database = key.space().database().filter(|_| holds(Rule::PendingFlushesCount));
+        let database = key.space().database().filter(|_| is_enforced(Rule::PendingFlushesCount));
         self.tail.entry(*pending.get(key).max(database.and_then(|it| pending.get(&Key::all_of(it))))?)
     }
 
     /// The next version: the clock, or the last version plus one if that is higher.
     pub(super) fn next_version(&self, unix_micros: u64) -> Version {
-        let floor = if holds(Rule::VersionsRise) { self.version_max.next() } else { Version::ZERO };
+        let floor = if is_enforced(Rule::VersionsRise) { self.version_max.next() } else { Version::ZERO };
         floor.max(Version(unix_micros))
     }
 

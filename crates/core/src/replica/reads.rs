@@ -5,7 +5,7 @@ use std::hint::black_box;
 use std::sync::Arc;
 
 use jumpgate_types::api::{Key, Value};
-use jumpgate_types::base::rule::{Rule, forbids, holds};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{Instant, Seq, touch};
 
 use super::{NotServing, Replica, ReplicaRole};
@@ -78,7 +78,7 @@ impl Replica {
     /// If this replica isn't in sync, or an effect on the key may have been acknowledged without this copy knowing of
     /// the commit. A client wants to see its own last write.
     pub fn read_stale(&self, now: Instant, key: &Key) -> Result<Option<Value>, NotServing> {
-        if !holds(Rule::StaleReadsAreCommitted) {
+        if !is_enforced(Rule::StaleReadsAreCommitted) {
             // Only with the rule broken: return a value that may be uncommitted, and don't mark it.
             let read = self.read_degraded(now, key)?;
             return Ok(read.map(|value| Value { degraded: false, ..value }));
@@ -154,7 +154,7 @@ impl Replica {
 
 /// Whether `effect` changes `key`, or flushes its database.
 fn concerns(effect: &Effect, key: &Key) -> bool {
-    effect.key().is_some_and(|it| if holds(Rule::PendingFlushesCount) { it.covers(key) } else { it == key })
+    effect.key().is_some_and(|it| if is_enforced(Rule::PendingFlushesCount) { it.covers(key) } else { it == key })
 }
 
 // ---- prefetch -------------------------------------------------------------------------------------------------------

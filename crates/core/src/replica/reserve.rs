@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use jumpgate_types::api::Key;
-use jumpgate_types::base::rule::{Rule, forbids, holds};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{Epoch, Instant, Level, NodeId, Position, Seq, Slot, Version};
 
 use super::message::{Message, ScannedRecord};
@@ -267,7 +267,7 @@ impl Replica {
     /// This copy doesn't become primary in its epoch. Others may read its table now, so that must not have only a part of
     /// another copy's data: the rest is merged at once, however long that takes.
     pub(super) fn interrupt_reconciliation(&mut self, may_resume: bool, out: &mut Vec<Output>) {
-        if holds(Rule::ReserveMergesWholeCopies) {
+        if is_enforced(Rule::ReserveMergesWholeCopies) {
             self.merge(usize::MAX, out);
         }
         if let Some(reconciliation) = self.reconciliation.take_if(|_| !may_resume) {

@@ -15,7 +15,7 @@ use jumpgate_commands::edit::{self, Ttl};
 use jumpgate_commands::run::Outcome;
 use jumpgate_commands::source::{Found, Query};
 use jumpgate_types::api::{Database, Error, Idempotency, Key, KeySpace, Response};
-use jumpgate_types::base::rule::{Rule, forbids, holds};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{Instant, RequestId, Version, limits};
 use jumpgate_types::redis::{Attempt, Run, RunReplies};
 use rustc_hash::FxHashSet;
@@ -125,7 +125,7 @@ impl Pins {
 
     /// Pins `key`, or all keys.
     fn add(&mut self, key: Option<&Key>) {
-        if !holds(Rule::TurnsPinTheirKeys) {
+        if !is_enforced(Rule::TurnsPinTheirKeys) {
             return;
         }
         match key.filter(|_| self.keys.len() < limits::RUN_KEYS_MAX) {
@@ -343,9 +343,10 @@ impl Replica {
 impl Replica {
     /// Whether a run that may write can be executed without [`Self::answer_repeat`]. This is the usual case.
     #[must_use]
-    pub fn is_ready_for(&self, once: &Idempotency) -> bool {
-        let is_pending = self.primary.as_ref().is_some_and(|primary| primary.pending_marks.contains_key(&once.key));
-        let is_new = !is_pending && self.unsure.is_none() && self.table.recall(once).is_none();
+    pub fn is_ready_for(&self, idempotency: &Idempotency) -> bool {
+        let is_pending =
+            self.primary.as_ref().is_some_and(|primary| primary.pending_marks.contains_key(&idempotency.key));
+        let is_new = !is_pending && self.unsure.is_none() && self.table.recall(idempotency).is_none();
         is_new && self.table.reply_bytes() < REPLY_BYTES_MAX && self.check_writable().is_ok()
     }
 
@@ -354,27 +355,27 @@ impl Replica {
         &mut self,
         now: Instant,
         request: RequestId,
-        once: &Idempotency,
+        idempotency: &Idempotency,
         run: &Run,
         out: &mut Vec<Output>,
     ) -> bool {
-        let seq = self.primary.as_ref().and_then(|primary| primary.pending_marks.get(&once.key));
+        let seq = self.primary.as_ref().and_then(|primary| primary.pending_marks.get(&idempotency.key));
         if let Some(Effect::Run { run, .. }) = seq.and_then(|seq| self.tail.entry(*seq)).map(|entry| &*entry.effect) {
             let replies = RunReplies { replies: Arc::clone(&run.replies), ..RunReplies::default() };
             self.answer_once_committed(self.tail.last().seq, request, Answer::Run(replies));
             return true;
         }
-        let result = match self.table.recall(once) {
+        let result = match self.table.recall(idempotency) {
             Some(Recalled::Replies(replies)) => Ok(Response::Run(RunReplies {
                 replies,
                 copies: self.record.in_sync.len() as u8,
                 ..RunReplies::default()
             })),
-            Some(Recalled::Settled) if holds(Rule::SettledRunsAreRefused) => {
+            Some(Recalled::Settled) if is_enforced(Rule::SettledRunsAreRefused) => {
                 Err(Error::OutcomeUnknown("its gateway doesn't wait for this attempt any more".to_owned()))
             }
-            _ if self.maybe_admit_doubt(request, once, out) => return true,
-            _ => match self.check_writable().and_then(|()| self.check_reply_bytes(now, once, run)) {
+            _ if self.maybe_admit_doubt(request, idempotency, out) => return true,
+            _ => match self.check_writable().and_then(|()| self.check_reply_bytes(now, idempotency, run)) {
                 Ok(()) => return false,
                 Err(error) => Err(error),
             },
@@ -383,8 +384,10 @@ impl Replica {
         true
     }
 
-    fn check_reply_bytes(&mut self, now: Instant, once: &Idempotency, run: &Run) -> Result<(), Error> {
-        if let Some((gateway, _)) = once.gateway_and_number().filter(|_| self.table.reply_bytes() >= REPLY_BYTES_MAX) {
+    fn check_reply_bytes(&mut self, now: Instant, idempotency: &Idempotency, run: &Run) -> Result<(), Error> {
+        if let Some((gateway, _)) =
+            idempotency.gateway_and_number().filter(|_| self.table.reply_bytes() >= REPLY_BYTES_MAX)
+        {
             self.table.settle(now, gateway, run.settled);
         }
         let is_full = self.table.reply_bytes() >= REPLY_BYTES_MAX;
@@ -394,7 +397,7 @@ impl Replica {
     /// Orders the changes of a finished draft, and answers when they and all that it has read are committed. Nothing but
     /// expiry and eviction of other keys may have been ordered since the draft began.
     pub fn finish_run(&mut self, now: Instant, unix_micros: u64, finished: FinishedRun<'_>, out: &mut Vec<Output>) {
-        let FinishedRun { request, attempt, once, run, mut reads, outcome } = finished;
+        let FinishedRun { request, attempt, once: idempotency, run, mut reads, outcome } = finished;
         let Outcome { replies, is_flushed, changes, rows, published, hits, misses, .. } = outcome;
         let replies = RunReplies { replies: Arc::new(replies), hits, misses, ..RunReplies::default() };
         let has_met_too_many = reads.expired.len() > EXPIRED_MAX;
@@ -414,8 +417,8 @@ impl Replica {
         let is_repeat = forbids(Rule::RepeatsAreRemembered, matches!(attempt, Attempt::Repeat | Attempt::LookUp));
         let flushed = run.key.space().database().filter(|_| is_flushed);
         let effects = self.plan_run(now, reads.clock, flushed, Self::plan_rows(now, &rows), changes);
-        let stored = once.filter(|_| is_repeat || !effects.is_empty() || !published.is_empty());
-        match stored.and_then(|once| StoredRun::new(once, run.settled, Arc::clone(&replies.replies))) {
+        let stored = idempotency.filter(|_| is_repeat || !effects.is_empty() || !published.is_empty());
+        match stored.and_then(|idempotency| StoredRun::new(idempotency, run.settled, Arc::clone(&replies.replies))) {
             Some(run) => {
                 let (mut version, bytes_before) = (self.next_version(unix_micros), self.tail.bytes());
                 // A flush removes the rows of its database by itself.

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use jumpgate_collections::{Collection, Head, Rows};
 use jumpgate_types::api::{CollectionId, Key};
-use jumpgate_types::base::rule::{Rule, forbids, holds};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{Instant, Level};
 
 use super::collections::rows_named_by;
@@ -47,7 +47,7 @@ impl Salvage {
     pub(super) fn note(&mut self, effect: &Effect) {
         let Some(id) = rows_named_by(effect) else { return };
         self.headless.iter_mut().for_each(|headless| _ = headless.remove(&id));
-        self.written.extend(effect.key().filter(|_| holds(Rule::SalvageFollowsMovedHeads)).cloned());
+        self.written.extend(effect.key().filter(|_| is_enforced(Rule::SalvageFollowsMovedHeads)).cloned());
     }
 }
 

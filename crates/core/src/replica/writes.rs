@@ -10,7 +10,7 @@ use jumpgate_types::api::{
     BatchPart, Change, ContentType, Database, Decimal, Done, Error, Idempotency, IdempotencyKey, Key, Operation,
     PutMode, Response, Returns, Value,
 };
-use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{Blob, EvictInDatabases, Instant, Level, RequestId, Version, limits};
 
 use super::primary::Answer;
@@ -84,14 +84,14 @@ impl Replica {
         now: Instant,
         unix_micros: u64,
         request: RequestId,
-        once: Option<Idempotency>,
+        idempotency: Option<Idempotency>,
         operation: Operation,
         out: &mut Vec<Output>,
     ) {
-        if once.is_some_and(|once| self.maybe_replay(request, &once, out)) {
+        if idempotency.is_some_and(|idempotency| self.maybe_replay(request, &idempotency, out)) {
             return;
         }
-        if let Err(error) = self.check_writable().and_then(|()| self.check_marks(once)) {
+        if let Err(error) = self.check_writable().and_then(|()| self.check_idempotency(idempotency)) {
             out.push(Output::Reply { request, result: Err(error) });
             return;
         }
@@ -115,7 +115,7 @@ impl Replica {
             return;
         }
         let version = self.next_version(unix_micros);
-        let mark = |done| once.map(|once| IdempotentWrite { once, done });
+        let mark = |done| idempotency.map(|idempotency| IdempotentWrite { once: idempotency, done });
         let (Decided { effect, since }, answer) = match operation {
             Operation::Put { key, value, content_type, ttl_ms, .. } => {
                 let created = found.version.is_none();
@@ -129,7 +129,7 @@ impl Replica {
                 (Decided { effect, since: now }, Answer::Deleted { version })
             }
             Operation::Change { key, change, returns, .. } => {
-                match self.apply_change(now, key, change, version, returns, once) {
+                match self.apply_change(now, key, change, version, returns, idempotency) {
                     Ok((decided, done, value)) => (decided, Answer::Changed { version, done, value }),
                     // The error shows the key's state, so that has to be committed first.
                     Err(error) => return self.refuse(request, Err(error), found.is_pending, out),
@@ -156,7 +156,7 @@ impl Replica {
         change: Change,
         version: Version,
         returns: Returns,
-        once: Option<Idempotency>,
+        idempotency: Option<Idempotency>,
     ) -> Result<(Decided, Done, Option<Value>), Error> {
         let before = self.current(now, &key);
         let done = if before.is_some() { Done::Replaced } else { Done::Created };
@@ -203,7 +203,7 @@ impl Replica {
             }
             Change::Delete => (None, Done::Deleted),
         };
-        let marked = once.map(|once| IdempotentWrite { once, done });
+        let marked = idempotency.map(|idempotency| IdempotentWrite { once: idempotency, done });
         let after = after.map(|(bytes, content_type, expires_at)| Current { bytes, content_type, expires_at, version });
         let decided = match &after {
             Some(after) => after.to_effect(now, key, marked),
@@ -307,11 +307,11 @@ impl Replica {
         now: Instant,
         unix_micros: u64,
         request: RequestId,
-        once: Option<Idempotency>,
+        idempotency: Option<Idempotency>,
         parts: Vec<BatchPart>,
         out: &mut Vec<Output>,
     ) {
-        if once.is_some_and(|once| self.maybe_replay(request, &once, out)) {
+        if idempotency.is_some_and(|idempotency| self.maybe_replay(request, &idempotency, out)) {
             return;
         }
         if let Err(error) = self.check_writable() {
@@ -325,7 +325,7 @@ impl Replica {
             }
         }
         let is_pending = parts.iter().any(|part| self.find(now, &part.key).is_pending);
-        match self.plan_batch(now, self.next_version(unix_micros), parts, once) {
+        match self.plan_batch(now, self.next_version(unix_micros), parts, idempotency) {
             Err(error) => self.refuse(request, Err(error), is_pending, out),
             Ok((effects, parts)) if effects.is_empty() => {
                 let copies = self.record.in_sync.len() as u8;
@@ -345,7 +345,7 @@ impl Replica {
         now: Instant,
         first: Version,
         parts: Vec<BatchPart>,
-        once: Option<Idempotency>,
+        idempotency: Option<Idempotency>,
     ) -> Result<BatchPlan, Error> {
         let (mut version, mut effects, mut told) = (first, Vec::with_capacity(parts.len() + 1), Vec::new());
         let start = |count| Effect::BatchStart { version: first, count };
@@ -390,7 +390,7 @@ impl Replica {
             effects.last_mut().map(|last| &mut last.effect)
             && let Some((_, done)) = told.iter().copied().flatten().last()
         {
-            *marked = once.map(|once| IdempotentWrite { once, done });
+            *marked = idempotency.map(|idempotency| IdempotentWrite { once: idempotency, done });
         }
         match effects.len() - 1 {
             0 => effects.clear(),
@@ -417,8 +417,8 @@ pub(super) struct InDoubtWrites(pub(super) Vec<(Instant, IdempotencyKey)>);
 impl Replica {
     /// Whether this write was ordered before and is remembered.
     #[must_use]
-    pub fn remembers(&self, once: &Idempotency) -> bool {
-        self.find_done(once).is_some()
+    pub fn remembers(&self, idempotency: &Idempotency) -> bool {
+        self.find_done(idempotency).is_some()
     }
 
     /// Whether some remembered writes are too old.
@@ -439,8 +439,8 @@ impl Replica {
 
     /// Refuses a gateway's write if remembering it would push out another one too early. From level 3 on, the gateway can send
     /// a run instead.
-    fn check_marks(&self, once: Option<Idempotency>) -> Result<(), Error> {
-        let is_of_gateway = || once.is_some_and(|once| once.gateway_and_number().is_some());
+    fn check_idempotency(&self, idempotency: Option<Idempotency>) -> Result<(), Error> {
+        let is_of_gateway = || idempotency.is_some_and(|idempotency| idempotency.gateway_and_number().is_some());
         if self.table.is_short_of_marks() && self.level >= Level::THIRD && is_of_gateway() {
             return Err(Error::Busy(format!("{} remembers too many writes", self.partition)));
         }
@@ -448,13 +448,15 @@ impl Replica {
     }
 
     /// Answers a write that was ordered before with its first answer. Returns false if this one isn't known.
-    fn maybe_replay(&mut self, request: RequestId, once: &Idempotency, out: &mut Vec<Output>) -> bool {
+    fn maybe_replay(&mut self, request: RequestId, idempotency: &Idempotency, out: &mut Vec<Output>) -> bool {
         if !self.is_serving() {
             return false;
         }
-        let Some((known, is_pending)) = self.find_done(once) else { return self.maybe_admit_doubt(request, once, out) };
+        let Some((known, is_pending)) = self.find_done(idempotency) else {
+            return self.maybe_admit_doubt(request, idempotency, out);
+        };
         let copies = self.record.in_sync.len() as u8;
-        let result = if known.marked.once.request == once.request {
+        let result = if known.marked.once.request == idempotency.request {
             Ok(Response::Replayed { version: known.version, done: known.marked.done, copies })
         } else {
             Err(Error::IdempotencyMismatch)
@@ -465,8 +467,13 @@ impl Replica {
 
     /// Answers that the outcome is unknown, if the write may have happened before this copy became primary. Executing
     /// it could do it twice.
-    pub(super) fn maybe_admit_doubt(&self, request: RequestId, once: &Idempotency, out: &mut Vec<Output>) -> bool {
-        let is_unsure = self.unsure.iter().flat_map(|unsure| &unsure.0).any(|(_, key)| *key == once.key);
+    pub(super) fn maybe_admit_doubt(
+        &self,
+        request: RequestId,
+        idempotency: &Idempotency,
+        out: &mut Vec<Output>,
+    ) -> bool {
+        let is_unsure = self.unsure.iter().flat_map(|unsure| &unsure.0).any(|(_, key)| *key == idempotency.key);
         if is_unsure {
             let detail = "the copies that knew whether an earlier attempt was done are gone".to_owned();
             out.push(Output::Reply { request, result: Err(Error::OutcomeUnknown(detail)) });
@@ -475,11 +482,11 @@ impl Replica {
     }
 
     /// The write with this idempotency key, and whether it is still uncommitted.
-    fn find_done(&self, once: &Idempotency) -> Option<(Remembered, bool)> {
-        if let Some(known) = self.table.recent().and_then(|recent| recent.find(once)) {
+    fn find_done(&self, idempotency: &Idempotency) -> Option<(Remembered, bool)> {
+        if let Some(known) = self.table.recent().and_then(|recent| recent.find(idempotency)) {
             return Some((known, false));
         }
-        let effect = &self.tail.entry(*self.primary.as_ref()?.pending_marks.get(&once.key)?)?.effect;
+        let effect = &self.tail.entry(*self.primary.as_ref()?.pending_marks.get(&idempotency.key)?)?.effect;
         effect.marked().map(|marked| (Remembered { marked, version: effect.version() }, true))
     }
 }
@@ -500,7 +507,7 @@ impl Replica {
     /// Whether this primary may report an expiry by its clock, before the delete is committed. It may if no other copy
     /// can become primary, or if too few copies are left to commit a delete, so that reads go on.
     pub(super) fn tells_by_clock(&self) -> bool {
-        if !holds(Rule::ExpiryIsCommitted) {
+        if !is_enforced(Rule::ExpiryIsCommitted) {
             return !self.is_giving_back();
         }
         self.record.members().len() == 1 || self.record.copies() < usize::from(self.options.min_copies)

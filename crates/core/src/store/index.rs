@@ -1,44 +1,44 @@
 //! Records in key order, with little memory beside one handle each.
 //!
-//! The records lie in sorted *runs* of up to [`RUN_MAX`] handles. A full run is split in two, and small neighbours are
-//! joined. The runs' first keys are their [`Separators`], which find the run of a key. The nodes of a B-tree would be two
+//! The records lie in sorted *leaves* of up to [`LEAF_MAX`] handles. A full leaf is split in two, and small neighbours are
+//! joined. The leaves' first keys are their [`Separators`], which find the leaf of a key. The nodes of a B-tree would be two
 //! thirds full, which would add a third to the overhead of small records.
 //!
-//! A new run shifts those after it. So runs lie in *blocks* of up to [`BLOCK_MAX`], which are split, joined and found in
+//! A new leaf shifts those after it. So leaves lie in *blocks* of up to [`BLOCK_MAX`], which are split, joined and found in
 //! the same way. With thousands of partitions, most tables have a single block, and then there is no level above it.
 //!
-//! A handle has 16 bytes and points to the key, which is rarely in a cache. So each run also has *marks*: 16 bits of a
+//! A handle has 16 bytes and points to the key, which is rarely in a cache. So each leaf also has *marks*: 16 bits of a
 //! hash of each key, in one or two cache lines. A search for an existing key compares marks and follows hardly any
 //! wrong handle. Only the insertion of a new key needs its place, and reads about ten keys.
 //!
-//! Invariants ([`Index::check_invariants`]): no run or block is empty or too long; keys rise strictly; each
+//! Invariants ([`Index::check_invariants`]): no leaf or block is empty or too long; keys rise strictly; each
 //! record has its key's mark.
 
 use std::hint::black_box;
 use std::ops::{Bound, Range};
 use std::slice;
 
-use jumpgate_types::base::rule::{Rule, holds};
+use jumpgate_types::base::rule::{Rule, is_enforced};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Stored;
 use super::separators::Separators;
 
-/// The most handles in a run: few enough that shifting them is cheap.
-const RUN_MAX: usize = 64;
-/// Neighbouring runs are joined if they have at most this many records together. That leaves room, so that they aren't
+/// The most handles in a leaf: few enough that shifting them is cheap.
+const LEAF_MAX: usize = 64;
+/// Neighbouring leaves are joined if they have at most this many records together. That leaves room, so that they aren't
 /// split again at once.
-const JOIN_MAX: usize = RUN_MAX / 2;
-/// The most runs in a block. Tests use few, so that small tables have several blocks.
+const JOIN_MAX: usize = LEAF_MAX / 2;
+/// The most leaves in a block. Tests use few, so that small tables have several blocks.
 const BLOCK_MAX: usize = if cfg!(test) { 8 } else { 512 };
 /// Keys that a search for a place reads at once.
 const KEYS_AT_ONCE: usize = 7;
 /// Marks that are compared at once.
 const MARKS_AT_ONCE: usize = 8;
-/// A full run grows by this many handles. Doubling would leave a quarter unused.
+/// A full leaf grows by this many handles. Doubling would leave a quarter unused.
 const GROWTH: usize = 8;
 
-/// A short hash of a key, so that many fit into a cache line. One in a thousand runs has two keys with the same mark.
+/// A short hash of a key, so that many fit into a cache line. One in a thousand leaves has two keys with the same mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Mark(u16);
 
@@ -53,12 +53,12 @@ impl Mark {
 
 /// Records in key order, and their marks at the same places.
 #[derive(Clone, Debug, Default)]
-struct Run {
+struct Leaf {
     marks: Vec<Mark>,
     records: Vec<Stored>,
 }
 
-impl Run {
+impl Leaf {
     fn of(mark: Mark, stored: Stored) -> Self {
         Self { marks: vec![mark], records: vec![stored] }
     }
@@ -125,14 +125,14 @@ impl Run {
 
     /// Keeps the lower half and returns the upper one.
     fn split(&mut self) -> Self {
-        let upper = Self { marks: self.marks.split_off(RUN_MAX / 2), records: self.records.split_off(RUN_MAX / 2) };
-        self.marks.shrink_to(RUN_MAX / 2 + GROWTH);
-        self.records.shrink_to(RUN_MAX / 2 + GROWTH);
+        let upper = Self { marks: self.marks.split_off(LEAF_MAX / 2), records: self.records.split_off(LEAF_MAX / 2) };
+        self.marks.shrink_to(LEAF_MAX / 2 + GROWTH);
+        self.records.shrink_to(LEAF_MAX / 2 + GROWTH);
         upper
     }
 }
 
-impl Child for Run {
+impl Child for Leaf {
     const JOIN_MAX: usize = JOIN_MAX;
 
     fn first_key(&self) -> &[u8] {
@@ -149,7 +149,7 @@ impl Child for Run {
     }
 }
 
-/// A run or a block.
+/// A leaf or a block.
 trait Child {
     /// Neighbours are joined if their lengths are at most this together.
     const JOIN_MAX: usize;
@@ -159,7 +159,7 @@ trait Child {
     fn append(&mut self, upper: Self);
 }
 
-/// Runs or blocks in key order. The first one also takes all keys below its own.
+/// Leaves or blocks in key order. The first one also takes all keys below its own.
 #[derive(Clone, Debug, Default)]
 struct Parent<C> {
     children: Vec<C>,
@@ -167,7 +167,7 @@ struct Parent<C> {
     separators: Option<Box<Separators>>,
 }
 
-type Block = Parent<Run>;
+type Block = Parent<Leaf>;
 
 impl<C: Child> Parent<C> {
     fn of(children: Vec<C>) -> Self {
@@ -245,25 +245,25 @@ impl Child for Block {
 }
 
 impl Block {
-    /// The run that has `key`, or would have it.
+    /// The leaf that has `key`, or would have it.
     #[inline]
-    fn run_of(&self, key: &[u8]) -> Option<&Run> {
+    fn leaf_of(&self, key: &[u8]) -> Option<&Leaf> {
         self.children.get(self.place_of(key))
     }
 
     fn replace(&mut self, stored: Stored) -> Option<Stored> {
         let key = stored.key_bytes();
         let (at, mark) = (self.place_of(key), Mark::of(key));
-        let Some(run) = self.children.get_mut(at) else {
-            self.children.push(Run::of(mark, stored));
+        let Some(leaf) = self.children.get_mut(at) else {
+            self.children.push(Leaf::of(mark, stored));
             return None;
         };
-        if let Some(place) = run.find(mark, key) {
-            return Some(std::mem::replace(&mut run.records[place], stored));
+        if let Some(place) = leaf.find(mark, key) {
+            return Some(std::mem::replace(&mut leaf.records[place], stored));
         }
-        run.insert(run.place_of(key), mark, stored);
-        if run.len() == RUN_MAX {
-            let upper = run.split();
+        leaf.insert(leaf.place_of(key), mark, stored);
+        if leaf.len() == LEAF_MAX {
+            let upper = leaf.split();
             self.insert_after(at, upper);
         }
         None
@@ -272,9 +272,9 @@ impl Block {
     /// Removes the record of `key`. Returns it, and whether it was the block's first.
     fn take(&mut self, key: &[u8]) -> Option<(Stored, bool)> {
         let at = self.place_of(key);
-        let run = self.children.get_mut(at)?;
-        let place = run.find(Mark::of(key), key)?;
-        let taken = run.remove(place);
+        let leaf = self.children.get_mut(at)?;
+        let place = leaf.find(Mark::of(key), key)?;
+        let taken = leaf.remove(place);
         self.on_shrunk(at, place == 0);
         Some((taken, (at, place) == (0, 0)))
     }
@@ -298,8 +298,8 @@ enum Root {
 #[derive(Clone, Debug)]
 struct Blocks {
     parent: Parent<Block>,
-    /// For each block, the number of runs before it. Samples choose runs by number.
-    runs_before: Vec<usize>,
+    /// For each block, the number of leaves before it. Samples choose leaves by number.
+    leaves_before: Vec<usize>,
 }
 
 impl Default for Root {
@@ -309,16 +309,16 @@ impl Default for Root {
 }
 
 impl Blocks {
-    /// The block at `at` had `before` runs. It may have been split, joined or removed since.
-    fn count_runs(&mut self, at: usize, before: usize) {
+    /// The block at `at` had `before` leaves. It may have been split, joined or removed since.
+    fn count_leaves(&mut self, at: usize, before: usize) {
         let blocks = &self.parent.children;
-        if blocks.len() != self.runs_before.len() {
+        if blocks.len() != self.leaves_before.len() {
             let counted = blocks.iter().scan(0, |sum, block| Some(std::mem::replace(sum, *sum + block.len())));
-            self.runs_before = counted.collect();
+            self.leaves_before = counted.collect();
         } else if let now = blocks[at].len()
             && now != before
         {
-            self.runs_before[at + 1..].iter_mut().for_each(|count| *count = *count + now - before);
+            self.leaves_before[at + 1..].iter_mut().for_each(|count| *count = *count + now - before);
         }
     }
 }
@@ -327,7 +327,7 @@ impl Blocks {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Place {
     block: usize,
-    run: usize,
+    leaf: usize,
     record: usize,
 }
 
@@ -351,8 +351,8 @@ impl Index {
 
     /// The record of `key`.
     pub(super) fn find(&self, key: &[u8]) -> Option<&Stored> {
-        let run = self.run_of(key)?;
-        run.find(Mark::of(key), key).map(|place| &run.records[place])
+        let leaf = self.leaf_of(key)?;
+        leaf.find(Mark::of(key), key).map(|place| &leaf.records[place])
     }
 
     /// The same, to be changed. Its key must stay.
@@ -365,11 +365,11 @@ impl Index {
             }
         };
         let at = block.place_of(key);
-        let run = block.children.get_mut(at)?;
-        run.find(Mark::of(key), key).map(|place| &mut run.records[place])
+        let leaf = block.children.get_mut(at)?;
+        leaf.find(Mark::of(key), key).map(|place| &mut leaf.records[place])
     }
 
-    /// Up to `count` records at even distances, from the runs up to the key `end` but not those that lie within `skipped`.
+    /// Up to `count` records at even distances, from the leaves up to the key `end` but not those that lie within `skipped`.
     /// The random `bits` choose the first one. Neighbours would be a poor sample: keys often rise with time.
     pub(super) fn sample(
         &self,
@@ -378,19 +378,19 @@ impl Index {
         bits: u64,
         count: usize,
     ) -> impl Iterator<Item = &Stored> {
-        let before = self.run_number(skipped.start) + 1;
-        let gap = self.run_number(skipped.end).saturating_sub(before);
-        let runs = (self.run_number(end) + 1 - gap) as u64;
+        let before = self.leaf_number(skipped.start) + 1;
+        let gap = self.leaf_number(skipped.end).saturating_sub(before);
+        let leaves = (self.leaf_number(end) + 1 - gap) as u64;
         let count = count.min(self.len) as u64;
-        // Each record of the sample has a stretch of this length. A run has `count` of them.
+        // Each record of the sample has a stretch of this length. A leaf has `count` of them.
         let (stretch, first) = (1 << 32, bits >> 32);
         (0..count).map(move |nth| {
-            let at = match holds(Rule::SamplesAreSpread) {
-                true => (nth * stretch + first) * runs,
-                false => first * runs / stretch * count * stretch + nth * stretch,
+            let at = match is_enforced(Rule::SamplesAreSpread) {
+                true => (nth * stretch + first) * leaves,
+                false => first * leaves / stretch * count * stretch + nth * stretch,
             };
-            let (run, within) = ((at / (count * stretch)) as usize, at % (count * stretch));
-            let records = &self.nth_run(if run < before { run } else { run + gap }).records;
+            let (leaf, within) = ((at / (count * stretch)) as usize, at % (count * stretch));
+            let records = &self.nth_leaf(if leaf < before { leaf } else { leaf + gap }).records;
             &records[(within * records.len() as u64 / (count * stretch)) as usize]
         })
     }
@@ -402,9 +402,9 @@ impl Index {
                 let replaced = block.replace(stored);
                 if block.len() == BLOCK_MAX {
                     let upper = block.split();
-                    let runs_before = vec![0, block.len()];
+                    let leaves_before = vec![0, block.len()];
                     let parent = Parent::of(vec![std::mem::take(block), upper]);
-                    self.root = Root::Several(Box::new(Blocks { parent, runs_before }));
+                    self.root = Root::Several(Box::new(Blocks { parent, leaves_before }));
                 }
                 replaced
             }
@@ -416,7 +416,7 @@ impl Index {
                     let upper = block.split();
                     blocks.parent.insert_after(at, upper);
                 }
-                blocks.count_runs(at, before);
+                blocks.count_leaves(at, before);
                 replaced
             }
         };
@@ -427,19 +427,19 @@ impl Index {
     /// The place after the record of `key`, if it has one.
     pub(super) fn place_after(&self, key: &[u8]) -> Place {
         let blocks = self.blocks_from(key);
-        let run = blocks[0].place_of(key);
-        let record = blocks[0].children.get(run).and_then(|run| run.find(Mark::of(key), key));
-        Place { block: self.blocks().len() - blocks.len(), run, record: record.map_or(0, |record| record + 1) }
+        let leaf = blocks[0].place_of(key);
+        let record = blocks[0].children.get(leaf).and_then(|leaf| leaf.find(Mark::of(key), key));
+        Place { block: self.blocks().len() - blocks.len(), leaf, record: record.map_or(0, |record| record + 1) }
     }
 
     /// Whether `key` has no record and belongs at `place`, and neither a split nor another separator is needed for it.
     pub(super) fn is_free(&self, place: Place, key: &[u8]) -> bool {
         let Some([block, later_blocks @ ..]) = self.blocks().get(place.block..) else { return false };
-        let Some([run, later_runs @ ..]) = block.children.get(place.run..) else { return false };
-        let Some(([.., before], later)) = run.records.split_at_checked(place.record) else { return false };
-        let next = later.first().map(Stored::key_bytes).or_else(|| later_runs.first().map(Run::first_key));
+        let Some([leaf, later_leaves @ ..]) = block.children.get(place.leaf..) else { return false };
+        let Some(([.., before], later)) = leaf.records.split_at_checked(place.record) else { return false };
+        let next = later.first().map(Stored::key_bytes).or_else(|| later_leaves.first().map(Leaf::first_key));
         let next = next.or_else(|| later_blocks.first().map(Block::first_key));
-        run.len() + 1 < RUN_MAX && before.key_bytes() < key && next.is_none_or(|next| key < next)
+        leaf.len() + 1 < LEAF_MAX && before.key_bytes() < key && next.is_none_or(|next| key < next)
     }
 
     /// Inserts a record at a place that [is free](Index::is_free) for it, and moves the place behind it.
@@ -448,7 +448,7 @@ impl Index {
             Root::One(block) => block,
             Root::Several(blocks) => &mut blocks.parent.children[place.block],
         };
-        block.children[place.run].insert(place.record, Mark::of(stored.key_bytes()), stored);
+        block.children[place.leaf].insert(place.record, Mark::of(stored.key_bytes()), stored);
         place.record += 1;
         self.len += 1;
     }
@@ -462,7 +462,7 @@ impl Index {
                 let block = &mut blocks.parent.children[at];
                 let (before, (taken, was_first)) = (block.len(), block.take(key)?);
                 blocks.parent.on_shrunk(at, was_first);
-                blocks.count_runs(at, before);
+                blocks.count_leaves(at, before);
                 if let [last] = &mut blocks.parent.children[..] {
                     self.root = Root::One(std::mem::take(last));
                 }
@@ -522,42 +522,45 @@ impl Index {
     /// for memory four times each. Here each loop only loads, so all of them wait together.
     fn marked<'a>(searches: &[(&'a Self, &[u8])]) -> Vec<Option<&'a Stored>> {
         black_box(searches.iter().fold(0, |sum, (index, _)| sum ^ index.blocks()[0].len()));
-        let run = |(index, key): &(&'a Self, &[u8])| (index.run_of(key), Mark::of(key));
-        let runs: Vec<(Option<&Run>, Mark)> = searches.iter().map(run).collect();
-        let known = || runs.iter().filter_map(|(run, _)| *run);
-        black_box(known().fold(0, |sum, run| sum ^ run.marks.len()));
-        black_box(known().fold(0, |sum, run| sum ^ run.marks[0].0 ^ run.marks[run.marks.len() - 1].0));
+        let leaf = |(index, key): &(&'a Self, &[u8])| (index.leaf_of(key), Mark::of(key));
+        let leaves: Vec<(Option<&Leaf>, Mark)> = searches.iter().map(leaf).collect();
+        let known = || leaves.iter().filter_map(|(leaf, _)| *leaf);
+        black_box(known().fold(0, |sum, leaf| sum ^ leaf.marks.len()));
+        black_box(known().fold(0, |sum, leaf| sum ^ leaf.marks[0].0 ^ leaf.marks[leaf.marks.len() - 1].0));
         let records: Vec<Option<&Stored>> =
-            runs.iter().map(|(run, mark)| run.and_then(|run| run.marked(*mark))).collect();
+            leaves.iter().map(|(leaf, mark)| leaf.and_then(|leaf| leaf.marked(*mark))).collect();
         records.iter().flatten().for_each(|stored| stored.touch());
         records
     }
 
     /// All records, in order.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Stored> {
-        self.runs().flat_map(|run| &run.records)
+        self.leaves().flat_map(|leaf| &leaf.records)
     }
 
     /// Panics if the index contradicts itself.
     pub(super) fn check_invariants(&self) {
-        assert!(self.runs().all(|run| (1..RUN_MAX).contains(&run.len())), "a run is empty or too long");
+        assert!(self.leaves().all(|leaf| (1..LEAF_MAX).contains(&leaf.len())), "a leaf is empty or too long");
         assert!(self.iter().is_sorted_by(|one, next| one.key_bytes() < next.key_bytes()), "keys out of order");
         assert_eq!(self.len, self.iter().count(), "records were miscounted");
         self.blocks().iter().for_each(Block::check_separators);
         if let Root::Several(blocks) = &self.root {
-            let Blocks { parent, runs_before } = &**blocks;
+            let Blocks { parent, leaves_before } = &**blocks;
             parent.check_separators();
-            assert!(parent.children.len() > 1 && parent.children.len() == runs_before.len(), "blocks were miscounted");
-            let mut runs = 0;
-            for (block, before) in parent.children.iter().zip(runs_before) {
+            assert!(
+                parent.children.len() > 1 && parent.children.len() == leaves_before.len(),
+                "blocks were miscounted"
+            );
+            let mut leaves = 0;
+            for (block, before) in parent.children.iter().zip(leaves_before) {
                 assert!((1..BLOCK_MAX).contains(&block.len()), "a block is empty or too long");
-                assert_eq!(runs, *before, "runs were miscounted");
-                runs += block.len();
+                assert_eq!(leaves, *before, "leaves were miscounted");
+                leaves += block.len();
             }
         }
-        for run in self.runs() {
-            let marks = run.records.iter().map(|stored| Mark::of(stored.key_bytes()));
-            assert!(marks.eq(run.marks.iter().copied()), "a record has another key's mark");
+        for leaf in self.leaves() {
+            let marks = leaf.records.iter().map(|stored| Mark::of(stored.key_bytes()));
+            assert!(marks.eq(leaf.marks.iter().copied()), "a record has another key's mark");
         }
     }
 
@@ -569,7 +572,7 @@ impl Index {
         }
     }
 
-    fn runs(&self) -> impl Iterator<Item = &Run> {
+    fn leaves(&self) -> impl Iterator<Item = &Leaf> {
         self.blocks().iter().flat_map(|block| &block.children)
     }
 
@@ -582,42 +585,42 @@ impl Index {
         }
     }
 
-    /// The run that has `key`, or would have it.
+    /// The leaf that has `key`, or would have it.
     #[inline]
-    fn run_of(&self, key: &[u8]) -> Option<&Run> {
-        self.blocks_from(key)[0].run_of(key)
+    fn leaf_of(&self, key: &[u8]) -> Option<&Leaf> {
+        self.blocks_from(key)[0].leaf_of(key)
     }
 
-    /// The number of that run among all.
-    fn run_number(&self, key: &[u8]) -> usize {
+    /// The number of that leaf among all.
+    fn leaf_number(&self, key: &[u8]) -> usize {
         match &self.root {
             Root::One(block) => block.place_of(key),
             Root::Several(blocks) => {
                 let at = blocks.parent.place_of(key);
-                blocks.runs_before[at] + blocks.parent.children[at].place_of(key)
+                blocks.leaves_before[at] + blocks.parent.children[at].place_of(key)
             }
         }
     }
 
-    fn nth_run(&self, number: usize) -> &Run {
+    fn nth_leaf(&self, number: usize) -> &Leaf {
         match &self.root {
             Root::One(block) => &block.children[number],
             Root::Several(blocks) => {
-                let at = blocks.runs_before.partition_point(|before| *before <= number) - 1;
-                &blocks.parent.children[at].children[number - blocks.runs_before[at]]
+                let at = blocks.leaves_before.partition_point(|before| *before <= number) - 1;
+                &blocks.parent.children[at].children[number - blocks.leaves_before[at]]
             }
         }
     }
 }
 
-/// A binary search in a block: first among the runs, then in one. It can pause before each comparison, while the next
+/// A binary search in a block: first among the leaves, then in one. It can pause before each comparison, while the next
 /// record is fetched from memory.
 struct Search<'a> {
-    runs: &'a [Run],
+    leaves: &'a [Leaf],
     later_blocks: &'a [Block],
-    /// `None` during the search for the run.
-    run: Option<usize>,
-    /// The result lies between these, both included: first the run after the wanted one, then the record.
+    /// `None` during the search for the leaf.
+    leaf: Option<usize>,
+    /// The result lies between these, both included: first the leaf after the wanted one, then the record.
     low: usize,
     high: usize,
 }
@@ -626,36 +629,36 @@ impl<'a> Search<'a> {
     fn new(index: &'a Index, start: Bound<&[u8]>) -> Self {
         let (Bound::Included(key) | Bound::Excluded(key)) = start else {
             let blocks = index.blocks();
-            return Self { runs: &blocks[0].children, later_blocks: &blocks[1..], run: Some(0), low: 0, high: 0 };
+            return Self { leaves: &blocks[0].children, later_blocks: &blocks[1..], leaf: Some(0), low: 0, high: 0 };
         };
         let blocks = index.blocks_from(key);
-        let runs = &blocks[0].children;
-        // The first run also takes all keys below its first one.
-        Self { runs, later_blocks: &blocks[1..], run: None, low: 1, high: runs.len().max(1) }
+        let leaves = &blocks[0].children;
+        // The first leaf also takes all keys below its first one.
+        Self { leaves, later_blocks: &blocks[1..], leaf: None, low: 1, high: leaves.len().max(1) }
     }
 
     const fn has_ended(&self) -> bool {
-        self.run.is_some() && self.low == self.high
+        self.leaf.is_some() && self.low == self.high
     }
 
     /// The middle of the remaining places and the record there. At the end, this is the result.
     fn middle(&self) -> (usize, Option<&'a Stored>) {
         let middle = usize::midpoint(self.low, self.high);
-        let stored = match self.run {
-            None => self.runs.get(middle).and_then(|run| run.records.first()),
-            Some(run) => self.runs.get(run).and_then(|run| run.records.get(middle)),
+        let stored = match self.leaf {
+            None => self.leaves.get(middle).and_then(|leaf| leaf.records.first()),
+            Some(leaf) => self.leaves.get(leaf).and_then(|leaf| leaf.records.get(middle)),
         };
         (middle, stored)
     }
 
     /// The records from the found place on.
     fn records(self, start: Bound<&[u8]>) -> Records<'a> {
-        let run = self.run.unwrap_or(0);
-        let from = self.runs.get(run).map_or(&[][..], |run| &run.records[self.low..]);
+        let leaf = self.leaf.unwrap_or(0);
+        let from = self.leaves.get(leaf).map_or(&[][..], |leaf| &leaf.records[self.low..]);
         let is_left_out = |first: &Stored| matches!(start, Bound::Excluded(key) if first.key_bytes() == key);
         let from = &from[usize::from(from.first().is_some_and(is_left_out))..];
-        let runs = self.runs.get(run + 1..).unwrap_or_default();
-        Records { records: from.iter(), runs: runs.iter(), blocks: self.later_blocks.iter() }
+        let leaves = self.leaves.get(leaf + 1..).unwrap_or_default();
+        Records { records: from.iter(), leaves: leaves.iter(), blocks: self.later_blocks.iter() }
     }
 
     /// Makes one comparison, unless the search has ended.
@@ -663,7 +666,7 @@ impl<'a> Search<'a> {
         if self.low < self.high
             && let (middle, Some(stored)) = self.middle()
         {
-            let is_before = match self.run {
+            let is_before = match self.leaf {
                 None => stored.key_bytes() <= key,
                 Some(_) => stored.key_bytes() < key,
             };
@@ -673,18 +676,18 @@ impl<'a> Search<'a> {
                 self.high = middle;
             }
         }
-        if self.low == self.high && self.run.is_none() {
-            let run = self.low - 1;
-            (self.run, self.low, self.high) = (Some(run), 0, self.runs.get(run).map_or(0, Run::len));
+        if self.low == self.high && self.leaf.is_none() {
+            let leaf = self.low - 1;
+            (self.leaf, self.low, self.high) = (Some(leaf), 0, self.leaves.get(leaf).map_or(0, Leaf::len));
         }
     }
 }
 
-/// What is left of a run, of its block, and of all blocks. A listing holds thousands of these, and chained iterators would
+/// What is left of a leaf, of its block, and of all blocks. A listing holds thousands of these, and chained iterators would
 /// be larger.
 struct Records<'a> {
     records: slice::Iter<'a, Stored>,
-    runs: slice::Iter<'a, Run>,
+    leaves: slice::Iter<'a, Leaf>,
     blocks: slice::Iter<'a, Block>,
 }
 
@@ -697,9 +700,9 @@ impl<'a> Iterator for Records<'a> {
             if let Some(stored) = self.records.next() {
                 return Some(stored);
             }
-            match self.runs.next() {
-                Some(run) => self.records = run.records.iter(),
-                None => self.runs = self.blocks.next()?.children.iter(),
+            match self.leaves.next() {
+                Some(leaf) => self.records = leaf.records.iter(),
+                None => self.leaves = self.blocks.next()?.children.iter(),
             }
         }
     }
@@ -779,7 +782,7 @@ mod tests {
                 assert!(index.take(key.as_bytes()).is_some());
                 index.check_invariants();
             }
-            assert!(index.is_empty() && index.runs().next().is_none(), "an empty table keeps no runs");
+            assert!(index.is_empty() && index.leaves().next().is_none(), "an empty table keeps no leaves");
         }
     }
 
@@ -807,7 +810,7 @@ mod tests {
         }
     }
 
-    /// With marks of 16 bits, a few hundred of 20,000 keys share one with another key of their run.
+    /// With marks of 16 bits, a few hundred of 20,000 keys share one with another key of their leaf.
     #[test]
     fn keys_with_one_mark_are_told_apart() {
         let name = |nth: u64| format!("key {nth}");
@@ -816,8 +819,8 @@ mod tests {
             assert!(index.replace(stored(&name(nth), nth)).is_none(), "{nth} was taken for another");
         }
         index.check_invariants();
-        let shares_mark = |run: &Run| (1..run.len()).any(|place| run.marks[..place].contains(&run.marks[place]));
-        assert!(index.runs().filter(|run| shares_mark(run)).count() > 2, "no two keys shared a mark");
+        let shares_mark = |leaf: &Leaf| (1..leaf.len()).any(|place| leaf.marks[..place].contains(&leaf.marks[place]));
+        assert!(index.leaves().filter(|leaf| shares_mark(leaf)).count() > 2, "no two keys shared a mark");
         for nth in 0..20_000 {
             assert_eq!(index.find(name(nth).as_bytes()).map(|stored| stored.version().0), Some(nth));
         }
@@ -839,13 +842,13 @@ mod tests {
     }
 
     #[test]
-    fn runs_are_mostly_full() {
+    fn leaves_are_mostly_full() {
         let mut rng = Rng::new(7);
         let mut index = Index::default();
         for nth in 0..5_000 {
             index.replace(stored(&format!("{:016x}", rng.bits()), nth));
         }
-        let room: usize = index.runs().map(|run| run.records.capacity()).sum();
+        let room: usize = index.leaves().map(|leaf| leaf.records.capacity()).sum();
         assert!(room * 4 < index.len() * 5, "room for {room} for {} records", index.len());
     }
 }

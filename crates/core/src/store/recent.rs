@@ -105,11 +105,11 @@ enum Kind {
 }
 
 impl Recent {
-    /// The write with the idempotency key of `once`. Another request may have used that key.
-    pub fn find(&self, once: &Idempotency) -> Option<Remembered> {
-        match once.gateway_and_number() {
+    /// The write with the idempotency key of `idempotency`. Another request may have used that key.
+    pub fn find(&self, idempotency: &Idempotency) -> Option<Remembered> {
+        match idempotency.gateway_and_number() {
             Some((gateway, number)) => self.of_gateways.find(gateway, number),
-            None => self.of_client(once.key),
+            None => self.of_client(idempotency.key),
         }
     }
 
@@ -126,7 +126,7 @@ impl Recent {
 
     /// Brings the places of new writes into the processor's cache, and those of as many old ones, which they will replace.
     pub fn prefetch(&self, new: impl Iterator<Item = Idempotency>) {
-        let pairs = self.order.iter().zip(new.filter(|once| once.gateway_and_number().is_none()));
+        let pairs = self.order.iter().zip(new.filter(|idempotency| idempotency.gateway_and_number().is_none()));
         black_box(
             pairs.flat_map(|((_, old), new)| [*old, new.key]).filter(|key| self.by_key.contains_key(key)).count(),
         );
@@ -182,11 +182,11 @@ impl Recent {
     /// Remembers a write whose effect arrived at `at`, and forgets old ones. A known write stays as it is. But if a key
     /// was used again, the new write counts: the primary that ordered it had already forgotten the old one.
     pub fn remember(&mut self, at: Instant, done: Remembered) {
-        let Remembered { marked: IdempotentWrite { once, done }, version } = done;
-        if let Some((gateway, number)) = once.gateway_and_number() {
+        let Remembered { marked: IdempotentWrite { once: idempotency, done }, version } = done;
+        if let Some((gateway, number)) = idempotency.gateway_and_number() {
             return self.of_gateways.remember(at, gateway, number, version, done);
         }
-        let Idempotency { key, request } = once;
+        let Idempotency { key, request } = idempotency;
         let kind = match done {
             Done::Created => Kind::Created,
             Done::Replaced => Kind::Replaced,
@@ -278,8 +278,8 @@ mod tests {
     fn done(nth: u64) -> Remembered {
         let mut key = [0; 16];
         key[..8].copy_from_slice(&nth.to_le_bytes());
-        let once = Idempotency { key: IdempotencyKey(key), request: Fingerprint(nth + 1) };
-        Remembered { marked: IdempotentWrite { once, done: Done::Created }, version: Version(nth) }
+        let idempotency = Idempotency { key: IdempotencyKey(key), request: Fingerprint(nth + 1) };
+        Remembered { marked: IdempotentWrite { once: idempotency, done: Done::Created }, version: Version(nth) }
     }
 
     fn at(time: Duration) -> Instant {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jumpgate_types::api::{Key, KeySpace, RESERVED};
-use jumpgate_types::base::rule::{Rule, holds};
+use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{Instant, Version};
 
 use super::Stored;
@@ -125,7 +125,7 @@ impl Records {
     /// Removes the record of `key`, if there is one.
     pub(super) fn remove(&mut self, key: &Key) {
         if let Some(share) = self.index.take(key.as_bytes()).as_ref().map(Share::of) {
-            if !holds(Rule::DigestsDropDeleted) {
+            if !is_enforced(Rule::DigestsDropDeleted) {
                 self.sums.add(key.as_bytes(), share.hash);
             }
             self.forget(key, share);

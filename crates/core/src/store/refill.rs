@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use jumpgate_types::api::Key;
 use jumpgate_types::base::Version;
-use jumpgate_types::base::rule::{Rule, holds};
+use jumpgate_types::base::rule::{Rule, is_enforced};
 
 use super::chunk::find;
 use super::tombstones::MARK_BYTES;
@@ -127,7 +127,7 @@ impl Table {
             self.forget_old(&all);
         }
         let Some(all) = key.space().database().map(Key::all_of).filter(|all| self.is_old(all)) else { return };
-        if let Some(tombstones) = self.tombstones.as_mut().filter(|_| holds(Rule::RefillsReplaceFlushes))
+        if let Some(tombstones) = self.tombstones.as_mut().filter(|_| is_enforced(Rule::RefillsReplaceFlushes))
             && tombstones.get(&all).is_some_and(|flush| *flush >= version)
         {
             tombstones.remove(&all);

@@ -1,10 +1,10 @@
-//! Finds the run of a key in a block of an [`Index`](super::index::Index), and in the same way its block.
+//! Finds the leaf of a key in a block of an [`Index`](super::index::Index), and in the same way its block.
 //!
-//! A run begins with the record of its *separator*. To read that key from memory takes as long as hundreds of
+//! A leaf begins with the record of its *separator*. To read that key from memory takes as long as hundreds of
 //! comparisons, and a binary search would read ten of them. So the first bytes of all separators lie side by side here,
 //! without the prefix that all of them share.
 
-/// The separators of all runs but the first, which also takes all keys below its own.
+/// The separators of all leaves but the first, which also takes all keys below its own.
 ///
 /// Most searches end with the first eight bytes. So these have a list of their own, which fits into the processor's cache.
 ///
@@ -57,7 +57,7 @@ impl Separators {
         low
     }
 
-    /// Adds the separator of a new run. `all` are the separators after that, in order.
+    /// Adds the separator of a new leaf. `all` are the separators after that, in order.
     pub(super) fn insert<'a>(
         &mut self,
         nth: usize,
@@ -87,7 +87,7 @@ impl Separators {
         }
     }
 
-    /// Removes the separator of a run that has gone.
+    /// Removes the separator of a leaf that has gone.
     pub(super) fn remove(&mut self, nth: usize) {
         self.firsts.remove(nth);
         self.others.remove(nth);

@@ -78,10 +78,10 @@ struct Kept {
 }
 
 impl StoredRun {
-    /// The run with the idempotency key `once`; `None` if no gateway has made that.
+    /// The run with the idempotency key `idempotency`; `None` if no gateway has made that.
     #[must_use]
-    pub fn new(once: Idempotency, settled: u64, replies: Arc<Vec<Reply>>) -> Option<Self> {
-        let (gateway, number) = once.gateway_and_number()?;
+    pub fn new(idempotency: Idempotency, settled: u64, replies: Arc<Vec<Reply>>) -> Option<Self> {
+        let (gateway, number) = idempotency.gateway_and_number()?;
         let bytes = replies.iter().map(Reply::bytes).sum::<usize>().try_into().unwrap_or(u32::MAX);
         Some(Self { gateway, number, settled, replies, bytes })
     }

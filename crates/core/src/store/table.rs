@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use jumpgate_collections::RowChanges;
 use jumpgate_types::api::{CollectionId, ContentType, Database, Idempotency, Key, KeySpace};
-use jumpgate_types::base::rule::{Rule, forbids, holds};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{Blob, Instant, Version};
 
 use super::digest::{BucketSet, Buckets, Digest, RecordHash};
@@ -198,10 +198,10 @@ impl Table {
         }
     }
 
-    /// What is known of the run with the idempotency key `once`.
+    /// What is known of the run with the idempotency key `idempotency`.
     #[must_use]
-    pub fn recall(&self, once: &Idempotency) -> Option<Recalled> {
-        let (gateway, number) = once.gateway_and_number()?;
+    pub fn recall(&self, idempotency: &Idempotency) -> Option<Recalled> {
+        let (gateway, number) = idempotency.gateway_and_number()?;
         self.recent()?.replies.find(gateway, number)
     }
 
@@ -233,7 +233,7 @@ impl Table {
 
     /// The stored replies after the key `after`, in the form of records for another copy. [`Table::insert_hashed`] takes them.
     pub fn stored_replies<'a>(&'a self, after: Option<&'a Key>) -> impl Iterator<Item = Stored> + 'a {
-        let recent = self.recent().filter(|_| holds(Rule::CopiesGetStoredReplies));
+        let recent = self.recent().filter(|_| is_enforced(Rule::CopiesGetStoredReplies));
         recent.into_iter().flat_map(move |recent| recent.replies.records(after))
     }
 
@@ -324,7 +324,7 @@ impl Table {
             (Some(database), Effect::Delete { key, version, marked, .. }) => {
                 marked.iter().for_each(|&marked| self.remember(received, Remembered { marked, version: *version }));
                 if self.newest(key).is_none_or(|known| known < *version) {
-                    self.flush(database, *version, holds(Rule::NewerRecordsOutliveFlushes));
+                    self.flush(database, *version, is_enforced(Rule::NewerRecordsOutliveFlushes));
                     self.tombstones.get_or_insert_default().insert(key.clone(), *version);
                 }
             }
@@ -344,7 +344,7 @@ impl Table {
             self.recent_mut().replies.insert(gateway, number, &record);
             return false;
         }
-        if !holds(Rule::NewerRecordsStay) {
+        if !is_enforced(Rule::NewerRecordsStay) {
             if let Some(tombstones) = &mut self.tombstones {
                 tombstones.remove(key);
             }
@@ -370,7 +370,7 @@ impl Table {
     fn outdates_tombstones(&mut self, key: &Key, version: Version) -> bool {
         let Some(tombstones) = &mut self.tombstones else { return true };
         let flush = key.space().database().and_then(|database| tombstones.get(&Key::all_of(database)));
-        let flush = flush.filter(|_| holds(Rule::ScansRememberFlushes));
+        let flush = flush.filter(|_| is_enforced(Rule::ScansRememberFlushes));
         if tombstones.get(key).max(flush).is_some_and(|gone| *gone >= version) {
             return false;
         }
@@ -486,7 +486,7 @@ impl Table {
 
     /// From now on deletes leave tombstones, because a scan brings records that may be older.
     pub fn begin_scan(&mut self) {
-        if holds(Rule::ScansRememberDeletes) {
+        if is_enforced(Rule::ScansRememberDeletes) {
             self.tombstones.get_or_insert_default();
         }
     }

@@ -5,10 +5,10 @@
 //! ```text
 //! if forbids(Rule::OneChangeAtATime, is_changing) { … }      true if it is changing
 //! let may_read = requires(Rule::ReadsNeedLease, has_lease);  true if it has a lease
-//! if holds(Rule::PreVoteFirst) { … } else { … }              the rule's way comes first
+//! if is_enforced(Rule::PreVoteFirst) { … } else { … }        the rule's way comes first
 //! ```
 //!
-//! A few rules are broken by additional code. It stands in a block of its own, `if !holds(Rule::…) { … }`, which a
+//! A few rules are broken by additional code. It stands in a block of its own, `if !is_enforced(Rule::…) { … }`, which a
 //! reader may skip.
 //!
 //! A check that has never failed proves nothing. So the simulator's tests break one rule after the other, and must then
@@ -656,18 +656,18 @@ mod switch {
 
     /// Whether this rule holds. Only tests can break it.
     #[must_use]
-    pub fn holds(rule: Rule) -> bool {
+    pub fn is_enforced(rule: Rule) -> bool {
         BROKEN.get() != Some(rule)
     }
 }
 
 #[cfg(feature = "sim")]
-pub use switch::{holds, with_broken};
+pub use switch::{is_enforced, with_broken};
 
-/// Whether this rule holds: always, in this build.
+/// Whether this rule is enforced: always, in this build.
 #[cfg(not(feature = "sim"))]
 #[must_use]
-pub const fn holds(_: Rule) -> bool {
+pub const fn is_enforced(_: Rule) -> bool {
     true
 }
 
@@ -675,12 +675,12 @@ pub const fn holds(_: Rule) -> bool {
 #[must_use]
 #[inline]
 pub fn requires(rule: Rule, condition: bool) -> bool {
-    condition || !holds(rule)
+    condition || !is_enforced(rule)
 }
 
 /// Whether `condition` is true, which `rule` forbids. Always false if a test has broken the rule.
 #[must_use]
 #[inline]
 pub fn forbids(rule: Rule, condition: bool) -> bool {
-    condition && holds(rule)
+    condition && is_enforced(rule)
 }

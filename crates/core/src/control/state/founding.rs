@@ -1,6 +1,6 @@
 //! How a cluster begins, empty or with kept data, and how it goes on to the next level.
 
-use jumpgate_types::base::rule::{Rule, holds};
+use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{
     ChangeNumber, Epoch, KeyHash, Level, LogIndex, NodeId, PartitionId, PartitionRecord, SlotSet,
 };
@@ -49,7 +49,7 @@ impl ControlState {
     /// Levels never fall: an earlier level can't read what a later one has written.
     pub(super) fn on_raise_level(&mut self, to: Level) -> bool {
         let is_higher = to > self.level;
-        if !holds(Rule::KeysStayInPlace) {
+        if !is_enforced(Rule::KeysStayInPlace) {
             self.key_hash = if is_higher { KeyHash::Crc16 } else { self.key_hash };
         }
         self.level = self.level.max(to);

@@ -16,7 +16,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use jumpgate_types::base::rule::{Rule, holds};
+use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{ClusterId, Generation, Incarnation, Level, NodeId, Slot};
 use jumpgate_types::codec::{Envelope, Keyring, NameHash, datagram};
 
@@ -152,7 +152,7 @@ impl PulseOutbox {
 
     /// Adds `message` for `to`. `cluster` is [`ClusterId::NONE`] for messages from outside of any cluster.
     pub(crate) fn push(&mut self, cluster: ClusterId, to: NodeId, message: PulseMessage) {
-        let level = if holds(Rule::MessagesAwaitTheLevel) { message.level() } else { Level::FIRST };
+        let level = if is_enforced(Rule::MessagesAwaitTheLevel) { message.level() } else { Level::FIRST };
         self.waiting.entry((cluster, to, level)).or_default().push(message);
     }
 

@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use jumpgate_types::api::Prospect;
-use jumpgate_types::base::rule::{Rule, holds};
+use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{Instant, NodeId};
 
 use super::{ControlCore, Ending, HostAction, Phase};
@@ -105,7 +105,7 @@ impl ControlCore {
         let Phase::Member(member) = &mut self.phase else { return Some(self.exit(Ending::Unfounded)) };
         member.begin_stopping(now);
         let (waited, keeps) = (now.since(departure.since), self.options.keeps);
-        if member.state().settings().is_none() && keeps && holds(Rule::StoppedFoundersKeepData) {
+        if member.state().settings().is_none() && keeps && is_enforced(Rule::StoppedFoundersKeepData) {
             departure.useful_at = now;
             let timeout = if member.is_being_founded() { HAND_OVER_TIMEOUT } else { FOUNDING_AWAITED_FOR };
             return (waited >= timeout).then(|| self.exit(Ending::Unfounded));
@@ -124,7 +124,7 @@ impl ControlCore {
             let stays = |node: NodeId| staying.contains(node.slot) && view.registered(node.slot) == Some(node);
             // A file helps only at the next founding. A cluster that goes on would lose the partitions.
             let file_helps = keeps && !member.raft().membership().is_quorum(stays);
-            if is_copying || !(file_helps && holds(Rule::StopsEndWithoutCopying)) {
+            if is_copying || !(file_helps && is_enforced(Rule::StopsEndWithoutCopying)) {
                 departure.useful_at = now;
                 if now >= departure.reports_at {
                     departure.reports_at = now + REPORT_EVERY;

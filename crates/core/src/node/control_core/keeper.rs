@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_types::api::{KeptStatus, SetAsideStatus};
-use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{Generation, Instant, Level, LogIndex, NodeId, PartitionId, PartitionRecord, Slot, SlotSet};
 
 use super::{ControlCore, ControlOutput, HostAction, Phase};
@@ -162,7 +162,7 @@ impl ControlCore {
         if offer.is_some() && self.keeper.file == Some(FileName::Kept) {
             self.set_aside("the node writes a newer file");
         }
-        if holds(Rule::NoAcksWhileKeeping) {
+        if is_enforced(Rule::NoAcksWhileKeeping) {
             self.fall_silent();
         }
         self.keeper.ended_at_level = offer.as_ref().map_or(Level::FIRST, |(_, level)| *level);
@@ -423,7 +423,7 @@ impl ControlCore {
     fn maybe_start_over(&mut self, now: Instant) {
         let (keeper, me) = (&self.keeper, self.me);
         let is_due = self.view.is_degraded(now) && self.departure.is_none() && now >= keeper.starts_over_at;
-        let Some(member) = self.member().filter(|_| is_due && holds(Rule::StragglersStartOver)) else { return };
+        let Some(member) = self.member().filter(|_| is_due && is_enforced(Rule::StragglersStartOver)) else { return };
         let has_ended = |voter: NodeId| {
             let is_successor = |it: &Announced| it.node.slot == voter.slot && it.node != voter && !it.is_member;
             voter.slot == me.slot && voter != me || keeper.announced(now).any(is_successor)

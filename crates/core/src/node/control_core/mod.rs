@@ -38,7 +38,7 @@ use datagrams::{PulseOutbox, ReplayGuard};
 use departure::Departure;
 pub use host::{Ending, HostAction};
 use jumpgate_types::api::{AdminAction, AdminReport, AdminRequest, Error};
-use jumpgate_types::base::rule::{Rule, forbids, holds};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{
     ClusterId, Generation, InSyncChange, Incarnation, Instant, Level, NodeId, Options, Rng, Slot, SlotSet,
 };
@@ -560,7 +560,7 @@ impl ControlCore {
             let starts_anew = member.advance(now, &self.options, releases, &self.load, &mut self.pulses, &mut out);
             // Show the view first. A leader answers reads by its view, so its own shards must know a decision before
             // any other node does.
-            if holds(Rule::OwnShardsKnowFirst) {
+            if is_enforced(Rule::OwnShardsKnowFirst) {
                 self.tell_view(now);
             }
             self.outputs.extend(out);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jumpgate_types::api::FeedEvent;
-use jumpgate_types::base::rule::{Rule, holds};
+use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{Instant, NodeId, RequestId, Seq, Version};
 
 use super::{FLOOR_SANE_MAX, FeedBody, FeedMessage, MESSAGE_BYTES_MAX, PartitionEvents, Since, SincePart, WANTED_FOR};
@@ -111,7 +111,7 @@ impl Source {
     pub(crate) fn close<'a>(&mut self, clock: u64, replicas: impl Iterator<Item = &'a Replica>) -> Version {
         let most = self.floor.max(Version(clock));
         let under_way = replicas.filter_map(Replica::first_uncommitted).min();
-        let under_way = under_way.filter(|_| holds(Rule::VersionsCloseAfterCommit));
+        let under_way = under_way.filter(|_| is_enforced(Rule::VersionsCloseAfterCommit));
         let closed = under_way.map_or(most, |first| most.min(Version(first.0.saturating_sub(1))));
         self.closed = self.closed.max(closed);
         self.closed

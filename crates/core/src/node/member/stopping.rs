@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_types::api::{AdminReport, Error, Recovered};
-use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{Instant, Level, LogIndex, NodeId, Options, PartitionId, PartitionRecord, Slot, SlotSet};
 use jumpgate_types::codec;
 
@@ -338,7 +338,7 @@ impl Member {
             holders: state.table().iter().map(holders).collect(),
         };
         let outside = SlotSet::first(options.slots).difference(state.roster().slots);
-        let outside = if holds(Rule::RemovedNodesStayOutside) { outside } else { SlotSet::EMPTY };
+        let outside = if is_enforced(Rule::RemovedNodesStayOutside) { outside } else { SlotSet::EMPTY };
         Some((offer.with_outside(outside), state.level()))
     }
 

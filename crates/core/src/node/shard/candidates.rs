@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use jumpgate_types::api::Key;
-use jumpgate_types::base::rule::{Rule, holds};
+use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{Instant, Rng, SlotSet};
 
 use super::ShardCore;
@@ -106,7 +106,7 @@ impl Candidates {
     /// The oldest candidate with a copy on one of the nodes in `short`.
     fn first(&self, short: SlotSet) -> Option<&Candidate> {
         let queues = self.queues.iter().filter(|(holders, _)| !holders.intersection(short).is_empty());
-        let (_, index) = match holds(Rule::OldestPartitionEvicts) {
+        let (_, index) = match is_enforced(Rule::OldestPartitionEvicts) {
             true => queues.filter_map(|(_, queue)| queue.first()).min()?,
             false => queues.filter_map(|(_, queue)| queue.last()).max()?,
         };

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jumpgate_types::api::Operation;
-use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{Instant, Level, NodeId, PartitionId, RequestId, Slot, SlotSet, WhenFull};
 
 use super::candidates::{Candidate, Oldest};
@@ -221,7 +221,7 @@ impl ShardCore {
         }
         let (id, me) = (self.new_id(), self.view.me);
         let message = NodeMessage::AskOldest { id, short };
-        let asks_peers = self.view.level >= Level::THIRD && holds(Rule::OtherNodesEvict);
+        let asks_peers = self.view.level >= Level::THIRD && is_enforced(Rule::OtherNodesEvict);
         let peers = if asks_peers { self.view.up.without(me.slot) } else { SlotSet::EMPTY };
         let mut unheard = SlotSet::EMPTY.with(me.slot);
         for to in peers.iter().filter_map(|slot| self.view.peer(slot)) {

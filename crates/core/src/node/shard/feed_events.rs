@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use jumpgate_types::api::{Error, FeedCursor, FeedPart};
-use jumpgate_types::base::rule::{Rule, holds};
+use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{Instant, NodeId, PartitionId, RequestId, Seq, Version, limits};
 
 use super::{SWEEP_EVERY, ShardCore, ShardOutput};
@@ -257,7 +257,7 @@ impl ShardCore {
 
     /// The version that the feed has closed; new versions must be higher. 0 if a test breaks `Rule::VersionsRise`.
     pub(super) fn version_floor(&self) -> u64 {
-        if holds(Rule::VersionsRise) { self.source.closed().0 } else { 0 }
+        if is_enforced(Rule::VersionsRise) { self.source.closed().0 } else { 0 }
     }
 }
 

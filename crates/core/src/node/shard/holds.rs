@@ -10,7 +10,7 @@ use std::time::Duration;
 use jumpgate_commands::blocking::SETTLED_AT_ONCE;
 use jumpgate_commands::run::Outcome;
 use jumpgate_types::api::{Database, Idempotency, Key, KeySpace, Operation, Request};
-use jumpgate_types::base::rule::{Rule, forbids, holds};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{Epoch, Instant, NodeId};
 use jumpgate_types::redis::{Access, Attempt, Blocking, Hold, Protocol, Run, Settlement, Step};
 
@@ -88,7 +88,7 @@ impl ShardCore {
 
     /// How much the holds of the partition at `index` lend to a full node, for the notes of their workers.
     pub(super) fn lent_bytes(&self, index: usize) -> u64 {
-        let known = self.holds.partitions.get(&index).filter(|_| holds(Rule::HoldsLendRoom));
+        let known = self.holds.partitions.get(&index).filter(|_| is_enforced(Rule::HoldsLendRoom));
         known.map_or(0, |known| {
             let census = self.replicas[index].table().census(KeySpace::Database(Database::HOLDS));
             known.credit_bytes.min(lent_by(census.keys, census.bytes))

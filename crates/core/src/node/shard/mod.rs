@@ -73,7 +73,7 @@ use feed_events::RingOrder;
 pub use in_flight::Path;
 use in_flight::{InFlight, Origin, Work};
 use jumpgate_types::api::{ClusterCensus, Consistency, Error, FeedEvent, FeedPart, Operation, Request, Response};
-use jumpgate_types::base::rule::{Rule, holds};
+use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{Epoch, InSyncChange, Instant, NodeId, Options, PartitionId, RequestId, ShardId};
 use jumpgate_types::redis::Delivery;
 use listings::Gather;
@@ -485,7 +485,7 @@ impl ShardCore {
     /// Reads may be answered until `until`.
     pub fn handle_lease(&mut self, now: Instant, until: Instant) {
         self.retry |= now >= self.lease_until && now < until;
-        self.lease_until = if holds(Rule::ReadsNeedLease) { until } else { Instant::FAR };
+        self.lease_until = if is_enforced(Rule::ReadsNeedLease) { until } else { Instant::FAR };
         self.maybe_retry(now);
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_types::api::{Error, Key};
-use jumpgate_types::base::rule::{Rule, holds, requires};
+use jumpgate_types::base::rule::{Rule, is_enforced, requires};
 use jumpgate_types::base::{Instant, Level, NodeId, PartitionId, PartitionRecord, Position, Slot, SlotSet};
 
 use super::listings::Gather;
@@ -462,7 +462,7 @@ impl ShardCore {
             there.lowest().filter(|slot| waits && *slot < view.me.slot)
         };
         let successor = view.targets.owners(partition).iter().find(|slot| others.contains(*slot));
-        successor.or_else(|| others.lowest()).or_else(ends_last).filter(|_| holds(Rule::StoppingNodesLeadNothing))
+        successor.or_else(|| others.lowest()).or_else(ends_last).filter(|_| is_enforced(Rule::StoppingNodesLeadNothing))
     }
 }
 
@@ -493,7 +493,7 @@ impl ShardCore {
 
     /// The partitions with a copy after this process has ended, and the last effect in each.
     pub fn kept(&self) -> impl Iterator<Item = (PartitionId, Position)> + '_ {
-        let acting = if holds(Rule::NoAcksWhileKeeping) { &[] } else { &self.replicas[..] };
+        let acting = if is_enforced(Rule::NoAcksWhileKeeping) { &[] } else { &self.replicas[..] };
         let all = self.keeping.ended.iter().chain(acting);
         all.filter_map(|replica| Some((replica.partition(), replica.last_held()?)))
     }
@@ -506,7 +506,7 @@ impl ShardCore {
 
     /// Takes the copy of `partition` from its stopped replica, to write it to a file.
     pub fn take_kept(&mut self, partition: PartitionId) -> Option<KeptCopy> {
-        if !holds(Rule::NoAcksWhileKeeping) {
+        if !is_enforced(Rule::NoAcksWhileKeeping) {
             return self.replica(partition)?.clone().take_copy();
         }
         let ended = self.keeping.ended.iter_mut().find(|replica| replica.partition() == partition);

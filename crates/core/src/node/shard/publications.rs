@@ -4,7 +4,7 @@
 use std::ops::Bound;
 
 #[cfg(feature = "sim")]
-use jumpgate_types::base::rule::{Rule, holds};
+use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{Blob, Instant, Level, NodeId, PartitionId, Seq, Version};
 use jumpgate_types::redis::{Coverage, Delivery, TopicCount, TopicKind};
 
@@ -41,7 +41,7 @@ impl ShardCore {
     /// A primary has ordered a run. Its messages wait for the commit.
     #[cfg(feature = "sim")]
     pub(super) fn on_run_ordered(&mut self, index: usize) {
-        if !holds(Rule::MessagesFollowTheirCommit) {
+        if !is_enforced(Rule::MessagesFollowTheirCommit) {
             let messages = self.publisher.leak(&self.replicas[index]);
             self.send_to_listeners(messages);
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jumpgate_commands::lane;
 use jumpgate_types::api::{Consistency, Error, Operation, Request, Response, Value};
-use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{Epoch, FollowerMode, Instant, Level, NodeId, PartitionId, RequestId, ShardId, limits};
 use jumpgate_types::codec::encoded_bytes;
 use jumpgate_types::codec::frame::MESSAGE_BYTES_MAX;
@@ -299,7 +299,7 @@ impl ShardCore {
         forward: Forward,
         at: Option<Instant>,
     ) {
-        let passed_on_at = at.filter(|_| holds(Rule::LateRequestsAreDropped)).map_or(now, |at| at.min(now));
+        let passed_on_at = at.filter(|_| is_enforced(Rule::LateRequestsAreDropped)).map_or(now, |at| at.min(now));
         let deadline = passed_on_at + Duration::from_millis(u64::from(forward.request.timeout_ms));
         let origin = Origin::Peer { node: from, id: forward.id, until: deadline };
         let is_sound = forward.hops >= 1

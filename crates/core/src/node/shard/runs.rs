@@ -18,7 +18,7 @@ use std::time::Duration;
 use jumpgate_commands::run::{self, Outcome};
 use jumpgate_commands::source::{Environment, Found, Halt, MemoryQuota, Query, Source};
 use jumpgate_types::api::{Error, Key, KeySpace, Operation, Response};
-use jumpgate_types::base::rule::{Rule, holds, requires};
+use jumpgate_types::base::rule::{Rule, is_enforced, requires};
 use jumpgate_types::base::{Epoch, Instant, Options, PartitionId, RequestId, limits};
 use jumpgate_types::redis::{Attempt, Failure, Run, RunReplies, Step};
 
@@ -158,7 +158,7 @@ impl Runs {
     /// Lets `work` wait if another run has the turn of `partition`, or behind its backlog. Otherwise returns it.
     pub(super) fn maybe_queue(&mut self, partition: PartitionId, work: Work) -> Option<Work> {
         let is_run = matches!(work.request.operation, Operation::Run(..));
-        let held = self.turns.get_mut(&partition).filter(|_| is_run || holds(Rule::WritesAwaitTheTurn));
+        let held = self.turns.get_mut(&partition).filter(|_| is_run || is_enforced(Rule::WritesAwaitTheTurn));
         let backlog = self.backlogs.iter_mut().find(|(of, _)| *of == partition).map(|(_, queue)| queue);
         let Some(queue) = held.map(|held| &mut held.queue).or(backlog) else { return Some(work) };
         queue.push_back(work);
@@ -424,12 +424,16 @@ impl ShardCore {
 
     /// Answers a run that was executed before, or can't write now. Returns whether it has.
     fn maybe_answer_repeat(&mut self, now: Instant, partition: PartitionId, run: &Run, work: &Work) -> bool {
-        let once = work.request.once.filter(|_| work.request.operation.is_write());
-        let Some(once) = once.filter(|once| !self.replicas[self.index(partition)].is_ready_for(once)) else {
+        let idempotency = work.request.once.filter(|_| work.request.operation.is_write());
+        let Some(idempotency) =
+            idempotency.filter(|idempotency| !self.replicas[self.index(partition)].is_ready_for(idempotency))
+        else {
             return false;
         };
         let (id, mut is_answered) = (self.begin_writing(now, work), false);
-        self.with_replica(now, partition, |replica, out| is_answered = replica.answer_repeat(now, id, &once, run, out));
+        self.with_replica(now, partition, |replica, out| {
+            is_answered = replica.answer_repeat(now, id, &idempotency, run, out)
+        });
         if !is_answered {
             self.in_flight.remove(&id);
         }

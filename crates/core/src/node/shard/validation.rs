@@ -137,8 +137,8 @@ fn foreign_expiry(key: &Key) -> Error {
     Error::BadRequest(format!("a value can't take the expiry of {key}, which the write doesn't name"))
 }
 
-fn is_sound_run(attempt: Attempt, run: &Run, once: Option<Idempotency>) -> bool {
-    let is_of_gateway = once.is_some_and(|once| once.gateway_and_number().is_some());
+fn is_sound_run(attempt: Attempt, run: &Run, idempotency: Option<Idempotency>) -> bool {
+    let is_of_gateway = idempotency.is_some_and(|idempotency| idempotency.gateway_and_number().is_some());
     !run.steps.is_empty() && (is_of_gateway || attempt.is_read())
 }
 

@@ -19,7 +19,7 @@ use jumpgate_commands::command::DataCommand;
 use jumpgate_commands::run::Outcome;
 use jumpgate_commands::source::{Found, Query};
 use jumpgate_types::api::{Error, Key, KeySpace, Operation, Response, collection_length};
-use jumpgate_types::base::rule::{Rule, holds};
+use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{Epoch, Instant, NodeId, PartitionId, RequestId};
 use jumpgate_types::redis::{Attempt, BlockedClient, Blocking, Reply, Run, RunReplies, Step, Ticket, TicketId, Tried};
 
@@ -246,7 +246,7 @@ impl ShardCore {
         };
         let (keys, demand) = (waiter.keys.clone(), waiter.demand.clone());
         self.waiters.insert(Waiter { run: Some(Arc::clone(run)), wait: Some(wait), ..waiter });
-        if !holds(Rule::WaitsLookAtTheirKeys) {
+        if !is_enforced(Rule::WaitsLookAtTheirKeys) {
             return;
         }
         if demand != Demand::Entries {

@@ -17,7 +17,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use jumpgate_types::base::rule::{Rule, holds};
+use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{Instant, NodeId, Options, Slot};
 
 use super::{Supervisor, propose};
@@ -76,7 +76,7 @@ impl FailureHistory {
 
     /// When `node`, which is down, may return; `None` if it may now.
     fn held_until(&self, now: Instant, node: NodeId, replace_after: Duration) -> Option<Instant> {
-        let fallen = self.of(node).filter(|_| holds(Rule::FailingNodesReturnLater))?;
+        let fallen = self.of(node).filter(|_| is_enforced(Rule::FailingNodesReturnLater))?;
         Some(fallen.fell_at + fallen.waits_for(replace_after)).filter(|until| *until > now)
     }
 
@@ -118,7 +118,7 @@ impl Supervisor {
             let entry = state.node(node.slot);
             // A node that was let go stays away. One found silent before that may have the last copy.
             let was_let_go = state.is_going(node) && state.is_gone(node);
-            let stays_away = was_let_go && holds(Rule::StoppedNodesStayAway);
+            let stays_away = was_let_go && is_enforced(Rule::StoppedNodesStayAway);
             if entry.node == Some(node) && entry.up || stays_away || !state.roster().slots.contains(node.slot) {
                 continue;
             }

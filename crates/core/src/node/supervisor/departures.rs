@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{Instant, Level, LogIndex, NodeId, Options, Slot, SlotSet};
 
 use super::{Supervisor, propose};
@@ -302,7 +302,8 @@ impl Supervisor {
                 !has_said || has_files && (!answers || forbids(Rule::StoppedFoundersKeepData, self.is_stopping(node)));
             let is_new = self.leadership.as_ref().is_some_and(|it| now.since(it.began_at) < KEPT_AWAITED_FOR);
             is_due
-                && (is_new || holds(if answers { Rule::LiveFoundersAreHeard } else { Rule::SilentFoundersAreAwaited }))
+                && (is_new
+                    || is_enforced(if answers { Rule::LiveFoundersAreHeard } else { Rule::SilentFoundersAreAwaited }))
         };
         raft.membership().voters.iter().filter(is_unheard).map(|node| node.slot).collect()
     }
@@ -379,7 +380,7 @@ impl Supervisor {
         let settings = Settings { partitions: plan.in_sync.len() as u16, ..settings };
         let found = found(&plan);
         let Plan { in_sync, complete, key_hash, .. } = plan;
-        let level = if holds(Rule::ResumingKeepsTheLevel) { level } else { common };
+        let level = if is_enforced(Rule::ResumingKeepsTheLevel) { level } else { common };
         let is_raised = self.leadership.as_ref().is_some_and(|leadership| leadership.raised_to >= Some(level));
         let resume = Command::Resume { settings, slots, founders, in_sync, complete, found, key_hash };
         Some((if is_raised { state.level() } else { level }, resume))
@@ -405,7 +406,7 @@ impl Supervisor {
         }
         let Choice { plan, others, .. } = choice;
         let mut needs_operator = !plan.costs_nothing();
-        if !holds(Rule::OnlyOperatorsGiveUpData) {
+        if !is_enforced(Rule::OnlyOperatorsGiveUpData) {
             needs_operator &= founders.iter().any(|node| plan.missing.contains(node.slot));
         }
         if plan.in_sync.is_empty() || !is_agreed.unwrap_or(!needs_operator) {

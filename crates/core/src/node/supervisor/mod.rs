@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use admission::{FailureHistory, ReplacedProcesses, SecondProcesses};
 use departures::KeptReports;
-use jumpgate_types::base::rule::{Rule, forbids, holds, requires};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{
     Blob, Epoch, InSyncChange, Instant, Level, LogIndex, NodeId, Options, PartitionId, Slot, SlotSet, Term,
 };
@@ -373,7 +373,7 @@ impl Supervisor {
             let verdict = evidence.verdict(node, heard_at, tolerated);
             let leaves = leaving == Some(node);
             let mut is_dead = (leaves || verdict.is_some()) && now > granter.ends_at(node.slot);
-            if !holds(Rule::DeathAwaitsLease) {
+            if !is_enforced(Rule::DeathAwaitsLease) {
                 is_dead |= now.since(heard_at) > 2 * timing.heartbeat;
             }
             let is_due = if is_up { is_dead } else { state.lingers(node, witnesses) };

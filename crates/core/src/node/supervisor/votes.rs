@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use jumpgate_types::base::rule::{Rule, holds};
+use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{Instant, NodeId, Options, SlotSet};
 
 use super::Supervisor;
@@ -25,7 +25,7 @@ const VOTERS_AWAITED_FOR: Duration = Duration::from_secs(3);
 impl Supervisor {
     /// Takes the votes of stopping and silent nodes, if only its vote keeps a stopping node from being let go.
     pub(super) fn shrink_voters(&mut self, now: Instant, raft: &mut Raft, state: &ControlState, options: &Options) {
-        let Some(leadership) = self.leadership.as_ref().filter(|_| holds(Rule::StoppingNodesYieldVotes)) else {
+        let Some(leadership) = self.leadership.as_ref().filter(|_| is_enforced(Rule::StoppingNodesYieldVotes)) else {
             return;
         };
         let has_waited =

@@ -231,7 +231,7 @@ fn a_copy_of_the_reserve_that_is_interrupted_keeps_all_newer_data() {
 
 impl Net {
     /// Lets two gateways write through `slot`, and returns their idempotency keys.
-    fn write_marked(&mut self, slot: usize, numbers: std::ops::Range<u64>) -> Vec<Idempotency> {
+    fn write_idempotent(&mut self, slot: usize, numbers: std::ops::Range<u64>) -> Vec<Idempotency> {
         let marks: Vec<Idempotency> = numbers.map(|number| Idempotency::of_gateway(9 - number % 2, number)).collect();
         for once in marks.iter().copied().map(Some) {
             self.run(slot, |replica, now, out| {
@@ -265,7 +265,7 @@ fn remembered_writes_come_in_pages_from_level_3_on() {
     for (level, most) in [(Level::SECOND, 30), (Level::THIRD, 2 * STEP)] {
         let mut net = Net::large();
         net.replicas.iter_mut().for_each(|replica| replica.set_level(level));
-        let marks = net.write_marked(0, 0..30);
+        let marks = net.write_idempotent(0, 0..30);
         net.add_learner();
         assert_eq!((net.deliver_marks(level, 3), net.proposals.len()), (most, 1));
         assert!(net.remembers_all(2, &marks));
@@ -274,7 +274,7 @@ fn remembered_writes_come_in_pages_from_level_3_on() {
         net.replicas.iter_mut().for_each(|replica| replica.set_level(level));
         net.fail_over(LEARNER);
         net.deliver_if(|to, _| to != LATE);
-        let marks = net.write_marked(usize::from(SUCCESSOR), 0..30);
+        let marks = net.write_idempotent(usize::from(SUCCESSOR), 0..30);
         net.decide_call_back();
         net.tell(usize::from(LEARNER));
         net.tell(usize::from(LATE));
@@ -288,14 +288,14 @@ fn remembered_writes_come_in_pages_from_level_3_on() {
 fn a_scan_ends_though_gateways_write_faster_than_their_writes_are_sent() {
     let mut net = Net::large();
     net.replicas.iter_mut().for_each(|replica| replica.set_level(Level::THIRD));
-    let mut marks = net.write_marked(0, 0..30);
+    let mut marks = net.write_idempotent(0, 0..30);
     net.add_learner();
     while net.replicas[2].following.filling.is_some() {
         if net.replicas[2].table.len() == KEYS {
             let (chunks, count) = (std::mem::take(&mut net.wire), marks.len() as u64);
             assert!(count < 300, "it doesn't end");
             net.now = net.now + Duration::from_micros(1);
-            marks.extend(net.write_marked(0, count..count + 20));
+            marks.extend(net.write_idempotent(0, count..count + 20));
             net.wire = chunks;
         }
         (0..2).for_each(|_| net.deliver_one());

@@ -95,8 +95,8 @@ impl Numbering for &SharedRuns {
         self.lock().open(now, deadline)
     }
 
-    fn close(&mut self, once: Idempotency) {
-        self.lock().close(once);
+    fn close(&mut self, idempotency: Idempotency) {
+        self.lock().close(idempotency);
     }
 }
 

@@ -78,7 +78,7 @@ pub(super) struct Task {
 #[derive(Debug)]
 struct Write {
     operation: Operation,
-    once: Idempotency,
+    idempotency: Idempotency,
 }
 
 /// Writes are boxed, to keep the stage of a read small and cheap to move.
@@ -250,9 +250,9 @@ impl Task {
                 Next::Send(Operation::Get { key: self.key.clone(), consistency: Consistency::Linearizable }, None)
             }
             Stage::Decide(write) | Stage::Write(write, _) => {
-                let Write { operation, once } = &**write;
+                let Write { operation, idempotency } = &**write;
                 self.attempts.on_sent(env.now);
-                Next::Send(operation.clone(), Some(*once))
+                Next::Send(operation.clone(), Some(*idempotency))
             }
             Stage::Done(_) => Next::Done,
         }
@@ -387,7 +387,7 @@ impl Task {
         if let [edit] = self.edits.as_slice()
             && let Some(operation) = self.left_to_the_store(edit, env)
         {
-            return Stage::Decide(Box::new(Write { operation, once: env.idempotency_keys.next() }));
+            return Stage::Decide(Box::new(Write { operation, idempotency: env.idempotency_keys.next() }));
         }
         if self.edits.first().is_none_or(Edit::is_blind) {
             self.apply_to(State::default(), None, env)
@@ -501,7 +501,7 @@ impl Task {
             }
             change => Operation::Change { key, change, precondition, returns: Returns::Nothing },
         };
-        Stage::Write(Box::new(Write { operation, once: env.idempotency_keys.next() }), replies)
+        Stage::Write(Box::new(Write { operation, idempotency: env.idempotency_keys.next() }), replies)
     }
 }
 
