@@ -6,7 +6,6 @@
 mod commands;
 mod idle;
 mod limits;
-mod pool;
 mod resume;
 mod secured;
 

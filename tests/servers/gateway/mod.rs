@@ -11,7 +11,6 @@ mod files;
 mod hostile;
 mod http2;
 mod observed;
-mod pool;
 mod standards;
 mod tls;
 mod wire;

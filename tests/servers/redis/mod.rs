@@ -14,7 +14,6 @@ mod passwords;
 mod pubsub;
 mod runs;
 mod secured;
-mod small_pool;
 mod standalone;
 mod writes;
 

@@ -1,9 +1,9 @@
 //! The messages that wait for one subscriber. The hub never waits for a mailbox: one that is full is closed.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
-use std::time::Instant;
 
 use futures_util::task::AtomicWaker;
 use jumpgate_types::api::Key;
@@ -11,67 +11,56 @@ use jumpgate_types::base::Blob;
 use jumpgate_types::redis::{Reply, TopicKind};
 
 use crate::redis::Port;
-use crate::redis::backlog::{Backlog, Share};
 
 /// The most that may wait for one subscriber. It is Redis' default.
 const MAILBOX_BYTES_MAX: usize = 32 << 20;
-/// What a message counts there besides its channel and payload: about the rest of its reply.
-const LETTER_BYTES: usize = 48;
 
 /// A message that all its receivers share.
 pub(super) struct Posted {
-    /// That of its publication.
-    pub(super) number: u64,
     pub(super) channel: Blob,
-    payload: Blob,
+    pub(super) payload: Blob,
     /// The key, if it is a keyspace notification.
     pub(super) key: Option<Key>,
-    _share: Share,
+    /// The memory of all messages of the node, and its own part of that.
+    total: Arc<AtomicUsize>,
+    bytes: usize,
 }
 
 impl Posted {
-    /// A channel and its payload, which count in `backlog` until it is dropped.
-    pub(super) fn new(number: u64, message: (Blob, Blob), key: Option<Key>, backlog: &Arc<Backlog>) -> Self {
+    /// Counts the message, and its places in the mailboxes of its `receivers`, in `total` until it is dropped.
+    pub(super) fn new(message: (Blob, Blob), key: Option<Key>, receivers: usize, total: &Arc<AtomicUsize>) -> Self {
         let (channel, payload) = message;
-        let key_bytes = key.as_ref().map_or(0, |key| key.as_bytes().len());
-        let _share = backlog.add(size_of::<Self>() + channel.len() + payload.len() + key_bytes);
-        Self { number, channel, payload, key, _share }
+        let bytes = size_of::<Self>() + channel.len() + payload.len() + receivers * size_of::<Letter>();
+        total.fetch_add(bytes, Ordering::Relaxed);
+        Self { channel, payload, key, total: Arc::clone(total), bytes }
     }
 }
 
-/// A message for the subscribers of one channel or pattern.
+impl Drop for Posted {
+    fn drop(&mut self) {
+        self.total.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+/// A message for one subscription.
 pub(crate) struct Letter {
     pub(super) kind: TopicKind,
-    /// The channel or pattern.
+    /// The channel or pattern of the subscription.
     pub(super) topic: Blob,
-    message: Arc<Posted>,
-    posted_at: Instant,
-    _share: Share,
+    pub(super) message: Arc<Posted>,
 }
 
 impl Letter {
-    /// It counts in `backlog` with its places in the mailboxes of so many `receivers`, which are up to half empty.
-    pub(super) fn new(
-        kind: TopicKind,
-        topic: Blob,
-        message: Arc<Posted>,
-        receivers: usize,
-        backlog: &Arc<Backlog>,
-    ) -> Arc<Self> {
-        let _share = backlog.add(size_of::<Self>() + 2 * receivers * size_of::<Arc<Self>>());
-        Arc::new(Self { kind, topic, message, posted_at: Instant::now(), _share })
-    }
-
     /// The name that the subscriber's token must reach.
     pub(crate) fn guarded_name(&self) -> &[u8] {
         self.message.key.as_ref().map_or(&self.message.channel, Key::name)
     }
 
     /// What the client gets.
-    pub(crate) fn to_reply(&self) -> Reply {
+    pub(crate) fn into_reply(self) -> Reply {
         let (word, pattern) = match self.kind {
             TopicKind::Channel => ("message", None),
-            TopicKind::Pattern => ("pmessage", Some(self.topic.clone())),
+            TopicKind::Pattern => ("pmessage", Some(self.topic)),
             TopicKind::ShardChannel => ("smessage", None),
         };
         let texts = pattern.into_iter().chain([self.message.channel.clone(), self.message.payload.clone()]);
@@ -79,7 +68,7 @@ impl Letter {
     }
 
     fn bytes(&self) -> usize {
-        LETTER_BYTES + self.message.channel.len() + self.message.payload.len()
+        size_of::<Self>() + self.message.channel.len() + self.message.payload.len()
     }
 }
 
@@ -104,7 +93,7 @@ pub(super) struct Mailbox {
 
 #[derive(Default)]
 struct Queue {
-    letters: VecDeque<Arc<Letter>>,
+    letters: VecDeque<Letter>,
     bytes: usize,
     cut: Option<Cut>,
 }
@@ -115,7 +104,7 @@ impl Mailbox {
     }
 
     /// Adds a message, or closes the mailbox if it is full. Returns whether it was open.
-    pub(super) fn post(&self, letter: Arc<Letter>) -> bool {
+    pub(super) fn post(&self, letter: Letter) -> bool {
         let mut queue = self.lock();
         if queue.cut.is_some() {
             return false;
@@ -151,7 +140,7 @@ impl Mailbox {
     }
 
     /// Takes the next message.
-    pub(super) fn take(&self) -> Option<Arc<Letter>> {
+    pub(super) fn take(&self) -> Option<Letter> {
         let mut queue = self.lock();
         let letter = queue.letters.pop_front()?;
         queue.bytes -= letter.bytes();
@@ -162,13 +151,13 @@ impl Mailbox {
     /// Drops the messages for which `is_wanted` is false.
     pub(super) fn retain(&self, is_wanted: impl Fn(&Letter) -> bool) {
         let mut queue = self.lock();
-        queue.letters.retain(|letter| is_wanted(letter));
-        queue.bytes = queue.letters.iter().map(|letter| letter.bytes()).sum();
+        queue.letters.retain(is_wanted);
+        queue.bytes = queue.letters.iter().map(Letter::bytes).sum();
     }
 
-    /// When its first message was posted.
-    pub(super) fn oldest(&self) -> Option<Instant> {
-        self.lock().letters.front().map(|letter| letter.posted_at)
+    /// The size of its messages.
+    pub(super) fn bytes(&self) -> usize {
+        self.lock().bytes
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue> {

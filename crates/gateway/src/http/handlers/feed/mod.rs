@@ -3,5 +3,4 @@
 mod events;
 mod hidden;
 pub(crate) mod sse;
-mod text;
 pub(crate) mod websocket;
