@@ -66,9 +66,9 @@ x-node: &node
   # A stopping node ends within seconds, unless it has the last copy of some data. Then it waits until others have
   # copies: ten minutes suffice for 4 GiB at 100 Mbit/s.
   stop_grace_period: 10m
-  # Twice [limits] memory, and 64 MiB more for kept data: up to 1.6 times is for copies of dead nodes, the rest for
-  # connections, transfers and the allocator.
-  mem_limit: 4160m
+  # A node takes about 40 % of this for data: 2 GiB. The rest is for copies of dead nodes, clients, the allocator and kept
+  # data. For less data lower this alone; for more, also set [limits] memory = "40%".
+  mem_limit: 5200m
   pids_limit: 256
   # Open files are limited by the engine, whose default suffices. Otherwise set ulimits: {nofile: 65536}.
 

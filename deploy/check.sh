@@ -159,7 +159,7 @@ unit() {
 if command -v systemd-analyze >/dev/null; then
     copy=$(broken deploy/jumpgate.service 's/^RestartSec=1s/RestartSecs=1s/')
     refuses "a unit" unit "$copy"
-    copy=$(broken deploy/jumpgate.service 's/^MemoryMax=4160M/MemoryMax=much/')
+    copy=$(broken deploy/jumpgate.service 's/^MemoryMax=5200M/MemoryMax=much/')
     refuses "a unit" unit "$copy"
     good "jumpgate.service, by systemd-analyze" unit deploy/jumpgate.service
 else

@@ -24,9 +24,6 @@ data:
     [cluster]
     name = "store"
 
-    [limits]
-    memory = "2GiB"
-
     [gateway]
     hosts = [
         "jumpgate", "jumpgate.default", "jumpgate.default.svc", "jumpgate.default.svc.cluster.local",
@@ -240,9 +237,11 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 3
             failureThreshold: 6
+          # A node takes about 40 % of its limit for data: 2 GiB. For less data lower both numbers; for more, also set
+          # [limits] memory = "40%".
           resources:
-            requests: {cpu: "1", memory: 4Gi}
-            limits: {memory: 4Gi}
+            requests: {cpu: "1", memory: 5200Mi}
+            limits: {memory: 5200Mi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -262,4 +261,4 @@ spec:
   #   - metadata: {name: kept}
   #     spec:
   #       accessModes: [ReadWriteOnce]
-  #       resources: {requests: {storage: 4Gi}} # [limits] memory, and as much again for copies of dead nodes
+  #       resources: {requests: {storage: 4Gi}} # the 2 GiB of data, and as much again for copies of dead nodes

@@ -1,8 +1,9 @@
-//! The settings of the program's allocator, mimalloc.
+//! The program's allocator, mimalloc: its settings, and the call that tidies a thread's heap.
 
-#![allow(unsafe_code, reason = "mimalloc's options are set by a C function")]
+#![allow(unsafe_code, reason = "mimalloc is a C library")]
 
 use std::ffi::{c_int, c_long};
+use std::time::Duration;
 
 /// The numbers of mimalloc's options, from `mimalloc.h`.
 const PURGE_DELAY: c_int = 15;
@@ -14,6 +15,8 @@ const PURGE_DELAY_MS: c_long = 1000;
 unsafe extern "C" {
     /// Sets an option unless an environment variable has set it. Not thread-safe.
     fn mi_option_set_default(option: c_int, value: c_long);
+    safe fn mi_option_get(option: c_int) -> c_long;
+    safe fn mi_collect(force: bool);
 }
 
 /// Keeps freed memory for a second, unless the environment has mimalloc's own variables for that.
@@ -25,4 +28,14 @@ pub unsafe fn delay_purges() {
         mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS);
         mi_option_set_default(ARENA_PURGE_MULTIPLE, 1);
     }
+}
+
+/// How long freed memory may stay with the process: a second, unless the environment asks for more.
+pub(crate) fn purge_delay() -> Duration {
+    Duration::from_millis(mi_option_get(PURGE_DELAY).clamp(PURGE_DELAY_MS, c_int::MAX.into()) as u64)
+}
+
+/// Takes back what other threads have freed in this thread's heap. If it `purges`, empty pages go to the system at once.
+pub(crate) fn collect(purges: bool) {
+    mi_collect(purges);
 }

@@ -17,8 +17,9 @@ use crate::server;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 It reads what `jumpgate serve` reads: the configuration, the variables JUMPGATE_*, and the secret, tokens, certificates, keys and
-folder for kept data that these name. Run it as the node's user, in the node's working directory. It binds no port and looks up
-no name, so it works beside a running node. The exit code is 0 if there are at most warnings, and 2 if something is wrong.
+folder for kept data that these name. Run it as the node's user, in the node's working directory and container. It binds no port
+and looks up no name, so it works beside a running node. The exit code is 0 if there are at most warnings, and 2 if
+something is wrong.
 
 Examples:
   jumpgate check                                   all nodes of cluster.toml

@@ -48,7 +48,7 @@ pub use error::{ConfigError, Place, Warning};
 use jumpgate_types::base::{Slot, limits};
 pub use tables::cluster::{ClusterConfig, Replicas};
 pub use tables::gateway::GatewayConfig;
-pub use tables::limits::LimitsConfig;
+pub use tables::limits::{LimitsConfig, Memory};
 pub use tables::node::NodeConfig;
 pub use tables::security::SecurityConfig;
 pub use tables::stream::{StreamConfig, Transport};

@@ -57,7 +57,7 @@ fn nodes_alone_make_a_configuration_with_the_documented_defaults() {
     let limits = LimitsConfig {
         key_bytes: 1024,
         value_bytes: 8 << 20,
-        memory_bytes: 2 << 30,
+        memory_bytes: LimitsConfig::default().memory_bytes,
         when_full: WhenFull::Refuse,
         evict_in_databases: EvictInDatabases::Expiring,
         connections: 10_000,
@@ -620,4 +620,21 @@ fn the_default_partitions_give_no_node_over_a_sixth_more_than_its_share() {
         let most = SlotSet::first(nodes).iter().map(|slot| map.primaries_of(slot)).max().expect("there are nodes");
         assert!(most * nodes * 6 <= usize::from(partitions) * 7, "one of {nodes} nodes leads {most} of {partitions}");
     }
+}
+
+#[test]
+fn memory_is_a_size_a_share_or_follows_from_the_machine() {
+    let nodes = Config::loopback("store", &[Ports { pulse: 1, stream: 2, gateway: 3 }]).to_toml();
+    let read = |value: &str| {
+        let variable = ("JUMPGATE_LIMITS_MEMORY".to_owned(), value.to_owned());
+        let (config, _) = Config::parse("cluster.toml", &nodes, std::iter::once(variable)).ok()?;
+        assert_eq!(parse(&config.to_toml()).expect("what was written").0, config);
+        Some(config.limits.memory())
+    };
+    assert_eq!(parse(&nodes).expect("the defaults").0.limits.memory(), Memory::Auto);
+    assert!(nodes.contains("\n# memory = "), "earlier releases refuse \"auto\"");
+    assert_eq!((read("auto"), read("40%")), (Some(Memory::Auto), Some(Memory::Percent(40))));
+    assert_eq!([read("2GiB"), read("2147483647")], [Some(Memory::Bytes(2 << 30)); 2]);
+    assert_eq!(["0%", "101%", "0.5%", "%", "40"].map(read), [None; 5]);
+    assert_eq!(LimitsConfig { memory_bytes: 2 << 30, ..LimitsConfig::default() }.memory(), Memory::Bytes(2 << 30));
 }

@@ -8,6 +8,7 @@
 //! | `frames` | the messages of other nodes |
 //! | `tasks` | timers, gathered writes, and reports of progress |
 //! | `turns` | the threads for scripts |
+//! | `turn_memory` | what they take from the pool |
 //! | `kept` | copies that outlive the process |
 
 mod frames;
@@ -16,6 +17,7 @@ mod outputs;
 mod requests;
 mod shard;
 mod tasks;
+mod turn_memory;
 mod turns;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -24,7 +26,8 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use jumpgate_core::node::message::PeerMessage;
-use jumpgate_core::node::{ControlEvent, HostAction, Load, View};
+use jumpgate_core::node::{ControlEvent, HostAction, Load, Resident, View};
+use jumpgate_gateway::pool::Pool;
 use jumpgate_gateway::service::{Deliveries, FeedSender};
 use jumpgate_gateway::telemetry::metrics::Rejections;
 use jumpgate_types::api::{AdminReport, Error, KeptStatus};
@@ -45,8 +48,14 @@ const CENSUSES_MAX: usize = 64;
 /// A node without a lease for this long isn't ready. Elections and transfers of leadership take less.
 const UNLEASED_FOR_MAX: Duration = Duration::from_secs(2);
 
+/// The pool of an engine that isn't given one.
+const POOL_BYTES: usize = 2 << 30;
+
 /// Receives the core's events for operators.
 pub type EventSink = Arc<dyn Fn(&ControlEvent, &Options) + Send + Sync>;
+
+/// Measures the process against its real limit. The pulse thread calls it, so it must not wait.
+pub(crate) type ResidentGauge = Box<dyn Fn() -> Option<Resident> + Send + Sync>;
 
 /// The process around a node.
 pub trait Host: Send + Sync {
@@ -91,8 +100,11 @@ pub struct Engine {
     /// Stream messages that reached no core.
     rejections: Rejections,
     turns: Arc<Turns>,
+    /// The memory for what clients cause.
+    pool: Arc<Pool>,
     events: EventSink,
     host: OnceLock<Arc<dyn Host>>,
+    resident_gauge: OnceLock<ResidentGauge>,
     /// What the control core last knew about kept data.
     kept: ArcSwap<KeptStatus>,
 }
@@ -107,12 +119,27 @@ impl Engine {
         control: mpsc::Sender<ControlInput>,
         events: EventSink,
     ) -> Arc<Self> {
+        Self::with_pool(options, clock, transport, control, events, Pool::new(POOL_BYTES))
+    }
+
+    /// Like [`Self::new`], with the `pool` that it shares with the node's gateway.
+    pub(crate) fn with_pool(
+        options: Options,
+        clock: Clock,
+        transport: Arc<dyn StreamTransport>,
+        control: mpsc::Sender<ControlInput>,
+        events: EventSink,
+        pool: Arc<Pool>,
+    ) -> Arc<Self> {
         let options = Arc::new(options);
         let view = Arc::new(View { me: options.me, ..View::default() });
         let locked = |shard| LockedShard::new(ShardId(shard), &options, clock.now());
         let shards = (0..options.shards).map(locked).collect();
         Arc::new_cyclic(|engine| Self {
             turns: Turns::new(engine.clone()),
+            feed: FeedSender::default().within(Arc::clone(&pool)),
+            deliveries: Deliveries::new(&pool),
+            pool,
             shards,
             advertised: options.advertised.iter().map(|url| Arc::from(url.as_str())).collect(),
             view: ArcSwap::new(view),
@@ -122,10 +149,8 @@ impl Engine {
             workers_at: AtomicU64::new(0),
             transport,
             control,
-            feed: FeedSender::default(),
             feed_live: watch::channel(false).0,
             viewers: Arc::new(AtomicUsize::new(0)),
-            deliveries: Deliveries::default(),
             dropped: AtomicU64::new(0),
             in_sync_changes: AtomicU64::new(0),
             censuses: Semaphore::new(CENSUSES_MAX),
@@ -133,6 +158,7 @@ impl Engine {
             rejections: Rejections::default(),
             events,
             host: OnceLock::new(),
+            resident_gauge: OnceLock::new(),
             kept: ArcSwap::default(),
             clock,
             options,
@@ -169,10 +195,15 @@ impl Engine {
         self.in_sync_changes.load(Ordering::Relaxed)
     }
 
-    /// The memory limit.
+    /// The limit for data that is in force.
     #[must_use]
     pub fn memory_bytes_max(&self) -> u64 {
-        self.options.memory_bytes_max
+        self.options.memory_bytes_max_at(self.view.load().level)
+    }
+
+    /// The memory for what clients cause.
+    pub(crate) const fn pool(&self) -> &Arc<Pool> {
+        &self.pool
     }
 
     /// The load of all shards. The pulse thread calls this and must not wait, so a busy shard counts with its
@@ -220,6 +251,15 @@ impl Engine {
     /// Sets the process that takes the control core's orders. Only the first call counts.
     pub fn set_host(&self, host: Arc<dyn Host>) {
         let _ = self.host.set(host);
+    }
+
+    /// From now on the node watches its resident size. Only the first call counts.
+    pub(crate) fn set_resident_gauge(&self, gauge: ResidentGauge) {
+        let _ = self.resident_gauge.set(gauge);
+    }
+
+    pub(super) fn resident(&self) -> Option<Resident> {
+        self.resident_gauge.get()?()
     }
 
     /// Gives the control core an input, unless its thread has ended.

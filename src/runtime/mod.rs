@@ -30,15 +30,18 @@
 //! | `engine` | [`Engine`]: the shards behind their locks; implements [`jumpgate_gateway::service::Core`] |
 //! | `garbage` | the thread that frees what the shards have dropped |
 //! | `pulse` | the control core's thread |
+//! | `sweeps` | the rounds in which threads give freed memory back to the system |
 //! | `transport` | [`StreamTransport`], [`PulseTransport`]: the network as the runtime needs it |
 
 mod clock;
 mod engine;
 mod garbage;
 mod pulse;
+pub(crate) mod sweeps;
 mod transport;
 
 pub use clock::Clock;
+pub(crate) use engine::ResidentGauge;
 pub use engine::{Engine, EventSink, Host};
 pub use pulse::{ControlCounts, ControlInput, PulseThread};
 pub use transport::{PulseTransport, StreamTransport};

@@ -24,8 +24,10 @@ use super::transport::PulseTransport;
 const INBOX_MAX: usize = 4096;
 /// Datagrams handled before timers and messages get a turn.
 const DATAGRAMS_PER_TURN: usize = 64;
-/// How often the core gets the current load.
-const LOAD_EVERY: Duration = Duration::from_millis(200);
+/// How often the core gets the current load and the resident size. Clients can write tens of megabytes in this time.
+const LOAD_EVERY: Duration = Duration::from_millis(50);
+/// How much later that may be, so that it rarely needs a wake-up of its own.
+const LOAD_LATE_BY: Duration = Duration::from_millis(25);
 
 /// An input for the control core from another thread.
 #[derive(Debug)]
@@ -163,11 +165,14 @@ impl<L: PulseTransport> Pulse<L> {
             if now >= load_at {
                 load_at = now + LOAD_EVERY;
                 self.core.handle_load(now, self.engine.load());
+                if let Some(resident) = self.engine.resident() {
+                    self.core.handle_resident(now, resident);
+                    self.engine.pool().set_short(self.core.is_near_real_limit());
+                }
                 self.engine.handle_kept_status(self.core.kept_status(now));
                 self.carry();
             }
-            // The core wakes often enough for the load, unless it has ended.
-            let due = self.core.poll_timeout().min(load_at + LOAD_EVERY);
+            let due = self.core.poll_timeout().min(load_at + LOAD_LATE_BY);
             tokio::select! {
                 biased;
                 received = self.link.recv(&mut buffer) => match received {

@@ -3,6 +3,7 @@
 use jumpgate_types::base::Slot;
 
 use super::keep::Keeper;
+use super::memory_plan::MemoryPlan;
 use super::{ServerError, access_notice, certificates, ftp, gateway_tls, refuse_open_network, secrets, tokens};
 use crate::config::{Address, Config, Transport};
 
@@ -19,6 +20,7 @@ pub(crate) fn obstacles(config: &Config, slot: Slot, insecure: bool) -> Vec<Serv
         refuse_shared_ports(config, slot),
     ];
     access_notice::log_access(config, slot);
+    MemoryPlan::find(&config.limits, 1).warn_of_misfit();
     results.into_iter().filter_map(Result::err).collect()
 }
 

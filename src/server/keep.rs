@@ -21,6 +21,7 @@ use tracing::{error, info, warn};
 
 use super::ServerError;
 use super::keep_space::{self, Space};
+use super::memory_plan::MemoryPlan;
 use crate::config::Config;
 use crate::runtime::Engine;
 
@@ -88,7 +89,7 @@ impl Keeper {
             node: config.nodes[slot.index()].id.clone(),
             cluster: config.cluster.name.clone(),
             file,
-            memory_bytes_max: config.limits.memory_bytes,
+            memory_bytes_max: MemoryPlan::find(&config.limits, 1).data_bytes,
             is_writing: AtomicBool::new(false),
             is_unmarked: AtomicBool::new(false),
         }

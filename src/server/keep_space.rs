@@ -1,11 +1,13 @@
 //! The space for a node's kept file: in its folder, and in memory if the folder is on tmpfs.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::path::Path;
 
 use indicatif::HumanBytes;
 use rustix::fs::{FallocateFlags, fallocate, statfs};
+
+use super::machine_memory::MemoryLimit;
 
 /// The magic number of tmpfs (`linux/magic.h`).
 const TMPFS: rustix::fs::FsWord = 0x0102_1994;
@@ -27,7 +29,8 @@ impl Space {
         let Ok(found) = statfs(folder) else { return Self::default() };
         let free = found.f_bavail.saturating_mul(found.f_bsize.unsigned_abs());
         let lies_in_memory = found.f_type == TMPFS;
-        Self { free: Some(free), memory: memory_number("memory.max").filter(|_| lies_in_memory) }
+        let limit = MemoryLimit::find().filter(|limit| lies_in_memory && limit.cgroup.is_some());
+        Self { free: Some(free), memory: limit.map(|limit| limit.bytes) }
     }
 
     /// Why the next file may not fit beside older ones that take `taken`: tables of `bytes` don't fit, or full tables of
@@ -66,7 +69,7 @@ pub(super) fn reserve(file: &File, folder: &Path, bytes: u64) -> io::Result<()> 
         let (free, bytes) = (HumanBytes(free), HumanBytes(bytes));
         return Err(io::Error::other(format!("there is room for {free}, and {bytes} are needed")));
     }
-    let taken = memory_number("memory.current").unwrap_or_default();
+    let taken = MemoryLimit::find().and_then(|limit| limit.cgroup?.charged_bytes()).unwrap_or_default();
     let spare = space.memory.map_or(u64::MAX, |memory| memory.saturating_sub(taken + BESIDE_TABLES));
     let bytes = bytes.min(spare);
     if bytes == 0 {
@@ -77,14 +80,6 @@ pub(super) fn reserve(file: &File, folder: &Path, bytes: u64) -> io::Result<()> 
         Err(rustix::io::Errno::OPNOTSUPP) => Ok(()),
         result => Ok(result?),
     }
-}
-
-/// Reads the value `name` of this process's cgroup. In a container, that is the root group.
-fn memory_number(name: &str) -> Option<u64> {
-    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let own = groups.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or_default();
-    let number = |group: &str| fs::read_to_string(format!("/sys/fs/cgroup{group}/{name}")).ok();
-    number(own).or_else(|| number(""))?.trim().parse().ok()
 }
 
 #[cfg(test)]

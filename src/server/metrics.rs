@@ -68,6 +68,8 @@ pub(super) struct Numbers {
     pub links: Arc<PeerStreams>,
     /// The nodes' names by slot.
     pub names: Vec<String>,
+    /// The most memory that the process may use, if that is known.
+    pub process_bytes_max: Option<u64>,
 }
 
 impl Numbers {
@@ -342,6 +344,14 @@ impl Numbers {
             .of(Some(load.memory_bytes)),
             Family::gauge("jumpgate_memory_limit_bytes", "The limit for jumpgate_memory_bytes: `[limits] memory`.")
                 .of(Some(self.engine.memory_bytes_max())),
+            Family::gauge("jumpgate_process_memory_limit_bytes", "The lowest memory limit of the machine and the cgroups.")
+                .of(self.process_bytes_max),
+            Family::gauge("jumpgate_pool_bytes", "Memory that clients' requests, replies and connections take now.")
+                .of(Some(self.engine.pool().used_bytes() as u64)),
+            Family::gauge("jumpgate_pool_limit_bytes", "The limit for jumpgate_pool_bytes.")
+                .of(Some(self.engine.pool().bytes_max() as u64)),
+            Family::counter("jumpgate_pool_refusals_total", "Times that the pool had no room. Many then wait and ask again.")
+                .of(Some(self.engine.pool().refusals() as u64)),
             Family::counter(
                 "jumpgate_in_sync_changes_total",
                 "Changes of in-sync sets that this node's primaries asked for.",

@@ -20,9 +20,12 @@ mod hand_over;
 mod host;
 mod keep;
 mod keep_space;
+mod machine_memory;
+mod memory_plan;
 mod metrics;
 mod open_files;
 mod renewal;
+mod resident_size;
 mod secrets;
 mod sockets;
 mod startup_warnings;
@@ -40,12 +43,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use certificates::Source;
 pub(crate) use check::obstacles;
 use jumpgate_core::node::{ControlCore, Ending};
+use jumpgate_gateway::pool::Pool;
 use jumpgate_gateway::service::Core;
 use jumpgate_gateway::{Gateway, GatewayOptions, Guard, Listeners, Neighbours, PeerGateway, RedisAddress, Subnets};
 use jumpgate_types::base::{self, Incarnation, NodeId, Options, ShardId, Slot, limits};
 use jumpgate_types::codec::frame::Frame;
 use jumpgate_types::codec::{Keyring, NameHash};
 use keep::Keeper;
+use memory_plan::MemoryPlan;
 use metrics::Numbers;
 pub use sockets::Sockets;
 use stdout::{LeaderLines, introduction};
@@ -148,7 +153,9 @@ impl Server {
     /// # Errors
     /// If the configuration or the system prevents it.
     pub fn start(config: &Config, slot: Slot, sockets: Sockets, events: EventSink) -> Result<Self, ServerError> {
-        Self::start_with(options(config, slot), config, sockets, events)
+        let memory = MemoryPlan::find(&config.limits, 1);
+        memory.log(&config.nodes[slot.index()].id);
+        Self::start_with(options(config, slot, &memory), config, &memory, sockets, events)
     }
 
     /// For tests: like [`Self::start`], but the node knows no level above `speaks`, like one of an earlier release.
@@ -162,12 +169,21 @@ impl Server {
         slot: Slot,
         sockets: Sockets,
     ) -> Result<Self, ServerError> {
-        Self::start_with(Options { speaks, ..options(config, slot) }, config, sockets, Arc::new(|_, _| {}))
+        let memory = MemoryPlan::find(&config.limits, 1);
+        let options = Options { speaks, ..options(config, slot, &memory) };
+        Self::start_with(options, config, &memory, sockets, Arc::new(|_, _| {}))
     }
 
-    fn start_with(options: Options, config: &Config, sockets: Sockets, events: EventSink) -> Result<Self, ServerError> {
+    fn start_with(
+        options: Options,
+        config: &Config,
+        memory: &MemoryPlan,
+        sockets: Sockets,
+        events: EventSink,
+    ) -> Result<Self, ServerError> {
         let slot = options.me.slot;
         let counters = Arc::new(Counters::default());
+        let pool = Pool::new(memory.pool_bytes as usize);
         let (shutdown, tasks) = (CancellationToken::new(), TaskTracker::new());
 
         let secret_file = config.security.secret_file.as_deref();
@@ -175,22 +191,18 @@ impl Server {
         let (streams, secrets) = watch::channel(Arc::clone(&keyring));
         let guard = Arc::new(Guard::new(tokens::load(config.security.tokens_file.as_deref())?));
         let tls = gateway_tls::start(config, slot, &counters, &shutdown, &tasks)?;
-        let trust = trust(config, slot, &sockets.stream, secrets, &counters, &shutdown, &tasks)?;
-        let plane = Plane {
-            name: NameHash::of(&options.cluster_name),
-            me: slot,
-            trust,
-            counters: Arc::clone(&counters),
-            shutdown: shutdown.clone(),
-            tasks: tasks.clone(),
-        };
-        let links = Arc::new(plane.start_links(config));
+        let plane = plane(config, slot, &sockets.stream, secrets, &counters, &shutdown, &tasks)?;
+        let links = Arc::new(plane.start_links(config, &pool));
         let clock = Clock::start();
         let inbox = PulseThread::inbox();
         let tally = Arc::new(metrics::Tally::default());
         let keeper = Keeper::of(config, slot)?;
         let events = tally.counting(events);
-        let engine = Engine::new(options.clone(), clock, Arc::<PeerStreams>::clone(&links), inbox.0.clone(), events);
+        let engine =
+            Engine::with_pool(options.clone(), clock, Arc::<PeerStreams>::clone(&links), inbox.0.clone(), events, pool);
+        if let Some(gauge) = memory.gauge() {
+            engine.set_resident_gauge(gauge);
+        }
         for shard in 0..options.shards {
             tasks.spawn(Arc::clone(&engine).drive_shard(ShardId(shard), shutdown.clone()));
         }
@@ -215,21 +227,17 @@ impl Server {
         let pulse = PulseThread::start(core, Arc::clone(&engine), inbox, link)
             .map_err(ServerError::system("starting the pulse thread"))?;
 
-        let gateway_shutdown = CancellationToken::new();
-        let gateway = TaskTracker::new();
         let listeners = listeners(sockets.gateway, [sockets.redis, sockets.redis_standalone, sockets.redis_sentinel])
             .map_err(ServerError::system("watching the gateway's listeners"))?;
-        let core: Arc<dyn Core> = Arc::<Engine>::clone(&engine);
-        let mut gateway_options = GatewayOptions { guard: Arc::clone(&guard), tls, ..gateway_options(config, slot) };
-        let (traffic, counted) = (Arc::clone(&gateway_options.traffic), Arc::clone(&counters));
-        let numbers = Numbers { engine: Arc::clone(&engine), counters: counted, traffic, guard, tally, links, names };
-        gateway_options.metrics = numbers.source();
-        if let Some(listener) = sockets.ftp {
-            let (core, options) = (Arc::clone(&core), gateway_options.clone());
-            ftp::start(listener, config, core, options, gateway_shutdown.clone(), &gateway)?;
-        }
-        let leaving = Arc::clone(&gateway_options.leaving);
-        gateway.spawn(Gateway::serve_all(listeners, core, gateway_options, gateway_shutdown.clone()));
+        let (pool, limits) = (Some(Arc::clone(engine.pool())), Some(memory.limits(names[slot.index()].clone())));
+        let mut options = GatewayOptions { guard, tls, pool, memory: limits, ..gateway_options(config, slot) };
+        options.metrics = {
+            let (engine, counters, guard) = (Arc::clone(&engine), Arc::clone(&counters), Arc::clone(&options.guard));
+            let (traffic, process_bytes_max) = (Arc::clone(&options.traffic), memory.process_bytes_max());
+            Numbers { engine, counters, traffic, guard, tally, links, names, process_bytes_max }.source()
+        };
+        let leaving = Arc::clone(&options.leaving);
+        let (gateway_shutdown, gateway) = start_gateway(config, &engine, options, listeners, sockets.ftp)?;
         Ok(Self { engine, pulse, counters, leaving, gateway_shutdown, gateway, shutdown, tasks, keeper, ending })
     }
 
@@ -260,6 +268,23 @@ impl Server {
         self.tasks.close();
         self.tasks.wait().await;
     }
+}
+
+/// Starts to serve clients. Returns what ends that, and the tasks.
+fn start_gateway(
+    config: &Config,
+    engine: &Arc<Engine>,
+    options: GatewayOptions,
+    listeners: Listeners,
+    ftp: Option<TcpListener>,
+) -> Result<(CancellationToken, TaskTracker), ServerError> {
+    let (shutdown, tasks) = (CancellationToken::new(), TaskTracker::new());
+    let core: Arc<dyn Core> = Arc::<Engine>::clone(engine);
+    if let Some(listener) = ftp {
+        ftp::start(listener, config, Arc::clone(&core), options.clone(), shutdown.clone(), &tasks)?;
+    }
+    tasks.spawn(Gateway::serve_all(listeners, core, options, shutdown.clone()));
+    Ok((shutdown, tasks))
 }
 
 /// Registers the gateway's sockets with the runtime.
@@ -316,6 +341,7 @@ pub fn serve(config: Config, slot: Slot, insecure: bool, format: LogFormat) -> R
         let looks_around = async {
             startup_warnings::warn_until_ready(&server, node).await;
             startup_warnings::warn_of_ignored_settings(&server, &config).await;
+            startup_warnings::warn_of_earlier_memory_limit(&server, &config, node);
         };
         tokio::select! {
             () = until_signalled_beside(signal, looks_around) => {}
@@ -420,6 +446,8 @@ pub fn dev(
         node.redis_sentinel = sockets.redis_sentinel_port().map(loopback);
     }
     change(&mut config)?;
+    let memory = MemoryPlan::find(&config.limits, nodes);
+    memory.log("each node");
     workers::run(workers::count(&config, nodes.into()), async move {
         let signal = stop_signal().map_err(ServerError::system("waiting for signals"))?;
         let leaders = Arc::new(LeaderLines::to(out.clone(), format));
@@ -427,7 +455,8 @@ pub fn dev(
         for (slot, sockets) in sockets.into_iter().enumerate() {
             let leaders = Arc::clone(&leaders);
             let events: EventSink = Arc::new(move |event, options| leaders.tell(event, options));
-            servers.push(Server::start(&config, Slot(slot as u8), sockets, events)?);
+            let options = options(&config, Slot(slot as u8), &memory);
+            servers.push(Server::start_with(options, &config, &memory, sockets, events)?);
         }
         let told = async {
             until_ready(&servers).await;
@@ -436,6 +465,26 @@ pub fn dev(
         until_signalled_beside(signal, told).await;
         futures_util::future::join_all(servers.into_iter().map(Server::stop)).await;
         Ok(())
+    })
+}
+
+/// The streams between the node in `slot` and its peers.
+fn plane(
+    config: &Config,
+    slot: Slot,
+    socket: &StreamSocket,
+    secrets: watch::Receiver<Arc<Keyring>>,
+    counters: &Arc<Counters>,
+    shutdown: &CancellationToken,
+    tasks: &TaskTracker,
+) -> Result<Plane, ServerError> {
+    Ok(Plane {
+        name: NameHash::of(&config.cluster.name),
+        me: slot,
+        trust: trust(config, slot, socket, secrets, counters, shutdown, tasks)?,
+        counters: Arc::clone(counters),
+        shutdown: shutdown.clone(),
+        tasks: tasks.clone(),
     })
 }
 
@@ -466,7 +515,7 @@ fn trust(
 }
 
 /// The core's options from the configuration.
-fn options(config: &Config, slot: Slot) -> Options {
+fn options(config: &Config, slot: Slot, memory: &MemoryPlan) -> Options {
     let shards = tokio::runtime::Handle::current().metrics().num_workers().min(SHARDS_MAX);
     let cores_each = workers::cores().min(SHARDS_MAX).div_ceil(shards).min(CORES_EACH_MAX);
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -491,7 +540,8 @@ fn options(config: &Config, slot: Slot) -> Options {
         shards: (shards as u16).min(config.cluster.partitions),
         value_bytes_max: config.limits.value_bytes.min(limits::VALUE_BYTES_MAX),
         key_bytes_max: config.limits.key_bytes.min(limits::KEY_BYTES_MAX),
-        memory_bytes_max: config.limits.memory_bytes,
+        memory_bytes_max: memory.data_bytes,
+        earlier_memory_bytes_max: memory.earlier_data_bytes(),
         when_full: config.limits.when_full,
         evict_in_databases: config.limits.evict_in_databases,
         requests_max: REQUESTS_MAX * cores_each,
@@ -650,6 +700,10 @@ impl FrameSink for Sink {
 
     /// The listener has counted it.
     fn handle_rejected(&self, _reason: &'static str) {}
+
+    fn pool(&self) -> Option<&Arc<Pool>> {
+        Some(self.engine.pool())
+    }
 }
 
 /// Reads the secrets and the tokens again whenever their files change.

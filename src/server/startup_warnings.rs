@@ -8,6 +8,7 @@ use jumpgate_types::api::ClusterStatus;
 use tracing::warn;
 
 use super::Server;
+use super::memory_plan::MemoryPlan;
 use crate::config::{ClusterConfig, Config, NodeConfig, Replicas};
 use crate::net::listen;
 
@@ -45,6 +46,14 @@ pub(super) async fn warn_until_ready(server: &Server, node: &NodeConfig) {
 pub(super) async fn warn_of_ignored_settings(server: &Server, config: &Config) {
     for setting in ignored(config, &server.engine.status().await) {
         warn!("the configuration says {setting}: this was fixed when the cluster was founded");
+    }
+}
+
+/// Logs that a node of an upgraded cluster has a higher limit for data than fits its machine.
+pub(super) fn warn_of_earlier_memory_limit(server: &Server, config: &Config, node: &NodeConfig) {
+    let memory = MemoryPlan::find(&config.limits, 1);
+    if memory.earlier_data_bytes() == Some(server.engine.memory_bytes_max()) {
+        memory.warn_of_earlier_limit(&node.id);
     }
 }
 

@@ -5,6 +5,7 @@ use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::sync::Arc;
 
 use jumpgate_core::node::message::PeerMessage;
+use jumpgate_gateway::pool::Pool;
 use jumpgate_types::base::Slot;
 use jumpgate_types::codec::{Envelope, NameHash};
 use tokio_util::sync::CancellationToken;
@@ -68,16 +69,16 @@ pub(super) struct Plane {
 
 impl Plane {
     /// Starts a writer to each peer.
-    pub(super) fn start_links(&self, config: &Config) -> PeerStreams {
+    pub(super) fn start_links(&self, config: &Config, pool: &Arc<Pool>) -> PeerStreams {
         let outbox = |(slot, node): (usize, &NodeConfig)| {
             let slot = Slot(slot as u8);
-            (slot != self.me).then(|| self.start_link(slot, node))
+            (slot != self.me).then(|| self.start_link(slot, node, pool))
         };
         PeerStreams { outboxes: config.nodes.iter().enumerate().map(outbox).collect() }
     }
 
-    fn start_link(&self, slot: Slot, node: &NodeConfig) -> Arc<Outbox> {
-        let outbox = Arc::new(Outbox::new(OUTBOX_BYTES_MAX, Arc::clone(&self.counters)));
+    fn start_link(&self, slot: Slot, node: &NodeConfig, pool: &Arc<Pool>) -> Arc<Outbox> {
+        let outbox = Arc::new(Outbox::new(OUTBOX_BYTES_MAX, Arc::clone(&self.counters)).with_pool(pool));
         let link = Link {
             me: self.me,
             slot,

@@ -1,11 +1,16 @@
 //! The worker threads of a process: how many there are, and the runtime that has them.
 
 use std::num::NonZero;
+use std::time::Duration;
 
 use tokio::runtime::Builder;
 
 use super::ServerError;
 use crate::config::Config;
+use crate::runtime::sweeps;
+
+/// A thread for long work ends after this time without any. Only then can others sweep its heap.
+const IDLE_FOR: Duration = Duration::from_millis(500);
 
 /// The number of workers of a process with so many `nodes`.
 pub(super) fn count(config: &Config, nodes: usize) -> usize {
@@ -33,11 +38,13 @@ pub(super) fn run(workers: usize, server: impl Future<Output = Result<(), Server
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
         tracing::debug!("huge pages stay on: {error}");
     }
-    let runtime = match workers {
-        1 => Builder::new_current_thread().enable_all().build(),
-        _ => Builder::new_multi_thread().worker_threads(workers).enable_all().build(),
-    };
+    let mut builder = if workers == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
+    if workers > 1 {
+        builder.worker_threads(workers).on_thread_park(sweeps::answer_as_worker);
+    }
+    let runtime = builder.thread_keep_alive(IDLE_FOR).enable_all().build();
     let runtime = runtime.map_err(ServerError::system("starting the runtime"))?;
+    sweeps::start(runtime.handle().clone());
     let result = runtime.block_on(server);
     // An unresponsive name server may block a thread for longer than a container has to stop.
     runtime.shutdown_background();

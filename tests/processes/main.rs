@@ -10,11 +10,13 @@
 //! | `traffic` | acknowledged writes while processes are killed under load |
 //! | `held_jobs` | popped jobs whose workers close, vanish, or can't note them |
 //! | `hostile` | attacks and mistakes that must do no harm |
+//! | `memory_returns` | the resident size after deletes, and under large scripts |
 //! | `faults` | a bad network, and a paused leader, as clients see them |
 //! | `operations` | operators' requests: a command returns when it is done |
 //! | `pauses` | writes that have waited for a paused node, in every gateway |
 //! | `secrets` | secrets that are replaced under load, and many connections without a secret |
 //! | `keep` | a planned stop of all nodes, which loses nothing |
+//! | `memory_limit` | nodes find their limit of memory, and warn of a setting that doesn't fit |
 //! | `stops` | stopping nodes that have the last copies |
 //! | `transactions` | transfers by Redis clients under overlapping faults |
 //! | `viewers` | a viewer of the feed that reads too slowly |
@@ -29,6 +31,8 @@ mod held_jobs;
 mod hostile;
 mod keep;
 mod keep_expiry;
+mod memory_limit;
+mod memory_returns;
 mod operations;
 mod pauses;
 mod secrets;

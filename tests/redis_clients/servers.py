@@ -1,4 +1,4 @@
-"""Starts a cluster of three processes, and a real redis-server. The benchmarks use it, too."""
+"""Starts a cluster of processes, and a real redis-server. The benchmarks and tests/small_containers use it, too."""
 
 import contextlib
 import os
@@ -20,14 +20,14 @@ PATIENCE = 60.0
 NO_FAILOVER = '[timing]\nheartbeat = "100ms"\nelection = "2s"\nlease = "1800ms"\ndown = "30s"\n'
 
 
-def free_port():
-    """A port such that the next three ports are free, and the others that `dev --print-config` uses, too."""
+def free_port(count=3):
+    """A port such that the next `count` ports are free, and the others that `dev --print-config` uses, too."""
     while True:
         first = random.randrange(10_000, 28_000)
         sockets = []
         try:
-            for above in (1, 41, 61, 81, 1001, 2001):
-                for port in range(first + above, first + above + 3):
+            for above in (1, 21, 41, 61, 81, 1001, 2001):
+                for port in range(first + above, first + above + count):
                     sockets.append(socket.socket())
                     sockets[-1].bind(("127.0.0.1", port))
             return first
@@ -39,32 +39,35 @@ def free_port():
 
 
 class Cluster:
-    """Three nodes, one process each. A cluster for tests without faults is small and patient."""
+    """Nodes of one process each. A cluster for tests without faults is small and patient."""
 
-    def __init__(self, program, work, has_faults=True, variables=None):
-        self.program, self.work, self.first = program, pathlib.Path(work), free_port()
+    def __init__(self, program, work, has_faults=True, variables=None, size=3):
+        self.program, self.work, self.first, self.size = program, pathlib.Path(work), free_port(size), size
         self.environment = {**os.environ, **(variables or {})}
-        printed = subprocess.run(
-            [program, "dev", "--print-config", "--port", str(self.first)], check=True, capture_output=True
-        )
-        settings = printed.stdout.decode()
+        settings = self.settings()
         if not has_faults:
             settings = settings.replace("partitions = 256", "partitions = 64") + NO_FAILOVER
         (self.work / "cluster.toml").write_text(settings)
         self.nodes = {}
         try:
-            for node in (1, 2, 3):
+            for node in range(1, size + 1):
                 self.start(node)
-            for node in (1, 2, 3):
+            for node in self.nodes:
                 self.wait(node, "/readyz/copies")
         except BaseException:
             self.stop()
             raise
 
+    def settings(self, *options):
+        command = [self.program, "dev", "--print-config", "--port", str(self.first), "--nodes", str(self.size), *options]
+        return subprocess.run(command, check=True, capture_output=True).stdout.decode()
+
+    def command(self, node):
+        return [self.program, "serve", "--config", str(self.work / "cluster.toml"), "--node", f"n{node}"]
+
     def start(self, node):
-        log = open(self.work / f"n{node}.log", "ab")
-        command = [self.program, "serve", "--config", str(self.work / "cluster.toml"), "--node", f"n{node}"]
-        self.nodes[node] = subprocess.Popen(command, stdout=log, stderr=log, env=self.environment)
+        with open(self.work / f"n{node}.log", "ab") as log:
+            self.nodes[node] = subprocess.Popen(self.command(node), stdout=log, stderr=log, env=self.environment)
 
     def wait(self, node, path):
         end = time.monotonic() + PATIENCE

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use jumpgate::config::Memory;
 use jumpgate_testing::bank::redis::Redis;
 use jumpgate_testing::processes::{Cluster, add_redis_standalone, until, until_within};
 use jumpgate_types::api::Location;
@@ -54,7 +55,7 @@ pub(crate) fn run(keys: usize, rounds: usize) -> Row {
     let done = format!("{keys} keys of {VALUE_BYTES} bytes in one database, {rounds} failovers, FLUSHDB");
     let mut row = Row::new("large database", done, "no key is lost");
     let mut cluster = Cluster::start_with(NODES as u16, |config| {
-        config.limits.memory_bytes = config.limits.memory_bytes.max(keys as u64 * MEMORY_PER_KEY);
+        config.limits.memory_bytes = Memory::AUTO_BYTES_MAX.max(keys as u64 * MEMORY_PER_KEY);
         add_redis_standalone(config);
     });
     let writers = Arc::new(Writers::default());

@@ -11,7 +11,7 @@ pub mod api {
         ClusterCensus, ClusterStatus, CollectionId, CollectionKind, Consistency, ContentType, Database, DatabaseStatus,
         Decimal, Done, Error, EventKind, FILES, FeedCursor, FeedEvent, FeedPart, Fingerprint, FullStatus, HashSlotMap,
         HashSlotRange, HeadersJson, HealingStatus, HeldBackStatus, Idempotency, IdempotencyKey, Item, KeptStatus, Key,
-        KeyCounts, KeyError, KeySpace, LastCopies, Location, Match, NodeStatus, Operation, Outcome, Page,
+        KeyCounts, KeyError, KeySpace, LastCopies, Location, Match, MemoryLimits, NodeStatus, Operation, Outcome, Page,
         PartitionCounts, PartitionMap, PartitionState, PeerStatus, Precondition, Prospect, PutMode, RESERVED,
         Recovered, Request, Response, Retry, Returns, Role, Scope, SetAsideStatus, StreamId, TimingStatus,
         TrafficStatus, UPLOADS, UpgradeStatus, Value, VerificationStatus, collection_length,

@@ -4,7 +4,11 @@ use jumpgate_types::base::limits;
 
 /// A parsed pattern. However long its text is, it has at most twice as many elements as a key has bytes.
 #[derive(Debug)]
-pub struct Pattern(Vec<Element>);
+pub struct Pattern {
+    elements: Vec<Element>,
+    /// How many of them follow the last star.
+    ending: usize,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Element {
@@ -40,22 +44,29 @@ impl Pattern {
             bytes += usize::from(element != Element::Star);
             elements.push(element);
         }
-        Self(elements)
+        let ending = elements.iter().rev().take_while(|element| **element != Element::Star).count();
+        Self { elements, ending }
     }
 
     /// How often [`Self::matches`] may compare one byte of its text: only what follows a star is tried again.
     pub fn comparisons_per_byte(&self) -> usize {
-        self.0.iter().skip_while(|element| **element != Element::Star).count().max(1)
+        self.elements.iter().skip_while(|element| **element != Element::Star).count().max(1)
     }
 
     /// Whether it matches `text`, which is no longer than a key. The time is at most proportional to the square of that length.
     pub fn matches(&self, text: &[u8]) -> bool {
-        let (mut rest, mut left) = (self.0.as_slice(), text);
+        let (mut rest, mut left) = (self.elements.as_slice(), text);
         // The pattern after the last star, and the text where it was tried last.
         let mut star: Option<(&[Element], &[u8])> = None;
         loop {
             match (rest, left) {
-                ([], []) | ([Element::Star], _) => return true,
+                ([], []) => return true,
+                // What follows the last star has only one place.
+                ([Element::Star, after @ ..], _) if after.len() == self.ending => {
+                    let fits =
+                        |(element, byte): (&Element, &u8)| matches!(element, Element::One(set) if set.contains(*byte));
+                    return left.len() >= after.len() && after.iter().rev().zip(left.iter().rev()).all(fits);
+                }
                 ([Element::Star, after @ ..], _) => (star, rest) = (Some((after, left)), after),
                 ([Element::One(set), after @ ..], [byte, next @ ..]) if set.contains(*byte) => {
                     (rest, left) = (after, next);
@@ -150,7 +161,7 @@ mod tests {
         let set = format!("*[{}a]", "b".repeat(100_000));
         for (text, is_matching) in [("*".repeat(100_000), true), (set, true), ("*a".repeat(100_000), false)] {
             let pattern = Pattern::new(text.as_bytes());
-            assert!(pattern.0.len() <= 2 * (key.len() + 1));
+            assert!(pattern.elements.len() <= 2 * (key.len() + 1));
             assert_eq!(pattern.matches(key.as_bytes()), is_matching);
         }
         assert!(fits(key.as_bytes(), key.as_bytes()) && !fits(format!("{key}a").as_bytes(), key.as_bytes()));
@@ -159,7 +170,7 @@ mod tests {
     proptest! {
         #[test]
         fn it_finds_what_trying_everything_finds(pattern in "[ab*?\\[\\]^\\\\-]{0,8}", text in "[ab]{0,8}") {
-            prop_assert_eq!(fits(pattern.as_bytes(), text.as_bytes()), tried(&Pattern::new(pattern.as_bytes()).0, text.as_bytes()));
+            prop_assert_eq!(fits(pattern.as_bytes(), text.as_bytes()), tried(&Pattern::new(pattern.as_bytes()).elements, text.as_bytes()));
         }
 
         #[test]

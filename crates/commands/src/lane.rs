@@ -172,17 +172,6 @@ impl Lane {
         self.tally.copies.is_some() || self.steps.iter().any(|it| !it.is_read) || self.replies.iter().any(is_unknown)
     }
 
-    /// Replaces the waiting replies of more than `bytes_max` bytes, for which the caller has no memory.
-    pub fn drop_long_replies(&mut self, bytes_max: usize) {
-        let failure = match self.tally.copies {
-            Some(_) => Failure::new(ErrorCode::Unknown, "it was executed, but the memory for long answers is in use"),
-            None => Failure::new(ErrorCode::Unavailable, "the memory for long answers is in use"),
-        };
-        for reply in self.replies.iter_mut().filter(|reply| reply.bytes() > bytes_max) {
-            *reply = failure.clone().into();
-        }
-    }
-
     /// Takes the next reply.
     pub fn poll_reply(&mut self) -> Option<Reply> {
         self.replies.pop_front()

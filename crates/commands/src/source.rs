@@ -79,12 +79,14 @@ pub enum Query {
     OpenCursor(Key),
     /// Answered by [`Found::Cursor`].
     FindCursor(u64),
-    /// For how many subscriptions a message is. Answered by [`Found::Number`].
+    /// For how many subscriptions a message is. Answered by [`Found::Receivers`].
     Receivers {
         /// Whether it is for a shard channel.
         is_sharded: bool,
         /// Its channel.
         channel: Blob,
+        /// The pattern that an earlier answer has reached.
+        after: Option<Blob>,
     },
 }
 
@@ -107,6 +109,15 @@ pub enum Found {
     Number(u64),
     /// The key after which a cursor continues; `None` if it is unknown.
     Cursor(Option<Key>),
+    /// A part of the subscriptions that a message may be for.
+    Receivers {
+        /// Those of its channel. Only the first part has them.
+        count: u64,
+        /// Patterns that have yet to be matched, with the numbers of their subscribers.
+        patterns: Vec<(Blob, u32)>,
+        /// The last pattern that was looked at, if there may be more.
+        reached: Option<Blob>,
+    },
 }
 
 /// Why a step can't go on. Nothing of it is done.

@@ -1,12 +1,31 @@
 //! Channels and patterns that have subscribers, and which of them a message is for.
 
 use std::collections::BTreeMap;
-use std::ops::{Index, IndexMut};
+use std::ops::{Bound, Index, IndexMut};
 
 use jumpgate_types::base::Blob;
 use jumpgate_types::redis::TopicKind;
 
 use crate::glob::Pattern;
+
+/// So many patterns are looked at under one hold of a lock.
+const PAGE_PATTERNS: usize = 1024;
+/// So many patterns are ruled out, or bytes compared, in the time of one search for a key.
+const PATTERNS_PER_WORK: usize = 32;
+const COMPARISONS_PER_WORK: usize = 512;
+/// Parsing a byte of a pattern takes as long as so many comparisons.
+const COMPARISONS_TO_PARSE: usize = 8;
+
+/// Those of some consecutive patterns that may match a channel. Ask [`matches()`] for each, without holding a lock.
+#[derive(Clone, Debug)]
+pub struct Candidates<T> {
+    /// Each with its value.
+    pub patterns: Vec<(Blob, T)>,
+    /// The last pattern that was looked at, if there may be more.
+    pub reached: Option<Blob>,
+    /// The work of finding them, in searches for a key.
+    pub work: usize,
+}
 
 /// A value for each channel and pattern, indexed by their kind.
 #[derive(Clone, Debug)]
@@ -44,23 +63,34 @@ impl<T> Topics<T> {
         TopicKind::ALL.into_iter().flat_map(|kind| self[kind].iter().map(move |(name, value)| (kind, name, value)))
     }
 
-    /// Those that a message to `channel` is for: first the channel, then patterns. A pattern is tried only if `may_try` allows
-    /// the most comparisons of bytes that it can need.
-    pub fn matching<'a>(
-        &'a self,
-        is_sharded: bool,
-        channel: &'a Blob,
-        mut may_try: impl FnMut(usize) -> bool,
-    ) -> impl Iterator<Item = (TopicKind, &'a Blob, &'a T)> {
-        let kind = if is_sharded { TopicKind::ShardChannel } else { TopicKind::Channel };
-        let exact = self[kind].get_key_value(channel).map(|(name, value)| (kind, name, value));
-        let patterns = self[TopicKind::Pattern].iter().take_while(move |_| !is_sharded).filter(move |(pattern, _)| {
-            begins_alike(pattern, channel)
-                && may_try(pattern.len() * channel.len())
-                && Pattern::for_keys_of(channel.len(), pattern).matches(channel)
-        });
-        exact.into_iter().chain(patterns.map(|(name, value)| (TopicKind::Pattern, name, value)))
+    /// The next patterns after `after` that may match `channel`, each with what `value` makes of its own.
+    pub fn candidates<V>(&self, channel: &[u8], after: Option<&Blob>, value: impl Fn(&T) -> V) -> Candidates<V> {
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let (mut patterns, mut count, mut reached) = (Vec::new(), 0, None);
+        for (pattern, own) in self[TopicKind::Pattern].range((start, Bound::Unbounded)).take(PAGE_PATTERNS) {
+            if begins_alike(pattern, channel) {
+                patterns.push((pattern.clone(), value(own)));
+            }
+            count += 1;
+            reached = (count == PAGE_PATTERNS).then(|| pattern.clone());
+        }
+        Candidates { patterns, reached, work: count / PATTERNS_PER_WORK }
     }
+}
+
+/// Whether a message to `channel` is for `pattern`, which is one of its [`Candidates`].
+#[must_use]
+pub fn matches(pattern: &[u8], channel: &[u8]) -> bool {
+    Pattern::for_keys_of(channel.len(), pattern).matches(channel)
+}
+
+/// The most work that [`matches()`] can take, in searches for a key. Only what stands between two stars is tried at each place.
+#[must_use]
+pub fn work_to_match(pattern: &[u8], channel: &[u8]) -> usize {
+    let is_star = |byte: &u8| *byte == b'*';
+    let stars = pattern.iter().position(is_star).zip(pattern.iter().rposition(is_star));
+    let between = stars.map_or(0, |(first, last)| last - first);
+    1 + (COMPARISONS_TO_PARSE * pattern.len() + between * channel.len()) / COMPARISONS_PER_WORK
 }
 
 /// Rules out most patterns without parsing them. As in Redis, not even `*` matches the empty name.
@@ -73,17 +103,34 @@ fn begins_alike(pattern: &[u8], channel: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_message_is_for_its_channel_and_then_for_patterns_unless_it_is_sharded() {
-        let mut topics = Topics::default();
-        for (kind, names) in TopicKind::ALL.into_iter().zip(["ab a", "* a\\b a? a ab? b* [ab]b", "ab"]) {
-            topics[kind].extend(names.split(' ').map(|name| (Blob::from(name.as_bytes()), name)));
+    fn matching(topics: &Topics<()>, channel: &str) -> Vec<String> {
+        let (channel, mut found, mut after) = (channel.as_bytes(), Vec::new(), None);
+        loop {
+            let Candidates { patterns, reached, .. } = topics.candidates(channel, after.as_ref(), |()| ());
+            assert!(patterns.len() <= PAGE_PATTERNS);
+            let patterns = patterns.iter().filter(|(pattern, ())| matches(pattern, channel));
+            found.extend(patterns.map(|(pattern, ())| String::from_utf8_lossy(pattern).into_owned()));
+            after = reached;
+            if after.is_none() {
+                return found;
+            }
         }
-        let channel = Blob::from_static(b"ab");
-        let found = |is_sharded, most| -> Vec<&str> {
-            topics.matching(is_sharded, &channel, |cost| cost <= most).map(|(_, _, name)| *name).collect()
-        };
-        assert_eq!(found(false, 100), ["ab", "*", "[ab]b", "a?", "a\\b"]);
-        assert_eq!((found(false, 2), found(true, 100)), (vec!["ab", "*"], vec!["ab"]));
+    }
+
+    #[test]
+    fn each_matching_pattern_is_found_once_across_pages() {
+        let mut topics = Topics::default();
+        let names = "* a\\b a? a ab? b* [ab]b".split(' ');
+        topics[TopicKind::Pattern].extend(names.map(|name| (Blob::from(name.as_bytes()), ())));
+        assert_eq!(matching(&topics, "ab"), ["*", "[ab]b", "a?", "a\\b"]);
+        assert!(matching(&topics, "").is_empty());
+        topics[TopicKind::Pattern].extend((0..3000).map(|nth| (format!("[a{nth}]b").into_bytes().into(), ())));
+        assert_eq!(matching(&topics, "ab").len(), 3004);
+    }
+
+    #[test]
+    fn only_a_search_between_stars_costs_more_for_a_long_channel() {
+        let channel = [b'a'; 60_000];
+        assert_eq!([b"a*a*", b"*aab", b"aab*"].map(|pattern| work_to_match(pattern, &channel)), [235, 1, 1]);
     }
 }

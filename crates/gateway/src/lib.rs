@@ -16,9 +16,10 @@
 //! | `http` | HTTP/1.1, HTTP/2 and WebSockets |
 //! | `redis` | Redis' protocol, for programs with a Redis client |
 //! | `ftp` | FTP, over the same files as HTTP (feature `ftp`) |
-//! | `shared` | what the protocols share: [`GatewayOptions`], [`Tls`], [`Guard`], memory limits, the way to the core |
+//! | `shared` | what the protocols share: [`GatewayOptions`], [`Tls`], [`Guard`], the way to the core |
 //! | [`access`] | tokens, roles and permissions |
 //! | [`files`] | files of any size, as values of the store |
+//! | [`pool`] | the memory for all that clients cause |
 //! | [`service`] | the interface to the core |
 //! | [`telemetry`] | counters of requests, and Prometheus' text format |
 //! | `released` | earlier names of public methods |
@@ -26,7 +27,7 @@
 //! # Invariants
 //!
 //! - No protocol uses another, and what they share knows none of them.
-//! - No client can make the gateway buffer more than a limit in [`GatewayOptions`], and every wait has a time-out.
+//! - No client can make the gateway buffer more than the [`pool::Pool`] grants, and every wait has a time-out.
 //! - A failed write has an outcome: `definite` if it certainly didn't happen, `unknown` otherwise. A write that the core
 //!   received and didn't answer is `unknown`.
 
@@ -36,6 +37,7 @@ pub mod files;
 mod ftp;
 mod http;
 mod listen;
+pub mod pool;
 mod redis;
 mod released;
 pub mod service;

@@ -8,7 +8,7 @@
 //!
 //! Sentinel clients need no token and may stay for ever, so they have a second limit of the same size.
 //!
-//! A client beyond the connection limit is refused at once, so that it can try another node. A shutdown stops
+//! A client beyond the connection limit, or the pool's share for connections, is refused at once, so that it can try another node. A shutdown stops
 //! accepting, finishes current requests, ends the feeds, and closes what is left after the drain time-out.
 
 use std::io;
@@ -28,7 +28,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::service::{BoxFuture, Core};
 use crate::shared::client_tasks::{self, ClientTask};
-use crate::shared::connection::{Connection, refuse};
+use crate::shared::connection::{Connection, Permit, refuse};
 use crate::shared::{Shared, collector};
 use crate::{GatewayOptions, http, redis};
 
@@ -42,6 +42,8 @@ const LAST_REQUESTS: Duration = Duration::from_millis(100);
 /// read: a few hundred of them would take all memory for TCP, and cut the nodes off from each other.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
+/// The memory of an idle connection: its task, its buffers and its socket.
+const CONNECTION_BYTES: usize = 8 << 10;
 /// Connections beyond the limit, for health checks. A node at its limit is healthy, and monitoring has to see that.
 const SPARES_MAX: usize = 32;
 /// Connections that are being refused with 503 at once. Further ones are closed without an answer.
@@ -152,9 +154,9 @@ impl Acceptor {
         options.key_bytes_max = options.key_bytes_max.min(limits::KEY_BYTES_MAX);
         options.head_bytes_max = options.head_bytes_max.max(http::HEAD_BYTES_MIN);
         let permits = Arc::new(Semaphore::new(options.connections_max.min(Semaphore::MAX_PERMITS)));
-        let redis = Arc::new(redis::ServerState::new(options.bodies_bytes_max));
-        let http = Arc::new(http::Server::new(&options));
         let shared = Arc::new(Shared::new(core, options));
+        let http = Arc::new(http::Server::new(&shared));
+        let redis = Arc::new(redis::ServerState::new(&shared.pool));
         Self {
             http,
             sentinel: Arc::new(redis::Sentinel::new(Arc::clone(&shared))),
@@ -208,11 +210,9 @@ impl Acceptor {
             Protocol::Redis(_) => (&self.permits, None, redis::REFUSAL),
             Protocol::Sentinel => (&self.sentinel_permits, None, redis::REFUSAL),
         };
-        let permit = Arc::clone(permits).try_acquire_owned();
-        let is_spare = permit.is_err();
-        let Ok(permit) =
-            permit.or_else(|full| spares.map_or(Err(full), |spares| Arc::clone(spares).try_acquire_owned()))
-        else {
+        let permit = Permit::take(permits, &self.shared.pool, CONNECTION_BYTES);
+        let is_spare = permit.is_none();
+        let Some(permit) = permit.or_else(|| Permit::take(spares?, &self.shared.pool, 0)) else {
             self.shared.options.traffic.connections_refused.add();
             if let Ok(permit) = Arc::clone(&self.refusals).try_acquire_owned() {
                 self.tracker.spawn(async move {
@@ -256,7 +256,7 @@ impl Acceptor {
     }
 }
 
-fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
+pub(crate) fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
     // An answer is one write. It must not wait for the acknowledgement of an earlier one.
     stream.set_nodelay(true)?;
     #[cfg(target_os = "linux")]

@@ -1,12 +1,13 @@
 //! Compiles scripts, keeps them, and runs them one after the other in the same Lua state.
 
 use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_commands::script::{self, Digest, Flags, Host, Interpreter, ScriptCall, ScriptError};
 use jumpgate_types::redis::{Failure, Reply};
 
-use crate::meter::Stop;
+use crate::meter::{MemorySource, Meter, Stop};
 use crate::run::Run;
 use crate::vm::{self, Error, Return, Slot, Stack, Value, Vm};
 use crate::{library, reply, sandbox};
@@ -30,6 +31,7 @@ pub struct LuaInterpreter {
     /// Made for the first script, and again after a run that was stopped.
     state: Option<State>,
     time_max: Duration,
+    source: Option<Arc<dyn MemorySource>>,
     /// Gives each run another seed for `math.random`.
     seeds: RandomState,
     runs: u64,
@@ -54,8 +56,19 @@ impl LuaInterpreter {
         Self::default()
     }
 
+    /// Makes its runs ask `source` for their memory. A run that is refused ends with [`ScriptError::OutOfMemory`].
+    #[must_use]
+    pub fn drawing_from(self, source: Arc<dyn MemorySource>) -> Self {
+        Self { state: None, source: Some(source), ..self }
+    }
+
+    /// Frees the Lua state, with the compiled scripts.
+    pub fn forget(&mut self) {
+        self.state = None;
+    }
+
     pub(crate) fn with_time_max(time_max: Duration) -> Self {
-        Self { state: None, time_max, seeds: RandomState::new(), runs: 0 }
+        Self { state: None, time_max, source: None, seeds: RandomState::new(), runs: 0 }
     }
 
     /// The memory that Lua holds between runs.
@@ -86,7 +99,7 @@ impl LuaInterpreter {
         host: Option<&mut dyn Host>,
         work: impl FnOnce(&mut Stack<'_>, &mut usize) -> vm::Result<Result<Reply, Failure>>,
     ) -> Result<Reply, ScriptError> {
-        let mut state = self.state.take().unwrap_or_else(State::new);
+        let mut state = self.state.take().unwrap_or_else(|| State::new(self.source.clone()));
         let time_left = host.as_ref().map_or(Duration::MAX, |host| host.time_left());
         state.vm.meter().start(self.time_max.min(time_left), bytes_max);
         let outcome = state.vm.enter(host, |stack| {
@@ -123,8 +136,8 @@ impl Interpreter for LuaInterpreter {
 }
 
 impl State {
-    fn new() -> Self {
-        let mut vm = Vm::new();
+    fn new(source: Option<Arc<dyn MemorySource>>) -> Self {
+        let mut vm = Vm::new(Meter::new(source));
         let opened = vm.enter(None, |stack| {
             library::open(stack)?;
             sandbox::seal(stack)?;

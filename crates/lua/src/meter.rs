@@ -3,6 +3,8 @@
 //! A run that has been stopped stays so. Whatever catches the error, the next step fails again.
 
 use std::cell::Cell;
+use std::fmt::Debug;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The clock is read after this many steps. A step takes a few nanoseconds.
@@ -15,6 +17,15 @@ const INSTRUCTIONS_PER_LOOK: usize = 100;
 /// the instructions could have read this much.
 const BYTES_PER_LOOK: usize = 8 << 20;
 const LARGE_BYTES: usize = BYTES_PER_LOOK / INSTRUCTIONS_PER_LOOK;
+/// A run may make this much garbage before it is collected, however little it keeps.
+const GARBAGE_BYTES_MIN: usize = 2 << 20;
+
+/// Memory that an interpreter shares with others.
+pub trait MemorySource: Debug + Send + Sync {
+    /// Asks for `bytes` in all for the current run: its values, its buffers, and its result or one command. Returns how many
+    /// it may use before it asks again, or `None` to end it. It must not panic, because Lua's allocator calls it.
+    fn grant(&self, bytes: usize) -> Option<usize>;
+}
 
 /// Why a run was stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,11 +57,16 @@ pub(crate) struct Meter {
     collect_above: Cell<usize>,
     /// The bytes in all [`Buffer`]s.
     buffered: Cell<usize>,
+    source: Option<Arc<dyn MemorySource>>,
+    /// What Lua had when the run began. The source isn't asked for that.
+    allocated_before: Cell<usize>,
+    /// How much Lua and the buffers may have before the source is asked.
+    granted: Cell<usize>,
 }
 
 impl Meter {
     /// A meter without limits.
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(source: Option<Arc<dyn MemorySource>>) -> Self {
         Self {
             reason: Cell::new(None),
             started: Cell::new(Instant::now()),
@@ -63,6 +79,9 @@ impl Meter {
             allocated_max: Cell::new(usize::MAX),
             collect_above: Cell::new(usize::MAX),
             buffered: Cell::new(0),
+            source,
+            allocated_before: Cell::new(0),
+            granted: Cell::new(usize::MAX),
         }
     }
 
@@ -74,6 +93,8 @@ impl Meter {
         self.note_block(self.allocated_large.get());
         self.bytes_max.set(bytes_max);
         self.allocated_max.set(self.allocated().saturating_add(bytes_max));
+        self.allocated_before.set(self.allocated());
+        self.granted.set(if self.source.is_some() { 0 } else { usize::MAX });
         self.note_collection();
     }
 
@@ -81,6 +102,7 @@ impl Meter {
     pub(crate) fn finish(&self) {
         self.time_max.set(Duration::MAX);
         self.allocated_max.set(usize::MAX);
+        self.granted.set(usize::MAX);
     }
 
     pub(crate) fn reason(&self) -> Option<Stop> {
@@ -135,7 +157,23 @@ impl Meter {
 
     /// Stops the run if a result or a command of this size is too large.
     pub(crate) fn check_size(&self, bytes: usize) -> Result<(), Stopped> {
-        if bytes > self.bytes_max.get() { Err(self.stop(Stop::OutOfMemory)) } else { Ok(()) }
+        if bytes > self.bytes_max.get() { Err(self.stop(Stop::OutOfMemory)) } else { self.claim(bytes) }
+    }
+
+    /// Stops the run unless its source has `bytes` beside what Lua and the buffers have now.
+    #[inline]
+    pub(crate) fn claim(&self, bytes: usize) -> Result<(), Stopped> {
+        let needed = (self.allocated() + self.buffered.get()).saturating_add(bytes);
+        if needed <= self.granted.get() { Ok(()) } else { self.ask_source(needed) }
+    }
+
+    #[cold]
+    fn ask_source(&self, needed: usize) -> Result<(), Stopped> {
+        self.check()?;
+        let before = self.allocated_before.get();
+        let granted = self.source.as_ref().and_then(|source| source.grant(needed.saturating_sub(before)));
+        self.granted.set(granted.ok_or_else(|| self.stop(Stop::OutOfMemory))?.saturating_add(before));
+        Ok(())
     }
 
     pub(crate) fn allocated(&self) -> usize {
@@ -151,6 +189,8 @@ impl Meter {
         if !self.has_room_for(new - old) {
             return Err(self.stop(Stop::OutOfMemory));
         }
+        // A block that grows is copied, so both exist for a moment.
+        self.claim(new)?;
         self.note_block(new);
         self.spend_bytes(new)
     }
@@ -172,9 +212,11 @@ impl Meter {
     }
 
     /// The next collection is due when half of the free memory is used, but not so soon that the run does little else.
+    /// It is also due when the memory has tripled, because garbage takes from the source what others could use.
     pub(crate) fn note_collection(&self) {
         let free = self.allocated_max.get().saturating_sub(self.allocated());
-        self.collect_above.set(self.allocated().saturating_add((free / 2).max(self.bytes_max.get() / 8)));
+        let growth = (free / 2).max(self.bytes_max.get() / 8).min((2 * self.allocated()).max(GARBAGE_BYTES_MIN));
+        self.collect_above.set(self.allocated().saturating_add(growth));
     }
 }
 
@@ -198,7 +240,10 @@ impl<'a> Buffer<'a> {
 
     /// Repeats the contents until they have `length` bytes.
     pub(crate) fn repeat_to(&mut self, length: usize) -> Result<(), Stopped> {
-        self.meter.check_size(length)?;
+        let missing = if self.bytes.is_empty() { 0 } else { length.saturating_sub(self.bytes.len()) };
+        self.meter.check_size(missing)?;
+        // Doubling would leave as much again in freed blocks.
+        self.bytes.reserve_exact(missing);
         while (1..length).contains(&self.bytes.len()) {
             let more = self.bytes.len().min(length - self.bytes.len());
             self.count(more)?;
@@ -213,7 +258,11 @@ impl<'a> Buffer<'a> {
 
     fn count(&self, more: usize) -> Result<(), Stopped> {
         let buffered = self.meter.buffered.get() + more;
-        self.meter.check_size(buffered)?;
+        if buffered > self.meter.bytes_max.get() {
+            return Err(self.meter.stop(Stop::OutOfMemory));
+        }
+        let is_copied = self.bytes.len() + more > self.bytes.capacity();
+        self.meter.claim(more + if is_copied { self.bytes.len() } else { 0 })?;
         self.meter.spend_bytes(more)?;
         self.meter.buffered.set(buffered);
         Ok(())

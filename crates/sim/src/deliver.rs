@@ -233,6 +233,7 @@ const fn is_numbered(message: &PulseMessage) -> bool {
         | PulseMessage::LeaseGrant(_)
         | PulseMessage::Report(_)
         | PulseMessage::Speaks(_)
+        | PulseMessage::Room(_)
         | PulseMessage::Folder(_) => true,
         PulseMessage::Raft(_) | PulseMessage::Gossip(_) | PulseMessage::Announce(_) | PulseMessage::Removed => false,
     }

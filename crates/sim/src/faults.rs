@@ -89,6 +89,9 @@ const KINDS: [(Fault, &str, u32); 24] = [
 const SHORTAGE: (Fault, &str, u32) = (Fault::Shortage, "shortage of memory", 4);
 /// The used percentages of a node's memory: around the limits, and far above.
 const TAKEN: [u64; 5] = [0, 92, 101, 101, 170];
+/// The same for the real limit of its process, which is so small that writes and fills wait for the pace.
+const RESIDENT: [u64; 5] = [0, 70, 81, 86, 93];
+const PROCESS_BYTES: u64 = 1 << 20;
 
 /// The longest stall of a connection: enough for an expulsion and a failover.
 const STALL_MAX: Duration = Duration::from_millis(900);
@@ -316,6 +319,7 @@ impl Nemesis {
         SlotSet::first(world.options.nodes).iter().for_each(|slot| world.crowd(slot, 0));
         if self.enabled.contains(&SHORTAGE) {
             SlotSet::first(world.options.nodes).iter().for_each(|slot| world.take_memory(slot, 0));
+            SlotSet::first(world.options.nodes).iter().for_each(|slot| world.take_process_memory(slot, 0, 1 << 40));
         }
     }
 
@@ -370,6 +374,10 @@ impl Nemesis {
                 world.network.stall(slot, other, world.now + time);
             }
             Fault::Crowd => world.crowd(slot, self.rng.below(100_000) as u32),
+            Fault::Shortage if self.rng.below(2) == 0 => {
+                let percent = RESIDENT[self.rng.below(RESIDENT.len() as u64) as usize];
+                world.take_process_memory(slot, PROCESS_BYTES / 100 * percent, PROCESS_BYTES);
+            }
             Fault::Shortage => world.take_memory(slot, TAKEN[self.rng.below(TAKEN.len() as u64) as usize]),
             Fault::Admin => return self.admin(world),
             Fault::Stop => return self.tell_to_stop(world, slot),

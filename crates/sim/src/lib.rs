@@ -17,6 +17,7 @@
 //! | `checks` | checks after every input, which see all nodes at once |
 //! | `faults`, `probes` | faults, and definite results that some of them must have |
 //! | `planned_stop` | each slot's folder; signals, and processes that end when their core says so |
+//! | `resident` | the resident size of a process |
 //! | `kept_checks`, `restarts` | the rules of kept data; [`Restarts`]: stops, kills and starts at any instant |
 //! | `evictions` | values that full nodes evict |
 //! | `bit_rot`, `loss` | damaged copies; partitions that lose their last copy |
@@ -52,6 +53,7 @@ mod process;
 mod redis;
 mod releases;
 mod requests;
+mod resident;
 mod restarts;
 mod scenario;
 mod trace;

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jumpgate_core::node::{Load, Node, View};
+use jumpgate_core::node::{Load, Node, Resident, View};
 use jumpgate_types::base::{Instant, NodeId, Slot};
 use jumpgate_types::codec::Keyring;
 
 use super::planned_stop::Host;
+use super::resident::Pages;
 use super::world::World;
 
 const MILLION: u128 = 1_000_000;
@@ -34,6 +35,7 @@ pub(super) struct Process {
     pub(super) reads_by: Vec<(Arc<View>, Instant)>,
     /// The folder, which outlives the process.
     pub(super) host: Host,
+    pub(super) pages: Pages,
 }
 
 impl Process {
@@ -50,6 +52,7 @@ impl Process {
             acts_seen: Vec::new(),
             reads_by: Vec::new(),
             host: Host::default(),
+            pages: Pages::default(),
         }
     }
 }
@@ -94,6 +97,16 @@ impl World {
         if let Some(node) = &mut process.node {
             let memory_bytes = node.control().options().memory_bytes_max / 100 * percent;
             node.handle_load(local, Load { memory_bytes, ..node.load() });
+        }
+        self.settle(slot);
+    }
+
+    /// The process of `slot` has `bytes` of at most `bytes_max`, until the next measurement.
+    pub fn take_process_memory(&mut self, slot: Slot, bytes: u64, bytes_max: u64) {
+        let process = &mut self.nodes[slot.index()];
+        let local = process.clock.show(self.now);
+        if let Some(node) = &mut process.node {
+            node.handle_resident(local, Resident::new(bytes, bytes_max, 1));
         }
         self.settle(slot);
     }

@@ -138,7 +138,7 @@ impl World {
     }
 
     /// A request for one Redis command on `key`, whose words are separated by spaces. No other has its idempotency key.
-    pub(super) fn run_of(&mut self, key: &Key, line: &str) -> Request {
+    pub fn run_of(&mut self, key: &Key, line: &str) -> Request {
         self.count("single command");
         let (steps, number) = (vec![Step::Call(command(line))], self.counts["single command"]);
         let run = Run { key: key.clone(), steps, access: Access::ALL, protocol: Protocol::Resp2, settled: 0 };

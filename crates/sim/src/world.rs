@@ -60,6 +60,8 @@ pub struct WorldOptions {
     pub recording: bool,
     /// The memory of each node; `None` for more than any node needs, without checks of it.
     pub memory_bytes: Option<u64>,
+    /// The real limit of the process in each slot; empty if nodes don't watch their resident size.
+    pub process_bytes: Vec<u64>,
     /// Whether nodes evict values when they run short of memory.
     pub evicts: bool,
     /// Which keys of databases they evict.
@@ -88,6 +90,7 @@ impl Default for WorldOptions {
             secrets: String::new(),
             recording: false,
             memory_bytes: None,
+            process_bytes: Vec::new(),
             evicts: false,
             evict_in_databases: EvictInDatabases::default(),
             releases: Vec::new(),
@@ -404,6 +407,7 @@ impl World {
             value_bytes_max: 1 << 20,
             key_bytes_max: 1024,
             memory_bytes_max: self.options.memory_bytes.unwrap_or(1 << 30),
+            earlier_memory_bytes_max: None,
             evict_in_databases: self.options.evict_in_databases,
             when_full: match self.options.evicts && self.releases[slot.index()] >= Level::SECOND {
                 true => WhenFull::Evict,
@@ -546,6 +550,9 @@ impl World {
                 let Some(node) = &mut process.node else { return };
                 if self.options.memory_bytes.is_some() {
                     node.handle_load(local, node.load());
+                }
+                if let Some(bytes_max) = self.options.process_bytes.get(slot.index()) {
+                    process.pages.measure(local, node, *bytes_max);
                 }
                 node.handle_timeout(local);
                 self.settle(slot);

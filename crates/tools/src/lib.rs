@@ -26,6 +26,7 @@
 //! | `key_options` | `--db` and `--binary` |
 //! | `operation`, `moving` | an operation's plan, question and report; waiting until copies have moved |
 //! | `pairs` | the part of `status` that shows how the nodes hear each other |
+//! | `memory_limits` | what `status` and `upgrade` say about each node's limit of memory |
 //! | `failure`, `output`, `signals` | exit codes; stdout and stderr; Ctrl-C |
 //! | `sink`, `draft` | stdout or a file; files that appear complete |
 //! | `harness` | starts and breaks nodes, for drills and tests |
@@ -47,6 +48,7 @@ mod key_options;
 mod list;
 mod locate;
 mod members;
+mod memory_limits;
 mod moving;
 mod operation;
 mod output;

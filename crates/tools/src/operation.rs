@@ -46,7 +46,11 @@ impl Operating {
     pub(super) async fn carry_out(&self, action: AdminAction, this_node_only: bool) -> Result<Client, Failure> {
         let client = self.target.client()?;
         let planner = client.clone().with_timeout(self.target.timeout.min(PLAN_TIMEOUT));
-        let plan = planner.admin(&AdminRequest { action: action.clone(), dry_run: true }).await.map_err(failure)?;
+        let mut plan = planner.admin(&AdminRequest { action: action.clone(), dry_run: true }).await.map_err(failure)?;
+        if action == AdminAction::FinishUpgrade {
+            let steps = super::memory_limits::upgrade_steps(&planner, &plan.steps).await;
+            plan.steps.extend(steps);
+        }
         if self.dry_run {
             return self.tell("would be done", &plan).map(|()| client);
         }

@@ -2,6 +2,7 @@
 
 mod databases;
 mod no_quorum;
+mod short_copies;
 
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
@@ -87,6 +88,8 @@ impl Status {
         let mut output = Output::new();
         let for_people = io::stdout().is_terminal();
         let mut has_answered = false;
+        // Limits change only with a restart, so `--watch` asks the nodes again only after one.
+        let (mut asked_of, mut warnings) = (Vec::new(), Vec::new());
         loop {
             let answer = match client.full_status().await {
                 Ok(answer) => answer,
@@ -111,6 +114,12 @@ impl Status {
                     output.line(format!("\n{databases}"))?;
                 }
                 super::kept::lines(&answer).iter().try_for_each(|line| output.line(line))?;
+                let processes: Vec<String> = answer.status.nodes.iter().map(|node| node.incarnation.clone()).collect();
+                if processes != asked_of {
+                    output.flush()?;
+                    (asked_of, warnings) = (processes, super::memory_limits::warnings(&client, &answer.status).await);
+                }
+                warnings.iter().try_for_each(|line| output.line(line))?;
             }
             output.flush()?;
             if !self.watch {
@@ -147,6 +156,7 @@ fn as_table(status: &ClusterStatus, for_people: bool) -> String {
     if let Some(healing) = &status.healing {
         text += &format!("\n{}", filling(healing));
     }
+    text.extend(short_copies::explain(status).map(|why| format!("\n{why}")));
     if let Some(upgrade) = &status.upgrade {
         text += &format!("\n{}", upgrading(upgrade));
     }

@@ -13,7 +13,8 @@ pub struct LimitsConfig {
     pub key_bytes: usize,
     /// The largest value.
     pub value_bytes: usize,
-    /// All keys and values with their overhead.
+    /// All keys and values with their overhead. It also stands for a limit that follows from the machine, as the default
+    /// does: [`Self::memory`] tells them apart.
     pub memory_bytes: u64,
     /// What happens to writes when memory is full.
     pub when_full: WhenFull,
@@ -25,12 +26,51 @@ pub struct LimitsConfig {
     pub threads: Option<usize>,
 }
 
+/// `[limits] memory`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Memory {
+    /// It follows from the container or the machine, up to [`Self::AUTO_BYTES_MAX`].
+    Auto,
+    /// This share, from 1 to 100, of the room in the container or the machine.
+    Percent(u8),
+    /// So many bytes, at least 1 MiB.
+    Bytes(u64),
+}
+
+impl Memory {
+    /// The most without a setting, and the fixed default of releases before 0.4.0.
+    pub const AUTO_BYTES_MAX: u64 = 2 << 30;
+}
+
+impl LimitsConfig {
+    /// What [`Self::memory_bytes`] means.
+    #[must_use]
+    pub const fn memory(&self) -> Memory {
+        match self.memory_bytes {
+            MEMORY_AUTO => Memory::Auto,
+            percent @ 1..=100 => Memory::Percent(percent as u8),
+            bytes => Memory::Bytes(bytes),
+        }
+    }
+
+    /// Sets [`Self::memory_bytes`].
+    pub const fn set_memory(&mut self, memory: Memory) {
+        self.memory_bytes = match memory {
+            Memory::Auto => MEMORY_AUTO,
+            Memory::Percent(percent) => percent as u64,
+            Memory::Bytes(MEMORY_AUTO) => Memory::AUTO_BYTES_MAX,
+            Memory::Bytes(bytes) => bytes,
+        };
+    }
+}
+
 impl Default for LimitsConfig {
     fn default() -> Self {
         Self {
             key_bytes: limits::KEY_BYTES_MAX,
             value_bytes: limits::VALUE_BYTES_DEFAULT,
-            memory_bytes: 2 << 30,
+            memory_bytes: MEMORY_AUTO,
             when_full: WhenFull::default(),
             evict_in_databases: EvictInDatabases::default(),
             connections: 10_000,
@@ -41,6 +81,9 @@ impl Default for LimitsConfig {
 
 /// Less could not hold one large value and its neighbours.
 const MEMORY_BYTES_MIN: u64 = 1 << 20;
+/// [`Memory::Auto`] in the released field. A program that reads the field finds the upper bound but for a byte, and one that
+/// sets it to 2 GiB is obeyed.
+const MEMORY_AUTO: u64 = Memory::AUTO_BYTES_MAX - 1;
 
 /// No process may have more file descriptors.
 const CONNECTIONS_MAX: usize = 1_000_000;
@@ -70,11 +113,15 @@ const SETTINGS: &[Setting] = &[
     .always_printed(),
     Setting::new(
         "memory",
-        "all keys and values of one node",
-        |config, raw| set(&mut config.limits.memory_bytes, values::size(raw, MEMORY_BYTES_MIN..=1 << 50)),
-        |config| show::size(config.limits.memory_bytes),
+        "all keys and values of one node: auto | a size | a share such as 40%",
+        |config, raw| memory(raw).map(|memory| config.limits.set_memory(memory)),
+        |config| match config.limits.memory() {
+            Memory::Auto => show::text("auto"),
+            Memory::Percent(percent) => show::text(format_args!("{percent}%")),
+            Memory::Bytes(bytes) => show::size(bytes),
+        },
     )
-    .always_printed(),
+    .commented_if_default(),
     Setting::new(
         "when_full",
         "refuse writes | evict what was used least recently",
@@ -101,6 +148,20 @@ const SETTINGS: &[Setting] = &[
         |config| show::number(config.limits.threads?),
     ),
 ];
+
+fn memory(raw: &Raw<'_>) -> Result<Memory, String> {
+    let text = raw.as_text().unwrap_or_default();
+    if text.eq_ignore_ascii_case("auto") {
+        return Ok(Memory::Auto);
+    }
+    let Some(percent) = text.strip_suffix('%') else {
+        return values::size(raw, MEMORY_BYTES_MIN..=1 << 50).map(Memory::Bytes);
+    };
+    let percent = percent.trim_end().parse().ok().filter(|percent| (1..=100).contains(percent));
+    percent
+        .map(Memory::Percent)
+        .ok_or_else(|| format!(r#"{raw} is not a share; write a whole one from "1%" to "100%""#))
+}
 
 fn size_up_to(raw: &Raw<'_>, most: usize) -> Result<usize, String> {
     values::size(raw, 1..=most as u64).map(|bytes| bytes as usize)

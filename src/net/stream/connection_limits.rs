@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use jumpgate_gateway::pool::Pool;
 use jumpgate_types::base::limits::NODES_MAX;
 use jumpgate_types::codec::Frame;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
@@ -24,6 +25,12 @@ pub trait FrameSink: Send + Sync + 'static {
 
     /// Called with the reason when this side closes a connection.
     fn handle_rejected(&self, reason: &'static str);
+
+    /// The pool that counts long messages while they arrive and are decoded.
+    #[doc(hidden)]
+    fn pool(&self) -> Option<&Arc<Pool>> {
+        None
+    }
 }
 
 /// The listener's limits.

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use jumpgate_gateway::pool::{Charge, Pool, Purpose};
 use jumpgate_types::base::PartitionId;
 use jumpgate_types::base::limits::LONG_MESSAGE_BYTES_MAX;
 use jumpgate_types::codec::fragments::Reassembler;
@@ -15,6 +16,8 @@ use super::outbox::{Chunk, PushError};
 
 /// The bytes of the messages in one queue. An empty one accepts any single message.
 const QUEUED_BYTES_MAX: usize = 256 << 20;
+/// The messages of one connection that are decoded at once take at most this fraction of the pool, unless it is only one.
+const DECODING_PART_MAX: usize = 8;
 
 /// The long messages of one [`LongQueue`](jumpgate_types::codec::fragments::LongQueue), in the order in which they leave.
 #[derive(Debug, Default)]
@@ -86,23 +89,35 @@ impl Outgoing {
 /// The long messages of one incoming connection.
 pub(super) struct Incoming {
     reassembler: Reassembler,
-    /// A permit for each KiB that is being decoded.
+    /// For the messages that are arriving. It doesn't ask, because their connection also carries replication.
+    arriving: Option<Charge>,
+    /// A permit for each KiB that is being decoded, and their number.
     decoding: Arc<Semaphore>,
+    decoding_kib_max: usize,
 }
 
 impl Incoming {
-    pub(super) fn new() -> Self {
-        Self { reassembler: Reassembler::default(), decoding: Arc::new(Semaphore::new(LONG_MESSAGE_BYTES_MAX >> 10)) }
+    pub(super) fn new(pool: Option<&Arc<Pool>>) -> Self {
+        let of_pool = pool.map_or(usize::MAX, |pool| pool.bytes_max() / DECODING_PART_MAX);
+        let decoding_kib_max = (LONG_MESSAGE_BYTES_MAX.min(of_pool) >> 10).max(1);
+        let (arriving, decoding) =
+            (pool.map(|pool| pool.charge(Purpose::Request)), Arc::new(Semaphore::new(decoding_kib_max)));
+        Self { reassembler: Reassembler::default(), arriving, decoding, decoding_kib_max }
     }
 
     /// Takes a fragment, and passes a complete message to `sink` on another thread. It waits if too much is being decoded.
     pub(super) async fn add(&mut self, fragment: &Frame, sink: &Arc<impl FrameSink>) -> Result<(), CodecError> {
-        let Some(whole) = self.reassembler.add(fragment)? else { return Ok(()) };
-        let permit = Arc::clone(&self.decoding).acquire_many_owned((whole.payload.len() >> 10) as u32).await;
+        let whole = self.reassembler.add(fragment)?;
+        self.arriving.iter_mut().for_each(|charge| charge.set(self.reassembler.bytes()));
+        let Some(whole) = whole else { return Ok(()) };
+        let mut charge = sink.pool().map(|pool| pool.charge(Purpose::Request));
+        charge.iter_mut().for_each(|charge| charge.set(whole.payload.len()));
+        let kib = (whole.payload.len() >> 10).min(self.decoding_kib_max);
+        let permit = Arc::clone(&self.decoding).acquire_many_owned(kib as u32).await;
         let sink = Arc::clone(sink);
         tokio::task::spawn_blocking(move || {
             sink.handle_frame(whole);
-            drop(permit);
+            drop((permit, charge));
         });
         Ok(())
     }

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bincode::Encode;
 use jumpgate_core::node::LongMessage;
+use jumpgate_gateway::pool::{Charge, Pool, Purpose};
 use jumpgate_types::base::Priority;
 use jumpgate_types::codec::{CodecError, Envelope, Payload, fragments, frame};
 use thiserror::Error;
@@ -19,6 +20,8 @@ use crate::net::Counters;
 const CHUNK_BYTES: usize = 128 << 10;
 /// How much of the live priority is taken at once. The control priority waits for no more than that.
 const TAKEN_BYTES_MAX: usize = 2 << 20;
+/// The pool counts what waits in steps of this size, so a link that keeps up never touches it.
+const CHARGED_STEP_BYTES: usize = 256 << 10;
 /// Buffers kept for reuse, about as many as a busy link uses.
 const SPARES_MAX: usize = 16;
 /// Larger buffers are freed, because a rare large message shouldn't occupy memory forever.
@@ -87,6 +90,7 @@ struct Queue {
     /// The long messages of each of their queues.
     long: [Outgoing; 2],
     spares: Vec<Payload>,
+    charge: Option<Charge>,
 }
 
 impl Outbox {
@@ -94,6 +98,12 @@ impl Outbox {
     #[must_use]
     pub fn new(bytes_max: usize, counters: Arc<Counters>) -> Self {
         Self { queue: Mutex::default(), filled: Default::default(), reachable: Notify::new(), bytes_max, counters }
+    }
+
+    /// Counts what waits against `pool`, without asking: replication never waits for clients, but they get less.
+    pub(crate) fn with_pool(self, pool: &Arc<Pool>) -> Self {
+        self.lock().charge = Some(pool.charge(Purpose::Request));
+        self
     }
 
     /// Appends `message` to a priority, for a frame with `envelope`.
@@ -115,6 +125,7 @@ impl Outbox {
                 }
                 return Err(error);
             }
+            queue.update_charge();
             was_empty
         };
         // A writer that isn't waiting checks the queue by itself.
@@ -135,7 +146,10 @@ impl Outbox {
         message: T,
     ) -> Result<(), PushError> {
         let (LongMessage { queue, partition, bytes }, peer) = (long, envelope.to.slot);
-        let reserved = self.lock().long[queue as usize].reserve(envelope, partition, bytes);
+        let mut locked = self.lock();
+        let reserved = locked.long[queue as usize].reserve(envelope, partition, bytes);
+        locked.update_charge();
+        drop(locked);
         let number = reserved.inspect_err(|_| self.counters.messages_refused.add(1))?;
         let fill = move |outbox: &Self, fragments| {
             outbox.lock().long[queue as usize].fill(number, fragments);
@@ -197,6 +211,7 @@ impl Outbox {
             messages += dropped.iter().map(|chunk| chunk.messages).sum::<u64>();
             dropped.into_iter().for_each(|chunk| queue.release(chunk));
         }
+        queue.update_charge();
         self.counters.messages_discarded.add(messages);
         // A long message may have waited behind one that was still being encoded.
         self.filled[1].notify_one();
@@ -206,8 +221,7 @@ impl Outbox {
     /// Bytes that are queued or being written.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        let queue = self.lock();
-        queue.bytes + queue.long.iter().map(Outgoing::bytes).sum::<usize>()
+        self.lock().all_bytes()
     }
 
     /// Whether at most one message is waiting.
@@ -248,6 +262,17 @@ impl Outbox {
 }
 
 impl Queue {
+    fn all_bytes(&self) -> usize {
+        self.bytes + self.long.iter().map(Outgoing::bytes).sum::<usize>()
+    }
+
+    fn update_charge(&mut self) {
+        let bytes = self.all_bytes() / CHARGED_STEP_BYTES * CHARGED_STEP_BYTES;
+        if let Some(charge) = self.charge.as_mut().filter(|charge| charge.bytes() != bytes) {
+            charge.set(bytes);
+        }
+    }
+
     fn append<T: Encode>(
         &mut self,
         priority: Priority,
@@ -326,6 +351,7 @@ impl Queue {
     fn release(&mut self, chunk: Chunk) {
         let mut payload = chunk.payload;
         self.bytes = self.bytes.checked_sub(payload.len()).expect("a chunk was released that was never counted");
+        self.update_charge();
         payload.clear();
         if self.spares.len() < SPARES_MAX && (1..=SPARE_BYTES_MAX).contains(&payload.capacity()) {
             self.spares.push(payload);

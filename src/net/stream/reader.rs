@@ -96,7 +96,7 @@ pub(in crate::net) async fn drive_reader<S: FrameSink>(
     options: &ListenerOptions,
 ) -> End {
     let mut is_known = is_proven;
-    let (mut buffer, mut long) = (BytesMut::new(), Incoming::new());
+    let (mut buffer, mut long) = (BytesMut::new(), Incoming::new(sink.pool()));
     let first_deadline = Instant::now() + options.first_frame;
     loop {
         let room = make_room(&mut buffer, &decoder);

@@ -3,10 +3,11 @@
 use std::sync::atomic::Ordering;
 use std::task::Waker;
 
-use jumpgate_core::node::message::{NodeMessage, PeerMessage};
+use jumpgate_core::node::message::{AnswerMessage, NodeMessage, PeerMessage};
 use jumpgate_core::node::{Destination, ShardOutput, Turn, View};
-use jumpgate_gateway::service::FeedItem;
-use jumpgate_types::base::{InSyncChange, Instant, ShardId};
+use jumpgate_gateway::pool::Charge;
+use jumpgate_gateway::service::{FeedItem, LongAnswer};
+use jumpgate_types::base::{InSyncChange, Instant, NodeId, RequestId, ShardId};
 use jumpgate_types::codec::Envelope;
 use smallvec::SmallVec;
 
@@ -129,13 +130,17 @@ impl Engine {
             Writes::Gather => state.shard.poll_output_and_gather(),
         } {
             match output {
-                ShardOutput::Peer { to, message, until } => {
+                ShardOutput::Peer { to, mut message, until } => {
+                    let charged = self.charge_answer(state, to, &mut message);
                     let envelope = Envelope { cluster: view.cluster, generation: view.generation, from: view.me, to };
                     if !self.send(&envelope, &message) {
+                        state.unsent.extend(charged.map(|(id, charge)| ((to, id), (charge, until))));
                         state.shard.handle_unsent(to, message, until);
                     }
                 }
-                ShardOutput::Reply { request, result } => deferred.wakers.extend(state.answer(request, result)),
+                ShardOutput::Reply { request, result } => {
+                    deferred.wakers.extend(state.answer(request, result, &self.pool))
+                }
                 ShardOutput::Extended(request) => state.extend(request),
                 ShardOutput::EveryShard(message) => deferred.every_shard.push(message),
                 ShardOutput::OtherShard(message) => deferred.messages.push(message),
@@ -170,6 +175,25 @@ impl Engine {
             }
         }
         deferred
+    }
+
+    /// Counts `message` if it is a long answer, or turns it into a refusal.
+    fn charge_answer(
+        &self,
+        state: &mut ShardState,
+        to: NodeId,
+        message: &mut PeerMessage,
+    ) -> Option<(RequestId, Charge)> {
+        let PeerMessage::Answer(id, AnswerMessage::Forwarded(result)) = message else { return None };
+        let long = LongAnswer::of(result.as_ref().ok()?)?;
+        let earlier = state.unsent.remove(&(to, *id)).map(|(charge, _)| charge);
+        match earlier.map_or_else(|| long.charge_for_peer(&self.pool), Ok) {
+            Ok(charge) => Some((*id, charge)),
+            Err(error) => {
+                *result = Err(error);
+                None
+            }
+        }
     }
 }
 

@@ -116,7 +116,7 @@ impl Core for Engine {
     fn usage(&self) -> Usage {
         let Load { memory_bytes, expired_keys, evicted_keys, .. } = self.load();
         let memory_peak_bytes = self.memory_peak_bytes.fetch_max(memory_bytes, Ordering::Relaxed).max(memory_bytes);
-        let memory_limit_bytes = self.options.memory_bytes_max;
+        let memory_limit_bytes = self.memory_bytes_max();
         Usage { memory_bytes, memory_peak_bytes, memory_limit_bytes, expired_keys, evicted_keys }
     }
 

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use jumpgate_core::node::message::PeerMessage;
 use jumpgate_core::node::{Load, Path, ShardCore, Submitted};
-use jumpgate_gateway::service::{Answer, Completion};
+use jumpgate_gateway::pool::{Charge, Pool};
+use jumpgate_gateway::service::{Answer, Completion, LongAnswer};
 use jumpgate_types::api::{ClusterCensus, Error, FeedPart, Request, Response};
 use jumpgate_types::base::{Instant, NodeId, Options, RequestId, ShardId};
 use rustc_hash::FxHashMap;
@@ -46,6 +47,8 @@ pub(super) struct ShardState {
     pub(super) resuming: FxHashMap<RequestId, oneshot::Sender<Result<FeedPart, Error>>>,
     /// Callers that wait for a census.
     pub(super) counting: FxHashMap<RequestId, oneshot::Sender<ClusterCensus>>,
+    /// The memory of long answers that the shard keeps for full outboxes, and until when it does.
+    pub(super) unsent: FxHashMap<(NodeId, RequestId), (Charge, Instant)>,
     /// The deadline of the shard's timer.
     pub(super) wake_at: Instant,
     /// No timer runs before this: one tick after the last ones.
@@ -61,6 +64,7 @@ impl LockedShard {
                 batches: VecDeque::new(),
                 resuming: FxHashMap::default(),
                 counting: FxHashMap::default(),
+                unsent: FxHashMap::default(),
                 wake_at: Instant::FAR,
                 rests_until: Instant::ZERO,
             }),
@@ -87,13 +91,16 @@ impl LockedShard {
         }
     }
 
-    /// The shard's load. If the lock is held, it is that of the last call.
+    /// The shard's load. If the lock is held, it is that of the last call, but for its memory.
     pub(super) fn load(&self) -> Load {
         let load = self.try_lock().map(|state| state.shard.load());
         // Held only for this copy.
         let mut known = self.load.lock().expect(POISONED);
         *known = load.unwrap_or(*known);
-        *known
+        Load {
+            memory_bytes: load.map_or_else(|| self.memory_bytes.load(Ordering::Relaxed), |it| it.memory_bytes),
+            ..*known
+        }
     }
 
     /// Tells each shard how much memory the others use. They share the node's limit. Returns the sum.
@@ -141,10 +148,20 @@ impl ShardState {
     }
 
     /// Passes on the shard's one reply to a request. Returns the task that waits for it.
-    pub(super) fn answer(&mut self, request: RequestId, result: Result<Response, Error>) -> Option<Waker> {
+    pub(super) fn answer(
+        &mut self,
+        request: RequestId,
+        result: Result<Response, Error>,
+        pool: &Arc<Pool>,
+    ) -> Option<Waker> {
         let (place, nth) = self.find(request)?;
+        let (result, charge) = match result.as_ref().ok().and_then(LongAnswer::of).map(|long| long.charge(pool)) {
+            None => (result, None),
+            Some(Ok(charge)) => (result, Some(charge)),
+            Some(Err(error)) => (Err(error), None),
+        };
         let batch = &mut self.batches[place];
-        let waker = batch.completion.answer(nth, result);
+        let waker = batch.completion.answer_with(nth, result, charge);
         if batch.completion.is_complete() {
             self.batches.remove(place);
         }
@@ -166,6 +183,7 @@ impl ShardState {
     pub(super) fn handle_timeout(&mut self, now: Instant) -> Instant {
         if self.shard.poll_timeout() <= now {
             self.shard.handle_timeout(now);
+            self.unsent.retain(|_, (_, until)| now < *until);
             self.rests_until = now + TIMER_TICK;
         }
         self.wake_at = self.next_wake();

@@ -9,6 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::shard::LockedShard;
 use super::{Engine, FEED_SHARD};
+use crate::runtime::sweeps;
 
 /// How often the worker threads report progress, which wakes up a node at rest. Peers treat 135 ms without it as a stall.
 const PROGRESS_EVERY: Duration = Duration::from_millis(40);
@@ -18,6 +19,9 @@ impl Engine {
     pub async fn drive_progress(self: Arc<Self>, shutdown: CancellationToken) {
         loop {
             self.look_after_shards();
+            if self.pool.is_short() {
+                sweeps::hurry();
+            }
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 () = tokio::time::sleep(PROGRESS_EVERY) => {}

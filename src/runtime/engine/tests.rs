@@ -46,6 +46,7 @@ fn engine() -> Arc<Engine> {
         value_bytes_max: 1 << 20,
         key_bytes_max: 1024,
         memory_bytes_max: 1 << 20,
+        earlier_memory_bytes_max: Some(4 << 20),
         when_full: WhenFull::Refuse,
         evict_in_databases: EvictInDatabases::Expiring,
         requests_max: 10,
@@ -57,6 +58,54 @@ fn engine() -> Arc<Engine> {
         seed: 1,
     };
     Engine::new(options, Clock::start(), Arc::new(NoTransport), mpsc::channel(1).0, Arc::new(|_, _| {}))
+}
+
+/// Makes `engine` the only node of a cluster of `level`.
+fn lead_alone(engine: &Engine, level: Level) {
+    let me = engine.options.me;
+    let record = PartitionRecord {
+        epoch: Epoch(1),
+        primary: Some(me.slot),
+        in_sync: SlotSet::first(1),
+        ..PartitionRecord::default()
+    };
+    engine.handle_view(Arc::new(View {
+        me,
+        peers: vec![Some(me)],
+        registered: vec![Some(me)],
+        up: SlotSet::first(1),
+        leader: Some(me),
+        settings: Some(Settings { partitions: 4, replicas: 1, min_copies: 1 }),
+        keys: Some(KeyPlaces::Xxh3(4)),
+        table: [record; 4].into_iter().collect(),
+        level,
+        ..View::default()
+    }));
+}
+
+#[tokio::test]
+async fn a_lower_memory_limit_counts_once_the_upgrade_is_finished() {
+    let (engine, shutdown) = (engine(), CancellationToken::new());
+    for shard in 0..2 {
+        tokio::spawn(Arc::clone(&engine).drive_shard(ShardId(shard), shutdown.clone()));
+    }
+    engine.handle_lease(engine.now() + Duration::from_secs(600));
+    let key = || "a".parse().expect("a key");
+    let put = || {
+        let (value, mode, precondition) = (vec![0; 1 << 20][..].into(), PutMode::Upsert, Precondition::NONE);
+        let operation = Operation::Put { key: key(), value, content_type: None, ttl_ms: None, mode, precondition };
+        engine.submit(Request::new(operation, 60_000)).wait()
+    };
+    lead_alone(&engine, Level::THIRD);
+    put().await.expect("it fits into the earlier limit");
+    assert_eq!(engine.usage().memory_limit_bytes, 4 << 20);
+
+    lead_alone(&engine, Level::FOURTH);
+    // The shards' tasks apply the view.
+    tokio::task::yield_now().await;
+    assert!(matches!(put().await, Err(Error::MemoryFull { bytes_max }) if bytes_max == 1 << 20));
+    assert_eq!(engine.usage().memory_limit_bytes, 1 << 20);
+    shutdown.cancel();
 }
 
 #[tokio::test]
@@ -102,24 +151,7 @@ fn a_node_that_takes_itself_for_up_is_not_ready_without_leases() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
 async fn a_viewer_that_comes_while_the_feed_ends_makes_it_begin_again() {
     let engine = engine();
-    let me = engine.options.me;
-    let record = PartitionRecord {
-        epoch: Epoch(1),
-        primary: Some(me.slot),
-        in_sync: SlotSet::first(1),
-        ..PartitionRecord::default()
-    };
-    engine.handle_view(Arc::new(View {
-        me,
-        peers: vec![Some(me)],
-        registered: vec![Some(me)],
-        up: SlotSet::first(1),
-        leader: Some(me),
-        settings: Some(Settings { partitions: 4, replicas: 1, min_copies: 1 }),
-        keys: Some(KeyPlaces::Xxh3(4)),
-        table: [record; 4].into_iter().collect(),
-        ..View::default()
-    }));
+    lead_alone(&engine, Level::FIRST);
     let shutdown = CancellationToken::new();
     for shard in 0..2 {
         tokio::spawn(Arc::clone(&engine).drive_shard(ShardId(shard), shutdown.clone()));

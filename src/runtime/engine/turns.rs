@@ -1,21 +1,26 @@
 //! The threads that execute turns: scripts, and commands that take too long for a shard's lock.
 //!
-//! A thread locks the shard only for each key that it reads, and to hand in the draft. Most turns need little memory. One that
-//! needs more begins again, as one of a few that may have much.
+//! A thread locks the shard only for each key that it reads, and to hand in the draft. A turn draws its memory from the
+//! node's pool as it grows. If others use that, it gives back all that it has, waits, and begins again.
 
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use jumpgate_commands::run::{self, Outcome, TIME_MAX};
+use jumpgate_commands::script::{Host, Interpreter, ScriptCall, ScriptError};
 use jumpgate_commands::source::{Environment, Found, Halt, Query, Source};
 use jumpgate_core::node::{COMMAND_TIME_MAX, Turn};
+use jumpgate_gateway::pool::{Charge, Pool, Purpose};
 use jumpgate_lua::LuaInterpreter;
 use jumpgate_types::api::{Error, Key};
 use jumpgate_types::base::limits;
-use jumpgate_types::redis::Failure;
+use jumpgate_types::redis::{Failure, Reply};
 
 use super::Engine;
+use super::turn_memory::{Lack, STEP_BYTES, Seats, TurnMemory};
+use crate::runtime::sweeps;
 
 /// Turns of different partitions that run at once, unless the machine has more cores. Slow scripts leave room for others.
 const THREADS_MIN: usize = 16;
@@ -23,13 +28,22 @@ const THREADS_MIN: usize = 16;
 const IDLE_FOR: Duration = Duration::from_secs(30);
 /// Lua's parser and libraries recurse.
 const STACK_BYTES: usize = 8 << 20;
-/// The memory of an ordinary turn: for its interpreter, and again for its draft.
-const SMALL: Memory = Memory { script_bytes: 4 << 20, draft_bytes: 4 << 20 };
-const LARGE: Memory = Memory { script_bytes: 64 << 20, draft_bytes: 128 << 20 };
+/// A thread without work looks this often whether it should sweep its heap.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// For so long after a large turn, other threads are expected to free its replies.
+const REPLIES_LAST: Duration = Duration::from_secs(1);
+/// The most that a script's interpreter gets, however large the pool.
+const SCRIPT_BYTES_MAX: usize = 64 << 20;
+/// Likewise for a script's draft.
+const SCRIPT_DRAFT_BYTES_MAX: usize = limits::RUN_CHANGES_BYTES_MAX;
 /// For commands. The longest reply fits, with what it was made of.
-const LARGEST: Memory = Memory { draft_bytes: limits::READ_REPLY_BYTES_MAX + LARGE.draft_bytes, ..LARGE };
-/// Turns that may be large at once.
-const LARGE_MAX: usize = 2;
+const DRAFT_BYTES_MAX: usize = limits::READ_REPLY_BYTES_MAX + SCRIPT_DRAFT_BYTES_MAX;
+/// So much of an idle interpreter isn't charged: Lua's libraries, a few scripts, and garbage.
+const IDLE_BYTES_FREE: usize = 512 << 10;
+/// No turn above this is small, however large the pool.
+const SMALL_BYTES_MAX: usize = 4 << 20;
+/// Large turns that run at once, unless half of the cores are more.
+const SEATS_MIN: usize = 2;
 /// After this time a run begins no further step, because others wait for its partition.
 const YIELD_AFTER: Duration = Duration::from_millis(20);
 /// The clock is read after this much work.
@@ -37,19 +51,13 @@ const WORK_BETWEEN_LOOKS: usize = 512;
 /// The work of one millisecond, at least. Nothing could interrupt a single piece that takes longer than its turn may.
 const WORK_PER_MS: usize = 1750;
 
-#[derive(Clone, Copy)]
-struct Memory {
-    script_bytes: usize,
-    draft_bytes: usize,
-}
-
 /// Turns that wait for a thread, and the threads.
 pub(super) struct Turns {
     engine: Weak<Engine>,
     threads_max: usize,
     state: Mutex<State>,
     has_work: Condvar,
-    has_memory: Condvar,
+    seats: Arc<Seats>,
 }
 
 #[derive(Default)]
@@ -60,19 +68,31 @@ struct State {
     free: usize,
     /// Those of them that needn't be woken.
     awake: usize,
-    large: usize,
+}
+
+/// What a thread keeps between its turns.
+struct Executor {
+    pool: Arc<Pool>,
+    memory: Arc<TurnMemory>,
+    lua: LuaInterpreter,
+    /// For the idle interpreter.
+    kept: Charge,
+    /// The most of that charge: an eighth of the pool for all threads.
+    kept_bytes_max: usize,
+    /// What a turn may leave to the next sweep: half of the pool for all threads. New pages take longer than most scripts.
+    unswept_bytes_max: usize,
+    /// After a large turn: when the heap is purged next, and until when.
+    purges: Option<(Instant, Instant)>,
 }
 
 impl Turns {
     pub(super) fn new(engine: Weak<Engine>) -> Arc<Self> {
-        let threads_max = std::thread::available_parallelism().map_or(1, usize::from).max(THREADS_MIN);
-        Arc::new(Self {
-            engine,
-            threads_max,
-            state: Mutex::default(),
-            has_work: Condvar::new(),
-            has_memory: Condvar::new(),
-        })
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let threads_max = cores.max(THREADS_MIN);
+        // Large turns that run or wait leave some threads to small ones.
+        let large_max = (cores / 2).max(SEATS_MIN);
+        let seats = Seats::new(large_max, threads_max * 7 / 8 - large_max);
+        Arc::new(Self { engine, threads_max, state: Mutex::default(), has_work: Condvar::new(), seats })
     }
 
     /// Has `turn` executed. If no thread can be started, the shard ends it after its time.
@@ -102,55 +122,155 @@ impl Turns {
     }
 
     fn work(&self) {
-        let mut interpreter = LuaInterpreter::new();
-        while let Some(((turn, may_have_waited), engine)) = self.next().zip(self.engine.upgrade()) {
+        let Some(mut executor) = self.engine.upgrade().map(|engine| Executor::new(engine.pool(), self)) else {
+            return;
+        };
+        while let Some(((turn, may_have_waited), engine)) = self.next(&mut executor).zip(self.engine.upgrade()) {
             let shard = engine.shard_with(turn.id.partition);
-            let is_over = may_have_waited && !engine.with_shard(shard, |state, _| state.shard.has_turn(turn.id));
-            let large = if turn.is_of_script() { LARGE } else { LARGEST };
-            let result =
-                match if is_over { Err(Halt::TooLong) } else { execute(&engine, &turn, &mut interpreter, SMALL) } {
-                    Err(Halt::TooLarge) => self.with_much_memory(|| execute(&engine, &turn, &mut interpreter, large)),
-                    result => result,
-                };
+            let is_over = may_have_waited && is_over(&engine, &turn);
+            let result = if is_over { Err(Halt::TooLong) } else { executor.execute(&engine, &turn) };
             let mut state = self.lock();
             (state.free, state.awake) = (state.free + 1, state.awake + 1);
             drop(state);
             engine.with_shard(shard, |state, now| state.shard.handle_turn_end(now, turn.id, result));
+            executor.memory.shrink_to(0);
         }
     }
 
     /// The next turn, and whether it may have waited for a thread; `None` if there is none for long.
-    fn next(&self) -> Option<(Box<Turn>, bool)> {
-        let mut state = self.lock();
-        state.awake -= 1;
-        let waited = self.has_work.wait_timeout_while(state, IDLE_FOR, |state| state.queue.is_empty());
-        let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        let turn = state.queue.pop_front();
-        state.free -= 1;
-        state.threads -= usize::from(turn.is_none());
-        turn.map(|turn| (turn, state.threads >= self.threads_max))
-    }
-
-    fn with_much_memory(&self, act: impl FnOnce() -> Result<Outcome, Halt>) -> Result<Outcome, Halt> {
-        let waited = self.has_memory.wait_timeout_while(self.lock(), TIME_MAX, |state| state.large >= LARGE_MAX);
-        let (mut state, waited) = waited.unwrap_or_else(PoisonError::into_inner);
-        if waited.timed_out() {
-            return Err(Halt::Refused(Error::Busy("the memory for large commands is in use".to_owned())));
+    fn next(&self, executor: &mut Executor) -> Option<(Box<Turn>, bool)> {
+        let mut idle_for = Duration::ZERO;
+        loop {
+            let pause = executor.sweep();
+            let mut state = self.lock();
+            state.awake -= 1;
+            let waited = self.has_work.wait_timeout_while(state, pause, |state| state.queue.is_empty());
+            let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+            let turn = state.queue.pop_front();
+            idle_for += pause;
+            if turn.is_some() || idle_for >= IDLE_FOR {
+                state.free -= 1;
+                state.threads -= usize::from(turn.is_none());
+                return turn.map(|turn| (turn, state.threads >= self.threads_max));
+            }
+            state.awake += 1;
         }
-        state.large += 1;
-        drop(state);
-        let result = act();
-        self.lock().large -= 1;
-        self.has_memory.notify_one();
-        result
     }
 }
 
-fn execute(engine: &Engine, turn: &Turn, interpreter: &mut LuaInterpreter, memory: Memory) -> Result<Outcome, Halt> {
-    let environment = Environment { script_bytes_max: memory.script_bytes, ..turn.environment };
-    let time_max = if turn.is_of_script() { TIME_MAX } else { COMMAND_TIME_MAX };
-    let mut source = InTurn { engine, turn, begun: Instant::now(), time_max, work: 0, bytes_left: memory.draft_bytes };
-    run::execute(&turn.run, environment, &mut source, Some(interpreter))
+impl Executor {
+    fn new(pool: &Arc<Pool>, turns: &Turns) -> Self {
+        let kept_bytes_max = pool.bytes_max() / 8 / turns.threads_max;
+        let memory = TurnMemory::new(pool, Arc::clone(&turns.seats), kept_bytes_max.min(SMALL_BYTES_MAX));
+        Self {
+            pool: Arc::clone(pool),
+            lua: LuaInterpreter::new().drawing_from(Arc::<TurnMemory>::clone(&memory)),
+            memory,
+            kept: pool.charge(Purpose::Request),
+            kept_bytes_max,
+            unswept_bytes_max: pool.bytes_max() / 2 / turns.threads_max,
+            purges: None,
+        }
+    }
+
+    /// Executes `turn`, and again whenever it has lacked what others have given back since.
+    fn execute(&mut self, engine: &Engine, turn: &Turn) -> Result<Outcome, Halt> {
+        let mut deadline = None;
+        loop {
+            let (result, lack) = self.attempt(engine, turn);
+            let (Err(Halt::TooLarge), Some(lack)) = (&result, lack) else { return result };
+            self.forget_scripts();
+            if !self.memory.wait_for(lack, *deadline.get_or_insert_with(|| Instant::now() + TIME_MAX)) {
+                return Err(Halt::Refused(Error::Busy("the memory for large commands is in use".to_owned())));
+            }
+            if is_over(engine, turn) {
+                return Err(Halt::TooLong);
+            }
+        }
+    }
+
+    /// Executes `turn` once, and tells what it has lacked. Afterwards only the outcome is charged.
+    fn attempt(&mut self, engine: &Engine, turn: &Turn) -> (Result<Outcome, Halt>, Option<Lack>) {
+        let script_bytes_max = SCRIPT_BYTES_MAX.min(self.pool.charge_bytes_max(Purpose::Request));
+        let environment = Environment { script_bytes_max, ..turn.environment };
+        let (time_max, bytes_max) =
+            if turn.is_of_script() { (TIME_MAX, SCRIPT_DRAFT_BYTES_MAX) } else { (COMMAND_TIME_MAX, DRAFT_BYTES_MAX) };
+        let size = DraftSize { memory: &self.memory, bytes: Cell::new(0), granted: Cell::new(STEP_BYTES), bytes_max };
+        let mut source = InTurn { engine, turn, begun: Instant::now(), time_max, work: 0, size: &size };
+        let mut scripts = Scripts { lua: &mut self.lua, size: &size, result_bytes: 0 };
+        let result = run::execute(&turn.run, environment, &mut source, Some(&mut scripts));
+
+        let (peak_bytes, lack) = self.memory.end_run();
+        match self.lua.idle_bytes().saturating_sub(IDLE_BYTES_FREE) {
+            bytes if bytes > self.kept_bytes_max => self.forget_scripts(),
+            bytes => self.kept.set(bytes.next_multiple_of(STEP_BYTES)),
+        }
+        if peak_bytes > self.unswept_bytes_max {
+            // Otherwise each thread would keep the memory of its largest turn, while the pool lends it to the next.
+            sweeps::purge();
+            let now = Instant::now();
+            self.purges = Some((now + sweeps::STEP, now + REPLIES_LAST));
+        }
+        self.memory.shrink_to(result.as_ref().map_or(0, |outcome| outcome.bytes));
+        (result, lack)
+    }
+
+    fn forget_scripts(&mut self) {
+        self.lua.forget();
+        self.kept.set(0);
+    }
+
+    /// Sweeps the thread's heap if that is due. Returns how long it may sleep then.
+    fn sweep(&mut self) -> Duration {
+        sweeps::answer();
+        let Some((next, last)) = self.purges else { return LOOK_EVERY };
+        let now = Instant::now();
+        if now >= next {
+            sweeps::purge();
+            self.purges = (now < last).then_some((now + sweeps::STEP, last));
+        }
+        sweeps::STEP
+    }
+}
+
+/// Whether the shard has given up waiting for `turn`.
+fn is_over(engine: &Engine, turn: &Turn) -> bool {
+    !engine.with_shard(engine.shard_with(turn.id.partition), |state, _| state.shard.has_turn(turn.id))
+}
+
+/// The memory of a draft.
+struct DraftSize<'a> {
+    memory: &'a TurnMemory,
+    bytes: Cell<usize>,
+    /// Up to this size the pool needn't be asked.
+    granted: Cell<usize>,
+    bytes_max: usize,
+}
+
+impl DraftSize<'_> {
+    fn add(&self, more: usize) -> Result<(), Halt> {
+        let bytes = self.bytes.get().saturating_add(more);
+        if bytes > self.granted.get() {
+            let granted = (bytes <= self.bytes_max).then(|| self.memory.grant_draft(bytes));
+            self.granted.set(granted.flatten().ok_or(Halt::TooLarge)?);
+        }
+        self.bytes.set(bytes);
+        Ok(())
+    }
+}
+
+/// Runs the scripts of a run. When one begins, the result of the one before becomes a part of the draft.
+struct Scripts<'a> {
+    lua: &'a mut LuaInterpreter,
+    size: &'a DraftSize<'a>,
+    result_bytes: usize,
+}
+
+impl Interpreter for Scripts<'_> {
+    fn run(&mut self, call: &ScriptCall<'_>, host: &mut dyn Host) -> Result<Reply, ScriptError> {
+        self.size.add(std::mem::take(&mut self.result_bytes)).map_err(|_| ScriptError::OutOfMemory)?;
+        self.lua.run(call, host).inspect(|result| self.result_bytes = result.bytes())
+    }
 }
 
 /// The source of a draft that is made without the shard's lock.
@@ -161,7 +281,7 @@ struct InTurn<'a> {
     time_max: Duration,
     /// Since the last look at the clock.
     work: usize,
-    bytes_left: usize,
+    size: &'a DraftSize<'a>,
 }
 
 impl Source for InTurn<'_> {
@@ -176,7 +296,7 @@ impl Source for InTurn<'_> {
     }
 
     fn spend(&mut self, work: usize, bytes: usize) -> Result<(), Halt> {
-        self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or(Halt::TooLarge)?;
+        self.size.add(bytes)?;
         self.work += work + bytes / 1024;
         if self.work < WORK_BETWEEN_LOOKS {
             return Ok(());

@@ -16,13 +16,13 @@ use super::secured::{Made, is_late};
 use super::{Ftp, bytes};
 
 /// An FTP server alone, over a core that is a map.
-struct Served {
-    port: u16,
+pub(super) struct Served {
+    pub(super) port: u16,
     core: Arc<MockCore>,
     _runtime: Runtime,
 }
 
-fn serve(change: impl FnOnce(&mut FtpOptions)) -> Served {
+pub(super) fn serve(change: impl FnOnce(&mut FtpOptions)) -> Served {
     let runtime = Runtime::new().expect("a runtime");
     let mut options = FtpOptions {
         passive_ports: None,

@@ -6,6 +6,7 @@
 mod commands;
 mod idle;
 mod limits;
+mod pool;
 mod resume;
 mod secured;
 

@@ -325,7 +325,7 @@ async fn what_the_store_refuses_and_what_does_not_fit_is_said_clearly() {
 
 #[tokio::test]
 async fn uploads_share_one_bound_of_memory() {
-    let options = GatewayOptions { bodies_bytes_max: 6 * CHUNK_BYTES, ..Default::default() };
+    let options = GatewayOptions { bodies_bytes_max: 12 * CHUNK_BYTES, ..Default::default() };
     let served = Served::start(options).await;
     let mut first = served.connect().await;
     first.send(b"PUT /v1/files/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 90000000\r\n\r\n").await;

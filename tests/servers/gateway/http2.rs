@@ -17,6 +17,8 @@ use jumpgate_testing::raw_http::{Served, soon};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
+use super::pool::{small_node, until};
+
 type Content = BoxBody<Bytes, Infallible>;
 
 /// A connection whose client accepts `window` bytes of an answer before it reads them.
@@ -60,7 +62,7 @@ async fn a_refused_head_request_has_no_body() {
 #[tokio::test]
 async fn an_answer_that_is_not_read_ends_and_takes_no_room_from_uploads() {
     let options = GatewayOptions {
-        bodies_bytes_max: 6 * CHUNK_BYTES,
+        bodies_bytes_max: 12 * CHUNK_BYTES,
         write_timeout: Duration::from_millis(300),
         ..Default::default()
     };
@@ -80,6 +82,29 @@ async fn an_answer_that_is_not_read_ends_and_takes_no_room_from_uploads() {
     assert!(soon(unread.into_body().collect()).await.is_err(), "half an answer passed for a whole one");
     let head = ask(&mut sender, "HEAD", "/v1/files/a", whole(b"")).await;
     assert_eq!(head.status(), 200, "the connection continues");
+}
+
+#[tokio::test]
+async fn streams_are_charged_and_those_that_do_not_fit_are_reset() {
+    let (served, pool) = small_node().await;
+    assert_eq!(served.ask("PUT /v1/kv/a", &[b'x'; 4000]).await.status, 201);
+    let mut sender = connect(&served, 1 << 20).await;
+    served.core.state().hangs = true;
+    let request = |padding: usize| {
+        let request = Request::delete("http://localhost/v1/kv/a?timeout=1m").header("x-padding", "x".repeat(padding));
+        request.body(whole(b"")).expect("a request")
+    };
+    let waiting = sender.send_request(request(12_000));
+    until(|| served.core.state().hanging.len() == 1).await;
+    assert!(pool.used_bytes() > 12_000 + (16 << 10), "{}", pool.used_bytes());
+    let mut others = pool.charge(jumpgate_gateway::pool::Purpose::Request);
+    others.set(pool.bytes_max());
+    assert!(soon(sender.send_request(request(1))).await.is_err());
+    assert_eq!(served.core.state().hanging.len(), 1, "a request that was reset has begun");
+    drop((others, waiting));
+    served.core.state().hangs = false;
+    assert_eq!(ask(&mut sender, "HEAD", "/v1/kv/a", whole(b"")).await.status(), 200, "the connection continues");
+    until(|| pool.used_bytes() == 0).await;
 }
 
 #[tokio::test]

@@ -11,6 +11,7 @@ mod files;
 mod hostile;
 mod http2;
 mod observed;
+mod pool;
 mod standards;
 mod tls;
 mod wire;

@@ -76,7 +76,8 @@ async fn a_body_that_stalls_or_breaks_off_is_given_up() {
 
 #[tokio::test]
 async fn uploads_together_are_bounded() {
-    let served = Served::start(GatewayOptions { bodies_bytes_max: 1000, ..Default::default() }).await;
+    // A value takes twice its size.
+    let served = Served::start(GatewayOptions { bodies_bytes_max: 2000, ..Default::default() }).await;
     let answer = served.ask("PUT /v1/kv/a", &[b'x'; 1001]).await;
     assert_eq!((answer.status, answer.problem(), answer.header("retry-after")), (429, "busy".into(), "1"));
     assert_eq!(served.ask("PUT /v1/kv/a", &[b'x'; 1000]).await.status, 201, "a refused upload was still counted");
@@ -344,7 +345,7 @@ async fn a_client_that_was_told_to_continue_can_read_why_its_body_is_refused() {
 #[tokio::test]
 async fn values_on_their_way_to_clients_that_do_not_read_are_bounded() {
     const VALUE: usize = 16 << 20;
-    let options = GatewayOptions { value_bytes_max: VALUE, bodies_bytes_max: VALUE * 3 / 2, ..Default::default() };
+    let options = GatewayOptions { value_bytes_max: VALUE, bodies_bytes_max: VALUE * 3, ..Default::default() };
     let served = Served::start(options).await;
     assert_eq!(served.ask("PUT /v1/kv/a", &vec![b'x'; VALUE]).await.status, 201);
     let mut reads = Vec::new();
@@ -353,10 +354,12 @@ async fn values_on_their_way_to_clients_that_do_not_read_are_bounded() {
         client.send(b"GET /v1/kv/a HTTP/1.1\r\nHost: localhost\r\n\r\n").await;
         let mut status = [0; 12];
         soon(client.stream.read_exact(&mut status)).await.expect("an answer");
-        assert_eq!(&status, b"HTTP/1.1 200", "what the store holds anyway takes nothing more");
+        assert_eq!(&status, b"HTTP/1.1 200", "readers of what the store holds share one copy");
         reads.push(client);
     }
     served.core.state().copies = true;
+    drop(reads);
+    soon(async { while served.get("/v1/kv/a").await.status != 200 {} }).await;
     let mut slow = served.connect().await;
     slow.send(b"GET /v1/kv/a HTTP/1.1\r\nHost: localhost\r\n\r\n").await;
     let mut status = [0; 12];

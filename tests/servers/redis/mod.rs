@@ -14,6 +14,7 @@ mod passwords;
 mod pubsub;
 mod runs;
 mod secured;
+mod small_pool;
 mod standalone;
 mod writes;
 

@@ -1,8 +1,10 @@
 //! Publish and subscribe, and keyspace notifications, between clients of different nodes.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use jumpgate_gateway::access::{self, Access, Role};
+use jumpgate_gateway::pool::{Pool, Purpose};
 use jumpgate_gateway::{GatewayOptions, Guard};
 use jumpgate_testing::resp::Resp;
 use jumpgate_types::api::{Key, KeySpace, Operation, Precondition, PutMode};
@@ -161,6 +163,165 @@ async fn a_subscriber_that_does_not_read_is_cut_off_and_slows_no_other() {
         assert!(sent < 200, "it isn't cut off");
     }
     assert!(sent >= 32, "it is cut off after {sent} MiB");
+}
+
+/// A node whose gateway has the pool of a small container, and patience with clients that don't read.
+async fn with_small_pool() -> (Served, GatewayOptions, Arc<Pool>) {
+    let (pool, write_timeout) = (Pool::new(40 << 20), Duration::from_secs(3600));
+    let options = GatewayOptions { pool: Some(Arc::clone(&pool)), write_timeout, ..Default::default() };
+    (Served::start(options.clone()).await, options, pool)
+}
+
+/// Subscribes to all `names`, and returns the last answer.
+async fn subscribe_to_all(client: &mut Resp, command: &str, names: &[String]) -> String {
+    let words: Vec<&[u8]> = [command].into_iter().chain(names.iter().map(String::as_str)).map(str::as_bytes).collect();
+    client.send_words(&words).await;
+    let mut answer = client.answer().await;
+    if !answer.starts_with('!') {
+        for _ in 1..names.len() {
+            answer = client.answer().await;
+        }
+    }
+    answer
+}
+
+#[tokio::test]
+async fn when_the_pool_is_used_up_subscribers_that_lag_are_cut_off_and_no_other() {
+    let (served, options, pool) = with_small_pool().await;
+    let (mut quick, mut publisher, mut slow) = (served.connect().await, served.connect().await, Vec::new());
+    subscribe(&mut quick, "PSUBSCRIBE *").await;
+    for nth in 0..4 {
+        slow.push(served.connect().await);
+        subscribe(&mut slow[nth], &format!("SUBSCRIBE c{nth}")).await;
+    }
+    // None of them reaches the limit of its own mailbox.
+    for number in 0..4 * 120 {
+        let (channel, payload) = (format!("c{}", number % 4), format!("{number:03}").repeat(85_000));
+        publisher.send_words(&[b"PUBLISH", channel.as_bytes(), payload.as_bytes()]).await;
+        assert!(publisher.answer().await.starts_with(':'));
+        assert!(quick.answer().await == list(&format!("pmessage * {channel} {payload}")), "{number} is missing");
+        assert!(pool.used_bytes() < pool.bytes_max() / 2, "{} bytes after {number}", pool.used_bytes());
+    }
+    until(async || options.traffic.redis.pubsub.cut_too_slow.value() >= 3).await;
+    drop((slow, quick, publisher));
+    until(async || pool.used_bytes() == 0).await;
+}
+
+#[tokio::test]
+async fn a_message_counts_once_for_all_its_subscribers() {
+    let (served, options, pool) = with_small_pool().await;
+    let (mut publisher, mut subscribers, payload) = (served.connect().await, Vec::new(), "x".repeat(100_000));
+    for nth in 0..8 {
+        subscribers.push(served.connect().await);
+        subscribe(&mut subscribers[nth], "SUBSCRIBE c").await;
+    }
+    // Sockets take a few MB. The rest would fill the pool if it counted for each.
+    for _ in 0..120 {
+        publisher.send_words(&[b"PUBLISH", b"c", payload.as_bytes()]).await;
+        assert!(publisher.answer().await.starts_with(':'));
+    }
+    until(async || options.traffic.redis.pubsub.messages.value() == 8 * 120).await;
+    assert!(pool.used_bytes() > 1 << 20, "only {} bytes are counted", pool.used_bytes());
+    let expected = list(&format!("message c {payload}"));
+    for subscriber in &mut subscribers {
+        for number in 0..120 {
+            assert!(subscriber.answer().await == expected, "{number} is missing");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_subscriber_that_keeps_up_stays_while_others_use_the_pool_up() {
+    let (served, _, pool) = with_small_pool().await;
+    let (mut client, mut publisher, payload) = (served.connect().await, served.connect().await, "x".repeat(100_000));
+    subscribe(&mut client, "SUBSCRIBE c").await;
+    let _others = pool.reserve(Purpose::Unread, pool.charge_bytes_max(Purpose::Unread)).expect("room");
+    for _ in 0..20 {
+        transaction(&mut publisher, &"PUBLISH c 1\n".repeat(5)).await;
+        publisher.send_words(&[b"PUBLISH", b"c", payload.as_bytes()]).await;
+        assert!(publisher.answer().await.starts_with(':'));
+        expect(&mut client, &["message c 1"; 5]).await;
+        assert!(client.answer().await == list(&format!("message c {payload}")));
+    }
+}
+
+#[tokio::test]
+async fn subscriptions_count_in_the_pool_and_few_are_taken_beside_many() {
+    let (served, _, pool) = with_small_pool().await;
+    let (mut many, mut few) = (served.connect().await, served.connect().await);
+    let names: Vec<String> = (0..20_000).map(|nth| format!("c{nth}")).collect();
+    assert!(subscribe_to_all(&mut many, "SUBSCRIBE", &names).await.starts_with("!ERR this node has as many"));
+    assert_eq!(few.ask("PUBSUB CHANNELS c1").await, "[]");
+    assert_eq!(subscribe_to_all(&mut many, "SUBSCRIBE", &names[..12_000]).await, "[\"subscribe\", \"c11999\", :12000]");
+    assert!(pool.used_bytes() > 7 << 20);
+    subscribe(&mut few, "SUBSCRIBE c").await;
+    drop((many, few));
+    until(async || pool.used_bytes() == 0).await;
+}
+
+#[tokio::test]
+async fn a_monitor_that_does_not_read_is_cut_off_when_the_pool_is_used_up() {
+    let (served, _, pool) = with_small_pool().await;
+    let [mut slow, mut quick, mut client] = [served.connect().await, served.connect().await, served.connect().await];
+    assert_eq!([slow.ask("MONITOR").await, quick.ask("MONITOR").await], ["OK"; 2]);
+    // Each makes a line of 1 MB.
+    let words: Vec<&[u8]> = [&b"SMISMEMBER"[..], b"set"].into_iter().chain([&[b'x'; 4000][..]; 250]).collect();
+    for _ in 0..30 {
+        client.send_words(&words).await;
+        assert!(client.answer().await.starts_with("[:0, "));
+        assert!(quick.answer().await.contains("SMISMEMBER"));
+    }
+    assert_eq!(client.ask("CLIENT LIST").await.matches("flags=O").count(), 1);
+    drop((slow, quick, client));
+    until(async || pool.used_bytes() == 0).await;
+}
+
+#[tokio::test]
+async fn publish_counts_all_patterns_of_all_nodes() {
+    let served = three_nodes().await;
+    let mut subscribers = [served.connect_standalone(0).await, served.connect_standalone(1).await];
+    let mut publisher = served.connect_standalone(2).await;
+    // The pages of both nodes end at different patterns.
+    for (subscriber, step) in subscribers.iter_mut().zip([1, 2]) {
+        let mut patterns: Vec<String> = (0..5000).step_by(step).map(|nth| format!("*:{nth:04}")).collect();
+        patterns.push("news:*".to_owned());
+        subscribe_to_all(subscriber, "PSUBSCRIBE", &patterns).await;
+        subscribe(subscriber, "SUBSCRIBE news:4998").await;
+    }
+    until(async || publisher.ask("PUBSUB NUMSUB news:4998").await.ends_with(":2]")).await;
+    until(async || publisher.ask("PUBLISH news:4998 x").await == ":6").await;
+    for (channel, count) in [("0000", 2), ("1023", 1), ("1024", 2), ("2046", 2), ("2048", 2), ("4999", 1), ("5000", 0)]
+    {
+        assert_eq!(publisher.ask(&format!("PUBLISH a:{channel} x")).await, format!(":{count}"), "{channel}");
+    }
+    assert_eq!(eval(&mut publisher, "return redis.call('PUBLISH', 'a:4999', 'x')", &[]).await, ":1");
+    expect(&mut subscribers[0], &["message news:4998 x", "pmessage *:4998 news:4998 x"]).await;
+}
+
+#[tokio::test]
+async fn long_names_are_matched_in_order_while_the_gateway_answers() {
+    let (served, options, _) = with_small_pool().await;
+    let (mut subscriber, mut writer) = (served.connect().await, served.connect_standalone(0).await);
+    let mut other = served.connect().await;
+    let mut patterns: Vec<String> = (0..2000).map(|nth| format!("*aaaa{nth}*")).collect();
+    patterns.extend(["*", "a*"].map(str::to_owned));
+    subscribe_to_all(&mut subscriber, "PSUBSCRIBE", &patterns).await;
+    let long = "a".repeat(60_000);
+    // The gateway runs on this test's thread. The first pattern matches at once, and the last one after all others.
+    writer.send_words(&[b"PUBLISH", long.as_bytes(), b"1"]).await;
+    writer.send("PUBLISH b 2").await;
+    assert!(subscriber.answer().await == list(&format!("pmessage * {long} 1")));
+    assert_eq!(other.ask("PING").await, "PONG");
+    assert_eq!(options.traffic.redis.pubsub.messages.value(), 1, "the gateway answered only afterwards");
+    subscriber.send("PING").await;
+    assert!(subscriber.answer().await == list(&format!("pmessage a* {long} 1")));
+    assert_eq!([writer.answer().await, writer.answer().await], [":2", ":1"]);
+    let mut rest = [subscriber.answer().await, subscriber.answer().await];
+    rest.sort();
+    assert_eq!(rest, [list("pmessage * b 2"), list("pong ")]);
+    let channels: Vec<String> = ["b", "c"].map(|last| format!("{long}{last}")).into();
+    subscribe_to_all(&mut other, "SUBSCRIBE", &channels).await;
+    until(async || writer.ask("PUBSUB CHANNELS *aaaaaaaaaaaaaaaaaaaac*").await == list(&channels[1])).await;
 }
 
 #[tokio::test]

@@ -13,6 +13,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use jumpgate::config::Memory;
 use jumpgate::config::TimingConfig;
 use jumpgate_testing::bank::redis::{Failure, Redis, Reply};
 use jumpgate_testing::overlap::Drill;
@@ -68,7 +69,7 @@ pub(crate) fn run(options: &Options, seed: u64) -> Row {
     let cluster = Cluster::prepare(NODES as u16, |config| {
         config.timing = if patient { config.timing } else { TimingConfig::default() };
         config.cluster.partitions = partitions;
-        config.limits.memory_bytes = config.limits.memory_bytes.max(members * MEMORY_PER_MEMBER);
+        config.limits.memory_bytes = Memory::AUTO_BYTES_MAX.max(members * MEMORY_PER_MEMBER);
         add_redis_standalone(config);
     });
     let (mut drill, mut rng, stop) = (Drill::start(cluster, seed), Rng::new(seed), AtomicBool::new(false));

@@ -331,6 +331,7 @@ fn options(slot: usize) -> Options {
         value_bytes_max: limits::VALUE_BYTES_MAX,
         key_bytes_max: limits::KEY_BYTES_MAX,
         memory_bytes_max: 1 << 40,
+        earlier_memory_bytes_max: None,
         when_full: WhenFull::Refuse,
         evict_in_databases: EvictInDatabases::default(),
         filling_bytes_max: 1 << 20,

@@ -42,6 +42,10 @@ pub(crate) fn measure(keys: u64) {
     let mut gateway = Gateway { bench: Bench::new(keys), slot: PRIMARY, runs: 0, settled: 0 };
     gateway.bench.load();
     println!("| commands | primary | backup | third node | last answer |\n|---|--:|--:|--:|---|");
+    large_collections(&mut gateway, keys.min(100_000));
+    if std::env::args().any(|argument| argument == "collections") {
+        return;
+    }
     many_keys(&mut gateway, keys.min(limits::RUN_KEYS_MAX as u64), keys.min(1_000_000));
     for mebibytes in [8, 16] {
         large_values(&mut gateway, mebibytes);
@@ -49,6 +53,27 @@ pub(crate) fn measure(keys: u64) {
     long_keys(&mut gateway);
     large_replies(&mut gateway, keys.min(900_000));
     many_requests(&mut gateway, keys.min(16_000));
+}
+
+/// No rows are dropped between the cases, because the allocator would add the frees of that to a later hold.
+fn large_collections(it: &mut Gateway, keys: u64) {
+    for (count, bytes) in [(keys * 13 / 2, 8), (keys / 20, 4000)] {
+        let name = format!("ranks{bytes}");
+        for first in (0..count).step_by(50_000) {
+            // Equal scores leave the order to the members, which differ only at their ends.
+            let members = (first..count.min(first + 50_000)).flat_map(|nth| ["0".to_owned(), format!("{nth:0bytes$}")]);
+            let words: Words = ["ZADD".to_owned(), name.clone()].into_iter().chain(members).collect();
+            it.write(vec![Step::Call(words.into())]);
+        }
+        it.case(&format!("COPY of a sorted set of {count} members with {bytes} bytes"), |it| {
+            it.write(vec![call(&[b"COPY", name.as_bytes(), format!("{name}:{}", it.slot).as_bytes()])]);
+        });
+        let removed = count * 3 / 13;
+        it.case(&format!("ZREMRANGEBYRANK of {removed} of them"), |it| {
+            let (copy, last) = (format!("{name}:{}", it.slot), removed.to_string());
+            it.write(vec![call(&[b"ZREMRANGEBYRANK", copy.as_bytes(), b"1", last.as_bytes()])]);
+        });
+    }
 }
 
 fn many_keys(it: &mut Gateway, most: u64, million: u64) {

@@ -1,7 +1,7 @@
 //! What a database of ten million keys costs its shard: the longest hold of the shard's lock while it is loaded, copied, taken
 //! over, compared, called back from the reserve and flushed. And the same for the worst of Redis' commands.
 //!
-//! `cargo bench -p jumpgate-workloads --bench large_partition [-- [KEYS] [commands]]` needs about 7 GB.
+//! `cargo bench -p jumpgate-workloads --bench large_partition [-- [KEYS] [commands [collections]]]` needs about 7 GB.
 
 mod cluster;
 mod commands;

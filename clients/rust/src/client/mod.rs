@@ -61,6 +61,7 @@ mod exchange;
 mod feed;
 mod long_keys;
 mod members;
+mod memory_limits;
 mod rounds;
 mod tls;
 mod write_limits;
@@ -347,18 +348,34 @@ impl Client {
     /// The root URL of the gateway that answered last; before any answer, that of the first one.
     #[must_use]
     pub fn last_url(&self) -> String {
-        self.inner.gateways[self.inner.preferred.load(Ordering::Relaxed)].to_string()
+        self.last_gateway().to_string()
     }
 
     /// A client for only the gateway that answered last, for requests about that node.
     #[must_use]
     pub fn of_last(&self) -> Self {
-        let last = self.inner.gateways[self.inner.preferred.load(Ordering::Relaxed)].clone();
+        self.of_only(self.last_gateway().clone())
+    }
+
+    /// A client with the same credentials for only the gateway at `url`. `None` if that is no URL of a gateway, or if it
+    /// would lead from `https://` to `http://`, where the token would go out unencrypted.
+    #[must_use]
+    pub fn of_gateway(&self, url: &str) -> Option<Self> {
+        let gateway = GatewayUrl::parse(url).ok()?;
+        let is_safe = if gateway.is_secure() { self.inner.trust.is_some() } else { !self.last_gateway().is_secure() };
+        is_safe.then(|| self.of_only(gateway))
+    }
+
+    fn last_gateway(&self) -> &GatewayUrl {
+        &self.inner.gateways[self.inner.preferred.load(Ordering::Relaxed)]
+    }
+
+    fn of_only(&self, gateway: GatewayUrl) -> Self {
         let inner = Inner {
             http: self.inner.http.clone(),
             trust: self.inner.trust.clone(),
             authorization: self.inner.authorization.clone(),
-            gateways: vec![last],
+            gateways: vec![gateway],
             preferred: AtomicUsize::new(0),
         };
         Self { inner: Arc::new(inner), timeout: self.timeout }

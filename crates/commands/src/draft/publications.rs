@@ -1,12 +1,14 @@
 //! What a draft publishes: messages and key events, in the order of its commands. They are undone with their step.
 
 use jumpgate_types::api::Key;
+use jumpgate_types::base::Blob;
 use jumpgate_types::redis::{EventClass, Failure, Message, Publication, Reply};
 
 use super::Draft;
 use crate::edit::Edit;
 use crate::events;
 use crate::source::{Found, Query};
+use crate::topics::{matches, work_to_match};
 
 impl Draft<'_> {
     /// Notes what a command has done to `key`, under Redis' name for it in keyspace notifications.
@@ -30,13 +32,32 @@ impl Draft<'_> {
         self.check_may_write()?;
         self.check_reaches(&message.channel)?;
         self.check_size(message.payload.len())?;
-        let query = Query::Receivers { is_sharded: message.is_sharded, channel: message.channel.clone() };
+        let (is_sharded, channel) = (message.is_sharded, message.channel.clone());
         let publication = Publication::Message(message);
         self.spend(1, publication.bytes())?;
-        let found = self.source.ask(query).map_err(|halt| self.halt(halt))?;
+        let count = self.count_receivers(is_sharded, &channel)?;
         self.add_publication(publication);
         self.totals.changes += 1;
-        Ok(if let Found::Number(count) = found { count } else { 0 })
+        Ok(count)
+    }
+
+    /// The draft matches the patterns itself. So if that is much work, it takes a turn and holds no lock meanwhile.
+    fn count_receivers(&mut self, is_sharded: bool, channel: &Blob) -> Result<u64, Failure> {
+        let (mut all, mut after) = (0, None);
+        loop {
+            let query = Query::Receivers { is_sharded, channel: channel.clone(), after };
+            let found = self.source.ask(query).map_err(|halt| self.halt(halt))?;
+            let Found::Receivers { count, patterns, reached } = found else { return Ok(all) };
+            all += count;
+            for (pattern, subscribers) in patterns {
+                self.spend(work_to_match(&pattern, channel), 0)?;
+                all += if matches(&pattern, channel) { u64::from(subscribers) } else { 0 };
+            }
+            if reached.is_none() {
+                return Ok(all);
+            }
+            after = reached;
+        }
     }
 
     fn add_publication(&mut self, publication: Publication) {

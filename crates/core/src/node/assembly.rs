@@ -294,6 +294,12 @@ impl Node {
         self.drain(now);
     }
 
+    /// Notes what this node's process really uses.
+    pub fn handle_resident(&mut self, now: Instant, resident: super::Resident) {
+        self.control.handle_resident(now, resident);
+        self.drain(now);
+    }
+
     /// Handles an operator's request. The answer is a [`NodeOutput::Admin`].
     pub fn handle_admin(&mut self, now: Instant, ticket: u64, request: &AdminRequest) {
         self.control.handle_admin(now, ticket, request);

@@ -149,6 +149,15 @@ pub enum ControlEvent {
         /// What is done when that is used up.
         when_full: WhenFull,
     },
+    /// This node's process has come near its real limit, or has more room again.
+    ProcessMemory {
+        /// How full that makes the node.
+        fullness: Fullness,
+        /// Its resident size.
+        bytes: u64,
+        /// The limit of its container or machine.
+        bytes_max: u64,
+    },
     /// A process isn't let in, because its program is too old.
     TooOld {
         /// The process.
@@ -226,6 +235,7 @@ impl ControlEvent {
         match self {
             Self::TimingChanges { before, now, .. } => now > before,
             Self::Kept(event) => event.is_warning(),
+            Self::ProcessMemory { fullness, .. } => *fullness >= Fullness::Full,
             Self::MemoryCrowded { fullness, when_full, .. } => {
                 *when_full == WhenFull::Refuse || *fullness > Fullness::Crowded
             }
@@ -256,9 +266,7 @@ impl ControlEvent {
         let name = |node: &NodeId| options.name(node.slot).to_owned();
         let all = options.slots;
         match self {
-            Self::Founded { cluster, nodes } => {
-                format!("founded cluster {cluster} with {nodes} nodes")
-            }
+            Self::Founded { cluster, nodes } => format!("founded cluster {cluster} with {nodes} nodes"),
             Self::Reborn { before, now } => {
                 format!("starting over: incarnation {} is replaced by {}", before.incarnation, now.incarnation)
             }
@@ -303,6 +311,7 @@ impl ControlEvent {
             Self::MemoryRelieved { fullness, bytes, bytes_max, when_full } => {
                 takes(" again", *bytes, *bytes_max, follows(*fullness, *when_full))
             }
+            Self::ProcessMemory { fullness, bytes, bytes_max } => process_takes(*bytes, *bytes_max, *fullness),
             Self::TooOld { .. } | Self::OutOfDate { .. } | Self::UpgradeReady { .. } | Self::LevelRaised { .. } => {
                 self.describe_upgrade(options)
             }
@@ -392,6 +401,16 @@ fn takes(again: &str, bytes: u64, bytes_max: u64, effect: &str) -> String {
         mebibytes(bytes),
         mebibytes(bytes_max)
     )
+}
+
+/// The size of this process, and the effect.
+fn process_takes(bytes: u64, bytes_max: u64, fullness: Fullness) -> String {
+    let effect = match fullness {
+        Fullness::Full | Fullness::Overfull => follows(fullness, WhenFull::Refuse),
+        _ => "that is no reason to refuse writes any more",
+    };
+    let (taken, limit) = (mebibytes(bytes), mebibytes(bytes_max));
+    format!("this process takes {taken} of memory, and its container or machine has {limit}; {effect}")
 }
 
 /// The effect of how full a node's memory is.

@@ -14,8 +14,14 @@ use crate::control::{FillingReport, Fullness, FullnessReport};
 /// The levels of [`Fullness`], by the used share of `memory` in percent. The last tenth is for writes when copies of
 /// dead nodes are made. After one of three full nodes has died, two copies of everything take 150 %. Larger clusters
 /// need less.
-const LEVELS: [(Fullness, u64); 4] =
-    [(Fullness::Overfull, 160), (Fullness::Full, 100), (Fullness::Tight, 90), (Fullness::Crowded, 80)];
+const LEVELS: [(Fullness, u64); 4] = [
+    (Fullness::Overfull, OVERFULL_PERCENT),
+    (Fullness::Full, 100),
+    (Fullness::Tight, TIGHT_PERCENT),
+    (Fullness::Crowded, 80),
+];
+pub(super) const OVERFULL_PERCENT: u64 = 160;
+pub(super) const TIGHT_PERCENT: u64 = 90;
 /// A node is less full again only when it is this far below the limit. Otherwise every few writes would change the log
 /// and all views.
 const BACK_PERCENT: u64 = 5;
@@ -61,6 +67,10 @@ pub struct FillingLoad {
     pub left_bytes: u64,
     /// How many of them get nothing now, because their nodes are short of memory.
     pub shut_out: u32,
+    /// The nodes whose copy isn't begun, because it wouldn't fit.
+    pub unfit: SlotSet,
+    /// The size of the largest table that this node has as a learner. A new fill replaces it.
+    pub replaceable_bytes: u64,
     /// All bytes of tables that this process has sent.
     pub sent_bytes: u64,
 }
@@ -90,6 +100,8 @@ impl Load {
                 done_bytes: self.filling.done_bytes + other.filling.done_bytes,
                 left_bytes: self.filling.left_bytes + other.filling.left_bytes,
                 shut_out: self.filling.shut_out + other.filling.shut_out,
+                unfit: self.filling.unfit.union(other.filling.unfit),
+                replaceable_bytes: self.filling.replaceable_bytes.max(other.filling.replaceable_bytes),
                 sent_bytes: self.filling.sent_bytes + other.filling.sent_bytes,
             },
             verified_at: self.verified_at.zip(other.verified_at).map(|(one, other)| one.min(other)),
@@ -130,6 +142,9 @@ impl Shortage {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LoadWatch {
     load: Load,
+    /// How full the node is by its data, and by its resident size. It reports the higher one.
+    by_data: Fullness,
+    by_process: Fullness,
     fullness: FullnessReport,
     /// When the rate was last measured, and the bytes sent by then.
     measured: Option<(Instant, u64)>,
@@ -149,14 +164,13 @@ impl LoadWatch {
         self.measure(now, load.filling.sent_bytes);
         let (evicts, bytes) = (when_full == WhenFull::Evict, load.memory_bytes);
         let percent = u128::from(bytes) * 100 / u128::from(bytes_max.max(1));
-        let before = self.fullness.level;
+        let before = self.by_data;
         let is_reached = |(level, from): &&(Fullness, u64)| {
             percent >= u128::from(if *level <= before { from - BACK_PERCENT } else { *from })
         };
         let fullness = LEVELS.iter().find(is_reached).map_or(Fullness::Ample, |(level, _)| *level);
-        if fullness != before {
-            self.fullness = FullnessReport { level: fullness, changes: self.fullness.changes.wrapping_add(1) };
-        }
+        self.by_data = fullness;
+        self.update_report();
         // An evicting node keeps moving between `Crowded` and `Tight`, so don't report that.
         let said = |level: Fullness| if evicts && level == Fullness::Tight { Fullness::Crowded } else { level };
         let fullness = said(fullness);
@@ -164,6 +178,19 @@ impl LoadWatch {
             Ordering::Greater => Some(ControlEvent::MemoryCrowded { fullness, bytes, bytes_max, when_full }),
             Ordering::Less => Some(ControlEvent::MemoryRelieved { fullness, bytes, bytes_max, when_full }),
             Ordering::Equal => None,
+        }
+    }
+
+    /// Takes how full the node is by its resident size.
+    pub(super) fn handle_process(&mut self, fullness: Fullness) {
+        self.by_process = fullness;
+        self.update_report();
+    }
+
+    fn update_report(&mut self) {
+        let level = self.by_data.max(self.by_process);
+        if level != self.fullness.level {
+            self.fullness = FullnessReport { level, changes: self.fullness.changes.wrapping_add(1) };
         }
     }
 
@@ -264,7 +291,7 @@ mod tests {
         let mut watch = LoadWatch::default();
         let second = |nth: u64| Instant(nth * 1_000_000_000);
         let sent = |sent_bytes| Load {
-            filling: FillingLoad { learners: 2, done_bytes: 2048, left_bytes: 1, shut_out: 0, sent_bytes },
+            filling: FillingLoad { learners: 2, done_bytes: 2048, left_bytes: 1, sent_bytes, ..FillingLoad::default() },
             ..Load::default()
         };
         watch.handle(second(1), sent(10_240), 1, WhenFull::Refuse);

@@ -9,6 +9,7 @@ use jumpgate_types::base::{
 };
 
 use super::Report;
+use super::RoomReport;
 use super::feed::{FeedBody, FeedMessage, Interest, Since, SincePart, TopicReport};
 use crate::control::{Announcement, GossipEntry, LeaseGrant, LeaseRequest};
 use crate::store::Digest;
@@ -36,6 +37,8 @@ pub enum PulseMessage {
     Speaks(SupportedLevels),
     /// The sender's kept files. It comes with [`Self::Speaks`].
     Folder(FolderNote),
+    /// The room of the sender's process.
+    Room(RoomReport),
 }
 
 /// What a node tells all others about its kept files.
@@ -72,6 +75,7 @@ impl PulseMessage {
             | Self::Report(_) => Level::FIRST,
             Self::Speaks(_) => Level::SECOND,
             Self::Folder(_) => Level::THIRD,
+            Self::Room(_) => Level::FOURTH,
         }
     }
 }

@@ -21,6 +21,7 @@
 //! | `message`, `message_bytes`, `long_messages` | what nodes tell each other; the encoding of frequent messages; those that take several frames |
 //! | `faults` | when the node last saw a fault, for the jobs that its gateway holds |
 //! | `view`, `load`, `event` | what the control core tells the shards ([`View`]), the shards tell it ([`Load`]), and both tell operators |
+//! | `room` | how much room the process of each node has below its real limit |
 //!
 //! Sockets, threads and clocks are in the crate `jumpgate`, JSON and HTTP in `jumpgate_gateway`.
 
@@ -35,6 +36,7 @@ mod long_messages;
 mod member;
 pub mod message;
 mod message_bytes;
+mod room;
 mod shard;
 mod supervisor;
 mod view;
@@ -48,5 +50,6 @@ pub use load::{FillingLoad, Load, Shortage};
 pub use long_messages::LongMessage;
 #[cfg(any(test, feature = "sim"))]
 pub use member::validation::ABOVE_LEVEL;
+pub use room::{Resident, RoomReport, Rooms};
 pub use shard::{COMMAND_TIME_MAX, HOLD_WORK_MAX, Path, ShardCore, ShardOutput, Submitted, Turn, TurnId};
 pub use view::{Clocks, View};

@@ -14,10 +14,10 @@ use jumpgate_types::base::{
 };
 use jumpgate_types::codec::Envelope;
 
-use super::Shortage;
 use super::event::is_settled;
 use super::faults::FaultWatch;
 use super::health::adaptive_timeouts::STOPPED_AFTER;
+use super::{Rooms, Shortage};
 use crate::control::{Roster, Settings};
 use crate::placement::{KeyPlaces, PlacementMap};
 
@@ -51,6 +51,8 @@ pub struct View {
     pub let_go: SlotSet,
     /// The nodes that are short of memory, by their last report.
     pub shortage: Shortage,
+    /// The room of their processes. It changes without a new view.
+    pub rooms: Arc<Rooms>,
     /// The leader, if this node knows one.
     pub leader: Option<NodeId>,
     /// Without a leader: the time from which this node answers degraded reads and refuses writes.

@@ -148,7 +148,7 @@ impl Replica {
             self.tail.push(Entry { epoch: ordered_in, received: now, effect });
         }
         self.following.matched = settled.max(end);
-        self.follow_commit(now, commit, out);
+        self.follow_commit(now, commit, false, out);
         self.following.owes_ack = true;
     }
 
@@ -157,7 +157,7 @@ impl Replica {
         if !self.follows(from, epoch, out) {
             return;
         }
-        self.follow_commit(now, seq, out);
+        self.follow_commit(now, seq, false, out);
         if seq > self.following.matched {
             self.reject(from, out);
         }
@@ -214,12 +214,20 @@ impl Replica {
         out.push(Output::Send { to, message });
     }
 
-    /// Applies effects that are committed and known to equal the primary's.
-    pub(super) fn follow_commit(&mut self, now: Instant, commit: Seq, out: &mut Vec<Output>) {
+    /// Applies effects that are committed and known to equal the primary's. Between two slices it only notes them, unless the
+    /// next one `is_due`.
+    pub(super) fn follow_commit(&mut self, now: Instant, commit: Seq, is_due: bool, out: &mut Vec<Output>) {
         let point = commit.min(self.following.matched);
         // A late copy may have applied the leftovers of earlier epochs before. A part of them would undo the others.
         let is_among_leftovers = self.tail.epoch_at(point).is_some_and(|epoch| epoch < self.epoch);
         if forbids(Rule::LateCopiesRepeatAllOrNothing, is_among_leftovers && self.kept.is_some()) {
+            return self.rest_nudge(now);
+        }
+        // Messages come by the hundred, and a slice for each would hold the worker until the whole commit is applied. Only a
+        // copy that falls ever further behind works at once, which slows its primary down.
+        let may_wait = !is_due && self.tail.bytes() <= limits::RUN_CHANGES_BYTES_MAX + self.options.tail_bytes_max;
+        if let Some(unapplied) = self.unapplied.as_mut().filter(|_| may_wait) {
+            unapplied.through = unapplied.through.max(point);
             return self.rest_nudge(now);
         }
         let point = self.slice_through(now, point);

@@ -24,7 +24,8 @@ use crate::store::Effect;
 
 /// The pause between two slices of a large commit. Other partitions of the shard get their turn in it.
 const SLICE_EVERY: Duration = Duration::from_micros(100);
-/// A slice has this many times the records of other steps.
+/// A slice has this many times the work of other steps. Timers run at most every 4 ms, so smaller slices would keep the partition
+/// from serving for longer.
 const STEPS_PER_SLICE: usize = 4;
 
 /// The rows of collections with uncommitted changes, as of the last of these.
@@ -149,16 +150,21 @@ impl Replica {
     }
 
     /// How far the effects through `point`, which are committed, can be applied in one step. If that isn't all of them, the
-    /// others are due soon. A slice ends only before changes of rows, so all records of a run change together.
+    /// others are due soon. A slice ends before changes of rows, so all records of a run change together. Writes that have piled
+    /// up at a backup meanwhile are sliced too, between one and the next.
     pub(super) fn slice_through(&mut self, now: Instant, point: Seq) -> Seq {
+        let is_behind = self.unapplied.is_some() && self.primary.is_none();
         let through = self.unapplied.take().map_or(point, |unapplied| unapplied.through.max(point));
-        let (slice, mut rows) = (STEPS_PER_SLICE * self.options.step_records, 0);
+        let (slice, mut work) = (STEPS_PER_SLICE * self.options.step_records, 0);
+        let mut left = if is_behind { self.ring.left_of_run_after(self.applied.seq) } else { 0 };
         for (seq, entry) in self.tail.range(self.applied.seq.next()..=through) {
-            if rows >= slice && entry.effect.row_count() > 0 {
+            let rows = entry.effect.row_work();
+            let is_next_write = is_behind && left == 0 && entry.epoch == self.epoch && !entry.effect.is_drop();
+            if work >= slice && (rows > 0 || is_next_write) {
                 self.unapplied = Some(Box::new(Unapplied { through, at: now + SLICE_EVERY }));
                 return Seq(seq.0 - 1);
             }
-            rows += entry.effect.row_count();
+            (work, left) = (work + rows.max(is_behind.into()), entry.effect.left_after(left));
         }
         through
     }

@@ -195,7 +195,7 @@ pub struct ReplicaStatus {
     pub last: Position,
     /// The number of its records.
     pub records: usize,
-    /// The size of its table and tail.
+    /// The size of its table and tail, with the marks of a fill.
     pub bytes: usize,
     /// Records that are known to be damaged. They aren't returned by reads.
     pub rotten: usize,
@@ -212,7 +212,7 @@ pub struct Changes {
     pub ring_bytes: i64,
     /// How many effects it has applied, and added to its ring.
     pub applied: u64,
-    /// The rows that they have changed.
+    /// The rows that they have changed. Large ones, and those of sorted sets, count several times.
     pub rows: u64,
     /// How many of them delete an expired key of a client.
     pub expired: u64,
@@ -505,7 +505,7 @@ impl Replica {
         }
         match self.unapplied.as_deref().copied().filter(|unapplied| unapplied.at <= now) {
             Some(_) if self.primary.is_some() => self.go_on_applying(now, out),
-            Some(Unapplied { through, .. }) => self.follow_commit(now, through, out),
+            Some(Unapplied { through, .. }) => self.follow_commit(now, through, true, out),
             None => {}
         }
         if self.primary.is_some() {
@@ -610,10 +610,14 @@ impl Replica {
         self.table.take_garbage()
     }
 
+    fn bytes(&self) -> usize {
+        self.table.bytes() + self.table.fill_mark_bytes() + self.tail.bytes()
+    }
+
     fn counters(&self) -> Counters {
         Counters {
             records: self.table.len(),
-            bytes: self.table.bytes() + self.tail.bytes(),
+            bytes: self.bytes(),
             ring_bytes: self.ring.bytes(),
             ring_held: self.ring.held(),
             ring_pushed: self.ring.pushed(),
@@ -691,7 +695,7 @@ impl Replica {
             applied: self.applied,
             last: self.tail.last(),
             records: self.table.len(),
-            bytes: self.table.bytes() + self.tail.bytes(),
+            bytes: self.bytes(),
             rotten: self.verifying.rotten(),
         }
     }

@@ -111,7 +111,7 @@ impl Ring {
         let entry = RingEntry { seq, stamp, effect, left_of_run };
         self.bytes += entry.bytes();
         self.pushed += 1;
-        self.rows += entry.effect.row_count() as u64;
+        self.rows += entry.effect.row_work() as u64;
         if let Effect::Delete { key, expired: true, .. } = &*entry.effect {
             self.expired += u64::from(!key.as_bytes().starts_with(RESERVED.as_bytes()));
         }
@@ -130,7 +130,7 @@ impl Ring {
         self.expired
     }
 
-    /// How many rows all effects have changed that were ever added.
+    /// The work for the rows of all effects that were ever added.
     pub(super) const fn rows(&self) -> u64 {
         self.rows
     }

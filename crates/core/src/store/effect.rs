@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bincode::{Decode, Encode};
 use jumpgate_collections::RowChanges;
-use jumpgate_types::api::{CollectionId, ContentType, Done, Idempotency, IdempotencyKey, Key};
+use jumpgate_types::api::{CollectionId, CollectionKind, ContentType, Done, Idempotency, IdempotencyKey, Key};
 use jumpgate_types::base::{Blob, Level, Version};
 use jumpgate_types::redis::Publication;
 
@@ -167,6 +167,17 @@ impl Effect {
     #[must_use]
     pub const fn row_count(&self) -> usize {
         if let Self::Rows { changes, .. } = self { changes.count() } else { 0 }
+    }
+
+    /// The work of applying its rows, in rows of a list.
+    pub(crate) fn row_work(&self) -> usize {
+        /// A row of a sorted set is in two trees, and one of them changes at a place that no cache has.
+        const SORTED_ROW_WORK: usize = 4;
+        /// So many bytes are hashed and copied to new memory in the time of a row.
+        const BYTES_PER_WORK: usize = 256;
+        let Self::Rows { id, changes, .. } = self else { return 0 };
+        let each = if id.kind == CollectionKind::SortedSet { SORTED_ROW_WORK } else { 1 };
+        changes.count() * each + changes.bytes() / BYTES_PER_WORK
     }
 
     /// How many effects of an atomic batch are missing after this one, if `left` were missing before it.

@@ -22,6 +22,7 @@
 //! | `walk` | reads a large table in steps |
 //! | `chunk` | puts the records of a scan into a table |
 //! | `refill` | fills a table over an older copy |
+//! | `tombstones` | the keys that were deleted during a fill |
 //! | `garbage` | [`Garbage`]: dropped data that takes long to free |
 //! | `digest` | [`Digest`]: checksums that copies compare |
 //! | `recent` | [`Recent`]: writes with an idempotency key |
@@ -46,6 +47,7 @@ mod separators;
 mod stored;
 mod stored_replies;
 mod table;
+mod tombstones;
 mod usage;
 mod walk;
 

@@ -12,6 +12,7 @@ use jumpgate_types::base::Version;
 use jumpgate_types::base::rule::{Rule, is_enforced};
 
 use super::chunk::find;
+use super::tombstones::MARK_BYTES;
 use super::walk::Step;
 use super::{RecordHash, Stored, Table};
 
@@ -27,6 +28,11 @@ pub(super) struct Refill {
 }
 
 impl Refill {
+    /// The accounted size of the named keys. Their own bytes count with their records or tombstones.
+    pub(super) fn bytes(&self) -> usize {
+        self.named.len() * MARK_BYTES
+    }
+
     fn is_old(&self, key: &Key) -> bool {
         Some(key) > self.reached.as_ref() && !self.named.contains(key)
     }

@@ -1,7 +1,6 @@
 //! The table of one partition.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::panic::RefUnwindSafe;
 use std::time::Duration;
@@ -17,6 +16,7 @@ use super::index::Index;
 use super::recent::{Aged, Recent, Share};
 use super::records::{Census, Records};
 use super::refill::Refill;
+use super::tombstones::Tombstones;
 use super::{Effect, LastUse, Recalled, Remembered, Stored};
 
 /// The value stored under a key.
@@ -94,8 +94,7 @@ pub struct Table {
     /// The databases that were written since they were flushed. Most tables have none.
     pub(super) databases: Box<[Records]>,
     /// During a scan: the deleted keys, with the version of the delete. A flush leaves one for [`Key::all_of`].
-    #[expect(clippy::box_collection, reason = "thousands of tables have none")]
-    pub(super) tombstones: Option<Box<BTreeMap<Key, Version>>>,
+    pub(super) tombstones: Option<Box<Tombstones>>,
     /// Set while a scan replaces an older copy.
     pub(super) refill: Option<Box<Refill>>,
     /// `None` if no write had an idempotency key.
@@ -157,6 +156,11 @@ impl Table {
     pub fn bytes(&self) -> usize {
         let databases: usize = self.databases.iter().map(Records::all_bytes).sum();
         self.main.all_bytes() + databases + self.recent().map_or(0, Recent::bytes)
+    }
+
+    /// The accounted size of the keys that it remembers while it is being filled.
+    pub(crate) fn fill_mark_bytes(&self) -> usize {
+        self.tombstones.as_deref().map_or(0, Tombstones::bytes) + self.refill.as_deref().map_or(0, Refill::bytes)
     }
 
     /// Recent writes with an idempotency key; `None` if there are none.
@@ -458,7 +462,7 @@ impl Table {
     pub fn clear(&mut self) {
         let (garbage, share) = (self.garbage.take(), self.share);
         let cleared = std::mem::replace(self, Self { garbage, share, ..Self::default() });
-        let deleted = cleared.tombstones.as_deref().map_or(0, BTreeMap::len);
+        let deleted = cleared.tombstones.as_ref().map_or(0, |tombstones| tombstones.len());
         self.discard(cleared.len() + deleted, cleared.bytes(), cleared);
     }
 
@@ -593,7 +597,7 @@ impl Table {
             assert!(records.index.iter().all(is_at_home), "a record is in another key space");
         }
         self.recent().into_iter().for_each(Recent::check_invariants);
-        for (key, version) in self.tombstones.as_deref().into_iter().flatten() {
+        for (key, version) in self.tombstones.iter().flat_map(|tombstones| tombstones.iter()) {
             assert!(self.find(key).is_none(), "{key:?} has a record and a tombstone of version {version}");
         }
     }

@@ -4,7 +4,7 @@
 //! folder becomes the entry, and the listing continues after all keys in that folder.
 
 use jumpgate_types::api::{Item, Key, RESERVED};
-use jumpgate_types::base::limits::KEY_BYTES_MAX;
+use jumpgate_types::base::limits::{KEY_BYTES_MAX, PAGE_ITEMS_MAX};
 
 use super::FileError;
 use super::manifest::{Manifest, Marker};
@@ -15,6 +15,9 @@ use super::store::{self, Store, StoreClient};
 /// grow, because one key is enough to show a subfolder.
 const PAGE_KEYS_MIN: usize = 16;
 const PAGE_KEYS_MAX: usize = 1000;
+
+/// A page ends early once its files consist of so many uploads. Appends can make a manifest 500 times as large as usual.
+const PAGE_SEGMENTS_MAX: usize = 2 * PAGE_ITEMS_MAX;
 
 /// A file or subfolder in a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,7 +56,7 @@ pub async fn list<S: Store>(
     let mut listing = Listing::default();
     let mut exists = folder.is_root() || after.is_some();
     let mut behind = after.map(|name| behind(&prefix, name)).transpose()?;
-    let (mut was_made, mut keys_max) = (false, PAGE_KEYS_MIN);
+    let (mut was_made, mut keys_max, mut segments) = (false, PAGE_KEYS_MIN, 0);
     loop {
         let keys = (limit - listing.entries.len() + 1).min(keys_max);
         let page = store_client.page(prefix.as_bytes(), behind, keys as u32, true).await?;
@@ -67,9 +70,10 @@ pub async fn list<S: Store>(
                 last.folder_ms = if was_made { last.folder_ms } else { last.folder_ms.max(found.folder_ms) };
                 continue;
             }
-            if listing.entries.len() == limit {
+            if listing.entries.len() == limit || segments >= PAGE_SEGMENTS_MAX {
                 return Ok(listing.with_more());
             }
+            segments += found.as_ref().and_then(|found| found.file.as_ref()).map_or(0, |file| file.segments.len());
             was_made = item.key.as_str().ends_with('/');
             listing.entries.extend(found);
         }

@@ -3,6 +3,7 @@
 use jumpgate_types::api::{self, Retry};
 
 use crate::files::{FileError, TreePath};
+use crate::pool::Refusal;
 
 /// The first byte of Telnet commands (RFC 854), which some clients send before ABOR. UTF-8 never has this byte.
 const TELNET: u8 = 0xff;
@@ -70,6 +71,12 @@ impl Reply {
 }
 
 /// 4xx: the same command may succeed in a moment. 5xx: it won't.
+impl From<Refusal> for Reply {
+    fn from(refusal: Refusal) -> Self {
+        FileError::Store(refusal.into()).into()
+    }
+}
+
 impl From<FileError> for Reply {
     fn from(error: FileError) -> Self {
         let code = match &error {

@@ -41,14 +41,18 @@ use self::command::Reply;
 use self::replacements::Replacements;
 use self::session::Session;
 use crate::GatewayOptions;
+use crate::pool::Pool;
 use crate::service::{BoxFuture, Core};
 use crate::shared::client_tasks::ClientTask;
 use crate::shared::file_store::CoreStore;
 use crate::shared::tls::{TlsIdentity, TlsPems};
+use crate::shared::unread::reserve_lasting;
 
 /// Simultaneous sessions.
 const SESSIONS_MAX: usize = 500;
-/// Simultaneous transfers; each holds up to five chunks.
+/// The memory of a session: its lines, and the buffers of TLS.
+const SESSION_BYTES: usize = 48 << 10;
+/// Simultaneous transfers, if the pool has room for them.
 const TRANSFERS_MAX: usize = 64;
 /// How long a client must be silent before the greeting.
 const SILENCE: Duration = Duration::from_millis(50);
@@ -90,6 +94,7 @@ pub struct Ftp;
 struct Server {
     store: CoreStore,
     options: FtpOptions,
+    pool: Arc<Pool>,
     transfers: Arc<Semaphore>,
     replacements: Replacements,
     /// Finish current transfers.
@@ -151,22 +156,24 @@ impl Ftp {
         let sessions = Arc::new(Semaphore::new(SESSIONS_MAX.min(options.gateway.connections_max)));
         let (transfers, drain_timeout) = (Arc::new(Semaphore::new(TRANSFERS_MAX)), options.gateway.drain_timeout);
         let (store, replacements) = (CoreStore::new(core, TIMEOUT), Replacements::default());
-        let server = Arc::new(Server { store, options, transfers, replacements, shutdown });
+        let pool = options.gateway.pool_or_new();
+        let server = Arc::new(Server { store, options, pool, transfers, replacements, shutdown });
         let (tracker, abort) = (TaskTracker::new(), CancellationToken::new());
         loop {
             let accepted = tokio::select! {
                 accepted = listener.accept() => accepted,
                 () = server.shutdown.cancelled() => break,
             };
-            match (accepted, Arc::clone(&sessions).try_acquire_owned()) {
-                (Ok((stream, peer)), Ok(permit)) => {
+            let permit = Arc::clone(&sessions).try_acquire_owned().ok();
+            match (accepted, permit.zip(reserve_lasting(&server.pool, SESSION_BYTES).ok())) {
+                (Ok((stream, peer)), Some(permit)) => {
                     let (serving, abort) = (ClientTask::new(serve(Arc::clone(&server), stream, peer)), abort.clone());
                     tracker.spawn(async move {
                         abort.run_until_cancelled(serving).await;
                         drop(permit);
                     });
                 }
-                (Ok((mut stream, _)), Err(_)) => drop(stream.write_all(REFUSAL).await),
+                (Ok((mut stream, _)), None) => drop(stream.write_all(REFUSAL).await),
                 (Err(error), _) => {
                     tracing::warn!(%error, "FTP connections can't be accepted at the moment");
                     sleep(BACK_OFF).await;

@@ -7,7 +7,6 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
-use jumpgate_types::base::limits;
 use rustls::ServerConfig;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -25,16 +24,22 @@ use crate::files::{
     self, Conditions, Download, FileError, FilePath, FolderEntry, FolderPath, Manifest, Placement, Replacing, Stat,
     StoreClient, Tags, TreePath,
 };
+use crate::listen::set_socket_options;
+use crate::pool::{Charge, Purpose};
 use crate::shared::clock::{millis_now, now};
-use crate::shared::file_store::{CoreStore, Uploading};
+use crate::shared::file_store::{CoreStore, LISTED_ENTRY_BYTES, Uploading, reserve_download, reserve_upload};
 use crate::shared::tls::Socket;
+use crate::shared::unread::reserve_answer;
 
 /// The longest line, several times the longest path.
 const LINE_BYTES_MAX: usize = 16 << 10;
-/// Commands that are queued during a transfer. Further ones stay in the connection.
+/// Commands that are queued during a transfer, unless they have the bytes of the longest line. Further ones stay in the connection.
 const WAITING_MAX: usize = 64;
 /// The most entries in a listing. LIST has no pages.
 const ENTRIES_MAX: usize = 100_000;
+/// The entries that a listing fetches at first, and then at a time. A small folder needs only a small charge.
+const FIRST_PAGE_ENTRIES: usize = 60;
+const PAGE_ENTRIES: usize = 2000;
 /// The size of reads.
 const READ_BYTES: usize = 64 << 10;
 /// How long after a broken upload its client is expected to resume it. lftp waits ten minutes at most between two tries.
@@ -92,11 +97,13 @@ struct State {
     /// From REST and RNFR, for the next command.
     offset: u64,
     renamed: Option<FilePath>,
+    /// The memory of a listing in the next reply.
+    reply_charge: Option<Charge>,
 }
 
 impl Session {
     pub(super) fn new(server: Arc<Server>, stream: TcpStream, peer: SocketAddr) -> io::Result<Self> {
-        stream.set_nodelay(true)?;
+        set_socket_options(&stream)?;
         // Clients send ABOR as urgent data, which would otherwise be missing from the line.
         socket2::SockRef::from(&stream).set_out_of_band_inline(true)?;
         let state = State { facts: USUAL_FACTS.to_vec(), ..State::default() };
@@ -116,6 +123,7 @@ impl Session {
             };
             let reply = self.execute(&line).await.unwrap_or_else(|refused| refused);
             self.send(&reply).await?;
+            self.state.reply_charge = None;
             match reply.code {
                 221 => return self.close().await,
                 234 => self = self.secured().await?,
@@ -375,7 +383,14 @@ impl Session {
     /// Describes an entry, or enters a folder.
     async fn describe(&mut self, verb: &str, argument: &str) -> CommandResult {
         if verb == "STAT" {
-            let lines = if argument.is_empty() { String::new() } else { self.lines("LIST", argument).await? };
+            let mut lines = String::new();
+            if !argument.is_empty() {
+                let mut charge;
+                (lines, charge) = self.lines("LIST", argument).await?;
+                // The reply waits as text and as bytes.
+                charge.add(lines.len())?;
+                self.state.reply_charge = Some(charge);
+            }
             return Ok(Reply::new(213, format!("In {}:\n{}End", quoted(&self.state.folder), lines.replace('\r', ""))));
         }
         let (path, mut found) = self.stat(argument).await?;
@@ -451,8 +466,8 @@ impl Session {
         Ok(argument)
     }
 
-    /// The lines of a listing: a folder, the entries that match a pattern, or one file.
-    async fn lines(&self, verb: &str, argument: &str) -> Result<String, Reply> {
+    /// The lines of a listing: a folder, the entries that match a pattern, or one file. Keep the charge until they are sent.
+    async fn lines(&self, verb: &str, argument: &str) -> Result<(String, Charge), Reply> {
         let (may_write, now_ms) = (self.may_write(), millis_now());
         let line = |front: &str, found: &FolderEntry| match verb {
             "NLST" => format!("{front}{}\r\n", found.name),
@@ -470,24 +485,30 @@ impl Session {
             match self.stat(argument).await?.1 {
                 found if found.file.is_none() => {}
                 _ if verb == "MLSD" => return Err(Reply::new(501, "it is a file, not a folder; MLST tells of it")),
-                found => return Ok(line("", &found)),
+                found => return Ok((line("", &found), self.server.pool.charge(Purpose::Unread))),
             }
             (front, pattern) = ("", "*");
             self.folder(argument, Role::Read)?
         };
         let (mut lines, mut count, mut after) = (String::new(), 0, None::<String>);
+        let mut limit = FIRST_PAGE_ENTRIES;
+        let mut charge = reserve_answer(&self.server.pool, limit * LISTED_ENTRY_BYTES)?;
         loop {
-            let page = files::list(&mut self.store_client(), &folder, after.as_deref(), limits::PAGE_ITEMS_MAX).await?;
+            let page = files::list(&mut self.store_client(), &folder, after.as_deref(), limit).await?;
             let listed = page.entries.iter().filter(|found| listing::matches(pattern, &found.name));
             lines.extend(listed.map(|found| line(front, found)));
             (count, after) = (count + page.entries.len(), page.next);
             if after.is_none() {
-                return Ok(lines);
+                lines.shrink_to_fit();
+                charge.resize(lines.len())?;
+                return Ok((lines, charge));
             }
             // An incomplete listing would look complete.
             if count >= ENTRIES_MAX {
                 return Err(Reply::new(550, format!("the folder has more than {ENTRIES_MAX} entries")));
             }
+            limit = PAGE_ENTRIES;
+            charge.resize(lines.capacity() + limit * LISTED_ENTRY_BYTES)?;
         }
     }
 
@@ -550,7 +571,7 @@ impl Session {
             "APPE" => self.store(argument, Placement::Append).await,
             "STOU" => self.store(&format!("{:016x}", rand::random::<u64>()), Placement::Replace).await,
             _ => {
-                let lines = self.lines(verb, argument).await?;
+                let (lines, _charge) = self.lines(verb, argument).await?;
                 let (mut data, _permit) = self.data("Here is the listing".to_owned()).await?;
                 let sent = async {
                     data.write(lines.as_bytes()).await?;
@@ -566,6 +587,7 @@ impl Session {
         let size = manifest.size;
         let refusal = || Reply::new(550, format!("the file has {size} bytes; it can't be read from {at}"));
         let left = size.checked_sub(at).ok_or_else(refusal)?;
+        let _charge = reserve_download(&self.server.pool, &(at..size), size).map_err(FileError::Store)?;
         let (mut data, _permit) = self.data(format!("Here is the file ({left} bytes)")).await?;
         let (server, grant) = (Arc::clone(&self.server), self.grant()?.clone());
         let mut download = Download::new(server.store.clone(), &manifest, at..size);
@@ -594,8 +616,9 @@ impl Session {
             conditions.if_match = (at != Placement::Append).then(|| Tags::These(vec![file.etag]));
         }
         let value_bytes_max = self.server.options.gateway.value_bytes_max;
+        let charge = reserve_upload(&self.server.pool, None).map_err(FileError::Store)?;
         let mut uploading =
-            Uploading::begin(self.store_client(), path.clone(), at, conditions, value_bytes_max).await?;
+            Uploading::begin(self.store_client(), path.clone(), at, conditions, value_bytes_max, charge).await?;
         let _under_way = (at == Placement::Replace).then(|| self.server.replacements.begin(&path));
         if at == Placement::Replace {
             let begun = Replacing::Begun { client: self.client(), at_ms: millis_now() };
@@ -664,6 +687,7 @@ impl Session {
         // A shutdown doesn't wait for a client that hasn't connected yet.
         let stream = self.server.shutdown.run_until_cancelled(passive.client()).await;
         let (stream, pause_max) = (stream.ok_or_else(|| Reply::new(425, STOPS))??, self.server.options.pause_max);
+        set_socket_options(&stream).map_err(|error| Reply::new(425, error.to_string()))?;
         let permit = Arc::clone(&self.server.transfers).try_acquire_owned();
         let permit = permit.map_err(|_| Reply::new(450, "too many transfers are under way"))?;
         self.send(&Reply::new(150, about)).await.map_err(|error| Reply::new(426, error.to_string()))?;
@@ -680,9 +704,11 @@ impl Session {
         let mut transfer = pin!(transfer);
         let is = |line: &[u8], verb| parse(line).is_ok_and(|(found, _)| found == verb);
         loop {
+            let waiting = &self.state.waiting;
+            let has_room = waiting.len() < WAITING_MAX && waiting.iter().map(Vec::len).sum::<usize>() < LINE_BYTES_MAX;
             tokio::select! {
                 biased;
-                line = self.read_line(), if self.state.waiting.len() < WAITING_MAX => match line {
+                line = self.read_line(), if has_room => match line {
                     Ok(line) if is(&line, "ABOR") => {
                         self.state.waiting.push_front(line);
                         return Err(Reply::new(426, "the transfer was aborted"));

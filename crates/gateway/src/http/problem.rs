@@ -23,6 +23,7 @@ use super::entity_tags::{entity_tag, file_tag, has_weak_tag};
 use super::headers::{DEGRADED, STALE, TRUE};
 use crate::access::{Denied, Refusal, Refused};
 use crate::files::FileError;
+use crate::pool;
 
 /// A failure, ready to be sent.
 #[derive(Debug)]
@@ -434,6 +435,12 @@ impl From<Error> for Problem {
             other => other.to_string(),
         };
         Self { outcome, ..Self::new(status, name, title, detail.into(), extra) }
+    }
+}
+
+impl From<pool::Refusal> for Problem {
+    fn from(refusal: pool::Refusal) -> Self {
+        Error::from(refusal).into()
     }
 }
 

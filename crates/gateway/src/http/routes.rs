@@ -40,14 +40,14 @@ pub(crate) fn routes(
         let connection = Arc::clone(&for_values);
         async move {
             let reply = kv_or_listing(&connection.shared, &call, &mut body, call.path() == "/v1/kv").await;
-            finish(&call, body, reply).await
+            finish(&connection.shared, &call, body, reply).await
         }
     });
     let others = call().and(handshake()).then(move |call: Arc<Call>, mut body: Body<_>, handshake| {
         let connection = Arc::clone(&for_others);
         Box::pin(async move {
             let reply = other(&connection, &call, &mut body, handshake).await;
-            finish(&call, body, reply).await
+            finish(&connection.shared, &call, body, reply).await
         })
     });
     let connection = Arc::clone(connection);
@@ -67,7 +67,7 @@ pub(crate) fn is_read_of_value(call: &Call) -> bool {
 /// Answers as [`routes`] would. The filters would add 6 % to the processor time.
 pub(crate) async fn read_value(connection: Arc<HttpConnection>, call: Call) -> Response {
     let reply = kv::read(&connection.shared, &call).await;
-    closing_if_last(&connection, response_of(&call, reply).await)
+    closing_if_last(&connection, response_of(&connection.shared, &call, reply).await)
 }
 
 /// Everything but `/v1/kv`. `local` answers 404 to unknown paths.
@@ -150,21 +150,24 @@ fn handshake() -> impl Filter<Extract = (Option<warp::ws::Ws>,), Error = Infalli
 }
 
 /// Completes an answer, and discards the rest of the request's body.
-async fn finish<S, B>(call: &Call, body: Body<S>, reply: HandlerResult) -> Response
+async fn finish<S, B>(shared: &Shared, call: &Call, body: Body<S>, reply: HandlerResult) -> Response
 where
     S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
     B: Buf,
 {
-    let response = response_of(call, reply).await;
+    let response = response_of(shared, call, reply).await;
     body.discard();
     response
 }
 
 /// The response with compression, caching headers, and no body for HEAD.
-async fn response_of(call: &Call, reply: HandlerResult) -> Response {
-    let response =
+async fn response_of(shared: &Shared, call: &Call, reply: HandlerResult) -> Response {
+    let reply = match reply {
+        Ok(response) => compress::for_client(&shared.pool, &call.method, &call.headers, response).await,
+        refused => refused,
+    };
+    let mut response =
         reply.unwrap_or_else(|problem| problem.with_weak_tag_hint(&call.headers).into_response(&call.method));
-    let mut response = compress::for_client(&call.headers, response).await;
     finalize(&call.method, &mut response);
     response
 }

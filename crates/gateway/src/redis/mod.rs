@@ -22,14 +22,11 @@
 //!   and no library resends the command because of it.
 //! - Answers leave in the order of the commands. Those of one hash slot or database run in their order; below level 3,
 //!   those on one key.
-//! - What commands build counts against one budget of the node before it is allocated. A refusal changes nothing.
-//! - A client without a token gets no share of any budget.
+//! - What commands build counts against the node's pool before it is allocated. A refusal changes nothing.
+//! - A client without a token gets no share of the pool, but for its connection.
 //! - Web pages can't send commands: an HTTP request closes the connection before its body is parsed.
-//!
-//! # What is left out
-//!
-//! Types other than strings.
 
+mod backlog;
 mod connection;
 mod execution;
 mod inspection;

@@ -9,6 +9,8 @@ use std::task::{Context, Poll, Waker};
 use jumpgate_types::api::{Error, Response};
 use smallvec::SmallVec;
 
+use crate::pool::Charge;
+
 type CoreResult = Result<Response, Error>;
 
 /// The answer to a request, now or later.
@@ -64,8 +66,8 @@ struct Places {
 enum Place {
     /// Unanswered, with the task that waits.
     Open(Option<Waker>),
-    /// `None` once it is taken.
-    Answered(Option<CoreResult>),
+    /// `None` once it is taken. A long one has its charge until then.
+    Answered(Option<(CoreResult, Option<Box<Charge>>)>),
 }
 
 impl Places {
@@ -76,7 +78,7 @@ impl Places {
 }
 
 impl Place {
-    fn answer(&mut self, outcome: impl FnOnce() -> CoreResult) -> Option<Waker> {
+    fn answer(&mut self, outcome: impl FnOnce() -> (CoreResult, Option<Box<Charge>>)) -> Option<Waker> {
         let Self::Open(waker) = self else { return None };
         let waker = waker.take();
         *self = Self::Answered(Some(outcome()));
@@ -107,9 +109,23 @@ impl Completion {
     /// If there is no such request.
     #[must_use]
     pub fn answer(&mut self, nth: usize, outcome: Result<Response, Error>) -> Option<Waker> {
+        self.answer_with(nth, outcome, None)
+    }
+
+    /// Like [`Self::answer`], and keeps `charge` until the gateway takes the answer.
+    ///
+    /// # Panics
+    /// If there is no such request.
+    #[must_use]
+    pub fn answer_with(
+        &mut self,
+        nth: usize,
+        outcome: Result<Response, Error>,
+        charge: Option<Charge>,
+    ) -> Option<Waker> {
         self.places.lock()[nth].answer(|| {
             self.unanswered -= 1;
-            outcome
+            (outcome, charge.map(Box::new))
         })
     }
 
@@ -131,7 +147,7 @@ impl Drop for Completion {
             return;
         }
         let wakers: Vec<Waker> =
-            self.places.lock().iter_mut().filter_map(|place| place.answer(|| Err(stopped()))).collect();
+            self.places.lock().iter_mut().filter_map(|place| place.answer(|| (Err(stopped()), None))).collect();
         wakers.into_iter().for_each(Waker::wake);
     }
 }
@@ -153,7 +169,7 @@ impl LaterAnswer {
     pub fn try_take(&mut self) -> Option<Result<Response, Error>> {
         match &mut self.places.lock()[self.nth] {
             Place::Open(_) => None,
-            Place::Answered(outcome) => outcome.take(),
+            Place::Answered(outcome) => outcome.take().map(|(outcome, _charge)| outcome),
         }
     }
 }
@@ -167,7 +183,7 @@ impl Future for LaterAnswer {
                 *waker = Some(context.waker().clone());
                 Poll::Pending
             }
-            Place::Answered(outcome) => Poll::Ready(outcome.take().expect("an answer is awaited after it was taken")),
+            Place::Answered(outcome) => Poll::Ready(outcome.take().expect("an answer is awaited after it was taken").0),
         }
     }
 }

@@ -2,28 +2,33 @@
 //! time; the gateway finds the subscribers.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use jumpgate_types::base::shrink_if_sparse;
 use jumpgate_types::redis::{Coverage, Delivery, Publication};
 use tokio::sync::{Notify, watch};
 
-/// If the gateway is this far behind, its subscribers are disconnected.
+use crate::pool::{Charge, Pool, Purpose};
+
+/// If the gateway is this far behind, its subscribers are disconnected, however large the pool.
 const WAITING_BYTES_MAX: usize = 128 << 20;
 
 /// The queue between both.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Deliveries {
+    /// The most that may wait, unless it is a single publication.
+    bytes_max: usize,
     waiting: Mutex<Waiting>,
     arrival: Notify,
     live: watch::Sender<Coverage>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Waiting {
     /// `None` where publications are missing.
     publications: VecDeque<Option<Publication>>,
-    bytes: usize,
+    /// It doesn't ask. The memory is already allocated, and the gateway makes room by disconnecting only those that lag.
+    charge: Charge,
     /// How many have left the queue.
     taken: u64,
 }
@@ -34,7 +39,26 @@ impl Waiting {
     }
 }
 
+impl Default for Deliveries {
+    /// A queue that counts in no node's pool.
+    fn default() -> Self {
+        Self::new(&Pool::new(usize::MAX))
+    }
+}
+
 impl Deliveries {
+    /// An empty queue, whose publications count in `pool`.
+    #[must_use]
+    pub fn new(pool: &Arc<Pool>) -> Self {
+        let waiting = Waiting { publications: VecDeque::new(), charge: pool.charge(Purpose::Unread), taken: 0 };
+        Self {
+            bytes_max: pool.charge_bytes_max(Purpose::Unread).min(WAITING_BYTES_MAX),
+            waiting: Mutex::new(waiting),
+            arrival: Notify::new(),
+            live: watch::Sender::default(),
+        }
+    }
+
     /// Takes the core's next output.
     pub fn send(&self, delivery: Delivery) {
         let next = match delivery {
@@ -46,12 +70,13 @@ impl Deliveries {
             }
         };
         let mut waiting = self.lock();
-        waiting.bytes += next.as_ref().map_or(0, Publication::bytes);
+        let mut bytes = waiting.charge.bytes() + next.as_ref().map_or(0, Publication::bytes);
         waiting.publications.push_back(next);
-        if waiting.bytes > WAITING_BYTES_MAX {
+        if bytes > self.bytes_max && waiting.publications.len() > 1 {
             // The gap takes the place of the last one.
-            *waiting = Waiting { publications: [None].into(), bytes: 0, taken: waiting.arrived() - 1 };
+            (waiting.taken, waiting.publications, bytes) = (waiting.arrived() - 1, [None].into(), 0);
         }
+        waiting.charge.set(bytes);
         self.arrival.notify_one();
     }
 
@@ -65,16 +90,18 @@ impl Deliveries {
         self.lock().taken
     }
 
-    /// Takes the next one with its number, if it is among the first `count` that have arrived. It is `None` where some are
-    /// missing.
-    pub(crate) fn take_among(&self, count: u64) -> Option<(u64, Option<Publication>)> {
+    /// Whether half of what may wait is there.
+    pub(crate) fn is_half_full(&self) -> bool {
+        self.lock().charge.bytes() > self.bytes_max / 2
+    }
+
+    /// Takes the next one with its number. It is `None` where some are missing.
+    pub(crate) fn take(&self) -> Option<(u64, Option<Publication>)> {
         let mut waiting = self.lock();
-        if waiting.taken >= count {
-            return None;
-        }
         let next = waiting.publications.pop_front()?;
         waiting.taken += 1;
-        waiting.bytes -= next.as_ref().map_or(0, Publication::bytes);
+        let bytes = waiting.charge.bytes() - next.as_ref().map_or(0, Publication::bytes);
+        waiting.charge.set(bytes);
         shrink_if_sparse(&mut waiting.publications);
         Some((waiting.taken, next))
     }
@@ -103,17 +130,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn later_arrivals_are_left_and_an_overflow_counts_as_all_that_it_drops() {
-        let (deliveries, payload) = (Deliveries::default(), Blob::from(vec![0; WAITING_BYTES_MAX / 3]));
-        let message = Publication::Message(Message { is_sharded: false, channel: Blob::default(), payload });
-        let send = |count| (0..count).for_each(|_| deliveries.send(Delivery::Publication(message.clone())));
-        let take_among = |count| deliveries.take_among(count).map(|(_, next)| next.is_some());
-        send(2);
-        assert_eq!([take_among(1), take_among(1)], [Some(true), None]);
-        send(1);
-        assert_eq!(take_among(3), Some(true), "what was taken still counts as waiting");
-        send(3);
-        assert_eq!(deliveries.arrived(), 6);
-        assert_eq!([take_among(5), take_among(5), take_among(6)], [Some(false), None, Some(true)]);
+    fn what_waits_counts_in_the_pool_and_an_overflow_counts_as_all_that_it_drops() {
+        let pool = Pool::new(1 << 20);
+        let (deliveries, third) = (Deliveries::new(&pool), pool.charge_bytes_max(Purpose::Unread) / 3);
+        let send = |count, bytes| {
+            let message = Message { is_sharded: false, channel: Blob::default(), payload: vec![0; bytes].into() };
+            (0..count).for_each(|_| deliveries.send(Delivery::Publication(Publication::Message(message.clone()))));
+        };
+        let take = || deliveries.take().map(|(number, next)| (number, next.is_some()));
+        send(2, third);
+        assert!(pool.used_bytes() > 2 * third && deliveries.is_half_full());
+        assert_eq!(take(), Some((1, true)));
+        send(1, third);
+        assert_eq!(take(), Some((2, true)), "what was taken still counts as waiting");
+        send(3, third);
+        assert_eq!([take(), take(), take()], [Some((5, false)), Some((6, true)), None]);
+        send(1, 4 * third);
+        assert_eq!((take(), pool.used_bytes()), (Some((7, true)), 0));
     }
 }

@@ -9,6 +9,7 @@
 
 mod answers;
 mod deliveries;
+mod long_answers;
 mod subscribers;
 
 use std::future::Future;
@@ -26,6 +27,8 @@ use jumpgate_types::api::{
 };
 use jumpgate_types::base::{Blob, FollowerMode, KeyHash, Level, NodeId, Slot};
 use jumpgate_types::redis::{TopicCount, TopicKind};
+pub use long_answers::LongAnswer;
+pub(crate) use long_answers::SHORT_BYTES_MAX;
 pub use subscribers::{FeedEnd, FeedItem, FeedSender, FeedSubscription};
 
 /// A boxed future that can be sent between threads.

@@ -9,10 +9,15 @@ use arc_swap::ArcSwapOption;
 use jumpgate_types::api::FeedEvent;
 use tokio::sync::broadcast;
 
+use crate::pool::{Charge, Pool, Purpose};
+use crate::shared::unread::{force_answer, has_room_to_spare};
+
 /// Changes that may wait for the slowest client before it is disconnected.
 const WAITING_MAX: usize = 1 << 14;
 /// The limit for their bytes. It is reached earlier with large values.
 const WAITING_BYTES_MAX: usize = 32 << 20;
+/// This part of the pool may wait even if others have filled it. Otherwise every burst would disconnect all clients.
+const ASSURED_PART: usize = 32;
 /// The approximate overhead of a change.
 const OVERHEAD_BYTES: usize = 256;
 const POISONED: &str = "a thread panicked while it counted what waits for viewers";
@@ -33,14 +38,15 @@ impl FeedItem {
     }
 }
 
-/// A waiting change; empty once its memory was needed.
-type Waiting = ArcSwapOption<FeedItem>;
+/// A waiting change with its charge; empty once its memory was needed.
+type Waiting = ArcSwapOption<(Arc<FeedItem>, Charge)>;
 
 /// The core's end of the feed.
 pub struct FeedSender {
     /// A change; `None` if the core has missed changes.
     channel: broadcast::Sender<Option<Arc<Waiting>>>,
     backlog: Mutex<Backlog>,
+    pool: Arc<Pool>,
 }
 
 /// Changes that some client hasn't taken, the oldest first. Clients take changes in order, so those that all have
@@ -62,7 +68,13 @@ impl FeedSender {
     /// be 0.
     #[must_use]
     pub fn new(waiting_max: usize) -> Self {
-        Self { channel: broadcast::channel(waiting_max).0, backlog: Mutex::default() }
+        Self { channel: broadcast::channel(waiting_max).0, backlog: Mutex::default(), pool: Pool::new(usize::MAX) }
+    }
+
+    /// Charges the waiting changes to `pool`. They take at most a fifth of it, or one change.
+    #[must_use]
+    pub fn within(self, pool: Arc<Pool>) -> Self {
+        Self { pool, ..self }
     }
 
     /// Sends a change to all clients. If memory is short, the oldest waiting changes are dropped.
@@ -71,9 +83,9 @@ impl FeedSender {
     /// If an earlier call did.
     pub fn send(&self, item: FeedItem) {
         let bytes = item.bytes();
-        let waiting = Arc::new(Waiting::from_pointee(item));
         let mut backlog = self.backlog.lock().expect(POISONED);
-        backlog.make_room_for(bytes);
+        backlog.make_room_for(bytes, &self.pool);
+        let waiting = Arc::new(Waiting::from_pointee((Arc::new(item), force_answer(&self.pool, bytes))));
         backlog.waiting.push_back((Arc::downgrade(&waiting), bytes));
         backlog.bytes += bytes;
         // It is fine if there is no client.
@@ -93,10 +105,13 @@ impl FeedSender {
 }
 
 impl Backlog {
-    fn make_room_for(&mut self, bytes: usize) {
+    fn make_room_for(&mut self, bytes: usize, pool: &Pool) {
+        let bytes_max = WAITING_BYTES_MAX.min(pool.charge_bytes_max(Purpose::Unread) / 2);
         while let Some((oldest, its_bytes)) = self.waiting.front() {
             let oldest = oldest.upgrade();
-            if oldest.is_some() && self.bytes + bytes <= WAITING_BYTES_MAX {
+            let total = self.bytes + bytes;
+            let fits = || total <= pool.bytes_max() / ASSURED_PART || has_room_to_spare(pool, Purpose::Unread, bytes);
+            if oldest.is_some() && total <= bytes_max && fits() {
                 break;
             }
             if let Some(oldest) = oldest {
@@ -153,7 +168,8 @@ impl FeedSubscription {
     pub async fn next(&mut self) -> Result<Arc<FeedItem>, FeedEnd> {
         match self.channel.recv().await {
             Ok(Some(waiting)) => {
-                waiting.load_full().ok_or_else(|| FeedEnd::TooSlow { missed: self.channel.len() as u64 + 1 })
+                let item = waiting.load().as_ref().map(|waiting| Arc::clone(&waiting.0));
+                item.ok_or_else(|| FeedEnd::TooSlow { missed: self.channel.len() as u64 + 1 })
             }
             Ok(None) => Err(FeedEnd::Interrupted),
             Err(broadcast::error::RecvError::Lagged(missed)) => Err(FeedEnd::TooSlow { missed }),
@@ -186,7 +202,7 @@ mod tests {
     fn waiting_bytes(sender: &FeedSender) -> usize {
         let backlog = sender.backlog.lock().expect(POISONED);
         let items = backlog.waiting.iter().filter_map(|(waiting, _)| waiting.upgrade()?.load_full());
-        items.map(|item| item.bytes()).sum()
+        items.map(|item| item.0.bytes()).sum()
     }
 
     #[tokio::test]
@@ -202,6 +218,24 @@ mod tests {
         assert_eq!(slow.next().await, Err(FeedEnd::TooSlow { missed: 100 }));
         drop(slow);
         assert_eq!(waiting_bytes(&sender), 0, "changes that no client waits for are dropped");
+    }
+
+    #[tokio::test]
+    async fn waiting_changes_are_charged_and_give_way_in_a_full_pool() {
+        let pool = Pool::new(40 * VALUE_BYTES);
+        let sender = FeedSender::default().within(Arc::clone(&pool));
+        let (slow, mut fast) = (sender.subscribe("c".into(), ()), sender.subscribe("c".into(), ()));
+        let mut others = pool.charge(Purpose::Unread);
+        for (others_bytes, waiting) in [(0, 7), (20 * VALUE_BYTES, 1)] {
+            others.set(others_bytes);
+            for version in 1..=20 {
+                sender.send(change(version, VALUE_BYTES));
+                assert_eq!(fast.next().await.expect("a change").event.version, Version(version));
+            }
+            assert_eq!((pool.used_bytes() - others_bytes) / VALUE_BYTES, waiting);
+        }
+        drop((slow, others));
+        assert_eq!(pool.used_bytes(), 0);
     }
 
     #[tokio::test]

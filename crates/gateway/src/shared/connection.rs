@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::Shared;
+use crate::pool::{Charge, Pool, Purpose};
 
 /// How long a refused client may take to close.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -21,12 +22,26 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct Connection {
     pub(crate) shared: Arc<Shared>,
     pub(crate) peer: IpAddr,
-    _permit: OwnedSemaphorePermit,
+    _permit: Permit,
     _token: TaskTrackerToken,
 }
 
+/// A place within a limit of connections, and their memory.
+pub(crate) struct Permit {
+    _place: OwnedSemaphorePermit,
+    _memory: Charge,
+}
+
+impl Permit {
+    /// `None` if no place is free, or the pool has no `bytes` for connections.
+    pub(crate) fn take(places: &Arc<Semaphore>, pool: &Arc<Pool>, bytes: usize) -> Option<Self> {
+        let place = Arc::clone(places).try_acquire_owned().ok()?;
+        Some(Self { _place: place, _memory: pool.reserve(Purpose::Connection, bytes).ok()? })
+    }
+}
+
 impl Connection {
-    pub(crate) fn new(shared: Arc<Shared>, peer: IpAddr, permit: OwnedSemaphorePermit, tracker: &TaskTracker) -> Self {
+    pub(crate) fn new(shared: Arc<Shared>, peer: IpAddr, permit: Permit, tracker: &TaskTracker) -> Self {
         shared.options.traffic.connections.add();
         shared.options.traffic.connections_accepted.add();
         Self { shared, peer, _permit: permit, _token: tracker.token() }

@@ -1,6 +1,7 @@
 //! The core as a [`Store`] for the files of HTTP and FTP, and uploads that clean up after themselves.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -10,15 +11,24 @@ use tokio::time::Instant;
 
 use super::clock::{millis_now, now};
 use super::submit::{Arrival, SentWrite, attempt};
+use super::unread::reserve_answer;
 use crate::GatewayOptions;
 use crate::files::{
-    CHUNK_BYTES, Conditions, FileError, FilePath, Placement, Store, StoreClient, Upload, UploadId, Written,
+    CHUNK_BYTES, Conditions, FileError, FilePath, IN_FLIGHT_MAX, Placement, Store, StoreClient, Upload, UploadId,
+    Written,
 };
+use crate::pool::{Charge, Pool, Purpose};
 use crate::service::Core;
 
 /// How many chunks may wait in the buffers between a client and a paused node: 32 MiB. A client that sends more after the
 /// pause hasn't given up.
 const CHUNKS_BUFFERED_MAX: usize = (32 << 20) / CHUNK_BYTES;
+
+/// The chunks of one transfer: those on their way to or from the store, and the one that the client sends or gets.
+const TRANSFER_BYTES_MAX: usize = (IN_FLIGHT_MAX + 1) * CHUNK_BYTES;
+
+/// The memory for an entry of a folder while it is listed: as it is stored, parsed, and as text.
+pub(crate) const LISTED_ENTRY_BYTES: usize = 1 << 10;
 
 /// Submits requests to the core, and repeats them until the time-out as [`Policy::FILES`] says. Each of them may be
 /// repeated: see [`Store::ask`].
@@ -66,8 +76,21 @@ impl Store for CoreStore {
     }
 }
 
-/// An upload. Its chunks are deleted on drop, unless it was finished.
-pub(crate) struct Uploading(Option<Upload<CoreStore>>);
+/// The memory for an upload of `size` bytes, if that is known. Each chunk is also in a frame to another node.
+pub(crate) fn reserve_upload(pool: &Arc<Pool>, size: Option<u64>) -> Result<Charge, Error> {
+    let bytes = size.unwrap_or(u64::MAX).min(TRANSFER_BYTES_MAX as u64) as usize;
+    Ok(pool.reserve(Purpose::Request, 2 * bytes)?)
+}
+
+/// The memory for a download of `range` from a file of `size` bytes. Chunks are fetched whole.
+pub(crate) fn reserve_download(pool: &Arc<Pool>, range: &Range<u64>, size: u64) -> Result<Charge, Error> {
+    let chunk = CHUNK_BYTES as u64;
+    let bytes = range.end.next_multiple_of(chunk).min(size).saturating_sub(range.start / chunk * chunk);
+    Ok(reserve_answer(pool, bytes.min(TRANSFER_BYTES_MAX as u64) as usize)?)
+}
+
+/// An upload, and its memory. Its chunks are deleted on drop, unless it was finished.
+pub(crate) struct Uploading(Option<(Upload<CoreStore>, Charge)>);
 
 impl Uploading {
     pub(crate) async fn begin(
@@ -76,14 +99,15 @@ impl Uploading {
         placement: Placement,
         conditions: Conditions,
         value_bytes_max: usize,
+        charge: Charge,
     ) -> Result<Self, FileError> {
         let id = UploadId(rand::random());
         let upload = Upload::begin(store_client, id, path, placement, conditions, value_bytes_max, now()).await?;
-        Ok(Self(Some(upload)))
+        Ok(Self(Some((upload, charge))))
     }
 
     pub(crate) fn upload(&mut self) -> &mut Upload<CoreStore> {
-        self.0.as_mut().expect("it is taken only when it is done")
+        &mut self.0.as_mut().expect("it is taken only when it is done").0
     }
 
     /// Writes the manifest. After that the chunks stay.
@@ -96,8 +120,12 @@ impl Uploading {
 
 impl Drop for Uploading {
     fn drop(&mut self) {
-        if let Some(upload) = self.0.take() {
-            tokio::spawn(upload.abandon());
+        if let Some((upload, charge)) = self.0.take() {
+            // Chunks may still be on their way.
+            tokio::spawn(async move {
+                upload.abandon().await;
+                drop(charge);
+            });
         }
     }
 }

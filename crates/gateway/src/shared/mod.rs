@@ -11,7 +11,7 @@
 //! | `tls_handshake` | makes the signatures of handshakes on other threads |
 //! | `guard` | the valid tokens, and the rate limit for unknown ones |
 //! | `password_checks` | passwords that wait for their slow hash, and the results |
-//! | `memory`, `pages` | memory limits: for bytes in transit, and for pages of listings |
+//! | `unread`, `pages` | charges to the pool: for answers that wait for their clients, and for pages of listings |
 //! | `file_store`, `collector` | run [`crate::files`] on the core; delete chunks that no file uses |
 //! | `waiting_clients` | the numbers of blocked and subscribed clients in each key space |
 //! | `clock` | the gateway's clocks |
@@ -22,7 +22,6 @@ pub(crate) mod collector;
 pub(crate) mod connection;
 pub(crate) mod file_store;
 pub(crate) mod guard;
-pub(crate) mod memory;
 pub(crate) mod options;
 pub(crate) mod pages;
 mod password_checks;
@@ -30,6 +29,7 @@ mod submit;
 pub(crate) mod subnets;
 pub(crate) mod tls;
 pub(crate) mod tls_handshake;
+pub(crate) mod unread;
 pub(crate) mod waiting_clients;
 
 use std::sync::{Arc, Mutex};
@@ -37,13 +37,15 @@ use std::time::Duration;
 
 use jumpgate_commands::lane::OpenRuns;
 use jumpgate_types::api::{CensusScope, ClusterCensus};
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use self::memory::BytesInUse;
 use self::options::GatewayOptions;
 use self::pages::Pages;
 pub(crate) use self::submit::{Arrival, GRACE, SentWrite, is_degraded, no_quorum, wait};
+use self::unread::SentValues;
 use self::waiting_clients::ClientCounts;
+use crate::pool::Pool;
 use crate::service::Core;
 use crate::telemetry::traffic::LogBudget;
 
@@ -53,18 +55,18 @@ pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a census waits for other nodes. Libraries send `INFO` when they connect, also during a failover.
 const CENSUS_WAIT: Duration = Duration::from_millis(250);
 
+/// Searches whose keys are compared at once. Each takes a thread.
+const SEARCHES_MAX: usize = 8;
+
 /// Shared by all connections of a gateway.
 pub(crate) struct Shared {
     pub(crate) core: Arc<dyn Core>,
     pub(crate) options: GatewayOptions,
+    pub(crate) pool: Arc<Pool>,
     pub(crate) log_budget: LogBudget,
-    pub(crate) body_bytes: Arc<BytesInUse>,
-    /// Memory of files and large values that are being sent. It has its own limit, so that slow readers can't block
-    /// writes.
-    pub(crate) download_bytes: Arc<BytesInUse>,
     pub(crate) pages: Pages,
-    /// Memory of snapshots for clients of the feed that missed changes.
-    pub(crate) snapshots: Pages,
+    pub(crate) sent_values: SentValues,
+    pub(crate) searches: Arc<Semaphore>,
     /// Redis clients that wait in a blocking command.
     pub(crate) blocked: ClientCounts,
     /// Redis clients that subscribe, by the key space in which they began to.
@@ -79,14 +81,15 @@ pub(crate) struct Shared {
 
 impl Shared {
     pub(crate) fn new(core: Arc<dyn Core>, options: GatewayOptions) -> Self {
+        let pool = options.pool_or_new();
         Self {
             core,
             options,
             log_budget: LogBudget::default(),
-            body_bytes: Arc::default(),
-            download_bytes: Arc::default(),
-            pages: Pages::default(),
-            snapshots: Pages::default(),
+            pages: Pages::new(&pool),
+            sent_values: SentValues::new(&pool),
+            searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
+            pool,
             blocked: ClientCounts::default(),
             subscribers: ClientCounts::default(),
             restores: Mutex::new(OpenRuns::new(rand::random())),

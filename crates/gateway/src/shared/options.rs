@@ -5,12 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use jumpgate_types::api::MemoryLimits;
 use jumpgate_types::base::{EvictInDatabases, WhenFull, limits};
 
 use super::guard::Guard;
 use super::subnets::Subnets;
 use super::tls::Tls;
 use crate::access::Access;
+use crate::pool::Pool;
 use crate::telemetry::metrics::MetricsSource;
 use crate::telemetry::traffic::Traffic;
 
@@ -21,8 +23,11 @@ pub struct GatewayOptions {
     pub value_bytes_max: usize,
     /// The largest key; at most [`limits::KEY_BYTES_MAX`].
     pub key_bytes_max: usize,
-    /// Memory for the request bodies of all connections; beyond it a body is refused with 429. Downloads of files
-    /// have a second limit of the same size, and what commands of Redis clients build has a third.
+    /// What `/v1/limits` tells of the node's memory.
+    pub memory: Option<MemoryLimits>,
+    /// The node's memory for what clients cause.
+    pub pool: Option<Arc<Pool>>,
+    /// Without a [`pool`](Self::pool), the gateway has one of its own, in which this much may be taken for large requests.
     pub bodies_bytes_max: usize,
     /// The largest request line and headers together; at least 8 KiB, which the parser requires.
     pub head_bytes_max: usize,
@@ -128,6 +133,11 @@ pub(crate) struct GivenAddresses<'a> {
 }
 
 impl GatewayOptions {
+    /// The node's pool, or else a new one.
+    pub(crate) fn pool_or_new(&self) -> Arc<Pool> {
+        self.pool.clone().unwrap_or_else(|| Pool::new((self.bodies_bytes_max / 4).saturating_mul(5)))
+    }
+
     /// The addresses that a Redis client at `client` is given.
     pub(crate) fn addresses_for(&self, client: IpAddr) -> GivenAddresses<'_> {
         match self.neighbours.as_ref().filter(|neighbours| neighbours.subnets.has_neighbour(client)) {
@@ -155,6 +165,8 @@ impl Default for GatewayOptions {
         Self {
             value_bytes_max: 8 << 20,
             key_bytes_max: limits::KEY_BYTES_MAX,
+            memory: None,
+            pool: None,
             bodies_bytes_max: 256 << 20,
             head_bytes_max: 64 << 10,
             connections_max: 10_000,

@@ -1,6 +1,10 @@
 //! Scripts that would run for ever, take all memory, or overflow a stack. Without its limit, such a test doesn't end.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use super::*;
+use crate::MemorySource;
 
 /// Ways to catch the error of `f`, and to go on for ever.
 const CATCHERS: [&str; 6] = [
@@ -118,6 +122,36 @@ fn neither_garbage_nor_other_scripts_count_against_a_run() {
         "local kept = ('a'):rep(6e5) for i = 1, 2e4 do local garbage = {i, i, i, i, i, i, i, i} end return #kept";
     for _ in 0..3 {
         assert_eq!(runner.answer(text), ":600000");
+    }
+}
+
+/// Grants up to 8 MiB, and notes the most that it has granted.
+#[derive(Debug, Default)]
+struct EightMib(AtomicUsize);
+
+impl MemorySource for EightMib {
+    fn grant(&self, bytes: usize) -> Option<usize> {
+        (bytes <= 8 * MIB).then(|| self.0.fetch_max(bytes, Ordering::Relaxed)).map(|_| bytes)
+    }
+}
+
+#[test]
+fn a_run_asks_its_source_for_values_buffers_and_results_but_keeps_little_garbage() {
+    let (mut runner, source) = (Runner::new(true), Arc::new(EightMib::default()));
+    runner.lua = runner.lua.drawing_from(Arc::<EightMib>::clone(&source));
+    runner.memory_bytes_max = 64 * MIB;
+    for (text, expected_mib) in [
+        ("return 1", 0..1),
+        ("return #('a'):rep(3 * 2^20)", 6..7),
+        ("local a = ('a'):rep(2^20) return {a, a, a, a, a}", 6..7),
+        ("for i = 1, 200 do local garbage = ('a'):rep(3e5 + i) end", 0..4),
+    ] {
+        assert!(runner.run(text).is_ok(), "{text}");
+        let mib = source.0.swap(0, Ordering::Relaxed) / MIB;
+        assert!(expected_mib.contains(&mib), "{text}: {mib} MiB");
+    }
+    for text in ["pcall(string.rep, 'a', 9 * 2^20)", "local all = {} for i = 1, 2e5 do all[i] = {i} end"] {
+        assert_eq!(runner.run(text), Err(ScriptError::OutOfMemory), "{text}");
     }
 }
 

@@ -100,9 +100,9 @@ pub(crate) struct Vm {
 unsafe impl Send for Vm {}
 
 impl Vm {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(meter: Meter) -> Self {
         let shared = NonNull::from(Box::leak(Box::new(Shared {
-            meter: Meter::new(),
+            meter,
             run: RefCell::default(),
             is_in_lua: Cell::new(false),
             thread: Cell::new(ptr::null_mut()),

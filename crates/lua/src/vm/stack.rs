@@ -286,6 +286,7 @@ impl<'a> Stack<'a> {
                 return Err(meter.stop(Stop::OutOfMemory).into());
             }
         }
+        meter.claim(bytes.len())?;
         self.with_slot(|state| unsafe { ffi::lua_pushlstring_(state, bytes.as_ptr().cast(), bytes.len()) })
     }
 

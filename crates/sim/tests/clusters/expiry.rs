@@ -87,6 +87,7 @@ fn options() -> Options {
         value_bytes_max: 1 << 20,
         key_bytes_max: 1024,
         memory_bytes_max: 1 << 30,
+        earlier_memory_bytes_max: None,
         when_full: WhenFull::Refuse,
         evict_in_databases: EvictInDatabases::Expiring,
         filling_bytes_max: 1 << 20,

@@ -3,12 +3,16 @@
 
 use std::time::Duration;
 
+use jumpgate_core::node::Submitted;
 use jumpgate_core::replica::Replica;
 use jumpgate_sim::{Cut, World, WorldOptions, is_whole};
 use jumpgate_types::api::{
-    Error, Fingerprint, Idempotency, IdempotencyKey, Key, Operation, Precondition, PutMode, Request, Response,
+    Consistency, Error, Fingerprint, Idempotency, IdempotencyKey, Key, Operation, Precondition, PutMode, Request,
+    Response,
 };
+use jumpgate_types::base::rule::{Rule, with_broken};
 use jumpgate_types::base::{Blob, PartitionId, PartitionRecord, Slot};
+use jumpgate_types::redis::Reply;
 
 /// The virtual time within which everything must happen.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -220,4 +224,144 @@ fn the_copies_of_dead_nodes_do_not_fill_the_survivors_beyond_their_reserve() {
     };
     assert!(world.run_until(PATIENCE, has_all));
     assert!(is_done(&mut world, put(0, RECORD_BYTES)));
+}
+
+// ---- real limits ----------------------------------------------------------------------------------------------------
+
+/// A cluster whose processes are killed at these sizes in MiB, long before their `memory` is used up.
+fn in_containers(mebibytes: &[u64], options: WorldOptions) -> World {
+    let process_bytes = mebibytes.iter().map(|size| size << 20).collect();
+    formed(WorldOptions { process_bytes, memory_bytes: Some(1 << 30), nodes: mebibytes.len(), ..options })
+}
+
+/// What happened while clients wrote at full speed.
+#[derive(Debug, Default)]
+struct Flood {
+    acknowledged: Vec<usize>,
+    refused: usize,
+    /// The most that a process took of its limit.
+    peak_percent: u64,
+}
+
+impl Flood {
+    /// Writes `count` new values through n1, 16 at a time.
+    fn write(&mut self, world: &mut World, first: usize, count: usize) {
+        for round in (first..first + count).step_by(16) {
+            let submit = |nth| (nth, world.submit(N1, put(nth, RECORD_BYTES)).expect("it runs"));
+            let writes: Vec<_> = (round..round + 16).map(submit).collect();
+            for (nth, (shard, submitted)) in writes {
+                let answer = match submitted {
+                    Submitted::Now(answer) => Some(answer),
+                    Submitted::Later(id) => {
+                        self.watch(world, Duration::from_secs(2), |world| world.has_answer(N1, shard, id));
+                        world.take_answer(N1, shard, id)
+                    }
+                };
+                self.acknowledged.extend(matches!(answer, Some(Ok(Response::Written { .. }))).then_some(nth));
+                self.refused += usize::from(matches!(answer, Some(Err(Error::MemoryFull { .. }))));
+            }
+        }
+    }
+
+    fn watch(&mut self, world: &mut World, time: Duration, is_done: impl Fn(&World) -> bool) {
+        let peak = std::cell::Cell::new(self.peak_percent);
+        world.run_until(time, |world| {
+            peak.set(world.running().into_iter().map(|slot| world.resident_percent(slot)).fold(peak.get(), u64::max));
+            is_done(world)
+        });
+        self.peak_percent = peak.get();
+    }
+
+    fn missing(&self, world: &mut World) -> usize {
+        let get = |nth| Request::new(Operation::Get { key: key(nth), consistency: Consistency::Linearizable }, 1500);
+        let is_there = |answer| matches!(answer, Some(Ok(Response::Value(_))));
+        self.acknowledged.iter().filter(|nth| !is_there(world.ask(N1, get(**nth)))).count()
+    }
+}
+
+/// Floods a cluster in which n2 has by far the smallest container.
+fn flooded(evicts: bool) -> (World, Flood) {
+    let mut world = in_containers(&[16, 4, 12], WorldOptions { evicts, partitions: 64, ..WorldOptions::default() });
+    let mut flood = Flood::default();
+    flood.write(&mut world, 0, 480);
+    (world, flood)
+}
+
+fn reply(world: &mut World, line: &str) -> Reply {
+    let request = world.run_of(&"{jobs}".parse().expect("a key"), line);
+    match world.ask(N1, request) {
+        Some(Ok(Response::Run(answer))) => answer.replies[0].clone(),
+        other => panic!("{line}: {other:?}"),
+    }
+}
+
+#[test]
+fn a_backup_near_its_real_limit_has_writes_refused_and_takes_them_again_after_deletes() {
+    for evicts in [false, true] {
+        let (mut world, flood) = flooded(evicts);
+        assert!(flood.refused > 0 && (85..100).contains(&flood.peak_percent), "{flood:?}");
+        assert_eq!(flood.missing(&mut world), 0);
+        let nth = (1000..).find(|nth| record(&world, *nth).in_sync.contains(N2)).expect("it has copies");
+        assert!(!is_done(&mut world, put(nth, 100)));
+        flood.acknowledged.iter().for_each(|nth| assert!(is_done(&mut world, delete(*nth))));
+        world.run(Duration::from_secs(2));
+        assert!(is_done(&mut world, put(nth, 100)), "{} % are taken", world.resident_percent(N2));
+        assert!(!world.is_broken(), "{:?}", world.complaints());
+    }
+}
+
+#[test]
+fn survivors_in_unequal_containers_stay_within_them_and_their_queues_drain() {
+    for sizes in [&[6, 4, 8][..], &[5, 4, 6, 8, 8]] {
+        let mut world = in_containers(sizes, WorldOptions { partitions: 64, ..WorldOptions::default() });
+        assert_eq!(reply(&mut world, "RPUSH {jobs} a b c"), Reply::number(3));
+        let mut flood = Flood::default();
+        flood.write(&mut world, 0, 160);
+        world.kill(Slot(2));
+        flood.write(&mut world, 160, 320);
+        flood.watch(&mut world, Duration::from_secs(5), |_| false);
+        assert!(flood.refused > 0 && (85..100).contains(&flood.peak_percent), "{sizes:?}: {flood:?}");
+        assert_eq!(flood.missing(&mut world), 0);
+        (0..3).for_each(|_| drop(reply(&mut world, "LPOP {jobs}")));
+        assert_eq!(reply(&mut world, "LLEN {jobs}"), Reply::number(0));
+        assert!(!world.is_broken(), "{:?}", world.complaints());
+    }
+}
+
+/// Kills a node with a partition of 4 MiB, which only the small n1 can replace. Returns the keys, too.
+fn without_room_for_a_copy() -> (World, Vec<usize>) {
+    let mut world = in_containers(&[4, 32, 32], WorldOptions::default());
+    let first = (0..).find(|nth| !record(&world, *nth).in_sync.contains(N1)).expect("some have no copy there");
+    let is_beside = |nth: &usize| world.partition_of(&key(*nth)) == world.partition_of(&key(first));
+    let keys: Vec<usize> = (0..).filter(is_beside).take(128).collect();
+    keys.iter().for_each(|nth| assert!(is_done(&mut world, put(*nth, RECORD_BYTES))));
+    world.kill(Slot(2));
+    world.run(Duration::from_secs(5));
+    (world, keys)
+}
+
+#[test]
+fn a_copy_that_does_not_fit_is_not_begun_until_it_does() {
+    let (mut world, keys) = without_room_for_a_copy();
+    assert!(world.resident_percent(N1) < 5, "{} % are taken", world.resident_percent(N1));
+    let status = world.node(N1).expect("it runs").control().status(world.now);
+    assert_eq!((status.partitions.reduced, status.nodes[0].short_of_memory), (1, true));
+    keys[..96].iter().for_each(|nth| assert!(is_done(&mut world, delete(*nth))));
+    assert!(world.run_until(PATIENCE, |world| record(world, keys[0]).in_sync.contains(N1)));
+}
+
+#[test]
+fn each_broken_rule_of_real_limits_does_harm() {
+    for rule in Rule::OF_REAL_LIMITS {
+        let is_harmful = with_broken(rule, || match rule {
+            Rule::ResidentSizeCounts | Rule::PrimariesKeepPace => flooded(false).1.peak_percent >= 100,
+            Rule::ResidentSizeEvictsNothing => {
+                let (mut world, flood) = flooded(true);
+                flood.missing(&mut world) > 0
+            }
+            Rule::CopiesMustFit => without_room_for_a_copy().0.resident_percent(N1) >= 85,
+            other => unreachable!("{other:?} has no test"),
+        });
+        assert!(is_harmful, "nothing went wrong without {rule:?}");
+    }
 }

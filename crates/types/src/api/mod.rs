@@ -20,6 +20,7 @@
 //! | `error` | [`Error`], with its [`Outcome`] and [`Retry`] class |
 //! | `feed`, `cursor` | [`FeedEvent`], [`FeedCursor`] |
 //! | `status` | [`ClusterStatus`]: `/v1/cluster` and `jumpgate status` |
+//! | `memory_limits` | [`MemoryLimits`]: how much memory a node may use |
 //! | `census` | [`ClusterCensus`]: the numbers of keys, and [`DatabaseStatus`] |
 //! | `hash_slot_map` | [`HashSlotMap`]: the nodes that serve hash slots, for clients of Redis Cluster |
 //! | `admin` | [`AdminRequest`], [`AdminReport`]: operations |
@@ -44,6 +45,7 @@ mod kept;
 mod key;
 mod key_space;
 pub mod members;
+mod memory_limits;
 pub mod redis;
 mod request;
 mod response;
@@ -65,6 +67,7 @@ pub use idempotency::{Done, Fingerprint, Idempotency, IdempotencyKey};
 pub use kept::{KeptStatus, SetAsideStatus};
 pub use key::{ContentType, FILES, Key, KeyError, RESERVED, UPLOADS};
 pub use key_space::{Database, KeySpace};
+pub use memory_limits::MemoryLimits;
 pub use request::{BatchPart, Change, Consistency, Match, Operation, Precondition, PutMode, Request, Returns};
 pub use response::{Item, Page, Response, Value};
 pub use scope::Scope;

@@ -43,7 +43,10 @@ impl Level {
                 "there are 16 databases, for the port `redis_standalone`, and keys may be any bytes",
                 "a full cache evicts the least recently used values, whichever node leads them",
             ],
-            Self::FOURTH => &["`import --merge` joins the collections of a backup with those that are present"],
+            Self::FOURTH => &[
+                "`import --merge` joins the collections of a backup with those that are present",
+                "where `[limits] memory` isn't set, it follows from the node's container or machine, up to 2 GiB",
+            ],
             _ => &[],
         }
     }

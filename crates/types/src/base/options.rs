@@ -118,8 +118,10 @@ pub struct Options {
     pub value_bytes_max: usize,
     /// The largest key that is accepted.
     pub key_bytes_max: usize,
-    /// The memory for keys, values and their overhead on this node.
+    /// The memory for keys, values and their overhead on this node. [`Self::memory_bytes_max_at`] is the limit in force.
     pub memory_bytes_max: u64,
+    /// What counts instead while the cluster is below [`Level::FOURTH`].
+    pub earlier_memory_bytes_max: Option<u64>,
     /// What this node's primaries do when memory runs short.
     pub when_full: WhenFull,
     /// Which keys of databases they may evict.
@@ -146,6 +148,12 @@ impl Options {
     #[must_use]
     pub fn name(&self, slot: Slot) -> &str {
         self.names.get(slot.index()).map_or("?", String::as_str)
+    }
+
+    /// The memory for keys, values and their overhead in a cluster of `level`.
+    #[must_use]
+    pub fn memory_bytes_max_at(&self, level: Level) -> u64 {
+        self.earlier_memory_bytes_max.filter(|_| level < Level::FOURTH).unwrap_or(self.memory_bytes_max)
     }
 
     /// The copies for `replicas = "auto"`: enough to survive the loss of half of the nodes, rounded down.

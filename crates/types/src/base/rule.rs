@@ -366,6 +366,14 @@ rules! {
     SamplesAreSpread,
     /// A write is refused although values can be evicted in a moment.
     WritesAwaitRoom,
+    /// A node accepts writes although its process is near its real limit.
+    ResidentSizeCounts,
+    /// A cache evicts because a process is near its real limit.
+    ResidentSizeEvictsNothing,
+    /// Primaries send a node more than it has room for before it can say that it is full.
+    PrimariesKeepPace,
+    /// A node is filled with a part of a copy that it has no room for.
+    CopiesMustFit,
     /// A digest still contains deleted records.
     DigestsDropDeleted,
     /// Copies are compared although they have applied different writes.
@@ -609,6 +617,10 @@ mod switch {
             Self::SamplesAreSpread,
             Self::WritesAwaitRoom,
         ];
+
+        /// `crates/sim/tests/clusters/memory.rs` notices these. They need processes that are near their real limits.
+        pub const OF_REAL_LIMITS: [Self; 4] =
+            [Self::ResidentSizeCounts, Self::ResidentSizeEvictsNothing, Self::PrimariesKeepPace, Self::CopiesMustFit];
 
         /// `crates/sim/tests/clusters/jobs.rs` notices these. They need a job queue.
         pub const OF_JOBS: [Self; 3] =

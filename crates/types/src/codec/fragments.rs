@@ -101,6 +101,12 @@ pub struct Reassembler {
 }
 
 impl Reassembler {
+    /// What has arrived of its incomplete messages.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.payloads.iter().map(Vec::len).sum()
+    }
+
     /// Takes a fragment. After the last one it returns a frame with the whole message, which may be longer than any on the wire.
     ///
     /// # Errors

@@ -51,9 +51,10 @@ use super::health::measurements::Measurements;
 use super::load::LoadWatch;
 use super::member::{ADMIN_REQUESTS_MAX, Member, PendingRequest, slot_of};
 use super::message::{ControlMessage, PulseMessage};
-use super::{ControlEvent, Load, Shortage, View};
+use super::room::RoomWatch;
+use super::{ControlEvent, Load, Resident, Shortage, View};
 use crate::control::{
-    Announcement, Bootstrap, BootstrapOutput, ControlState, FillingReport, GossipView, HeldBackReport,
+    Announcement, Bootstrap, BootstrapOutput, ControlState, FillingReport, Fullness, GossipView, HeldBackReport,
 };
 use crate::keep::KeptData;
 use crate::placement::KeyPlaces;
@@ -116,6 +117,7 @@ pub struct ControlCore {
     view: Arc<View>,
     lease_told: Instant,
     load: LoadWatch,
+    room: RoomWatch,
     /// Whether a node has reported its memory since the last view.
     has_news_of_memory: bool,
     rejected: BTreeMap<&'static str, u64>,
@@ -165,6 +167,7 @@ impl ControlCore {
             view,
             lease_told: Instant::ZERO,
             load: LoadWatch::default(),
+            room: RoomWatch::new(options.slots),
             has_news_of_memory: false,
             rejected: BTreeMap::new(),
             rejected_messages: BTreeMap::new(),
@@ -277,8 +280,23 @@ impl ControlCore {
     /// Notes the load of this node's tables, for the status of all nodes.
     pub fn handle_load(&mut self, now: Instant, load: Load) {
         self.has_news_of_memory = true;
-        let event = self.load.handle(now, load, self.options.memory_bytes_max, self.options.when_full);
+        let event =
+            self.load.handle(now, load, self.options.memory_bytes_max_at(self.view.level), self.options.when_full);
         self.outputs.extend(event.map(ControlOutput::Event));
+    }
+
+    /// Notes what this node's process really uses. Call it about every 50 ms, after [`Self::handle_load`].
+    pub fn handle_resident(&mut self, now: Instant, resident: Resident) {
+        self.has_news_of_memory = true;
+        self.outputs.extend(self.room.handle_resident(resident).map(ControlOutput::Event));
+        self.load.handle_process(self.room.fullness());
+        self.advance(now);
+    }
+
+    /// Whether this node is full by its resident size.
+    #[must_use]
+    pub fn is_near_real_limit(&self) -> bool {
+        self.room.fullness() >= Fullness::Full
     }
 
     /// Notes that the slowest worker of this node made progress at `at`. The pulse has its own thread, so it goes on
@@ -511,6 +529,11 @@ impl ControlCore {
                 member.handle_announcement(now, from, to_slot, announcement, &self.load, &mut self.pulses);
                 self.speak_to(ClusterId::NONE, from);
             }
+            (Phase::Member(_), PulseMessage::Room(report)) if !is_outside => {
+                if self.view.registered(from.slot) == Some(from) {
+                    self.room.handle_report(from, report);
+                }
+            }
             (Phase::Member(member), message) if !is_outside => {
                 self.has_news_of_memory |= matches!(message, PulseMessage::Gossip(_));
                 if member.is_from_non_member(from, &message) {
@@ -526,6 +549,7 @@ impl ControlCore {
 
     /// Carries out all effects of the last input.
     fn advance(&mut self, now: Instant) {
+        self.maybe_tell_room(now);
         self.advance_departure(now);
         self.advance_keeper(now);
         self.drain_bootstrap(now);
@@ -632,10 +656,24 @@ impl ControlCore {
         if is_new_phase || has_changed {
             let view = Arc::new(self.make_view(now));
             view.clocks.faults.note_view(now, &self.view, &view);
+            if view.up != self.view.up {
+                self.room.tell_again();
+            }
+            self.room.retain(|node| view.registered(node.slot) == Some(node));
             self.view = view;
             // Rename the files before anything that follows from this view is acknowledged.
             self.update_file_state();
             self.outputs.push_back(ControlOutput::View(Arc::clone(&self.view)));
+        }
+    }
+
+    /// Tells the shards and the other nodes how much room this one has, if that is due.
+    fn maybe_tell_room(&mut self, now: Instant) {
+        let (view, me) = (&self.view, self.me);
+        let report = self.room.update(now, me.slot, &self.load.load(), self.options.memory_bytes_max_at(view.level));
+        let Some(report) = report.filter(|_| view.level >= Level::FOURTH && view.me == me) else { return };
+        for to in view.up.without(me.slot).iter().filter_map(|slot| view.registered(slot)) {
+            self.pulses.push(view.cluster, to, PulseMessage::Room(report));
         }
     }
 
@@ -671,6 +709,7 @@ impl ControlCore {
             stopping: state.stopping(),
             let_go: state.let_go(),
             shortage: self.shortage(),
+            rooms: Arc::clone(self.room.rooms()),
             leader,
             degraded_from,
             term: member.raft().term(),

@@ -156,7 +156,7 @@ impl ControlCore {
         status.held_back = self.held_back(now, slot);
         let view = self.view();
         status.outside = view.settings.is_some() && !view.roster.slots.contains(slot);
-        status.short_of_memory = self.view().shortage.tight.contains(slot);
+        status.short_of_memory = self.view().shortage.tight.union(self.room.unfit(self.view().up)).contains(slot);
         if let Some(node) = self.node_in(slot) {
             status.incarnation = format!("{:032x}", node.incarnation.0);
             status.release = Some(self.levels_of(node).release.to_string());
@@ -230,7 +230,7 @@ impl ControlCore {
     fn describe_myself(&self, now: Instant, status: &mut NodeStatus) {
         status.keys = Some(self.load().keys);
         status.memory_bytes = Some(self.load().memory_bytes);
-        status.memory_limit_bytes = Some(self.options().memory_bytes_max);
+        status.memory_limit_bytes = Some(self.options().memory_bytes_max_at(self.view().level));
         status.evicted_keys = (self.options().when_full == WhenFull::Evict).then_some(self.load().evicted_keys);
         status.verification = Some(VerificationStatus {
             verified_ms: self.load().verified_at.map(|at| now.since(at).as_millis() as u64),

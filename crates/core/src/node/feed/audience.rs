@@ -3,17 +3,12 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use jumpgate_commands::source::Found;
 use jumpgate_commands::topics::Topics;
 use jumpgate_types::base::{Blob, Instant, NodeId};
 use jumpgate_types::redis::{TopicCount, TopicKind};
 
 use super::{TopicReport, WANTED_FOR};
-
-/// So many patterns are ruled out, or bytes compared, in the time of one search for a key.
-const PATTERNS_PER_WORK: usize = 32;
-const COMPARISONS_PER_WORK: usize = 512;
-/// The work for the patterns of one message: some milliseconds. Patterns that need more aren't counted.
-const WORK_MAX: usize = 4096;
 
 /// The last report of each node with subscribers.
 #[derive(Debug, Default)]
@@ -53,19 +48,24 @@ impl Audience {
         self.0.retain(|node, known| now < known.until && is_up(*node));
     }
 
-    /// How many subscriptions a message to `channel` is for, and the work of finding that out, in searches for a key.
-    pub(crate) fn receivers(&self, is_sharded: bool, channel: &Blob) -> (u64, usize) {
-        let (mut count, mut work) = (0, 0);
+    /// The subscriptions that a message to `channel` may be for, from the pattern after `after` on, and the work of finding
+    /// them, in searches for a key.
+    pub(crate) fn receivers(&self, is_sharded: bool, channel: &Blob, after: Option<&Blob>) -> (Found, usize) {
+        let kind = if is_sharded { TopicKind::ShardChannel } else { TopicKind::Channel };
+        let (mut count, mut patterns, mut reached, mut work) = (0, Vec::new(), None, self.0.len());
         for Reported { topics, .. } in self.0.values() {
-            let may_try = |comparisons: usize| {
-                let after = work + 1 + comparisons / COMPARISONS_PER_WORK;
-                work = if after <= WORK_MAX { after } else { work };
-                after <= WORK_MAX
-            };
-            count += topics.matching(is_sharded, channel, may_try).map(|(_, _, it)| u64::from(*it)).sum::<u64>();
-            work += 1 + topics[TopicKind::Pattern].len() / PATTERNS_PER_WORK;
+            if after.is_none() {
+                count += topics[kind].get(channel).map_or(0, |subscribers| u64::from(*subscribers));
+            }
+            if !is_sharded {
+                let page = topics.candidates(channel, after, |subscribers| *subscribers);
+                patterns.extend(page.patterns);
+                (reached, work) = (reached.into_iter().chain(page.reached).min(), work + page.work);
+            }
         }
-        (count, work)
+        // The next part begins where the first node's page has ended.
+        patterns.retain(|(pattern, _)| reached.as_ref().is_none_or(|reached| pattern <= reached));
+        (Found::Receivers { count, patterns, reached }, work)
     }
 
     /// Up to `count` names after `start`, with the numbers of their subscribers: those of all nodes, or `only` of one.

@@ -274,7 +274,9 @@ impl Member {
             PulseMessage::Gossip(entries) => self.gossip.handle_entries(now, self.me, &entries),
             // A leader counts this node as a member, so the message is outdated.
             PulseMessage::Removed => self.is_removed |= self.raft.leader().is_none(),
-            PulseMessage::Announce(_) | PulseMessage::Speaks(_) | PulseMessage::Folder(_) => return false,
+            PulseMessage::Announce(_) | PulseMessage::Speaks(_) | PulseMessage::Folder(_) | PulseMessage::Room(_) => {
+                return false;
+            }
         }
         true
     }

@@ -10,8 +10,11 @@ use jumpgate_types::base::Rng;
 
 /// The memory for cursors that no client has continued yet. No client says when it abandons a listing.
 const OPEN_BYTES_MAX: usize = 4 << 20;
-/// That for cursors that were continued. A client that has lost the answer sends such a one again.
-const USED_BYTES_MAX: usize = 1 << 20;
+/// In a small node they get this part of the shard's memory, but room for some of the longest keys.
+const MEMORY_PART: u64 = 32;
+const OPEN_BYTES_MIN: usize = 512 << 10;
+/// Cursors that were continued get this part of that again. A client that has lost the answer sends such a one again.
+const USED_PART: usize = 4;
 /// What a cursor takes besides its key.
 const CURSOR_BYTES: usize = 128;
 /// Some languages can't represent larger integers, and Lua prints only 14 digits.
@@ -25,6 +28,7 @@ pub(super) struct Cursors {
     /// By their serial numbers.
     open: BTreeMap<u64, u64>,
     open_bytes: usize,
+    open_bytes_max: usize,
     /// The oldest first.
     used: VecDeque<u64>,
     used_bytes: usize,
@@ -35,7 +39,22 @@ pub(super) struct Cursors {
 impl Cursors {
     pub(super) fn new(seed: u64) -> Self {
         let (known, open, used) = Default::default();
-        Self { known, open, open_bytes: 0, used, used_bytes: 0, serial: 0, random: Rng::new(seed) }
+        Self {
+            known,
+            open,
+            open_bytes: 0,
+            open_bytes_max: OPEN_BYTES_MAX,
+            used,
+            used_bytes: 0,
+            serial: 0,
+            random: Rng::new(seed),
+        }
+    }
+
+    /// The same for a shard with `memory_bytes` for data.
+    pub(super) fn within(self, memory_bytes: u64) -> Self {
+        let open_bytes_max = (memory_bytes / MEMORY_PART).clamp(OPEN_BYTES_MIN as u64, OPEN_BYTES_MAX as u64) as usize;
+        Self { open_bytes_max, ..self }
     }
 
     /// A new cursor that continues after `key`.
@@ -48,7 +67,7 @@ impl Cursors {
         self.open_bytes += bytes(&key);
         self.open.insert(self.serial, cursor);
         self.known.insert(cursor, (key, Some(self.serial)));
-        while self.open_bytes > OPEN_BYTES_MAX
+        while self.open_bytes > self.open_bytes_max
             && let Some((_, oldest)) = self.open.pop_first()
         {
             self.open_bytes -= self.known.remove(&oldest).map_or(0, |(key, _)| bytes(&key));
@@ -65,7 +84,7 @@ impl Cursors {
             self.used.push_back(cursor);
             (self.open_bytes, self.used_bytes) = (self.open_bytes - bytes(&key), self.used_bytes + bytes(&key));
         }
-        while self.used_bytes > USED_BYTES_MAX
+        while self.used_bytes > self.open_bytes_max / USED_PART
             && let Some(oldest) = self.used.pop_front()
         {
             self.used_bytes -= self.known.remove(&oldest).map_or(0, |(key, _)| bytes(&key));
@@ -93,6 +112,6 @@ mod tests {
         assert_eq!(cursors.find(slow), Some(key.clone()));
         let abandoned: Vec<u64> = (0..10_000).map(|_| cursors.open(key.clone())).collect();
         assert!(cursors.find(abandoned[0]).is_none() && cursors.find(abandoned[9000]).is_some());
-        assert!(cursors.known.len() * bytes(&key) <= OPEN_BYTES_MAX + USED_BYTES_MAX);
+        assert!(cursors.known.len() * bytes(&key) <= OPEN_BYTES_MAX + OPEN_BYTES_MAX / USED_PART);
     }
 }

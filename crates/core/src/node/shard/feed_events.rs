@@ -72,7 +72,7 @@ impl ShardCore {
         let effects_max = self.options.feed_effects_max;
         let cores = effects_max.div_ceil(limits::FEED_EFFECTS_MAX).max(1);
         let effects_max = if has_viewers { effects_max } else { effects_max.min(UNSEEN_EFFECTS_MAX) };
-        let memory = self.options.memory_bytes_max / u64::from(self.options.shards);
+        let memory = self.options.memory_bytes_max_at(self.view.level) / u64::from(self.options.shards);
         let bytes_max = ((cores * limits::FEED_BYTES_MAX) as u64).min(memory / MEMORY_PART);
         let is_busy = |ring: &Ring| {
             // A single large value is no reason to drop the newest effect before the oldest.

@@ -8,6 +8,7 @@
 
 use jumpgate_commands::source::MemoryQuota;
 use jumpgate_types::api::{Change, Consistency, Key, Operation, UPLOADS};
+use jumpgate_types::base::rule::{Rule, forbids};
 use jumpgate_types::base::{Blob, Instant, PartitionId, SlotSet, WhenFull};
 
 use super::eviction::{Progress, STEPS_BY_WRITE_MAX};
@@ -32,7 +33,7 @@ const AWAITED_PERCENT_MAX: u64 = 1;
 pub(super) enum Admission {
     /// It may begin.
     Now,
-    /// It has to wait for evictions.
+    /// It has to wait for evictions, or for the pace.
     Soon,
     /// It is refused.
     Never,
@@ -61,28 +62,58 @@ impl ShardCore {
             return Admission::Now;
         }
         let bytes = bytes as u64;
-        match self.options.when_full {
-            WhenFull::Refuse if self.too_full_for(index, bytes, 100).is_empty() => Admission::Now,
-            // A write that was done before needs no more memory.
-            _ if work.request.once.is_some_and(|once| self.replicas[index].remembers(&once)) => Admission::Now,
-            WhenFull::Refuse => Admission::Never,
-            WhenFull::Evict => self.evict_for(now, index, operation, bytes, false),
+        let (holders, evicts) = (self.replicas[index].holders(), self.options.when_full == WhenFull::Evict);
+        let fits = !self.is_strained(holders)
+            && bytes <= self.view.rooms.write_bytes_max(holders)
+            && (evicts || self.too_full_for(index, bytes, 100).is_empty());
+        // A write that was done before needs no more memory.
+        if (evicts || !fits) && work.request.once.is_some_and(|once| self.replicas[index].remembers(&once)) {
+            return Admission::Now;
         }
+        if !fits {
+            return Admission::Never;
+        }
+        self.at_pace(now, holders, bytes + RECORD_OVERHEAD_BYTES as u64, |shard| match evicts {
+            true => shard.evict_for(now, index, operation, bytes, false),
+            false => Admission::Now,
+        })
+    }
+
+    /// Lets a write that adds `bytes` on `holders` wait for the pace. Otherwise `decide` decides.
+    fn at_pace(
+        &mut self,
+        now: Instant,
+        holders: SlotSet,
+        bytes: u64,
+        decide: impl FnOnce(&mut Self) -> Admission,
+    ) -> Admission {
+        if self.is_ahead_of_pace(now, holders, bytes) {
+            return Admission::Soon;
+        }
+        let admission = decide(self);
+        if admission == Admission::Now {
+            holders.iter().for_each(|slot| self.spend_room(now, slot, bytes));
+        }
+        admission
+    }
+
+    /// Whether one of `holders` is full by its resident size. That falls late, so evicting for it would empty a cache.
+    fn is_strained(&self, holders: SlotSet) -> bool {
+        forbids(Rule::ResidentSizeEvictsNothing, self.view.rooms.is_any_strained(holders))
     }
 
     /// How much a run may add to the partition at `index`. If `is_full`, nothing can be evicted for it.
     pub(super) fn room(&self, index: usize, is_full: bool) -> MemoryQuota {
-        let (memory_bytes_max, evicts) = (self.options.memory_bytes_max, self.options.when_full == WhenFull::Evict);
-        if evicts && !is_full {
-            return MemoryQuota {
-                bytes: memory_bytes_max,
-                lent_bytes: 0,
-                overdraft_bytes: memory_bytes_max,
-                memory_bytes_max,
-            };
+        let (memory_bytes_max, evicts) =
+            (self.options.memory_bytes_max_at(self.view.level), self.options.when_full == WhenFull::Evict);
+        let holders = self.replicas[index].holders();
+        let (is_strained, write_bytes_max) = (self.is_strained(holders), self.view.rooms.write_bytes_max(holders));
+        if evicts && !is_full && !is_strained {
+            let bytes = memory_bytes_max.min(write_bytes_max);
+            return MemoryQuota { bytes, lent_bytes: 0, overdraft_bytes: bytes, memory_bytes_max };
         }
-        let free = |percent| self.memory_bytes_max(percent).saturating_sub(self.node_bytes());
-        let bytes = if self.too_full_for(index, 0, 100).is_empty() { free(100) } else { 0 };
+        let free = |percent| self.memory_bytes_max(percent).saturating_sub(self.node_bytes()).min(write_bytes_max);
+        let bytes = if !is_strained && self.too_full_for(index, 0, 100).is_empty() { free(100) } else { 0 };
         let overdraft_bytes = free(FITS_PERCENT);
         MemoryQuota {
             bytes,
@@ -105,15 +136,19 @@ impl ShardCore {
         if bytes == 0 {
             return Admission::Now;
         }
-        if is_full || self.options.when_full == WhenFull::Refuse {
+        let holders = self.replicas[index].holders();
+        if is_full || self.options.when_full == WhenFull::Refuse || self.is_strained(holders) {
             // Other partitions may have taken that room during its turn.
-            return if bytes <= self.room(index, true).overdraft_bytes { Admission::Now } else { Admission::Never };
+            let fits = bytes <= self.room(index, true).overdraft_bytes;
+            return if fits { self.at_pace(now, holders, bytes, |_| Admission::Now) } else { Admission::Never };
         }
-        let fits = self.too_full_for(index, bytes, FITS_PERCENT).is_empty();
-        self.replicas[index].pin(reads, fits);
-        let admission = self.evict_for(now, index, &work.request.operation, bytes, reads.has_seen_all);
-        self.replicas[index].unpin();
-        admission
+        self.at_pace(now, holders, bytes, |shard| {
+            let fits = shard.too_full_for(index, bytes, FITS_PERCENT).is_empty();
+            shard.replicas[index].pin(reads, fits);
+            let admission = shard.evict_for(now, index, &work.request.operation, bytes, reads.has_seen_all);
+            shard.replicas[index].unpin();
+            admission
+        })
     }
 
     /// A run that `has_listed` keys is executed again after an eviction, because its replies may name what is gone.
@@ -223,7 +258,7 @@ impl ShardCore {
 
     /// `percent` of the node's memory limit.
     fn memory_bytes_max(&self, percent: u64) -> u64 {
-        self.options.memory_bytes_max / 100 * percent
+        self.options.memory_bytes_max_at(self.view.level) / 100 * percent
     }
 
     /// The nodes on which `bytes` more don't fit into the partition at `index`: this one if it would use more than `percent`

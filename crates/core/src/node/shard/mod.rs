@@ -34,6 +34,7 @@
 //! | `feed_events` | this shard's part of the feed |
 //! | `publications` | its part of publish and subscribe |
 //! | `memory` | the memory limit, and the price of writes when memory is short |
+//! | `pace` | how fast writes and fills may take the room of a process |
 //! | `eviction` | which shard evicts for a write |
 //! | `candidates` | which value a shard evicts |
 //! | `scans` | how fast learners are filled |
@@ -51,6 +52,7 @@ mod listings;
 mod local_reads;
 mod long_runs;
 mod memory;
+mod pace;
 mod partitions;
 mod publications;
 mod requests;
@@ -204,6 +206,7 @@ pub struct ShardCore {
     /// The deletes of expired keys that its primaries have committed.
     expired_keys: u64,
     scans: Scans,
+    pace: pace::Pace,
     /// Its order is arbitrary: search it with [`ShardCore::in_flight_where`].
     in_flight: FxHashMap<RequestId, InFlight>,
     /// Waiting requests, with their partitions.
@@ -256,7 +259,8 @@ impl ShardCore {
             id,
             verifier: Verifier::new(seed),
             scans: Scans::new(options.filling_bytes_max, options.moving_bytes_per_second),
-            runs: Runs::new(seed ^ 0x5ca9, options.unix_micros_at_zero),
+            pace: pace::Pace::new(),
+            runs: Runs::new(seed ^ 0x5ca9, &options),
             view: Arc::new(View { me: options.me, ..View::default() }),
             options,
             lease_until: Instant::ZERO,
@@ -487,9 +491,11 @@ impl ShardCore {
 
     /// Handles the passing of time. It may be called at any time.
     pub fn handle_timeout(&mut self, now: Instant) {
-        // Deletes of expired records are the only timer work that can pile up.
-        let mut budget = EXPIRED_AT_ONCE;
-        while let Some(&(_, index)) = self.timers.first().filter(|(at, _)| *at <= now && budget > 0) {
+        // Deletes of expired records and slices of large commits are the only timer work that can pile up.
+        let (mut budget, work_max) = (EXPIRED_AT_ONCE, self.hold_work() + HOLD_WORK_MAX);
+        while let Some(&(_, index)) = self.timers.first().filter(|(at, _)| *at <= now && budget > 0)
+            && self.hold_work() < work_max
+        {
             self.timers.pop_first();
             let index = usize::from(index);
             self.armed[index] = Instant::FAR;
@@ -503,6 +509,7 @@ impl ShardCore {
         if now >= self.evictor.due_at() {
             self.catch_up_evicting(now);
         }
+        self.go_on_at_pace(now);
         if now >= self.tell_at {
             self.tell_more(now);
         }
@@ -548,7 +555,7 @@ impl ShardCore {
         let rounds = self.give_back_at.min(self.verifier.step_at).min(self.tell_at).min(self.evictor.due_at());
         let ask_at = self.follower.ask_at.min(self.listener.follower.ask_at);
         let blocking = self.waiters.due_at().min(self.holds.look_at);
-        timer.min(blocking).min(sweep_at).min(ask_at).min(rounds).min(self.scans.go_on_at())
+        timer.min(blocking).min(sweep_at).min(ask_at).min(rounds).min(self.scans.go_on_at()).min(self.pace.due_at())
     }
 
     /// The next output, until there is none. Handle a whole batch of inputs before, so that its messages to each copy are
@@ -585,7 +592,11 @@ impl ShardCore {
             super::FillingLoad { learners, done_bytes, left_bytes, ..sum }
         });
         let shut_out = self.with_learners.iter().map(|index| self.replicas[*index].shut_out() as u32).sum();
-        let filling = super::FillingLoad { shut_out, ..filling };
+        let unfit = self.with_learners.iter().flat_map(|index| self.unfit_learners(*index).iter()).collect();
+        let copies = self.with_learners.iter().map(|index| self.replicas[*index].status());
+        let own_learners = copies.filter(|status| status.role == replica::ReplicaRole::Learner);
+        let replaceable_bytes = own_learners.map(|status| status.bytes as u64).max().unwrap_or(0);
+        let filling = super::FillingLoad { shut_out, unfit, replaceable_bytes, ..filling };
         let (evicted_keys, evicted_bytes) = (self.evictor.keys, self.evictor.bytes);
         let load = Load { evicted_keys, evicted_bytes, expired_keys: self.expired_keys, ..self.verifier.load };
         Load { keys: self.table_keys, memory_bytes: self.memory_bytes(), filling, ..load }

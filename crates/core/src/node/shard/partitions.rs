@@ -54,8 +54,8 @@ impl ShardCore {
         let mut out = std::mem::take(&mut self.scratch);
         self.acts += 1;
         self.acted_on_at[index] = self.acts;
+        let shut_out = self.view.shut_out(partition).union(self.learners_without_room(now, index));
         let replica = &mut self.replicas[index];
-        let shut_out = self.view.shut_out(partition);
         replica.set_scan_permit(ScanPermit { shut_out, ..self.scans.permit(now, index, replica.scans_under_way()) });
         replica.set_level(self.view.level);
         replica.collect_garbage();
@@ -150,6 +150,7 @@ impl ShardCore {
                 let filling_bytes = message.filling_bytes();
                 self.filled_bytes += filling_bytes;
                 self.scans.charge(&message, filling_bytes);
+                self.spend_room(now, to.slot, filling_bytes);
                 if message.asks() {
                     self.unresponsive.asked(now, to.slot);
                 }

@@ -179,7 +179,7 @@ impl ShardCore {
             Admission::Now => {}
             Admission::Soon => return self.wait(work),
             Admission::Never => {
-                let bytes_max = self.options.memory_bytes_max;
+                let bytes_max = self.options.memory_bytes_max_at(self.view.level);
                 return self.reply(work.origin, Err(Error::MemoryFull { bytes_max }));
             }
         }

@@ -19,7 +19,7 @@ use jumpgate_commands::run::{self, Outcome};
 use jumpgate_commands::source::{Environment, Found, Halt, MemoryQuota, Query, Source};
 use jumpgate_types::api::{Error, Key, KeySpace, Operation, Response};
 use jumpgate_types::base::rule::{Rule, is_enforced, requires};
-use jumpgate_types::base::{Epoch, Instant, PartitionId, RequestId, limits};
+use jumpgate_types::base::{Epoch, Instant, Options, PartitionId, RequestId, limits};
 use jumpgate_types::redis::{Attempt, Failure, Run, RunReplies, Step};
 
 use super::cursors::Cursors;
@@ -123,8 +123,9 @@ struct Held {
 }
 
 impl Runs {
-    pub(super) fn new(seed: u64, unix_micros_at_zero: u64) -> Self {
-        let (turns, cursors) = (BTreeMap::new(), Cursors::new(seed));
+    pub(super) fn new(seed: u64, options: &Options) -> Self {
+        let cursors = Cursors::new(seed).within(options.memory_bytes_max / u64::from(options.shards));
+        let (turns, unix_micros_at_zero) = (BTreeMap::new(), options.unix_micros_at_zero);
         Self {
             turns,
             backlogs: VecDeque::new(),
@@ -555,10 +556,10 @@ fn answer(
     match query {
         Query::OpenCursor(key) => Ok(Found::Number(cursors.open(key))),
         Query::FindCursor(cursor) => Ok(Found::Cursor(cursors.find(cursor))),
-        Query::Receivers { is_sharded, channel } => {
-            let (count, work) = audience.receivers(is_sharded, &channel);
+        Query::Receivers { is_sharded, channel, after } => {
+            let (found, work) = audience.receivers(is_sharded, &channel, after.as_ref());
             reads.work += work;
-            Ok(Found::Number(count))
+            Ok(found)
         }
         query => replica.query(&query, reads).map_err(|_| refused(replica.partition(), "a record is damaged")),
     }

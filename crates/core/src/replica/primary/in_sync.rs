@@ -7,7 +7,7 @@ use jumpgate_types::base::rule::{Rule, forbids};
 use jumpgate_types::base::{InSyncChange, Instant, Level, PartitionRecord, Slot, SlotSet};
 
 use super::{Primary, PrimaryState};
-use crate::replica::peer_copies::{PeerCopy, ScanPermit, ScanWaits, StreamContext};
+use crate::replica::peer_copies::{Filling, PeerCopy, ScanPermit, ScanWaits, StreamContext};
 use crate::replica::{Output, Replica};
 
 impl Primary {
@@ -116,6 +116,13 @@ impl Replica {
         let members = self.primary.iter().flat_map(|primary| &primary.members).map(|(_, member)| member);
         let shut_out = self.scan_permit.shut_out;
         members.filter(|member| member.waits_to_scan() && shut_out.contains(member.node.slot)).count()
+    }
+
+    /// The learners that have got nothing of the table yet.
+    pub(crate) fn unscanned_learners(&self) -> SlotSet {
+        let members = self.primary.iter().flat_map(|primary| &primary.members);
+        let is_unscanned = |filling: &Filling| !filling.done && filling.window.acked_bytes() == 0;
+        members.filter(|(_, member)| member.filling.as_ref().is_some_and(is_unscanned)).map(|(slot, _)| *slot).collect()
     }
 
     /// The nodes that must store new writes: in-sync copies, and learners that get all new effects.

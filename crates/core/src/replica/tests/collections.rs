@@ -230,6 +230,47 @@ fn a_primary_serves_again_after_the_last_slice() {
 }
 
 #[test]
+fn a_slice_has_fewer_rows_if_they_cost_more() {
+    let first_slice = |command: &str, before_member: &str| {
+        let mut net = Net::with_lists(&[0, 1]);
+        net.set_options(|options| options.step_records = 12);
+        let before = net.replicas[0].table.row_count();
+        net.order(0, &(0..45).fold(command.to_owned(), |line, nth| format!("{line} {before_member}{nth}")));
+        net.deliver();
+        net.replicas[0].table.row_count() - before
+    };
+    let long = "x".repeat(2000);
+    assert_eq!([first_slice("RPUSH c", ""), first_slice("ZADD c", "1 "), first_slice("RPUSH c", &long)], [45, 12, 6]);
+}
+
+#[test]
+fn a_backup_applies_no_slices_for_messages_and_slices_the_writes_that_have_piled_up() {
+    let mut net = within_slices(&[0, 1]);
+    // Only the primary's timers run.
+    let pass = |net: &mut Net, duration| {
+        net.now = net.now + duration;
+        net.run(0, |replica, now, out| replica.handle_timeout(now, CLOCK, out));
+    };
+    (0..2).for_each(|_| pass(&mut net, SLICE_EVERY));
+    for nth in 0..20 {
+        net.order(0, &format!("MSET x {nth} y {nth}"));
+        net.deliver();
+    }
+    pass(&mut net, Duration::from_millis(5));
+    net.deliver();
+    assert_eq!(net.lists(1)[0], "a: torn");
+    while net.replicas[1].applied != net.replicas[0].applied {
+        let before = net.replicas[1].applied.seq;
+        net.pass(SLICE_EVERY);
+        let backup = &net.replicas[1];
+        assert!((1..=6).contains(&(backup.applied.seq.0 - before.0)), "from {before} to {}", backup.applied);
+        let [x, y] = ["0:x", "0:y"].map(|name| backup.table.read(&key(name)).map(|stored| stored.to_blob()));
+        assert_eq!(x, y, "a run is applied in part");
+    }
+    assert_eq!(net.lists(1), AFTER_LARGE_PUSH);
+}
+
+#[test]
 fn a_primary_that_is_replaced_between_two_slices_has_the_whole_run_when_it_is_called_back() {
     let run = || {
         let mut net = within_slices(&[LATE, SUCCESSOR]);

@@ -1,4 +1,4 @@
-//! Compresses long answers that the gateway generates: listings, cluster state, the partition map, metrics.
+//! Charges and compresses long answers that the gateway generates: listings, cluster state, the partition map, metrics.
 //!
 //! Stored content is sent as it was stored: it has an entity tag, and clients may request ranges of it.
 
@@ -8,20 +8,24 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use warp::http::HeaderMap;
 use warp::http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE, HeaderValue, VARY};
+use warp::http::{HeaderMap, Method};
 use warp::reply::Response;
 
-use crate::shared::pages::{PagePermit, with_permit};
+use super::HandlerResult;
+use crate::pool::{Charge, Pool, Purpose};
+use crate::shared::unread::{force_answer, reserve_answer, tie};
 
 /// Shorter answers fit into a few packets anyway.
 const COMPRESSED_FROM_BYTES: usize = 4 << 10;
 /// Longer answers are compressed on a separate thread, to keep this one free for other requests.
 const AT_ONCE_BYTES_MAX: usize = 64 << 10;
+/// The memory of an encoder.
+const ENCODER_BYTES: usize = 384 << 10;
 
-/// The uncompressed body, kept beside the answer, and the memory reservation of a listing.
+/// The uncompressed body, kept beside the answer, and its charge if it has one already.
 #[derive(Clone)]
-struct Plain(Bytes, Option<Arc<PagePermit>>);
+struct Plain(Bytes, Option<Arc<Charge>>);
 
 /// A generated answer with this content type.
 pub(crate) fn answer(content_type: &'static str, body: impl Into<Bytes>) -> Response {
@@ -29,13 +33,12 @@ pub(crate) fn answer(content_type: &'static str, body: impl Into<Bytes>) -> Resp
 }
 
 /// The same for a page of a listing, which keeps its reservation until it is sent.
-pub(crate) fn page(content_type: &'static str, body: Vec<u8>, permit: PagePermit) -> Response {
-    let permit = Arc::new(permit);
-    make(content_type, with_permit(body.into(), &permit), Some(permit))
+pub(crate) fn page(content_type: &'static str, body: impl Into<Bytes>, charge: Charge) -> Response {
+    make(content_type, body.into(), Some(Arc::new(charge)))
 }
 
-fn make(content_type: &'static str, body: Bytes, permit: Option<Arc<PagePermit>>) -> Response {
-    let plain = (body.len() >= COMPRESSED_FROM_BYTES).then(|| Plain(body.clone(), permit));
+fn make(content_type: &'static str, body: Bytes, charge: Option<Arc<Charge>>) -> Response {
+    let plain = (body.len() >= COMPRESSED_FROM_BYTES).then(|| Plain(body.clone(), charge));
     let mut response = Response::new(body.into());
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     if let Some(plain) = plain {
@@ -44,25 +47,39 @@ fn make(content_type: &'static str, body: Bytes, permit: Option<Arc<PagePermit>>
     response
 }
 
-/// Compresses the answer if it is generated, long enough, and the client accepts gzip.
-pub(crate) async fn for_client(headers: &HeaderMap, mut response: Response) -> Response {
-    let Some(Plain(plain, permit)) = response.extensions_mut().remove::<Plain>() else { return response };
-    response.headers_mut().append(VARY, HeaderValue::from_static("accept-encoding"));
-    if !takes_gzip(headers) {
-        return response;
-    }
-    let compressed = if plain.len() <= AT_ONCE_BYTES_MAX {
-        gzip(&plain)
-    } else {
-        tokio::task::spawn_blocking(move || gzip(&plain)).await.unwrap_or_default()
+/// Charges a long generated answer until it is sent, and compresses it if the client accepts gzip.
+///
+/// # Errors
+/// If the answer to a read doesn't fit into the pool.
+pub(crate) async fn for_client(
+    pool: &Arc<Pool>,
+    method: &Method,
+    headers: &HeaderMap,
+    mut response: Response,
+) -> HandlerResult {
+    let Some(Plain(plain, charge)) = response.extensions_mut().remove::<Plain>() else { return Ok(response) };
+    let charge = match charge {
+        Some(charge) => charge,
+        None if method.is_safe() => Arc::new(reserve_answer(pool, plain.len())?),
+        None => Arc::new(force_answer(pool, plain.len())),
     };
-    if let Some(compressed) = compressed {
-        let compressed = Bytes::from(compressed);
-        *response.body_mut() =
-            permit.map_or_else(|| compressed.clone(), |permit| with_permit(compressed.clone(), &permit)).into();
+    response.headers_mut().append(VARY, HeaderValue::from_static("accept-encoding"));
+    let compressed =
+        if takes_gzip(headers) { compress(pool, tie(plain.clone(), Arc::clone(&charge))).await } else { None };
+    if compressed.is_some() {
         response.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     }
-    response
+    *response.body_mut() = tie(compressed.map_or(plain, Bytes::from), charge).into();
+    Ok(response)
+}
+
+/// `None` if there is no memory for the second copy. The answer is then sent as it is.
+async fn compress(pool: &Arc<Pool>, plain: Bytes) -> Option<Vec<u8>> {
+    if plain.len() <= AT_ONCE_BYTES_MAX {
+        return gzip(&plain);
+    }
+    let charge = pool.reserve(Purpose::Request, plain.len() + ENCODER_BYTES).ok()?;
+    tokio::task::spawn_blocking(move || (gzip(&plain), charge)).await.ok()?.0
 }
 
 fn gzip(plain: &[u8]) -> Option<Vec<u8>> {

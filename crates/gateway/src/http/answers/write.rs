@@ -13,8 +13,9 @@ use super::value::{unexpected, value_response};
 use crate::http::entity_tags::entity_tag;
 use crate::http::headers::{COPIES, TRUE, TYPE};
 use crate::http::problem::Problem;
+use crate::pool::{Purpose, Refusal};
 use crate::shared::Shared;
-use crate::shared::memory::{Reservation, count_as_download};
+use crate::shared::unread::{UNCOUNTED_BYTES_MAX, force_answer};
 
 const PREFER: HeaderName = HeaderName::from_static("prefer");
 const PREFERENCE_APPLIED: HeaderName = HeaderName::from_static("preference-applied");
@@ -31,7 +32,9 @@ pub(crate) fn returns(shared: &Shared, headers: &HeaderMap, value: Returns) -> R
     if !prefers(headers, value) {
         return Ok(Returns::Nothing);
     }
-    Reservation::new(&shared.download_bytes, 0, shared.options.bodies_bytes_max)?;
+    if !shared.pool.has_room(Purpose::Unread, 0) {
+        return Err(Refusal::InUse { bytes: 0 }.into());
+    }
     Ok(value)
 }
 
@@ -118,8 +121,16 @@ fn with_value(
         return Ok(response);
     }
     let old = (returns == Returns::Before).then(|| entity_tag(value.version));
-    // The write happened, so its answer ignores the memory limit.
-    value.bytes = count_as_download(value.bytes, &shared.download_bytes, usize::MAX)?;
+    if returns == Returns::After {
+        // Many clients may ask for one large value at once. They can still read it later.
+        let Ok(charged) = shared.sent_values.charge(value.bytes.0) else {
+            return Ok(without_value(Applied { version, done, copies }));
+        };
+        value.bytes.0 = charged;
+    } else if value.bytes.len() > UNCOUNTED_BYTES_MAX {
+        // The old value is nowhere else any more.
+        value.bytes.0 = force_answer(&shared.pool, value.bytes.len()).attach_to(value.bytes.0);
+    }
     let mut response = value_response(value, &Method::GET, &HeaderMap::new(), &Precondition::NONE)?;
     if done == Done::Created {
         *response.status_mut() = StatusCode::CREATED;

@@ -53,7 +53,7 @@ where
     let dry_run = call.query().switch("dry_run")?;
     let wait = call.timeout_or(shared.options.admin_timeout_default, &shared.options)?;
     refuse_forms(call)?;
-    let (bytes, _charge) = body.read(&shared.options, &shared.body_bytes).await?;
+    let (bytes, _charge) = body.read(&shared.options, &shared.pool).await?;
     call.confirm(shared)?;
     if bytes.len() > BODY_BYTES_MAX {
         return Err(Problem::from(Error::ValueTooLarge {

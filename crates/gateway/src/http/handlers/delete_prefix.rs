@@ -41,7 +41,7 @@ pub(crate) async fn handle(shared: &Shared, call: &Call) -> HandlerResult {
     let timeout = call.timeout(&shared.options)?;
     call.redirect(shared)?;
     let begun = Instant::now();
-    let _permit = shared.pages.reserve_in(scope, limit, false, timeout).await?;
+    let _charge = shared.pages.reserve_in(scope, limit, false, timeout).await?;
     let left = timeout.saturating_sub(begun.elapsed()).max(Duration::from_millis(1));
     let page =
         fetch_page(shared, PageRequest { scope, prefix: &prefix, after: after.clone(), limit, values: false }, left)

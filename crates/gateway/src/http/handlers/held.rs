@@ -26,7 +26,7 @@ pub(crate) async fn handle(shared: &Shared, call: &Call) -> HandlerResult {
     let (limit, after) = (query.limit()?, query.cursor(|bytes| Key::from_stored(&bytes).filter(Key::is_hold))?);
     let timeout = call.timeout(&shared.options)?;
     call.redirect(shared)?;
-    let mut permit = shared.pages.reserve(limit, true, timeout).await?;
+    let mut charge = shared.pages.reserve(limit, true, timeout).await?;
     let holds = match call.scope() {
         Scope::Text => Blob::from(&Database::HOLDS.prefix()[..]),
         scope => Blob::from(&Key::holds_of(scope.space())[..]),
@@ -41,8 +41,8 @@ pub(crate) async fn handle(shared: &Shared, call: &Call) -> HandlerResult {
     let items = holds.filter(|hold| hold.list.name().starts_with(&prefix)).map(HeldJson::from).collect();
     let cursor = page.next_after.map(|key| to_base64(key.as_bytes()));
     let body = serde_json::to_vec(&HeldPageJson { items, cursor }).expect("strings and numbers are always JSON");
-    shared.pages.settle(&mut permit, true, body.len());
-    let mut response = compress::page("application/json", body, permit);
+    shared.pages.settle(&mut charge, true, body.len())?;
+    let mut response = compress::page("application/json", body, charge);
     if page.degraded {
         response.headers_mut().insert(DEGRADED, TRUE);
     }

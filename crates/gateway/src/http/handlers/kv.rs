@@ -18,7 +18,6 @@ use crate::http::request::body::Body;
 use crate::http::request::call::{Call, idempotency_of, key_of, ttl_too_long};
 use crate::http::request::conditional::{preconditions, refuse_content_range};
 use crate::shared::Shared;
-use crate::shared::memory::count_as_download;
 
 const ALLOWED: &str = "GET, HEAD, PUT, POST, PATCH, DELETE, OPTIONS";
 
@@ -66,7 +65,9 @@ pub(crate) async fn read(shared: &Shared, call: &Call) -> HandlerResult {
                 // Parsing it again spares all other reads a copy of the key.
                 return Err(Problem::holds_collection(&key_of(call.path(), usize::MAX)?, kind, &value));
             }
-            value.bytes = count_as_download(value.bytes, &shared.download_bytes, shared.options.bodies_bytes_max)?;
+            if call.method != Method::HEAD {
+                value.bytes.0 = shared.sent_values.charge(value.bytes.0)?;
+            }
             value_response(value, &call.method, &call.headers, &condition)
         }
         api::Response::NotFound if consistency == Consistency::Stale => Err(Problem::no_such_key_stale()),
@@ -95,7 +96,7 @@ where
     let precondition = preconditions(&call.headers)?;
     let content_type = headers_to_store(shared, &call.headers)?;
     call.redirect(shared)?;
-    let (value, _charge) = body.read(&shared.options, &shared.body_bytes).await?;
+    let (value, _charge) = body.read(&shared.options, &shared.pool).await?;
     call.confirm(shared)?;
     // A POST replaces nothing.
     let returns =

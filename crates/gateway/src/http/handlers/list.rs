@@ -20,8 +20,8 @@ use crate::http::problem::Problem;
 use crate::http::request::body::{Body, BodyLimit};
 use crate::http::request::call::Call;
 use crate::http::request::target::Query;
+use crate::pool::Charge;
 use crate::shared::Shared;
-use crate::shared::memory::Charge;
 use crate::shared::pages::hide_reserved;
 
 const ALLOWED: &str = "GET, HEAD, DELETE, OPTIONS";
@@ -47,19 +47,19 @@ where
 }
 
 /// The body, which must be a form with only the `allowed` parameters, and the memory that it holds.
-pub(super) async fn read_form<'a, S, B>(
-    shared: &'a Shared,
+pub(super) async fn read_form<S, B>(
+    shared: &Shared,
     call: &Call,
     body: &mut Body<S>,
     allowed: &[&str],
-) -> Result<(String, Charge<'a>), Problem>
+) -> Result<(String, Charge), Problem>
 where
     S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
     B: Buf,
 {
     call.query().only(&["timeout"])?;
     let limit = BodyLimit::Batch(limits::BATCH_BYTES_MIN);
-    let (bytes, charge) = body.read_within(limit, &shared.options, &shared.body_bytes).await?;
+    let (bytes, charge) = body.read_within(limit, &shared.options, &shared.pool).await?;
     let form = std::str::from_utf8(&bytes).map_err(|_| Problem::bad_request("the body is not percent-encoded"))?;
     // JSON would otherwise count as an unknown parameter, and list everything.
     Query(form).only(allowed)?;
@@ -76,14 +76,14 @@ async fn list(shared: &Shared, call: &Call, query: Query<'_>) -> HandlerResult {
     let timeout = call.timeout(&shared.options)?;
     call.redirect(shared)?;
     let begun = Instant::now();
-    let mut permit = shared.pages.reserve_in(scope, limit, values, timeout).await?;
+    let mut charge = shared.pages.reserve_in(scope, limit, values, timeout).await?;
     let timeout = timeout.saturating_sub(begun.elapsed()).max(Duration::from_millis(1));
     let page = fetch_page(shared, PageRequest { scope, prefix: &prefix, after, limit, values }, timeout).await?;
     call.confirm(shared)?;
     let degraded = page.degraded;
     let body = page_json(page, values);
-    shared.pages.settle(&mut permit, values, body.len());
-    let mut response = compress::page("application/json", body, permit);
+    shared.pages.settle(&mut charge, values, body.len())?;
+    let mut response = compress::page("application/json", body, charge);
     if degraded {
         response.headers_mut().insert(DEGRADED, TRUE);
     }

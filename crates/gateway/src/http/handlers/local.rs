@@ -89,14 +89,16 @@ pub(crate) async fn handle(shared: &Shared, origins: &Origins, call: &Call) -> H
     }
 }
 
-/// What this node lets the client write, so that an import can be checked beforehand.
+/// What this node lets the client write, so that an import can be checked beforehand, and how much memory it may use.
 fn limits(shared: &Shared, call: &Call) -> HandlerResult {
     let access = call.grant().to_access();
+    let in_force = shared.core.usage().memory_limit_bytes;
     json(&serde_json::json!({
         "key_bytes": shared.options.key_bytes_max,
         "value_bytes": shared.options.value_bytes_max,
         "may_write": access.may_write,
         "prefixes_base64": Vec::from_iter(access.prefixes.iter().map(|prefix| to_base64(prefix))),
+        "memory": shared.options.memory.clone().map(|memory| memory.with_limit_in_force(in_force)),
     }))
 }
 

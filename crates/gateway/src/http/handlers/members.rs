@@ -54,7 +54,7 @@ async fn page(shared: &Shared, call: &Call, key: Key, query: Query<'_>) -> Handl
     let timeout = call.timeout(&shared.options)?;
     call.redirect(shared)?;
     let begun = Instant::now();
-    let mut permit = shared.pages.reserve(query.limit, true, timeout).await?;
+    let mut charge = shared.pages.reserve(query.limit, true, timeout).await?;
     let timeout = timeout.saturating_sub(begun.elapsed()).max(Duration::from_millis(1));
     let (steps, access) = (vec![internal::page_step(&key, &query)?], call.grant().to_access());
     let run = Run { key: key.clone(), steps, access, protocol: Protocol::default(), settled: 0 };
@@ -71,8 +71,8 @@ async fn page(shared: &Shared, call: &Call, key: Key, query: Query<'_>) -> Handl
         PageAnswer::Replaced => return Err(Problem::replaced()),
     };
     let body = serde_json::to_vec(&page).expect("strings and numbers are always JSON");
-    shared.pages.settle(&mut permit, true, body.len());
-    let mut response = compress::page("application/json", body, permit);
+    shared.pages.settle(&mut charge, true, body.len())?;
+    let mut response = compress::page("application/json", body, charge);
     response.headers_mut().extend(replies.degraded.then_some((DEGRADED, TRUE)));
     Ok(response)
 }

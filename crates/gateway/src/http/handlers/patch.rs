@@ -40,7 +40,7 @@ where
     let precondition = preconditions(&call.headers)?;
     call.redirect(shared)?;
     let limit = BodyLimit::Value(body_bytes_max(shared));
-    let (bytes, _charge) = body.read_within(limit, &shared.options, &shared.body_bytes).await?;
+    let (bytes, _charge) = body.read_json(limit, &shared.options, &shared.pool).await?;
     call.confirm(shared)?;
     let change = read(&bytes).map_err(Problem::bad_request)?;
     drop(bytes);

@@ -68,7 +68,7 @@ where
     call.redirect(shared)?;
     let merge = is_merge.then(|| Merge::of(call)).transpose()?;
     let limit = BodyLimit::Batch(BODY_VALUES * shared.options.value_bytes_max + 2 * limits::BATCH_BYTES_MIN);
-    let (bytes, _charge) = body.read_within(limit, &shared.options, &shared.body_bytes).await?;
+    let (bytes, _charge) = body.read_json(limit, &shared.options, &shared.pool).await?;
     // A million members would keep the worker for too long.
     let parsed = spawn_blocking(move || read_body(&bytes)).await.map_err(|_| Problem::internal())?;
     let PartsJson { parts } = parsed.map_err(Problem::bad_request)?;

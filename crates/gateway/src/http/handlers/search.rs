@@ -4,6 +4,7 @@
 //!
 //! A request looks at a limited number of keys, however few match. Its cursor says where the next one continues.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Buf;
@@ -71,16 +72,17 @@ async fn search(shared: &Shared, call: &Call, query: Query<'_>) -> HandlerResult
     let timeout = call.timeout(&shared.options)?;
     call.redirect(shared)?;
     let ends = Instant::now() + timeout;
-    let mut permit = shared.pages.reserve_in(scope, EXAMINED_MAX as u32, false, timeout).await?;
+    let mut charge = shared.pages.reserve_in(scope, EXAMINED_MAX as u32, false, timeout).await?;
     // Often all keys with the prefix match. So the first page is no longer than the answer.
     for page_max in [search.limit, EXAMINED_MAX] {
         let limit = page_max.min(EXAMINED_MAX - search.examined) as u32;
         let request = PageRequest { scope, prefix: &prefix, after: search.after.take(), limit, values: false };
         let left = ends.saturating_duration_since(Instant::now()).max(Duration::from_millis(1));
         let page = fetch_page(shared, request, left).await?;
-        // One long key can take many milliseconds, and the shards run on the workers. The permit limits the threads.
-        let examined = tokio::task::spawn_blocking(move || (search.with(page), permit));
-        (search, permit) = examined.await.map_err(|_| Problem::internal())?;
+        // One long key can take many milliseconds, and the shards run on the workers.
+        let thread = Arc::clone(&shared.searches).acquire_owned().await.map_err(|_| Problem::internal())?;
+        let examined = tokio::task::spawn_blocking(move || (search.with(page), charge, thread));
+        (search, charge, _) = examined.await.map_err(|_| Problem::internal())?;
         if search.after.is_none() || search.is_full() {
             break;
         }
@@ -90,8 +92,8 @@ async fn search(shared: &Shared, call: &Call, query: Query<'_>) -> HandlerResult
     let cursor = search.after.map(|key| to_base64(key.as_bytes()));
     let json = SearchJson { items, cursor, examined: search.examined };
     let body = serde_json::to_vec(&json).expect("strings and numbers are always JSON");
-    shared.pages.settle(&mut permit, false, body.len());
-    let mut response = compress::page("application/json", body, permit);
+    shared.pages.settle(&mut charge, false, body.len())?;
+    let mut response = compress::page("application/json", body, charge);
     response.headers_mut().extend(search.is_degraded.then_some((DEGRADED, TRUE)));
     Ok(response)
 }

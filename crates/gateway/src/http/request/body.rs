@@ -3,6 +3,7 @@
 //! The time limit grows with the received bytes. So a large value passes over a slow line, and one byte every nine
 //! seconds doesn't.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
@@ -15,14 +16,21 @@ use tokio::time::{Instant, timeout_at};
 use warp::http::header::{CONTENT_LENGTH, EXPECT, TRANSFER_ENCODING};
 use warp::http::{HeaderMap, Request};
 
+use super::json_size::structure_bytes;
 use crate::GatewayOptions;
 use crate::http::problem::Problem;
-use crate::shared::memory::{BytesInUse, Charge};
+use crate::pool::{Charge, Pool, Purpose};
 
 /// The minimum average speed of a body.
 const BYTES_PER_SECOND_MIN: u64 = 16 << 10;
-/// The largest buffer that is allocated before more than one chunk has arrived. `Content-Length` may lie.
-const PREALLOCATED_BYTES_MAX: usize = 1 << 20;
+/// Once so much has arrived, `Content-Length` is believed, and the whole body is charged and allocated. Otherwise many
+/// uploads would each get a part of the memory, and none enough.
+const CREDIBLE_BYTES: usize = 64 << 10;
+/// The charge for a value, in percent of its size: the body, and its frame to the primary. If this node is the primary,
+/// the body counts as data, and the charge is for the frames to the backups.
+const VALUE_PERCENT: usize = 200;
+/// The same for JSON, which is first copied into texts and then decoded.
+const JSON_PERCENT: usize = 250;
 /// Smaller single chunks are copied. A chunk is a slice of the parser's read buffer of up to 64 KiB and keeps all of
 /// it alive; without the copy a value of ten bytes would take the memory of thousands.
 const SHARED_CHUNK_BYTES_MIN: usize = 32 << 10;
@@ -57,79 +65,74 @@ where
         Self { stream, unread, announced, expects_continue: unread && headers.contains_key(EXPECT) }
     }
 
-    /// Reads a value. Keep the charge as long as the bytes.
-    pub(crate) async fn read<'a>(
-        &mut self,
-        options: &GatewayOptions,
-        total: &'a BytesInUse,
-    ) -> Result<(Blob, Charge<'a>), Problem> {
-        self.read_within(BodyLimit::Value(options.value_bytes_max), options, total).await
+    /// Reads a value. Keep the charge until the request is answered.
+    pub(crate) async fn read(&mut self, options: &GatewayOptions, pool: &Arc<Pool>) -> Result<(Blob, Charge), Problem> {
+        self.read_within(BodyLimit::Value(options.value_bytes_max), options, pool).await
     }
 
     /// Reads the whole body.
-    pub(crate) async fn read_within<'a>(
+    pub(crate) async fn read_within(
         &mut self,
         limit: BodyLimit,
         options: &GatewayOptions,
-        total: &'a BytesInUse,
-    ) -> Result<(Blob, Charge<'a>), Problem> {
-        if let Some(announced) = self.announced.filter(|&announced| announced > limit.bytes() as u64) {
-            return Err(limit.exceeded_by(announced));
+        pool: &Arc<Pool>,
+    ) -> Result<(Blob, Charge), Problem> {
+        self.collect(Intake::new(limit, VALUE_PERCENT, options, pool)).await
+    }
+
+    /// Reads a body of JSON. The charge includes what parsing it will take.
+    pub(crate) async fn read_json(
+        &mut self,
+        limit: BodyLimit,
+        options: &GatewayOptions,
+        pool: &Arc<Pool>,
+    ) -> Result<(Blob, Charge), Problem> {
+        let (json, mut charge) = self.collect(Intake::new(limit, JSON_PERCENT, options, pool)).await?;
+        charge.add(structure_bytes(&json))?;
+        Ok((json, charge))
+    }
+
+    async fn collect(&mut self, mut intake: Intake) -> Result<(Blob, Charge), Problem> {
+        if let Some(announced) = self.announced.filter(|&announced| announced > intake.limit.bytes() as u64) {
+            return Err(intake.limit.exceeded_by(announced));
         }
-        let mut charge = Charge::new(total);
-        let mut timing = ChunkDeadline::new(options.body_timeout);
-        let Some(first) = self.chunk(limit, options, &mut timing, &mut charge).await? else {
-            return Ok((Blob::default(), charge));
-        };
-        let Some(second) = self.chunk(limit, options, &mut timing, &mut charge).await? else {
+        let Some(first) = self.chunk(&mut intake).await? else { return Ok((Blob::default(), intake.charge)) };
+        let Some(second) = self.chunk(&mut intake).await? else {
             let shared = first.len() >= SHARED_CHUNK_BYTES_MIN;
-            return Ok((Blob(if shared { first } else { Bytes::copy_from_slice(&first) }), charge));
+            return Ok((Blob(if shared { first } else { Bytes::copy_from_slice(&first) }), intake.charge));
         };
-        let expected = self.announced.map_or(0, |announced| announced as usize);
-        let mut collected =
-            Vec::with_capacity(expected.clamp(charge.bytes(), charge.bytes().max(PREALLOCATED_BYTES_MAX)));
-        collected.extend_from_slice(&first);
-        collected.extend_from_slice(&second);
-        while let Some(chunk) = self.chunk(limit, options, &mut timing, &mut charge).await? {
-            if collected.capacity() - collected.len() < chunk.len() && expected > collected.len() {
-                // One MiB has arrived, so the announced length is credible. Allocating it now avoids further copies.
-                collected.reserve_exact(expected - collected.len());
+        let mut collected = Vec::with_capacity(intake.expected);
+        for chunk in [first, second] {
+            collected.extend_from_slice(&chunk);
+        }
+        while let Some(chunk) = self.chunk(&mut intake).await? {
+            if intake.expected > intake.arrived {
+                collected.reserve_exact(intake.expected - collected.len());
             }
             collected.extend_from_slice(&chunk);
         }
         // Spare capacity would stay allocated as long as the value.
         collected.shrink_to_fit();
-        Ok((Blob::from(collected), charge))
+        Ok((Blob::from(collected), intake.charge))
     }
 
     /// The next chunk, counted and charged.
-    async fn chunk(
-        &mut self,
-        limit: BodyLimit,
-        options: &GatewayOptions,
-        timing: &mut ChunkDeadline,
-        charge: &mut Charge<'_>,
-    ) -> Result<Option<Bytes>, Problem> {
+    async fn chunk(&mut self, intake: &mut Intake) -> Result<Option<Bytes>, Problem> {
         loop {
             // Reading the body sends "100 Continue".
             self.expects_continue = false;
-            let Ok(next) = timeout_at(timing.deadline(), self.stream.next()).await else {
+            let Ok(next) = timeout_at(intake.timing.deadline(), self.stream.next()).await else {
                 return Err(Problem::body_too_slow());
             };
             match next {
-                None => return self.end(charge.bytes() as u64).map(|()| None),
+                None => return self.end(intake.arrived as u64).map(|()| None),
                 Some(Err(_)) => {
                     self.unread = false;
                     return Err(Problem::bad_request("the body broke off or is framed wrongly"));
                 }
                 Some(Ok(mut chunk)) => {
                     let chunk = chunk.copy_to_bytes(chunk.remaining());
-                    let arrived = charge.bytes() + chunk.len();
-                    if arrived > limit.bytes() {
-                        return Err(limit.exceeded_by(arrived as u64));
-                    }
-                    charge.add(chunk.len(), options.bodies_bytes_max)?;
-                    timing.on_arrival(arrived as u64);
+                    intake.on_arrival(chunk.len(), self.announced)?;
                     if !chunk.is_empty() {
                         return Ok(Some(chunk));
                     }
@@ -235,6 +238,37 @@ impl BodyLimit {
     }
 }
 
+/// The limits of a body that is read whole, and how much of it has come.
+struct Intake {
+    limit: BodyLimit,
+    timing: ChunkDeadline,
+    charge: Charge,
+    /// The charge in percent of `expected`.
+    percent: usize,
+    arrived: usize,
+    /// The announced length once it is credible, otherwise `arrived`.
+    expected: usize,
+}
+
+impl Intake {
+    fn new(limit: BodyLimit, percent: usize, options: &GatewayOptions, pool: &Arc<Pool>) -> Self {
+        let (timing, charge) = (ChunkDeadline::new(options.body_timeout), pool.charge(Purpose::Request));
+        Self { limit, timing, charge, percent, arrived: 0, expected: 0 }
+    }
+
+    fn on_arrival(&mut self, bytes: usize, announced: Option<u64>) -> Result<(), Problem> {
+        self.arrived += bytes;
+        if self.arrived > self.limit.bytes() {
+            return Err(self.limit.exceeded_by(self.arrived as u64));
+        }
+        let credible = announced.filter(|_| self.arrived >= CREDIBLE_BYTES);
+        self.expected = self.arrived.max(credible.unwrap_or(0) as usize);
+        self.charge.resize((self.expected as u64 * self.percent as u64 / 100) as usize)?;
+        self.timing.on_arrival(self.arrived as u64);
+        Ok(())
+    }
+}
+
 /// The deadline of the next chunk.
 struct ChunkDeadline {
     begin: Instant,
@@ -295,18 +329,18 @@ mod tests {
             headers.insert(CONTENT_LENGTH, HeaderValue::from(announced));
         }
         let stream = stream::iter(chunks.into_iter().map(|chunk| Ok::<_, warp::Error>(Bytes::from(chunk))));
-        let total = BytesInUse::default();
-        let result = match Body::new(stream, &headers).read(options, &total).await {
+        let pool = options.pool_or_new();
+        let result = match Body::new(stream, &headers).read(options, &pool).await {
             Ok((blob, _charge)) => Ok(blob),
             Err(problem) => Err(problem.into_response(&Method::PUT).status().as_u16()),
         };
-        assert_eq!(total.used(), 0, "a charge was not given back");
+        assert_eq!(pool.used_bytes(), 0, "a charge was not given back");
         result
     }
 
     #[tokio::test]
     async fn bodies_are_collected_whole_and_refused_over_the_limits() {
-        let options = GatewayOptions { value_bytes_max: 100_000, bodies_bytes_max: 90_000, ..Default::default() };
+        let options = GatewayOptions { value_bytes_max: 100_000, bodies_bytes_max: 180_000, ..Default::default() };
         let piece = |bytes: usize| (0..bytes).map(|at| at as u8).collect::<Vec<u8>>();
         for chunks in [vec![], vec![10], vec![40_000], vec![10, 0, 20], vec![30_000, 30_000, 20_000]] {
             let chunks: Vec<Vec<u8>> = chunks.into_iter().map(piece).collect();

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Buf;
 use futures_util::Stream;
+use hyper::upgrade::OnUpgrade;
 use jumpgate_types::api::{Error, Idempotency, Key, KeyError, Operation, Scope};
 use jumpgate_types::base::FollowerMode;
 use warp::Filter;
@@ -18,6 +19,7 @@ use crate::GatewayOptions;
 use crate::access::{Grant, Role};
 use crate::http::paths::{FEED, is_posted_listing, route_of};
 use crate::http::problem::Problem;
+use crate::pool::Charge;
 use crate::shared::{Arrival, Shared};
 
 /// A request without its body.
@@ -27,18 +29,32 @@ pub(crate) struct Call {
     pub(crate) headers: HeaderMap,
     pub(crate) arrival: Arrival,
     grant: Grant,
+    /// Gives the connection after the answer, if the client asks for another protocol.
+    pub(crate) upgrade: Option<OnUpgrade>,
+    /// The memory of long headers.
+    _charge: Option<Charge>,
 }
 
 impl Call {
     /// Takes the headers of `request`, and the `grant` of its client.
-    pub(crate) fn take<B>(request: &mut Request<B>, grant: Grant) -> Self {
+    pub(crate) fn take<B>(request: &mut Request<B>, grant: Grant, charge: Option<Charge>) -> Self {
+        let mut upgrade = None;
         let headers = if request.headers().contains_key(UPGRADE) {
+            upgrade = request.extensions_mut().remove();
             // warp reads them, too.
             request.headers().clone()
         } else {
             std::mem::take(request.headers_mut())
         };
-        Self { method: request.method().clone(), uri: request.uri().clone(), headers, arrival: Arrival::now(), grant }
+        Self {
+            method: request.method().clone(),
+            uri: request.uri().clone(),
+            headers,
+            arrival: Arrival::now(),
+            grant,
+            upgrade,
+            _charge: charge,
+        }
     }
 
     pub(crate) fn path(&self) -> &str {

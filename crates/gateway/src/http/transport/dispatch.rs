@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use futures_util::future::Either;
 use hyper::body::{Body as _, Incoming};
-use warp::http::header::{CONNECTION, HeaderValue, UPGRADE};
+use warp::http::header::{CONNECTION, HeaderName, HeaderValue, UPGRADE};
 use warp::http::{Request, Version};
 use warp::reply::Response;
 
@@ -20,8 +20,10 @@ use crate::http::problem::Problem;
 use crate::http::request::body;
 use crate::http::request::call::Call;
 use crate::http::routes::{is_read_of_value, read_value};
+use crate::pool::{Charge, Pool, Purpose, Refusal};
 use crate::service::BoxFuture;
 use crate::shared::guard::Login;
+use crate::shared::unread::UNCOUNTED_BYTES_MAX;
 
 /// The answer of a shortcut, or that of the routes.
 type Answer<Error, Routed> = Either<BoxFuture<'static, Result<Response, Error>>, Routed>;
@@ -77,9 +79,9 @@ where
     S: hyper::service::Service<Request<WholeBody>, Response = Response, Error: Send + 'static>,
 {
     fn route(&self, mut request: Request<Incoming>, grant: Result<Grant, Problem>) -> Answer<S::Error, S::Future> {
-        match grant {
-            Ok(grant) => {
-                let call = Call::take(&mut request, grant);
+        match grant.and_then(|grant| Ok((grant, charge_long_head(&self.connection.shared.pool, &request)?))) {
+            Ok((grant, charge)) => {
+                let call = Call::take(&mut request, grant, charge);
                 if is_read_of_value(&call) && request.body().is_end_stream() {
                     return Either::Left(Box::pin(read_value(Arc::clone(&self.connection), call).map(Ok)));
                 }
@@ -98,4 +100,15 @@ where
             }
         }
     }
+}
+
+/// Over HTTP/2, one connection can have hundreds of requests with long headers.
+fn charge_long_head(pool: &Arc<Pool>, request: &Request<Incoming>) -> Result<Option<Charge>, Refusal> {
+    if request.version() != Version::HTTP_2 {
+        return Ok(None);
+    }
+    let line_bytes = size_of::<(HeaderName, HeaderValue)>();
+    let headers = request.headers().iter().map(|(name, value)| line_bytes + name.as_str().len() + value.len());
+    let bytes = headers.sum::<usize>() + request.uri().path_and_query().map_or(0, |target| target.as_str().len());
+    (bytes > UNCOUNTED_BYTES_MAX).then(|| pool.reserve(Purpose::Request, bytes)).transpose()
 }

@@ -16,19 +16,21 @@ use super::byte_stream::ByteStream;
 use super::dispatch::Dispatch;
 use super::observe::Observed;
 use super::unread_answers::{Sliced, StreamExecutor};
-use crate::GatewayOptions;
 use crate::http::checks::hosts::Hosts;
 use crate::http::connection::HttpConnection;
 use crate::http::cors::Origins;
 use crate::http::routes::routes;
 use crate::shared::connection::Connection;
-use crate::shared::tls;
+use crate::shared::{Shared, tls};
 
 /// The parser's smallest buffer.
 pub(crate) const HEAD_BYTES_MIN: usize = 8 << 10;
 
 /// Simultaneous requests on one HTTP/2 connection.
 const STREAMS_MAX: u32 = 256;
+
+/// What one stream may queue for a socket that takes nothing.
+const STREAM_BUFFER_BYTES: usize = 64 << 10;
 
 /// How long a spare connection takes requests. Over HTTP/2 no header can end it.
 const SPARE_FOR: Duration = Duration::from_secs(2);
@@ -62,8 +64,9 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    pub(crate) fn new(options: &GatewayOptions) -> Self {
-        let mut builder = auto::Builder::new(StreamExecutor { write_timeout: options.write_timeout });
+    pub(crate) fn new(shared: &Shared) -> Self {
+        let (options, pool) = (&shared.options, Arc::clone(&shared.pool));
+        let mut builder = auto::Builder::new(StreamExecutor { pool, write_timeout: options.write_timeout });
         builder
             .http1()
             .timer(TokioTimer::new())
@@ -76,6 +79,7 @@ impl Server {
             .http2()
             .timer(TokioTimer::new())
             .max_concurrent_streams(STREAMS_MAX)
+            .max_send_buf_size(STREAM_BUFFER_BYTES)
             .max_header_list_size(u32::try_from(options.head_bytes_max).unwrap_or(u32::MAX))
             .keep_alive_interval(options.ping_interval)
             .keep_alive_timeout(options.ping_interval);

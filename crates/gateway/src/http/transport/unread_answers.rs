@@ -6,9 +6,13 @@
 //! task ends, the rest of the answer is dropped, and the client gets a reset.
 //!
 //! The last slice of an answer isn't watched.
+//!
+//! Each stream is charged to the pool. One that doesn't fit is reset before its request begins: a refusal would wait for
+//! the client like any other answer.
 
 use std::cell::Cell;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -23,10 +27,14 @@ use tokio::time::Instant;
 use warp::http::{Request, Response};
 
 use super::byte_stream::Timer;
+use crate::pool::{Charge, Pool};
 use crate::shared::client_tasks;
+use crate::shared::unread::{UNCOUNTED_BYTES_MAX, reserve_answer};
 
 /// The largest slice: the frame size that every client accepts.
 const SLICE_BYTES_MAX: usize = 16 << 10;
+/// The memory of a stream: its task, its headers, and a short answer.
+const STREAM_BYTES: usize = 2 * UNCOUNTED_BYTES_MAX;
 
 tokio::task_local! {
     /// In a stream's task: the time since which a slice has been waiting.
@@ -34,15 +42,17 @@ tokio::task_local! {
 }
 
 /// Runs the tasks of HTTP/2 streams.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct StreamExecutor {
+    pub(crate) pool: Arc<Pool>,
     /// How long a client may leave an answer unread.
     pub(crate) write_timeout: Duration,
 }
 
 impl<F: Future<Output = ()> + Send + 'static> Executor<F> for StreamExecutor {
     fn execute(&self, stream: F) {
-        let stream = TimedStream { stream, timer: Timer::default(), write_timeout: self.write_timeout };
+        let Ok(charge) = reserve_answer(&self.pool, STREAM_BYTES) else { return };
+        let stream = TimedStream { stream, charge, timer: Timer::default(), write_timeout: self.write_timeout };
         client_tasks::spawn(WAITS_SINCE.scope(Cell::new(None), stream));
     }
 }
@@ -52,6 +62,7 @@ pin_project! {
     struct TimedStream<F> {
         #[pin]
         stream: F,
+        charge: Charge,
         timer: Timer,
         write_timeout: Duration,
     }

@@ -48,11 +48,11 @@ use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFuture};
 
 use self::memory::{PART_BYTES, READ_BYTES};
-use self::replies::OUTPUT_BYTES;
 use self::socket::Goal;
 use super::outgoing::Outgoing;
 use super::receipts::Receipts;
 use super::session::{Admission, ReplyMode, Session, no_token};
+use crate::pool::{Charge, Purpose};
 use crate::redis::Port;
 use crate::redis::execution::{Executor, Group, Refusal, ServerState, TimeSlice, not_tried};
 use crate::redis::inspection::{Batch, Listed, Monitor};
@@ -60,7 +60,6 @@ use crate::redis::protocol::{Parser, ProtocolError};
 use crate::redis::pubsub::Subscriber;
 use crate::shared::Shared;
 use crate::shared::connection::Connection;
-use crate::shared::memory::Reservation;
 use crate::shared::tls::Socket;
 use crate::telemetry::redis::CommandResult;
 use crate::telemetry::traffic::Verb;
@@ -80,9 +79,11 @@ pub(super) struct Client {
     parser: Parser,
     buffer: BytesMut,
     /// The memory reserved for a long `buffer`.
-    reserved: Option<Reservation>,
+    reserved: Charge,
+    /// Why the command that is arriving has no memory. Its bytes are dropped, and this is its answer.
+    skipping: Option<Refusal>,
     /// The memory reserved for the commands of a transaction.
-    queued: Vec<Reservation>,
+    queued: Charge,
     outgoing: Outgoing,
     /// Since when a command is incomplete.
     begun: Option<Instant>,
@@ -138,9 +139,10 @@ impl Client {
             executor,
             parser: Parser::new(COMMAND_BYTES_MAX),
             buffer: BytesMut::new(),
-            reserved: None,
-            queued: Vec::new(),
-            outgoing: Outgoing::default(),
+            reserved: shared.pool.charge(Purpose::Request),
+            skipping: None,
+            queued: shared.pool.charge(Purpose::Request),
+            outgoing: Outgoing::new(&shared.pool),
             begun: None,
             group: Group::default(),
             is_idle: true,
@@ -209,6 +211,9 @@ impl Client {
 
     /// Executes all complete commands and sends the answers.
     async fn take_commands(&mut self) -> Result<KeepOpen, Disconnect> {
+        if self.skipping.is_some() && !self.skip().map_err(Disconnect::Protocol)? {
+            return Ok(KeepOpen::Yes);
+        }
         // A long command that is still arriving is no work yet.
         if self.parser.awaited() <= self.buffer.len() {
             self.executor.join_round(self.buffer.len()).await;

@@ -12,22 +12,20 @@ use std::time::Duration;
 use tokio::io::AsyncWrite;
 use tokio::time::Instant;
 
+use crate::pool::{Charge, Pool, Purpose};
 use crate::redis::protocol::Output;
-use crate::shared::memory::{BytesInUse, Reservation};
 
-/// So many bytes may wait without a reservation.
-const FREE_BYTES: usize = 256 << 10;
-/// Memory for more is reserved in steps of this size.
-const STEP_BYTES: usize = 1 << 20;
-/// One client gets at most this fraction of the memory for downloads.
-const PART_MAX: usize = 4;
+/// Answers are sent before the following ones are ready once they have so many bytes, or this fraction of the pool.
+const BURST_BYTES_MAX: usize = 256 << 10;
+const BURST_PART_MAX: usize = 1024;
+/// The most that wait for one client.
+const BYTES_MAX: usize = 64 << 20;
 /// The client must accept this many bytes within the write time-out.
 const ACCEPTED_BYTES_MIN: usize = 64 << 10;
 /// The slowest accepted transfer of a command. A client that sends commands at this speed has longer to accept answers.
 pub(super) const BYTES_PER_SECOND_MIN: u64 = 16 << 10;
 
 /// The answers that a client hasn't accepted yet.
-#[derive(Default)]
 pub(super) struct Outgoing {
     /// New answers.
     pub(super) output: Output,
@@ -35,7 +33,10 @@ pub(super) struct Outgoing {
     leaving: Output,
     /// Whether TLS may still buffer written bytes, which need a flush.
     is_held_back: bool,
-    reserved: Vec<Reservation>,
+    /// For answers that the socket hasn't taken.
+    charge: Charge,
+    /// So many bytes may wait whatever the pool says.
+    burst_bytes: usize,
     /// Whether other clients use the memory that it needs.
     is_short: bool,
     waits: Option<Waits>,
@@ -60,6 +61,23 @@ impl Waits {
 }
 
 impl Outgoing {
+    pub(super) fn new(pool: &Arc<Pool>) -> Self {
+        Self {
+            output: Output::default(),
+            leaving: Output::default(),
+            is_held_back: false,
+            charge: pool.charge(Purpose::Unread),
+            burst_bytes: BURST_BYTES_MAX.min(pool.bytes_max() / BURST_PART_MAX),
+            is_short: false,
+            waits: None,
+        }
+    }
+
+    /// Whether the answers should be sent before more are written.
+    pub(super) fn is_due(&self) -> bool {
+        self.len() >= self.burst_bytes
+    }
+
     /// The number of bytes in memory.
     pub(super) fn len(&self) -> usize {
         self.output.len() + self.leaving.len()
@@ -93,7 +111,7 @@ impl Outgoing {
                 }
             }
             (self.is_held_back, self.is_short, self.waits) = (false, false, None);
-            self.reserved.clear();
+            self.charge.set(0);
             return Poll::Ready(Ok(()));
         }
     }
@@ -134,22 +152,22 @@ impl Outgoing {
         self.is_short
     }
 
-    /// Whether there is memory for more answers. `total` is the memory of all downloads, and `bytes_max` its limit.
-    pub(super) fn has_room(&mut self, total: &Arc<BytesInUse>, bytes_max: usize) -> bool {
-        let steps = self.len().saturating_sub(FREE_BYTES).div_ceil(STEP_BYTES);
-        self.reserved.truncate(steps);
+    /// Whether more answers may join those that the socket hasn't taken. Only a client that `is_known` gets a part of the pool.
+    pub(super) fn has_room(&mut self, is_known: bool) -> bool {
+        let bytes = self.len();
         self.is_short = false;
-        while self.reserved.len() < steps {
-            if (self.reserved.len() + 1) * STEP_BYTES > bytes_max / PART_MAX {
-                return false;
-            }
-            // The other half is for values that are on their way to clients that read.
-            let Ok(reserved) = Reservation::new(total, STEP_BYTES, bytes_max / 2) else {
-                self.is_short = true;
-                return false;
-            };
-            self.reserved.push(reserved);
+        if bytes <= self.burst_bytes {
+            self.charge.set(if is_known { bytes } else { 0 });
+            return true;
         }
-        true
+        let may_grow = is_known && bytes <= BYTES_MAX;
+        // The other half is for replies that are on their way to clients that read.
+        let (pool, more) = (self.charge.pool(), bytes.saturating_sub(self.charge.bytes()));
+        let fits = more == 0 || pool.has_room(Purpose::Unread, more + pool.charge_bytes_max(Purpose::Unread) / 2);
+        self.is_short = may_grow && !fits;
+        if may_grow && fits {
+            self.charge.set(bytes);
+        }
+        may_grow && fits
     }
 }

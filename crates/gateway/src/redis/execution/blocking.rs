@@ -19,6 +19,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::executor::{Executor, ServerState};
+use crate::service::Answer;
 use crate::shared::clock::now;
 use crate::shared::waiting_clients::Counted;
 use crate::shared::{GRACE, Shared, wait};
@@ -80,10 +81,11 @@ impl Drop for Registration {
     }
 }
 
-/// Submits a request, and waits for its answer.
-pub(crate) async fn submit(shared: &Shared, request: Request) -> Result<Response, Error> {
-    let time_limit = Duration::from_millis(request.timeout_ms.into());
-    wait(&*shared.core, shared.core.submit(request), Instant::now() + time_limit + GRACE, time_limit).await
+/// Submits a request, and waits for its answer. Also returns whether that came in the call.
+pub(crate) async fn submit(shared: &Shared, request: Request) -> (Result<Response, Error>, bool) {
+    let (time_limit, answer) = (Duration::from_millis(request.timeout_ms.into()), shared.core.submit(request));
+    let is_local = matches!(answer, Answer::Now(_));
+    (wait(&*shared.core, answer, Instant::now() + time_limit + GRACE, time_limit).await, is_local)
 }
 
 impl Executor {

@@ -13,8 +13,8 @@ use jumpgate_types::redis::{Access, ErrorCode, Failure, Protocol};
 use tokio::time::Instant;
 
 use super::blocking::BlockedClients;
-use super::budget::{Budget, Charge};
 use super::cluster::{self, Redirects};
+use super::command_charge::CommandCharge;
 use super::cursors::Cursors;
 use super::legacy::IdempotencyKeys;
 use super::long_work::LongWork;
@@ -22,6 +22,7 @@ use super::scripts::Scripts;
 use super::settlements::SharedHolds;
 use super::statistics::Statistics;
 use super::time_slice::Rounds;
+use crate::pool::Pool;
 use crate::redis::Port;
 use crate::redis::inspection::{ClientList, Monitors, SlowLog};
 use crate::redis::pubsub::Hub;
@@ -30,7 +31,7 @@ use crate::shared::{Arrival, Shared};
 
 /// State that all Redis clients of a node share.
 pub(crate) struct ServerState {
-    pub(super) budget: Arc<Budget>,
+    pub(super) pool: Arc<Pool>,
     pub(super) cursors: Cursors,
     pub(super) scripts: Scripts,
     pub(super) statistics: Statistics,
@@ -50,10 +51,9 @@ pub(crate) struct ServerState {
 }
 
 impl ServerState {
-    /// `bytes_max` is the memory for what commands build.
-    pub(crate) fn new(bytes_max: usize) -> Self {
+    pub(crate) fn new(pool: &Arc<Pool>) -> Self {
         Self {
-            budget: Budget::new(bytes_max),
+            pool: Arc::clone(pool),
             cursors: Cursors::default(),
             scripts: Scripts::default(),
             statistics: Statistics::default(),
@@ -110,7 +110,7 @@ pub(crate) struct Executor {
     /// The client's number on this node.
     pub(crate) client: u64,
     /// What the current command has built, unless it belongs to a group.
-    pub(crate) charge: Charge,
+    pub(crate) charge: CommandCharge,
     pub(super) random: Rng,
     pub(super) value_bytes_max: usize,
     /// When the connection last had nothing to read, and then got more. All commands since may have been sent together.
@@ -132,7 +132,7 @@ impl Executor {
     pub(crate) fn new(server: Arc<ServerState>, port: Port, peer: IpAddr, value_bytes_max: usize) -> Self {
         Self {
             client: server.last_client.fetch_add(1, Ordering::Relaxed) + 1,
-            charge: Charge::new(&server.budget),
+            charge: CommandCharge::new(&server.pool),
             random: Rng::new(rand::random()),
             value_bytes_max,
             arrival: Arrival::now(),
@@ -175,9 +175,9 @@ impl Executor {
         self.server.rounds.join(bytes).await;
     }
 
-    /// An empty charge against the node's budget.
-    pub(crate) fn new_charge(&self) -> Charge {
-        Charge::new(&self.server.budget)
+    /// An empty charge against the node's pool.
+    pub(crate) fn new_charge(&self) -> CommandCharge {
+        CommandCharge::new(&self.server.pool)
     }
 
     /// The `MOVED` for a client of Redis Cluster whose map is outdated.

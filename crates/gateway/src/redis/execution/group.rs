@@ -61,6 +61,11 @@ impl Group {
         self.notes.is_empty()
     }
 
+    /// Whether the gateway executes its commands, as below level 3.
+    pub(crate) fn is_legacy(&self) -> bool {
+        self.path == Some(ExecutionPath::Legacy)
+    }
+
     /// The number of commands and parts.
     pub(crate) fn len(&self) -> usize {
         self.pipeline.len() + self.legacy.len()

@@ -14,7 +14,7 @@ use jumpgate_types::base::{Blob, Level, limits};
 use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 use tokio::time::Instant as Moment;
 
-use super::budget::Charge;
+use super::command_charge::CommandCharge;
 use super::executor::Executor;
 use super::time_slice::TimeSlice;
 use crate::shared::pages::hide_reserved;
@@ -118,7 +118,7 @@ async fn add_matching(
     keys: &mut Vec<Reply>,
     page: &Page,
     pattern: &Pattern,
-    charge: &mut Charge,
+    charge: &mut CommandCharge,
 ) -> Result<(), Failure> {
     let mut slice = TimeSlice::begin();
     // One long key can take a millisecond.
@@ -131,7 +131,7 @@ async fn add_matching(
     Ok(())
 }
 
-async fn keys(shared: &Shared, pattern: &[u8], charge: &mut Charge) -> Result<Vec<Reply>, Failure> {
+async fn keys(shared: &Shared, pattern: &[u8], charge: &mut CommandCharge) -> Result<Vec<Reply>, Failure> {
     let (prefix, pattern) = (glob::literal_prefix(pattern), Pattern::new(pattern));
     let (mut after, mut keys) = (None, Vec::new());
     loop {
@@ -232,7 +232,7 @@ mod tests {
     use jumpgate_types::base::Version;
 
     use super::*;
-    use crate::redis::execution::budget::Budget;
+    use crate::pool::Pool;
 
     #[tokio::test]
     async fn a_slow_pattern_lets_other_tasks_run() {
@@ -242,7 +242,7 @@ mod tests {
         let item =
             Item { key, version: Version(1), value_bytes: 0, content_type: None, expires_in_ms: None, value: None };
         let page = Page { items: vec![item; 1000], ..Page::default() };
-        let mut charge = Charge::new(&Budget::new(usize::MAX));
+        let mut charge = CommandCharge::new(&Pool::new(usize::MAX));
         assert!(add_matching(&mut Vec::new(), &page, &pattern, &mut charge).now_or_never().is_none());
     }
 }

@@ -1,6 +1,6 @@
 //! Executes a step in the gateway, on copies of its keys: for the [`legacy`] path, and for scripts that name no key.
 //!
-//! Lua can't ask for memory while it allocates. So a script gets a part of the budget beforehand, and one that needs more runs
+//! Lua can't ask for memory while it allocates. So a script gets a part of the pool beforehand, and one that needs more runs
 //! again with a larger part.
 
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use jumpgate_types::base::Level;
 use jumpgate_types::redis::{Failure, Publication, Reply, Run, Step};
 use tokio::time::Instant;
 
-use super::budget::Charge;
+use super::command_charge::CommandCharge;
 use super::executor::Executor;
 use super::legacy;
 use super::pipeline::route_of;
@@ -26,6 +26,7 @@ use crate::shared::clock::micros_now;
 
 /// The memory of a script's runs. Locks and rate limits need a twentieth of the first.
 const SCRIPT_BYTES: [usize; 4] = [1 << 20, 4 << 20, 16 << 20, 64 << 20];
+const SCRIPT_BYTES_MIN: usize = 128 << 10;
 
 /// What has become of a step.
 pub(super) enum Drafted {
@@ -40,7 +41,7 @@ pub(super) enum Drafted {
 /// The source of such a draft.
 struct Copies {
     records: BTreeMap<Key, Option<Record>>,
-    charge: Charge,
+    charge: CommandCharge,
     /// The first key that it lacks.
     needed: Option<Key>,
     /// False while a script only looks for its first key, and with it for its primary.
@@ -120,7 +121,9 @@ impl Copies {
         lua: &mut impl Interpreter,
     ) -> Result<Outcome, Halt> {
         let before = self.charge.bytes();
-        for script_bytes_max in SCRIPT_BYTES {
+        // In a small pool, too, the first run is one of those that go on beside large commands.
+        let first = SCRIPT_BYTES[0].min(self.charge.pool().small_bytes() * 3 / 4).max(SCRIPT_BYTES_MIN);
+        for script_bytes_max in [first].into_iter().chain(SCRIPT_BYTES.into_iter().filter(|bytes| *bytes > first)) {
             self.spend(0, script_bytes_max)?;
             self.ends = Instant::now() + run::TIME_MAX;
             match run::execute(run, Environment { script_bytes_max, ..environment }, self, Some(lua)) {

@@ -20,13 +20,14 @@
 //! | `info`, `config`, `describe` | `INFO`, `CONFIG` and `COMMAND` |
 //! | `statistics` | the counters of `INFO`, since `CONFIG RESETSTAT` |
 //! | `cluster` | the map of hash slots for clients of Redis Cluster, and redirections |
-//! | `budget` | the memory for what commands build |
+//! | `command_charge` | the memory for what commands build |
+//! | `unread_replies` | the memory for replies that have arrived |
 //! | `time_slice` | shares a worker thread among pipelines |
 //! | `long_work` | takes commands and replies with very many parts off that thread |
 
 mod blocking;
-mod budget;
 mod cluster;
+mod command_charge;
 mod config;
 mod cursors;
 mod describe;
@@ -44,10 +45,11 @@ mod scripts;
 mod settlements;
 mod statistics;
 mod time_slice;
+mod unread_replies;
 
 pub(super) use blocking::{Registration, submit};
-pub(super) use budget::{Charge, Refusal};
 pub(super) use cluster::{disabled, id as node_id, is_cut_off, loading};
+pub(super) use command_charge::{CommandCharge, Refusal};
 pub(super) use executor::Executor;
 pub(crate) use executor::ServerState;
 pub(super) use group::{Answered, GROUP_PARTS_MAX, Group};
@@ -56,6 +58,7 @@ use jumpgate_types::redis::{ErrorCode, Failure};
 pub(super) use long_work::count_items;
 pub(super) use settlements::Settlements;
 pub(super) use time_slice::TimeSlice;
+pub(super) use unread_replies::UnreadReplies;
 
 const NOT_TRIED: &str = "the commands before this one got no answer in time";
 

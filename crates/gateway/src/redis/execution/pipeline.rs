@@ -19,10 +19,12 @@ use jumpgate_types::redis::{ErrorCode, Failure, Reply, Step};
 use rustc_hash::FxHashMap;
 use tokio::time::Instant;
 
-use super::budget::{Charge, FREE_BYTES, Refusal, SMALL_BYTES, own_bytes};
+use super::command_charge::Refusal;
 use super::count_items;
 use super::executor::Executor;
 use super::legacy::{self, StepError};
+use super::unread_replies::{UnreadReplies, own_reply_bytes};
+use crate::pool::{Pool, Purpose};
 use crate::service::{Answer, Core};
 use crate::shared::clock::now;
 use crate::shared::{GRACE, Shared, wait};
@@ -31,8 +33,10 @@ use crate::shared::{GRACE, Shared, wait};
 const LANES_AT_ONCE: usize = 250;
 /// How many lanes that may return values run at once at first. Later the number follows from the largest answer so far.
 const READS_AT_FIRST: usize = 32;
-/// Memory for the answers of simultaneous requests, and for those that wait for earlier ones.
+/// Memory for the answers of simultaneous requests, and for those that wait for earlier ones: so much, and at most
+/// this fraction of the pool.
 const READ_BYTES: usize = 8 << 20;
+const READ_PART_MAX: usize = 32;
 /// A pipeline for the next commands keeps the memory for this many parts.
 const PARTS_KEPT: usize = 64;
 
@@ -48,14 +52,14 @@ pub(crate) struct Pipeline {
     commands: VecDeque<Pending>,
     /// The lane of each of their parts whose reply isn't taken yet.
     parts: VecDeque<usize>,
-    /// The replies to the first parts of the next command, and the memory that only they hold.
+    /// The replies to the first parts of the next command, the memory that only they hold, and their share of `unread`.
     folding: Vec<Reply>,
     folding_bytes: usize,
+    folding_share: usize,
     /// All lanes before this one are done.
     first_open: usize,
-    /// The memory that only the replies in lanes hold.
-    waiting_bytes: usize,
-    charge: Option<Charge>,
+    /// The replies in lanes and in `folding`.
+    unread: UnreadReplies,
     /// The largest answer to a request.
     largest: usize,
     /// Whether a command can change a key.
@@ -67,7 +71,7 @@ pub(crate) struct Pipeline {
 struct Track {
     id: LaneId,
     lane: Lane,
-    /// Its share of [`Pipeline::waiting_bytes`].
+    /// Its share of [`Pipeline::unread`].
     bytes: usize,
     /// Whether its replies may have values.
     returns_values: bool,
@@ -205,11 +209,15 @@ impl Pipeline {
             Pending::Parts { count, fold, is_write } => (count, fold, is_write),
         };
         while let Some(reply) = self.take_part() {
-            let Some(fold) = fold else { return Some(reply) };
+            let Some(fold) = fold else {
+                self.unread.take(std::mem::take(&mut self.folding_share));
+                return Some(reply);
+            };
             self.folding_bytes += own_reply_bytes(&reply);
             self.folding.push(reply);
             if self.folding.len() == count {
                 self.folding_bytes = 0;
+                self.unread.take(std::mem::take(&mut self.folding_share));
                 return Some(fold.combine(std::mem::take(&mut self.folding), is_write));
             }
         }
@@ -222,7 +230,7 @@ impl Pipeline {
         let reply = track.lane.poll_reply()?;
         self.parts.pop_front();
         if track.lane.replies().is_empty() {
-            self.waiting_bytes -= std::mem::take(&mut track.bytes);
+            self.folding_share += std::mem::take(&mut track.bytes);
         }
         Some(reply)
     }
@@ -242,42 +250,22 @@ impl Pipeline {
         }
         self.spare = self.lanes.drain(..).next().map(|track| track.lane).or(self.spare.take());
         self.by_id.clear();
-        (self.first_open, self.largest, self.writes, self.gave_up, self.charge) = (0, 0, false, false, None);
+        (self.first_open, self.largest, self.writes, self.gave_up) = (0, 0, false, false);
+        self.unread = UnreadReplies::default();
     }
 
     /// Makes one request for each of the next lanes.
     pub(super) async fn proceed(&mut self, shared: &Shared, executor: &mut Executor) {
-        let chosen = self.choose(executor);
+        let chosen = self.choose(&shared.pool, executor);
         self.read_at_once(&*shared.core, &chosen);
-        let pause = self.request(&*shared.core, executor, &chosen).await;
+        let pause = self.request(shared, executor, &chosen).await;
         for &place in &chosen {
-            let track = &mut self.lanes[place];
-            let is_declined = track.lane.declined().is_some();
-            if is_declined {
-                let reply = Box::pin(take_other_way(shared, executor, &track.lane)).await;
-                track.lane.answer_next(reply);
+            let lane = &mut self.lanes[place].lane;
+            if lane.declined().is_some() {
+                let reply = Box::pin(take_other_way(shared, executor, lane)).await;
+                lane.answer_next(reply);
             }
-            let sizes = |lane: &Lane| {
-                // A primary in this node shares the replies of writes, but only for a moment.
-                let all = lane.replies().iter().map(Reply::bytes).sum::<usize>();
-                let owns_all = self.writes && !is_declined && all > SMALL_BYTES;
-                (all, if owns_all { all } else { lane.replies().iter().map(own_reply_bytes).sum() })
-            };
-            let (mut all, mut own) = sizes(&track.lane);
-            let has_room = match track.lane.tally.copies {
-                Some(_) => executor.server.budget.has_room(own),
-                // The answer to a read may be larger than the whole budget. Then no further one finds room.
-                None => own <= limits::LONG_BYTES || executor.server.budget.has_room(SMALL_BYTES + 1),
-            };
-            if own > SMALL_BYTES && !is_declined && !has_room {
-                track.lane.drop_long_replies(SMALL_BYTES);
-                (all, own) = sizes(&track.lane);
-            }
-            self.waiting_bytes = self.waiting_bytes - std::mem::replace(&mut track.bytes, own) + own;
-            self.largest = self.largest.max(all);
-        }
-        if self.charge.is_some() || self.waiting_bytes + self.folding_bytes > 0 {
-            self.charge.get_or_insert_with(|| executor.new_charge()).set(self.waiting_bytes + self.folding_bytes);
+            self.largest = self.largest.max(lane.replies().iter().map(Reply::bytes).sum());
         }
         // Otherwise a long pipeline would time out once for each of its parts.
         if !chosen.is_empty() && chosen.iter().all(|place| self.lanes[*place].lane.tally.has_timed_out) {
@@ -289,13 +277,14 @@ impl Pipeline {
     }
 
     /// The lanes for the next requests. The first is the one that the next answer waits for.
-    fn choose(&mut self, executor: &Executor) -> Vec<usize> {
-        // Values from other nodes are charged only when they arrive, so ask for few while the budget is used up.
-        let is_short = self.lanes.len() > 1 && !executor.server.budget.has_room(SMALL_BYTES + 1);
+    fn choose(&mut self, pool: &Pool, executor: &Executor) -> Vec<usize> {
+        // Values from other nodes are counted only when they arrive, so ask for few while the pool is used up.
+        let is_short = self.lanes.len() > 1 && !pool.has_room(Purpose::Unread, pool.small_bytes() + 1);
+        let read_bytes = READ_BYTES.min(pool.bytes_max() / READ_PART_MAX);
         if self.folding_bytes > ANSWER_BYTES_MAX {
             let detail = format!("the values have more than {ANSWER_BYTES_MAX} bytes; ask for fewer at once");
             self.give_up(executor, &Error::BadRequest(detail));
-        } else if is_short && self.folding_bytes >= SMALL_BYTES {
+        } else if is_short && self.folding_share >= pool.small_bytes() && pool.is_used_up() {
             let failure = Failure::from(Refusal::InUse { bytes: self.folding_bytes });
             for Track { lane, .. } in &mut self.lanes {
                 lane.give_up_with(&failure, &mut &executor.server.runs);
@@ -305,13 +294,13 @@ impl Pipeline {
             return Vec::new();
         };
         let mut chosen = vec![head];
-        if is_short || self.waiting_bytes > READ_BYTES || self.lanes.len() == 1 {
+        if is_short || self.unread.bytes() - self.folding_share > read_bytes || self.lanes.len() == 1 {
             return chosen;
         }
         while self.lanes[self.first_open].lane.is_done() {
             self.first_open += 1;
         }
-        let mut reads = READ_BYTES.checked_div(self.largest).unwrap_or(READS_AT_FIRST).saturating_sub(1);
+        let mut reads = read_bytes.checked_div(self.largest).unwrap_or(READS_AT_FIRST).saturating_sub(1);
         for (place, track) in self.lanes.iter().enumerate().skip(self.first_open) {
             if chosen.len() == LANES_AT_ONCE || track.returns_values && reads == 0 {
                 break;
@@ -340,8 +329,10 @@ impl Pipeline {
     }
 
     /// Sends the next request of each chosen lane, and gives it the answer. Returns the pause before the next ones.
-    async fn request(&mut self, core: &dyn Core, executor: &Executor, chosen: &[usize]) -> Duration {
+    async fn request(&mut self, shared: &Shared, executor: &Executor, chosen: &[usize]) -> Duration {
+        let core = &*shared.core;
         if chosen.iter().all(|place| self.lanes[*place].lane.is_done()) {
+            self.unread.settle();
             return Duration::ZERO;
         }
         let (client, numbering) =
@@ -363,7 +354,9 @@ impl Pipeline {
         }
         let answers = core.submit_direct(requests);
         let (ends, mut pause) = (Instant::now() + time_limit + GRACE, Duration::ZERO);
-        for (place, answer) in sent.into_iter().zip(answers) {
+        let mut has_dropped_first = false;
+        for (nth, (place, answer)) in sent.into_iter().zip(answers).enumerate() {
+            let is_local = matches!(answer, Answer::Now(_));
             let answer = match answer.or_now() {
                 Answer::Now(answer) => answer,
                 later => {
@@ -372,11 +365,23 @@ impl Pipeline {
                     answer
                 }
             };
+            let before = self.unread.bytes();
+            let answer = self.unread.admit(&shared.pool, answer, is_local);
+            has_dropped_first |= nth == 0 && self.unread.has_dropped();
             if let Ok(Response::Run(run)) = &answer {
                 executor.long_work.begin_for(count_items(&run.replies)).await;
             }
-            pause = pause.max(self.lanes[place].lane.on_answer(at, answer, numbering));
+            let track = &mut self.lanes[place];
+            track.bytes += self.unread.bytes() - before;
+            pause = pause.max(track.lane.on_answer(at, answer, numbering));
         }
+        self.unread.settle();
+        // The replies of other lanes wait for that of the first, and make room once it has come.
+        if has_dropped_first && !pause.is_zero() {
+            Box::pin(self.unread.reserve(Some(ends - GRACE - 2 * pause))).await;
+            return Duration::ZERO;
+        }
+        self.unread.forget_dropped();
         pause
     }
 
@@ -390,10 +395,9 @@ impl Pipeline {
     /// Executes its only command.
     pub(super) async fn reply(mut self, shared: &Shared, executor: &mut Executor) -> Reply {
         loop {
+            let bytes = self.unread.bytes();
             if let Some(reply) = self.next_reply() {
-                if let Some(charge) = &self.charge {
-                    executor.charge.set(executor.charge.bytes() + charge.bytes());
-                }
+                executor.charge.set(executor.charge.bytes() + bytes);
                 self.finish(shared, executor);
                 return reply;
             }
@@ -428,25 +432,5 @@ async fn take_other_way(shared: &Shared, executor: &mut Executor, lane: &Lane) -
             Ok(reply) => reply,
         },
         KeySpace::Database(_) => Failure::generic(failure.detail.clone()).into(),
-    }
-}
-
-/// The memory that only the holder of `reply` keeps.
-fn own_reply_bytes(reply: &Reply) -> usize {
-    match reply {
-        Reply::Text(text) => own_bytes(text),
-        Reply::List(items) | Reply::Set(items) => items.iter().map(own_item_bytes).sum(),
-        Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::ByKey(pairs) => {
-            pairs.iter().map(|(name, value)| own_item_bytes(name) + own_item_bytes(value)).sum()
-        }
-        _ => 0,
-    }
-}
-
-/// The same for an item of a list. Short texts count, because there may be millions.
-fn own_item_bytes(item: &Reply) -> usize {
-    match item {
-        Reply::Text(text) if text.len() <= FREE_BYTES => item.bytes(),
-        _ => size_of::<Reply>() + own_reply_bytes(item),
     }
 }

@@ -125,7 +125,7 @@ impl Settlements {
     async fn drive(self, route: Key) {
         let (numbering, mut ends) = (&mut &self.server.runs, None);
         while let Some(request) = self.next_request(&route, ends) {
-            let answer = submit(&self.shared, request).await;
+            let (answer, _) = submit(&self.shared, request).await;
             let pause =
                 lock(&self.server.holds.settlers).get_mut(&route).map(|it| it.on_answer(now(), answer, numbering));
             if let Some(pause) = pause.filter(|pause| !pause.is_zero()) {

@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use jumpgate_commands::args::Args;
 use jumpgate_commands::flags::CommandFlags;
@@ -15,6 +15,8 @@ use jumpgate_types::redis::Failure;
 
 use super::client_list::Listed;
 use super::excerpt::excerpt;
+use crate::pool::Pool;
+use crate::redis::backlog::{Backlog, Share};
 use crate::shared::clock::micros_now;
 
 /// Each one slows every command down.
@@ -22,13 +24,17 @@ const MONITORS_MAX: usize = 16;
 /// The most that may wait for a monitor, as for a subscriber. Monitors share their lines, so it is also the most for all.
 const WAITING_BYTES_MAX: usize = 32 << 20;
 /// What a line takes beside its text: its allocation, and its place in each queue.
-const LINE_BYTES: usize = 32 + MONITORS_MAX * size_of::<Line>();
+const LINE_BYTES: usize = 32 + size_of::<Line>() + MONITORS_MAX * size_of::<Arc<Line>>();
 /// A line shows so many words, and so much of each: enough for a typical job, and an eighth of a queue at worst.
 const WORDS_MAX: usize = 256;
 const WORD_BYTES_MAX: usize = 4 << 10;
 
-/// Printable ASCII, without the line end.
-type Line = Arc<[u8]>;
+/// A command, as all monitors get it.
+pub(crate) struct Line {
+    /// Printable ASCII, without the line end.
+    pub(crate) text: Box<[u8]>,
+    _share: Share,
+}
 
 /// The monitors of a node.
 #[derive(Default)]
@@ -36,11 +42,13 @@ pub(crate) struct Monitors {
     /// Whether `queues` has any.
     are_there: AtomicBool,
     queues: Mutex<Vec<Queue>>,
+    /// It begins with the first monitor.
+    backlog: OnceLock<Arc<Backlog>>,
 }
 
 struct Queue {
     client: Arc<Listed>,
-    lines: VecDeque<Line>,
+    lines: VecDeque<Arc<Line>>,
     bytes: usize,
 }
 
@@ -52,7 +60,8 @@ pub(crate) struct Monitor {
 
 impl Monitors {
     /// Makes `client` a monitor, unless there are too many.
-    pub(crate) fn add(self: &Arc<Self>, client: &Arc<Listed>) -> Result<Monitor, Failure> {
+    pub(crate) fn add(self: &Arc<Self>, client: &Arc<Listed>, pool: &Arc<Pool>) -> Result<Monitor, Failure> {
+        self.backlog.get_or_init(|| Backlog::new(pool));
         let mut queues = self.lock();
         if queues.len() == MONITORS_MAX {
             return Err(Failure::generic(format!("this node has {MONITORS_MAX} monitors already")));
@@ -77,9 +86,19 @@ impl Monitors {
         if spec.has(CommandFlags::ADMIN.union(CommandFlags::SKIP_MONITOR)) {
             return;
         }
-        let line = line(micros_now(), args, peer);
-        self.lock().retain_mut(|queue| {
-            queue.bytes += line.len() + LINE_BYTES;
+        let Some(backlog) = self.backlog.get() else { return };
+        let text = line(micros_now(), args, peer);
+        let mut queues = self.lock();
+        // All queues end with the same lines, so only the longest one holds memory of its own.
+        while backlog.is_too_large()
+            && let Some(longest) =
+                (0..queues.len()).max_by_key(|nth| queues[*nth].bytes).filter(|nth| queues[*nth].bytes > 0)
+        {
+            queues.swap_remove(longest).client.kill();
+        }
+        let line = Arc::new(Line { _share: backlog.add(text.len() + LINE_BYTES), text });
+        queues.retain_mut(|queue| {
+            queue.bytes += line.text.len() + LINE_BYTES;
             queue.lines.push_back(Arc::clone(&line));
             if queue.bytes > WAITING_BYTES_MAX {
                 queue.client.kill();
@@ -97,11 +116,11 @@ impl Monitors {
 
 impl Monitor {
     /// Takes the next line. If there is none, the client is woken for the next.
-    pub(crate) fn take(&self) -> Option<Line> {
+    pub(crate) fn take(&self) -> Option<Arc<Line>> {
         let mut queues = self.monitors.lock();
         let queue = queues.iter_mut().find(|queue| queue.client.number == self.client.number)?;
         let line = queue.lines.pop_front()?;
-        queue.bytes -= line.len() + LINE_BYTES;
+        queue.bytes -= line.text.len() + LINE_BYTES;
         shrink_if_sparse(&mut queue.lines);
         Some(line)
     }
@@ -117,7 +136,7 @@ impl Drop for Monitor {
 }
 
 /// `1700000000.000042 [0 127.0.0.1:50000] "set" "a" "\x00"`
-fn line(unix_micros: u64, args: Args<'_>, peer: &SocketAddr) -> Line {
+fn line(unix_micros: u64, args: Args<'_>, peer: &SocketAddr) -> Box<[u8]> {
     let (seconds, micros) = (unix_micros / 1_000_000, unix_micros % 1_000_000);
     let database = args.space.database().unwrap_or_default();
     let mut line = format!("{seconds}.{micros:06} [{database} {peer}]").into_bytes();

@@ -129,6 +129,24 @@ impl Parser {
         self.length.map_or(0, |length| self.at + length + LINE_END.len())
     }
 
+    /// Whether the incomplete command is an array, so that it can be [skipped](Self::skip).
+    pub(crate) const fn is_within_array(&self) -> bool {
+        self.left.is_some() && !self.is_complete
+    }
+
+    /// Gives up the incomplete array at the start of `buffer`. Returns how many bytes the caller removes, and whether the
+    /// command ends with them. Until it does, call this in place of [`Self::next`].
+    ///
+    /// # Errors
+    /// If the stream is invalid.
+    pub(crate) fn skip(&mut self, buffer: &[u8]) -> Result<(usize, bool), ProtocolError> {
+        self.is_complete = self.read_strings(buffer)?;
+        self.arguments = Vec::new();
+        let begun = self.length.map_or(0, |length| length.min(buffer.len() - self.at));
+        self.length = self.length.map(|length| length - begun);
+        Ok((std::mem::take(&mut self.at) + begun, self.is_complete))
+    }
+
     fn read_strings(&mut self, buffer: &[u8]) -> Result<bool, ProtocolError> {
         while let Some(left) = self.left.filter(|left| *left > 0) {
             let length = match self.length {

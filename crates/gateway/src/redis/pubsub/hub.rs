@@ -1,36 +1,27 @@
 //! All subscriptions of a node's clients. It puts each publication into the mailboxes of its subscribers.
 //!
-//! Publications are taken from the core's queue only under the hub's lock, so they keep their order. A subscription gets
-//! those that reach the node after its start. A client waits for the hub to catch up before it ends one.
+//! A subscription gets the publications that reach the node after its start. A client waits for the hub to catch up before it
+//! ends one.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
+use std::time::Instant;
 
-use jumpgate_commands::topics::Topics;
-use jumpgate_types::api::{Key, KeySpace};
+use jumpgate_commands::topics::{Candidates, Topics};
+use jumpgate_types::api::KeySpace;
 use jumpgate_types::base::Blob;
-use jumpgate_types::redis::{Coverage, Failure, Publication, TopicCount, TopicKind};
+use jumpgate_types::redis::{Coverage, Publication, TopicCount, TopicKind};
 use tokio::sync::oneshot;
-use tokio::task::yield_now;
 
+use super::dispatcher;
 use super::key_events::{EventFlags, covers_key_events, names_key_events};
 use super::mailbox::{Cut, Letter, Mailbox, Posted};
 use crate::redis::Port;
-use crate::redis::execution::TimeSlice;
+use crate::redis::backlog::Backlog;
 use crate::service::{Core, Deliveries};
 use crate::shared::Shared;
-use crate::shared::client_tasks::ClientTask;
 use crate::telemetry::redis::PubSubCounts;
-
-/// The most memory for the messages in all mailboxes. Beyond it, the subscriber with the most is disconnected.
-const POSTED_BYTES_MAX: usize = 256 << 20;
-/// Beyond this, every subscriber has a turn between two steps. Otherwise the hub would outrun thousands that read.
-const POSTED_BYTES_AHEAD: usize = POSTED_BYTES_MAX / 4;
-/// The most memory for the subscriptions of a node: about a million with short names.
-const SUBSCRIPTION_BYTES_MAX: usize = 256 << 20;
-/// What a subscription takes besides its name.
-const SUBSCRIPTION_BYTES: usize = 224;
 
 /// The subscribers of one node, at both ports.
 pub(crate) struct Hub {
@@ -64,8 +55,8 @@ struct State {
     /// The subscriptions that may get key events, and those of them that are meant for these.
     covering: usize,
     naming: usize,
-    subscription_bytes: usize,
-    posted_bytes: Arc<AtomicUsize>,
+    /// Whether the last publication that was taken isn't in all its mailboxes yet.
+    is_posting: bool,
     /// Clients that wait until the publication with this number is posted, in the order of the numbers.
     waiting: VecDeque<(u64, oneshot::Sender<()>)>,
 }
@@ -84,7 +75,7 @@ impl Hub {
 
     /// Sets `notify-keyspace-events` for this node's subscribers.
     pub(crate) async fn set_flags(&self, shared: &Shared, flags: EventFlags) {
-        self.post_arrived(shared).await;
+        self.until_posted(shared).await;
         let mut state = self.lock();
         state.flags = Some(flags);
         if !state.topics.is_empty() {
@@ -104,20 +95,16 @@ impl Hub {
         (subscriber, mailbox): (u64, &Arc<Mailbox>),
         kind: TopicKind,
         names: &[Blob],
-    ) -> Result<Coverage, Failure> {
-        self.dispatcher.call_once(|| drop(tokio::spawn(Arc::clone(self).drive(Arc::clone(shared)))));
+    ) -> Coverage {
+        self.dispatcher.call_once(|| drop(tokio::spawn(dispatcher::drive(Arc::clone(self), Arc::clone(shared)))));
         let mut state = self.lock();
-        let bytes: usize = names.iter().map(|name| SUBSCRIPTION_BYTES + name.len()).sum();
-        if state.subscription_bytes + bytes > SUBSCRIPTION_BYTES_MAX {
-            return Err(Failure::generic("this node has as many subscriptions as it can; use another, or a pattern"));
-        }
         let after = shared.core.deliveries().map_or(0, Deliveries::arrived);
         let recipient = Recipient { mailbox: Arc::clone(mailbox), after };
         state.mailboxes.entry(subscriber).or_insert_with(|| recipient.clone());
         let covering = state.covering;
         let counts = names.iter().map(|name| state.change(shared, subscriber, Some(&recipient), kind, name)).collect();
         state.tell(&*shared.core, counts);
-        Ok(if state.covering > covering && state.wants_key_events() { Coverage::KeyEvents } else { Coverage::Messages })
+        if state.covering > covering && state.wants_key_events() { Coverage::KeyEvents } else { Coverage::Messages }
     }
 
     /// Removes subscriptions that `subscriber` has. If `is_last`, it has no others.
@@ -132,11 +119,15 @@ impl Hub {
 
     /// Waits until all that has reached this node so far is posted.
     pub(super) async fn catch_up(self: Arc<Self>, shared: Arc<Shared>) {
+        self.until_posted(&shared).await;
+    }
+
+    async fn until_posted(&self, shared: &Shared) {
         let Some(deliveries) = shared.core.deliveries() else { return };
         let posted = {
             let (mut state, arrived) = (self.lock(), deliveries.arrived());
             // Before the first subscription no task posts.
-            if state.topics.is_empty() || deliveries.taken() >= arrived {
+            if state.topics.is_empty() || !state.is_posting && deliveries.taken() >= arrived {
                 return;
             }
             let (sender, posted) = oneshot::channel();
@@ -146,31 +137,58 @@ impl Hub {
         _ = posted.await;
     }
 
-    /// Posts what has reached this node so far, in steps between which other tasks run.
-    async fn post_arrived(&self, shared: &Shared) {
-        let Some(deliveries) = shared.core.deliveries() else { return };
-        let (arrived, counts) = (deliveries.arrived(), &shared.options.traffic.redis.pubsub);
-        while !self.lock().post_some(deliveries, arrived, counts) {
-            self.let_subscribers_write().await;
+    /// Takes the next publication with its number. It counts as posted after [`Self::finish`].
+    pub(super) fn begin_next(&self, deliveries: &Deliveries) -> Option<(u64, Option<Publication>)> {
+        let mut state = self.lock();
+        deliveries.take().inspect(|_| state.is_posting = true)
+    }
+
+    /// Lets the clients go on that wait for the publication with this number.
+    pub(super) fn finish(&self, number: u64) {
+        let State { is_posting, waiting, .. } = &mut *self.lock();
+        *is_posting = false;
+        // A client goes on when its sender is dropped.
+        waiting.drain(..waiting.partition_point(|(awaited, _)| *awaited <= number));
+    }
+
+    /// Disconnects the subscribers that may have missed publications at this number.
+    pub(super) fn cut_at_gap(&self, number: u64) {
+        recipients(&self.lock().mailboxes, number).for_each(|mailbox| mailbox.close(Cut::Gap));
+    }
+
+    /// The next patterns that may match `channel`.
+    pub(super) fn candidates(&self, channel: &[u8], after: Option<&Blob>) -> Candidates<()> {
+        self.lock().topics.candidates(channel, after, |_| ())
+    }
+
+    /// Posts `message` to the subscribers of `topic`. Only clients of its key's port get a keyspace notification.
+    pub(super) fn post(
+        &self,
+        kind: TopicKind,
+        topic: &Blob,
+        message: &Arc<Posted>,
+        backlog: &Arc<Backlog>,
+        counts: &PubSubCounts,
+    ) {
+        let (state, key) = (self.lock(), message.key.as_ref());
+        let Some((topic, mailboxes)) = state.topics[kind].get_key_value(topic) else { return };
+        if key.is_some() && state.flags.is_none() && !names_key_events(kind, topic) {
+            return;
+        }
+        let port = key.map(|key| if key.space() == KeySpace::Main { Port::Cluster } else { Port::Standalone });
+        let letter = Letter::new(kind, topic.clone(), Arc::clone(message), mailboxes.len(), backlog);
+        for mailbox in recipients(mailboxes, message.number).filter(|it| port.is_none_or(|port| port == it.port)) {
+            if mailbox.post(Arc::clone(&letter)) {
+                counts.messages.add();
+            }
         }
     }
 
-    async fn drive(self: Arc<Self>, shared: Arc<Shared>) {
-        let Some(deliveries) = shared.core.deliveries() else { return };
-        // It goes on during a shutdown: a subscriber that is still answered must miss no message.
-        while shared.abort.run_until_cancelled(deliveries.arrival()).await.is_some() {
-            self.post_arrived(&shared).await;
-            self.let_subscribers_write().await;
-        }
-    }
-
-    async fn let_subscribers_write(&self) {
-        if self.lock().posted_bytes() > POSTED_BYTES_AHEAD {
-            // Waits in line with the clients.
-            ClientTask::new(yield_now()).await;
-        } else {
-            yield_now().await;
-        }
+    /// The mailbox with the oldest message, and when that was posted.
+    pub(super) fn furthest_behind(&self) -> Option<(Instant, Arc<Mailbox>)> {
+        let state = self.lock();
+        let waiting = state.mailboxes.values().filter_map(|it| Some((it.mailbox.oldest()?, &it.mailbox)));
+        waiting.min_by_key(|(since, _)| *since).map(|(since, mailbox)| (since, Arc::clone(mailbox)))
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -179,43 +197,6 @@ impl Hub {
 }
 
 impl State {
-    fn posted_bytes(&self) -> usize {
-        self.posted_bytes.load(Ordering::Relaxed)
-    }
-
-    /// Posts for a [`TimeSlice`], up to the publication that makes the count `arrived`. Returns whether it is done.
-    fn post_some(&mut self, deliveries: &Deliveries, arrived: u64, counts: &PubSubCounts) -> bool {
-        let slice = TimeSlice::begin();
-        while !slice.is_used_up() {
-            if self.posted_bytes() > POSTED_BYTES_MAX
-                && let Some(fullest) = self
-                    .mailboxes
-                    .values()
-                    .map(|it| &it.mailbox)
-                    .filter(|it| it.bytes() > 0)
-                    .max_by_key(|it| it.bytes())
-            {
-                fullest.close(Cut::TooSlow);
-                continue;
-            }
-            let Some((number, publication)) = deliveries.take_among(arrived) else { return true };
-            match publication {
-                Some(Publication::Message(it)) => {
-                    self.post(number, it.is_sharded, (it.channel, it.payload), None, counts)
-                }
-                Some(Publication::KeyEvent(event)) => {
-                    for message in self.flags.unwrap_or_default().messages(&event) {
-                        self.post(number, false, message, Some(&event.key), counts);
-                    }
-                }
-                None => recipients(&self.mailboxes, number).for_each(|mailbox| mailbox.close(Cut::Gap)),
-            }
-            // A client goes on when its sender is dropped.
-            self.waiting.drain(..self.waiting.partition_point(|(awaited, _)| *awaited <= number));
-        }
-        false
-    }
-
     /// Adds a subscription, or without a recipient removes it.
     fn change(
         &mut self,
@@ -240,7 +221,6 @@ impl State {
         if subscribers == 0 {
             self.topics[kind].remove(name);
         }
-        self.subscription_bytes = step(self.subscription_bytes, SUBSCRIPTION_BYTES + name.len());
         self.covering = step(self.covering, covers_key_events(kind, name).into());
         self.naming = step(self.naming, names_key_events(kind, name).into());
         TopicCount { kind, name: name.clone(), subscribers }
@@ -253,27 +233,5 @@ impl State {
     /// The caller holds the lock, so the core gets the counts in their order.
     fn tell(&self, core: &dyn Core, counts: Vec<TopicCount>) {
         core.change_subscriptions(counts, self.wants_key_events());
-    }
-
-    /// Posts a channel and its payload. With a key it is a keyspace notification, which only clients of that key's port get.
-    fn post(&self, number: u64, is_sharded: bool, message: (Blob, Blob), key: Option<&Key>, counts: &PubSubCounts) {
-        let port = key.map(|key| if key.space() == KeySpace::Main { Port::Cluster } else { Port::Standalone });
-        let is_for_all = key.is_none() || self.flags.is_some();
-        let channel = message.0.clone();
-        let topics = self.topics.matching(is_sharded, &channel, |_| true);
-        let topics: Vec<_> = topics.filter(|(kind, name, _)| is_for_all || names_key_events(*kind, name)).collect();
-        let receivers = topics.iter().map(|(_, _, mailboxes)| mailboxes.len()).sum();
-        if receivers == 0 {
-            return;
-        }
-        let message = Arc::new(Posted::new(message, key.cloned(), receivers, &self.posted_bytes));
-        for (kind, topic, mailboxes) in topics {
-            for mailbox in recipients(mailboxes, number).filter(|mailbox| port.is_none_or(|port| port == mailbox.port))
-            {
-                if mailbox.post(Letter { kind, topic: topic.clone(), message: Arc::clone(&message) }) {
-                    counts.messages.add();
-                }
-            }
-        }
     }
 }

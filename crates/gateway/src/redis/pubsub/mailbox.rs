@@ -1,9 +1,9 @@
 //! The messages that wait for one subscriber. The hub never waits for a mailbox: one that is full is closed.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
+use std::time::Instant;
 
 use futures_util::task::AtomicWaker;
 use jumpgate_types::api::Key;
@@ -11,56 +11,67 @@ use jumpgate_types::base::Blob;
 use jumpgate_types::redis::{Reply, TopicKind};
 
 use crate::redis::Port;
+use crate::redis::backlog::{Backlog, Share};
 
 /// The most that may wait for one subscriber. It is Redis' default.
 const MAILBOX_BYTES_MAX: usize = 32 << 20;
+/// What a message counts there besides its channel and payload: about the rest of its reply.
+const LETTER_BYTES: usize = 48;
 
 /// A message that all its receivers share.
 pub(super) struct Posted {
+    /// That of its publication.
+    pub(super) number: u64,
     pub(super) channel: Blob,
-    pub(super) payload: Blob,
+    payload: Blob,
     /// The key, if it is a keyspace notification.
     pub(super) key: Option<Key>,
-    /// The memory of all messages of the node, and its own part of that.
-    total: Arc<AtomicUsize>,
-    bytes: usize,
+    _share: Share,
 }
 
 impl Posted {
-    /// Counts the message, and its places in the mailboxes of its `receivers`, in `total` until it is dropped.
-    pub(super) fn new(message: (Blob, Blob), key: Option<Key>, receivers: usize, total: &Arc<AtomicUsize>) -> Self {
+    /// A channel and its payload, which count in `backlog` until it is dropped.
+    pub(super) fn new(number: u64, message: (Blob, Blob), key: Option<Key>, backlog: &Arc<Backlog>) -> Self {
         let (channel, payload) = message;
-        let bytes = size_of::<Self>() + channel.len() + payload.len() + receivers * size_of::<Letter>();
-        total.fetch_add(bytes, Ordering::Relaxed);
-        Self { channel, payload, key, total: Arc::clone(total), bytes }
+        let key_bytes = key.as_ref().map_or(0, |key| key.as_bytes().len());
+        let _share = backlog.add(size_of::<Self>() + channel.len() + payload.len() + key_bytes);
+        Self { number, channel, payload, key, _share }
     }
 }
 
-impl Drop for Posted {
-    fn drop(&mut self) {
-        self.total.fetch_sub(self.bytes, Ordering::Relaxed);
-    }
-}
-
-/// A message for one subscription.
+/// A message for the subscribers of one channel or pattern.
 pub(crate) struct Letter {
     pub(super) kind: TopicKind,
-    /// The channel or pattern of the subscription.
+    /// The channel or pattern.
     pub(super) topic: Blob,
-    pub(super) message: Arc<Posted>,
+    message: Arc<Posted>,
+    posted_at: Instant,
+    _share: Share,
 }
 
 impl Letter {
+    /// It counts in `backlog` with its places in the mailboxes of so many `receivers`, which are up to half empty.
+    pub(super) fn new(
+        kind: TopicKind,
+        topic: Blob,
+        message: Arc<Posted>,
+        receivers: usize,
+        backlog: &Arc<Backlog>,
+    ) -> Arc<Self> {
+        let _share = backlog.add(size_of::<Self>() + 2 * receivers * size_of::<Arc<Self>>());
+        Arc::new(Self { kind, topic, message, posted_at: Instant::now(), _share })
+    }
+
     /// The name that the subscriber's token must reach.
     pub(crate) fn guarded_name(&self) -> &[u8] {
         self.message.key.as_ref().map_or(&self.message.channel, Key::name)
     }
 
     /// What the client gets.
-    pub(crate) fn into_reply(self) -> Reply {
+    pub(crate) fn to_reply(&self) -> Reply {
         let (word, pattern) = match self.kind {
             TopicKind::Channel => ("message", None),
-            TopicKind::Pattern => ("pmessage", Some(self.topic)),
+            TopicKind::Pattern => ("pmessage", Some(self.topic.clone())),
             TopicKind::ShardChannel => ("smessage", None),
         };
         let texts = pattern.into_iter().chain([self.message.channel.clone(), self.message.payload.clone()]);
@@ -68,7 +79,7 @@ impl Letter {
     }
 
     fn bytes(&self) -> usize {
-        size_of::<Self>() + self.message.channel.len() + self.message.payload.len()
+        LETTER_BYTES + self.message.channel.len() + self.message.payload.len()
     }
 }
 
@@ -93,7 +104,7 @@ pub(super) struct Mailbox {
 
 #[derive(Default)]
 struct Queue {
-    letters: VecDeque<Letter>,
+    letters: VecDeque<Arc<Letter>>,
     bytes: usize,
     cut: Option<Cut>,
 }
@@ -104,7 +115,7 @@ impl Mailbox {
     }
 
     /// Adds a message, or closes the mailbox if it is full. Returns whether it was open.
-    pub(super) fn post(&self, letter: Letter) -> bool {
+    pub(super) fn post(&self, letter: Arc<Letter>) -> bool {
         let mut queue = self.lock();
         if queue.cut.is_some() {
             return false;
@@ -140,7 +151,7 @@ impl Mailbox {
     }
 
     /// Takes the next message.
-    pub(super) fn take(&self) -> Option<Letter> {
+    pub(super) fn take(&self) -> Option<Arc<Letter>> {
         let mut queue = self.lock();
         let letter = queue.letters.pop_front()?;
         queue.bytes -= letter.bytes();
@@ -151,13 +162,13 @@ impl Mailbox {
     /// Drops the messages for which `is_wanted` is false.
     pub(super) fn retain(&self, is_wanted: impl Fn(&Letter) -> bool) {
         let mut queue = self.lock();
-        queue.letters.retain(is_wanted);
-        queue.bytes = queue.letters.iter().map(Letter::bytes).sum();
+        queue.letters.retain(|letter| is_wanted(letter));
+        queue.bytes = queue.letters.iter().map(|letter| letter.bytes()).sum();
     }
 
-    /// The size of its messages.
-    pub(super) fn bytes(&self) -> usize {
-        self.lock().bytes
+    /// When its first message was posted.
+    pub(super) fn oldest(&self) -> Option<Instant> {
+        self.lock().letters.front().map(|letter| letter.posted_at)
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue> {

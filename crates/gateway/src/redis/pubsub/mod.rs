@@ -1,16 +1,18 @@
 //! The subscriptions of a node's clients.
 //!
 //! ```text
-//! core ─▶ Deliveries ─▶ Hub ─▶ a Mailbox for each subscriber ─▶ its connection
-//!   ▲                    ▲
-//!   └─ counts ───────────┴─── Subscriber
+//! core ─▶ Deliveries ─▶ Dispatcher ─▶ Hub ─▶ a Mailbox for each subscriber ─▶ its connection
+//!   ▲                                  ▲
+//!   └─ counts ─────────────────────────┴─── Subscriber
 //! ```
 //!
 //! A node with subscribers gets all messages and filters them here. So once its feed is live, `SUBSCRIBE` needs no other node.
 //!
 //! | file | job |
 //! |---|---|
-//! | `hub` | finds the subscribers of each publication |
+//! | `dispatcher` | posts publications in their order, and makes room for them |
+//! | `matching` | keeps long comparisons with patterns off the workers |
+//! | `hub` | the subscribers of each channel and pattern |
 //! | `mailbox` | what waits for one subscriber, up to a limit |
 //! | `subscriber` | the channels and patterns of one client |
 //! | `key_events` | the channels of keyspace notifications, and `notify-keyspace-events` |
@@ -18,9 +20,11 @@
 //!
 //! Invariant: a subscriber gets every publication that the core delivers while it subscribes, or its connection ends.
 
+mod dispatcher;
 mod hub;
 mod key_events;
 mod mailbox;
+mod matching;
 mod query;
 mod subscriber;
 

@@ -5,14 +5,19 @@ use std::ops::Bound;
 
 use jumpgate_commands::glob::{Pattern, literal_prefix};
 use jumpgate_commands::pubsub::{CHANNEL_BYTES_MAX, PubSubQuery};
+use jumpgate_commands::topics::work_to_match;
 use jumpgate_types::base::Blob;
 use jumpgate_types::redis::{Access, Reply, TopicKind};
+use tokio::sync::Semaphore;
 
+use super::matching::{is_long, select};
 use crate::redis::Port;
 use crate::service::Core;
 
 /// So many names are read under one hold of a shard's lock.
 const PAGE_NAMES: usize = 1000;
+/// The threads that match for `PUBSUB`. More would only take processor time from the workers.
+static THREADS: Semaphore = Semaphore::const_new(2);
 const HELP: [&str; 6] = [
     "PUBSUB <subcommand> [<arg> ...]. Subcommands are:",
     "CHANNELS [<pattern>]: the channels that have subscribers",
@@ -27,13 +32,9 @@ pub(crate) async fn answer(core: &dyn Core, port: Port, access: &Access, query: 
     let is_local = port == Port::Cluster;
     match query {
         PubSubQuery::Names(kind, pattern) => {
-            let pattern = pattern.map(|text| (Pattern::for_keys_of(CHANNEL_BYTES_MAX, &text), text.is_empty()));
-            // As in Redis, not even `*` matches the empty name.
-            let matches = |name: &Blob| {
-                pattern.as_ref().is_none_or(|(pattern, is_empty)| *is_empty == name.is_empty() && pattern.matches(name))
-            };
-            let is_listed = |name: &Blob| access.reaches(name) && matches(name);
-            Reply::List(names(core, kind, is_local, is_listed).await.into_iter().map(Reply::Text).collect())
+            let names = names(core, kind, is_local, |name| access.reaches(name)).await;
+            let names = if let Some(pattern) = pattern { matching(&pattern, names).await } else { names };
+            Reply::List(names.into_iter().map(Reply::Text).collect())
         }
         PubSubQuery::Patterns => {
             let is_counted = |name: &Blob| access.reaches(&literal_prefix(name));
@@ -51,6 +52,15 @@ pub(crate) async fn answer(core: &dyn Core, port: Port, access: &Access, query: 
         }
         PubSubQuery::Help => Reply::List(HELP.map(Reply::status).into()),
     }
+}
+
+async fn matching(text: &Blob, names: Vec<Blob>) -> Vec<Blob> {
+    let work = names.iter().try_fold(0, |work, name| Some(work + work_to_match(text, name)).filter(|it| !is_long(*it)));
+    let _thread = if work.is_none() { THREADS.acquire().await.ok() } else { None };
+    let (pattern, is_empty) = (Pattern::for_keys_of(CHANNEL_BYTES_MAX, text), text.is_empty());
+    // As in Redis, not even `*` matches the empty name.
+    let matches = move |name: &Blob| is_empty == name.is_empty() && pattern.matches(name);
+    select(names, work.unwrap_or(usize::MAX), matches).await.unwrap_or_default()
 }
 
 async fn names(core: &dyn Core, kind: TopicKind, is_local: bool, is_wanted: impl Fn(&Blob) -> bool) -> Vec<Blob> {

@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::hub::Hub;
 use super::mailbox::{Cut, Letter, Mailbox};
+use crate::pool::{Charge, Purpose};
 use crate::redis::Port;
 use crate::shared::Shared;
 use crate::shared::client_tasks;
@@ -22,6 +23,8 @@ use crate::shared::waiting_clients::Counted;
 /// Subscriptions change in steps of so many, with a pause between them. Each step holds a worker of every node.
 const STEP_NAMES: usize = 1000;
 const STEP_PAUSE: Duration = Duration::from_millis(1);
+/// What a subscription takes besides its name: here, in the hub, and in the core.
+const SUBSCRIPTION_BYTES: usize = 640;
 
 /// A client that subscribes, or has done so.
 pub(crate) struct Subscriber {
@@ -31,13 +34,24 @@ pub(crate) struct Subscriber {
     number: u64,
     mailbox: Arc<Mailbox>,
     topics: Topics<()>,
+    /// For the subscriptions that the hub has, by [`TopicKind`].
+    charges: [Charge; 3],
     _counted: Counted,
 }
 
 impl Subscriber {
     pub(crate) fn new(shared: Arc<Shared>, hub: Arc<Hub>, port: Port, space: KeySpace) -> Self {
         let (_counted, number) = (shared.subscribers.count(space), hub.next_number());
-        Self { shared, hub, number, mailbox: Arc::new(Mailbox::new(port)), topics: Topics::default(), _counted }
+        let charges = TopicKind::ALL.map(|_| shared.pool.charge(Purpose::Connection));
+        Self {
+            shared,
+            hub,
+            number,
+            mailbox: Arc::new(Mailbox::new(port)),
+            topics: Topics::default(),
+            charges,
+            _counted,
+        }
     }
 
     /// The number of its subscriptions, by [`TopicKind`].
@@ -75,7 +89,7 @@ impl Subscriber {
                 continue;
             }
             if !subscribes {
-                self.hub.remove(&self.shared, self.number, kind, &changed, self.topics.is_empty());
+                self.end(kind, &changed);
             } else if let Err(failure) = self.begin(kind, changed, &mut added).await {
                 self.undo(kind, &added).await;
                 return Err(failure);
@@ -108,14 +122,17 @@ impl Subscriber {
     }
 
     /// The next message.
-    pub(crate) fn take(&self) -> Option<Letter> {
+    pub(crate) fn take(&self) -> Option<Arc<Letter>> {
         self.mailbox.take()
     }
 
     /// Registers new subscriptions and moves them to `added`. Then it waits until no message for them is missed.
     async fn begin(&mut self, kind: TopicKind, mut names: Vec<Blob>, added: &mut Vec<Blob>) -> Result<(), Failure> {
+        if self.charges[kind as usize].add(bytes_of(&names)).is_err() {
+            names.iter().for_each(|name| _ = self.set(kind, name, false));
+            return Err(Failure::generic("this node has as many subscriptions as it can; use another, or a pattern"));
+        }
         let coverage = self.hub.add(&self.shared, (self.number, &self.mailbox), kind, &names);
-        let coverage = coverage.inspect_err(|_| names.iter().for_each(|name| _ = self.set(kind, name, false)))?;
         added.append(&mut names);
         match self.shared.core.deliveries() {
             Some(deliveries) if timeout(TIMEOUT, deliveries.until_live(coverage)).await.is_ok() => Ok(()),
@@ -123,11 +140,17 @@ impl Subscriber {
         }
     }
 
+    /// Removes subscriptions from the hub.
+    fn end(&mut self, kind: TopicKind, names: &[Blob]) {
+        self.hub.remove(&self.shared, self.number, kind, names, self.topics.is_empty());
+        release(&mut self.charges[kind as usize], names);
+    }
+
     /// Ends the subscriptions that a failed command has `added`, and drops their messages.
     async fn undo(&mut self, kind: TopicKind, added: &[Blob]) {
         for step in added.chunks(STEP_NAMES) {
             step.iter().for_each(|name| _ = self.set(kind, name, false));
-            self.hub.remove(&self.shared, self.number, kind, step, self.topics.is_empty());
+            self.end(kind, step);
             sleep(STEP_PAUSE).await;
         }
         self.mailbox.retain(|letter| self.topics[letter.kind].contains_key(&letter.topic));
@@ -168,11 +191,14 @@ impl Drop for Subscriber {
         for kind in TopicKind::ALL {
             let (shared, hub, number) = (Arc::clone(&self.shared), Arc::clone(&self.hub), self.number);
             let mut names = std::mem::take(&mut self.topics[kind]).into_keys();
+            let mut charge =
+                std::mem::replace(&mut self.charges[kind as usize], shared.pool.charge(Purpose::Connection));
             // Returns whether names are left.
             let mut step = move || {
                 let some: Vec<Blob> = names.by_ref().take(STEP_NAMES).collect();
                 if !some.is_empty() {
                     hub.remove(&shared, number, kind, &some, true);
+                    release(&mut charge, &some);
                 }
                 names.len() > 0
             };
@@ -185,4 +211,12 @@ impl Drop for Subscriber {
             }
         }
     }
+}
+
+fn bytes_of(names: &[Blob]) -> usize {
+    names.iter().map(|name| SUBSCRIPTION_BYTES + name.len()).sum()
+}
+
+fn release(charge: &mut Charge, names: &[Blob]) {
+    charge.set(charge.bytes() - bytes_of(names));
 }

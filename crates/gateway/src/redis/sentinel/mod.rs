@@ -35,7 +35,7 @@ use jumpgate_types::base::Slot;
 use jumpgate_types::redis::{Failure, Reply};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::sync::{Notify, OwnedSemaphorePermit, watch};
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use self::session::Session;
@@ -44,6 +44,7 @@ use super::connection::accept;
 use super::execution::is_cut_off;
 use super::protocol::{Output, Parser, ProtocolError};
 use crate::shared::Shared;
+use crate::shared::connection::Permit;
 use crate::shared::options::GivenAddresses;
 use crate::shared::tls::Socket;
 
@@ -104,7 +105,7 @@ impl Sentinel {
     }
 
     /// Serves one connection. `_permit` is its place within the limit.
-    pub(crate) async fn serve(self: Arc<Self>, stream: TcpStream, peer: SocketAddr, _permit: OwnedSemaphorePermit) {
+    pub(crate) async fn serve(self: Arc<Self>, stream: TcpStream, peer: SocketAddr, _permit: Permit) {
         let served = async {
             let Some(socket) = accept(stream, peer, &self.shared).await else { return Ok(()) };
             let session = Session::new(self.clients.fetch_add(1, Ordering::Relaxed) + 1);

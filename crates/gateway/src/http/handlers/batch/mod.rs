@@ -20,8 +20,9 @@ use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use bytes::Buf;
-use futures_util::Stream;
-use jumpgate_types::api::batch::{self, BatchResultJson, BatchResultsJson};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{Stream, StreamExt as _};
+use jumpgate_types::api::batch::{self, BatchResultJson};
 use jumpgate_types::api::json::to_base64;
 use jumpgate_types::api::{ContentType, Done, Error, Key, Outcome, Request, Response, Scope};
 use jumpgate_types::base::{Version, limits};
@@ -32,10 +33,13 @@ use self::operation::{Op, validate};
 use super::admin::refuse_forms;
 use crate::access::Role;
 use crate::http::answers::value::unexpected;
-use crate::http::answers::{HandlerResult, ONLY_POST, json, other_method};
+use crate::http::answers::{HandlerResult, ONLY_POST, compress, other_method};
 use crate::http::problem::Problem;
 use crate::http::request::body::{Body, BodyLimit};
 use crate::http::request::call::Call;
+use crate::pool::{Charge, Purpose};
+use crate::service::Answer;
+use crate::shared::unread::UNCOUNTED_BYTES_MAX;
 use crate::shared::{GRACE, SentWrite, Shared, wait};
 
 /// Operations under way at once.
@@ -46,6 +50,8 @@ const READS_AT_FIRST: usize = 32;
 /// The largest body, as a multiple of the largest value: base64 adds a third, and keys need room. At least
 /// [`limits::BATCH_BYTES_MIN`].
 const BODY_VALUES: usize = 2;
+/// The usual JSON of a result, without its value.
+const RESULT_BYTES: usize = 128;
 
 pub(crate) async fn handle<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>) -> HandlerResult
 where
@@ -62,7 +68,7 @@ where
     }
     call.redirect(shared)?;
     let bytes_max = body_bytes_max(shared);
-    let (bytes, _charge) = body.read_within(BodyLimit::Batch(bytes_max), &shared.options, &shared.body_bytes).await?;
+    let (bytes, _charge) = body.read_json(BodyLimit::Batch(bytes_max), &shared.options, &shared.pool).await?;
     let scope = call.scope();
     let request = batch::read_keyed(&bytes, scope != Scope::Text).map_err(Problem::bad_request)?;
     drop(bytes);
@@ -79,8 +85,70 @@ where
         }
     }
     call.confirm(shared)?;
-    execute(shared, call, ops, timeout, &mut results).await;
-    json(&BatchResultsJson { results })
+    let mut values = ReadValues { charge: shared.pool.charge(Purpose::Unread), bytes: 0, largest: 0 };
+    execute(shared, call, ops, timeout, &mut results, &mut values).await;
+    let json = results_json(results);
+    // Writes have happened, so it is too late to refuse.
+    values.charge.set(json.len());
+    Ok(compress::page("application/json", json, values.charge))
+}
+
+/// The values that a batch has read, and their memory in base64.
+struct ReadValues {
+    charge: Charge,
+    bytes: usize,
+    /// The size of the largest, even if it was dropped.
+    largest: usize,
+}
+
+impl ReadValues {
+    /// Charges the value in `answer`, or drops it.
+    fn admit(&mut self, answer: Result<Response, Error>) -> Result<Response, Error> {
+        if let Ok(Response::Value(value)) = &answer {
+            self.largest = self.largest.max(value.bytes.len());
+            self.resize(self.bytes + value.bytes.len())?;
+        }
+        answer
+    }
+
+    fn resize(&mut self, bytes: usize) -> Result<(), Error> {
+        self.charge.resize(bytes.saturating_sub(UNCOUNTED_BYTES_MAX) / 3 * 4)?;
+        self.bytes = bytes;
+        Ok(())
+    }
+
+    /// Waits for all `answers`, and admits each as it comes. One that is late must not let the others pile up uncounted.
+    async fn gather(&mut self, shared: &Shared, answers: Vec<Answer>, ends: Instant, timeout: Duration) -> Vec<Answer> {
+        let (mut gathered, mut later) = (Vec::with_capacity(answers.len()), FuturesUnordered::new());
+        for (nth, answer) in answers.into_iter().enumerate() {
+            gathered.push(match answer {
+                Answer::Now(answer) => Some(self.admit(answer)),
+                answer => {
+                    later.push(async move { (nth, wait(&*shared.core, answer, ends, timeout).await) });
+                    None
+                }
+            });
+        }
+        while let Some((nth, answer)) = later.next().await {
+            gathered[nth] = Some(self.admit(answer));
+        }
+        gathered.into_iter().map(|answer| Answer::Now(answer.expect("every answer was awaited"))).collect()
+    }
+}
+
+/// Serializes [`batch::BatchResultsJson`]. Each value is dropped once it is written, to limit the memory.
+fn results_json(results: Vec<BatchResultJson>) -> Vec<u8> {
+    let bytes = results.iter().map(|result| RESULT_BYTES + result.value.as_ref().map_or(0, String::len));
+    let mut json = Vec::with_capacity(bytes.sum::<usize>() + RESULT_BYTES);
+    json.extend_from_slice(b"{\"results\":[");
+    for (nth, result) in results.into_iter().enumerate() {
+        if nth > 0 {
+            json.push(b',');
+        }
+        serde_json::to_writer(&mut json, &result).expect("strings and numbers are always JSON");
+    }
+    json.extend_from_slice(b"]}");
+    json
 }
 
 /// The largest JSON body for values of the largest size.
@@ -89,12 +157,19 @@ pub(crate) fn body_bytes_max(shared: &Shared) -> usize {
 }
 
 /// Runs all operations and stores their results.
-async fn execute(shared: &Shared, call: &Call, mut ops: Vec<Op>, timeout: Duration, results: &mut [BatchResultJson]) {
+async fn execute(
+    shared: &Shared,
+    call: &Call,
+    mut ops: Vec<Op>,
+    timeout: Duration,
+    results: &mut [BatchResultJson],
+    values: &mut ReadValues,
+) {
     let begun = Instant::now();
     let ends = begun + timeout + GRACE.min(timeout);
     let mut stopped: HashSet<Key> = HashSet::new();
     let mut bytes_left = body_bytes_max(shared);
-    let (mut reads_at_once, mut largest) = (READS_AT_FIRST, 0);
+    let mut reads_at_once = READS_AT_FIRST;
     for wave in waves(&ops) {
         let mut rest = &wave[..];
         while !rest.is_empty() {
@@ -118,23 +193,31 @@ async fn execute(shared: &Shared, call: &Call, mut ops: Vec<Op>, timeout: Durati
                     requests.push(Request { operation, once: op.idempotency, timeout_ms });
                 }
             }
-            for ((nth, again), answer) in begun_now.into_iter().zip(shared.core.submit_batch(requests)) {
+            let has_reads = part.iter().any(|&nth| !ops[nth].is_write);
+            let mut answers = shared.core.submit_batch(requests);
+            if has_reads {
+                answers = values.gather(shared, answers, ends, timeout).await;
+            }
+            for ((nth, again), answer) in begun_now.into_iter().zip(answers) {
                 let op = &ops[nth];
                 let mut answer = wait(&*shared.core, answer, ends, timeout).await;
                 if let Some((operation, idempotency)) = again {
                     answer =
                         SentWrite::single(operation, idempotency, begun, timeout).repeat(&*shared.core, answer).await;
                 }
-                if let Ok(Response::Value(value)) = &answer {
-                    largest = value.bytes.len().max(largest);
+                if let Ok(Response::Value(value)) = &answer
+                    && value.bytes.len() > bytes_left
+                {
+                    // It is left out, and a charge can always shrink.
+                    let _ = values.resize(values.bytes - value.bytes.len());
                 }
                 if op.is_write && answer.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown) {
                     stopped.insert(op.key.clone());
                 }
                 results[op.index] = result(answer, op, &mut bytes_left);
             }
-            if part.iter().any(|&nth| !ops[nth].is_write) {
-                reads_at_once = (body_bytes_max(shared) / largest.max(1)).clamp(1, OPS_AT_ONCE);
+            if has_reads {
+                reads_at_once = (body_bytes_max(shared) / values.largest.max(1)).clamp(1, OPS_AT_ONCE);
             }
         }
     }

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! The subscription begins first, so it collects what is committed meanwhile. Each part or page is fetched after the
-//! client has taken the previous one, which limits the memory.
+//! client has taken the previous one, which limits the memory. A client whose next event doesn't fit into the pool is
+//! disconnected, and resumes later.
 //!
 //! Events before `live` have the client's old cursor. If the connection breaks there, the client starts again.
 
@@ -21,11 +22,13 @@ use jumpgate_types::api::{self, Error, EventKind, FeedCursor, FeedEvent, Item, K
 use jumpgate_types::base::{Blob, PartitionId, Version};
 
 use super::hidden::HiddenCollections;
+use super::text::{EventText, PIECE_BYTES, VALUE_PIECE_BYTES};
 use crate::http::problem::Problem;
 use crate::http::request::target::Query;
+use crate::pool::{Charge, Refusal};
 use crate::service::{FeedEnd, FeedItem, FeedSubscription};
 use crate::shared::Shared;
-use crate::shared::pages::PagePermit;
+use crate::shared::unread::reserve_answer;
 use crate::telemetry::traffic::CutOff;
 
 /// Keys on one page of a snapshot.
@@ -74,7 +77,7 @@ impl Parameters {
 pub(crate) enum End {
     /// The subscription ended.
     Feed(FeedEnd),
-    /// The missed changes aren't available now.
+    /// The missed changes aren't available now, or the memory for an event isn't.
     Later(String),
     /// The token was removed.
     Revoked,
@@ -90,6 +93,18 @@ impl std::fmt::Display for End {
     }
 }
 
+impl From<Error> for End {
+    fn from(error: Error) -> Self {
+        Self::Later(error.to_string())
+    }
+}
+
+impl From<Refusal> for End {
+    fn from(refusal: Refusal) -> Self {
+        Error::from(refusal).into()
+    }
+}
+
 enum Stage {
     Missed { remaining: Vec<u64> },
     Snapshot { after: Option<Key> },
@@ -102,9 +117,9 @@ pub(crate) struct EventStream {
     subscription: FeedSubscription,
     parameters: Parameters,
     stage: Stage,
-    ready: VecDeque<FeedMessage>,
-    /// The reservation of the snapshot page in `ready`.
-    permit: Option<PagePermit>,
+    ready: VecDeque<EventText>,
+    /// The memory of the page or part in `ready`.
+    charge: Option<Charge>,
     /// How many waiting changes are passed on before the next page of a snapshot.
     passes: usize,
     /// The last change of each partition that was sent before `live`.
@@ -127,10 +142,10 @@ impl EventStream {
             subscription,
             stage: Stage::Missed { remaining: Vec::new() },
             ready: VecDeque::new(),
-            permit: None,
+            charge: None,
             passes: 0,
             last_sent: HashMap::new(),
-            hidden: HiddenCollections::default(),
+            hidden: HiddenCollections::new(&shared.pool),
             parameters,
         };
         if events.parameters.since.is_none() {
@@ -140,7 +155,7 @@ impl EventStream {
     }
 
     /// The next event. Dropping the future loses nothing.
-    pub(crate) async fn next(&mut self) -> Result<FeedMessage, End> {
+    pub(super) async fn next(&mut self) -> Result<EventText, End> {
         self.find_next().await.map_err(|end| self.cut_off(end))
     }
 
@@ -157,32 +172,33 @@ impl EventStream {
     }
 
     /// The next event if it is available at once.
-    pub(crate) fn next_ready(&mut self) -> Option<Result<FeedMessage, End>> {
+    pub(super) fn next_ready(&mut self) -> Option<Result<EventText, End>> {
         let is_there = !self.ready.is_empty() || matches!(self.stage, Stage::Live);
         if is_there { self.next().now_or_never() } else { None }
     }
 
-    async fn find_next(&mut self) -> Result<FeedMessage, End> {
+    async fn find_next(&mut self) -> Result<EventText, End> {
         loop {
             if let Some(event) = self.ready.pop_front() {
                 return Ok(event);
             }
             match &self.stage {
                 Stage::Live => {
-                    self.permit = None;
+                    self.release_page();
                     let item = self.subscription.next().await.map_err(End::Feed)?;
-                    if let Some(event) = self.on_item(&item, item.cursor.as_ref()) {
+                    if let Some(event) = self.on_item(&item, item.cursor.as_ref())? {
                         return Ok(event);
                     }
                 }
                 Stage::Missed { remaining } => {
                     let remaining = remaining.clone();
+                    self.release_page();
                     self.fetch_missed(remaining).await?;
                 }
                 Stage::Snapshot { after } => {
                     let after = after.clone();
                     // The client has taken the previous page.
-                    self.permit = None;
+                    self.release_page();
                     // Send waiting changes between pages, or the subscription would overflow during a long snapshot.
                     // They are older than the next page.
                     if self.passes > 0
@@ -191,7 +207,7 @@ impl EventStream {
                         self.passes -= 1;
                         let item = item.map_err(End::Feed)?;
                         let cursor = self.parameters.since.as_ref().map(|since| since.text.clone());
-                        let event = self.on_item(&item, &cursor.unwrap_or_default());
+                        let event = self.on_item(&item, &cursor.unwrap_or_default())?;
                         self.ready.extend(event);
                         continue;
                     }
@@ -202,18 +218,33 @@ impl EventStream {
         }
     }
 
-    fn on_item(&mut self, item: &FeedItem, cursor: &str) -> Option<FeedMessage> {
+    fn release_page(&mut self) {
+        if self.charge.take().is_some() {
+            self.ready.shrink_to_fit();
+        }
+    }
+
+    /// The event for a change from the subscription. What is longer than a piece is charged until it is sent.
+    fn on_item(&mut self, item: &FeedItem, cursor: &str) -> Result<Option<EventText>, End> {
         let event = &item.event;
         let was_sent = self.last_sent.get(&event.partition).is_some_and(|last_sent| event.version <= *last_sent);
-        if was_sent { None } else { self.message_of(event, cursor) }
+        let Some(mut text) = (if was_sent { None } else { self.message_of(event, cursor) }) else { return Ok(None) };
+        if !text.value.is_empty() {
+            text.value = self.shared.sent_values.charge_once(text.value)?;
+        }
+        if text.head.len() > 2 * PIECE_BYTES {
+            text.head = reserve_answer(&self.shared.pool, text.head.len())?.attach_to(text.head);
+        }
+        Ok(Some(text))
     }
 
     /// The message about a change, if the client gets one.
-    fn message_of(&mut self, event: &FeedEvent, cursor: &str) -> Option<FeedMessage> {
+    fn message_of(&mut self, event: &FeedEvent, cursor: &str) -> Option<EventText> {
         if !self.wants_key(&event.key) {
             return None;
         }
         let collection = event.collection().filter(|_| self.parameters.collections);
+        let mut long_value = None;
         let json = if collection != event.collection() {
             let delete = || FeedEvent { kind: EventKind::Delete, value: None, content_type: None, ..event.clone() };
             self.hidden.on_collection(&event.key).then(|| EventJson::of(&delete(), false))?
@@ -221,9 +252,11 @@ impl EventStream {
             if event.kind == EventKind::Put {
                 self.hidden.on_string(&event.key);
             }
-            EventJson::of(event, self.parameters.values)
+            let has_value = self.parameters.values && collection.is_none();
+            long_value = event.value.as_ref().filter(|value| has_value && is_long(value)).map(|value| value.0.clone());
+            EventJson::of(event, self.parameters.values && long_value.is_none())
         };
-        Some(FeedMessage::new(&event.key, json.with_cursor(cursor.to_owned()), collection))
+        Some(EventText::new(FeedMessage::new(&event.key, json.with_cursor(cursor.to_owned()), collection), long_value))
     }
 
     fn wants_key(&self, key: &Key) -> bool {
@@ -235,11 +268,12 @@ impl EventStream {
             self.go_live();
             return Ok(());
         };
+        let charge = self.reserve_page().await?;
         let fetching = tokio::time::timeout(PART_TIMEOUT, self.shared.core.feed_since(&since.cursor, remaining));
-        let part = fetching.await.map_err(|_| later())?.map_err(|error| End::Later(error.to_string()))?;
+        let part = fetching.await.map_err(|_| later())??;
         if part.gap {
             let detail = "some changes since the cursor are no longer kept; a snapshot follows".to_owned();
-            self.ready.push_back(FeedMessage::notice(EventJson::notice("gap", Some(detail))));
+            self.ready.push_back(notice(EventJson::notice("gap", Some(detail))));
             self.stage = Stage::Snapshot { after: None };
             // These changes are older than the snapshot, and must not hide later ones.
             self.last_sent.clear();
@@ -251,6 +285,7 @@ impl EventStream {
             let message = self.message_of(&event, &since.text);
             self.ready.extend(message);
         }
+        self.settle(charge)?;
         if part.remaining.is_empty() {
             self.go_live();
         } else {
@@ -262,22 +297,16 @@ impl EventStream {
     async fn fetch_page(&mut self, after: Option<Key>) -> Result<(), End> {
         let prefix = Blob::from(self.parameters.scope.stored_prefix(&self.parameters.prefix));
         let values = self.parameters.values;
-        let pages = &self.shared.snapshots;
-        let mut permit = pages.reserve(SNAPSHOT_LIMIT, values, PART_TIMEOUT).await.map_err(|_| later())?;
+        let charge = self.reserve_page().await?;
         let operation = Operation::List { prefix, after, limit: SNAPSHOT_LIMIT, values };
-        let page = match self.shared.submit(operation, PART_TIMEOUT).await {
-            Ok(api::Response::Page(page)) => page,
-            Ok(_) => return Err(later()),
-            Err(error) => return Err(End::Later(error.to_string())),
-        };
-        pages.settle(&mut permit, values, page.items.iter().map(Item::bytes).sum::<usize>() / 3 * 4);
-        self.permit = Some(permit);
-        for item in &page.items {
+        let api::Response::Page(page) = self.shared.submit(operation, PART_TIMEOUT).await? else { return Err(later()) };
+        for item in page.items {
             if self.wants_key(&item.key) && (self.parameters.collections || item.collection().is_none()) {
                 self.hidden.on_string(&item.key);
-                self.ready.push_back(FeedMessage::new(&item.key, EventJson::snapshot(item), item.collection()));
+                self.ready.push_back(snapshot(item));
             }
         }
+        self.settle(charge)?;
         // Internal keys, with the chunks of all files, sort last.
         let wants_rest = |after: &Key| !after.is_reserved() || self.wants_key(after);
         match page.next_after.filter(wants_rest) {
@@ -287,11 +316,38 @@ impl EventStream {
         Ok(())
     }
 
+    fn reserve_page(&self) -> impl Future<Output = Result<Charge, Error>> {
+        self.shared.pages.reserve(SNAPSHOT_LIMIT, self.parameters.values, PART_TIMEOUT)
+    }
+
+    /// Keeps as much of `charge` as the events in `ready` need.
+    fn settle(&mut self, mut charge: Charge) -> Result<(), End> {
+        let bytes = self.ready.iter().map(EventText::held_bytes).sum();
+        self.shared.pages.settle(&mut charge, self.parameters.values, bytes).inspect_err(|_| self.ready.clear())?;
+        self.charge = Some(charge);
+        Ok(())
+    }
+
     fn go_live(&mut self) {
         let cursor = self.subscription.cursor().as_ref().to_owned();
-        self.ready.push_back(FeedMessage::notice(EventJson::notice("live", None).with_cursor(cursor)));
+        self.ready.push_back(notice(EventJson::notice("live", None).with_cursor(cursor)));
         self.stage = Stage::Live;
     }
+}
+
+/// An event that isn't about a key.
+pub(super) fn notice(json: EventJson) -> EventText {
+    EventText::new(FeedMessage::notice(json), None)
+}
+
+fn snapshot(mut item: Item) -> EventText {
+    let collection = item.collection();
+    let long_value = item.value.take_if(|value| collection.is_none() && is_long(value));
+    EventText::new(FeedMessage::new(&item.key, EventJson::snapshot(&item), collection), long_value.map(|value| value.0))
+}
+
+fn is_long(value: &Blob) -> bool {
+    value.len() > VALUE_PIECE_BYTES
 }
 
 fn later() -> End {

@@ -4,29 +4,38 @@
 //! So the viewer gets a `delete`, unless it was told already that the key has no value.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
 use jumpgate_types::api::Key;
 
-/// The memory for the keys of one viewer. Beyond it all are forgotten, and their deletes come again.
+use crate::pool::{Charge, Pool, Purpose};
+use crate::shared::unread::has_room_to_spare;
+
+/// The memory for the keys of one viewer. Beyond it, or if the pool is short, all are forgotten, and their deletes come again.
 const BYTES_MAX: usize = 256 << 10;
 
 /// Keys that have held no string since the viewer got their `delete`.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct HiddenCollections {
     keys: HashSet<Key>,
-    bytes: usize,
+    charge: Charge,
 }
 
 impl HiddenCollections {
+    pub(super) fn new(pool: &Arc<Pool>) -> Self {
+        Self { keys: HashSet::new(), charge: pool.charge(Purpose::Connection) }
+    }
+
     /// Notes that `key` holds a collection. Returns whether the viewer may still believe in a string there.
     pub(super) fn on_collection(&mut self, key: &Key) -> bool {
         if self.keys.contains(key) {
             return false;
         }
-        if self.bytes > BYTES_MAX {
-            *self = Self::default();
+        let bytes = size_of::<Key>() + key.as_bytes().len();
+        if self.charge.bytes() > BYTES_MAX || !has_room_to_spare(self.charge.pool(), Purpose::Connection, bytes) {
+            *self = Self::new(self.charge.pool());
         }
-        self.bytes += size_of::<Key>() + key.as_bytes().len();
+        self.charge.set(self.charge.bytes() + bytes);
         self.keys.insert(key.clone())
     }
 

@@ -3,4 +3,5 @@
 mod events;
 mod hidden;
 pub(crate) mod sse;
+mod text;
 pub(crate) mod websocket;

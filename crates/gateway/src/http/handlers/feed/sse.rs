@@ -11,22 +11,23 @@
 //! ```
 //!
 //! A browser's `EventSource` gives up after any answer other than 200. So if the feed can't begin yet, for example
-//! without a quorum, the stream opens and waits.
+//! without a quorum, the stream opens and waits. If the node has no memory for another viewer, the stream has only its end.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::stream;
 use jumpgate_types::api::Error;
-use jumpgate_types::api::json::{EventJson, FeedMessage};
+use jumpgate_types::api::json::EventJson;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
-use warp::http::header::{CACHE_CONTROL, HeaderName, HeaderValue};
-use warp::reply::Reply as _;
-use warp::sse::Event;
+use warp::http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue};
+use warp::reply::{Reply as _, Response};
 
-use super::events::{End, EventStream, Parameters};
+use super::events::{End, EventStream, Parameters, notice};
+use super::text::{EventText, PIECE_BYTES};
 use crate::access::{Grant, Role};
 use crate::http::answers::{HandlerResult, other_method};
 use crate::http::connection::{HttpConnection, Streaming};
@@ -35,14 +36,19 @@ use crate::http::request::call::Call;
 use crate::service::{FeedEnd, FeedSubscription};
 use crate::shared::Shared;
 use crate::shared::client_tasks;
+use crate::shared::unread::reserve_lasting;
 
 const ALLOWED: &str = "GET, OPTIONS";
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 const ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 /// Pause before another attempt to begin the feed.
 const AGAIN_AFTER: Duration = Duration::from_millis(500);
-/// Events on their way to the socket. Each may contain a whole value.
+/// Pieces on their way to the socket.
 const WAITING_MAX: usize = 1;
+/// The memory of a viewer: the connection's buffer of 64 KiB, and the pieces before it.
+const VIEWER_BYTES: usize = 8 * PIECE_BYTES;
+/// Ends an event.
+const EMPTY_LINE: &[u8] = b"\n\n";
 /// Proxies close connections that are silent for half a minute.
 const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(15);
 
@@ -55,6 +61,10 @@ pub(crate) async fn handle(connection: &Arc<HttpConnection>, call: &Call) -> Han
     let parameters = Parameters::read(call.scope(), call.query(), last)?;
     call.may_below(shared, Role::Read, &parameters.prefix)?;
     let wait = call.timeout(&shared.options)?;
+    let charge = match reserve_lasting(&shared.pool, VIEWER_BYTES) {
+        Ok(charge) => charge,
+        Err(refusal) => return Ok(as_event_stream(Response::new(end_event(&refusal.into()).into()))),
+    };
     let begun = match call.redirect(shared) {
         Ok(()) => subscribe(shared, wait).await,
         Err(problem) => Err(problem),
@@ -68,16 +78,24 @@ pub(crate) async fn handle(connection: &Arc<HttpConnection>, call: &Call) -> Han
     let streaming = connection.on_stream();
     let (sender, receiver) = mpsc::channel(WAITING_MAX);
     client_tasks::spawn(serve(subscription, parameters, streaming, call.grant().clone(), sender));
-    let events = stream::unfold(receiver, |mut receiver| async move {
-        let event = receiver.recv().await?;
-        Some((Ok::<_, Infallible>(event), receiver))
+    let pieces = stream::unfold((receiver, charge, true), |(mut receiver, charge, is_between_events)| async move {
+        let piece = match timeout(KEEP_ALIVE_EVERY, receiver.recv()).await {
+            Ok(piece) => piece?,
+            Err(_) if is_between_events => Bytes::from_static(b":\n\n"),
+            Err(_) => receiver.recv().await?,
+        };
+        let is_between_events = piece.ends_with(EMPTY_LINE);
+        Some((Ok::<_, Infallible>(piece), (receiver, charge, is_between_events)))
     });
-    let keep_alive = warp::sse::keep_alive().interval(KEEP_ALIVE_EVERY);
-    let mut response = warp::sse::reply(keep_alive.stream(events)).into_response();
+    Ok(as_event_stream(warp::reply::stream(pieces).into_response()))
+}
+
+fn as_event_stream(mut response: Response) -> Response {
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     // nginx would buffer the events.
     response.headers_mut().insert(ACCEL_BUFFERING, HeaderValue::from_static("no"));
-    Ok(response)
+    response
 }
 
 async fn subscribe(shared: &Shared, wait: Duration) -> Result<FeedSubscription, Problem> {
@@ -102,7 +120,7 @@ async fn serve(
     parameters: Parameters,
     streaming: Streaming,
     grant: Grant,
-    sender: mpsc::Sender<Event>,
+    sender: mpsc::Sender<Bytes>,
 ) {
     let shared = &streaming.0.shared;
     let mut revoked = std::pin::pin!(shared.options.guard.revoked(&grant));
@@ -123,28 +141,42 @@ async fn serve(
             () = shared.shutdown.cancelled() => Err(events.cut_off(End::Feed(FeedEnd::Closed))),
             () = sender.closed() => return,
         };
-        let (event, is_last) = match next {
-            Ok(event) => (event_of(&event), false),
+        let event = match next {
+            Ok(event) => event,
             Err(end) => {
-                (event_of(&FeedMessage::notice(EventJson::notice("end", Some(end.to_string())))).event("end"), true)
+                // The client may never read it, and the subscription would keep changes for it.
+                drop(events);
+                shared.abort.run_until_cancelled(sender.send(end_event(&end))).await;
+                return;
             }
         };
-        let sent = tokio::select! {
-            sent = sender.send(event) => sent,
-            () = &mut revoked, if !is_last => return drop(events.cut_off(End::Revoked)),
+        tokio::select! {
+            is_sent = send(event, &sender) => if !is_sent { return },
+            () = &mut revoked => return drop(events.cut_off(End::Revoked)),
             () = shared.abort.cancelled() => return,
-        };
-        if sent.is_err() || is_last {
-            return;
         }
     }
 }
 
-fn event_of(event: &FeedMessage) -> Event {
-    let text = serde_json::to_string(event).expect("an event of strings and numbers is always JSON");
-    let data = Event::default().data(text);
-    match &event.json.cursor {
-        Some(cursor) => data.id(cursor.as_str()),
-        None => data,
+/// Sends an event in pieces. Returns `false` if the client has disconnected.
+async fn send(mut event: EventText, sender: &mpsc::Sender<Bytes>) -> bool {
+    let mut piece = b"data:".to_vec();
+    while !event.write_piece(&mut piece) {
+        if sender.send(std::mem::take(&mut piece).into()).await.is_err() {
+            return false;
+        }
     }
+    if let Some(cursor) = &event.cursor {
+        piece.extend_from_slice(b"\nid:");
+        piece.extend_from_slice(cursor.as_bytes());
+    }
+    piece.extend_from_slice(EMPTY_LINE);
+    sender.send(piece.into()).await.is_ok()
+}
+
+fn end_event(end: &End) -> Bytes {
+    let (mut event, mut text) = (notice(EventJson::notice("end", Some(end.to_string()))), b"event:end\ndata:".to_vec());
+    while !event.write_piece(&mut text) {}
+    text.extend_from_slice(EMPTY_LINE);
+    text.into()
 }

@@ -11,20 +11,31 @@
 //!
 //! Every client gets every event. What clients send is ignored, but they must answer pings. A client that reads too
 //! slowly is disconnected with a reason, and never slows down writes.
+//!
+//! The library would copy each message into a buffer that never shrinks. So it only reads, pings and closes, and events
+//! are written past it.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{SinkExt as _, StreamExt as _};
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
 use jumpgate_types::api::Error;
-use jumpgate_types::api::json::FeedMessage;
+use tokio::io::AsyncWriteExt as _;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
-use tokio_tungstenite::tungstenite::{self, error::ProtocolError};
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::error::ProtocolError;
+use tokio_tungstenite::tungstenite::protocol::frame::FrameHeader;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
+use tokio_tungstenite::tungstenite::protocol::{self, CloseFrame, WebSocketConfig};
+use tokio_tungstenite::tungstenite::{self, Message};
 use warp::http::header::{HeaderValue, SEC_WEBSOCKET_PROTOCOL};
 use warp::reply::Reply as _;
-use warp::ws::{Message, WebSocket, Ws};
+use warp::ws::Ws;
 
 use super::events::{End, EventStream, Parameters};
+use super::text::{EventText, PIECE_BYTES};
 use crate::access::{Grant, Role};
 use crate::http::answers::{HandlerResult, other_method};
 use crate::http::checks::token;
@@ -32,7 +43,8 @@ use crate::http::connection::HttpConnection;
 use crate::http::problem::Problem;
 use crate::http::request::call::Call;
 use crate::service::FeedEnd;
-use crate::shared::client_tasks::ClientTask;
+use crate::shared::client_tasks;
+use crate::shared::unread::reserve_lasting;
 
 const ALLOWED: &str = "GET, OPTIONS";
 
@@ -40,8 +52,8 @@ const ALLOWED: &str = "GET, OPTIONS";
 const INCOMING_BYTES_MAX: usize = 4 << 10;
 /// Events that are written before a flush.
 const BATCH_EVENTS_MAX: usize = 64;
-/// Bytes that are written before a flush.
-const BATCH_BYTES_MAX: usize = 64 << 10;
+/// The memory of a viewer: an event without a long value, the buffer for two pieces, and the one for reading.
+const VIEWER_BYTES: usize = 4 * PIECE_BYTES;
 /// How long a client may take to answer a close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -65,26 +77,33 @@ pub(crate) async fn handle(connection: &Arc<HttpConnection>, call: &Call, handsh
     call.may_below(shared, Role::Read, &parameters.prefix)?;
     let wait = call.timeout(&shared.options)?;
     call.redirect(shared)?;
-    let handshake = handshake.ok_or_else(Problem::upgrade_required)?;
+    let (handshake, upgrade) = handshake.zip(call.upgrade.clone()).ok_or_else(Problem::upgrade_required)?;
+    let charge = reserve_lasting(&shared.pool, VIEWER_BYTES)?;
     let subscription = timeout(wait, shared.core.subscribe())
         .await
         .map_err(|_| Error::DeadlineBefore("not every node has confirmed that it sends its changes".to_owned()))??;
     connection.on_upgrade();
     let connection = Arc::clone(connection);
     let grant = call.grant().clone();
-    let answer =
-        handshake.max_message_size(INCOMING_BYTES_MAX).max_frame_size(INCOMING_BYTES_MAX).on_upgrade(move |socket| {
-            ClientTask::new(async move {
-                let events = EventStream::new(&connection.shared, subscription, parameters);
-                let viewer = Viewer { socket, events, grant };
-                // The connection is held until here, with its permit. A shutdown waits for it.
-                tokio::select! {
-                    () = viewer.serve(&connection) => {}
-                    () = connection.shared.abort.cancelled() => {}
-                }
-            })
-        });
-    let mut response = answer.into_response();
+    client_tasks::spawn(async move {
+        let (Ok(upgraded), _charge) = (upgrade.await, charge) else { return };
+        let config = WebSocketConfig::default()
+            .read_buffer_size(INCOMING_BYTES_MAX)
+            .write_buffer_size(0)
+            .max_write_buffer_size(INCOMING_BYTES_MAX)
+            .max_message_size(Some(INCOMING_BYTES_MAX))
+            .max_frame_size(Some(INCOMING_BYTES_MAX));
+        let socket =
+            WebSocketStream::from_raw_socket(TokioIo::new(upgraded), protocol::Role::Server, Some(config)).await;
+        let events = EventStream::new(&connection.shared, subscription, parameters);
+        // The connection is held until here, with its permit. A shutdown waits for it.
+        tokio::select! {
+            () = Viewer { socket, events, grant }.serve(&connection) => {}
+            () = connection.shared.abort.cancelled() => {}
+        }
+    });
+    // warp only makes the answer: `Call` has taken the upgrade from it.
+    let mut response = handshake.on_upgrade(|_| async {}).into_response();
     // A page that offers subprotocols, to send its token, rejects an answer that accepts none.
     if token::subprotocols(&call.headers).any(|offered| offered == token::SUBPROTOCOL) {
         response.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(token::SUBPROTOCOL));
@@ -94,7 +113,7 @@ pub(crate) async fn handle(connection: &Arc<HttpConnection>, call: &Call, handsh
 
 /// One client of the feed.
 struct Viewer {
-    socket: WebSocket,
+    socket: WebSocketStream<TokioIo<Upgraded>>,
     events: EventStream,
     grant: Grant,
 }
@@ -102,8 +121,8 @@ struct Viewer {
 /// The client has disconnected.
 struct Gone;
 
-impl From<warp::Error> for Gone {
-    fn from(_: warp::Error) -> Self {
+impl<E: std::error::Error> From<E> for Gone {
+    fn from(_: E) -> Self {
         Self
     }
 }
@@ -144,7 +163,7 @@ impl Viewer {
                     if now.saturating_duration_since(heard) > 2 * interval {
                         return Err(Gone);
                     }
-                    self.socket.send(Message::ping("")).await?;
+                    self.socket.send(Message::Ping(Default::default())).await?;
                 }
                 () = &mut revoked => return Ok(close_frame(&self.events.cut_off(End::Revoked))),
                 () = connection.shared.shutdown.cancelled() => {
@@ -154,42 +173,46 @@ impl Viewer {
         }
     }
 
-    /// Sends one event and all others that are ready, in one write.
-    async fn on_event(&mut self, event: FeedMessage) -> Result<Option<End>, Gone> {
-        let mut next = Some(Ok(event));
-        let (mut count, mut bytes) = (0, 0);
-        let mut end = None;
-        while let Some(event) = next.take() {
-            match event {
-                Ok(event) => bytes += self.feed_json(&event).await?,
-                Err(reason) => {
-                    end = Some(reason);
+    /// Sends one event and others that are ready. Short ones share a write.
+    async fn on_event(&mut self, mut event: EventText) -> Result<Option<End>, Gone> {
+        // The library may have written half of a pong.
+        self.socket.flush().await?;
+        let (stream, mut buffer, mut end) = (self.socket.get_mut(), Vec::new(), None);
+        for count in 1.. {
+            let header = FrameHeader { opcode: OpCode::Data(Data::Text), ..FrameHeader::default() };
+            header.format(event.text_bytes() as u64, &mut buffer)?;
+            let (mut is_whole, mut has_written) = (false, false);
+            while !is_whole {
+                is_whole = event.write_piece(&mut buffer);
+                if buffer.len() >= PIECE_BYTES {
+                    stream.write_all(&buffer).await?;
+                    buffer.clear();
+                    has_written = true;
+                }
+            }
+            let wants_more = count < BATCH_EVENTS_MAX && !has_written;
+            match wants_more.then(|| self.events.next_ready()).flatten() {
+                Some(Ok(next)) => event = next,
+                last => {
+                    end = last.and_then(Result::err);
                     break;
                 }
             }
-            count += 1;
-            if count < BATCH_EVENTS_MAX && bytes < BATCH_BYTES_MAX {
-                next = self.events.next_ready();
-            }
         }
-        if bytes > 0 {
-            self.socket.flush().await?;
-        }
+        stream.write_all(&buffer).await?;
+        stream.flush().await?;
         Ok(end)
-    }
-
-    /// Writes an event and returns its size.
-    async fn feed_json(&mut self, event: &FeedMessage) -> Result<usize, Gone> {
-        let text = serde_json::to_string(event).expect("an event of strings and numbers is always JSON");
-        let bytes = text.len();
-        self.socket.feed(Message::text(text)).await?;
-        Ok(bytes)
     }
 
     /// Sends the reason, and waits briefly until the client has read it.
     async fn close(mut self, code: u16, reason: String) {
         let farewell = async {
-            if self.socket.send(Message::close_with(code, reason)).await.is_ok() {
+            if self
+                .socket
+                .send(Message::Close(Some(CloseFrame { code: code.into(), reason: reason.into() })))
+                .await
+                .is_ok()
+            {
                 while let Some(Ok(_)) = self.socket.next().await {}
             }
         };
@@ -198,8 +221,8 @@ impl Viewer {
 }
 
 /// The close code for invalid input. `None` if the connection failed instead.
-fn close_frame_for_input(error: &warp::Error) -> Option<(u16, String)> {
-    let (code, reason) = match std::error::Error::source(error)?.downcast_ref()? {
+fn close_frame_for_input(error: &tungstenite::Error) -> Option<(u16, String)> {
+    let (code, reason) = match error {
         tungstenite::Error::Protocol(ProtocolError::ResetWithoutClosingHandshake) => return None,
         tungstenite::Error::Protocol(_) => (PROTOCOL_ERROR, "an invalid frame"),
         tungstenite::Error::Utf8(_) => (NOT_TEXT, "text that is not UTF-8"),

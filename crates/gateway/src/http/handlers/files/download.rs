@@ -13,7 +13,7 @@ use warp::http::{HeaderMap, Method, StatusCode};
 use warp::reply::{Reply as _, Response};
 
 use crate::access::Grant;
-use crate::files::{CHUNK_BYTES, Download, Entry, FileError, FilePath, IN_FLIGHT_MAX};
+use crate::files::{Download, Entry, FileError, FilePath};
 use crate::http::answers::HandlerResult;
 use crate::http::answers::content::{insert_stored, insert_stored_for_not_modified};
 use crate::http::entity_tags::file_tag;
@@ -23,10 +23,11 @@ use crate::http::request::call::Call;
 use crate::http::request::conditional::{
     Selection, date_value, file_conditions, file_selection, is_not_modified_since,
 };
+use crate::pool::Charge;
 use crate::shared::Shared;
 use crate::shared::client_tasks;
-use crate::shared::file_store::CoreStore;
-use crate::shared::memory::Reservation;
+use crate::shared::file_store::{CoreStore, reserve_download};
+use crate::shared::unread::tie;
 
 /// The answer to GET and HEAD for an existing file.
 pub(super) fn answer(
@@ -103,13 +104,10 @@ fn streamed(
     entry: &Entry,
     range: Range<u64>,
 ) -> Result<Response, Problem> {
-    // The chunks that are being fetched, and one that waits for the client.
-    let most = (IN_FLIGHT_MAX + 1) * CHUNK_BYTES;
-    let bytes = usize::try_from(range.end - range.start).unwrap_or(usize::MAX).min(most);
-    let reservation = Reservation::new(&shared.download_bytes, bytes, shared.options.bodies_bytes_max)?;
+    let charge = Arc::new(reserve_download(&shared.pool, &range, entry.manifest.size)?);
     let download = Download::new(store, &entry.manifest, range);
     let (sender, receiver) = mpsc::channel(1);
-    client_tasks::spawn(send(Arc::clone(shared), grant.clone(), download, sender, reservation));
+    client_tasks::spawn(send(Arc::clone(shared), grant.clone(), download, sender, charge));
     let pieces = stream::unfold(receiver, async |mut receiver| Some((receiver.recv().await?, receiver)));
     Ok(warp::reply::stream(pieces).into_response())
 }
@@ -120,9 +118,11 @@ async fn send(
     grant: Grant,
     mut download: Download<CoreStore>,
     sender: mpsc::Sender<io::Result<Bytes>>,
-    _reservation: Reservation,
+    charge: Arc<Charge>,
 ) {
     loop {
+        // Nothing is fetched for a client that hasn't taken the last piece.
+        let Ok(place) = sender.reserve().await else { return };
         let piece = tokio::select! {
             piece = download.next() => piece,
             () = shared.abort.cancelled() => return,
@@ -133,13 +133,15 @@ async fn send(
             Some(_) if !shared.options.guard.access().confirms(&grant) => {
                 Err(io::Error::other("the token is not valid any more"))
             }
-            Some(piece) => piece.map_err(io::Error::other),
+            // The last pieces wait for the client after this task has ended.
+            Some(piece) => piece.map(|piece| tie(piece, Arc::clone(&charge))).map_err(io::Error::other),
         };
         let is_last = piece.is_err();
         if let Err(error) = &piece {
             tracing::debug!(%error, "a file could not be sent completely");
         }
-        if sender.send(piece).await.is_err() || is_last {
+        place.send(piece);
+        if is_last {
             return;
         }
     }

@@ -1,9 +1,8 @@
 //! `/v1/files/{path}`: files of any size, and folders.
 //!
 //! [`crate::files`] stores them; this module translates HTTP. Uploads are cut into chunks as they arrive, and
-//! downloads are sent as chunks are fetched, so the memory of a request doesn't depend on the file's size. Uploads
-//! share the limit [`crate::GatewayOptions::bodies_bytes_max`] with other bodies. Downloads have a limit of the same
-//! size.
+//! downloads are sent as chunks are fetched, so the memory of a request doesn't depend on the file's size. Each
+//! transfer is charged to the pool before it begins.
 //!
 //! ```text
 //! GET, HEAD  a.txt     a file, or a part of it          PUT  a.txt    writes it
@@ -33,7 +32,7 @@ use warp::reply::Response;
 use crate::access::Role;
 use crate::files::{self, FileError, FilePath, FolderEntry, FolderPath, Stat, StoreClient, TreePath};
 use crate::http::answers::compress;
-use crate::http::answers::{HandlerResult, json, options};
+use crate::http::answers::{HandlerResult, options};
 use crate::http::headers::{COPIES, DEGRADED, TRUE};
 use crate::http::problem::Problem;
 use crate::http::request::body::Body;
@@ -42,7 +41,7 @@ use crate::http::request::conditional::file_conditions;
 use crate::http::request::target::{Plus, Query, percent_decode};
 use crate::shared::Shared;
 use crate::shared::clock::millis_now;
-use crate::shared::file_store::CoreStore;
+use crate::shared::file_store::{CoreStore, LISTED_ENTRY_BYTES};
 
 const ALLOWED: &str = "GET, HEAD, PUT, DELETE, OPTIONS";
 /// The root always exists.
@@ -178,18 +177,25 @@ async fn list(
     let limit = query.limit()? as usize;
     let after = query.cursor(name_of_cursor)?;
     call.redirect(shared)?;
+    let wait = call.timeout(&shared.options)?;
+    let mut charge = shared.pages.reserve_bytes(limit * LISTED_ENTRY_BYTES, false, wait).await?;
     let listing = files::list(store_client, folder, after.as_deref(), limit).await?;
     call.confirm(shared)?;
     let degraded = listing.degraded;
-    let mut response = if page::is_wanted(&call.headers) {
-        let mut response = compress::answer("text/html; charset=utf-8", page::html(folder, &listing, limit));
-        response.headers_mut().insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("default-src 'none'"));
-        response
+    let is_html = page::is_wanted(&call.headers);
+    let (content_type, body) = if is_html {
+        ("text/html; charset=utf-8", page::html(folder, &listing, limit).into_bytes())
     } else {
         let items = listing.entries.into_iter().map(item).collect();
         let cursor = listing.next.map(|name| to_base64(name.as_bytes()));
-        json(&FolderJson { path: folder.as_str(), items, cursor })?
+        let json = serde_json::to_vec(&FolderJson { path: folder.as_str(), items, cursor });
+        ("application/json", json.expect("strings and numbers are always JSON"))
     };
+    charge.resize(body.len())?;
+    let mut response = compress::page(content_type, body, charge);
+    if is_html {
+        response.headers_mut().insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("default-src 'none'"));
+    }
     response.headers_mut().append(VARY, HeaderValue::from_static("accept"));
     if degraded {
         response.headers_mut().insert(DEGRADED, TRUE);

@@ -8,7 +8,7 @@ use warp::http::StatusCode;
 use warp::http::header::ETAG;
 
 use super::done;
-use crate::files::{CHUNK_BYTES, FILE_BYTES_MAX, FileError, FilePath, IN_FLIGHT_MAX, Placement, StoreClient};
+use crate::files::{FILE_BYTES_MAX, FileError, FilePath, Placement, StoreClient};
 use crate::http::answers::HandlerResult;
 use crate::http::answers::content::headers_to_store;
 use crate::http::entity_tags::file_tag;
@@ -18,8 +18,7 @@ use crate::http::request::call::Call;
 use crate::http::request::conditional::{file_conditions, refuse_content_range};
 use crate::shared::Shared;
 use crate::shared::clock::now;
-use crate::shared::file_store::{CoreStore, Uploading};
-use crate::shared::memory::Reservation;
+use crate::shared::file_store::{CoreStore, Uploading, reserve_upload};
 
 pub(super) async fn put<S, B>(
     shared: &Arc<Shared>,
@@ -43,12 +42,10 @@ where
         return Err(FileError::TooLarge(format!("a file has {FILE_BYTES_MAX} bytes at most")).into());
     }
     call.redirect(shared)?;
-    // The chunks that are being stored, and one that is being filled.
-    let most = (IN_FLIGHT_MAX + 1) * CHUNK_BYTES;
-    let bytes = announced.and_then(|bytes| usize::try_from(bytes).ok()).map_or(most, |bytes| bytes.min(most));
-    let _reservation = Reservation::new(&shared.body_bytes, bytes, shared.options.bodies_bytes_max)?;
+    let charge = reserve_upload(&shared.pool, announced)?;
     let value_bytes_max = shared.options.value_bytes_max;
-    let mut uploading = Uploading::begin(store_client, path, Placement::Replace, conditions, value_bytes_max).await?;
+    let mut uploading =
+        Uploading::begin(store_client, path, Placement::Replace, conditions, value_bytes_max, charge).await?;
     let mut pace = Pace::new(shared.options.body_timeout);
     while let Some(bytes) = uploading.upload().meanwhile(body.next(&mut pace)).await?? {
         uploading.upload().write(&bytes, now()).await?;

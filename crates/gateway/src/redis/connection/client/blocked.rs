@@ -9,6 +9,7 @@ use std::task::{Context, Poll};
 use futures_util::StreamExt as _;
 use jumpgate_commands::blocking::{Action, Waiter};
 use jumpgate_commands::command::DataCommand;
+use jumpgate_commands::lane::TIMEOUT;
 use jumpgate_types::base;
 use jumpgate_types::redis::Reply;
 use tokio::io::AsyncReadExt as _;
@@ -18,7 +19,7 @@ use super::super::receipts::Receipts;
 use super::super::session::no_token;
 use super::super::tcp_state::TcpState;
 use super::{Client, Goal, KeepOpen, READ_BYTES, cancelled};
-use crate::redis::execution::{Registration, submit};
+use crate::redis::execution::{Registration, UnreadReplies, submit};
 use crate::shared::Arrival;
 use crate::shared::clock::now;
 use crate::telemetry::traffic::Verb;
@@ -56,7 +57,8 @@ impl Client {
         if waiter.holds() && self.receipts.is_none() {
             self.receipts = Some(Box::new(Receipts::new(&self.socket, self.executor.settlements(&self.shared))));
         }
-        let reply = self.drive_waiter(&mut waiter, &command).await;
+        let mut unread = UnreadReplies::default();
+        let reply = self.drive_waiter(&mut waiter, &command, &mut unread).await;
         // The time of waiting is no latency.
         let mut took = begun.elapsed();
         if waiter.has_waited() {
@@ -79,7 +81,12 @@ impl Client {
     }
 
     /// The reply; `None` if the connection is to close without one.
-    async fn drive_waiter(&mut self, waiter: &mut Waiter, command: &DataCommand) -> io::Result<Option<Reply>> {
+    async fn drive_waiter(
+        &mut self,
+        waiter: &mut Waiter,
+        command: &DataCommand,
+        unread: &mut UnreadReplies,
+    ) -> io::Result<Option<Reply>> {
         let (shared, mut registration) = (Arc::clone(&self.shared), None);
         let mut may_have_left = self.executor.arrival.check(&*shared.core).is_err();
         loop {
@@ -98,10 +105,21 @@ impl Client {
                 Action::Reply(reply) => return Ok(Some(reply)),
                 Action::Try(request) => Ok(submit(&shared, request).await),
                 Action::Wait(request) => {
+                    // Room that was reserved for a reply isn't kept while there is none.
+                    *unread = UnreadReplies::default();
                     self.watch_during(submit(&shared, request), deadline, command, &mut registration).await?
                 }
             };
+            let answer = answer.map(|(answer, is_local)| unread.admit(&shared.pool, answer, is_local));
             let paused = match answer.map(|answer| self.executor.answer_waiter(waiter, answer)) {
+                // Many clients may be woken for one long entry. They fetch it as fast as it leaves.
+                Ok(_) if unread.has_dropped() && waiter.can_stop() => {
+                    self.watch_during(unread.reserve(None), deadline, command, &mut registration).await?
+                }
+                Ok(_) if unread.has_dropped() => {
+                    unread.reserve(Some(Instant::now() + TIMEOUT / 2)).await;
+                    Ok(())
+                }
                 Ok(pause) if pause.is_zero() => Ok(()),
                 Ok(pause) if waiter.can_stop() => {
                     self.watch_during(sleep(pause), deadline, command, &mut registration).await?

@@ -11,7 +11,7 @@ use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 use tokio::time::Instant;
 
 use super::metrics::{Tally, http_status};
-use super::{Client, KeepOpen, OUTPUT_BYTES};
+use super::{Client, KeepOpen};
 use crate::redis::execution::{Answered, Group, loading, not_tried};
 use crate::redis::inspection::Killed;
 use crate::telemetry::traffic::Verb;
@@ -42,7 +42,7 @@ impl Client {
                 };
                 let reply = self.map_unavailable(reply);
                 let verb = if is_write { Verb::Put } else { Verb::Get };
-                let reply = if is_write { reply } else { self.reserved_answer(reply) };
+                let reply = if !is_write && group.is_legacy() { self.reserved_answer(reply) } else { reply };
                 let status = http_status(&reply);
                 match reply {
                     Reply::List(_) | Reply::Set(_) | Reply::Map(_) | Reply::Pairs(_) => self.write(reply).await?,
@@ -57,7 +57,7 @@ impl Client {
                     }
                     _ => self.count(alike.replace(Tally { spec, verb, status, count: 1 }), took),
                 }
-                if self.outgoing.len() >= OUTPUT_BYTES {
+                if self.outgoing.is_due() {
                     self.count(alike.take(), took);
                     self.flush_if_full().await?;
                     took = begun.elapsed();
@@ -80,7 +80,7 @@ impl Client {
         let begun = Instant::now();
         self.sync_session();
         if let Command::Session(SessionCommand::Discard | SessionCommand::Reset) = command {
-            self.queued.clear();
+            self.queued.set(0);
         }
         let reply = match command {
             Command::Session(SessionCommand::Quit) => {
@@ -89,7 +89,7 @@ impl Client {
             }
             Command::Session(SessionCommand::Exec) => {
                 let executed = self.exec(Some(spec)).await;
-                self.queued.clear();
+                self.queued.set(0);
                 return executed.map(|()| KeepOpen::Yes);
             }
             Command::Data(command) if self.may_block(&command).await => return Box::pin(self.block(command)).await,

@@ -9,7 +9,7 @@ use jumpgate_commands::table::Spec;
 use jumpgate_types::redis::{Failure, Reply};
 use tokio::time::Instant;
 
-use super::{Client, KeepOpen, OUTPUT_BYTES};
+use super::{Client, KeepOpen};
 use crate::redis::execution::Group;
 
 impl Client {
@@ -41,7 +41,7 @@ impl Client {
     /// `MONITOR`
     pub(super) fn begin_to_monitor(&mut self) -> Result<Reply, Failure> {
         if self.monitor.is_none() {
-            self.monitor = Some(self.executor.monitors().add(&self.session.listed)?);
+            self.monitor = Some(self.executor.monitors().add(&self.session.listed, &self.shared.pool)?);
         }
         Ok(Reply::OK)
     }
@@ -52,12 +52,12 @@ impl Client {
     /// If the client is no admin any more.
     pub(super) fn write_monitored(&mut self) -> io::Result<bool> {
         let Some(monitor) = &self.monitor else { return Ok(false) };
-        while self.outgoing.len() < OUTPUT_BYTES {
+        while !self.outgoing.is_due() {
             let Some(line) = monitor.take() else { return Ok(false) };
             if !self.session.is_still_admin() {
                 return Err(io::Error::other("the monitor's token isn't an admin's any more"));
             }
-            self.outgoing.output.status(&line);
+            self.outgoing.output.status(&line.text);
         }
         Ok(true)
     }

@@ -3,22 +3,27 @@
 use std::io;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Buf as _, BytesMut};
 use jumpgate_commands::table;
+use jumpgate_types::base::Blob;
 use jumpgate_types::base::limits::COMMAND_BYTES_MAX;
 use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 use tokio::time::Instant;
 
 use super::{Client, Goal};
-use crate::redis::execution::{Charge, GROUP_PARTS_MAX};
-use crate::shared::memory::{Reservation, count_as_download};
+use crate::pool::{Purpose, Refusal};
+use crate::redis::execution::{CommandCharge, GROUP_PARTS_MAX};
+use crate::redis::protocol::ProtocolError;
 
 /// The buffer of an idle connection.
 const IDLE_BYTES: usize = 4 << 10;
 /// Bytes read at once from a pipeline. A longer command gets a larger buffer.
 pub(super) const READ_BYTES: usize = 64 << 10;
-/// The largest allocation for an announced length of which little has arrived.
+/// The largest allocation for an announced length of which little has arrived: so much, and at most this fraction of the pool.
 const UNPROVEN_BYTES_MAX: usize = 1 << 20;
+const UNPROVEN_PART_MAX: usize = 256;
+/// A command takes its bytes once in the buffer, and again as values or as a message to its primary.
+const COPIES: usize = 2;
 /// The memory of a parsed command, or of one of its keys, with its answer.
 pub(super) const PART_BYTES: usize = 192;
 /// The memory of an argument of a command that has one key.
@@ -31,7 +36,7 @@ impl Client {
     pub(super) async fn make_room(&mut self) -> io::Result<()> {
         let (length, capacity) = (self.buffer.len(), self.buffer.capacity());
         if length == 0 {
-            self.reserved = None;
+            self.reserved.set(0);
             // Reclaims the space of executed commands, without an allocation.
             self.buffer.reserve(IDLE_BYTES);
             if self.buffer.capacity() > IDLE_BYTES {
@@ -39,9 +44,14 @@ impl Client {
             }
             return Ok(());
         }
+        if self.skipping.is_some() {
+            self.buffer.reserve(IDLE_BYTES);
+            return Ok(());
+        }
         let awaited = self.parser.awaited();
         let wanted = if awaited > capacity {
-            let proven = if length < UNPROVEN_BYTES_MAX { UNPROVEN_BYTES_MAX.max(2 * length) } else { awaited };
+            let unproven = UNPROVEN_BYTES_MAX.min(self.shared.pool.bytes_max() / UNPROVEN_PART_MAX);
+            let proven = if length < unproven { unproven.max(2 * length) } else { awaited };
             awaited.min(proven).max(READ_BYTES)
         } else if length == capacity {
             (2 * capacity).clamp(READ_BYTES, COMMAND_BYTES_MAX + READ_BYTES)
@@ -51,16 +61,26 @@ impl Client {
         if wanted <= capacity {
             return Ok(());
         }
-        if wanted > READ_BYTES {
-            let bytes_max = self.shared.options.bodies_bytes_max;
-            self.reserved = Some(match Reservation::new(&self.shared.body_bytes, wanted, bytes_max) {
-                Ok(reservation) => reservation,
-                Err(_) => {
-                    // Send the answers first: getting the memory may take long, and nothing is sent meanwhile.
-                    self.wait(Goal::Sent).await?;
-                    self.reserve(wanted).await?
-                }
-            });
+        let mut reserved = self.try_reserve(wanted);
+        if let Err(Refusal::InUse { .. }) = reserved {
+            // Send the answers first: getting the memory may take long, and nothing is sent meanwhile.
+            self.wait(Goal::Sent).await?;
+            let ends = Instant::now() + self.shared.options.body_timeout;
+            while matches!(reserved, Err(Refusal::InUse { .. })) && Instant::now() < ends {
+                tokio::time::sleep(MEMORY_PAUSE).await;
+                reserved = self.try_reserve(wanted);
+            }
+        }
+        // An inline command has no lengths to skip it by, but it is short.
+        if let Err(refusal) = reserved
+            && self.parser.is_within_array()
+        {
+            self.skipping = Some(refusal);
+            self.skip().map_err(io::Error::other)?;
+            self.buffer = BytesMut::from(&self.buffer[..]);
+            self.buffer.reserve(IDLE_BYTES);
+            self.reserved.set(0);
+            return Ok(());
         }
         let mut larger = BytesMut::with_capacity(wanted);
         larger.extend_from_slice(&self.buffer);
@@ -68,37 +88,40 @@ impl Client {
         Ok(())
     }
 
-    /// Reserves memory, and waits for it if necessary.
-    async fn reserve(&self, bytes: usize) -> io::Result<Reservation> {
-        let options = &self.shared.options;
-        let ends = Instant::now() + options.body_timeout;
-        loop {
-            match Reservation::new(&self.shared.body_bytes, bytes, options.bodies_bytes_max) {
-                Ok(reservation) => return Ok(reservation),
-                Err(_) if Instant::now() < ends => tokio::time::sleep(MEMORY_PAUSE).await,
-                Err(_) => {
-                    return Err(io::Error::new(io::ErrorKind::OutOfMemory, "the memory for long commands is in use"));
-                }
-            }
+    /// Asks the pool for a buffer of `bytes`. The short commands of a client without a token get no part of it.
+    pub(super) fn try_reserve(&mut self, bytes: usize) -> Result<(), Refusal> {
+        if self.session.is_authenticated() { self.reserved.resize(COPIES * bytes) } else { Ok(()) }
+    }
+
+    /// Drops what has arrived of a refused command. Once that is all of it, answers it and returns true.
+    pub(super) fn skip(&mut self) -> Result<bool, ProtocolError> {
+        let (bytes, is_complete) = self.parser.skip(&self.buffer)?;
+        self.buffer.advance(bytes);
+        if let Some(refusal) = self.skipping.take_if(|_| is_complete) {
+            let reply = self.session.refuse(match refusal {
+                Refusal::TooLarge { bytes_max } => Failure::generic(format!(
+                    "this node has memory for commands of at most {} bytes; send less at once",
+                    bytes_max / COPIES
+                )),
+                Refusal::InUse { .. } => Failure::new(ErrorCode::Unavailable, "the memory for long commands is in use"),
+            });
+            self.write_item(&reply);
+            self.begun = None;
         }
+        Ok(is_complete)
     }
 
     /// Reserves memory for a command of a transaction, and returns the answer.
     pub(super) fn reserve_queued(&mut self, bytes: usize) -> Reply {
-        let shared = &self.shared;
-        match Reservation::new(&shared.body_bytes, bytes, shared.options.bodies_bytes_max) {
-            Ok(reservation) => {
-                self.queued.push(reservation);
-                Reply::status("QUEUED")
-            }
-            Err(_) => {
-                self.session.refuse(Failure::new(ErrorCode::Unavailable, "the memory for transactions is in use"))
-            }
+        if self.queued.add(bytes).is_ok() {
+            return Reply::status("QUEUED");
         }
+        self.queued.set(0);
+        self.session.refuse(Failure::new(ErrorCode::Unavailable, "the memory for transactions is in use"))
     }
 
     /// The charge for parsing the next command, if that has many arguments. They take much more memory then than as bytes.
-    pub(super) fn charge_parts(&self) -> Option<Charge> {
+    pub(super) fn charge_parts(&self) -> Option<CommandCharge> {
         (self.parser.count() > GROUP_PARTS_MAX && self.session.is_authenticated()).then(|| {
             let mut charge = self.executor.new_charge();
             let args = self.parser.args(&self.buffer);
@@ -111,11 +134,16 @@ impl Client {
         })
     }
 
-    /// Reserves memory for the long values of an answer, or replaces it by an error.
+    /// Below level 3: reserves memory for the long values that only an answer holds, or replaces it by an error.
     pub(super) fn reserved_answer(&self, reply: Reply) -> Reply {
-        let reserve = |text| {
-            let text = count_as_download(text, &self.shared.download_bytes, self.shared.options.bodies_bytes_max);
-            text.map_err(|_| Failure::new(ErrorCode::Unavailable, "the memory for long answers is in use"))
+        let reserve = |text: Blob| {
+            if text.len() < READ_BYTES || !text.0.is_unique() {
+                return Ok(text);
+            }
+            let charge = self.shared.pool.reserve(Purpose::Unread, text.len());
+            let charge =
+                charge.map_err(|_| Failure::new(ErrorCode::Unavailable, "the memory for long answers is in use"))?;
+            Ok(Blob(charge.attach_to(text.0)))
         };
         match reply {
             Reply::Text(text) => reserve(text).map(Reply::Text).into(),

@@ -14,9 +14,6 @@ use crate::redis::connection::session::ReplyMode;
 use crate::redis::execution::{count_items, is_cut_off};
 use crate::telemetry::traffic::Verb;
 
-/// Answers of this length are sent before the following ones are ready.
-pub(super) const OUTPUT_BYTES: usize = 256 << 10;
-
 impl Client {
     /// Writes and counts the answer to a command outside of a group, and releases what that has built.
     pub(super) async fn write_counted(
@@ -93,7 +90,7 @@ impl Client {
 
     /// Sends long answers before more are written.
     pub(super) async fn flush_if_full(&mut self) -> io::Result<()> {
-        if self.outgoing.len() >= OUTPUT_BYTES {
+        if self.outgoing.is_due() {
             let begun = Instant::now();
             self.wait(Goal::Room).await?;
             self.waited += begun.elapsed();

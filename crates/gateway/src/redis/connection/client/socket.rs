@@ -36,8 +36,11 @@ impl Client {
     /// connection pools keep idle connections.
     fn deadline(&mut self) -> Option<Instant> {
         let options = &self.shared.options;
-        if self.buffer.is_empty() {
+        if self.buffer.is_empty() && self.skipping.is_none() {
             return (!self.session.is_authenticated()).then(|| Instant::now() + options.idle_timeout);
+        }
+        if self.skipping.is_some() {
+            return Some(Instant::now() + options.body_timeout);
         }
         let begun = *self.begun.get_or_insert_with(Instant::now);
         let at_this_pace = Duration::from_secs(self.buffer.len() as u64 / BYTES_PER_SECOND_MIN);
@@ -48,7 +51,10 @@ impl Client {
     pub(super) async fn read(&mut self) -> io::Result<usize> {
         self.make_room().await?;
         let mut count = self.wait(Goal::Received).await?;
-        if self.buffer.len() == self.buffer.capacity() && self.buffer.len() < READ_BYTES {
+        if self.buffer.len() == self.buffer.capacity()
+            && self.buffer.len() < READ_BYTES
+            && self.try_reserve(READ_BYTES).is_ok()
+        {
             // More of a pipeline may be waiting. Commands that are executed together wait for one commit, not several.
             self.buffer.reserve(READ_BYTES - self.buffer.len());
             let more = self.socket.read_buf(&mut self.buffer).now_or_never();
@@ -113,9 +119,7 @@ impl Client {
         if let Some(receipts) = &mut self.receipts {
             receipts.poll(&self.socket, is_sent, context)?;
         }
-        let shared = &self.shared;
-        let bytes_max = if self.session.is_authenticated() { shared.options.bodies_bytes_max } else { 0 };
-        if !is_sent && (goal == Goal::Sent || !self.outgoing.has_room(&shared.download_bytes, bytes_max)) {
+        if !is_sent && (!self.outgoing.has_room(self.session.is_authenticated()) || goal == Goal::Sent) {
             return Poll::Pending;
         }
         match goal {
@@ -138,7 +142,8 @@ impl Client {
         let read = pin!(self.socket.read_buf(&mut self.buffer)).poll(context);
         if read.is_pending() {
             // A task that has used up its turn reads nothing, even if more has arrived.
-            self.is_idle |= self.buffer.is_empty() && tokio::task::coop::has_budget_remaining();
+            self.is_idle |=
+                self.buffer.is_empty() && self.skipping.is_none() && tokio::task::coop::has_budget_remaining();
         } else if std::mem::take(&mut self.is_idle) {
             self.executor.arrival = Arrival::now();
             if self.may_go_on_until.take().is_none_or(|until| until < Instant::now()) {

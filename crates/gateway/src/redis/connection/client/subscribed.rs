@@ -10,7 +10,7 @@ use jumpgate_types::base::{Blob, Level};
 use jumpgate_types::redis::{Failure, Reply};
 use tokio::time::Instant;
 
-use super::{Client, Goal, OUTPUT_BYTES};
+use super::{Client, Goal};
 use crate::redis::pubsub::Subscriber;
 
 impl Client {
@@ -51,13 +51,13 @@ impl Client {
     /// Writes waiting messages until the output is full. Returns whether it is.
     fn write_messages(&mut self) -> io::Result<bool> {
         let Some(subscriber) = &self.subscriber else { return Ok(false) };
-        while self.outgoing.len() < OUTPUT_BYTES {
+        while !self.outgoing.is_due() {
             // After a cut, nothing may look as if all messages had come.
             let Some(letter) = subscriber.take() else {
                 return subscriber.check().map(|()| false).map_err(io::Error::other);
             };
             if self.session.may_receive(letter.guarded_name()).map_err(|it| io::Error::other(it.to_string()))? {
-                self.outgoing.output.write(self.session.protocol, &letter.into_reply());
+                self.outgoing.output.write(self.session.protocol, &letter.to_reply());
             }
         }
         Ok(true)

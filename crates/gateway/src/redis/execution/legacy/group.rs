@@ -21,7 +21,7 @@ use rustc_hash::FxHashMap;
 use tokio::time::Instant as Moment;
 
 use super::task::{Environment, Next, Task, TaskResult};
-use crate::redis::execution::budget::{Charge, Refusal, SMALL_BYTES};
+use crate::redis::execution::command_charge::{CommandCharge, Refusal};
 use crate::redis::execution::executor::Executor;
 use crate::redis::execution::not_tried;
 use crate::service::{Answer, Core};
@@ -69,10 +69,10 @@ struct Memory {
     /// What the commands build, as far as that shows beforehand.
     announced_bytes: usize,
     /// The charges of finished tasks whose answers wait, and their sum.
-    waiting: FxHashMap<usize, Box<Charge>>,
+    waiting: FxHashMap<usize, Box<CommandCharge>>,
     waiting_bytes: usize,
     /// The charges of answers that are being written.
-    leaving: Vec<Charge>,
+    leaving: Vec<CommandCharge>,
 }
 
 /// A command of the group.
@@ -174,10 +174,11 @@ impl Group {
         self.memory.leaving.clear();
         let mut at_once =
             READ_BYTES.checked_div(self.largest).map_or(READS_AT_FIRST, |reads| reads.clamp(1, TASKS_AT_ONCE));
-        // Values from other nodes are charged only when they arrive, so ask for few while the budget is used up.
-        if self.tasks.len() > 1 && !executor.server.budget.has_room(SMALL_BYTES + 1) {
+        // Values from other nodes are charged only when they arrive, so ask for few while the pool is used up.
+        if self.tasks.len() > 1 && executor.server.pool.is_used_up() {
             at_once = 1;
-            if let bytes @ SMALL_BYTES.. = self.memory.waiting_bytes {
+            let bytes = self.memory.waiting_bytes;
+            if bytes >= executor.server.pool.small_bytes() {
                 let refusal = match bytes {
                     ..=ANSWER_BYTES_MAX => Refusal::InUse { bytes },
                     _ => Refusal::TooLarge { bytes_max: ANSWER_BYTES_MAX },

@@ -32,7 +32,8 @@ use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 use smallvec::SmallVec;
 
 use super::expiry::{ReadTimes, WriteContext};
-use crate::redis::execution::budget::{Budget, Charge, Refusal, own_bytes};
+use crate::pool::Pool;
+use crate::redis::execution::command_charge::{CommandCharge, Refusal, own_bytes};
 use crate::redis::execution::executor::Executor;
 use crate::service::Core;
 use crate::shared::clock::{millis_now, now};
@@ -70,7 +71,7 @@ pub(super) struct Task {
     /// Set once a node has refused an [`Operation::Change`], because it doesn't know yet that the upgrade is finished.
     sends_values: bool,
     /// The memory of the value and the answers, if they are large.
-    charge: Option<Box<Charge>>,
+    charge: Option<Box<CommandCharge>>,
 }
 
 /// A write with its idempotency key.
@@ -121,7 +122,7 @@ pub(super) struct Environment<'a> {
     pub(super) context: Context,
     pub(super) random: &'a mut Rng,
     pub(super) idempotency_keys: &'a IdempotencyKeys,
-    pub(super) budget: &'a Arc<Budget>,
+    pub(super) pool: &'a Arc<Pool>,
     /// The level of the cluster. Other nodes may learn of a new one later.
     pub(super) level: Level,
 }
@@ -129,8 +130,8 @@ pub(super) struct Environment<'a> {
 impl<'a> Environment<'a> {
     pub(super) fn of(executor: &'a mut Executor, core: &dyn Core) -> Self {
         let context = Context { now_ms: millis_now(), value_bytes_max: executor.value_bytes_max };
-        let (idempotency_keys, budget) = (&executor.server.idempotency_keys, &executor.server.budget);
-        Self { now: now(), context, random: &mut executor.random, idempotency_keys, budget, level: core.level() }
+        let (idempotency_keys, pool) = (&executor.server.idempotency_keys, &executor.server.pool);
+        Self { now: now(), context, random: &mut executor.random, idempotency_keys, pool, level: core.level() }
     }
 }
 
@@ -213,7 +214,7 @@ impl Task {
     }
 
     /// The memory of its answers. Keep it as long as them.
-    pub(super) fn take_charge(&mut self) -> Option<Box<Charge>> {
+    pub(super) fn take_charge(&mut self) -> Option<Box<CommandCharge>> {
         self.charge.take()
     }
 
@@ -441,7 +442,7 @@ impl Task {
     fn on_value(&mut self, value: Value, env: &mut Environment<'_>) -> Stage {
         self.value_bytes = value.bytes.len();
         if let bytes @ 1.. = own_bytes(&value.bytes) {
-            self.charge.insert(Box::new(Charge::new(env.budget))).set(bytes);
+            self.charge.insert(Box::new(CommandCharge::new(env.pool))).set(bytes);
         }
         match *self.edits {
             // The most frequent command needs no copy.
@@ -465,7 +466,7 @@ impl Task {
     /// `None`.
     fn apply_to(&mut self, mut state: State, base: Option<Option<Version>>, env: &mut Environment<'_>) -> Stage {
         let earlier = self.charge.take().filter(|charge| charge.check().is_ok());
-        let mut charge = earlier.map_or_else(|| Charge::new(env.budget), |charge| *charge);
+        let mut charge = earlier.map_or_else(|| CommandCharge::new(env.pool), |charge| *charge);
         let replies = self.edits.iter().map(|edit| charge.apply(edit, &mut state, env.context)).collect();
         match charge.check() {
             Ok(()) => self.charge = charge.if_counted(),

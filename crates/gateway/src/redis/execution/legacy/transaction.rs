@@ -23,7 +23,8 @@ use tokio::time::Instant;
 use super::error::StepError;
 use super::expiry::{ReadTimes, WriteContext};
 use super::task::Environment;
-use crate::redis::execution::budget::{Charge, Refusal, own_bytes};
+use crate::pool::Purpose;
+use crate::redis::execution::command_charge::{CommandCharge, Refusal, own_bytes};
 use crate::redis::execution::executor::Executor;
 use crate::redis::execution::local_draft::{self, Drafted};
 use crate::shared::clock::now;
@@ -57,7 +58,7 @@ pub(super) async fn execute(
         let Err(Refusal::InUse { bytes }) = executor.charge.check() else { return result };
         // Waiting commands hold no memory, so they can't block each other. Half of the time is left for the work.
         executor.charge.clear();
-        if !executor.server.budget.wait_for_room(bytes, ends - TIMEOUT / 2).await {
+        if !executor.server.pool.wait_for_room(Purpose::Request, bytes, ends - TIMEOUT / 2).await {
             return result;
         }
     }
@@ -127,7 +128,7 @@ async fn read_and_write(
     }
 }
 
-/// Applies `step` to the keys that were read for it, within the budget.
+/// Applies `step` to the keys that were read for it, within the pool.
 async fn apply(
     shared: &Shared,
     executor: &mut Executor,
@@ -183,7 +184,7 @@ async fn read(
     keys: &BTreeSet<&Key>,
     is_read: bool,
     ends: Instant,
-    charge: &mut Charge,
+    charge: &mut CommandCharge,
 ) -> Result<States, Failure> {
     let get = |key: &&Key| Operation::Get { key: (*key).clone(), consistency: Consistency::Linearizable };
     let (mut states, mut bytes, keys) = (States::new(), 0, keys.iter().copied().collect::<Vec<_>>());

@@ -89,10 +89,10 @@ fn key(text: &str) -> Key {
 
 fn env(random: &mut Rng, client: u64) -> Environment<'_> {
     static KEYS: IdempotencyKeys = IdempotencyKeys::new(1);
-    static BUDGET: LazyLock<Arc<Budget>> = LazyLock::new(|| Budget::new(usize::MAX));
+    static POOL: LazyLock<Arc<Pool>> = LazyLock::new(|| Pool::new(usize::MAX));
     // Half of the clients use nodes without changes, which read before they write.
     let level = if client.is_multiple_of(2) { Level::NEWEST } else { Level::FIRST };
-    Environment { now: NOW, context: CONTEXT, random, idempotency_keys: &KEYS, budget: &BUDGET, level }
+    Environment { now: NOW, context: CONTEXT, random, idempotency_keys: &KEYS, pool: &POOL, level }
 }
 
 fn set(value: &'static str, condition: Condition, reply: SetReply) -> Edit {

@@ -1,0 +1,300 @@
+//! How much room the process of each node has below its real limit, which is that of its container or machine.
+//!
+//! `[limits] memory` counts data. Allocators round and fragment, and clients cause more, so a node also watches its
+//! resident size. It tells all others what is left ([`RoomReport`], from level 4 on).
+//!
+//! A backup can't refuse a write, and its report takes time. So primaries keep a *pace*: together they send a node no
+//! more than its room in [`ROOM_LASTS`]. The fuller a node is, the slower it fills, and its report arrives in time.
+//!
+//! [`RoomWatch`] belongs to the control core. It shares [`Rooms`] with the shards, because a new view for each report
+//! would cost too much. `shard/pace.rs` has their part.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use bincode::{Decode, Encode};
+use jumpgate_types::base::rule::{Rule, is_enforced};
+use jumpgate_types::base::{Instant, NodeId, Slot, SlotSet};
+
+use super::ControlEvent;
+use super::load::{Load, OVERFULL_PERCENT, TIGHT_PERCENT};
+use crate::control::Fullness;
+
+/// From this share of its real limit on, a node is full. The rest is for pops, reads and fills that have begun.
+const STRAINED_PERCENT: u64 = 85;
+/// From this share on it is overfull. The rest is for what is already on its way.
+const NO_ROOM_PERCENT: u64 = 92;
+/// A node is less full again only this far below these shares, because its resident size keeps moving.
+const BACK_PERCENT: u64 = 3;
+/// The resident size of a copy, in percent of its accounted size.
+const RESIDENT_PERCENT: u64 = 125;
+/// Several times as long as it takes to measure a resident size and to report it.
+const ROOM_LASTS: Duration = Duration::from_millis(500);
+/// One write holds up others for at most this long. By then its receiver has reported it.
+pub(super) const COST_MAX: Duration = Duration::from_millis(250);
+/// A report is repeated after this time, because datagrams get lost.
+const TOLD_EVERY: Duration = Duration::from_secs(1);
+/// A number that has changed by this part is told at once.
+const NEWS_PART: u64 = 8;
+
+/// The memory that a process really uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Resident {
+    bytes: u64,
+    bytes_max: u64,
+    nodes: u64,
+}
+
+impl Resident {
+    /// A process of `bytes`, which is killed at `bytes_max`, and in which so many `nodes` run.
+    #[must_use]
+    pub fn new(bytes: u64, bytes_max: u64, nodes: usize) -> Self {
+        Self { bytes, bytes_max, nodes: nodes.max(1) as u64 }
+    }
+
+    const fn share(self, percent: u64) -> u64 {
+        self.bytes_max / 100 * percent
+    }
+
+    /// One node's part of what is left below `percent` of the limit.
+    const fn room_below(self, percent: u64) -> u64 {
+        self.share(percent).saturating_sub(self.bytes) / self.nodes
+    }
+}
+
+/// What a node tells all others about its room.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct RoomReport {
+    /// Orders the reports of one incarnation.
+    number: u64,
+    /// How much its process may grow until it is overfull.
+    bytes: u64,
+    /// The size of the largest copy that it takes if `min_copies` needs that.
+    needed_copy_bytes: u64,
+    /// The same for other copies.
+    spare_copy_bytes: u64,
+    /// It is full by its resident size, which no eviction lowers in time.
+    is_strained: bool,
+    /// The nodes that lack the room for a copy of a partition that it leads.
+    unfit: SlotSet,
+}
+
+impl RoomReport {
+    /// That of a node which has told nothing.
+    const UNLIMITED: Self = Self {
+        number: 0,
+        bytes: u64::MAX,
+        needed_copy_bytes: u64::MAX,
+        spare_copy_bytes: u64::MAX,
+        is_strained: false,
+        unfit: SlotSet::EMPTY,
+    };
+
+    fn is_news_after(&self, told: &Self) -> bool {
+        let differs = |size: fn(&Self) -> u64| size(self).abs_diff(size(told)) > size(told) / NEWS_PART;
+        (self.is_strained, self.unfit) != (told.is_strained, told.unfit)
+            || differs(|it| it.bytes)
+            || differs(|it| it.needed_copy_bytes)
+            || differs(|it| it.spare_copy_bytes)
+    }
+}
+
+/// The room of all nodes by their last reports, and how far this node is ahead of its pace for each.
+#[derive(Debug, Default)]
+pub struct Rooms(Box<[Room]>);
+
+#[derive(Debug, Default)]
+struct Room {
+    bytes: AtomicU64,
+    needed_copy_bytes: AtomicU64,
+    spare_copy_bytes: AtomicU64,
+    is_strained: AtomicBool,
+    /// When all that was sent to it would have been sent at the pace, in nanoseconds.
+    paced_until: AtomicU64,
+}
+
+impl Rooms {
+    fn new(slots: usize) -> Self {
+        let rooms = Self((0..slots).map(|_| Room::default()).collect());
+        (0..slots).for_each(|slot| rooms.set(Slot(slot as u8), &RoomReport::UNLIMITED));
+        rooms
+    }
+
+    fn set(&self, slot: Slot, report: &RoomReport) {
+        let Some(room) = self.0.get(slot.index()) else { return };
+        room.bytes.store(report.bytes, Ordering::Relaxed);
+        room.needed_copy_bytes.store(report.needed_copy_bytes, Ordering::Relaxed);
+        room.spare_copy_bytes.store(report.spare_copy_bytes, Ordering::Relaxed);
+        room.is_strained.store(report.is_strained, Ordering::Relaxed);
+    }
+
+    fn of(&self, slots: SlotSet) -> impl Iterator<Item = &Room> {
+        slots.iter().filter_map(|slot| self.0.get(slot.index()))
+    }
+
+    /// Whether one of these nodes is full by its resident size.
+    pub(super) fn is_any_strained(&self, slots: SlotSet) -> bool {
+        self.of(slots).any(|room| room.is_strained.load(Ordering::Relaxed))
+    }
+
+    /// The most that one write may add on these nodes. On its way it takes room a second time.
+    pub(super) fn write_bytes_max(&self, slots: SlotSet) -> u64 {
+        self.of(slots).map(|room| room.bytes.load(Ordering::Relaxed) / 2).min().unwrap_or(u64::MAX)
+    }
+
+    /// The size of the largest copy that the node in `slot` takes. `is_needed` says whether `min_copies` needs it.
+    pub(super) fn copy_bytes_max(&self, slot: Slot, is_needed: bool) -> u64 {
+        let Some(room) = self.0.get(slot.index()) else { return u64::MAX };
+        if is_needed { &room.needed_copy_bytes } else { &room.spare_copy_bytes }.load(Ordering::Relaxed)
+    }
+
+    /// Until when this node is ahead of its pace for one of these nodes.
+    pub(super) fn paced_until(&self, slots: SlotSet) -> Instant {
+        Instant(self.of(slots).map(|room| room.paced_until.load(Ordering::Relaxed)).max().unwrap_or(0))
+    }
+
+    /// Counts `bytes` that go to the node in `slot`, whose room so many `senders` share.
+    pub(super) fn spend(&self, now: Instant, slot: Slot, bytes: u64, senders: usize) {
+        let Some(room) = self.0.get(slot.index()) else { return };
+        let share = u128::from(room.bytes.load(Ordering::Relaxed) / senders.max(1) as u64);
+        let cost = (ROOM_LASTS.as_nanos() * u128::from(bytes) / share.max(1)).min(COST_MAX.as_nanos());
+        room.paced_until.fetch_max(now.0, Ordering::Relaxed);
+        room.paced_until.fetch_add(cost as u64, Ordering::Relaxed);
+    }
+}
+
+/// This node's resident size over time, and the reports of the others.
+#[derive(Debug)]
+pub(super) struct RoomWatch {
+    rooms: Arc<Rooms>,
+    resident: Option<Resident>,
+    fullness: Fullness,
+    /// This node's last report, and when it was sent.
+    told: (RoomReport, Option<Instant>),
+    heard: BTreeMap<NodeId, RoomReport>,
+}
+
+impl RoomWatch {
+    pub(super) fn new(slots: usize) -> Self {
+        Self {
+            rooms: Arc::new(Rooms::new(slots)),
+            resident: None,
+            fullness: Fullness::Ample,
+            told: (RoomReport::UNLIMITED, None),
+            heard: BTreeMap::new(),
+        }
+    }
+
+    pub(super) const fn rooms(&self) -> &Arc<Rooms> {
+        &self.rooms
+    }
+
+    /// How full this node is by its resident size.
+    pub(super) const fn fullness(&self) -> Fullness {
+        self.fullness
+    }
+
+    /// Takes a new measurement. Returns an event if the fullness has changed.
+    pub(super) fn handle_resident(&mut self, resident: Resident) -> Option<ControlEvent> {
+        self.resident = Some(resident).filter(|_| is_enforced(Rule::ResidentSizeCounts));
+        let (Resident { bytes, bytes_max, .. }, before) = (self.resident?, self.fullness);
+        let is_reached = |&(level, from): &(Fullness, u64)| {
+            bytes >= resident.share(if level <= before { from - BACK_PERCENT } else { from })
+        };
+        let levels = [(Fullness::Overfull, NO_ROOM_PERCENT), (Fullness::Full, STRAINED_PERCENT)];
+        let fullness = levels.into_iter().find(is_reached).map_or(Fullness::Ample, |(level, _)| level);
+        self.fullness = fullness;
+        (fullness != before).then_some(ControlEvent::ProcessMemory { fullness, bytes, bytes_max })
+    }
+
+    /// Takes the report of a registered node.
+    pub(super) fn handle_report(&mut self, from: NodeId, report: RoomReport) {
+        if self.heard.get(&from).is_none_or(|known| known.number < report.number) {
+            self.heard.insert(from, report);
+            self.rooms.set(from.slot, &report);
+        }
+    }
+
+    /// Forgets the reports of nodes that aren't registered any more.
+    pub(super) fn retain(&mut self, is_registered: impl Fn(NodeId) -> bool) {
+        for (node, _) in self.heard.iter().filter(|(node, _)| !is_registered(**node)) {
+            self.rooms.set(node.slot, &RoomReport::UNLIMITED);
+        }
+        self.heard.retain(|node, _| is_registered(*node));
+    }
+
+    /// The next report is due at once, because other nodes are up.
+    pub(super) const fn tell_again(&mut self) {
+        self.told.1 = None;
+    }
+
+    /// Tells this node's shards its own room. Returns a report if the others should hear it now.
+    pub(super) fn update(&mut self, now: Instant, me: Slot, load: &Load, data_bytes_max: u64) -> Option<RoomReport> {
+        let (resident, (told, told_at)) = (self.resident?, self.told);
+        let copy_bytes = |resident_percent, data_percent| {
+            // Otherwise the rest of a fill that has ended early would keep the next one out.
+            let replaceable = load.filling.replaceable_bytes;
+            let data_bytes = load.memory_bytes.saturating_sub(replaceable);
+            let process =
+                Resident { bytes: resident.bytes.saturating_sub(replaceable / 100 * RESIDENT_PERCENT), ..resident };
+            let by_data = (data_bytes_max / 100).saturating_mul(data_percent).saturating_sub(data_bytes);
+            by_data.min(process.room_below(resident_percent) / RESIDENT_PERCENT * 100)
+        };
+        let report = RoomReport {
+            number: told.number + 1,
+            bytes: resident.room_below(NO_ROOM_PERCENT),
+            // Copies stay, so they leave the room above that to what is under way.
+            needed_copy_bytes: copy_bytes(STRAINED_PERCENT, OVERFULL_PERCENT),
+            // A copy that isn't needed must not be the reason why writes are refused.
+            spare_copy_bytes: copy_bytes(STRAINED_PERCENT - BACK_PERCENT, TIGHT_PERCENT),
+            is_strained: self.fullness >= Fullness::Full,
+            unfit: load.filling.unfit,
+        };
+        let is_due = report.is_news_after(&told) || told_at.is_none_or(|at| now.since(at) >= TOLD_EVERY);
+        is_due.then(|| {
+            self.rooms.set(me, &report);
+            self.told = (report, Some(now));
+            report
+        })
+    }
+
+    /// The nodes that lack the room for a copy, by the word of this node and of those that are `up`.
+    pub(super) fn unfit(&self, up: SlotSet) -> SlotSet {
+        let reports = self.heard.iter().filter(|(node, _)| up.contains(node.slot));
+        reports.fold(self.told.0.unfit, |all, (_, report)| all.union(report.unfit))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jumpgate_types::base::Incarnation;
+
+    use super::*;
+
+    #[test]
+    fn a_node_is_full_at_85_percent_and_less_full_only_clearly_below() {
+        let mut watch = RoomWatch::new(1);
+        let mut told = Vec::new();
+        for bytes in [849, 850, 830, 919, 920, 890, 889, 820, 819, 849] {
+            if let Some(ControlEvent::ProcessMemory { fullness, .. }) =
+                watch.handle_resident(Resident::new(bytes, 1000, 1))
+            {
+                told.push((bytes, fullness));
+            }
+        }
+        let (full, overfull) = (Fullness::Full, Fullness::Overfull);
+        assert_eq!(told, [(850, full), (920, overfull), (889, full), (819, Fullness::Ample)]);
+    }
+
+    #[test]
+    fn a_late_report_changes_nothing_and_that_of_an_ended_process_is_forgotten() {
+        let (mut watch, node) = (RoomWatch::new(2), NodeId::new(Slot(1), Incarnation(1)));
+        watch.handle_report(node, RoomReport { number: 2, is_strained: true, ..RoomReport::UNLIMITED });
+        watch.handle_report(node, RoomReport { number: 1, ..RoomReport::UNLIMITED });
+        assert!(watch.rooms.is_any_strained(SlotSet::first(2)));
+        watch.retain(|_| false);
+        assert!(!watch.rooms.is_any_strained(SlotSet::first(2)));
+    }
+}

@@ -1,0 +1,115 @@
+//! The memory of replies that have arrived, until their client has room for them.
+
+use std::sync::Arc;
+
+use jumpgate_types::api::{Error, Response};
+use jumpgate_types::redis::Reply;
+use tokio::time::Instant;
+
+use super::command_charge::{FREE_BYTES, own_bytes};
+use crate::pool::{Charge, PAUSE, Pool, Purpose, Refusal};
+use crate::service::{LongAnswer, SHORT_BYTES_MAX};
+
+/// The replies of one pipeline or blocking command. See [`LongAnswer`].
+#[derive(Debug, Default)]
+pub(crate) struct UnreadReplies {
+    bytes: usize,
+    /// At least `bytes`, unless those are few. More while room is reserved for an answer.
+    charge: Option<Charge>,
+    /// The size of the first answer that was dropped since the last wait.
+    dropped_bytes: Option<usize>,
+}
+
+impl UnreadReplies {
+    pub(super) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Whether an answer was dropped, so that [`Self::reserve`] should come before the next request.
+    pub(crate) const fn has_dropped(&self) -> bool {
+        self.dropped_bytes.is_some()
+    }
+
+    /// Counts `answer`, or replaces it by an error. One that `is_local` may share its values with the store.
+    pub(crate) fn admit(
+        &mut self,
+        pool: &Arc<Pool>,
+        answer: Result<Response, Error>,
+        is_local: bool,
+    ) -> Result<Response, Error> {
+        let response = answer?;
+        let Some(mut long) = LongAnswer::of(&response) else { return Ok(response) };
+        match &response {
+            Response::Value(value) if is_local => long.bytes = own_bytes(&value.bytes),
+            Response::Run(run) if is_local => long.bytes = run.replies.iter().map(own_reply_bytes).sum(),
+            _ => {}
+        }
+        let total = self.bytes + long.bytes;
+        if total > SHORT_BYTES_MAX {
+            let charge = self.charge.get_or_insert_with(|| pool.charge(Purpose::Unread));
+            match grow(charge, total) {
+                Ok(()) => {}
+                Err(_) if long.bytes <= SHORT_BYTES_MAX || long.may_overdraw(pool) => charge.set(total),
+                Err(refusal) => {
+                    let may_fit = long.bytes <= pool.charge_bytes_max(Purpose::Request);
+                    self.dropped_bytes = self.dropped_bytes.or(may_fit.then_some(long.bytes));
+                    return Err(long.error(if may_fit { Refusal::InUse { bytes: total } } else { refusal }));
+                }
+            }
+        }
+        self.bytes = total;
+        Ok(response)
+    }
+
+    /// Notes that replies of `bytes` were taken. They count until [`Self::settle`], when the caller has written them.
+    pub(super) const fn take(&mut self, bytes: usize) {
+        self.bytes -= bytes;
+    }
+
+    /// Releases what no reply needs any more.
+    pub(super) fn settle(&mut self) {
+        if let Some(charge) = self.charge.as_mut().filter(|charge| charge.bytes() > self.bytes) {
+            charge.set(self.bytes);
+        }
+    }
+
+    /// Waits until there is room for the answer that was dropped, or `deadline` has come, and keeps that room.
+    pub(crate) async fn reserve(&mut self, deadline: Option<Instant>) {
+        self.settle();
+        let Some((dropped_bytes, charge)) = self.dropped_bytes.take().zip(self.charge.as_mut()) else { return };
+        while grow(charge, self.bytes + dropped_bytes).is_err() && deadline.is_none_or(|at| Instant::now() + PAUSE < at)
+        {
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    /// Lets the next request go without a reservation.
+    pub(super) const fn forget_dropped(&mut self) {
+        self.dropped_bytes = None;
+    }
+}
+
+/// Grows `charge` to at least `bytes`. One reply may be larger than the share of all unread ones, if the pool has room for it.
+fn grow(charge: &mut Charge, bytes: usize) -> Result<(), Refusal> {
+    let more = bytes.saturating_sub(charge.bytes());
+    match charge.add(more) {
+        Err(Refusal::TooLarge { .. }) if charge.pool().has_room(Purpose::Request, bytes) => {
+            charge.set(bytes);
+            Ok(())
+        }
+        result => result,
+    }
+}
+
+/// The memory that only the holder of `reply` keeps.
+pub(super) fn own_reply_bytes(reply: &Reply) -> usize {
+    match reply {
+        // Short texts are copied into the output, and there may be millions.
+        Reply::Text(text) if text.len() > FREE_BYTES => size_of::<Reply>() + own_bytes(text),
+        Reply::List(items) | Reply::Set(items) => size_of::<Reply>() + items.iter().map(own_reply_bytes).sum::<usize>(),
+        Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::ByKey(pairs) => {
+            pairs.iter().map(|(name, value)| own_reply_bytes(name) + own_reply_bytes(value)).sum()
+        }
+        _ => reply.bytes(),
+    }
+}

@@ -1,0 +1,79 @@
+//! Answers that are long enough to count against the [`Pool`].
+//!
+//! Only the primary knows how long an answer gets. So each node on its way counts it when it appears, and drops it at once if
+//! it doesn't fit. The gateway then reserves its size and asks again: a read is executed anew, and a write has its stored reply.
+
+use std::sync::Arc;
+
+use jumpgate_types::api::{Error, Response};
+use jumpgate_types::redis::Reply;
+
+use crate::pool::{Charge, Pool, Purpose, Refusal};
+
+/// The memory of a connection covers an answer of this size, so most never touch the pool.
+pub(crate) const SHORT_BYTES_MAX: usize = 4 << 10;
+const IN_USE: &str = "the memory for long answers is in use";
+
+/// The size of an answer that isn't short.
+#[derive(Clone, Copy, Debug)]
+pub struct LongAnswer {
+    pub(crate) bytes: usize,
+    /// Its request has changed something, so a client loses more by its refusal.
+    pub(crate) is_of_write: bool,
+}
+
+impl LongAnswer {
+    /// `None` for a short answer, and for a page of a listing, whose memory is reserved beforehand.
+    #[inline]
+    #[must_use]
+    pub fn of(response: &Response) -> Option<Self> {
+        let (bytes, is_of_write) = match response {
+            Response::Value(value) => (value.bytes.len(), false),
+            Response::Changed { value: Some(value), .. } => (value.bytes.len(), true),
+            Response::Run(run) => (run.replies.iter().map(Reply::bytes).sum(), run.copies > 0),
+            _ => return None,
+        };
+        (bytes > SHORT_BYTES_MAX).then_some(Self { bytes, is_of_write })
+    }
+
+    /// Counts it until this node's gateway has taken it.
+    ///
+    /// # Errors
+    /// What to answer instead, if it doesn't fit.
+    pub fn charge(self, pool: &Arc<Pool>) -> Result<Charge, Error> {
+        let mut charge = pool.charge(Purpose::Request);
+        match charge.add(self.bytes) {
+            Ok(()) => {}
+            Err(_) if self.may_overdraw(pool) => charge.set(self.bytes),
+            Err(refusal) => return Err(self.error(refusal)),
+        }
+        Ok(charge)
+    }
+
+    /// Counts it until it is queued for another node, with room for its encoding. That of a write is never refused, because its
+    /// partition stores it anyway.
+    ///
+    /// # Errors
+    /// What to answer instead, if it doesn't fit.
+    pub fn charge_for_peer(self, pool: &Arc<Pool>) -> Result<Charge, Error> {
+        let bytes = if self.is_of_write { 0 } else { 2 * self.bytes };
+        pool.reserve(Purpose::Request, bytes).map_err(|refusal| self.error(refusal))
+    }
+
+    /// Whether it is kept although the pool has refused it. The reply to a pop has the only copy of its job.
+    pub(crate) fn may_overdraw(self, pool: &Pool) -> bool {
+        self.is_of_write && (self.bytes <= pool.small_bytes() || pool.used_bytes() + self.bytes <= pool.bytes_max())
+    }
+
+    /// What takes its place. A gateway repeats its request after these errors, but for a read that can never fit.
+    pub(crate) fn error(self, refusal: Refusal) -> Error {
+        match refusal {
+            _ if self.is_of_write => Error::OutcomeUnknown(format!("it was executed, but {IN_USE}")),
+            Refusal::InUse { .. } => Error::Busy(IN_USE.to_owned()),
+            Refusal::TooLarge { .. } => Error::BadRequest(format!(
+                "an answer of {} bytes needs more memory than a node has for it; ask for less at once",
+                self.bytes
+            )),
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Charges the pool for answers that wait until their clients read them.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use bytes::Bytes;
+
+use crate::pool::{Charge, Pool, Purpose, Refusal};
+
+/// Shorter values count as a part of their connection or stream, which keeps most reads away from the pool.
+pub(crate) const UNCOUNTED_BYTES_MAX: usize = 8 << 10;
+/// The same for values that the store holds, too. They take memory only if they are replaced meanwhile.
+const UNCOUNTED_STORED_BYTES_MAX: usize = 64 << 10;
+/// A socket usually takes an answer of this size at once.
+const SHORT_ANSWER_BYTES_MAX: usize = 64 << 10;
+
+/// The values that are being sent. One that many clients get is charged once.
+pub(crate) struct SentValues {
+    pool: Arc<Pool>,
+    by_place: Arc<Places>,
+}
+
+/// Values by their address and length.
+#[derive(Default)]
+struct Places(Mutex<HashMap<(usize, usize), Weak<SentValue>>>);
+
+struct SentValue {
+    bytes: Bytes,
+    by_place: Arc<Places>,
+    _charge: Charge,
+}
+
+/// Bytes, and what has to last as long as they do.
+struct Tied<T> {
+    bytes: Bytes,
+    _owner: T,
+}
+
+impl SentValues {
+    pub(crate) fn new(pool: &Arc<Pool>) -> Self {
+        Self { pool: Arc::clone(pool), by_place: Arc::default() }
+    }
+
+    /// Charges the value of an answer until it is sent. Short values are free.
+    #[inline]
+    pub(crate) fn charge(&self, value: Bytes) -> Result<Bytes, Refusal> {
+        if value.len() <= UNCOUNTED_BYTES_MAX {
+            Ok(value)
+        } else if value.is_unique() {
+            Ok(reserve_answer(&self.pool, value.len())?.attach_to(value))
+        } else if value.len() <= UNCOUNTED_STORED_BYTES_MAX {
+            Ok(value)
+        } else {
+            self.charge_once(value)
+        }
+    }
+
+    /// Charges a value that others hold, too. The store may drop it, and then only its readers keep it in memory.
+    pub(crate) fn charge_once(&self, value: Bytes) -> Result<Bytes, Refusal> {
+        let mut places = self.by_place.lock();
+        let sent = match places.get(&place_of(&value)).and_then(Weak::upgrade) {
+            Some(sent) => sent,
+            None => {
+                let _charge = reserve_answer(&self.pool, value.len())?;
+                let sent = Arc::new(SentValue { bytes: value.clone(), by_place: Arc::clone(&self.by_place), _charge });
+                places.insert(place_of(&value), Arc::downgrade(&sent));
+                sent
+            }
+        };
+        Ok(tie(value, sent))
+    }
+}
+
+impl Places {
+    fn lock(&self) -> MutexGuard<'_, HashMap<(usize, usize), Weak<SentValue>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for SentValue {
+    fn drop(&mut self) {
+        let (mut places, place) = (self.by_place.lock(), place_of(&self.bytes));
+        // A new reader may have taken the place since the last one left.
+        if places.get(&place).is_some_and(|sent| sent.strong_count() == 0) {
+            places.remove(&place);
+        }
+    }
+}
+
+impl<T> AsRef<[u8]> for Tied<T> {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// A charge for an answer of `bytes`. If clients that don't read have used up their share, a short answer counts as
+/// a request. So small reads and monitoring go on.
+pub(crate) fn reserve_answer(pool: &Arc<Pool>, bytes: usize) -> Result<Charge, Refusal> {
+    pool.reserve(Purpose::Unread, bytes).or_else(|refusal| {
+        let is_let_in = bytes <= SHORT_ANSWER_BYTES_MAX && has_room_to_spare(pool, Purpose::Request, bytes);
+        if is_let_in { pool.reserve(Purpose::Request, bytes) } else { Err(refusal) }
+    })
+}
+
+/// A charge for an answer that can't be refused any more, because its write has happened.
+pub(crate) fn force_answer(pool: &Arc<Pool>, bytes: usize) -> Charge {
+    let mut charge = pool.charge(Purpose::Unread);
+    charge.set(bytes);
+    charge
+}
+
+/// Whether `bytes` fit without the part that is left to small charges. For those that are small, but many and lasting.
+pub(crate) fn has_room_to_spare(pool: &Pool, purpose: Purpose, bytes: usize) -> bool {
+    pool.has_room(purpose, bytes.max(pool.small_bytes() + 1))
+}
+
+/// A charge for a client that stays, such as a viewer. It leaves room for connections that come and go.
+pub(crate) fn reserve_lasting(pool: &Arc<Pool>, bytes: usize) -> Result<Charge, Refusal> {
+    if !has_room_to_spare(pool, Purpose::Connection, bytes) {
+        return Err(Refusal::InUse { bytes });
+    }
+    pool.reserve(Purpose::Connection, bytes)
+}
+
+/// Keeps `owner` until the last part of `bytes` is dropped.
+pub(crate) fn tie(bytes: Bytes, owner: impl Send + 'static) -> Bytes {
+    Bytes::from_owner(Tied { bytes, _owner: owner })
+}
+
+fn place_of(bytes: &Bytes) -> (usize, usize) {
+    (bytes.as_ptr().addr(), bytes.len())
+}

@@ -1,0 +1,39 @@
+//! Why partitions stay short of copies.
+
+use jumpgate_types::api::ClusterStatus;
+
+/// A line for a cluster whose copies wait for memory.
+pub(super) fn explain(status: &ClusterStatus) -> Option<String> {
+    let short = status.nodes.iter().filter(|node| node.short_of_memory);
+    let names: Vec<&str> = short.map(|node| node.name.as_str()).collect();
+    let count = status.partitions.reduced;
+    (count > 0 && !names.is_empty()).then(|| {
+        let partitions = if count == 1 { "1 partition is".to_owned() } else { format!("{count} partitions are") };
+        format!(
+            "{partitions} short of copies, and copies that don't fit into the memory of {} aren't made: delete data, or add \
+             memory or nodes",
+            names.join(", ")
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use jumpgate_types::api::NodeStatus;
+
+    use super::*;
+
+    #[test]
+    fn nodes_without_memory_are_named_only_while_copies_are_missing() {
+        let node = |name: &str, short_of_memory| NodeStatus {
+            name: name.to_owned(),
+            short_of_memory,
+            ..NodeStatus::default()
+        };
+        let mut status = ClusterStatus { nodes: vec![node("n1", false), node("n2", true)], ..ClusterStatus::default() };
+        assert_eq!(explain(&status), None);
+        status.partitions.reduced = 7;
+        let line = explain(&status).expect("a line");
+        assert!(line.starts_with("7 partitions are short of copies") && line.contains("memory of n2 aren't"), "{line}");
+    }
+}

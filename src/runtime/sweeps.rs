@@ -1,0 +1,154 @@
+//! Gives freed memory back to the system, also while a node is at rest.
+//!
+//! mimalloc has a heap for each thread, and only that thread can tidy it. What others free there stays unusable until the
+//! owner has walked over each block, and empty pages stay resident until it next needs or frees a page beside them. So the
+//! thread "sweeps" calls for rounds, which the workers and the threads for turns [`answer`]:
+//!
+//! | when | each thread |
+//! |---|---|
+//! | every 10 ms while garbage is freed | takes back what was freed. Otherwise that would be one long stall, later. |
+//! | every second, and when memory is short | also gives its empty pages to the system |
+//!
+//! The heaps of threads that have ended are swept by whoever comes next. The pulse allocates little, and isn't disturbed.
+
+use std::cell::Cell;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
+
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+
+#[cfg(feature = "mimalloc")]
+use crate::allocator::{collect, purge_delay};
+
+/// Taking back takes about as long as freeing did, so a worker that keeps up pauses for about this long.
+pub(super) const STEP: Duration = Duration::from_millis(10);
+/// The longest that a worker stays in its call, so that the next call wakes another one.
+const HOLD_MAX: Duration = Duration::from_millis(1);
+
+static SWEEPER: OnceLock<Thread> = OnceLock::new();
+/// The number of the last round, and that of the last one that purges.
+static ROUND: AtomicU64 = AtomicU64::new(0);
+static PURGING_ROUND: AtomicU64 = AtomicU64::new(0);
+/// The workers that have answered the last round.
+static ANSWERS: AtomicUsize = AtomicUsize::new(0);
+static IS_FREEING: AtomicBool = AtomicBool::new(false);
+static IS_URGENT: AtomicBool = AtomicBool::new(false);
+
+thread_local! {
+    static ANSWERED: Cell<u64> = const { Cell::new(0) };
+}
+
+/// Starts the rounds of this process, whose workers are those of `runtime`.
+pub(crate) fn start(runtime: Handle) {
+    if cfg!(feature = "mimalloc") {
+        match thread::Builder::new().name("sweeps".to_owned()).spawn(move || drive_rounds(&runtime)) {
+            Ok(sweeper) => _ = SWEEPER.set(sweeper.thread().clone()),
+            Err(error) => tracing::warn!(%error, "the thread that gives memory back can't be started"),
+        }
+    }
+}
+
+/// Asks for a round that purges, now.
+pub(super) fn hurry() {
+    IS_URGENT.store(true, Ordering::Relaxed);
+    SWEEPER.get().inspect(|sweeper| sweeper.unpark());
+}
+
+/// Has rounds follow each other closely while `free` drops what other threads have allocated.
+pub(super) fn accompany(free: impl FnOnce()) {
+    IS_FREEING.store(true, Ordering::Relaxed);
+    SWEEPER.get().inspect(|sweeper| sweeper.unpark());
+    free();
+    IS_FREEING.store(false, Ordering::Relaxed);
+}
+
+/// Sweeps this thread's heap if a round was called since it last did, and says so. Hold no lock meanwhile.
+pub(super) fn answer() -> bool {
+    let round = ROUND.load(Ordering::Acquire);
+    let answered = ANSWERED.replace(round);
+    if answered == round {
+        return false;
+    }
+    if answered < PURGING_ROUND.load(Ordering::Relaxed) {
+        purge()
+    } else {
+        collect(false)
+    }
+    true
+}
+
+/// [`answer`], for a worker.
+pub(crate) fn answer_as_worker() {
+    if answer() {
+        ANSWERS.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// Gives the empty pages of this thread's heap to the system, and those that no thread has.
+pub(super) fn purge() {
+    // The second call overlooks pages that only it finds empty.
+    collect(false);
+    collect(true);
+}
+
+fn drive_rounds(runtime: &Handle) {
+    let (mut calls, mut purge_at) = (Vec::new(), Instant::now() + purge_delay());
+    loop {
+        thread::park_timeout(purge_at.saturating_duration_since(Instant::now()));
+        // Most garbage is gone before the first step, and needs no round.
+        while IS_FREEING.load(Ordering::Relaxed) {
+            thread::sleep(STEP);
+            if IS_FREEING.load(Ordering::Relaxed) {
+                let purges = Instant::now() >= purge_at || IS_URGENT.swap(false, Ordering::Relaxed);
+                if purges {
+                    purge_at = Instant::now() + purge_delay();
+                }
+                call_round(runtime, &mut calls, purges);
+            }
+        }
+        if IS_URGENT.swap(false, Ordering::Relaxed) || Instant::now() >= purge_at {
+            call_round(runtime, &mut calls, true);
+            purge_at = Instant::now() + purge_delay();
+        }
+    }
+}
+
+fn call_round(runtime: &Handle, calls: &mut Vec<JoinHandle<()>>, purges: bool) {
+    // What belongs to no thread may be gigabytes. Whoever sweeps first waits while the kernel takes them.
+    purge();
+    let round = ROUND.load(Ordering::Relaxed) + 1;
+    if purges {
+        PURGING_ROUND.store(round, Ordering::Relaxed);
+    }
+    ANSWERS.store(0, Ordering::Relaxed);
+    ROUND.store(round, Ordering::Release);
+    calls.retain(|call| !call.is_finished());
+    let missing = runtime.metrics().num_workers() - calls.len();
+    calls.extend((0..missing).map(|_| runtime.spawn(async { on_call() })));
+}
+
+/// tokio can't wake a certain worker, and one would take all calls. So each stays here while others still sleep.
+fn on_call() {
+    if !answer() {
+        return;
+    }
+    ANSWERS.fetch_add(1, Ordering::Relaxed);
+    let (metrics, begun) = (Handle::current().metrics(), Instant::now());
+    let workers = metrics.num_workers();
+    let is_one_asleep = || (0..workers).any(|worker| metrics.worker_park_unpark_count(worker) % 2 == 1);
+    while ANSWERS.load(Ordering::Relaxed) < workers && is_one_asleep() && begun.elapsed() < HOLD_MAX {
+        thread::sleep(HOLD_MAX / 20);
+    }
+}
+
+/// The system's allocator needs no help from the thread that has allocated.
+#[cfg(not(feature = "mimalloc"))]
+const fn collect(_: bool) {}
+
+#[cfg(not(feature = "mimalloc"))]
+const fn purge_delay() -> Duration {
+    Duration::from_secs(1)
+}

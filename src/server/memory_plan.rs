@@ -1,0 +1,211 @@
+//! How a node divides the memory that it may really use between its data and its clients.
+//!
+//! ```text
+//! room = the limit of the process / the nodes in it - 48 MiB for the program
+//! data = 40 % of the room; after a death it grows by half, and the allocator adds a quarter: 75 %
+//! pool = 20 % of the room
+//! ```
+
+use indicatif::BinaryBytes;
+use jumpgate_types::api::MemoryLimits;
+use tracing::{info, warn};
+
+use super::machine_memory::MemoryLimit;
+use crate::config::{LimitsConfig, Memory};
+
+const MIB: u64 = 1 << 20;
+/// The program, its threads and its tables of partitions.
+const PROGRAM_BYTES: u64 = 48 * MIB;
+/// A node with less room acts as if it had this much, and warns.
+const ROOM_BYTES_MIN: u64 = 16 * MIB;
+/// The room of a node that finds no limit. It gives the data [`Memory::AUTO_BYTES_MAX`].
+const UNKNOWN_ROOM_BYTES: u64 = 5 << 30;
+const DATA_PERCENT: u64 = 40;
+const POOL_PERCENT: u64 = 20;
+/// More would only let clients wait longer before they are refused.
+const POOL_BYTES_MAX: u64 = 4 << 30;
+/// A pool that yields to the data keeps this much. A reply may take two fifths of it, so a value of 8 MiB fits twice.
+const POOL_BYTES_MIN: u64 = 40 * MIB;
+/// The same for larger values, in values.
+const POOL_VALUES_MIN: u64 = 5;
+
+/// The memory of one node.
+#[derive(Clone, Debug)]
+pub(super) struct MemoryPlan {
+    /// The limit of the whole process; `None` if it isn't known.
+    pub(super) process: Option<MemoryLimit>,
+    /// The limit for keys, values and their overhead.
+    pub(super) data_bytes: u64,
+    /// The size of the pool for all that clients cause.
+    pub(super) pool_bytes: u64,
+    /// The nodes that share the process.
+    nodes: u64,
+    setting: Memory,
+}
+
+impl MemoryPlan {
+    /// The plan for each of `nodes` in this process.
+    pub(super) fn find(limits: &LimitsConfig, nodes: u16) -> Self {
+        Self::new(limits, MemoryLimit::find(), nodes.into())
+    }
+
+    fn new(limits: &LimitsConfig, process: Option<MemoryLimit>, nodes: u64) -> Self {
+        let room = process.as_ref().map_or(UNKNOWN_ROOM_BYTES, |limit| room(limit.bytes / nodes).max(ROOM_BYTES_MIN));
+        let share = |percent: u64| room.saturating_mul(percent) / 100;
+        let setting = limits.memory();
+        let data_bytes = match setting {
+            Memory::Auto => share(DATA_PERCENT).min(Memory::AUTO_BYTES_MAX),
+            Memory::Percent(percent) => share(percent.into()),
+            Memory::Bytes(bytes) => bytes,
+        };
+        let pool_bytes_min = POOL_BYTES_MIN.max(POOL_VALUES_MIN.saturating_mul(limits.value_bytes as u64));
+        let left = if process.is_some() { room.saturating_sub(at_worst(data_bytes)) } else { room };
+        let pool_bytes = share(POOL_PERCENT).min(POOL_BYTES_MAX).min(left.max(pool_bytes_min));
+        Self { process, data_bytes, pool_bytes, nodes, setting }
+    }
+
+    /// What tells the node its resident size, if the limit is known.
+    pub(super) fn gauge(&self) -> Option<crate::runtime::ResidentGauge> {
+        super::resident_size::gauge(self.process.as_ref()?, self.nodes as usize)
+    }
+
+    /// The most that the whole process may use, if that is known.
+    pub(super) fn process_bytes_max(&self) -> Option<u64> {
+        self.process.as_ref().map(|limit| limit.bytes)
+    }
+
+    /// The limit for data in a cluster below level 4, if it is another one. Those releases had a fixed default, and an upgrade
+    /// must not lower a limit beneath the data unasked.
+    pub(super) fn earlier_data_bytes(&self) -> Option<u64> {
+        (self.setting == Memory::Auto && self.data_bytes < Memory::AUTO_BYTES_MAX).then_some(Memory::AUTO_BYTES_MAX)
+    }
+
+    /// What `node` tells at `/v1/limits`, once its cluster has the newest level.
+    pub(super) fn limits(&self, node: String) -> MemoryLimits {
+        MemoryLimits::new(node, self.data_bytes, self.pool_bytes, self.process_bytes_max(), self.misfit())
+    }
+
+    /// Logs what `node` took and why.
+    pub(super) fn log(&self, node: &str) {
+        let why = match self.setting {
+            Memory::Auto if self.data_bytes == Memory::AUTO_BYTES_MAX => "the most without a setting".to_owned(),
+            Memory::Auto => format!("{DATA_PERCENT} % of its room, without a setting"),
+            Memory::Percent(percent) => format!("{percent} % of its room, as configured"),
+            Memory::Bytes(_) => "as configured".to_owned(),
+        };
+        let (data, pool) = (BinaryBytes(self.data_bytes), BinaryBytes(self.pool_bytes));
+        info!("{node} takes {data} of memory for data ({why}) and {pool} for its clients: {}", self.origin());
+        self.warn_of_misfit();
+    }
+
+    /// Warns if the kernel may kill the node before its data reaches the limit.
+    pub(super) fn warn_of_misfit(&self) {
+        if let Some(misfit) = self.misfit() {
+            warn!("{misfit}");
+        }
+    }
+
+    /// Warns that `node` doesn't use this plan yet. Call it if its cluster is below level 4.
+    pub(super) fn warn_of_earlier_limit(&self, node: &str) {
+        let Some(earlier) = self.earlier_data_bytes() else { return };
+        let (earlier, data, origin) = (BinaryBytes(earlier), BinaryBytes(self.data_bytes), self.origin());
+        warn!("{node} keeps its limit of {earlier} for data until `jumpgate upgrade --finish`, then {data}: {origin}");
+    }
+
+    /// Why the plan doesn't fit into the process; `None` if it does.
+    fn misfit(&self) -> Option<String> {
+        let own = self.process.as_ref()?.bytes / self.nodes;
+        let needed = at_worst(self.data_bytes).saturating_add(self.pool_bytes + PROGRAM_BYTES);
+        if needed <= own {
+            return None;
+        }
+        let fitting = room(own).saturating_sub(self.pool_bytes) / 15 * 8 / MIB;
+        let advice = if self.setting == Memory::Auto || room(own) < ROOM_BYTES_MIN {
+            "Give the process more memory".to_owned()
+        } else {
+            format!("Give the process more memory, remove the setting, or set at most {fitting}MiB")
+        };
+        Some(format!(
+            "[limits] memory DOES NOT FIT: {} of data need up to {} with the copies of dead nodes, the allocator and \
+             clients, but {}. The kernel may kill all nodes at once, and their data is lost then. {advice}",
+            BinaryBytes(self.data_bytes),
+            BinaryBytes(needed),
+            self.origin(),
+        ))
+    }
+
+    /// Where the limit of the process comes from.
+    fn origin(&self) -> String {
+        let Some(MemoryLimit { bytes, cgroup }) = &self.process else {
+            return "/proc doesn't tell how much memory there is".to_owned();
+        };
+        let bytes = BinaryBytes(*bytes);
+        let shared = if self.nodes > 1 { format!(", for {} nodes", self.nodes) } else { String::new() };
+        match cgroup {
+            Some(cgroup) => format!("the cgroup at {} allows {bytes}{shared}", cgroup.folder.display()),
+            None => format!("the machine has {bytes}{shared}"),
+        }
+    }
+}
+
+/// What is left of a node's `bytes` beside the program.
+const fn room(bytes: u64) -> u64 {
+    bytes.saturating_sub(PROGRAM_BYTES)
+}
+
+/// What `data_bytes` may take: half as much again after a death, and a quarter on top for the allocator.
+const fn at_worst(data_bytes: u64) -> u64 {
+    data_bytes.saturating_mul(15) / 8
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn plan(setting: Memory, process_mib: u64, nodes: u64) -> MemoryPlan {
+        let mut limits = LimitsConfig::default();
+        limits.set_memory(setting);
+        MemoryPlan::new(&limits, Some(MemoryLimit { bytes: process_mib * MIB, cgroup: None }), nodes)
+    }
+
+    /// Data and pool in MiB, and whether they fit.
+    fn sum(setting: Memory, process_mib: u64) -> (u64, u64, bool) {
+        let plan = plan(setting, process_mib, 1);
+        (plan.data_bytes / MIB, plan.pool_bytes / MIB, plan.misfit().is_none())
+    }
+
+    #[test]
+    fn without_a_setting_a_node_takes_its_share_up_to_2_gib() {
+        assert_eq!(sum(Memory::Auto, 256), (83, 41, true));
+        assert_eq!(sum(Memory::Auto, 1024), (390, 195, true));
+        assert_eq!(sum(Memory::Auto, 5168), (2048, 1024, true));
+        assert_eq!(sum(Memory::Auto, 65536), (2048, 4096, true));
+        assert_eq!(sum(Memory::Auto, 32), (6, 3, false));
+        assert_eq!(plan(Memory::Auto, 768, 3).data_bytes / MIB, 83, "nodes of one process share");
+        let unknown = MemoryPlan::new(&LimitsConfig::default(), None, 1);
+        assert_eq!((unknown.data_bytes, unknown.pool_bytes, unknown.misfit()), (2 << 30, 1 << 30, None));
+    }
+
+    #[test]
+    fn a_setting_is_obeyed_and_the_pool_yields_down_to_its_floor() {
+        assert_eq!(sum(Memory::Percent(40), 65536), (26195, 4096, true));
+        assert_eq!(sum(Memory::Percent(60), 1024), (585, 40, false));
+        assert_eq!(sum(Memory::Bytes(MIB), 1024), (1, 195, true));
+        assert_eq!(sum(Memory::Bytes(2 << 30), 4096), (2048, 208, true), "what earlier releases advised");
+        assert_eq!(sum(Memory::Bytes(2 << 30), 256), (2048, 40, false));
+        assert_eq!(sum(Memory::Bytes(u64::MAX), 256).1, 40);
+    }
+
+    #[test]
+    fn the_advice_for_a_setting_that_does_not_fit_is_the_most_that_does() {
+        let misfit = plan(Memory::Bytes(2 << 30), 256, 1).misfit().expect("it doesn't fit");
+        assert!(misfit.contains("the machine has 256.00 MiB") && misfit.ends_with("at most 89MiB"), "{misfit}");
+        assert!(sum(Memory::Bytes(89 * MIB), 256).2 && !sum(Memory::Bytes(90 * MIB), 256).2);
+    }
+
+    #[test]
+    fn only_a_limit_that_is_not_set_waits_for_the_upgrade() {
+        let earlier = |setting| plan(setting, 256, 1).earlier_data_bytes();
+        assert_eq!([Memory::Auto, Memory::Percent(40), Memory::Bytes(MIB)].map(earlier), [Some(2 << 30), None, None]);
+    }
+}

@@ -1,0 +1,74 @@
+//! What the process really uses of its limit: its own pages, and what else the kernel charges to its cgroup and can't
+//! take back. The page cache doesn't count, because the kernel drops it before it kills.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use jumpgate_core::node::Resident;
+use tracing::warn;
+
+use super::machine_memory::{Cgroup, MemoryLimit, number_after};
+use crate::runtime::ResidentGauge;
+
+/// How often the cgroup is asked. That may take milliseconds, so it has a thread of its own.
+const CGROUP_EVERY: Duration = Duration::from_millis(200);
+
+/// A gauge for one of `nodes` in this process; `None` if `/proc` tells nothing.
+pub(super) fn gauge(limit: &MemoryLimit, nodes: usize) -> Option<ResidentGauge> {
+    // It stays open, because a node may run out of descriptors.
+    let status = File::open("/proc/self/status").ok()?;
+    let (beside, bytes_max) = (Arc::new(AtomicU64::new(0)), limit.bytes);
+    if let Some(cgroup) = limit.cgroup.clone() {
+        watch_cgroup(cgroup, &beside);
+    }
+    Some(Box::new(move || {
+        let mut text = [0; 8192];
+        let length = status.read_at(&mut text, 0).ok()?;
+        let own = own_bytes(&String::from_utf8_lossy(&text[..length]))?;
+        Some(Resident::new(own + beside.load(Ordering::Relaxed), bytes_max, nodes))
+    }))
+}
+
+/// Keeps `bytes` up to date until it is dropped.
+fn watch_cgroup(cgroup: Cgroup, bytes: &Arc<AtomicU64>) {
+    let bytes = Arc::downgrade(bytes);
+    let started = std::thread::Builder::new().name("cgroup".to_owned()).spawn(move || {
+        while let Some(bytes) = bytes.upgrade() {
+            bytes.store(beside_bytes(&cgroup.read("memory.stat")), Ordering::Relaxed);
+            drop(bytes);
+            std::thread::sleep(CGROUP_EVERY);
+        }
+    });
+    if let Err(error) = started {
+        warn!("can't watch the memory of files on tmpfs and of sockets: {error}");
+    }
+}
+
+/// The anonymous pages of the process and their tables.
+fn own_bytes(status: &str) -> Option<u64> {
+    Some((number_after(status, "RssAnon:")? + number_after(status, "VmPTE:").unwrap_or(0)) << 10)
+}
+
+/// The group's files on tmpfs, and its socket buffers. Cgroups v1 don't charge the latter.
+fn beside_bytes(stat: &str) -> u64 {
+    let files = number_after(stat, "total_shmem").or_else(|| number_after(stat, "shmem"));
+    files.unwrap_or(0) + number_after(stat, "sock").unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_the_kernel_can_not_take_back_counts() {
+        assert_eq!(
+            own_bytes("VmRSS:\t 900 kB\nRssAnon:\t 500 kB\nRssFile:\t 400 kB\nVmPTE:\t 12 kB\n"),
+            Some(512 << 10)
+        );
+        assert_eq!(beside_bytes("anon 1000\nfile 7000\nsock 30\nshmem 400\nshmem_thp 0\n"), 430);
+        assert_eq!(beside_bytes("cache 7000\nshmem 100\ntotal_cache 9000\ntotal_shmem 400\n"), 400);
+    }
+}

@@ -1,0 +1,135 @@
+//! A node's resident size follows what it uses: freed memory goes back to the system, and scripts share the pool.
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use jumpgate::config::Config;
+use jumpgate_testing::processes::{Cluster, add_redis, add_redis_standalone, until_within};
+use jumpgate_testing::resp::Resp;
+
+const MIB: u64 = 1 << 20;
+/// Memory returns within seconds. This is less than the 30 s after which idle threads for scripts end.
+const RETURNED_WITHIN: Duration = Duration::from_secs(25);
+const IN_USE: &str = "the memory for large commands is in use";
+
+/// One node whose lease outlasts any delay of a busy machine.
+fn node(change: impl FnOnce(&mut Config)) -> Cluster {
+    Cluster::start_with(1, |config| {
+        add_redis(config);
+        add_redis_standalone(config);
+        let timing = &mut config.timing;
+        [timing.election, timing.lease, timing.down] = [3000, 2800, 2900].map(|ms| Some(Duration::from_millis(ms)));
+        change(config);
+    })
+}
+
+/// A limit for data that leaves no room on any machine, so that the pool has its least size: 40 MiB.
+fn small_pool(config: &mut Config) {
+    config.limits.memory_bytes = 1 << 46;
+    config.limits.value_bytes = 8 << 20;
+}
+
+async fn connect(cluster: &Cluster) -> Resp {
+    Resp::connect((Ipv4Addr::LOCALHOST, cluster.redis_port(0)).into()).await
+}
+
+/// A size from the node's `/proc/…/status`, in MiB.
+fn mib(cluster: &Cluster, field: &str) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.process(0).id())).expect("it runs");
+    let kib = status.lines().find_map(|line| line.strip_prefix(field)?.strip_suffix("kB")?.trim().parse::<u64>().ok());
+    kib.expect("Linux tells it") / 1024
+}
+
+/// The resident size without the program's code.
+fn resident_mib(cluster: &Cluster) -> u64 {
+    mib(cluster, "RssAnon:")
+}
+
+fn until_resident_below(cluster: &Cluster, bound_mib: u64) {
+    let what = format!("the resident size falls below {bound_mib} MiB");
+    until_within(RETURNED_WITHIN, &what, || (resident_mib(cluster) < bound_mib).then_some(()));
+}
+
+/// Sends a command until the machine lets it end in time.
+async fn insist(client: &mut Resp, words: &[&[u8]]) -> String {
+    for _ in 0..100 {
+        client.send_words(words).await;
+        let answer = client.answer().await;
+        if !is_late(&answer) {
+            return answer;
+        }
+    }
+    panic!("it is always late");
+}
+
+fn is_late(answer: &str) -> bool {
+    answer.starts_with("!UNAVAILABLE") || answer.contains("took longer") || answer.contains("took too long")
+}
+
+/// Grows a list to 120 MB by 120 calls of `push`, deletes it, and leaves the node alone.
+async fn a_deleted_list_returns(threads: usize, push: &[&[u8]]) {
+    let cluster = node(|config| config.limits.threads = Some(threads));
+    let (mut client, before) = (connect(&cluster).await, resident_mib(&cluster));
+    for _ in 0..120 {
+        let answer = insist(&mut client, push).await;
+        assert!(answer.starts_with(':'), "{answer}");
+    }
+    assert!(resident_mib(&cluster) > before + 100);
+    assert_eq!(client.ask("DEL list").await, ":1");
+    // The node keeps its latest writes, about 15 MB.
+    until_resident_below(&cluster, before + 45);
+}
+
+#[tokio::test]
+async fn a_deleted_list_returns_from_idle_workers() {
+    let member = [b'x'; 10_000];
+    let push: Vec<&[u8]> = [&b"RPUSH"[..], b"list"].into_iter().chain([&member[..]; 100]).collect();
+    for threads in [1, 4] {
+        a_deleted_list_returns(threads, &push).await;
+    }
+}
+
+#[tokio::test]
+async fn a_deleted_list_returns_from_idle_threads_for_scripts() {
+    let script = b"for i = 1, 100 do redis.call('rpush', KEYS[1], ('x'):rep(10000)) end return 1";
+    a_deleted_list_returns(1, &[b"EVAL", script, b"1", b"list"]).await;
+}
+
+#[tokio::test]
+async fn large_scripts_of_many_clients_share_the_pool() {
+    let cluster = node(small_pool);
+    let (mut client, before) = (connect(&cluster).await, resident_mib(&cluster));
+    let peak_before = mib(&cluster, "VmHWM:");
+    let script =
+        |mib: u64| format!("local all = {{}} for i = 1, {mib} do all[i] = ('x'):rep({MIB} - i) end return #all");
+
+    let clients = (0..24).map(|nth| {
+        let (cluster, script) = (&cluster, script(20));
+        async move {
+            let mut client = connect(cluster).await;
+            for round in 0..3 {
+                client.send_words(&[b"EVAL", script.as_bytes(), b"1", format!("{nth}:{round}").as_bytes()]).await;
+                let answer = client.answer().await;
+                assert!(answer == ":20" || is_late(&answer), "{answer}");
+            }
+        }
+    });
+    let small = async {
+        for _ in 0..50 {
+            client.send_words(&[b"EVAL", b"return redis.call('incr', KEYS[1])", b"1", b"small"]).await;
+            let answer = client.answer().await;
+            assert!(!answer.contains(IN_USE) && (answer.starts_with(':') || is_late(&answer)), "{answer}");
+        }
+    };
+    tokio::join!(futures_util::future::join_all(clients), small);
+    let grown = mib(&cluster, "VmHWM:") - peak_before;
+    assert!(grown < 80, "with a pool of 40 MiB the node has grown by {grown} MiB");
+    until_resident_below(&cluster, before + 40);
+
+    // At the cluster port the gateway would try a script itself that its primary finds too large.
+    let mut client = Resp::connect((Ipv4Addr::LOCALHOST, cluster.redis_standalone_port(0)).into()).await;
+    let answer = insist(&mut client, &[b"EVAL", script(28).as_bytes(), b"1", b"k"]).await;
+    assert_eq!(answer, ":28", "all charges have returned");
+    let answer = insist(&mut client, &[b"EVAL", script(40).as_bytes(), b"1", b"k"]).await;
+    assert_eq!(answer, "!ERR the command needs too much memory, and nothing was done");
+}

@@ -1,0 +1,62 @@
+"""A cluster whose nodes each run in a memory cgroup."""
+
+import json
+import os
+import re
+
+from servers import Cluster
+
+
+class Containers(Cluster):
+    def __init__(self, program, work, groups, limit, memory):
+        """`memory` is the text of `[limits] memory`, or None."""
+        self.groups, self.limit, self.memory = groups, limit, memory
+        self.kills_before = {node: group.kills() for node, group in groups.items()}
+        # The node that the drill has killed and not yet started again.
+        self.absent = None
+        os.environ.pop("JUMPGATE_LIMITS_MEMORY", None)
+        work.mkdir(parents=True)
+        super().__init__(program, work, size=len(groups))
+
+    def settings(self):
+        settings = re.sub(r"(?m)^memory *=.*\n", "", super().settings("--ftp"))
+        return settings.replace("[limits]\n", f'[limits]\nmemory = "{self.memory}"\n') if self.memory else settings
+
+    def command(self, node):
+        return self.groups[node].wrap(super().command(node))
+
+    def http_port(self, node):
+        return self.first + node
+
+    def ftp_port(self, node):
+        return self.first + 20 + node
+
+    def present(self):
+        return [node for node in self.nodes if node != self.absent]
+
+    def kill(self, node):
+        self.absent = node
+        super().kill(node)
+
+    def bring_back(self):
+        self.start(self.absent)
+        node, self.absent = self.absent, None
+        self.wait(node, "/readyz")
+
+    def deaths(self):
+        """A sentence for each node that has ended without the drill's doing."""
+        for node in self.present():
+            if self.groups[node].kills() > self.kills_before[node]:
+                yield f"the kernel has killed n{node} for lack of memory"
+            elif (status := self.nodes[node].poll()) is not None and node != self.absent:
+                yield f"n{node} has ended with status {status}"
+
+    def primary(self):
+        """Of database 0."""
+        located = json.loads(self.wait(self.present()[0], "/v1/db/0/locate/any"))
+        return int((located["primary"] or located["owners"][0])[1:])
+
+    def declared_down(self):
+        """How often each node has seen one declared down."""
+        pattern = re.compile(rb"(?m)^jumpgate_nodes_down_total (\d+)")
+        return {node: int(it[1]) for node in self.present() if (it := pattern.search(self.wait(node, "/metrics")))}

@@ -1,0 +1,138 @@
+"""The course of one load, from an empty cluster to an empty one."""
+
+import contextlib
+import time
+
+from callers import Http, Redis
+from client_loads import BlockedClients, IdleConnections, Scripts, SlowBodies, SlowReaders, Subscribers
+from data_loads import Collections, Database, LargeValues, Reader, SmallKeys, Uploads
+from load import MIB, content
+from trial import Aborted, Trial
+from watchers import Application, Gauge
+
+DATA = [SmallKeys, Database, LargeValues, Collections, Uploads]
+CLIENTS = [SlowReaders, BlockedClients, Subscribers, Scripts, SlowBodies]
+# A load has stages, each of which begins at the peak of the one before. Together, the clients meet full nodes, and the
+# idle connections come last because they might keep the others out.
+LOADS = {load.name: [[load]] for load in [*DATA, *CLIENTS, IdleConnections]}
+LOADS["together"] = [DATA, CLIENTS, [IdleConnections]]
+# `[cluster] replace_after`. With more than two copies, the survivors take those of a dead node only then.
+REPLACE_SECONDS = 10
+# A flushed node still accounts for some memory. It may keep this much, or a quarter of what it held.
+EMPTY_BYTES = 16 * MIB
+
+
+class Course:
+    def __init__(self, cluster, name, has_kill):
+        self.cluster, self.name, self.has_kill, self.trial = cluster, name, has_kill, Trial(cluster)
+        self.data_bytes = self.left_bytes = self.downs = None
+        # The seconds of each phase that has begun. The last one is where a failure ended the load.
+        self.phases = {}
+
+    @contextlib.contextmanager
+    def phase(self, name):
+        start = time.monotonic()
+        try:
+            yield
+            self.trial.check()
+        finally:
+            self.phases[name] = time.monotonic() - start
+
+    def run(self):
+        trial, self.gauge, self.application = self.trial, Gauge(self.trial), Application(self.trial)
+        stages = [[load(trial) for load in stage] for stage in LOADS[self.name]]
+        loads = [load for stage in stages for load in stage]
+        try:
+            downs_before = self.cluster.declared_down()
+            self.press(stages, loads)
+            with self.phase("proofs"):
+                self.check_proofs()
+            with self.phase("flush"):
+                self.flush()
+            self.left_bytes = self.gauge.now().anonymous
+            downs = self.cluster.declared_down()
+            counts = [downs[node] - downs_before[node] for node in downs.keys() & downs_before.keys() - {trial.victim}]
+            self.downs = max(0, max(counts, default=0) - self.has_kill)
+        except Aborted:
+            pass
+        except OSError as error:
+            trial.abort(f"a node doesn't answer: {error!r}")
+        except BaseException:
+            trial.is_aborted = True
+            raise
+        finally:
+            self.gauge.stop()
+            self.peak = self.gauge.peak
+            if trial.is_aborted:
+                # This wakes the clients that still wait.
+                self.cluster.stop()
+            for each in [*loads, self.application]:
+                each.close()
+
+    def press(self, stages, loads):
+        with self.phase("setup"):
+            self.application.start()
+            # This connects the gauge while there is room for it.
+            self.gauge.data_bytes()
+            victim = self.cluster.primary()
+            for load in loads:
+                load.prepare()
+        with self.phase("load"):
+            for stage in stages:
+                for load in stage:
+                    load.start()
+                for load in stage:
+                    load.wait_for_peak()
+                self.data_bytes = max(self.data_bytes or 0, self.gauge.data_bytes())
+        if self.has_kill:
+            with self.phase("kill"):
+                self.kill(victim)
+        with self.phase("queue"):
+            self.application.finish()
+        with self.phase("release"):
+            for load in loads:
+                load.threads.stopping.set()
+            for load in reversed(loads):
+                load.release()
+                load.close()
+        if self.has_kill:
+            with self.phase("return"):
+                self.cluster.bring_back()
+
+    def kill(self, node):
+        """Goes on until the survivors have taken the copies that they will take."""
+        self.trial.victim = node
+        self.cluster.kill(node)
+        self.trial.hold(2 + (REPLACE_SECONDS if self.cluster.size > 3 else 0))
+        before = 0
+        while (now := self.gauge.data_bytes()) > before + MIB:
+            before = now
+            self.trial.hold(1)
+
+    def check_proofs(self):
+        readers = [Reader(self.trial, nth) for nth in range(self.cluster.size)]
+        wrong = [it for nth, proof in enumerate(self.trial.proofs) if (it := proof(readers[nth % len(readers)]))]
+        for reader in readers:
+            reader.close()
+        if wrong:
+            self.trial.fail(f"{len(wrong)} acknowledged writes or batches are missing or changed: {', '.join(wrong[:5])}")
+
+    def flush(self):
+        """Memory has to come back: the nodes hold little, and take large writes again."""
+        trial, bytes_max = self.trial, max(EMPTY_BYTES, self.data_bytes // 4)
+        ports, http = [Redis(trial, "flush", is_main=is_main) for is_main in (False, True)], Http(trial, "flush")
+        for redis in ports:
+            redis.insist("FLUSHALL")
+
+        def is_empty():
+            # The chunks of files would stay for a minute.
+            http.ask("DELETE", "/v1/kv?prefix=%F4%8F%BF%BF")
+            return self.gauge.data_bytes() < bytes_max
+
+        trial.wait_until(is_empty, f"`used_memory` to fall below {bytes_max // MIB} MiB after FLUSHALL")
+        for node in self.cluster.nodes:
+            self.cluster.wait(node, "/readyz/copies")
+        for redis in ports:
+            redis.insist("SET", "room", content(0, 4 * MIB))
+            redis.insist("DEL", "room")
+            redis.close()

@@ -1,0 +1,198 @@
+"""Loads that write until the nodes are full, and go on trying. Each acknowledged write leaves a proof."""
+
+import functools
+import itertools
+
+from answers import Kind
+from callers import Ftp, Http, Redis
+from load import MIB, Load, content
+
+# A batch of small keys or members is one pipeline or command, and has one proof.
+BATCH = 250
+VALUE_BYTES = 100
+
+
+def values(number):
+    """Those of a batch."""
+    whole = content(number, BATCH * VALUE_BYTES)
+    return [whole[at : at + VALUE_BYTES] for at in range(0, len(whole), VALUE_BYTES)]
+
+
+def names(prefix, number):
+    return [b"%s{%d}%d" % (prefix, number, nth) for nth in range(BATCH)]
+
+
+def elements(reply):
+    return [it.value for it in reply.value]
+
+
+class Reader:
+    """What proofs read with."""
+
+    def __init__(self, trial, nth):
+        self.trial, self.http = trial, Http(trial, "proofs", nth)
+        self.redis = {is_main: Redis(trial, "proofs", nth, is_main) for is_main in (False, True)}
+
+    def ask(self, is_main, *words):
+        return self.redis[is_main].insist(*words)
+
+    def download(self, path):
+        return self.trial.wait_until(lambda: self.http.ask("GET", path), f"GET {path} to be served")[1]
+
+    def close(self):
+        for caller in self.redis.values():
+            caller.close()
+
+
+class Filling(Load):
+    """`writers` gives pairs of a caller and a function, which writes once with a new number and returns the bytes stored."""
+
+    def start(self):
+        self.numbers, self.stored, self.refused = itertools.count(1), {}, {}
+        for caller, write in self.writers():
+            self.stored[caller] = self.refused[caller] = 0
+            self.threads.repeat(functools.partial(self.step, caller, write))
+
+    def step(self, caller, write):
+        self.stored[caller] += write(caller, next(self.numbers))
+        self.refused[caller] += Kind.FULL in caller.kinds
+        return 0 if caller.kinds == {Kind.SERVED} else 0.25
+
+    def wait_for_peak(self):
+        def is_full():
+            if sum(self.stored.values()) > self.cluster.size * self.cluster.limit:
+                self.trial.abort(f"{self.name}: never refused, although more is written than all containers hold")
+            # One refusal may only mean that one node is full, or that a large value doesn't fit.
+            return sum(self.refused.values()) >= 2 * len(self.refused)
+
+        self.trial.wait_until(is_full, f"{self.name} to be stored, or refused as full", lambda: sum(self.stored.values()))
+
+    def prove(self, what, is_there):
+        self.trial.proofs.append(lambda reader: None if is_there(reader) else f"{self.name}: {what}")
+
+    def close(self):
+        super().close()
+        for caller in getattr(self, "stored", ()):
+            caller.close()
+
+
+class SmallKeys(Filling):
+    """pipelines of SET with 100 bytes, in the main key space"""
+
+    name, is_main = "small-keys", True
+
+    def writers(self):
+        return [(Redis(self.trial, self.name, nth, self.is_main), self.write) for nth in range(3)]
+
+    def write(self, redis, number):
+        replies = redis.pipeline([(b"SET", *pair) for pair in zip(names(b"small", number), values(number))])
+        stored = bytes(reply is not None for reply in replies)
+
+        def is_there(reader):
+            found = elements(reader.ask(self.is_main, "MGET", *itertools.compress(names(b"small", number), stored)))
+            return found == list(itertools.compress(values(number), stored))
+
+        if any(stored):
+            self.prove(f"keys small{{{number}}}*", is_there)
+        return sum(stored) * VALUE_BYTES
+
+
+class Database(SmallKeys):
+    """the same in a database, which only some nodes hold"""
+
+    name, is_main = "database", False
+
+
+class LargeValues(Filling):
+    """values of 1 to 8 MiB from six clients, at both Redis ports and over HTTP"""
+
+    name = "large-values"
+
+    def writers(self):
+        redis = [Redis(self.trial, self.name, nth, is_main=nth > 0) for nth in range(4)]
+        return [(caller, self.write) for caller in redis + [Http(self.trial, self.name, nth) for nth in (4, 5)]]
+
+    def write(self, caller, number):
+        key, size, is_http = f"large{number}", (number % 8 + 1) * MIB, isinstance(caller, Http)
+        words = ("PUT", f"/v1/kv/{key}") if is_http else ("SET", key)
+        if not caller.ask(*words, content(number, size)):
+            return 0
+        self.prove(key, lambda reader: reader.ask(is_http or caller.is_main, "GET", key).value == content(number, size))
+        return size
+
+
+class Collections(Filling):
+    """lists, hashes, sorted sets and streams: one of each in a database, and 16 in the main key space"""
+
+    name = "collections"
+
+    def writers(self):
+        kinds = (self.write_list, self.write_hash, self.write_sorted_set, self.write_stream)
+        return [(Redis(self.trial, self.name, nth, nth >= 4), write) for nth, write in enumerate(kinds * 2)]
+
+    @staticmethod
+    def key(kind, redis, number):
+        return f"{kind}{number % 16 if redis.is_main else ''}"
+
+    def prove_members(self, redis, number, expected, *words):
+        """`words` may end with a function that gives the rest of them, so that they needn't be kept."""
+
+        def is_there(reader):
+            rest = words[-1]() if callable(words[-1]) else [words[-1]]
+            return elements(reader.ask(redis.is_main, *words[:-1], *rest)) == expected()
+
+        self.prove(f"batch {number} of {words[1]}", is_there)
+        return BATCH * VALUE_BYTES
+
+    def write_list(self, redis, number):
+        key = self.key("list", redis, number)
+        if not (reply := redis.ask("RPUSH", key, *values(number))):
+            return 0
+        end = int(reply.value)
+        return self.prove_members(redis, number, lambda: values(number), "LRANGE", key, end - BATCH, end - 1)
+
+    def write_hash(self, redis, number):
+        key = self.key("hash", redis, number)
+        if not redis.ask("HSET", key, *itertools.chain(*zip(names(b"", number), values(number)))):
+            return 0
+        return self.prove_members(redis, number, lambda: values(number), "HMGET", key, lambda: names(b"", number))
+
+    def write_sorted_set(self, redis, number):
+        key = self.key("sorted", redis, number)
+
+        def members():
+            return [b"%d:%03d:%s" % (number, nth, value) for nth, value in enumerate(values(number))]
+
+        if not redis.ask("ZADD", key, *itertools.chain(*((number, member) for member in members()))):
+            return 0
+        return self.prove_members(redis, number, members, "ZRANGEBYSCORE", key, number, number)
+
+    def write_stream(self, redis, number):
+        key = self.key("stream", redis, number)
+        replies = redis.pipeline([("XADD", key, f"{number}-{nth}", b"v", it) for nth, it in enumerate(values(number))])
+        stored = bytes(reply is not None for reply in replies)
+
+        def is_there(reader):
+            entries = elements(reader.ask(redis.is_main, "XRANGE", key, number, number))
+            found = {name.value: elements(fields)[1] for name, fields in entries}
+            return all(found.get(b"%d-%d" % (number, nth)) == it for nth, it in enumerate(values(number)) if stored[nth])
+
+        if any(stored):
+            self.prove(f"batch {number} of {key}", is_there)
+        return sum(stored) * VALUE_BYTES
+
+
+class Uploads(Filling):
+    """files of 3 to 12 MiB from six clients over HTTP, and three over FTP"""
+
+    name = "uploads"
+
+    def writers(self):
+        return [((Http if nth < 6 else Ftp)(self.trial, self.name, nth), self.write) for nth in range(9)]
+
+    def write(self, caller, number):
+        name, size = f"upload{number}", (number % 4 + 1) * 3 * MIB
+        if not caller.upload(name, content(number, size)):
+            return 0
+        self.prove(name, lambda reader: reader.download(f"/v1/files/{name}") == content(number, size))
+        return size

@@ -1,0 +1,157 @@
+#!/usr/bin/env python3
+"""Fills nodes that run in small memory cgroups, without swap and without a setting for their memory.
+
+The loads run in turn on one cluster, with FLUSHALL between them. After a failure the next load gets a new cluster.
+A load fails if:
+
+  - a node ends, for example because the kernel kills it;
+  - a client hangs, or gets an error that is neither a clear refusal nor that of a failover;
+  - it stores data and is never refused;
+  - a small GET or pop stops or is refused for lack of memory, or a job of a queue never comes;
+  - an acknowledged write is missing or changed;
+  - the nodes' memory doesn't come back after FLUSHALL, or they take no large write.
+
+It needs the right to make cgroups below its own. Exit status: 0 passed, 1 failed, 2 wrong usage, 3 no cgroups.
+"""
+
+import argparse
+import pathlib
+import re
+import resource
+import shutil
+import signal
+import sys
+import tempfile
+
+sys.dont_write_bytecode = True
+ROOT = pathlib.Path(__file__).resolve().parents[2]
+sys.path += [str(ROOT / "tests/redis_clients"), str(ROOT / "benches")]
+
+from answers import Kind  # noqa: E402
+from cgroups import NoCgroups, limited_groups  # noqa: E402
+from containers import Containers  # noqa: E402
+from course import LOADS, Course  # noqa: E402
+from harness import Table  # noqa: E402
+from load import MIB  # noqa: E402
+
+EXAMPLES = """the table, in MiB and for the fullest node:
+  anonymous, total   the peaks of the group's anonymous memory, and of all that counts against its limit
+  sockets            the peak of the kernel's buffers for its sockets; only cgroups v2 count them against the limit
+  data, share        `used_memory` at the peak of the load and before a kill, and its share of the container
+  left               anonymous memory right after the flush
+  down               how often a node was declared down, apart from the killed one
+
+examples:
+  python3 tests/small_containers/run.py target/debug/jumpgate --kill
+  python3 tests/small_containers/run.py target/release/jumpgate --nodes 5 --limit 1GiB --kill-in-each
+  python3 tests/small_containers/run.py target/debug/jumpgate --loads scripts slow-readers --verbose
+  python3 tests/small_containers/run.py ./old --limit 2GiB --memory 40MiB      a release that needs the setting
+  systemd-run --user --scope -p Delegate=yes python3 tests/small_containers/run.py …      with cgroups v2
+"""
+
+
+def size(text):
+    if not (match := re.fullmatch(r"(\d+)([MG])iB", text)):
+        raise argparse.ArgumentTypeError("write it like 256MiB or 1GiB")
+    return int(match[1]) << {"M": 20, "G": 30}[match[2]]
+
+
+def parse_options():
+    loads = "".join(f"  {name:18}{stages[0][0].__doc__}\n" for name, stages in LOADS.items() if name != "together")
+    epilog = f"loads:\n{loads}  {'together':18}all of them at once\n\n{EXAMPLES}"
+    parser = argparse.ArgumentParser(description=__doc__, epilog=epilog, formatter_class=argparse.RawDescriptionHelpFormatter)
+    add = parser.add_argument
+    add("program", help="the path of jumpgate")
+    add("--nodes", type=int, choices=(3, 5), default=3, help="3 by default")
+    add("--limit", type=size, default="256MiB", help="of each cgroup; 256MiB by default")
+    add("--loads", nargs="+", choices=LOADS, default=list(LOADS), metavar="LOAD", help="all by default")
+    add("--kill", action="store_true", help="kill the database's primary at the peak of the last load, and start it later")
+    add("--kill-in-each", action="store_true", help="do so in every load")
+    add("--memory", metavar="SIZE", help="set `[limits] memory`, for comparisons")
+    add("--none-down", action="store_true", help="fail if another node is declared down; needs a quiet machine")
+    add("--logs", type=pathlib.Path, metavar="FOLDER", help="where to make the folder of logs, which stays after a failure")
+    add("--verbose", action="store_true", help="also show what was served, and the seconds of each phase")
+    options = parser.parse_args()
+    if not shutil.which(options.program):
+        parser.error(f"{options.program} is no program")
+    return options
+
+
+def add_row(table, course):
+    sizes = [None if it is None else it / MIB for it in (*course.peak, course.data_bytes, course.left_bytes)]
+    share = course.data_bytes and course.data_bytes / course.cluster.limit
+    name, result = course.name + " + kill" * course.has_kill, "FAILED" if course.trial.failures else "ok"
+    table.row(name, *sizes[:4], share, sizes[4], course.trial.refusals(), course.downs, sum(course.phases.values()), result)
+
+
+def report(course, is_verbose):
+    """What the clients saw, and why the load failed."""
+    seen = sorted((who, kind.value, text, count) for (who, kind, text), count in course.trial.seen.items())
+    lines = [f"{n:9,}  {who}: {kind}  {text}" for who, kind, text, n in seen if is_verbose or kind != Kind.SERVED.value]
+    if is_verbose or course.trial.failures:
+        lines.append("  phases: " + ", ".join(f"{name} {seconds:.1f} s" for name, seconds in course.phases.items()))
+    if lines:
+        print(f"\n{course.name}:", *lines, sep="\n")
+
+
+def run_loads(options, groups, logs, courses):
+    sizes = [(title, ".0f") for title in ("anonymous", "total", "sockets", "data")]
+    columns = [*sizes, ("share", ".0%"), ("left", ".0f"), ("refusals", ","), ("down", "d"), ("seconds", ".0f")]
+    caption = f"{options.nodes} nodes in {options.limit // MIB} MiB each, memory = {options.memory or 'not set'}"
+    table, cluster = Table("load", *columns, "result", caption=caption), None
+    try:
+        for nth, name in enumerate(options.loads, 1):
+            cluster = cluster or Containers(options.program, logs / f"{nth}-{name}", groups, options.limit, options.memory)
+            course = Course(cluster, name, options.kill_in_each or options.kill and nth == len(options.loads))
+            for node in cluster.nodes:
+                with open(cluster.work / f"n{node}.log", "a") as log:
+                    print(f"== the drill begins the load {name}", file=log)
+            courses.append(course)
+            course.run()
+            if options.none_down and course.downs:
+                course.trial.fail(f"a living node was declared down, {course.downs} times")
+            add_row(table, course)
+            if course.trial.failures:
+                cluster.stop()
+                cluster = None
+    finally:
+        if cluster:
+            cluster.stop()
+
+
+def interrupt(number, _frame):
+    """A second signal doesn't disturb the cleaning up."""
+    for each in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(each, signal.SIG_IGN)
+    sys.exit(128 + number)
+
+
+def main():
+    options, courses = parse_options(), []
+    for each in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(each, interrupt)
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    try:
+        with limited_groups(range(1, options.nodes + 1), options.limit) as groups:
+            logs = pathlib.Path(tempfile.mkdtemp(prefix="small-containers-", dir=options.logs))
+            print(f"Logs: {logs}\n")
+            run_loads(options, groups, logs, courses)
+    except NoCgroups as error:
+        print(f"This drill can't make memory cgroups here: {error}", file=sys.stderr)
+        return 3
+    finally:
+        for course in courses:
+            report(course, options.verbose)
+    if failed := [course for course in courses if course.trial.failures]:
+        print()
+        for course in failed:
+            print(f"FAILED {course.name}, with logs in {course.cluster.work}:", *course.trial.failures, sep="\n  ")
+        return 1
+    shutil.rmtree(logs)
+    print("\nAll loads have passed.")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,96 @@
+"""What runs beside every load: a gauge of the nodes' memory, and an application with small needs."""
+
+import functools
+import re
+
+from answers import Kind
+from callers import Redis
+from cgroups import Usage
+from trial import Threads
+
+
+class Gauge:
+    """Keeps the peaks of the fullest group, and aborts the load when a node dies."""
+
+    def __init__(self, trial):
+        self.trial, self.peak, self.threads = trial, Usage(), Threads(trial)
+        self.askers = [Redis(trial, "gauge", nth) for nth in range(trial.cluster.size)]
+        self.now()
+        self.threads.repeat(self.step)
+
+    def now(self):
+        return Usage(*map(max, zip(*(group.take_usage() for group in self.trial.cluster.groups.values()))))
+
+    def data_bytes(self):
+        """Of the node that holds most, by its own account."""
+        reports = (asker.insist("INFO", "memory").value for asker in self.askers)
+        return max(int(re.search(rb"used_memory:(\d+)", report)[1]) for report in reports)
+
+    def step(self):
+        self.peak = Usage(*map(max, self.peak, self.now()))
+        for death in self.trial.cluster.deaths():
+            self.trial.abort(death)
+        return 0.05
+
+    def stop(self):
+        self.threads.stop()
+        self.step()
+        for asker in self.askers:
+            asker.close()
+
+
+class Application:
+    """Reads a small key and pops small jobs at every node. It connects before the load, as a running application has."""
+
+    JOBS = 20_000
+
+    def __init__(self, trial):
+        self.trial, self.threads = trial, Threads(trial)
+        self.workers = [Redis(trial, "small commands", nth) for nth in range(trial.cluster.size)]
+        self.waiting = {b"%d" % number for number in range(self.JOBS)}
+        self.rounds = {worker: 0 for worker in self.workers}
+
+    def start(self):
+        self.workers[0].insist("SET", "greeting", "hello")
+        self.workers[0].insist("RPUSH", "jobs", *self.waiting)
+        for worker in self.workers:
+            worker.insist("PING")
+            self.threads.repeat(functools.partial(self.step, worker))
+
+    def ask(self, worker, *words):
+        """Repeats the command during a failover. Memory is no reason to refuse it."""
+
+        def attempt():
+            reply = worker.ask(*words)
+            if worker.kinds & {Kind.FULL, Kind.SHORT}:
+                self.trial.fail(f"a small {words[0]} was refused for lack of memory")
+            return reply
+
+        return self.trial.wait_until(attempt, f"a small {words[0]} to be served")
+
+    def step(self, worker):
+        if (found := self.ask(worker, "GET", "greeting").value) != b"hello":
+            self.trial.fail(f"a small GET has got {found!r}")
+        if popped := self.ask(worker, "BLPOP", "jobs", 0.1).value:
+            self.waiting.discard(popped[1].value)
+        self.rounds[worker] += 1
+        return 0.2
+
+    def finish(self):
+        """At the peak of the load: each worker is served once more, and then the queue drains."""
+        before = dict(self.rounds)
+        self.trial.wait_until(lambda: all(self.rounds[it] > before[it] for it in before), "small commands at every node")
+        self.threads.stop()
+
+        def is_drained():
+            # Blocking pops, because their jobs come back if a reply is lost.
+            while popped := self.ask(self.workers[0], "BLMPOP", 0.05, 1, "jobs", "LEFT", "COUNT", 500).value:
+                self.waiting -= {job.value for job in popped[1].value}
+            return not self.waiting
+
+        self.trial.wait_until(is_drained, "every job of the queue", lambda: len(self.waiting))
+
+    def close(self):
+        self.threads.stop()
+        for worker in self.workers:
+            worker.close()
