@@ -1,4 +1,4 @@
-"""Clients that wait for their answers, and note every error. They leave a killed node for another one."""
+"""Clients that wait for their answers, and note every error. They leave a killed or crowded node for another one."""
 
 import collections
 import contextlib
@@ -17,13 +17,14 @@ class Caller:
         nodes = trial.cluster.present()
         self.trial, self.who, self.node, self.connection = trial, who, nodes[nth % len(nodes)], None
         # What the last call met.
-        self.kinds = set()
+        self.kinds, self.was_turned_away = set(), False
 
     def begin(self):
         self.trial.check()
         self.kinds = set()
-        if self.node == self.trial.victim:
+        while self.node == self.trial.victim or self.was_turned_away:
             self.close()
+            self.was_turned_away = False
             self.node = self.node % self.trial.cluster.size + 1
 
     def close(self):
@@ -35,6 +36,7 @@ class Caller:
         self.kinds.add(self.trial.note(self.who, Kind.SERVED, count=count))
 
     def note_error(self, error, count=1):
+        self.was_turned_away |= "max number of clients" in error
         self.kinds.add(self.trial.note_error(self.who, error, count))
 
     def note_break(self, error):
@@ -45,9 +47,9 @@ class Caller:
 class Redis(Caller):
     """Uses database 0, or the main key space."""
 
-    def __init__(self, trial, who, nth=0, is_main=False):
+    def __init__(self, trial, who, nth=0, is_main=False, patience=PATIENCE):
         super().__init__(trial, who, nth)
-        self.is_main, self.was_refused = is_main, False
+        self.is_main, self.was_refused, self.patience = is_main, False, patience
 
     def pipeline(self, commands):
         """A reply for each command; None in place of an error, or if the connection has broken."""
@@ -56,7 +58,7 @@ class Redis(Caller):
         try:
             if not self.connection:
                 self.connection = Connection((cluster.redis_port if self.is_main else cluster.standalone_port)(self.node))
-                self.connection.socket.settimeout(PATIENCE)
+                self.connection.socket.settimeout(self.patience)
             # A node may refuse and close before it has read all.
             with contextlib.suppress(ConnectionError):
                 self.connection.send(commands)

@@ -5,12 +5,12 @@ import time
 
 from callers import Http, Redis
 from client_loads import BlockedClients, IdleConnections, Scripts, SlowBodies, SlowReaders, Subscribers
-from data_loads import Collections, Database, LargeValues, Reader, SmallKeys, Uploads
+from data_loads import Collections, Database, LargeJobs, LargeValues, Reader, SmallKeys, Uploads
 from load import MIB, content
-from trial import Aborted, Trial
+from trial import PATIENCE, Aborted, Trial
 from watchers import Application, Gauge
 
-DATA = [SmallKeys, Database, LargeValues, Collections, Uploads]
+DATA = [SmallKeys, Database, LargeValues, LargeJobs, Collections, Uploads]
 CLIENTS = [SlowReaders, BlockedClients, Subscribers, Scripts, SlowBodies]
 # A load has stages, each of which begins at the peak of the one before. Together, the clients meet full nodes, and the
 # idle connections come last because they might keep the others out.
@@ -18,8 +18,9 @@ LOADS = {load.name: [[load]] for load in [*DATA, *CLIENTS, IdleConnections]}
 LOADS["together"] = [DATA, CLIENTS, [IdleConnections]]
 # `[cluster] replace_after`. With more than two copies, the survivors take those of a dead node only then.
 REPLACE_SECONDS = 10
-# A flushed node still accounts for some memory. It may keep this much, or a quarter of what it held.
-EMPTY_BYTES = 16 * MIB
+# A flushed node still keeps its latest writes for viewers that return: up to an eighth of `memory`, which is 40 % of
+# the container at most. Its tables take a little, too.
+LATEST_WRITES_SHARE, EMPTY_BYTES = 0.4 / 8, 4 * MIB
 
 
 class Course:
@@ -119,8 +120,10 @@ class Course:
 
     def flush(self):
         """Memory has to come back: the nodes hold little, and take large writes again."""
-        trial, bytes_max = self.trial, max(EMPTY_BYTES, self.data_bytes // 4)
-        ports, http = [Redis(trial, "flush", is_main=is_main) for is_main in (False, True)], Http(trial, "flush")
+        trial, bytes_max = self.trial, int(LATEST_WRITES_SHARE * self.cluster.limit) + EMPTY_BYTES
+        # The main key space is flushed key by key.
+        patience = PATIENCE * max(1, self.cluster.size * self.cluster.limit // (512 * MIB))
+        ports, http = [Redis(trial, "flush", 0, is_main, patience) for is_main in (False, True)], Http(trial, "flush")
         for redis in ports:
             redis.insist("FLUSHALL")
 

@@ -6,6 +6,7 @@ import itertools
 from answers import Kind
 from callers import Ftp, Http, Redis
 from load import MIB, Load, content
+from trial import Threads
 
 # A batch of small keys or members is one pipeline or command, and has one proof.
 BATCH = 250
@@ -119,6 +120,45 @@ class LargeValues(Filling):
             return 0
         self.prove(key, lambda reader: reader.ask(is_http or caller.is_main, "GET", key).value == content(number, size))
         return size
+
+
+class LargeJobs(Filling):
+    """jobs of 4 and 8 MiB in 16 queues, which 16 workers then take at once through one node, with BLPOP and LPOP"""
+
+    name = "large-jobs"
+    QUEUES = 16
+
+    def writers(self):
+        self.pushed, self.popped = set(), set()
+        return [(Redis(self.trial, self.name, nth, is_main=True), self.write) for nth in range(3)]
+
+    @staticmethod
+    def job(number):
+        return b"%09d" % number + content(number, (4 + number % 2 * 4) * MIB - 9)
+
+    def write(self, redis, number):
+        if not redis.ask("RPUSH", f"queue{number % self.QUEUES}", job := self.job(number)):
+            return 0
+        self.pushed.add(number)
+        return len(job)
+
+    def take(self, redis, nth):
+        is_blocking = nth % 4 > 0
+        reply = redis.ask("BLPOP", f"queue{nth}", 1) if is_blocking else redis.ask("LPOP", f"queue{nth}")
+        if not (reply and reply.value):
+            return 0.25
+        job = elements(reply)[1] if is_blocking else reply.value
+        if job == self.job(number := int(job[:9])):
+            self.popped.add(number)
+
+    def release(self):
+        super().release()
+        self.threads, workers = Threads(self.trial), [Redis(self.trial, self.name, is_main=True) for _ in range(self.QUEUES)]
+        for nth, redis in enumerate(workers):
+            self.stored[redis] = 0
+            self.threads.repeat(functools.partial(self.take, redis, nth))
+        self.trial.wait_until(lambda: self.pushed <= self.popped, "all large jobs to come", lambda: len(self.popped))
+        self.threads.stop()
 
 
 class Collections(Filling):

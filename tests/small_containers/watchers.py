@@ -58,11 +58,11 @@ class Application:
             self.threads.repeat(functools.partial(self.step, worker))
 
     def ask(self, worker, *words):
-        """Repeats the command during a failover. Memory is no reason to refuse it."""
+        """Repeats the command during a failover. Memory is no reason to refuse it, once it is connected."""
 
         def attempt():
             reply = worker.ask(*words)
-            if worker.kinds & {Kind.FULL, Kind.SHORT}:
+            if worker.kinds & {Kind.FULL, Kind.SHORT} and not worker.was_turned_away:
                 self.trial.fail(f"a small {words[0]} was refused for lack of memory")
             return reply
 
