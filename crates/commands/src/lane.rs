@@ -384,7 +384,7 @@ impl Lane {
         }
     }
 
-    /// Whether the next step only reads, and was sent in a run that may write, which has the idempotency key `idempotency`.
+    /// Whether the next step only reads, and was sent in a run that may write. Only such a run has an `idempotency` key.
     fn is_read_in(&self, idempotency: Option<Idempotency>) -> bool {
         idempotency.is_some() && self.steps.front().is_some_and(|queued| queued.is_read)
     }

@@ -45,13 +45,20 @@ pub struct Resident {
     bytes: u64,
     bytes_max: u64,
     nodes: u64,
+    has_unread_replies: bool,
 }
 
 impl Resident {
     /// A process of `bytes`, which is killed at `bytes_max`, and in which so many `nodes` run.
     #[must_use]
     pub fn new(bytes: u64, bytes_max: u64, nodes: usize) -> Self {
-        Self { bytes, bytes_max, nodes: nodes.max(1) as u64 }
+        Self { bytes, bytes_max, nodes: nodes.max(1) as u64, has_unread_replies: false }
+    }
+
+    /// Says whether replies that its clients haven't read take most of its pool.
+    #[must_use]
+    pub const fn with_unread_replies(self, has_unread_replies: bool) -> Self {
+        Self { has_unread_replies, ..self }
     }
 
     const fn share(self, percent: u64) -> u64 {
@@ -77,6 +84,8 @@ pub struct RoomReport {
     spare_copy_bytes: u64,
     /// It is full by its resident size, which no eviction lowers in time.
     is_strained: bool,
+    /// It couldn't keep a further long reply for its clients.
+    has_unread_replies: bool,
     /// The nodes that lack the room for a copy of a partition that it leads.
     unfit: SlotSet,
 }
@@ -89,12 +98,14 @@ impl RoomReport {
         needed_copy_bytes: u64::MAX,
         spare_copy_bytes: u64::MAX,
         is_strained: false,
+        has_unread_replies: false,
         unfit: SlotSet::EMPTY,
     };
 
     fn is_news_after(&self, told: &Self) -> bool {
         let differs = |size: fn(&Self) -> u64| size(self).abs_diff(size(told)) > size(told) / NEWS_PART;
-        (self.is_strained, self.unfit) != (told.is_strained, told.unfit)
+        (self.is_strained, self.has_unread_replies, self.unfit)
+            != (told.is_strained, told.has_unread_replies, told.unfit)
             || differs(|it| it.bytes)
             || differs(|it| it.needed_copy_bytes)
             || differs(|it| it.spare_copy_bytes)
@@ -111,6 +122,7 @@ struct Room {
     needed_copy_bytes: AtomicU64,
     spare_copy_bytes: AtomicU64,
     is_strained: AtomicBool,
+    has_unread_replies: AtomicBool,
     /// When all that was sent to it would have been sent at the pace, in nanoseconds.
     paced_until: AtomicU64,
 }
@@ -128,6 +140,7 @@ impl Rooms {
         room.needed_copy_bytes.store(report.needed_copy_bytes, Ordering::Relaxed);
         room.spare_copy_bytes.store(report.spare_copy_bytes, Ordering::Relaxed);
         room.is_strained.store(report.is_strained, Ordering::Relaxed);
+        room.has_unread_replies.store(report.has_unread_replies, Ordering::Relaxed);
     }
 
     fn of(&self, slots: SlotSet) -> impl Iterator<Item = &Room> {
@@ -137,6 +150,11 @@ impl Rooms {
     /// Whether one of these nodes is full by its resident size.
     pub(super) fn is_any_strained(&self, slots: SlotSet) -> bool {
         self.of(slots).any(|room| room.is_strained.load(Ordering::Relaxed))
+    }
+
+    /// Whether the node in `slot` couldn't keep a further long reply.
+    pub(super) fn has_unread_replies(&self, slot: Slot) -> bool {
+        self.0.get(slot.index()).is_some_and(|room| room.has_unread_replies.load(Ordering::Relaxed))
     }
 
     /// The most that one write may add on these nodes. On its way it takes room a second time.
@@ -250,6 +268,7 @@ impl RoomWatch {
             // A copy that isn't needed must not be the reason why writes are refused.
             spare_copy_bytes: copy_bytes(STRAINED_PERCENT - BACK_PERCENT, TIGHT_PERCENT),
             is_strained: self.fullness >= Fullness::Full,
+            has_unread_replies: resident.has_unread_replies,
             unfit: load.filling.unfit,
         };
         let is_due = report.is_news_after(&told) || told_at.is_none_or(|at| now.since(at) >= TOLD_EVERY);

@@ -78,7 +78,7 @@ struct Kept {
 }
 
 impl StoredRun {
-    /// The run with the idempotency key `idempotency`; `None` if no gateway has made that.
+    /// The run with this idempotency key; `None` if no gateway has made that.
     #[must_use]
     pub fn new(idempotency: Idempotency, settled: u64, replies: Arc<Vec<Reply>>) -> Option<Self> {
         let (gateway, number) = idempotency.gateway_and_number()?;

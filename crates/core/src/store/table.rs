@@ -198,7 +198,7 @@ impl Table {
         }
     }
 
-    /// What is known of the run with the idempotency key `idempotency`.
+    /// What is known of the run with this idempotency key.
     #[must_use]
     pub fn recall(&self, idempotency: &Idempotency) -> Option<Recalled> {
         let (gateway, number) = idempotency.gateway_and_number()?;

@@ -328,6 +328,37 @@ fn survivors_in_unequal_containers_stay_within_them_and_their_queues_drain() {
     }
 }
 
+#[test]
+fn pops_of_large_jobs_keep_the_pace_and_small_ones_pass_them() {
+    let mut world = in_containers(&[16, 16, 16], WorldOptions { partitions: 64, ..WorldOptions::default() });
+    let job = "x".repeat(200 << 10);
+    let of_queue = |world: &mut World, nth: usize, command: &str, job: &str| {
+        let line = format!("{command} {{q{nth}}} {job}");
+        world.run_of(&format!("{{q{nth}}}").parse().expect("a key"), line.trim_end())
+    };
+    for nth in 0..12 {
+        let push = of_queue(&mut world, nth, "RPUSH", &job);
+        assert!(matches!(world.ask(N1, push), Some(Ok(Response::Run(_)))));
+    }
+    assert_eq!(reply(&mut world, "RPUSH {jobs} a"), Reply::number(1));
+    world.run(Duration::from_secs(1));
+    let submit = |nth| {
+        let pop = of_queue(&mut world, nth, "LPOP", "");
+        let Some((shard, Submitted::Later(id))) = world.submit(N1, pop) else { panic!("a write takes time") };
+        (shard, id)
+    };
+    let pops: Vec<_> = (0..12).map(submit).collect();
+    assert_eq!(reply(&mut world, "LPOP {jobs}"), Reply::text("a".to_owned()));
+    world.run(Duration::from_millis(50));
+    assert!(pops.iter().any(|(shard, id)| !world.has_answer(N1, *shard, *id)), "all went at once");
+    world.run(Duration::from_secs(2));
+    for (shard, id) in pops {
+        let answer = world.take_answer(N1, shard, id);
+        let has_job = matches!(&answer, Some(Ok(Response::Run(run))) if run.replies[0].bytes() > job.len());
+        assert!(has_job, "{:.200}", format!("{answer:?}"));
+    }
+}
+
 /// Kills a node with a partition of 4 MiB, which only the small n1 can replace. Returns the keys, too.
 fn without_room_for_a_copy() -> (World, Vec<usize>) {
     let mut world = in_containers(&[4, 32, 32], WorldOptions::default());

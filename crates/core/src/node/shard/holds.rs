@@ -162,6 +162,9 @@ impl ShardCore {
         let request = Request { operation, once, timeout_ms: PUT_BACK_WITHIN.as_millis() as u32 };
         let origin = Origin::Peer { node: self.view.me, id: self.new_id(), until: deadline };
         let (path, epoch_min) = (super::Path::Direct, Epoch::ZERO);
-        self.route(now, Work { origin, request, deadline, is_extended: false, path, hops: 0, epoch_min });
+        self.route(
+            now,
+            Work { origin, request, deadline, is_extended: false, moved_bytes: 0, path, hops: 0, epoch_min },
+        );
     }
 }

@@ -20,6 +20,8 @@ pub(super) struct Work {
     /// It isn't begun after this time. That holds even if it `is_extended`.
     pub(super) deadline: Instant,
     pub(super) is_extended: bool,
+    /// The size of its last draft, if that was a write with a long reply which had to wait.
+    pub(super) moved_bytes: u32,
     pub(super) path: Path,
     pub(super) hops: u8,
     pub(super) epoch_min: Epoch,

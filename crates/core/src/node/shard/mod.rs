@@ -347,7 +347,7 @@ impl ShardCore {
             return Submitted::Later(id);
         }
         let (origin, epoch_min) = (Origin::Client(id), Epoch::ZERO);
-        let work = Work { origin, request, deadline, is_extended: false, path, hops: 0, epoch_min };
+        let work = Work { origin, request, deadline, is_extended: false, moved_bytes: 0, path, hops: 0, epoch_min };
         self.route(now, work);
         // If the reply is there already, the caller needn't prepare to wait for it.
         match self.outputs.pop_back() {

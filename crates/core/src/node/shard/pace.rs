@@ -1,13 +1,19 @@
 //! Writes and fills keep to the room of the nodes that get them (`node/room.rs`).
 //!
 //! What is ahead of the pace waits. A copy that doesn't fit isn't begun, because a part of it is of no use.
+//!
+//! A pop adds no data, but its job is replicated as a stored reply and as a hold, and travels to the client's node. So writes
+//! with long replies keep the pace, too.
 
 use std::time::Duration;
 
+use jumpgate_commands::run::Outcome;
+use jumpgate_types::api::Error;
 use jumpgate_types::base::rule::{Rule, forbids};
 use jumpgate_types::base::{Instant, Slot, SlotSet, limits};
+use jumpgate_types::redis::Reply;
 
-use super::ShardCore;
+use super::{Origin, ShardCore, Work};
 use crate::node::room::COST_MAX;
 
 /// How far large writes and fills may be ahead of the pace.
@@ -15,6 +21,14 @@ const AHEAD: Duration = Duration::from_millis(50);
 /// The same for small writes. It is more than a large one can leave behind, so locks and jobs never wait for those.
 const SMALL_AHEAD: Duration = AHEAD.saturating_mul(2).saturating_add(COST_MAX);
 const SMALL_BYTES_MAX: u64 = 4 << 10;
+/// Longer replies of writes keep the pace.
+const SHORT_REPLY_BYTES_MAX: usize = 16 << 10;
+/// Those that move no more than this wait only for the pace, so that ordinary queues always drain.
+const MODEST_BYTES_MAX: u64 = 512 << 10;
+/// Room is tight for one that moves more than this part of the largest write. Several primaries at once might exceed it.
+const TIGHT_PART: u64 = 4;
+/// So they take turns by the time of day. Each begins one in a slot of this length, and the next one has heard of it.
+const TIGHT_SLOT: Duration = Duration::from_millis(200);
 /// A shard counts so many bytes by itself. Otherwise all cores would write to one cache line for each small write.
 const UNCOUNTED_BYTES_MAX: u64 = 16 << 10;
 /// The least pause of what waits for the pace, so that many go on together.
@@ -29,11 +43,18 @@ pub(super) struct Pace {
     uncounted: [u64; limits::NODES_MAX],
     writes_at: Instant,
     fills_at: Instant,
+    /// When the next long reply may go although its nodes have little room.
+    tight_reply_at: Instant,
 }
 
 impl Pace {
     pub(super) const fn new() -> Self {
-        Self { uncounted: [0; limits::NODES_MAX], writes_at: Instant::FAR, fills_at: Instant::FAR }
+        Self {
+            uncounted: [0; limits::NODES_MAX],
+            writes_at: Instant::FAR,
+            fills_at: Instant::FAR,
+            tight_reply_at: Instant::ZERO,
+        }
     }
 
     pub(super) fn due_at(&self) -> Instant {
@@ -48,6 +69,57 @@ impl ShardCore {
         let at = self.paced_at(now, holders, ahead);
         self.pace.writes_at = self.pace.writes_at.min(at.unwrap_or(Instant::FAR));
         at.is_some()
+    }
+
+    /// Whether `work` has a long reply that must wait: for the pace, for room, or until its node's clients have read earlier ones.
+    pub(super) fn must_hold_back(&mut self, now: Instant, index: usize, work: &Work) -> bool {
+        if work.moved_bytes == 0 {
+            return false;
+        }
+        let (asker, bytes) = (self.asker(work), u64::from(work.moved_bytes));
+        let nodes = self.replicas[index].holders().with(asker);
+        let bytes_max = self.view.rooms.write_bytes_max(nodes);
+        let is_out_of_turn = bytes > bytes_max / TIGHT_PART && !self.has_tight_slot(now);
+        if bytes > MODEST_BYTES_MAX
+            && (bytes > bytes_max || is_out_of_turn || self.view.rooms.has_unread_replies(asker))
+        {
+            self.pace.writes_at = self.pace.writes_at.min(now + TIGHT_SLOT / 8);
+            return true;
+        }
+        self.is_ahead_of_pace(now, nodes, bytes)
+    }
+
+    /// Lets `work` wait that is held back. It is refused before its time ends, so that its client knows that nothing has happened.
+    pub(super) fn wait_or_refuse(&mut self, now: Instant, work: Work) {
+        if now + COST_MAX + AHEAD < work.deadline {
+            return self.wait(work);
+        }
+        let detail = "its long reply has waited for memory, or for other clients to read theirs".to_owned();
+        self.reply(work.origin, Err(Error::DeadlineBefore(detail)));
+    }
+
+    /// Whether the first half of this node's [`TIGHT_SLOT`] has come, and is unused. Clocks that differ only make slots overlap.
+    fn has_tight_slot(&self, now: Instant) -> bool {
+        let half = self.runs.clock(now).unix_micros / (TIGHT_SLOT.as_micros() as u64 / 2);
+        let owner = self.view.up.iter().nth((half / 2) as usize % self.view.up.len().max(1));
+        half.is_multiple_of(2) && owner == Some(self.view.me.slot) && now >= self.pace.tight_reply_at
+    }
+
+    /// Counts the long reply of `work`, if it has one. On its way it takes room a second time.
+    pub(super) fn spend_room_for_reply(&mut self, now: Instant, index: usize, work: &Work) {
+        if work.moved_bytes > 0 {
+            self.pace.tight_reply_at = now + TIGHT_SLOT / 2;
+            let nodes = self.replicas[index].holders().with(self.asker(work));
+            nodes.iter().for_each(|slot| self.spend_room(now, slot, 2 * u64::from(work.moved_bytes)));
+        }
+    }
+
+    /// The node that gets the answer to `work`.
+    fn asker(&self, work: &Work) -> Slot {
+        match work.origin {
+            Origin::Client(_) => self.view.me.slot,
+            Origin::Peer { node, .. } => node.slot,
+        }
     }
 
     /// Counts `bytes` that the node in `slot` gets.
@@ -104,4 +176,13 @@ impl ShardCore {
         let until = self.view.rooms.paced_until(slots);
         forbids(Rule::PrimariesKeepPace, until > now + ahead).then(|| (until - ahead).max(now + PAUSE))
     }
+}
+
+/// The size of `outcome` if it is a write with a long reply, and otherwise 0.
+#[inline]
+pub(super) fn moved_bytes(outcome: &Outcome) -> u32 {
+    let has_long_reply = outcome.bytes > SHORT_REPLY_BYTES_MAX
+        && !outcome.changes.is_empty()
+        && outcome.replies.iter().map(Reply::bytes).sum::<usize>() > SHORT_REPLY_BYTES_MAX;
+    if has_long_reply { outcome.bytes.try_into().unwrap_or(u32::MAX) } else { 0 }
 }

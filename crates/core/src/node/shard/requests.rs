@@ -328,7 +328,16 @@ impl ShardCore {
         let Forward { request, hops, epoch: epoch_min, .. } = forward;
         self.route(
             now,
-            Work { origin, request, deadline, is_extended: false, path: Path::Configured, hops, epoch_min },
+            Work {
+                origin,
+                request,
+                deadline,
+                is_extended: false,
+                moved_bytes: 0,
+                path: Path::Configured,
+                hops,
+                epoch_min,
+            },
         );
     }
 

@@ -24,6 +24,7 @@ use jumpgate_types::redis::{Attempt, Failure, Run, RunReplies, Step};
 
 use super::cursors::Cursors;
 use super::memory::Admission;
+use super::pace::moved_bytes;
 use super::{ShardCore, ShardOutput, Work};
 use crate::node::feed::Audience;
 use crate::placement::KeyPlaces;
@@ -215,6 +216,10 @@ impl ShardCore {
         let Some(work) = self.runs.maybe_queue(partition, work) else { return };
         if self.maybe_answer_repeat(now, partition, &run, &work) {
             return;
+        }
+        // Otherwise it would copy its job each time that the waiting requests are tried.
+        if self.must_hold_back(now, index, &work) {
+            return self.wait_or_refuse(now, work);
         }
         let mut reads = Reads::new(clock, ReadView::Ordered);
         let outcome = match attempt {
@@ -450,6 +455,7 @@ impl ShardCore {
         outcome: Outcome,
         is_full: bool,
     ) {
+        work.moved_bytes = moved_bytes(&outcome);
         let is_long = outcome.bytes > limits::LONG_BYTES;
         if is_long {
             self.outputs.extend(work.extend(self.view.me));
@@ -464,7 +470,8 @@ impl ShardCore {
                 .reply(work.origin, Err(Error::BadRequest("a run that should only read has written".to_owned())));
         }
         reads.keys.iter().for_each(|key| self.note_use(now, index, key));
-        let admission = match is_withheld {
+        let is_held_back = !is_withheld && self.must_hold_back(now, index, &work);
+        let admission = match is_withheld || is_held_back {
             true => Admission::Soon,
             false => self.admit_run(now, index, &work, &reads, outcome.added_bytes, is_full),
         };
@@ -474,9 +481,11 @@ impl ShardCore {
             }
             return match admission {
                 Admission::Never if !is_full && now < self.lease_until => self.execute_run(now, partition, work, true),
+                _ if is_held_back => self.wait_or_refuse(now, work),
                 _ => self.wait(work),
             };
         }
+        self.spend_room_for_reply(now, index, &work);
         self.note_loans(index, &outcome);
         self.note_for_waiters(now, partition, run, &outcome);
         self.runs.hold_work += outcome.changes.len();
