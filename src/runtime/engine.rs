@@ -220,6 +220,9 @@ impl Engine {
             let is_same_sender = before.me == view.me && before.cluster == view.cluster;
             if before.peer(slot) != view.peer(slot) || !is_same_sender {
                 self.transport.peer_changed(slot, view.envelope(slot).as_ref());
+            } else if before.up.contains(slot) && !view.up.contains(slot) && !view.let_go.contains(slot) {
+                // What waits for a dead or silent node would take the clients' memory until it returns.
+                self.transport.peer_changed(slot, None);
             }
         }
         self.shards.iter().for_each(|locked| locked.wake.notify_one());

@@ -166,7 +166,8 @@ impl<L: PulseTransport> Pulse<L> {
                 load_at = now + LOAD_EVERY;
                 self.core.handle_load(now, self.engine.load());
                 if let Some(resident) = self.engine.resident() {
-                    self.core.handle_resident(now, resident);
+                    self.core
+                        .handle_resident(now, resident.with_unread_replies(self.engine.pool().has_too_much_unread()));
                     self.engine.pool().set_short(self.core.is_near_real_limit());
                 }
                 self.engine.handle_kept_status(self.core.kept_status(now));

@@ -13,7 +13,8 @@ pub trait StreamTransport: Send + Sync + 'static {
     /// dropped.
     fn send(&self, envelope: &Envelope, message: &PeerMessage) -> bool;
 
-    /// The node in `slot` has changed. Drops messages for its predecessor and ends a pause before reconnecting.
+    /// The node in `slot` has changed. Drops messages for its predecessor and ends a pause before reconnecting. Without
+    /// an `envelope` the node is gone or down, and all its messages are dropped.
     fn peer_changed(&self, slot: Slot, envelope: Option<&Envelope>);
 
     /// The node in `slot` was heard after a silence. An attempt to connect may have begun before it was up, so it is

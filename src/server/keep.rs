@@ -163,6 +163,14 @@ impl Keeper {
 
     /// Loads the newest file into the shards of `engine`.
     pub(super) fn load(&self, engine: &Engine) -> Folder {
+        let bytes = self.file.metadata().map_or(0, |metadata| metadata.len());
+        if let Some(doubt) = self.file.parent().and_then(|folder| keep_space::doubt_of_loading(folder, bytes)) {
+            warn!(
+                "[cluster] keep: the kernel may kill this node while it loads {}: {doubt}. The file stays. Start the \
+                 node in a new container, or with more memory",
+                self.file.display()
+            );
+        }
         let begun = Instant::now();
         let (folder, error) =
             Folder::load(&mut Loading { keeper: self, engine }, &self.cluster, engine.now(), unix_ms());

@@ -29,7 +29,7 @@ impl Space {
         let Ok(found) = statfs(folder) else { return Self::default() };
         let free = found.f_bavail.saturating_mul(found.f_bsize.unsigned_abs());
         let lies_in_memory = found.f_type == TMPFS;
-        let limit = MemoryLimit::find().filter(|limit| lies_in_memory && limit.cgroup.is_some());
+        let limit = MemoryLimit::find_enforced().filter(|limit| lies_in_memory && limit.cgroup().is_some());
         Self { free: Some(free), memory: limit.map(|limit| limit.bytes) }
     }
 
@@ -40,6 +40,13 @@ impl Space {
         let without = Self { free: self.free.map(|free| free.saturating_add(taken)), ..self };
         let is_to_blame = with.doubt(bytes).is_some() || without.doubt(bytes_max).is_none();
         with.doubt(bytes_max.max(bytes)).filter(|_| is_to_blame)
+    }
+
+    /// Why tables of `bytes` don't fit into a group that has `taken` so much, with their file.
+    fn doubt_of_loading(self, taken: u64, bytes: u64) -> Option<String> {
+        let memory = HumanBytes(self.memory.filter(|memory| *memory < taken + bytes)?);
+        let (taken, bytes) = (HumanBytes(taken), HumanBytes(bytes));
+        Some(format!("it has {bytes}, and {taken} of the limit of {memory} are taken already"))
     }
 
     /// Why `bytes` may not fit; `None` if they do.
@@ -59,6 +66,12 @@ impl Space {
     }
 }
 
+/// Why loading a file of `bytes` from `folder` may get the process killed.
+pub(super) fn doubt_of_loading(folder: &Path, bytes: u64) -> Option<String> {
+    let taken = MemoryLimit::find_enforced()?.cgroup()?.charged_bytes()?;
+    Space::of(folder).doubt_of_loading(taken, bytes)
+}
+
 /// Preallocates `bytes` for `file` in `folder`. On tmpfs it takes only spare memory: the tables still hold the rest.
 ///
 /// # Errors
@@ -69,7 +82,7 @@ pub(super) fn reserve(file: &File, folder: &Path, bytes: u64) -> io::Result<()> 
         let (free, bytes) = (HumanBytes(free), HumanBytes(bytes));
         return Err(io::Error::other(format!("there is room for {free}, and {bytes} are needed")));
     }
-    let taken = MemoryLimit::find().and_then(|limit| limit.cgroup?.charged_bytes()).unwrap_or_default();
+    let taken = MemoryLimit::find_enforced().and_then(|limit| limit.cgroup()?.charged_bytes()).unwrap_or_default();
     let spare = space.memory.map_or(u64::MAX, |memory| memory.saturating_sub(taken + BESIDE_TABLES));
     let bytes = bytes.min(spare);
     if bytes == 0 {
@@ -85,6 +98,12 @@ pub(super) fn reserve(file: &File, folder: &Path, bytes: u64) -> io::Result<()> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_in_memory_is_doubted_if_it_still_counts_against_the_limit() {
+        let doubt = |memory, taken| Space { free: None, memory }.doubt_of_loading(taken, 600).is_some();
+        assert_eq!([doubt(Some(1000), 610), doubt(Some(1000), 10), doubt(None, 610)], [true, false, false]);
+    }
 
     #[test]
     fn older_files_are_blamed_if_they_take_the_room() {

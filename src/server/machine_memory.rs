@@ -1,10 +1,13 @@
-//! How much memory the process may really use: the lowest limit of the machine, its cgroup and that group's parents.
+//! How much memory the process may really use: the lowest limit of the machine, its cgroup, that group's parents, and
+//! `ulimit -m`. Linux doesn't enforce the last one, so it only divides a machine or a container among processes.
 //!
 //! `/proc/self/cgroup` names the group, and `/proc/self/mountinfo` tells where its files are. A container usually has its
 //! own group mounted as the top. Cgroups v1 tell the limits above that too; v2 hides them.
 
 use std::fs;
 use std::path::{Component, Path, PathBuf};
+
+use rustix::process::{Resource, getrlimit};
 
 /// Cgroups v1 write "no limit" as a number near 2^63.
 const UNLIMITED_FROM: u64 = 1 << 62;
@@ -13,8 +16,16 @@ const UNLIMITED_FROM: u64 = 1 << 62;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MemoryLimit {
     pub(crate) bytes: u64,
-    /// The group that sets it; `None` if it is the machine's memory.
-    pub(crate) cgroup: Option<Cgroup>,
+    pub(crate) origin: LimitOrigin,
+}
+
+/// What sets a limit.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum LimitOrigin {
+    Machine,
+    Cgroup(Cgroup),
+    /// `ulimit -m`, which is `LimitRSS` in systemd.
+    Ulimit,
 }
 
 /// A group of the memory controller.
@@ -35,16 +46,29 @@ pub(crate) enum CgroupVersion {
 impl MemoryLimit {
     /// The limit of this process; `None` if `/proc` tells nothing.
     pub(crate) fn find() -> Option<Self> {
+        let ulimit = getrlimit(Resource::Rss).current.map(|bytes| Self { bytes, origin: LimitOrigin::Ulimit });
+        Self::find_enforced().into_iter().chain(ulimit).min_by_key(|limit| limit.bytes)
+    }
+
+    /// The same without `ulimit -m`.
+    pub(crate) fn find_enforced() -> Option<Self> {
         Self::find_below(Path::new("/"))
+    }
+
+    /// The group that sets it.
+    pub(crate) const fn cgroup(&self) -> Option<&Cgroup> {
+        if let LimitOrigin::Cgroup(cgroup) = &self.origin { Some(cgroup) } else { None }
     }
 
     fn find_below(root: &Path) -> Option<Self> {
         let read = |name| fs::read(root.join(name)).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
         let [machine, groups, mounts] =
             ["proc/meminfo", "proc/self/cgroup", "proc/self/mountinfo"].map(|name| read(name).unwrap_or_default());
-        let machine = number_after(&machine, "MemTotal:").map(|kib| Self { bytes: kib << 10, cgroup: None });
+        let machine =
+            number_after(&machine, "MemTotal:").map(|kib| Self { bytes: kib << 10, origin: LimitOrigin::Machine });
         let groups = own_and_parents(root, &groups, &mounts).into_iter();
-        let groups = groups.filter_map(|group| Some(Self { bytes: group.limit_bytes()?, cgroup: Some(group) }));
+        let groups =
+            groups.filter_map(|group| Some(Self { bytes: group.limit_bytes()?, origin: LimitOrigin::Cgroup(group) }));
         // Of equal limits the outermost counts, because most is charged to it.
         machine.into_iter().chain(groups.rev()).min_by_key(|limit| limit.bytes)
     }
@@ -163,8 +187,8 @@ mod tests {
             fs::write(path, text).expect("a file");
         }
         let found = MemoryLimit::find_below(root.folder()).expect("a limit");
-        let name = |group: Cgroup| group.folder.strip_prefix(&top).expect("a group").display().to_string();
-        (found.bytes / MIB, found.cgroup.map(name))
+        let name = |group: &Cgroup| group.folder.strip_prefix(&top).expect("a group").display().to_string();
+        (found.bytes / MIB, found.cgroup().map(name))
     }
 
     fn of(mebibytes: u64, group: &str) -> (u64, Option<String>) {

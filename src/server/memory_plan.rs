@@ -10,7 +10,7 @@ use indicatif::BinaryBytes;
 use jumpgate_types::api::MemoryLimits;
 use tracing::{info, warn};
 
-use super::machine_memory::MemoryLimit;
+use super::machine_memory::{LimitOrigin, MemoryLimit};
 use crate::config::{LimitsConfig, Memory};
 
 const MIB: u64 = 1 << 20;
@@ -24,10 +24,6 @@ const DATA_PERCENT: u64 = 40;
 const POOL_PERCENT: u64 = 20;
 /// More would only let clients wait longer before they are refused.
 const POOL_BYTES_MAX: u64 = 4 << 30;
-/// A pool that yields to the data keeps this much. A reply may take two fifths of it, so a value of 8 MiB fits twice.
-const POOL_BYTES_MIN: u64 = 40 * MIB;
-/// The same for larger values, in values.
-const POOL_VALUES_MIN: u64 = 5;
 
 /// The memory of one node.
 #[derive(Clone, Debug)]
@@ -58,9 +54,7 @@ impl MemoryPlan {
             Memory::Percent(percent) => share(percent.into()),
             Memory::Bytes(bytes) => bytes,
         };
-        let pool_bytes_min = POOL_BYTES_MIN.max(POOL_VALUES_MIN.saturating_mul(limits.value_bytes as u64));
-        let left = if process.is_some() { room.saturating_sub(at_worst(data_bytes)) } else { room };
-        let pool_bytes = share(POOL_PERCENT).min(POOL_BYTES_MAX).min(left.max(pool_bytes_min));
+        let pool_bytes = share(POOL_PERCENT).min(POOL_BYTES_MAX);
         Self { process, data_bytes, pool_bytes, nodes, setting }
     }
 
@@ -136,14 +130,15 @@ impl MemoryPlan {
 
     /// Where the limit of the process comes from.
     fn origin(&self) -> String {
-        let Some(MemoryLimit { bytes, cgroup }) = &self.process else {
+        let Some(MemoryLimit { bytes, origin }) = &self.process else {
             return "/proc doesn't tell how much memory there is".to_owned();
         };
         let bytes = BinaryBytes(*bytes);
         let shared = if self.nodes > 1 { format!(", for {} nodes", self.nodes) } else { String::new() };
-        match cgroup {
-            Some(cgroup) => format!("the cgroup at {} allows {bytes}{shared}", cgroup.folder.display()),
-            None => format!("the machine has {bytes}{shared}"),
+        match origin {
+            LimitOrigin::Ulimit => format!("`ulimit -m` allows {bytes}{shared}"),
+            LimitOrigin::Cgroup(cgroup) => format!("the cgroup at {} allows {bytes}{shared}", cgroup.folder.display()),
+            LimitOrigin::Machine => format!("the machine has {bytes}{shared}"),
         }
     }
 }
@@ -165,7 +160,7 @@ mod tests {
     fn plan(setting: Memory, process_mib: u64, nodes: u64) -> MemoryPlan {
         let mut limits = LimitsConfig::default();
         limits.set_memory(setting);
-        MemoryPlan::new(&limits, Some(MemoryLimit { bytes: process_mib * MIB, cgroup: None }), nodes)
+        MemoryPlan::new(&limits, Some(MemoryLimit { bytes: process_mib * MIB, origin: LimitOrigin::Machine }), nodes)
     }
 
     /// Data and pool in MiB, and whether they fit.
@@ -187,20 +182,20 @@ mod tests {
     }
 
     #[test]
-    fn a_setting_is_obeyed_and_the_pool_yields_down_to_its_floor() {
+    fn a_setting_is_obeyed_and_leaves_the_pool_as_it_is() {
         assert_eq!(sum(Memory::Percent(40), 65536), (26195, 4096, true));
-        assert_eq!(sum(Memory::Percent(60), 1024), (585, 40, false));
+        assert_eq!(sum(Memory::Percent(60), 1024), (585, 195, false));
         assert_eq!(sum(Memory::Bytes(MIB), 1024), (1, 195, true));
-        assert_eq!(sum(Memory::Bytes(2 << 30), 4096), (2048, 208, true), "what earlier releases advised");
-        assert_eq!(sum(Memory::Bytes(2 << 30), 256), (2048, 40, false));
-        assert_eq!(sum(Memory::Bytes(u64::MAX), 256).1, 40);
+        assert_eq!(sum(Memory::Bytes(2 << 30), 4096), (2048, 809, false));
+        assert_eq!(sum(Memory::Bytes(2 << 30), 256), (2048, 41, false));
+        assert_eq!(sum(Memory::Bytes(u64::MAX), 256).1, 41);
     }
 
     #[test]
     fn the_advice_for_a_setting_that_does_not_fit_is_the_most_that_does() {
         let misfit = plan(Memory::Bytes(2 << 30), 256, 1).misfit().expect("it doesn't fit");
-        assert!(misfit.contains("the machine has 256.00 MiB") && misfit.ends_with("at most 89MiB"), "{misfit}");
-        assert!(sum(Memory::Bytes(89 * MIB), 256).2 && !sum(Memory::Bytes(90 * MIB), 256).2);
+        assert!(misfit.contains("the machine has 256.00 MiB") && misfit.ends_with("at most 88MiB"), "{misfit}");
+        assert!(sum(Memory::Bytes(88 * MIB), 256).2 && !sum(Memory::Bytes(89 * MIB), 256).2);
     }
 
     #[test]

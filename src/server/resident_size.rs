@@ -21,7 +21,7 @@ pub(super) fn gauge(limit: &MemoryLimit, nodes: usize) -> Option<ResidentGauge> 
     // It stays open, because a node may run out of descriptors.
     let status = File::open("/proc/self/status").ok()?;
     let (beside, bytes_max) = (Arc::new(AtomicU64::new(0)), limit.bytes);
-    if let Some(cgroup) = limit.cgroup.clone() {
+    if let Some(cgroup) = limit.cgroup().cloned() {
         watch_cgroup(cgroup, &beside);
     }
     Some(Box::new(move || {

@@ -24,8 +24,7 @@ fn each_node_takes_its_share_and_a_setting_that_does_not_fit_is_a_warning_everyw
 
     let room = metric(&cluster, 0, "jumpgate_process_memory_limit_bytes") - (48 << 20);
     let (auto, pool) = ((room * 2 / 5).min(2 << 30), (room / 5).min(4 << 30));
-    for (node, (data, pool)) in [(auto, pool), (room / 10, pool), (1 << 50, pool.min(40 << 20))].into_iter().enumerate()
-    {
+    for (node, data) in [auto, room / 10, 1 << 50].into_iter().enumerate() {
         assert_eq!(metric(&cluster, node, "jumpgate_memory_limit_bytes"), data);
         assert_eq!(metric(&cluster, node, "jumpgate_pool_limit_bytes"), pool);
         assert_eq!(cluster.status(node).nodes[node].memory_limit_bytes, Some(data));

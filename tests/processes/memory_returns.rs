@@ -4,29 +4,26 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use jumpgate::config::Config;
-use jumpgate_testing::processes::{Cluster, add_redis, add_redis_standalone, until_within};
+use jumpgate_testing::processes::{Cluster, Start, add_redis, add_redis_standalone, until_within};
 use jumpgate_testing::resp::Resp;
 
-const MIB: u64 = 1 << 20;
 /// Memory returns within seconds. This is less than the 30 s after which idle threads for scripts end.
 const RETURNED_WITHIN: Duration = Duration::from_secs(25);
 const IN_USE: &str = "the memory for large commands is in use";
 
 /// One node whose lease outlasts any delay of a busy machine.
-fn node(change: impl FnOnce(&mut Config)) -> Cluster {
-    Cluster::start_with(1, |config| {
+fn node(mebibytes: u64, change: impl FnOnce(&mut Config)) -> Cluster {
+    let mut cluster = Cluster::prepare(1, |config| {
         add_redis(config);
         add_redis_standalone(config);
         let timing = &mut config.timing;
         [timing.election, timing.lease, timing.down] = [3000, 2800, 2900].map(|ms| Some(Duration::from_millis(ms)));
         change(config);
-    })
-}
-
-/// A limit for data that leaves no room on any machine, so that the pool has its least size: 40 MiB.
-fn small_pool(config: &mut Config) {
-    config.limits.memory_bytes = 1 << 46;
-    config.limits.value_bytes = 8 << 20;
+    });
+    cluster.start_by(0, Start::with_memory(mebibytes));
+    cluster.spawn(0);
+    cluster.wait_until_whole();
+    cluster
 }
 
 async fn connect(cluster: &Cluster) -> Resp {
@@ -68,7 +65,7 @@ fn is_late(answer: &str) -> bool {
 
 /// Grows a list to 120 MB by 120 calls of `push`, deletes it, and leaves the node alone.
 async fn a_deleted_list_returns(threads: usize, push: &[&[u8]]) {
-    let cluster = node(|config| config.limits.threads = Some(threads));
+    let cluster = node(512, |config| config.limits.threads = Some(threads));
     let (mut client, before) = (connect(&cluster).await, resident_mib(&cluster));
     for _ in 0..120 {
         let answer = insist(&mut client, push).await;
@@ -76,7 +73,7 @@ async fn a_deleted_list_returns(threads: usize, push: &[&[u8]]) {
     }
     assert!(resident_mib(&cluster) > before + 100);
     assert_eq!(client.ask("DEL list").await, ":1");
-    // The node keeps its latest writes, about 15 MB.
+    // The node keeps its latest writes for viewers that return: up to an eighth of its 185 MiB for data.
     until_resident_below(&cluster, before + 45);
 }
 
@@ -97,11 +94,12 @@ async fn a_deleted_list_returns_from_idle_threads_for_scripts() {
 
 #[tokio::test]
 async fn large_scripts_of_many_clients_share_the_pool() {
-    let cluster = node(small_pool);
+    let cluster = node(248, |_| {});
     let (mut client, before) = (connect(&cluster).await, resident_mib(&cluster));
     let peak_before = mib(&cluster, "VmHWM:");
-    let script =
-        |mib: u64| format!("local all = {{}} for i = 1, {mib} do all[i] = ('x'):rep({MIB} - i) end return #all");
+    let script = |mib: u64| {
+        format!("local all = {{}} for i = 1, {mib} do all[i] = ('x'):rep(1024):rep(1024 - i) end return #all")
+    };
 
     let clients = (0..24).map(|nth| {
         let (cluster, script) = (&cluster, script(20));

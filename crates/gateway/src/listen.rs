@@ -8,10 +8,10 @@
 //!
 //! Sentinel clients need no token and may stay for ever, so they have a second limit of the same size.
 //!
-//! A client beyond the connection limit, or the pool's share for connections, is refused at once, so that it can try another node. A shutdown stops
-//! accepting, finishes current requests, ends the feeds, and closes what is left after the drain time-out.
+//! A client beyond the connection limit, or the pool's share for connections, is refused at once, so that it can try another
+//! node. A shutdown stops accepting, finishes current requests, ends the feeds, and closes what is left after the drain time-out.
 
-use std::io;
+use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -28,7 +28,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::service::{BoxFuture, Core};
 use crate::shared::client_tasks::{self, ClientTask};
-use crate::shared::connection::{Connection, Permit, refuse};
+use crate::shared::connection::{Connection, Permit, refuse, set_socket_options};
 use crate::shared::{Shared, collector};
 use crate::{GatewayOptions, http, redis};
 
@@ -38,15 +38,13 @@ const BACK_OFF_MAX: Duration = Duration::from_secs(1);
 
 /// How long a node that is about to stop answers after its last accept.
 const LAST_REQUESTS: Duration = Duration::from_millis(100);
-/// Limits how much unsent data the kernel buffers for each connection. By default it is 2 MiB for a client that doesn't
-/// read: a few hundred of them would take all memory for TCP, and cut the nodes off from each other.
-#[cfg(target_os = "linux")]
-const UNSENT_BYTES_MAX: u32 = 128 << 10;
-/// The memory of an idle connection: its task, its buffers and its socket.
-const CONNECTION_BYTES: usize = 8 << 10;
+/// The resident memory of an idle connection, with its task and its buffers; and what TLS adds.
+const CONNECTION_BYTES: usize = 20 << 10;
+const TLS_BYTES: usize = 8 << 10;
 /// Connections beyond the limit, for health checks. A node at its limit is healthy, and monitoring has to see that.
 const SPARES_MAX: usize = 32;
-/// Connections that are being refused with 503 at once. Further ones are closed without an answer.
+/// Refused connections that wait for their clients to close. Further ones are closed at once, which may reset them before their
+/// clients have read the refusal.
 const REFUSALS_MAX: usize = 64;
 
 /// The HTTP and WebSocket gateway, and the one for Redis clients.
@@ -210,7 +208,10 @@ impl Acceptor {
             Protocol::Redis(_) => (&self.permits, None, redis::REFUSAL),
             Protocol::Sentinel => (&self.sentinel_permits, None, redis::REFUSAL),
         };
-        let permit = Permit::take(permits, &self.shared.pool, CONNECTION_BYTES);
+        let bytes = CONNECTION_BYTES + if self.shared.options.tls.is_some() { TLS_BYTES } else { 0 };
+        // A pool that follows from `bodies_bytes_max` has no room for connections.
+        let bytes = if self.shared.options.pool.is_some() { bytes } else { 0 };
+        let permit = Permit::take(permits, &self.shared.pool, bytes);
         let is_spare = permit.is_none();
         let Some(permit) = permit.or_else(|| Permit::take(spares?, &self.shared.pool, 0)) else {
             self.shared.options.traffic.connections_refused.add();
@@ -219,6 +220,9 @@ impl Acceptor {
                     refuse(stream, refusal).await;
                     drop(permit);
                 });
+            } else if let Ok(mut stream) = stream.into_std() {
+                // A new socket takes it without waiting.
+                let _ = stream.write(refusal);
             }
             return;
         };
@@ -254,14 +258,6 @@ impl Acceptor {
         self.shared.abort.cancel();
         self.tracker.wait().await;
     }
-}
-
-pub(crate) fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
-    // An answer is one write. It must not wait for the acknowledgement of an earlier one.
-    stream.set_nodelay(true)?;
-    #[cfg(target_os = "linux")]
-    socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
-    Ok(())
 }
 
 /// Whether a failed accept affects only that one connection.

@@ -4,10 +4,11 @@
 //!
 //! # Invariants
 //!
-//! - Charges that asked never add up to more than the pool.
+//! - Charges that asked never add up to more than the pool. Where others have exceeded it without asking, small requests and
+//!   connections still get a tenth each. One long answer may always [pass](Pool::reserve_passage).
 //! - Large charges leave a fifth of the pool to small ones. So locks, jobs and rate limits go on beside large commands.
-//! - Clients that don't read hold at most half of it, and idle connections a quarter: see [`Purpose`].
-//! - Nothing waits for the pool without a time limit while it holds a part of it, or two could wait for each other.
+//! - Clients that don't read hold at most half of it, and idle connections two fifths: see [`Purpose`].
+//! - Charges that wait to grow never wait for each other: see [`Charge::resize_by`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -30,7 +31,9 @@ pub struct Pool {
     bytes_max: usize,
     used: AtomicUsize,
     /// The part of `used` of each [`Purpose`].
-    used_for: [AtomicUsize; 3],
+    used_for: [AtomicUsize; 4],
+    /// The part of `used` whose owners wait for more.
+    waiting: AtomicUsize,
     /// The process is near its real limit.
     is_short: AtomicBool,
     refusals: AtomicUsize,
@@ -43,8 +46,10 @@ pub enum Purpose {
     Request,
     /// What waits until a client reads it: replies, downloads, messages and events. At most half.
     Unread,
-    /// What lasts as long as a connection: its buffers and subscriptions. At most a quarter.
+    /// What lasts as long as a connection: its buffers and subscriptions. At most two fifths.
     Connection,
+    /// A long answer on its way to a gateway, for a moment. See [`Pool::reserve_passage`].
+    Passage,
 }
 
 /// Why a charge can't grow.
@@ -78,6 +83,7 @@ impl Pool {
             bytes_max,
             used: AtomicUsize::new(0),
             used_for: Default::default(),
+            waiting: AtomicUsize::new(0),
             is_short: AtomicBool::new(false),
             refusals: AtomicUsize::new(0),
         })
@@ -93,6 +99,12 @@ impl Pool {
     #[must_use]
     pub fn used_bytes(&self) -> usize {
         self.used.load(Ordering::Relaxed)
+    }
+
+    /// The sum of the charges for `purpose`.
+    #[must_use]
+    pub fn used_bytes_for(&self, purpose: Purpose) -> usize {
+        self.used_for[purpose as usize].load(Ordering::Relaxed)
     }
 
     /// How often a charge was refused. Many of them ask again.
@@ -158,12 +170,60 @@ impl Pool {
         }
     }
 
+    /// A charge for a long answer on its way. One at a time exceeds the pool, or a flood of uploads would let none through.
+    ///
+    /// # Errors
+    /// If it doesn't fit now, and another one is under way.
+    pub fn reserve_passage(self: &Arc<Self>, bytes: usize) -> Result<Charge, Refusal> {
+        let mut charge = self.charge(Purpose::Passage);
+        match charge.add(bytes) {
+            Err(Refusal::InUse { .. }) if self.used_bytes_for(Purpose::Passage) == 0 && self.may_exceed(bytes) => {
+                charge.set(bytes);
+            }
+            added => added?,
+        }
+        Ok(charge)
+    }
+
     /// Whether a new charge of `bytes` would be granted now.
     #[must_use]
     pub fn has_room(&self, purpose: Purpose, bytes: usize) -> bool {
         let fits =
             |used: &AtomicUsize, share| used.load(Ordering::Relaxed).saturating_add(bytes) <= self.limit(share, bytes);
         fits(&self.used, self.bytes_max) && fits(&self.used_for[purpose as usize], self.share(purpose))
+    }
+
+    /// Whether `bytes` fit without the part that is left to small charges. For those that are small, but many and lasting.
+    pub(crate) fn has_room_to_spare(&self, purpose: Purpose, bytes: usize) -> bool {
+        self.has_room(purpose, bytes.max(self.small_bytes() + 1))
+    }
+
+    /// A charge for an answer that can't be refused any more, because its write has happened.
+    pub(crate) fn force_answer(self: &Arc<Self>, bytes: usize) -> Charge {
+        let mut charge = self.charge(Purpose::Unread);
+        charge.set(bytes);
+        charge
+    }
+
+    /// Whether `bytes` of an answer may be counted without room: up to twice the pool, while the process
+    /// isn't near its real limit.
+    #[must_use]
+    pub fn may_exceed(&self, bytes: usize) -> bool {
+        !self.is_short() && self.used_bytes() + bytes <= 2 * self.bytes_max
+    }
+
+    /// Whether replies to writes are so far beyond the share of clients that don't read that further ones should wait.
+    #[must_use]
+    pub fn has_too_much_unread(&self) -> bool {
+        self.used_bytes_for(Purpose::Unread) > without_fifth(self.bytes_max)
+    }
+
+    /// Whether a small charge of `bytes` is granted although unread replies fill the pool.
+    pub(crate) fn is_assured(&self, purpose: Purpose, bytes: usize) -> bool {
+        purpose != Purpose::Unread
+            && bytes <= self.small_bytes()
+            && self.used_bytes_for(Purpose::Unread) > self.share(Purpose::Unread)
+            && self.used_bytes_for(purpose) <= self.bytes_max / 10
     }
 
     /// Whether only small charges find room.
@@ -185,9 +245,9 @@ impl Pool {
 
     const fn share(&self, purpose: Purpose) -> usize {
         match purpose {
-            Purpose::Request => self.bytes_max,
+            Purpose::Request | Purpose::Passage => self.bytes_max,
             Purpose::Unread => self.bytes_max / 2,
-            Purpose::Connection => self.bytes_max / 4,
+            Purpose::Connection => self.bytes_max / 5 * 2,
         }
     }
 
@@ -236,6 +296,11 @@ impl Charge {
                 self.bytes = bytes;
                 return Ok(());
             }
+            if pool.is_assured(self.purpose, bytes) {
+                pool.used.fetch_add(more, Ordering::Relaxed);
+                self.bytes = bytes;
+                return Ok(());
+            }
             of_purpose.fetch_sub(more, Ordering::Relaxed);
         }
         pool.refusals.fetch_add(1, Ordering::Relaxed);
@@ -250,6 +315,27 @@ impl Charge {
     pub fn resize(&mut self, bytes: usize) -> Result<(), Refusal> {
         self.set(self.bytes.min(bytes));
         self.add(bytes - self.bytes)
+    }
+
+    /// Like [`Self::resize`], but waits for others until `deadline`. It gives up at once if the room that it needs is held by
+    /// those that wait like it. Its owner must then release it, so that they go on.
+    ///
+    /// # Errors
+    /// If that doesn't fit. The charge then stays as it was.
+    pub async fn resize_by(&mut self, bytes: usize, deadline: Instant) -> Result<(), Refusal> {
+        let (pool, held) = (Arc::clone(&self.pool), self.bytes);
+        let mut result = self.resize(bytes);
+        while matches!(result, Err(Refusal::InUse { .. })) && Instant::now() + PAUSE < deadline {
+            let others = pool.waiting.fetch_add(held, Ordering::Relaxed);
+            let _waiting = Waiting { pool: &pool, bytes: held };
+            let room = pool.limit(pool.bytes_max, bytes).saturating_sub(pool.used_bytes_for(Purpose::Connection));
+            if held > 0 && others + bytes > room {
+                break;
+            }
+            tokio::time::sleep(PAUSE).await;
+            result = self.resize(bytes);
+        }
+        result
     }
 
     /// Sets the size without asking: for memory that was freed, or that is already allocated. Others then get less.
@@ -285,6 +371,18 @@ impl From<Refusal> for Error {
             }
             Refusal::InUse { .. } => "too many bytes of uploads or downloads are under way".to_owned(),
         })
+    }
+}
+
+/// Counts in [`Pool::waiting`] until it is dropped.
+struct Waiting<'a> {
+    pool: &'a Pool,
+    bytes: usize,
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.pool.waiting.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
@@ -328,8 +426,8 @@ mod tests {
         let pool = Pool::new(40 * MIB);
         let fill = |purpose| std::iter::from_fn(|| pool.reserve(purpose, 1024).ok()).collect::<Vec<Charge>>();
         let _held = (fill(Purpose::Unread), fill(Purpose::Connection));
-        assert_eq!(pool.used_bytes(), 30 * MIB);
-        assert!(pool.has_room(Purpose::Request, 2 * MIB) && !pool.has_room(Purpose::Unread, 1));
+        assert_eq!(pool.used_bytes(), 36 * MIB);
+        assert!(pool.has_room(Purpose::Request, pool.small_bytes()) && !pool.has_room(Purpose::Unread, 1));
     }
 
     #[test]
@@ -341,6 +439,33 @@ mod tests {
         assert_eq!(pool.charge(Purpose::Request).add(MIB), Err(Refusal::InUse { bytes: MIB }));
         pool.set_short(false);
         assert!(pool.reserve(Purpose::Request, MIB).is_ok());
+    }
+
+    #[test]
+    fn small_requests_and_connections_go_on_while_unread_replies_exceed_the_pool() {
+        let pool = Pool::new(40 * MIB);
+        let _unread = pool.force_answer(60 * MIB);
+        let fill = |purpose| std::iter::from_fn(|| pool.reserve(purpose, 64 << 10).ok()).collect::<Vec<Charge>>();
+        let held = [Purpose::Unread, Purpose::Request, Purpose::Connection].map(fill);
+        assert_eq!(held.each_ref().map(Vec::len), [0, 64, 64]);
+    }
+
+    #[test]
+    fn one_long_answer_at_a_time_passes_a_pool_that_uploads_have_filled() {
+        let pool = Pool::new(40 * MIB);
+        let _uploads = pool.reserve(Purpose::Request, 32 * MIB).expect("room");
+        let first = pool.reserve_passage(8 * MIB).expect("it passes");
+        assert!(pool.reserve_passage(8 * MIB).is_err());
+        drop(first);
+        assert!(pool.reserve_passage(8 * MIB).is_ok() && pool.reserve_passage(33 * MIB).is_err());
+    }
+
+    #[tokio::test]
+    async fn of_charges_that_need_each_others_room_one_gives_up_and_the_others_grow() {
+        let (pool, begun) = (Pool::new(40 * MIB), Instant::now());
+        let charges = [(); 3].map(|()| pool.reserve(Purpose::Request, 10 * MIB).expect("room"));
+        let grow = async |mut charge: Charge| charge.resize_by(20 * MIB, begun + Duration::from_secs(10)).await.is_ok();
+        assert_eq!(futures_util::future::join_all(charges.map(grow)).await, [true, true, false]);
     }
 
     #[test]

@@ -11,19 +11,27 @@ use tokio_util::sync::CancellationToken;
 
 use super::*;
 
-struct NoTransport;
+/// Notes the slots whose messages are to be dropped.
+#[derive(Default)]
+struct NoTransport(std::sync::Mutex<Vec<Slot>>);
 
 impl StreamTransport for NoTransport {
     fn send(&self, _: &Envelope, _: &PeerMessage) -> bool {
         true
     }
 
-    fn peer_changed(&self, _: Slot, _: Option<&Envelope>) {}
+    fn peer_changed(&self, slot: Slot, envelope: Option<&Envelope>) {
+        self.0.lock().expect("no test panics with it").extend(envelope.is_none().then_some(slot));
+    }
 
     fn peer_reachable(&self, _: Slot) {}
 }
 
 fn engine() -> Arc<Engine> {
+    engine_with(Arc::default())
+}
+
+fn engine_with(transport: Arc<NoTransport>) -> Arc<Engine> {
     let options = Options {
         cluster_name: "engine".to_owned(),
         me: NodeId::default(),
@@ -57,7 +65,7 @@ fn engine() -> Arc<Engine> {
         unix_micros_at_zero: 0,
         seed: 1,
     };
-    Engine::new(options, Clock::start(), Arc::new(NoTransport), mpsc::channel(1).0, Arc::new(|_, _| {}))
+    Engine::new(options, Clock::start(), transport, mpsc::channel(1).0, Arc::new(|_, _| {}))
 }
 
 /// Makes `engine` the only node of a cluster of `level`.
@@ -81,6 +89,17 @@ fn lead_alone(engine: &Engine, level: Level) {
         level,
         ..View::default()
     }));
+}
+
+#[tokio::test]
+async fn messages_are_dropped_for_a_node_that_is_down_but_not_for_one_that_was_let_go() {
+    for (let_go, dropped) in [(SlotSet::first(0), vec![Slot(0)]), (SlotSet::first(1), vec![])] {
+        let transport = Arc::<NoTransport>::default();
+        let engine = engine_with(Arc::clone(&transport));
+        lead_alone(&engine, Level::NEWEST);
+        engine.handle_view(Arc::new(View { up: SlotSet::first(0), let_go, ..View::clone(&engine.view.load()) }));
+        assert_eq!(*transport.0.lock().expect("no test panics with it"), dropped);
+    }
 }
 
 #[tokio::test]

@@ -132,8 +132,11 @@ impl Turns {
             let mut state = self.lock();
             (state.free, state.awake) = (state.free + 1, state.awake + 1);
             drop(state);
-            engine.with_shard(shard, |state, now| state.shard.handle_turn_end(now, turn.id, result));
-            executor.memory.shrink_to(0);
+            engine.with_shard(shard, |state, now| {
+                // From here on its reply has a charge of its own.
+                executor.memory.shrink_to(0);
+                state.shard.handle_turn_end(now, turn.id, result);
+            });
         }
     }
 

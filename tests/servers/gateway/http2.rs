@@ -96,7 +96,7 @@ async fn streams_are_charged_and_those_that_do_not_fit_are_reset() {
     };
     let waiting = sender.send_request(request(12_000));
     until(|| served.core.state().hanging.len() == 1).await;
-    assert!(pool.used_bytes() > 12_000 + (16 << 10), "{}", pool.used_bytes());
+    assert!(pool.used_bytes() > 12_000 + (16 << 10) + (20 << 10), "{}", pool.used_bytes());
     let mut others = pool.charge(jumpgate_gateway::pool::Purpose::Request);
     others.set(pool.bytes_max());
     assert!(soon(sender.send_request(request(1))).await.is_err());
@@ -104,6 +104,7 @@ async fn streams_are_charged_and_those_that_do_not_fit_are_reset() {
     drop((others, waiting));
     served.core.state().hangs = false;
     assert_eq!(ask(&mut sender, "HEAD", "/v1/kv/a", whole(b"")).await.status(), 200, "the connection continues");
+    drop(sender);
     until(|| pool.used_bytes() == 0).await;
 }
 

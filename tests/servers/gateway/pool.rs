@@ -101,7 +101,7 @@ async fn uploads_that_have_begun_keep_their_room() {
         let mut client = served.connect().await;
         let head = format!("PUT /v1/kv/{nth} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n", value.len());
         client.send(&[head.as_bytes(), &value[..MIB]].concat()).await;
-        until(|| pool.used_bytes() == nth * 2 * value.len()).await;
+        until(|| pool.used_bytes_for(Purpose::Request) == nth * 2 * value.len()).await;
         uploads.push(client);
     }
     for head in ["PUT /v1/kv/c", "PUT /v1/files/c"] {

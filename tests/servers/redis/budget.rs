@@ -1,8 +1,10 @@
 //! The memory and the time that commands may take from a node.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_gateway::GatewayOptions;
+use jumpgate_gateway::pool::Pool;
 use jumpgate_testing::resp::Resp;
 use jumpgate_types::base::Level;
 
@@ -48,11 +50,13 @@ pub(super) async fn eval(client: &mut Resp, script: &str, keys: &[&str]) -> Stri
 async fn commands_that_build_too_much_together_change_nothing() {
     let served = small_node_at(Level::SECOND).await;
     let mut client = served.connect().await;
-    assert_eq!(client.ask(&format!("SETRANGE {{t}}big {} x", MIB - 1)).await, format!(":{MIB}"));
+    // Whole pieces must not just fill the pool, of which the queued commands take a little.
+    let piece = MIB + 4096;
+    assert_eq!(client.ask(&format!("SETRANGE {{t}}big {} x", piece - 1)).await, format!(":{piece}"));
     let each = |line: &dyn Fn(usize) -> String| (0..30).map(line).collect::<String>();
     for lines in [
         each(&|nth| format!("SETRANGE {{t}}{nth} {MIB} x\n")) + &each(&|nth| format!("SET {{t}}{nth} x\n")),
-        format!("SETRANGE {{t}}a {MIB} x\nSET {{t}}a x\n").repeat(30),
+        format!("SETRANGE {{t}}a {piece} x\nSET {{t}}a x\n").repeat(30),
         "COPY {t}big {t}a REPLACE\nAPPEND {t}a x\n".repeat(30),
         "APPEND {t}big x\nGET {t}big\n".repeat(30),
     ] {
@@ -71,7 +75,7 @@ async fn commands_that_build_too_much_together_change_nothing() {
         let answer = eval(&mut client, &script, &["{t}a"]).await;
         assert!(answer == TOO_LARGE, "{step}: {answer:.200}");
     }
-    talk(&mut client, &[("KEYS *", "[\"{t}big\"]"), ("STRLEN {t}big", &format!(":{MIB}"))]).await;
+    talk(&mut client, &[("KEYS *", "[\"{t}big\"]"), ("STRLEN {t}big", &format!(":{piece}"))]).await;
 }
 
 #[tokio::test]
@@ -124,19 +128,24 @@ async fn clients_share_one_budget_and_small_commands_go_on_when_it_is_used_up() 
 
 #[tokio::test]
 async fn unread_answers_of_a_primary_count_and_small_commands_go_on() {
-    let served = small_node().await;
+    let (mut served, pool) = (Served::cluster(1, Level::NEWEST, |_| {}).await, Pool::new(30 * MIB));
+    served.serve_with(0, GatewayOptions { pool: Some(Arc::clone(&pool)), ..Default::default() }).await;
     let mut client = served.connect_standalone(0).await;
     let reads = "GET held\n".repeat(40);
     assert!(transaction(&mut client, &format!("SETRANGE held {MIB} x\n{reads}")).await.contains("too large together"));
     assert_eq!(client.ask("EXISTS held").await, ":0");
 
     let (mut slow, mut client) = (served.connect().await, served.connect().await);
-    slow.send_raw(format!("MULTI\nSETRANGE held {MIB} x\n{}EXEC\n", "GET held\n".repeat(22)).as_bytes()).await;
-    let large = format!("INCR {{held}}n\n{}", "GET held\n".repeat(4));
-    until(async || transaction(&mut client, &large).await.starts_with("!UNKNOWN it was executed")).await;
+    // Each reply has a value of its own.
+    let turns = |count| "APPEND held x\nGET held\n".repeat(count);
+    slow.send_raw(format!("MULTI\nSETRANGE held {MIB} x\n{}EXEC\n", turns(20)).as_bytes()).await;
+    until(async || pool.used_bytes() > 8 * MIB).await;
     assert_eq!(eval(&mut client, "return redis.call('INCR', KEYS[1])", &["n"]).await, ":1");
-    drop(slow);
+    let (large, refusals) = (turns(5), pool.refusals());
     until(async || transaction(&mut client, &large).await.len() > 4 * MIB).await;
+    assert!(pool.refusals() > refusals, "the reply to a write arrives although it has no room");
+    drop(slow);
+    until(async || pool.used_bytes() < MIB).await;
 }
 
 #[tokio::test]
@@ -165,7 +174,7 @@ async fn values_from_other_nodes_count_while_they_wait() {
     served.serve_with(node, GatewayOptions { bodies_bytes_max: 4 * MIB, ..Default::default() }).await;
     let mut client = served.connect().await;
     let answer = client.ask(&format!("MGET {}", keys.join(" "))).await;
-    assert!(answer == IN_USE, "{answer:.100}");
+    assert!(answer.starts_with("!UNAVAILABLE ") && answer.ends_with(" is in use"), "{answer:.100}");
     let answers =
         pipeline(&mut client, &keys.iter().map(|key| format!("GETRANGE {key} -1 -1\n")).collect::<String>()).await;
     assert_eq!(answers, vec!["\"x\""; keys.len()]);

@@ -249,7 +249,7 @@ async fn a_subscriber_that_keeps_up_stays_while_others_use_the_pool_up() {
 async fn subscriptions_count_in_the_pool_and_few_are_taken_beside_many() {
     let (served, _, pool) = with_small_pool().await;
     let (mut many, mut few) = (served.connect().await, served.connect().await);
-    let names: Vec<String> = (0..20_000).map(|nth| format!("c{nth}")).collect();
+    let names: Vec<String> = (0..30_000).map(|nth| format!("c{nth}")).collect();
     assert!(subscribe_to_all(&mut many, "SUBSCRIBE", &names).await.starts_with("!ERR this node has as many"));
     assert_eq!(few.ask("PUBSUB CHANNELS c1").await, "[]");
     assert_eq!(subscribe_to_all(&mut many, "SUBSCRIBE", &names[..12_000]).await, "[\"subscribe\", \"c11999\", :12000]");

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use jumpgate_gateway::GatewayOptions;
 use jumpgate_gateway::pool::{Pool, Purpose};
+use jumpgate_types::api::{Key, KeySpace};
 use jumpgate_types::base::Level;
 
 use super::Served;
@@ -14,13 +15,9 @@ const MIB: usize = 1 << 20;
 /// Three nodes, and a gateway with such a pool at one that has to fetch the key `jobs`.
 async fn small_gateway() -> (Served, Arc<Pool>) {
     let (mut served, pool) = (Served::cluster(3, Level::NEWEST, |_| {}).await, Pool::new(41 * MIB));
-    let mut is_redirected = Vec::new();
-    for node in 0..3 {
-        let mut client = served.connect_to(node).await;
-        client.ask("CLUSTER SLOTS").await;
-        is_redirected.push(client.ask("EXISTS jobs").await.starts_with("!MOVED"));
-    }
-    let node = (0..3).find(|node| is_redirected[*node]).expect("a node that isn't its primary");
+    let location = served.core(0).locate(&Key::in_space(KeySpace::Main, b"jobs").expect("a key"));
+    let primary = location.and_then(|location| location.primary).expect("it has a primary");
+    let node = served.config.nodes.iter().position(|node| node.id != primary).expect("there are others");
     served.serve_with(node, GatewayOptions { pool: Some(Arc::clone(&pool)), ..Default::default() }).await;
     (served, pool)
 }
@@ -43,6 +40,55 @@ async fn blocked_clients_take_turns_with_one_long_entry() {
     assert!(answers.iter().all(|answer| answer.len() > 3 * MIB), "{:.100}", answers[0]);
     drop((readers, client));
     until(async || pool.used_bytes() == 0).await;
+}
+
+#[tokio::test]
+async fn a_popped_job_arrives_although_others_hold_the_pool() {
+    let (served, pool) = small_gateway().await;
+    let mut client = served.connect().await;
+    client.send_words(&[b"RPUSH", b"jobs", &vec![b'x'; MIB]]).await;
+    assert_eq!(client.answer().await, ":1");
+    let mut others = pool.charge(Purpose::Unread);
+    others.set(pool.bytes_max());
+    let answer = client.ask("LPOP jobs").await;
+    assert!(answer.len() > MIB, "{answer}");
+}
+
+#[tokio::test]
+async fn large_commands_that_arrive_together_all_end() {
+    let served = Served::start(GatewayOptions { pool: Some(Pool::new(10 * MIB)), ..Default::default() }).await;
+    let value = vec![b'x'; MIB];
+    let set = async |_| {
+        let mut client = served.connect().await;
+        client.send_words(&[b"SET", b"large", &value]).await;
+        client.answer().await
+    };
+    let answers = futures_util::future::join_all((0..60).map(set)).await;
+    assert!(answers.iter().all(|answer| answer == "OK"), "{answers:?}");
+}
+
+#[tokio::test]
+async fn a_blocked_client_returns_the_memory_of_its_buffer() {
+    let (served, pool) = small_gateway().await;
+    let mut client = served.connect().await;
+    client.send_raw(format!("SET large {}\r\nBLPOP jobs 0\r\n", "x".repeat(5000)).as_bytes()).await;
+    assert_eq!(client.answer().await, "OK");
+    until(async || pool.used_bytes_for(Purpose::Request) < 1024).await;
+}
+
+#[tokio::test]
+async fn watched_keys_count_until_they_are_forgotten() {
+    let pool = Pool::new(10 * MIB);
+    let served = Served::start(GatewayOptions { pool: Some(Arc::clone(&pool)), ..Default::default() }).await;
+    let mut client = served.connect().await;
+    let keys: String = (0..60).map(|nth| format!(" {{t}}{nth:0900}")).collect();
+    for end in ["UNWATCH", "RESET"] {
+        assert_eq!(client.ask(&format!("WATCH{keys}")).await, "OK");
+        assert_eq!(client.ask("EXISTS a").await, ":0");
+        assert!(pool.used_bytes_for(Purpose::Request) > 50_000);
+        client.ask(end).await;
+        until(async || pool.used_bytes_for(Purpose::Request) == 0).await;
+    }
 }
 
 #[tokio::test]

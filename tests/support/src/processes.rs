@@ -216,6 +216,14 @@ pub struct Start {
     pub environment: Vec<(String, String)>,
 }
 
+impl Start {
+    /// A node that sizes itself as in a container of `mebibytes`. The kernel doesn't kill it beyond that.
+    pub fn with_memory(mebibytes: u64) -> Self {
+        let script = format!("ulimit -m {} && exec \"$0\" \"$@\"", mebibytes << 10);
+        Self { prefix: vec!["/bin/sh".to_owned(), "-c".to_owned(), script], ..Self::default() }
+    }
+}
+
 /// A cluster of `jumpgate serve` with a process for each node. Nodes are numbered from 0, so node 0 is n1.
 pub struct Cluster {
     pub config: Config,

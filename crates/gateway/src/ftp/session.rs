@@ -24,9 +24,9 @@ use crate::files::{
     self, Conditions, Download, FileError, FilePath, FolderEntry, FolderPath, Manifest, Placement, Replacing, Stat,
     StoreClient, Tags, TreePath,
 };
-use crate::listen::set_socket_options;
 use crate::pool::{Charge, Purpose};
 use crate::shared::clock::{millis_now, now};
+use crate::shared::connection::set_socket_options;
 use crate::shared::file_store::{CoreStore, LISTED_ENTRY_BYTES, Uploading, reserve_download, reserve_upload};
 use crate::shared::tls::Socket;
 use crate::shared::unread::reserve_answer;

@@ -41,13 +41,15 @@ impl LongAnswer {
     /// # Errors
     /// What to answer instead, if it doesn't fit.
     pub fn charge(self, pool: &Arc<Pool>) -> Result<Charge, Error> {
-        let mut charge = pool.charge(Purpose::Request);
-        match charge.add(self.bytes) {
-            Ok(()) => {}
-            Err(_) if self.may_overdraw(pool) => charge.set(self.bytes),
-            Err(refusal) => return Err(self.error(refusal)),
+        match pool.reserve_passage(self.bytes) {
+            // The gateway may have reserved its room already.
+            Err(_) if self.may_overdraw(pool) || self.is_of_write && pool.may_exceed(0) => {
+                let mut charge = pool.charge(Purpose::Passage);
+                charge.set(self.bytes);
+                Ok(charge)
+            }
+            result => result.map_err(|refusal| self.error(refusal)),
         }
-        Ok(charge)
     }
 
     /// Counts it until it is queued for another node, with room for its encoding. That of a write is never refused, because its
@@ -57,7 +59,7 @@ impl LongAnswer {
     /// What to answer instead, if it doesn't fit.
     pub fn charge_for_peer(self, pool: &Arc<Pool>) -> Result<Charge, Error> {
         let bytes = if self.is_of_write { 0 } else { 2 * self.bytes };
-        pool.reserve(Purpose::Request, bytes).map_err(|refusal| self.error(refusal))
+        pool.reserve_passage(bytes).map_err(|refusal| self.error(refusal))
     }
 
     /// Whether it is kept although the pool has refused it. The reply to a pop has the only copy of its job.

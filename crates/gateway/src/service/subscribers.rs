@@ -10,7 +10,6 @@ use jumpgate_types::api::FeedEvent;
 use tokio::sync::broadcast;
 
 use crate::pool::{Charge, Pool, Purpose};
-use crate::shared::unread::{force_answer, has_room_to_spare};
 
 /// Changes that may wait for the slowest client before it is disconnected.
 const WAITING_MAX: usize = 1 << 14;
@@ -85,7 +84,7 @@ impl FeedSender {
         let bytes = item.bytes();
         let mut backlog = self.backlog.lock().expect(POISONED);
         backlog.make_room_for(bytes, &self.pool);
-        let waiting = Arc::new(Waiting::from_pointee((Arc::new(item), force_answer(&self.pool, bytes))));
+        let waiting = Arc::new(Waiting::from_pointee((Arc::new(item), self.pool.force_answer(bytes))));
         backlog.waiting.push_back((Arc::downgrade(&waiting), bytes));
         backlog.bytes += bytes;
         // It is fine if there is no client.
@@ -110,7 +109,7 @@ impl Backlog {
         while let Some((oldest, its_bytes)) = self.waiting.front() {
             let oldest = oldest.upgrade();
             let total = self.bytes + bytes;
-            let fits = || total <= pool.bytes_max() / ASSURED_PART || has_room_to_spare(pool, Purpose::Unread, bytes);
+            let fits = || total <= pool.bytes_max() / ASSURED_PART || pool.has_room_to_spare(Purpose::Unread, bytes);
             if oldest.is_some() && total <= bytes_max && fits() {
                 break;
             }

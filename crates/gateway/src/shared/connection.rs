@@ -17,6 +17,10 @@ use crate::pool::{Charge, Pool, Purpose};
 
 /// How long a refused client may take to close.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// Limits how much unsent data the kernel buffers for each connection. By default it is 2 MiB for a client that doesn't
+/// read: a few hundred of them would take all memory for TCP, and cut the nodes off from each other.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
 /// Until it is dropped, a connection counts as open, holds its place within the limit, and delays a shutdown.
 pub(crate) struct Connection {
@@ -65,4 +69,13 @@ pub(crate) async fn refuse(mut stream: TcpStream, refusal: &[u8]) {
         io::Result::Ok(())
     };
     let _ = timeout(REFUSAL_TIMEOUT, refusing).await;
+}
+
+/// Sets the options that every client's socket has.
+pub(crate) fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
+    // An answer is one write. It must not wait for the acknowledgement of an earlier one.
+    stream.set_nodelay(true)?;
+    #[cfg(target_os = "linux")]
+    socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
+    Ok(())
 }

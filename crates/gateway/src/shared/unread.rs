@@ -97,26 +97,14 @@ impl<T> AsRef<[u8]> for Tied<T> {
 /// a request. So small reads and monitoring go on.
 pub(crate) fn reserve_answer(pool: &Arc<Pool>, bytes: usize) -> Result<Charge, Refusal> {
     pool.reserve(Purpose::Unread, bytes).or_else(|refusal| {
-        let is_let_in = bytes <= SHORT_ANSWER_BYTES_MAX && has_room_to_spare(pool, Purpose::Request, bytes);
-        if is_let_in { pool.reserve(Purpose::Request, bytes) } else { Err(refusal) }
+        let has_room = pool.has_room_to_spare(Purpose::Request, bytes) || pool.is_assured(Purpose::Request, bytes);
+        if bytes <= SHORT_ANSWER_BYTES_MAX && has_room { pool.reserve(Purpose::Request, bytes) } else { Err(refusal) }
     })
-}
-
-/// A charge for an answer that can't be refused any more, because its write has happened.
-pub(crate) fn force_answer(pool: &Arc<Pool>, bytes: usize) -> Charge {
-    let mut charge = pool.charge(Purpose::Unread);
-    charge.set(bytes);
-    charge
-}
-
-/// Whether `bytes` fit without the part that is left to small charges. For those that are small, but many and lasting.
-pub(crate) fn has_room_to_spare(pool: &Pool, purpose: Purpose, bytes: usize) -> bool {
-    pool.has_room(purpose, bytes.max(pool.small_bytes() + 1))
 }
 
 /// A charge for a client that stays, such as a viewer. It leaves room for connections that come and go.
 pub(crate) fn reserve_lasting(pool: &Arc<Pool>, bytes: usize) -> Result<Charge, Refusal> {
-    if !has_room_to_spare(pool, Purpose::Connection, bytes) {
+    if !pool.has_room_to_spare(Purpose::Connection, bytes) {
         return Err(Refusal::InUse { bytes });
     }
     pool.reserve(Purpose::Connection, bytes)

@@ -14,7 +14,7 @@ use warp::reply::Response;
 
 use super::HandlerResult;
 use crate::pool::{Charge, Pool, Purpose};
-use crate::shared::unread::{force_answer, reserve_answer, tie};
+use crate::shared::unread::{reserve_answer, tie};
 
 /// Shorter answers fit into a few packets anyway.
 const COMPRESSED_FROM_BYTES: usize = 4 << 10;
@@ -61,7 +61,7 @@ pub(crate) async fn for_client(
     let charge = match charge {
         Some(charge) => charge,
         None if method.is_safe() => Arc::new(reserve_answer(pool, plain.len())?),
-        None => Arc::new(force_answer(pool, plain.len())),
+        None => Arc::new(pool.force_answer(plain.len())),
     };
     response.headers_mut().append(VARY, HeaderValue::from_static("accept-encoding"));
     let compressed =

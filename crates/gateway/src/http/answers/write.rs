@@ -15,7 +15,7 @@ use crate::http::headers::{COPIES, TRUE, TYPE};
 use crate::http::problem::Problem;
 use crate::pool::{Purpose, Refusal};
 use crate::shared::Shared;
-use crate::shared::unread::{UNCOUNTED_BYTES_MAX, force_answer};
+use crate::shared::unread::UNCOUNTED_BYTES_MAX;
 
 const PREFER: HeaderName = HeaderName::from_static("prefer");
 const PREFERENCE_APPLIED: HeaderName = HeaderName::from_static("preference-applied");
@@ -129,7 +129,7 @@ fn with_value(
         value.bytes.0 = charged;
     } else if value.bytes.len() > UNCOUNTED_BYTES_MAX {
         // The old value is nowhere else any more.
-        value.bytes.0 = force_answer(&shared.pool, value.bytes.len()).attach_to(value.bytes.0);
+        value.bytes.0 = shared.pool.force_answer(value.bytes.len()).attach_to(value.bytes.0);
     }
     let mut response = value_response(value, &Method::GET, &HeaderMap::new(), &Precondition::NONE)?;
     if done == Done::Created {

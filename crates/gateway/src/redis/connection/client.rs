@@ -162,14 +162,15 @@ impl Client {
     }
 
     /// Serves the client until the connection ends.
-    pub(super) async fn serve(mut self) -> io::Result<()> {
+    pub(super) fn serve(mut self) -> impl Future<Output = io::Result<()>> {
         let long_work = self.executor.long_work.clone();
-        let serving = async move {
+        // An `async fn` would keep the space of its argument, in every idle connection.
+        let serving = Box::pin(async move {
             let served = self.serve_commands().await;
             self.settle_receipts().await;
             served
-        };
-        long_work.drive(serving).await.unwrap_or(Ok(()))
+        });
+        async move { long_work.drive(serving).await.unwrap_or(Ok(())) }
     }
 
     async fn serve_commands(&mut self) -> io::Result<()> {

@@ -48,10 +48,9 @@ pub(crate) async fn serve(
         // This task has one waker for its whole life, so a command needn't register it again.
         let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
         let addresses = [peer, stream.local_addr()?].map(|it| SocketAddr::new(it.ip().to_canonical(), it.port()));
-        match accept(stream, peer, &shared).await {
-            Some(socket) => Client::new(&connection, server, socket, addresses, port, waker).serve().await,
-            None => Ok(()),
-        }
+        let Some(socket) = accept(stream, peer, &shared).await else { return Ok(()) };
+        let serving = Client::new(&connection, server, socket, addresses, port, waker).serve();
+        serving.await
     };
     let mut aborted = cancelled(&shared.abort);
     let result = tokio::select! {

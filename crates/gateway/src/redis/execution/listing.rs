@@ -237,7 +237,7 @@ mod tests {
     #[tokio::test]
     async fn a_slow_pattern_lets_other_tasks_run() {
         // A quarter of a million steps for each key.
-        let pattern = Pattern::new(format!("*{}b", "a".repeat(500)).as_bytes());
+        let pattern = Pattern::new(format!("*{}b*", "a".repeat(500)).as_bytes());
         let key = "a".repeat(1000).parse().expect("a key");
         let item =
             Item { key, version: Version(1), value_bytes: 0, content_type: None, expires_in_ms: None, value: None };

@@ -41,8 +41,10 @@ impl LongWork {
     }
 
     /// Runs the future of the connection. `None` if the runtime ends before.
-    pub(crate) async fn drive<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> Option<T> {
-        let mut future = Box::pin(future);
+    pub(crate) async fn drive<F>(self, mut future: Pin<Box<F>>) -> Option<F::Output>
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
         loop {
             let here = poll_fn(|context| match future.as_mut().poll(context) {
                 Poll::Pending if self.has_begun() => Poll::Ready(Poll::Pending),
@@ -114,7 +116,7 @@ mod tests {
     async fn only_long_work_leaves_the_worker_which_goes_on_meanwhile() {
         let (work, (sender, receiver)) = (LongWork::default(), std::sync::mpsc::channel());
         let (inner, worker) = (work.clone(), thread::current().id());
-        let connection = work.drive(async move {
+        let connection = work.drive(Box::pin(async move {
             inner.begin_for(PARTS_MAX).await;
             let is_short_here = thread::current().id() == worker;
             inner.begin_for(PARTS_MAX + 1).await;
@@ -124,7 +126,7 @@ mod tests {
             inner.end();
             tokio::task::yield_now().await;
             [is_short_here, has_worker_run, thread::current().id() == worker]
-        });
+        }));
         assert_eq!(connection.await, Some([true; 3]));
     }
 

@@ -281,10 +281,12 @@ impl Pipeline {
         // Values from other nodes are counted only when they arrive, so ask for few while the pool is used up.
         let is_short = self.lanes.len() > 1 && !pool.has_room(Purpose::Unread, pool.small_bytes() + 1);
         let read_bytes = READ_BYTES.min(pool.bytes_max() / READ_PART_MAX);
+        let next_bytes = self.unread.bytes() + self.largest;
         if self.folding_bytes > ANSWER_BYTES_MAX {
             let detail = format!("the values have more than {ANSWER_BYTES_MAX} bytes; ask for fewer at once");
             self.give_up(executor, &Error::BadRequest(detail));
-        } else if is_short && self.folding_share >= pool.small_bytes() && pool.is_used_up() {
+        } else if is_short && self.folding_share >= pool.small_bytes() && !pool.has_room(Purpose::Request, next_bytes) {
+            // The parts that have arrived stay until the last one does, so waiting would free nothing of them.
             let failure = Failure::from(Refusal::InUse { bytes: self.folding_bytes });
             for Track { lane, .. } in &mut self.lanes {
                 lane.give_up_with(&failure, &mut &executor.server.runs);

@@ -143,8 +143,11 @@ impl Scripts {
 
     /// Notes the reply to a command with these scripts. Unless the cluster has failed, they have ended.
     pub(super) fn on_reply(&self, unproven: &[Digest], reply: &Reply) {
+        if unproven.is_empty() {
+            return;
+        }
         match (unproven, ScriptOutcome::of(reply)) {
-            ([], _) | (_, ScriptOutcome::Unknown) => {}
+            (_, ScriptOutcome::Unknown) => {}
             ([digest], ScriptOutcome::NotCompiled) => {
                 self.known().shelves[Origin::Evaluated as usize].remove(digest);
             }

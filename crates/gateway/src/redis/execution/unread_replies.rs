@@ -16,8 +16,8 @@ pub(crate) struct UnreadReplies {
     bytes: usize,
     /// At least `bytes`, unless those are few. More while room is reserved for an answer.
     charge: Option<Charge>,
-    /// The size of the first answer that was dropped since the last wait.
-    dropped_bytes: Option<usize>,
+    /// The first answer that was dropped since the last wait.
+    dropped: Option<LongAnswer>,
 }
 
 impl UnreadReplies {
@@ -27,7 +27,7 @@ impl UnreadReplies {
 
     /// Whether an answer was dropped, so that [`Self::reserve`] should come before the next request.
     pub(crate) const fn has_dropped(&self) -> bool {
-        self.dropped_bytes.is_some()
+        self.dropped.is_some()
     }
 
     /// Counts `answer`, or replaces it by an error. One that `is_local` may share its values with the store.
@@ -52,7 +52,7 @@ impl UnreadReplies {
                 Err(_) if long.bytes <= SHORT_BYTES_MAX || long.may_overdraw(pool) => charge.set(total),
                 Err(refusal) => {
                     let may_fit = long.bytes <= pool.charge_bytes_max(Purpose::Request);
-                    self.dropped_bytes = self.dropped_bytes.or(may_fit.then_some(long.bytes));
+                    self.dropped = self.dropped.or(may_fit.then_some(long));
                     return Err(long.error(if may_fit { Refusal::InUse { bytes: total } } else { refusal }));
                 }
             }
@@ -74,18 +74,25 @@ impl UnreadReplies {
     }
 
     /// Waits until there is room for the answer that was dropped, or `deadline` has come, and keeps that room.
+    ///
+    /// A write is stored only for seconds, and its reply may be the only copy of a job. So it waits for half of the time, and then
+    /// exceeds the pool.
     pub(crate) async fn reserve(&mut self, deadline: Option<Instant>) {
         self.settle();
-        let Some((dropped_bytes, charge)) = self.dropped_bytes.take().zip(self.charge.as_mut()) else { return };
-        while grow(charge, self.bytes + dropped_bytes).is_err() && deadline.is_none_or(|at| Instant::now() + PAUSE < at)
-        {
+        let Some((dropped, charge)) = self.dropped.take().zip(self.charge.as_mut()) else { return };
+        let (bytes, begun) = (self.bytes + dropped.bytes, Instant::now());
+        let exceeds_at = deadline.filter(|_| dropped.is_of_write).map(|at| begun + (at - begun) / 2);
+        while grow(charge, bytes).is_err() && deadline.is_none_or(|at| Instant::now() + PAUSE < at) {
+            if exceeds_at.is_some_and(|at| at <= Instant::now()) && charge.pool().may_exceed(dropped.bytes) {
+                return charge.set(bytes);
+            }
             tokio::time::sleep(PAUSE).await;
         }
     }
 
     /// Lets the next request go without a reservation.
     pub(super) const fn forget_dropped(&mut self) {
-        self.dropped_bytes = None;
+        self.dropped = None;
     }
 }
 

@@ -332,6 +332,32 @@ mod tests {
         }
 
         #[test]
+        fn the_command_after_a_skipped_one_is_read_however_it_is_cut(
+            skipped in prop::collection::vec("[*$0-9\r\n]{0,40}", 1..5),
+            begun in any::<prop::sample::Index>(),
+            piece in 1usize..50,
+        ) {
+            let skipped = array(&skipped.into_iter().map(String::into_bytes).collect::<Vec<_>>());
+            let (next, count_bytes) = (words(&[b"GET", b"a"]), b"*1\r\n".len());
+            let stream = [&skipped[..], &array(&next)].concat();
+            let (arrived, rest) = stream.split_at(count_bytes + begun.index(skipped.len() - count_bytes));
+            let (mut parser, mut buffer, mut pieces) = (Parser::new(1 << 20), arrived.to_vec(), rest.chunks(piece));
+            prop_assert_eq!((parser.next(&buffer), parser.is_within_array()), (Ok(None), true));
+            loop {
+                let (bytes, is_complete) = parser.skip(&buffer).expect("it is valid");
+                buffer.drain(..bytes);
+                if is_complete {
+                    break;
+                }
+                prop_assert!(buffer.len() < LENGTH_BYTES_MAX, "it keeps {buffer:?}");
+                buffer.extend(pieces.next().expect("the command ends"));
+            }
+            buffer.extend(pieces.flatten());
+            prop_assert_eq!(parser.next(&buffer), Ok(Some(buffer.len())));
+            prop_assert_eq!(parser.args(&buffer).iter_from(0).collect::<Vec<_>>(), next);
+        }
+
+        #[test]
         fn rubbish_says_the_same_however_it_is_cut(stream in "[*$0-9 \"'\\\\a-c\r\n-]{0,60}", piece in 1usize..20) {
             let stream = stream.into_bytes();
             prop_assert_eq!(read(&stream, piece), read(&stream, stream.len()));

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use jumpgate_types::api::Key;
 
 use crate::pool::{Charge, Pool, Purpose};
-use crate::shared::unread::has_room_to_spare;
 
 /// The memory for the keys of one viewer. Beyond it, or if the pool is short, all are forgotten, and their deletes come again.
 const BYTES_MAX: usize = 256 << 10;
@@ -32,7 +31,7 @@ impl HiddenCollections {
             return false;
         }
         let bytes = size_of::<Key>() + key.as_bytes().len();
-        if self.charge.bytes() > BYTES_MAX || !has_room_to_spare(self.charge.pool(), Purpose::Connection, bytes) {
+        if self.charge.bytes() > BYTES_MAX || !self.charge.pool().has_room_to_spare(Purpose::Connection, bytes) {
             *self = Self::new(self.charge.pool());
         }
         self.charge.set(self.charge.bytes() + bytes);

@@ -45,6 +45,7 @@ impl Client {
     /// Executes a blocking command, and writes its answer.
     pub(super) async fn block(&mut self, command: DataCommand) -> io::Result<KeepOpen> {
         self.wait(Goal::Room).await?;
+        self.shrink_buffer();
         self.receipts.iter_mut().for_each(|receipts| receipts.on_blocking_command(&self.socket));
         let (spec, begun) = (Some(command.spec), Instant::now());
         let mut waiter = match self.executor.new_waiter(&self.shared, &command).await {

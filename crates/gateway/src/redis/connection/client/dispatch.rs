@@ -79,9 +79,6 @@ impl Client {
     pub(super) async fn run_command(&mut self, spec: &'static Spec, command: Command) -> io::Result<KeepOpen> {
         let begun = Instant::now();
         self.sync_session();
-        if let Command::Session(SessionCommand::Discard | SessionCommand::Reset) = command {
-            self.queued.set(0);
-        }
         let reply = match command {
             Command::Session(SessionCommand::Quit) => {
                 self.write_counted(Some(spec), Reply::OK, Verb::Other, begun.elapsed()).await?;
@@ -89,8 +86,13 @@ impl Client {
             }
             Command::Session(SessionCommand::Exec) => {
                 let executed = self.exec(Some(spec)).await;
-                self.queued.set(0);
+                self.release_queued();
                 return executed.map(|()| KeepOpen::Yes);
+            }
+            Command::Session(SessionCommand::Discard | SessionCommand::Reset | SessionCommand::Unwatch) => {
+                let reply = self.answer(spec, command).await;
+                self.release_queued();
+                reply
             }
             Command::Data(command) if self.may_block(&command).await => return Box::pin(self.block(command)).await,
             Command::Session(SessionCommand::Subscriptions(change)) => self.change_subscriptions(change).await?,

@@ -7,7 +7,7 @@ use bytes::{Buf as _, BytesMut};
 use jumpgate_commands::table;
 use jumpgate_types::base::Blob;
 use jumpgate_types::base::limits::COMMAND_BYTES_MAX;
-use jumpgate_types::redis::{ErrorCode, Failure, Reply};
+use jumpgate_types::redis::{ErrorCode, Failure, Reply, Watch};
 use tokio::time::Instant;
 
 use super::{Client, Goal};
@@ -22,6 +22,8 @@ pub(super) const READ_BYTES: usize = 64 << 10;
 /// The largest allocation for an announced length of which little has arrived: so much, and at most this fraction of the pool.
 const UNPROVEN_BYTES_MAX: usize = 1 << 20;
 const UNPROVEN_PART_MAX: usize = 256;
+/// Buffers grow ahead of their bytes only while requests use less than this fraction of the pool.
+const SPARE_PART_MAX: usize = 8;
 /// A command takes its bytes once in the buffer, and again as values or as a message to its primary.
 const COPIES: usize = 2;
 /// The memory of a parsed command, or of one of its keys, with its answer.
@@ -51,7 +53,9 @@ impl Client {
         let awaited = self.parser.awaited();
         let wanted = if awaited > capacity {
             let unproven = UNPROVEN_BYTES_MAX.min(self.shared.pool.bytes_max() / UNPROVEN_PART_MAX);
-            let proven = if length < unproven { unproven.max(2 * length) } else { awaited };
+            // In a busy pool it waits for all of it instead, or the beginnings of many would leave no room to end one.
+            let is_stepwise = length < unproven && self.has_spare_memory();
+            let proven = if is_stepwise { unproven.max(2 * length) } else { awaited };
             awaited.min(proven).max(READ_BYTES)
         } else if length == capacity {
             (2 * capacity).clamp(READ_BYTES, COMMAND_BYTES_MAX + READ_BYTES)
@@ -66,10 +70,9 @@ impl Client {
             // Send the answers first: getting the memory may take long, and nothing is sent meanwhile.
             self.wait(Goal::Sent).await?;
             let ends = Instant::now() + self.shared.options.body_timeout;
-            while matches!(reserved, Err(Refusal::InUse { .. })) && Instant::now() < ends {
-                tokio::time::sleep(MEMORY_PAUSE).await;
-                reserved = self.try_reserve(wanted);
-            }
+            // Only its bytes stay while it waits. The rest may let another command end.
+            self.reserved.set(self.reserved.bytes().min(capacity));
+            reserved = self.reserved.resize_by(COPIES * wanted, ends).await;
         }
         // An inline command has no lengths to skip it by, but it is short.
         if let Err(refusal) = reserved
@@ -86,6 +89,19 @@ impl Client {
         larger.extend_from_slice(&self.buffer);
         self.buffer = larger;
         Ok(())
+    }
+
+    /// Whether a buffer may be larger than it has to be.
+    pub(super) fn has_spare_memory(&self) -> bool {
+        self.shared.pool.used_bytes_for(Purpose::Request) < self.shared.pool.bytes_max() / SPARE_PART_MAX
+    }
+
+    /// Keeps only what has arrived, for a client that begins to wait.
+    pub(super) fn shrink_buffer(&mut self) {
+        if self.reserved.bytes() > 0 {
+            self.buffer = BytesMut::from(&self.buffer[..]);
+            self.reserved.set(self.reserved.bytes().min(COPIES * self.buffer.len()));
+        }
     }
 
     /// Asks the pool for a buffer of `bytes`. The short commands of a client without a token get no part of it.
@@ -116,8 +132,19 @@ impl Client {
         if self.queued.add(bytes).is_ok() {
             return Reply::status("QUEUED");
         }
-        self.queued.set(0);
-        self.session.refuse(Failure::new(ErrorCode::Unavailable, "the memory for transactions is in use"))
+        self.release_queued();
+        self.session.refuse(no_room_for_transaction())
+    }
+
+    /// Reserves memory for further watched keys. A few are a part of the connection.
+    pub(super) fn reserve_watched(&mut self, more: &[Watch]) -> Result<(), Failure> {
+        let bytes = watched_bytes(self.session.watched.iter().chain(more));
+        self.queued.resize(bytes).map_err(|_| no_room_for_transaction())
+    }
+
+    /// Keeps only the memory of the keys that are still watched.
+    pub(super) fn release_queued(&mut self) {
+        self.queued.set(watched_bytes(&self.session.watched));
     }
 
     /// The charge for parsing the next command, if that has many arguments. They take much more memory then than as bytes.
@@ -157,4 +184,13 @@ impl Client {
             reply => reply,
         }
     }
+}
+
+fn watched_bytes<'a>(watches: impl IntoIterator<Item = &'a Watch>) -> usize {
+    let bytes: usize = watches.into_iter().map(|watch| size_of::<Watch>() + watch.key.as_bytes().len()).sum();
+    bytes.saturating_sub(IDLE_BYTES)
+}
+
+fn no_room_for_transaction() -> Failure {
+    Failure::new(ErrorCode::Unavailable, "the memory for transactions is in use")
 }

@@ -53,6 +53,7 @@ impl Client {
         let mut count = self.wait(Goal::Received).await?;
         if self.buffer.len() == self.buffer.capacity()
             && self.buffer.len() < READ_BYTES
+            && self.has_spare_memory()
             && self.try_reserve(READ_BYTES).is_ok()
         {
             // More of a pipeline may be waiting. Commands that are executed together wait for one commit, not several.

@@ -19,6 +19,7 @@ impl Client {
     pub(super) async fn watch(&mut self, keys: Vec<Key>) -> Result<Reply, Failure> {
         self.session.has_hash_slots = self.executor.require_cluster(&*self.shared.core).await?;
         let watches = self.executor.watch(&self.shared, self.session.may_watch(keys)?).await?;
+        self.reserve_watched(&watches)?;
         self.session.watched.extend(watches);
         Ok(Reply::OK)
     }
