@@ -11,9 +11,11 @@
 //! | [`control`] | the state that the control log builds; leases; finding a cluster |
 //! | [`replica`] | one copy of one partition, as primary or backup |
 //! | [`keep`] | the files that nodes write when all of them stop |
+//! | [`journal`] | the files that they append to while they run |
 //! | [`node`] | all of these together: a node's control core and its shards |
 
 pub mod control;
+pub mod journal;
 pub mod keep;
 pub mod node;
 pub mod placement;

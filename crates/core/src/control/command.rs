@@ -1,7 +1,9 @@
 //! The commands in the Raft log.
 
 use bincode::{Decode, Encode};
-use jumpgate_types::base::{InSyncChange, KeyHash, Level, NodeId, PartitionId, Slot, SlotSet, limits};
+use jumpgate_types::base::{
+    ClusterId, InSyncChange, KeyHash, Level, NodeId, PartitionId, Slot, SlotSet, Version, limits,
+};
 
 /// One decision. Nodes judge a command when they *apply* it, not when it is appended: the state may have changed in
 /// between.
@@ -79,6 +81,52 @@ pub enum Command {
         /// How keys were hashed, and are from then on.
         key_hash: KeyHash,
     },
+    /// Like [`Self::Resume`], if some founders have a journal.
+    Restore(Box<Restoration>),
+}
+
+/// The fields of [`Command::Resume`], and where the data comes from.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[allow(missing_docs, reason = "they are those of the variant")]
+pub struct Restoration {
+    pub settings: Settings,
+    pub slots: SlotSet,
+    pub founders: Vec<NodeId>,
+    pub in_sync: Vec<SlotSet>,
+    pub complete: Vec<SlotSet>,
+    pub found: Recovery,
+    pub key_hash: KeyHash,
+    pub origin: Origin,
+}
+
+/// Where the data of a cluster comes from, if journals had a part in its founding.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Origin {
+    /// The clusters that it was founded from, one from the other, the earliest first.
+    pub ancestors: Vec<ClusterId>,
+    /// The slots whose files were considered.
+    pub taken: SlotSet,
+    /// Whether acknowledged writes may be missing, and whether an operator had to agree to that.
+    pub may_lack_writes: bool,
+    /// See `may_lack_writes`.
+    pub is_agreed: bool,
+    /// If they may: the time of day up to which none is, if there is one.
+    pub complete_until_ms: Option<u64>,
+    /// Where the cluster's clock begins.
+    pub clock_ms: u64,
+    /// All its versions are higher.
+    pub version_floor: Version,
+}
+
+impl Origin {
+    /// How many ancestors are remembered. Files of earlier ones count as those of another run.
+    pub const ANCESTORS_MAX: usize = 32;
+
+    /// Whether its numbers are within bounds.
+    #[must_use]
+    pub fn is_sound(&self) -> bool {
+        self.ancestors.len() <= Self::ANCESTORS_MAX && self.clock_ms < 1 << 61 && self.version_floor.0 < 1 << 61
+    }
 }
 
 /// The slots of the cluster.
@@ -135,6 +183,7 @@ impl Command {
             | Self::ChangeInSync(_)
             | Self::Stopping { .. } => Level::FIRST,
             Self::RaiseLevel { .. } | Self::Resume { .. } => Level::SECOND,
+            Self::Restore(_) => Level::FOURTH,
         }
     }
 
@@ -144,14 +193,20 @@ impl Command {
         let is_sound = |node: &NodeId| node.slot.index() < limits::NODES_MAX;
         // Sorted by slot, without duplicates.
         let are_sound = |nodes: &[NodeId]| nodes.is_sorted_by(|a, b| a.slot < b.slot) && nodes.iter().all(is_sound);
+        let resumes = |settings: &Settings, founders: &[NodeId], sets: [&Vec<SlotSet>; 2]| {
+            let is_whole = |sets: &&Vec<SlotSet>| sets.len() == usize::from(settings.partitions);
+            settings.is_sound() && are_sound(founders) && sets.iter().all(is_whole)
+        };
         match self {
             Self::Found { settings, founders, .. } => settings.is_sound() && are_sound(founders),
             Self::NodeUp { node } | Self::NodeDown { node, .. } | Self::Stopping { node } => is_sound(node),
             Self::Recover { survivors } => are_sound(survivors),
             Self::RaiseLevel { to } => *to > Level::FIRST,
             Self::Resume { settings, founders, in_sync, complete, .. } => {
-                let is_whole = |sets: &[SlotSet]| sets.len() == usize::from(settings.partitions);
-                settings.is_sound() && are_sound(founders) && is_whole(in_sync) && is_whole(complete)
+                resumes(settings, founders, [in_sync, complete])
+            }
+            Self::Restore(it) => {
+                resumes(&it.settings, &it.founders, [&it.in_sync, &it.complete]) && it.origin.is_sound()
             }
             // Any set of slots is valid.
             Self::SetRoster { .. } | Self::AcceptLoss => true,

@@ -21,7 +21,7 @@ mod lease;
 mod state;
 
 pub use bootstrap::{Announcement, Bootstrap, BootstrapOutput};
-pub use command::{Command, Recovery, Roster, Settings};
+pub use command::{Command, Origin, Recovery, Restoration, Roster, Settings};
 pub use gossip::{
     FillingReport, Fullness, FullnessReport, GOSSIP_BYTES_MAX, GOSSIP_EVERY, GossipEntry, GossipView, HeldBackReport,
     NodeKind, PeerReport,

@@ -17,7 +17,7 @@ use jumpgate_types::base::{
     SlotSet, limits,
 };
 
-use super::{Command, Recovery, Roster, Settings};
+use super::{Command, Origin, Recovery, Roster, Settings};
 use crate::placement::PlacementMap;
 
 /// No real cluster reaches such epochs, change numbers or indices. Counting on from this limit can't overflow.
@@ -41,6 +41,7 @@ pub struct ControlState {
     applied: LogIndex,
     recovery: Option<Recovery>,
     targets: Targets,
+    origin: Option<Box<Origin>>,
 }
 
 /// The node registered in one slot.
@@ -140,6 +141,7 @@ impl ControlState {
                 let is_founded = self.on_found(epoch, *settings, *key_hash, *slots, founders);
                 is_founded && self.on_resumed(epoch, in_sync, complete, found)
             }
+            Command::Restore(restoration) => self.on_restore(epoch, restoration),
             Command::ChangeInSync(changes) => {
                 changes.iter().filter(|change| self.on_change_in_sync(epoch, change)).count() > 0
             }
@@ -540,6 +542,7 @@ impl ControlState {
             && self.settings.is_none_or(|settings| settings.is_sound())
             && self.nodes.len() <= limits::NODES_MAX
             && self.nodes.iter().enumerate().all(sits_there)
+            && self.origin.as_ref().is_none_or(|origin| origin.is_sound())
             && self.table.len() == partitions
             && self.table.iter().all(is_counted)
             && self.contradiction().is_none()

@@ -116,7 +116,7 @@ impl Offer {
     }
 
     /// The order of offers from one cluster; the newest is the highest.
-    pub(super) fn age(&self) -> (Generation, Term, LogIndex) {
+    pub(crate) fn age(&self) -> (Generation, Term, LogIndex) {
         (self.generation, self.term, self.index)
     }
 

@@ -43,6 +43,8 @@ pub struct Plan {
 pub struct Choice {
     /// The plan.
     pub plan: Plan,
+    /// The cluster.
+    pub cluster: ClusterId,
     /// The level at which the cluster continues.
     pub level: Level,
     /// The Unix time of its newest file; 0 if it is unknown.
@@ -107,6 +109,7 @@ impl Choice {
             |report: &Report| report.unix_ms > unix_ms && report.offer().is_some_and(|offer| offer.cluster != cluster);
         Self {
             plan: Plan::of_cluster(offers),
+            cluster,
             level: own().map(|report| report.level).max().unwrap_or_default(),
             unix_ms,
             outside: offers.values().max_by_key(|offer| offer.age()).map_or(SlotSet::EMPTY, |offer| offer.outside()),

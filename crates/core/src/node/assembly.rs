@@ -22,6 +22,7 @@ use super::{
     ControlCore, ControlEvent, ControlOutput, HostAction, Load, Path, ShardCore, ShardOutput, Submitted, Turn, TurnId,
     View, event,
 };
+use crate::journal::{Copies, Disk, Files, Journal, Shards};
 use crate::keep::{Folder, KeptData, KeptError};
 use crate::replica::KeptCopy;
 #[cfg(any(test, feature = "sim"))]
@@ -339,6 +340,27 @@ impl Node {
         self.drain(now);
     }
 
+    /// Like [`Node::handle_folder`], for a process with a journal.
+    pub fn handle_files(&mut self, now: Instant, files: Files) {
+        self.control.handle_files(now, files);
+        self.drain(now);
+    }
+
+    /// Does a step of this node's `journal`. See [`Journal::step`].
+    pub fn step_journal(&mut self, now: Instant, unix_ms: u64, journal: &mut Journal, disk: &mut dyn Disk) -> Instant {
+        let briefing = self.control.briefing(now);
+        let due = journal.step(now, unix_ms, &briefing, &mut ShardsAt { node: self, now }, disk);
+        self.control.handle_disk(journal.report().clone());
+        self.drain(now);
+        due
+    }
+
+    /// Closes this node's `journal`. See [`Journal::close`].
+    pub fn close_journal(&mut self, now: Instant, unix_ms: u64, journal: Journal, disk: &mut dyn Disk) -> bool {
+        let briefing = self.control.briefing(now);
+        journal.close(now, unix_ms, &briefing, &mut ShardsAt { node: self, now }, disk)
+    }
+
     /// Ends this process: it sends and acks nothing more. Returns the file of what it keeps, or `None` if none of it
     /// counts.
     pub fn handle_end(&mut self, now: Instant, unix_ms: u64) -> Option<Vec<u8>> {
@@ -586,5 +608,17 @@ impl Node {
         for shard in self.shard_ids() {
             self.shard(now, shard).handle_node_message(now, from, message.clone());
         }
+    }
+}
+
+/// The shards of a node at one instant.
+struct ShardsAt<'a> {
+    node: &'a mut Node,
+    now: Instant,
+}
+
+impl Shards for ShardsAt<'_> {
+    fn with(&mut self, shard: ShardId, act: &mut dyn FnMut(&mut dyn Copies)) {
+        act(self.node.shard(self.now, shard));
     }
 }

@@ -9,8 +9,10 @@ use jumpgate_types::base::{
     Slot, SlotSet, Term, WhenFull,
 };
 
-use super::{Cause, ControlCore, ShardCore};
+use super::journal_event::{describe_cost, describe_doubt};
+use super::{Cause, ControlCore, JournalEvent, ShardCore};
 use crate::control::{Fullness, Recovery};
+use crate::journal::Cost;
 use crate::keep::{KeptError, Offer, Plan, Reader, Writer};
 use crate::replica::{Damage, Fault};
 
@@ -186,6 +188,8 @@ pub enum ControlEvent {
     },
     /// An event about kept data.
     Kept(KeptEvent),
+    /// An event about journals.
+    Journal(JournalEvent),
     /// The leader says that this process was removed from the cluster.
     Removed,
     /// The survivors of a lost majority continue without it.
@@ -235,6 +239,7 @@ impl ControlEvent {
         match self {
             Self::TimingChanges { before, now, .. } => now > before,
             Self::Kept(event) => event.is_warning(),
+            Self::Journal(event) => event.is_warning(),
             Self::ProcessMemory { fullness, .. } => *fullness >= Fullness::Full,
             Self::MemoryCrowded { fullness, when_full, .. } => {
                 *when_full == WhenFull::Refuse || *fullness > Fullness::Crowded
@@ -316,6 +321,7 @@ impl ControlEvent {
                 self.describe_upgrade(options)
             }
             Self::Kept(event) => event.describe(options),
+            Self::Journal(event) => event.describe(),
             Self::Removed => "the leader says that this process was removed from the cluster".to_owned(),
             Self::Recovered { .. } | Self::OutlastedRestarts { .. } | Self::VotersShrink { .. } => {
                 self.describe_majority(options)
@@ -541,6 +547,21 @@ pub enum KeptEvent {
     FilesOutside(SlotSet),
     /// This node continues with a file that was written this long before its start.
     Continued(Duration),
+    /// The journals may lack more than the last seconds. The cluster isn't founded until an operator agrees.
+    JournalsIncomplete {
+        /// The nodes whose files are missing.
+        missing: SlotSet,
+        /// The nodes with files of other clusters.
+        others: SlotSet,
+        /// Whether the journals show when the cluster ended.
+        is_certain: bool,
+        /// What would be found of the partitions.
+        found: Recovery,
+        /// How old they are.
+        cost: Cost,
+    },
+    /// This node's cluster has lost its majority, and no process answers in these slots.
+    MajoritySilent(SlotSet),
 }
 
 impl KeptEvent {
@@ -551,6 +572,7 @@ impl KeptEvent {
             Self::Resumed(found) => !(found.lossy.is_empty() && found.lost.is_empty()),
             Self::Incomplete { .. } | Self::Superseded { .. } | Self::FoundersSilent(_) | Self::FilesOutside(_) => true,
             Self::TooOld(_) | Self::Unheard(_) | Self::Absent(_) | Self::StillRunning(_) => true,
+            Self::JournalsIncomplete { .. } | Self::MajoritySilent(_) => true,
             Self::Nothing | Self::OutOfUse | Self::Continued(_) => false,
         }
     }
@@ -561,7 +583,8 @@ impl KeptEvent {
         match self {
             Self::Incomplete { missing, .. } | Self::Superseded { missing, .. } => *missing,
             Self::TooOld(slots) | Self::Unheard(slots) | Self::Absent(slots) | Self::StillRunning(slots) => *slots,
-            Self::FoundersSilent(slots) | Self::FilesOutside(slots) => *slots,
+            Self::FoundersSilent(slots) | Self::FilesOutside(slots) | Self::MajoritySilent(slots) => *slots,
+            Self::JournalsIncomplete { missing, .. } => *missing,
             Self::Nothing | Self::Resumed(_) | Self::OutOfUse | Self::Continued(_) => SlotSet::EMPTY,
         }
     }
@@ -624,6 +647,25 @@ impl KeptEvent {
                 names(slots)
             ),
             Self::OutOfUse => "this node's kept file won't be used again".to_owned(),
+            Self::JournalsIncomplete { .. } | Self::MajoritySilent(_) => self.describe_journals(options),
+        }
+    }
+
+    fn describe_journals(&self, options: &Options) -> String {
+        let names = |slots: SlotSet| configured_names(slots, options);
+        match self {
+            Self::JournalsIncomplete { missing, others, is_certain, found, cost } => format!(
+                "nodes have journals, but {}. With what there is, {}. To go on with that: {}",
+                describe_doubt(*missing, *others, *is_certain, names),
+                describe_cost(cost, found),
+                command_without(*missing, options)
+            ),
+            Self::MajoritySilent(slots) => format!(
+                "the cluster has no majority, and waits for {}, which may still lead elsewhere. Once a process runs for every \
+                 node, it goes on by itself with memory and journals. If they are gone for good: jumpgate unsafe-recover",
+                names(*slots)
+            ),
+            _ => String::new(),
         }
     }
 }

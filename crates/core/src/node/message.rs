@@ -4,7 +4,7 @@ use bincode::{Decode, Encode};
 use jumpgate_types::api;
 use jumpgate_types::api::{Database, Error, FeedEvent, Item, KeyCounts, Request, Response};
 use jumpgate_types::base::{
-    Blob, ClusterId, Epoch, InSyncChange, Level, NodeId, PartitionId, Priority, RequestId, Seq, SlotSet,
+    Blob, ClusterId, Epoch, InSyncChange, Level, LogIndex, NodeId, PartitionId, Priority, RequestId, Seq, SlotSet,
     SupportedLevels, Version,
 };
 
@@ -12,6 +12,8 @@ use super::Report;
 use super::RoomReport;
 use super::feed::{FeedBody, FeedMessage, Interest, Since, SincePart, TopicReport};
 use crate::control::{Announcement, GossipEntry, LeaseGrant, LeaseRequest};
+use crate::journal::JournalReport;
+pub use crate::placement::PartitionSet;
 use crate::store::Digest;
 use crate::{keep, raft, replica};
 
@@ -135,6 +137,7 @@ impl ControlMessage {
             }
             Self::AskRecovery { .. } | Self::ConfirmRecovery { .. } | Self::Kept(_) => Level::SECOND,
             Self::KeptReport(_) | Self::FoundingWaits { .. } => Level::THIRD,
+            Self::JournalReport(_) | Self::AskJournal { .. } | Self::JournalNote(_) => Level::FOURTH,
         }
     }
 }
@@ -220,6 +223,49 @@ pub enum ControlMessage {
         /// The reason, for operators.
         why: String,
     },
+    /// Like [`Self::KeptReport`], from a founder with a journal.
+    JournalReport(Box<(keep::Report, JournalReport)>),
+    /// Asks for a [`Self::JournalNote`].
+    AskJournal {
+        /// The sender's instant, in nanoseconds.
+        at: u64,
+        /// The cluster's clock.
+        clock_ms: u64,
+        /// Whether the sender has a journal.
+        has_journal: bool,
+    },
+    /// The answer.
+    JournalNote(Box<JournalNote>),
+}
+
+/// What a node answers about its journal.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct JournalNote {
+    /// The instant in the question.
+    pub asked_at: u64,
+    /// The cluster's clock.
+    pub clock_ms: u64,
+    /// The last decided log entry, if the sender leads.
+    pub decided: Option<LogIndex>,
+    /// Its journal, if it has one.
+    pub disk: Option<DiskNote>,
+}
+
+/// The state of a journal.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct DiskNote {
+    /// The age of its last synced mark.
+    pub age_ms: Option<u64>,
+    /// The partitions that this covers.
+    pub partitions: PartitionSet,
+    /// The size of its files.
+    pub bytes: u64,
+    /// Whether it is making images.
+    pub is_rewriting: bool,
+    /// Why it falls behind.
+    pub trouble: Option<String>,
+    /// How many partitions it has that the cluster has lost.
+    pub lost_partitions: u32,
 }
 
 /// Messages between shards about one partition.
@@ -418,84 +464,4 @@ pub struct Scanned {
     pub items: Vec<Item>,
     /// Whether there are more keys after the last one.
     pub more: bool,
-}
-
-/// A set of partitions, as a bit map.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct PartitionSet {
-    words: Vec<u64>,
-}
-
-impl PartitionSet {
-    /// The partitions from 0 up to `count`, without `count`.
-    #[must_use]
-    pub fn first(count: u16) -> Self {
-        let mut set = Self::default();
-        (0..count).for_each(|partition| set.insert(PartitionId(partition)));
-        set
-    }
-
-    /// The set with this bit map.
-    #[must_use]
-    pub const fn from_words(words: Vec<u64>) -> Self {
-        Self { words }
-    }
-
-    /// The bit map; empty for the empty set.
-    #[must_use]
-    pub fn into_words(self) -> Vec<u64> {
-        if self.is_empty() { Vec::new() } else { self.words }
-    }
-
-    /// Whether the set contains `partition`.
-    #[must_use]
-    pub fn contains(&self, partition: PartitionId) -> bool {
-        self.words.get(partition.index() / 64).is_some_and(|word| word >> (partition.index() % 64) & 1 == 1)
-    }
-
-    /// Adds `partition`.
-    pub fn insert(&mut self, partition: PartitionId) {
-        let word = partition.index() / 64;
-        if self.words.len() <= word {
-            self.words.resize(word + 1, 0);
-        }
-        self.words[word] |= 1 << (partition.index() % 64);
-    }
-
-    /// Removes all partitions of `other`. Returns whether that changed anything.
-    pub fn remove_all(&mut self, other: &Self) -> bool {
-        let mut changed = false;
-        for (word, taken) in self.words.iter_mut().zip(&other.words) {
-            changed |= *word & taken != 0;
-            *word &= !taken;
-        }
-        changed
-    }
-
-    /// The number of partitions.
-    #[must_use]
-    pub fn count(&self) -> usize {
-        self.words.iter().map(|word| word.count_ones() as usize).sum()
-    }
-
-    /// The partitions in order.
-    pub fn iter(&self) -> impl Iterator<Item = PartitionId> + '_ {
-        let words = self.words.iter().enumerate().filter(|(_, bits)| **bits != 0);
-        words.flat_map(|(word, &bits)| {
-            (0..64).filter(move |bit| bits >> bit & 1 == 1).map(move |bit| PartitionId((word * 64 + bit) as u16))
-        })
-    }
-
-    /// The first partition.
-    #[must_use]
-    pub fn lowest(&self) -> Option<PartitionId> {
-        let (word, bits) = self.words.iter().enumerate().find(|(_, bits)| **bits != 0)?;
-        Some(PartitionId((word * 64) as u16 + bits.trailing_zeros() as u16))
-    }
-
-    /// Whether the set is empty.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.words.iter().all(|word| *word == 0)
-    }
 }

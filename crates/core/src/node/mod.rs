@@ -21,6 +21,7 @@
 //! | `message`, `message_bytes`, `long_messages` | what nodes tell each other; the encoding of frequent messages; those that take several frames |
 //! | `faults` | when the node last saw a fault, for the jobs that its gateway holds |
 //! | `view`, `load`, `event` | what the control core tells the shards ([`View`]), the shards tell it ([`Load`]), and both tell operators |
+//! | `journal_event` | what they tell operators about journals |
 //! | `room` | how much room the process of each node has below its real limit |
 //!
 //! Sockets, threads and clocks are in the crate `jumpgate`, JSON and HTTP in `jumpgate_gateway`.
@@ -31,6 +32,7 @@ mod event;
 mod faults;
 mod feed;
 mod health;
+mod journal_event;
 mod load;
 mod long_messages;
 mod member;
@@ -46,6 +48,7 @@ pub use control_core::{ControlCore, ControlOutput, Ending, HostAction};
 pub use event::{ControlEvent, KeptEvent};
 pub use health::adaptive_timeouts::{Cause, Need};
 pub use health::measurements::Report;
+pub use journal_event::JournalEvent;
 pub use load::{FillingLoad, Load, Shortage};
 pub use long_messages::LongMessage;
 #[cfg(any(test, feature = "sim"))]

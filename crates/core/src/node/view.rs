@@ -10,7 +10,7 @@ use jumpgate_types::api::{HashSlotMap, Key, Location, PartitionMap, PartitionSta
 use jumpgate_types::base::rule::{Rule, forbids};
 use jumpgate_types::base::{
     ClusterId, Generation, Instant, KeyHash, Level, LogIndex, NodeId, PartitionId, PartitionRecord, PartitionTable,
-    Slot, SlotSet, Term, Timing, hash_slot, limits,
+    Slot, SlotSet, Term, Timing, Version, hash_slot, limits,
 };
 use jumpgate_types::codec::Envelope;
 
@@ -75,6 +75,8 @@ pub struct View {
     pub table: PartitionTable,
     /// The cluster was founded with kept data, or has recovered from a loss.
     pub goes_on: bool,
+    /// All versions are higher, because the founding may have lost writes with those up to here.
+    pub version_floor: Version,
     /// This process has ended and only keeps its data.
     pub has_ended: bool,
     /// Whether this node has had all its copies at some time since it joined.

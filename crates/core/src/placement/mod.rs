@@ -16,6 +16,7 @@
 //! | `jump` | [`jump()`], jump consistent hash |
 //! | `map` | [`owners`] of one partition, [`PlacementMap`] of all |
 //! | `plan` | [`Plan`]: what a change of members moves |
+//! | `set` | [`PartitionSet`] |
 //!
 //! Members are slots. A node that is down keeps its slot and its partitions. Backups serve them until a new process in
 //! the slot has been filled. Only adding, draining or removing a node changes the members.
@@ -27,9 +28,11 @@ mod jump;
 mod keys;
 mod map;
 mod plan;
+mod set;
 
 pub use hash::{hash_key, partition_of};
 pub use jump::jump;
 pub use keys::KeyPlaces;
 pub use map::{Owners, PlacementMap, owners};
 pub use plan::{Move, Plan};
+pub use set::PartitionSet;

@@ -28,6 +28,8 @@ pub(super) struct Following {
     pub filling: Option<Box<Scanning>>,
     /// Whether its last scan has ended, and it has followed the stream since.
     pub is_filled: bool,
+    /// Its last effect when it entered the in-sync set. Until that is applied, its table may have later records from the scan.
+    pub filled_through: Seq,
     /// Whether the primary waits for an ack of what this replica has received: see [`Replica::flush`].
     pub owes_ack: bool,
     /// When to remind the primary that effects wait for a commit point. This is needed only if messages got lost.
@@ -43,6 +45,7 @@ impl Default for Following {
             attached: false,
             filling: None,
             is_filled: false,
+            filled_through: Seq::ZERO,
             owes_ack: false,
             nudge_at: Instant::FAR,
         }
@@ -81,10 +84,16 @@ pub(super) struct Prepare {
 impl Replica {
     /// The record makes this replica an in-sync backup.
     pub(super) fn become_backup(&mut self) {
-        self.role = ReplicaRole::Backup;
+        self.enter_in_sync_set();
         self.kept = None;
         if self.following.filling.is_none() {
             self.table.end_scan();
+        }
+    }
+
+    fn enter_in_sync_set(&mut self) {
+        if std::mem::replace(&mut self.role, ReplicaRole::Backup) != ReplicaRole::Backup {
+            self.following.filled_through = self.tail.last().seq;
         }
     }
 
@@ -106,7 +115,7 @@ impl Replica {
         }
         self.heard = self.heard.max(change);
         self.following.primary = Some(from);
-        self.role = ReplicaRole::Backup;
+        self.enter_in_sync_set();
         self.leads_since = None;
         let message = Message::NewEpochAck { epoch, applied: self.applied, runs: self.tail.runs() };
         out.push(Output::Send { to: from, message });
@@ -250,6 +259,9 @@ impl Replica {
             }
             self.applied = self.tail.base();
             self.table.apply(entry.received, &entry.effect);
+            if let Some(tap) = &mut self.tap {
+                tap.note(self.applied, entry.received, &entry.effect);
+            }
             self.applied_version = entry.effect.version();
             if !is_enforced(Rule::EveryCopyHasRing) {
                 self.ring.reset(self.applied.seq, None);
@@ -504,6 +516,7 @@ impl Replica {
     }
 
     fn begin_filling(&mut self, previous: Position, mut history: History) {
+        self.break_tap();
         history.end_at(previous);
         (self.history, self.leads_since, self.unapplied) = (history, None, None);
         self.verifying.clear();

@@ -69,6 +69,7 @@
 //! | `peer_copies` | what a primary knows about one other copy |
 //! | `scan_window` | the chunks under way to a learner |
 //! | `tail`, `ring` | effects that aren't committed yet; the last committed ones, for the feed |
+//! | `tap` | what the journal gets: whole writes, and scans |
 //! | `simulation` | for tests: the copies of one partition under faults from a seed |
 
 mod backup;
@@ -86,6 +87,7 @@ mod scan_window;
 #[cfg(any(test, feature = "sim"))]
 pub mod simulation;
 mod tail;
+mod tap;
 #[cfg(test)]
 mod tests;
 mod verify;
@@ -112,6 +114,8 @@ use reserve::{Kept, Newer, Reconciliation, Wanted};
 pub use ring::{Ring, RingEntry, Stamp};
 pub use runs::{FinishedRun, ReadView, Reads, RunClock};
 use tail::Tail;
+use tap::Tap;
+pub use tap::{Change, ImagePart};
 use thiserror::Error;
 use verify::Verifying;
 pub use verify::{Damage, Fault};
@@ -275,6 +279,8 @@ pub struct Replica {
     leads_since: Option<Epoch>,
     tail: Tail,
     ring: Ring,
+    /// Set while a journal follows it.
+    tap: Option<Box<Tap>>,
     version_max: Version,
     /// Set exactly while the role is primary.
     primary: Option<Box<Primary>>,
@@ -315,6 +321,7 @@ impl Replica {
             leads_since: None,
             tail: Tail::default(),
             ring: Ring::default(),
+            tap: None,
             version_max: Version::ZERO,
             primary: None,
             following: Following::default(),
@@ -752,6 +759,7 @@ impl Replica {
 
     /// Starts a new history after `base`.
     fn number_from(&mut self, base: Position) {
+        self.break_tap();
         (self.applied, self.history) = (base, History::default());
         self.tail.reset(base);
         self.ring.reset(base.seq, None);
@@ -761,6 +769,7 @@ impl Replica {
     /// Drops everything, because this replica isn't a copy any more.
     fn become_none(&mut self) {
         self.role = ReplicaRole::None;
+        self.break_tap();
         self.table.clear();
         self.verifying.clear();
         (self.applied, self.history, self.leads_since) = (Position::ZERO, History::default(), None);

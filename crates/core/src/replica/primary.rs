@@ -424,6 +424,9 @@ impl Replica {
                 self.table.discard(written, 0, rows);
             }
             self.table.apply(entry.received, &entry.effect);
+            if let Some(tap) = &mut self.tap {
+                tap.note(self.applied, entry.received, &entry.effect);
+            }
             self.applied_version = entry.effect.version();
             if let Some(key) = entry.effect.key()
                 && primary.pending.get(key) == Some(&seq)

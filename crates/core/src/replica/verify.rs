@@ -415,6 +415,7 @@ impl Replica {
         };
         self.version_max = self.version_max.max(record.as_ref().map_or(Version::ZERO, |record| record.version));
         self.table.repair(&key, record);
+        self.break_tap();
         if let Some(work) = &mut self.verifying.0 {
             work.rotten.remove(&key);
         }
@@ -439,6 +440,8 @@ impl Replica {
             return false;
         }
         self.table.begin_recount();
+        // An image may end with the wrong digest.
+        self.break_tap();
         self.go_on_recounting(now, out)
     }
 
@@ -567,6 +570,7 @@ impl Replica {
         let is_same = requires(Rule::RepairsKeepOrder, mine == Some(theirs.version));
         let Some(record) = received(now, &theirs).filter(|_| is_asked_for && is_same) else { return };
         self.table.repair(&theirs.key, Some(record));
+        self.break_tap();
         if let Some(work) = &mut self.verifying.0 {
             work.rotten.remove(&theirs.key);
         }

@@ -137,6 +137,11 @@ impl Recent {
         self.of_clients().chain(self.of_gateways.iter()).map(move |write| Aged::of(now, write))
     }
 
+    /// The remembered writes of clients.
+    pub(crate) fn aged_of_clients(&self, now: Instant) -> Vec<Aged> {
+        self.of_clients().map(|write| Aged::of(now, write)).collect()
+    }
+
     fn of_clients(&self) -> impl Iterator<Item = (Instant, Remembered)> {
         self.order.iter().filter_map(|(at, key)| Some((*at, self.of_client(*key)?)))
     }
@@ -155,7 +160,7 @@ impl Recent {
         let mut page: Vec<Aged> = writes.by_ref().take(count_max).collect();
         let reached = writes.next().and(page.last()).and_then(Aged::place);
         if reached.is_none() {
-            page.splice(..0, self.of_clients().map(|write| Aged::of(now, write)));
+            page.splice(..0, self.aged_of_clients(now));
         }
         (page, reached)
     }

@@ -20,6 +20,7 @@
 //! | `error` | [`Error`], with its [`Outcome`] and [`Retry`] class |
 //! | `feed`, `cursor` | [`FeedEvent`], [`FeedCursor`] |
 //! | `status` | [`ClusterStatus`]: `/v1/cluster` and `jumpgate status` |
+//! | `journal` | [`JournalStatus`]: how far the disks are behind |
 //! | `memory_limits` | [`MemoryLimits`]: how much memory a node may use |
 //! | `census` | [`ClusterCensus`]: the numbers of keys, and [`DatabaseStatus`] |
 //! | `hash_slot_map` | [`HashSlotMap`]: the nodes that serve hash slots, for clients of Redis Cluster |
@@ -40,6 +41,7 @@ mod feed;
 mod hash_slot_map;
 pub mod held;
 mod idempotency;
+mod journal;
 pub mod json;
 mod kept;
 mod key;
@@ -64,6 +66,7 @@ pub use error::{Error, Outcome, Retry};
 pub use feed::{EventKind, FeedEvent, FeedPart};
 pub use hash_slot_map::{HashSlotMap, HashSlotRange};
 pub use idempotency::{Done, Fingerprint, Idempotency, IdempotencyKey};
+pub use journal::{JournalStatus, LossAtStart, NodeJournal};
 pub use kept::{KeptStatus, SetAsideStatus};
 pub use key::{ContentType, FILES, Key, KeyError, RESERVED, UPLOADS};
 pub use key_space::{Database, KeySpace};

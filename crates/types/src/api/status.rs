@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{DatabaseStatus, KeptStatus};
+use super::{DatabaseStatus, JournalStatus, KeptStatus};
 
 /// The answer of `/v1/cluster`.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -17,13 +17,22 @@ pub struct FullStatus {
     /// The databases that have keys. Left out if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub databases: Vec<DatabaseStatus>,
+    /// Left out if there is nothing to tell.
+    #[serde(default, skip_serializing_if = "JournalStatus::is_empty")]
+    pub journal: JournalStatus,
 }
 
 impl FullStatus {
     /// The answer with these parts.
     #[must_use]
     pub const fn new(status: ClusterStatus, kept: KeptStatus, databases: Vec<DatabaseStatus>) -> Self {
-        Self { status, kept, databases }
+        Self { status, kept, databases, journal: JournalStatus::EMPTY }
+    }
+
+    /// The same with the state of the journals.
+    #[must_use]
+    pub fn with_journal(self, journal: JournalStatus) -> Self {
+        Self { journal, ..self }
     }
 }
 

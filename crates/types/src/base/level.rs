@@ -46,6 +46,7 @@ impl Level {
             Self::FOURTH => &[
                 "`import --merge` joins the collections of a backup with those that are present",
                 "where `[limits] memory` isn't set, it follows from the node's container or machine, up to 2 GiB",
+                "nodes write a journal, if `[cluster] journal` names a folder",
             ],
             _ => &[],
         }

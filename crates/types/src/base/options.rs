@@ -102,6 +102,8 @@ pub struct Options {
     pub replace_after: Duration,
     /// Whether nodes save their data to a file when all of them are told to stop.
     pub keeps: bool,
+    /// With a journal: how much of the committed changes may wait for it. Such a node also `keeps`.
+    pub journal_queue_bytes: Option<usize>,
     /// A voter that is silent for this long loses its vote.
     pub demote_after: Duration,
     /// How often all copies are compared, and all records hashed again. Hashing takes longer if there are many records.

@@ -398,6 +398,46 @@ rules! {
     ExpiryIsCommitted,
     /// A leader sends a decision to other nodes before its own shards know it.
     OwnShardsKnowFirst,
+    /// A journal gets the effects of a transaction as they are applied, and may end between them.
+    JournalsHaveWholeWrites,
+    /// A copy that was just filled begins an image while its table is ahead of its position.
+    ImagesAwaitTheFill,
+    /// An image that has ended gets the effects of the next one.
+    EndedImagesStayAsTheyAre,
+    /// A backup's mark claims writes that it has only in its tail.
+    MarksAwaitCommits,
+    /// A node writes marks without knowing that it is still in sync.
+    MarksNeedTheNewestState,
+    /// A rewrite deletes the old file before the new images are on the disk.
+    ImagesAwaitSuccessors,
+    /// The image of a partition that has moved is given up before its new nodes have it on their disks.
+    MovedImagesAwaitDisks,
+    /// The files that a node has loaded are deleted before their successors are on a disk.
+    LoadedFilesAwaitImages,
+    /// After a founding, a journal has no write until the new images are whole.
+    LoadedCopiesAreContinued,
+    /// An image that continues a loaded copy counts as its successor.
+    ContinuedCopiesStay,
+    /// A kept file counts as complete if the power was cut before its new name was on the disk.
+    LoadedFilesAreOutdated,
+    /// A journal that has fallen behind, or is damaged, counts as proof of when the cluster ended.
+    LateJournalsAreNoWitnesses,
+    /// A cluster is founded by itself with the journals of a minority.
+    JournalsNeedMajority,
+    /// A cluster is founded by itself with images of any age.
+    StaleImagesNeedOperator,
+    /// All images of a partition count as equal.
+    LongestImageCounts,
+    /// Positions of different clusters are compared.
+    LaterClustersOutrank,
+    /// After a power cut, versions go on right above those in the files.
+    VersionsLeapAfterLoss,
+    /// Two foundings with the same files begin with the same versions.
+    TracelessRunsCount,
+    /// Times to live stand still while no node runs.
+    OutagesCountForExpiry,
+    /// The survivors of a lost majority wait for an operator, although the others are back with their journals.
+    SurvivorsJoinJournals,
 }
 
 #[cfg(feature = "sim")]
@@ -621,6 +661,30 @@ mod switch {
         /// `crates/sim/tests/clusters/memory.rs` notices these. They need processes that are near their real limits.
         pub const OF_REAL_LIMITS: [Self; 4] =
             [Self::ResidentSizeCounts, Self::ResidentSizeEvictsNothing, Self::PrimariesKeepPace, Self::CopiesMustFit];
+
+        /// `crates/sim/tests/clusters/journal.rs` notices these. They need disks, and power cuts.
+        pub const OF_JOURNALS: [Self; 20] = [
+            Self::TracelessRunsCount,
+            Self::JournalsHaveWholeWrites,
+            Self::ImagesAwaitTheFill,
+            Self::EndedImagesStayAsTheyAre,
+            Self::MarksAwaitCommits,
+            Self::MarksNeedTheNewestState,
+            Self::ImagesAwaitSuccessors,
+            Self::MovedImagesAwaitDisks,
+            Self::LoadedFilesAwaitImages,
+            Self::LoadedCopiesAreContinued,
+            Self::ContinuedCopiesStay,
+            Self::LoadedFilesAreOutdated,
+            Self::LateJournalsAreNoWitnesses,
+            Self::JournalsNeedMajority,
+            Self::StaleImagesNeedOperator,
+            Self::LongestImageCounts,
+            Self::LaterClustersOutrank,
+            Self::VersionsLeapAfterLoss,
+            Self::OutagesCountForExpiry,
+            Self::SurvivorsJoinJournals,
+        ];
 
         /// `crates/sim/tests/clusters/jobs.rs` notices these. They need a job queue.
         pub const OF_JOBS: [Self; 3] =

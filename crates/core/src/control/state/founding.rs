@@ -6,7 +6,7 @@ use jumpgate_types::base::{
 };
 
 use super::{ControlState, NodeEntry};
-use crate::control::{Recovery, Roster, Settings};
+use crate::control::{Origin, Recovery, Restoration, Roster, Settings};
 
 impl ControlState {
     /// Founds the cluster. `key_hash` never changes afterwards: another hash would look for keys in the wrong
@@ -61,6 +61,22 @@ impl ControlState {
 // Founding a cluster with data that its nodes have kept.
 
 impl ControlState {
+    /// Where the cluster's data comes from, if journals had a part in its founding.
+    #[must_use]
+    pub fn origin(&self) -> Option<&Origin> {
+        self.origin.as_deref()
+    }
+
+    pub(super) fn on_restore(&mut self, epoch: Epoch, restoration: &Restoration) -> bool {
+        let Restoration { settings, slots, founders, in_sync, complete, found, key_hash, origin } = restoration;
+        // An earlier level has no room for the origin in its snapshots.
+        let is_founded = self.level >= Level::FOURTH && self.on_found(epoch, *settings, *key_hash, *slots, founders);
+        if is_founded {
+            self.origin = Some(Box::new(origin.clone()));
+        }
+        is_founded && self.on_resumed(epoch, in_sync, complete, found)
+    }
+
     /// Takes over the in-sync sets of the kept copies. Nodes without a copy, or with a shorter one, are filled. A shorter
     /// copy is in the reserve if it is complete.
     pub(super) fn on_resumed(

@@ -3,7 +3,7 @@
 //! | first byte | format |
 //! |---|---|
 //! | 0, 1 | that of release 0.1.0, which begins with the tag of `settings`; the level is 1 |
-//! | 2 | the level, then the same fields, then the reserves of partitions that have one, and how keys are hashed |
+//! | 2 | the level, then the same fields, then the reserves of partitions that have one, and how keys are hashed; from level 4 on, the origin |
 //!
 //! A state is written in the oldest format that can hold it. So during an upgrade, nodes of the earlier release can
 //! still join.
@@ -20,7 +20,7 @@ const WITH_LEVEL: u8 = 2;
 
 impl Encode for ControlState {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        let Self { level, key_hash, settings, roster, nodes, table, applied, recovery, targets } = self;
+        let Self { level, key_hash, settings, roster, nodes, table, applied, recovery, targets, origin } = self;
         if *level > Level::FIRST {
             (WITH_LEVEL, level).encode(encoder)?;
         }
@@ -30,6 +30,9 @@ impl Encode for ControlState {
             let reserves = (0_u16..).zip(table.iter()).map(|(number, record)| (number, record.reserve));
             let reserves: Vec<_> = reserves.filter(|(_, reserve)| *reserve != Reserve::default()).collect();
             (reserves, key_hash).encode(encoder)?;
+        }
+        if *level >= Level::FOURTH {
+            origin.encode(encoder)?;
         }
         Ok(())
     }
@@ -63,6 +66,7 @@ impl Decode<()> for ControlState {
             applied: Decode::decode(decoder)?,
             recovery: Decode::decode(decoder)?,
             targets: Decode::decode(decoder)?,
+            origin: None,
         };
         if level > Level::FIRST {
             for (number, reserve) in Vec::<(u16, Reserve)>::decode(decoder)? {
@@ -72,6 +76,9 @@ impl Decode<()> for ControlState {
                 state.table[usize::from(number)].reserve = reserve;
             }
             state.key_hash = Decode::decode(decoder)?;
+        }
+        if level >= Level::FOURTH {
+            state.origin = Decode::decode(decoder)?;
         }
         Ok(state)
     }

@@ -78,7 +78,9 @@ impl ControlCore {
             Step::HandingOver => self.hand_over(now, &mut departure),
             Step::Settling(why) => {
                 let settles = !self.view.is_settled() && waited < SETTLES_WITHIN;
-                let waits = settles || self.keeper.awaits_deletion() && waited < DELETION_AWAITED_FOR;
+                // With a journal, the deletion also waits for a sync of new images.
+                let patience = DELETION_AWAITED_FOR * if self.options.journal_queue_bytes.is_some() { 3 } else { 1 };
+                let waits = settles || self.keeper.awaits_deletion() && waited < patience;
                 (!waits).then_some(Step::Lingering(ENDS_AFTER, Ending::Keep(why)))
             }
             Step::Lingering(time, ending) => (waited >= time).then(|| self.exit(ending)),

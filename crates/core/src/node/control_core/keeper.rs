@@ -7,6 +7,10 @@
 //!         └─ anything else ─────────────────────────────────────────────────────────────────────────┴─▶ set aside
 //! ```
 //!
+//! The files of a journal share the fate of the kept file, but stay until the new journal has replaced them on a disk. So do
+//! those with which an operator has let the cluster continue; they are set aside then. They also stay while they have a
+//! partition that the cluster has lost.
+//!
 //! Invariants:
 //! - No file is replaced, and no file is deleted for any other reason.
 //! - Before a node acknowledges anything in another cluster, its file is no longer [`FileName::Kept`].
@@ -17,14 +21,17 @@ use std::time::Duration;
 
 use jumpgate_types::api::{KeptStatus, SetAsideStatus};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
-use jumpgate_types::base::{Generation, Instant, Level, LogIndex, NodeId, PartitionId, PartitionRecord, Slot, SlotSet};
+use jumpgate_types::base::{
+    ClusterId, Generation, Incarnation, Instant, Level, LogIndex, NodeId, PartitionId, PartitionRecord, Slot, SlotSet,
+};
 
 use super::{ControlCore, ControlOutput, HostAction, Phase};
 use crate::control::Announcement;
+use crate::journal::{Fate, Files, Holdings, JournalReport};
 use crate::keep::{FileName, Folder, KeptData, Offer, Report};
 use crate::node::member::Member;
 use crate::node::message::{FolderNote, SetAside};
-use crate::node::{ControlEvent, KeptEvent, View};
+use crate::node::{ControlEvent, JournalEvent, KeptEvent, View};
 
 /// How often files and peers are checked.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -39,6 +46,9 @@ const WAIT_LOGGED_AFTER: Duration = Duration::from_secs(3);
 /// How often a node tries to start over if its file has no room.
 const STARTS_OVER_EVERY: Duration = Duration::from_secs(10);
 
+/// How long survivors that may have every write try to go on without those that have restarted, before they start over.
+const OUTLASTING_AWAITED_FOR: Duration = Duration::from_secs(3);
+
 /// A node's files, and what it knows about those of the others.
 #[derive(Debug, Default)]
 pub(super) struct Keeper {
@@ -47,6 +57,7 @@ pub(super) struct Keeper {
     file: Option<FileName>,
     /// Whether an older file is there as [`FileName::Used`].
     has_older: bool,
+    journal: Option<JournalFiles>,
     age: Duration,
     file_state: FileState,
     /// When the process began to look for a cluster with this file.
@@ -59,6 +70,22 @@ pub(super) struct Keeper {
     set_aside: SetAside,
     announced: BTreeMap<Slot, Announced>,
     notes: BTreeMap<Slot, (FolderNote, Instant)>,
+}
+
+/// What a node with a journal has loaded.
+#[derive(Debug)]
+struct JournalFiles {
+    /// See [`Files::journal`].
+    id: u64,
+    report: Arc<JournalReport>,
+    /// What becomes of the earlier files; `None` if there are none.
+    fate: Option<Fate>,
+    /// The last mark in them, with its cluster.
+    clock: (ClusterId, u64),
+    /// Whether the files are set aside once they are replaced.
+    are_doubtful: bool,
+    /// The number of lost partitions in them that was last logged.
+    logged_lost: u32,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -88,6 +115,50 @@ impl Keeper {
         &self.report
     }
 
+    pub(super) fn journal_report(&self) -> Option<&Arc<JournalReport>> {
+        self.journal.as_ref().map(|journal| &journal.report)
+    }
+
+    /// See [`Files::journal`].
+    pub(super) fn journal(&self) -> u64 {
+        self.journal.as_ref().map_or(0, |journal| journal.id)
+    }
+
+    /// What becomes of the journal's earlier files.
+    pub(super) fn journal_fate(&self) -> Fate {
+        self.journal.as_ref().and_then(|journal| journal.fate).unwrap_or_default()
+    }
+
+    fn has_journal_files(&self) -> bool {
+        self.journal.as_ref().is_some_and(|journal| journal.fate == Some(Fate::Stay))
+    }
+
+    fn holdings(&self) -> Option<&Holdings> {
+        self.journal_report()?.holdings.as_ref()
+    }
+
+    /// What the node knew by all its files, and the copies that it has loaded.
+    fn offer(&self) -> Option<&Offer> {
+        self.holdings().map(|holdings| &holdings.state.offer).or_else(|| self.report.offer())
+    }
+
+    /// The clock of `cluster` at the last mark in the files; 0 if they are of another one.
+    pub(super) fn clock_ms_in(&self, cluster: ClusterId) -> u64 {
+        self.journal.as_ref().filter(|journal| journal.clock.0 == cluster).map_or(0, |journal| journal.clock.1)
+    }
+
+    /// How many lost partitions the files of its journal have.
+    pub(super) fn lost_partitions(&self, view: &View) -> u32 {
+        let holdings = self.holdings().filter(|_| matches!(self.file_state, FileState::Continued { .. }));
+        let is_lost = |partition: &PartitionId| view.record(*partition).is_some_and(PartitionRecord::is_lost);
+        holdings.map_or(0, |holdings| held(&holdings.state.offer).filter(is_lost).count() as u32)
+    }
+
+    /// Whether the process has known a founded cluster since it loaded its files.
+    pub(super) const fn has_known_cluster(&self) -> bool {
+        !matches!(self.file_state, FileState::Offered)
+    }
+
     /// The level of the cluster when this process ended.
     pub(super) const fn ended_at_level(&self) -> Level {
         self.ended_at_level
@@ -96,18 +167,21 @@ impl Keeper {
     /// Whether a file is there whose copies the shards have given up for a cluster.
     pub(super) const fn has_to_reload(&self) -> bool {
         matches!(self.file_state, FileState::Rejoining | FileState::Continued { .. })
+            || self.journal.is_some() && self.has_known_cluster()
     }
 
     /// Whether a file is deleted once enough nodes have its data.
     pub(super) const fn awaits_deletion(&self) -> bool {
-        matches!(self.file_state, FileState::Continued { .. })
+        matches!(self.file_state, FileState::Continued { .. }) && self.file.is_some()
     }
 
     /// What other nodes should know; `None` if there is nothing.
     pub(super) fn note(&self) -> Option<FolderNote> {
-        let offer =
-            self.report.offer().filter(|_| matches!(self.file_state, FileState::Offered) && !self.report.is_outdated());
-        let note = FolderNote { loaded: offer.map(|offer| (offer.cluster, offer.life)), set_aside: self.set_aside };
+        let kept = self.report.offer().filter(|_| !self.report.is_outdated()).map(|offer| (offer.cluster, offer.life));
+        // A journal may have several processes of its slot.
+        let of_journal = self.holdings().map(|it| (it.cluster(), any_process(it.state.offer.life.slot)));
+        let loaded = of_journal.or(kept).filter(|_| matches!(self.file_state, FileState::Offered));
+        let note = FolderNote { loaded, set_aside: self.set_aside };
         (note != FolderNote::default()).then_some(note)
     }
 
@@ -131,6 +205,22 @@ impl ControlCore {
     /// [`HostAction`] says so.
     pub fn handle_folder(&mut self, now: Instant, folder: Folder) {
         self.take_folder(folder);
+        self.go_on_after_loading(now);
+    }
+
+    /// Like [`ControlCore::handle_folder`], for a process with a journal.
+    pub fn handle_files(&mut self, now: Instant, files: Files) {
+        let Files { folder, report, journal: id, has_inherited } = files;
+        self.take_folder(folder);
+        let clock = report.holdings.as_ref().map(|it| (it.cluster(), it.newest.unwrap_or_default().clock_ms));
+        let (report, fate, clock) = (Arc::new(report), has_inherited.then_some(Fate::Stay), clock.unwrap_or_default());
+        self.keeper.journal = Some(JournalFiles { id, report, fate, clock, are_doubtful: false, logged_lost: 0 });
+        self.journals = super::JournalWatch::default();
+        self.handle_disk(crate::journal::DiskReport { journal: id, synced_at: now, ..Default::default() });
+        self.go_on_after_loading(now);
+    }
+
+    fn go_on_after_loading(&mut self, now: Instant) {
         if matches!(self.phase, Phase::Ended) && self.departure.is_none() {
             self.start_anew(now);
             self.speaks_at = now;
@@ -160,7 +250,7 @@ impl ControlCore {
     pub fn handle_end(&mut self, now: Instant) -> Option<Offer> {
         let offer = self.member().and_then(|member| member.offer(&self.options));
         if offer.is_some() && self.keeper.file == Some(FileName::Kept) {
-            self.set_aside("the node writes a newer file");
+            self.set_kept_file_aside("the node writes a newer file");
         }
         if is_enforced(Rule::NoAcksWhileKeeping) {
             self.fall_silent();
@@ -254,7 +344,9 @@ impl ControlCore {
     /// Why this process, which has a file and no cluster, finds none.
     fn obstacle(&self, now: Instant) -> Option<KeptEvent> {
         let Phase::Bootstrapping(bootstrap) = &self.phase else { return None };
-        self.keeper.file?;
+        if self.keeper.report.data == KeptData::Nothing {
+            return None;
+        }
         let lasting = |is_it: &dyn Fn(&Announced) -> bool| -> SlotSet {
             let lasting = self.keeper.announced(now).filter(|announced| now.since(announced.since) > ANNOUNCED_FOR);
             lasting.filter(|announced| is_it(announced)).map(|announced| announced.node.slot).collect()
@@ -273,16 +365,24 @@ impl ControlCore {
     fn awaited_nodes(&self, now: Instant) -> Option<KeptEvent> {
         let has_members = self.keeper.announced(now).any(|announced| announced.is_member);
         let event = match &self.phase {
-            Phase::Bootstrapping(bootstrap) if self.keeper.file.is_none() && !has_members => {
+            Phase::Bootstrapping(bootstrap) if self.keeper.report.data == KeptData::Nothing && !has_members => {
                 KeptEvent::Unheard(bootstrap.silent(now))
             }
             Phase::Member(member) if self.view.is_degraded(now) => {
                 let loaded = |slot: &Slot| self.keeper.note_of(now, *slot).and_then(|note| note.loaded);
                 let has_other_file = |slot: &Slot| loaded(slot).is_some_and(|(cluster, _)| cluster != member.cluster());
-                KeptEvent::FilesOutside(SlotSet::first(self.options.slots).iter().filter(has_other_file).collect())
+                let outside: SlotSet = SlotSet::first(self.options.slots).iter().filter(has_other_file).collect();
+                let silent = member
+                    .silent_voters(now, ANNOUNCED_FOR)
+                    .difference(self.keeper.announced(now).map(|it| it.node.slot).collect());
+                if outside.is_empty() && self.keeper.journal.is_some() {
+                    KeptEvent::MajoritySilent(silent)
+                } else {
+                    KeptEvent::FilesOutside(outside)
+                }
             }
             Phase::Member(member) if self.view.degraded_from.is_some_and(|from| now >= from) => {
-                KeptEvent::FoundersSilent(member.silent_founders(now, ANNOUNCED_FOR))
+                KeptEvent::FoundersSilent(member.silent_voters(now, ANNOUNCED_FOR))
             }
             _ => return None,
         };
@@ -291,7 +391,7 @@ impl ControlCore {
 
     /// The configured slots that didn't belong to the cluster of this process's file.
     fn outside(&self) -> SlotSet {
-        let outside = self.keeper.report.offer().map_or(SlotSet::EMPTY, Offer::outside);
+        let outside = self.keeper.offer().map_or(SlotSet::EMPTY, Offer::outside);
         outside.intersection(SlotSet::first(self.options.slots))
     }
 
@@ -321,30 +421,46 @@ impl ControlCore {
 
 impl ControlCore {
     /// Decides what becomes of the files, by a new view.
-    pub(super) fn update_file_state(&mut self) {
+    pub(super) fn update_file_state(&mut self, now: Instant) {
         let view = Arc::clone(&self.view);
         let Some(member) = self.member().filter(|_| view.settings.is_some()) else { return };
-        let report = Arc::clone(&self.keeper.report);
-        let continued =
-            FileState::Continued { generation: view.generation, since: view.applied, checked: view.applied };
+        let (offer, has_journal) = (self.keeper.offer(), self.keeper.holdings().is_some());
+        let is_whole = || member.state().recovery().is_some_and(|it| it.lossy.is_empty() && it.lost.is_empty());
         match self.keeper.file_state {
             FileState::Offered => {
-                let is_whole = member.state().recovery().is_some_and(|it| it.lossy.is_empty() && it.lost.is_empty());
-                let is_taken = report.offer().is_some_and(|offer| is_whole && is_taken(&view, offer));
-                self.decide_on_loaded_file(&view, requires(Rule::UnusedFilesAreSetAside, is_taken), continued);
+                let is_taken = offer.is_some_and(|offer| match member.state().origin() {
+                    Some(origin) => {
+                        origin.taken.contains(view.me.slot)
+                            && origin.ancestors.contains(&offer.cluster)
+                            && (has_journal || !origin.is_agreed)
+                            && view.generation == Generation::ZERO
+                            && !member.may_have_accepted_loss(LogIndex::default())
+                    }
+                    None => is_whole() && is_taken(&view, offer),
+                });
+                self.report_restoration(now);
+                self.decide_on_loaded_files(now, &view, requires(Rule::UnusedFilesAreSetAside, is_taken));
             }
             FileState::Rejoining if view.registered(view.me.slot) == Some(view.me) => {
-                if report.offer().is_some_and(|offer| has_outlived(&view, offer)) {
-                    self.keeper.file_state = continued;
+                // Survivors that go on without restarted nodes begin a generation, and lose nothing.
+                let goes_on = |offer: &Offer| offer.generation == view.generation || has_journal && is_whole();
+                // A journal's last state may be a second older than its copies, and lack their newest holders.
+                let is_unbroken = |offer: &Offer| {
+                    has_journal && offer.generation == view.generation && !member.may_have_accepted_loss(offer.index)
+                };
+                if offer.is_some_and(|offer| {
+                    is_unbroken(offer) || goes_on(offer) && has_outlived(&view, offer, has_journal)
+                }) {
+                    self.keeper.file_state = FileState::continued(&view);
                 } else {
                     self.set_aside("the cluster went on without this node, and may lack some of its data");
                 }
             }
             FileState::Continued { generation, since, checked } => {
                 let is_lost = |partition| view.record(partition).is_none_or(PartitionRecord::is_lost);
-                let has_lost = generation != view.generation
+                let has_lost = generation != view.generation && !(has_journal && is_whole())
                     || member.may_have_accepted_loss(checked)
-                    || report.offer().is_some_and(|offer| held(offer).any(is_lost));
+                    || !has_journal && offer.is_some_and(|offer| held(offer).any(is_lost));
                 if forbids(Rule::UnusedFilesAreSetAside, has_lost) {
                     self.set_aside("the cluster has lost data that may be in it");
                 } else {
@@ -355,47 +471,90 @@ impl ControlCore {
         }
     }
 
+    /// Tells operators what a founding with journals has lost, if this process has taken part in it.
+    fn report_restoration(&mut self, now: Instant) {
+        let is_founder = self.view.registered(self.me.slot) == Some(self.me);
+        let Some(origin) = self.state().and_then(|state| state.origin()).filter(|_| is_founder) else { return };
+        let (complete_until_ms, is_agreed, may_lack_writes) =
+            (origin.complete_until_ms, origin.is_agreed, origin.may_lack_writes);
+        self.keeper.journal.iter_mut().for_each(|journal| journal.are_doubtful = is_agreed);
+        let unix_ms = self.options.unix_micros_at_zero / 1000 + now.0 / 1_000_000;
+        let age = Duration::from_millis(unix_ms.saturating_sub(complete_until_ms.unwrap_or(unix_ms)));
+        let event = ControlEvent::Journal(JournalEvent::Restored { complete_until_ms, age });
+        self.outputs.extend(may_lack_writes.then_some(ControlOutput::Event(event)));
+    }
+
     /// Decides by the first view of a founded cluster.
-    fn decide_on_loaded_file(&mut self, view: &View, is_taken: bool, continued: FileState) {
+    fn decide_on_loaded_files(&mut self, now: Instant, view: &View, is_taken: bool) {
         if std::mem::take(&mut self.keeper.has_older) {
             self.actions.push_back(HostAction::SetAside { file: FileName::Used, why: "the node has a newer file" });
         }
-        let Some(file) = self.keeper.file else { return self.keeper.file_state = FileState::Decided };
-        let offer = self.keeper.report.offer();
-        if file == FileName::Kept && offer.is_some_and(|offer| offer.cluster == view.cluster) {
-            // At the next founding, the newer files of this cluster outrank it. So it needn't be renamed.
-            self.keeper.file_state = FileState::Rejoining;
-            return self.update_file_state();
+        let kept = self.keeper.report.offer().map(|offer| offer.cluster);
+        if self.keeper.offer().is_none() && !(is_taken && self.keeper.file.is_some()) {
+            // The journal sets aside what it couldn't read. The rest of its files has no data.
+            self.forget_journal_files(Fate::Delete);
+        } else if kept.is_none() && self.keeper.holdings().is_some() {
+            self.set_kept_file_aside("it can't be used with the journal");
         }
-        let is_usable = offer.is_some();
-        if file == FileName::Kept && (is_usable || is_taken) {
+        if self.keeper.file.is_none() && !self.keeper.has_journal_files() {
+            return self.forget_files(Fate::Delete);
+        }
+        // At the next founding, the newer files of its own cluster outrank a file. So that needn't be renamed.
+        if self.keeper.file == Some(FileName::Kept) && kept != Some(view.cluster) && (kept.is_some() || is_taken) {
             self.actions.push_back(HostAction::MarkUsed);
             self.keeper.file = Some(FileName::Used);
         }
-        self.outputs.push_back(ControlOutput::Event(ControlEvent::Kept(KeptEvent::OutOfUse)));
+        let may_rejoin = self.keeper.file == Some(FileName::Kept) || self.keeper.holdings().is_some();
+        if may_rejoin && self.keeper.offer().is_some_and(|offer| offer.cluster == view.cluster) {
+            self.keeper.file_state = FileState::Rejoining;
+            return self.update_file_state(now);
+        }
+        let mut events = vec![KeptEvent::OutOfUse];
+        events.extend(is_taken.then_some(KeptEvent::Continued(self.keeper.age)));
+        events.retain(|_| self.keeper.file.is_some());
+        self.outputs.extend(events.into_iter().map(|event| ControlOutput::Event(ControlEvent::Kept(event))));
         if is_taken {
-            self.keeper.file_state = continued;
-            self.outputs.push_back(ControlOutput::Event(ControlEvent::Kept(KeptEvent::Continued(self.keeper.age))));
+            self.keeper.file_state = FileState::continued(view);
         } else {
-            self.set_aside(if is_usable { "the cluster may lack some or all of its data" } else { "it can't be used" });
+            self.set_aside(if kept.is_some() {
+                "the cluster may lack some or all of its data"
+            } else {
+                "it can't be used"
+            });
         }
     }
 
     fn set_aside(&mut self, why: &'static str) {
         self.actions.extend(self.keeper.file.map(|file| HostAction::SetAside { file, why }));
-        self.forget_file();
+        self.forget_files(Fate::SetAside);
     }
 
-    fn forget_file(&mut self) {
+    fn set_kept_file_aside(&mut self, why: &'static str) {
+        if self.keeper.has_journal_files() {
+            self.actions.extend(self.keeper.file.take().map(|file| HostAction::SetAside { file, why }));
+        } else {
+            self.set_aside(why);
+        }
+    }
+
+    fn forget_files(&mut self, of_journal: Fate) {
         let mut superseded = self.keeper.report.superseded.clone();
         if self.keeper.file.take() == Some(FileName::Used) {
             superseded.extend(self.keeper.report.offer().map(|offer| offer.cluster));
         }
         (self.keeper.report, self.keeper.file_state) =
             (Arc::new(Report { superseded, ..Report::default() }), FileState::Decided);
+        self.forget_journal_files(of_journal);
     }
 
-    /// Deletes the file once enough nodes have its data.
+    fn forget_journal_files(&mut self, fate: Fate) {
+        if let Some(journal) = &mut self.keeper.journal {
+            journal.fate = journal.fate.map(|known| if known == Fate::Stay { fate } else { known });
+            journal.report = Arc::default();
+        }
+    }
+
+    /// Deletes the files once enough nodes have their data.
     fn maybe_delete(&mut self) {
         let (FileState::Continued { since, .. }, Some(member)) = (self.keeper.file_state, self.member()) else {
             return;
@@ -412,9 +571,25 @@ impl ControlCore {
             let is_evidence = offer.members.is_quorum(|voter| !informed.contains(voter.slot));
             !is_evidence && held(offer).all(|partition| view.record(partition).is_some_and(is_safe))
         };
-        if requires(Rule::UsedFilesAwaitCopies, self.keeper.report.offer().is_none_or(may_go)) {
+        let is_replaced = self.keeper.holdings().is_none() || self.journals.disk.has_replaced_inherited;
+        if !requires(Rule::UsedFilesAwaitCopies, self.keeper.offer().is_none_or(may_go))
+            || !requires(Rule::LoadedFilesAwaitImages, is_replaced)
+        {
+            return self.log_lost_partitions();
+        }
+        if self.keeper.journal.as_ref().is_some_and(|journal| journal.are_doubtful) {
+            self.set_aside("the cluster may lack some of its data");
+        } else {
             self.actions.extend(self.keeper.file.map(HostAction::Delete));
-            self.forget_file();
+            self.forget_files(Fate::Delete);
+        }
+    }
+
+    fn log_lost_partitions(&mut self) {
+        let count = self.keeper.lost_partitions(&self.view);
+        let Some(journal) = &mut self.keeper.journal else { return };
+        if std::mem::replace(&mut journal.logged_lost, count) < count {
+            self.outputs.push_back(ControlOutput::Event(ControlEvent::Journal(JournalEvent::HasLostPartitions(count))));
         }
     }
 
@@ -428,14 +603,27 @@ impl ControlCore {
             let is_successor = |it: &Announced| it.node.slot == voter.slot && it.node != voter && !it.is_member;
             voter.slot == me.slot && voter != me || keeper.announced(now).any(is_successor)
         };
+        let loaded = |voter: NodeId| keeper.note_of(now, voter.slot).and_then(|note| note.loaded);
+        let ancestors = member.state().origin().map_or(&[][..], |origin| &origin.ancestors);
+        let has_journal = |voter: NodeId| {
+            let is_related = |cluster| cluster == member.cluster() || ancestors.contains(&cluster);
+            loaded(voter).is_some_and(|(cluster, life)| is_related(cluster) && life == any_process(voter.slot))
+                || voter.slot == me.slot && keeper.journal.is_some()
+        };
         let has_file = |voter: NodeId| {
-            keeper.note_of(now, voter.slot).is_some_and(|note| note.loaded == Some((member.cluster(), voter)))
+            loaded(voter) == Some((member.cluster(), voter))
                 || keeper.report.offer().is_some_and(|offer| offer.life == voter)
+                || forbids(Rule::SurvivorsJoinJournals, has_journal(voter))
         };
         let voters = member.raft().membership();
         if voters.is_quorum(|voter| !has_ended(voter))
             || !voters.is_quorum(|voter| !has_ended(voter) || has_file(voter))
         {
+            return;
+        }
+        let survivors: Vec<NodeId> = voters.all_voters().into_iter().filter(|voter| !has_ended(*voter)).collect();
+        let is_new = |it: &Announced| has_journal(it.node) && now.since(it.since) < OUTLASTING_AWAITED_FOR;
+        if !member.raft().may_commit_without(&survivors) && keeper.announced(now).any(is_new) {
             return;
         }
         if matches!(keeper.file_state, FileState::Rejoining) {
@@ -446,6 +634,17 @@ impl ControlCore {
             self.actions.push_back(HostAction::KeepAndReload);
         }
     }
+}
+
+impl FileState {
+    const fn continued(view: &View) -> Self {
+        Self::Continued { generation: view.generation, since: view.applied, checked: view.applied }
+    }
+}
+
+/// Stands for whichever process was in `slot`.
+fn any_process(slot: Slot) -> NodeId {
+    NodeId::new(slot, Incarnation::default())
 }
 
 /// The partitions with a copy in the file.
@@ -460,14 +659,16 @@ fn is_taken(view: &View, offer: &Offer) -> bool {
     is_founder && (view.table.iter().any(is_named) || held(offer).next().is_none())
 }
 
-/// Whether each partition in the file is still in sync on another process that had it in sync back then.
-fn has_outlived(view: &View, offer: &Offer) -> bool {
+/// Whether each partition in the file is still in sync on another process that had it in sync back then, or
+/// is lost and `may_be_lost`.
+fn has_outlived(view: &View, offer: &Offer, may_be_lost: bool) -> bool {
     let is_same = |slot: &Slot| offer.registered.get(slot.index()).is_some_and(|then| *then == view.registered(*slot));
     let lives_on = |partition: PartitionId| {
         let now = view.record(partition).map_or(SlotSet::EMPTY, |record| record.in_sync);
         offer.holders[partition.index()].in_sync.intersection(now).iter().any(|slot| is_same(&slot))
+            || may_be_lost && view.record(partition).is_some_and(PartitionRecord::is_lost)
     };
-    offer.generation == view.generation && held(offer).all(lives_on)
+    held(offer).all(lives_on)
 }
 
 /// The nodes that are up and have applied the entry at `index`, by their own word.

@@ -27,6 +27,7 @@
 pub(super) mod datagrams;
 mod departure;
 mod host;
+mod journal;
 mod keeper;
 pub(super) mod releases;
 mod status;
@@ -37,6 +38,7 @@ use std::sync::Arc;
 use datagrams::{PulseOutbox, ReplayGuard};
 use departure::Departure;
 pub use host::{Ending, HostAction};
+use journal::JournalWatch;
 use jumpgate_types::api::{AdminAction, AdminReport, AdminRequest, Error};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{
@@ -106,6 +108,7 @@ pub struct ControlCore {
     replays: ReplayGuard,
     releases: Arc<Releases>,
     keeper: Keeper,
+    journals: JournalWatch,
     /// The stop that a signal has begun.
     departure: Option<Departure>,
     actions: VecDeque<HostAction>,
@@ -159,6 +162,7 @@ impl ControlCore {
             replays: ReplayGuard::new(options.slots),
             releases: Arc::default(),
             keeper: Keeper::default(),
+            journals: JournalWatch::default(),
             departure: None,
             actions: VecDeque::new(),
             speaks_at: now,
@@ -222,16 +226,15 @@ impl ControlCore {
 
     /// Handles a control message of the stream plane. `envelope` comes from its frame.
     pub fn handle_message(&mut self, now: Instant, envelope: &Envelope, message: ControlMessage) {
-        let taken = match (self.check_envelope(now, envelope), &mut self.phase) {
-            (Ok(()), Phase::Member(member)) if envelope.cluster == member.cluster() => {
-                let mut out = Vec::new();
-                let taken = member.handle_message(now, &self.options, envelope.from, message, &mut out);
-                self.outputs.extend(out);
-                taken
-            }
-            (Ok(()), _) => Err("outside"),
-            (Err(reason), _) => Err(reason),
-        };
+        let taken = self.check_envelope(now, envelope).and_then(|()| {
+            self.member().filter(|member| member.cluster() == envelope.cluster).ok_or("outside")?;
+            let message = self.on_journal_message(now, envelope.from, message);
+            let (Some(message), Phase::Member(member)) = (message, &mut self.phase) else { return Ok(()) };
+            let mut out = Vec::new();
+            let taken = member.handle_message(now, &self.options, envelope.from, message, &mut out);
+            self.outputs.extend(out);
+            taken
+        });
         if let Err(reason) = taken {
             *self.rejected_messages.entry(reason).or_default() += 1;
         }
@@ -472,7 +475,7 @@ impl ControlCore {
         let mut called = Member::learner(&self.options, self.me, cluster, generation, now, rng);
         called.keep_requests(requests);
         called.keep_holding(holds);
-        called.keep_report(self.keeper.report());
+        called.keep_report(self.keeper.report(), self.keeper.journal_report());
         self.phase = Phase::Member(Box::new(called));
         Ok(())
     }
@@ -575,6 +578,7 @@ impl ControlCore {
         let outputs = &mut self.outputs;
         self.pulses.flush(self.me, generation, |to, bytes| outputs.push_back(ControlOutput::Datagram { to, bytes }));
         self.tell_view(now);
+        self.advance_journals(now);
         let until = self.member().map_or(Instant::ZERO, Member::lease_until);
         if std::mem::replace(&mut self.lease_told, until) != until {
             if let Some(member) = self.member() {
@@ -607,7 +611,7 @@ impl ControlCore {
                     let rng = self.rng.fork();
                     let mut member = Member::founder(&self.options, self.me, cluster, founders, now, rng);
                     member.keep_requests(self.founding.take());
-                    member.keep_report(self.keeper.report());
+                    member.keep_report(self.keeper.report(), self.keeper.journal_report());
                     self.phase = Phase::Member(Box::new(member));
                 }
                 Some(BootstrapOutput::Reborn { me }) => self.take_identity(me),
@@ -662,7 +666,7 @@ impl ControlCore {
             self.room.retain(|node| view.registered(node.slot) == Some(node));
             self.view = view;
             // Rename the files before anything that follows from this view is acknowledged.
-            self.update_file_state();
+            self.update_file_state(now);
             self.outputs.push_back(ControlOutput::View(Arc::clone(&self.view)));
         }
     }
@@ -721,6 +725,7 @@ impl ControlCore {
             applied: state.applied(),
             table: state.table().clone(),
             goes_on: state.recovery().is_some(),
+            version_floor: state.origin().map(|origin| origin.version_floor).unwrap_or_default(),
             has_ended: false,
             filled: self.view.filled && self.view.me == self.me,
             clocks: Arc::clone(member.measurements().clocks()),

@@ -322,8 +322,11 @@ impl Member {
             }
             ControlMessage::ConfirmRecovery { number } => self.confirm_recovery(now, from, number, out),
             ControlMessage::NotRecovered { why } => self.handle_not_recovered(why, out),
-            ControlMessage::Kept(data) => self.supervisor.handle_kept(from, data.into()),
-            ControlMessage::KeptReport(report) => self.supervisor.handle_kept(from, report),
+            ControlMessage::Kept(data) => self.supervisor.handle_kept(from, data.into(), None),
+            ControlMessage::KeptReport(report) => self.supervisor.handle_kept(from, report, None),
+            ControlMessage::JournalReport(reports) => self.supervisor.handle_kept(from, reports.0, Some(reports.1)),
+            // The control core answers these.
+            ControlMessage::AskJournal { .. } | ControlMessage::JournalNote(_) => {}
             ControlMessage::FoundingWaits { slots, why } => self.handle_founding_waits(from, slots, why),
         }
         Ok(())
@@ -489,6 +492,11 @@ impl Member {
             Command::Resume { found, .. } => {
                 out.push(ControlOutput::Event(ControlEvent::Kept(KeptEvent::Resumed(found))))
             }
+            Command::Restore(restoration) if !restoration.origin.may_lack_writes => {
+                out.push(ControlOutput::Event(ControlEvent::Kept(KeptEvent::Resumed(restoration.found))))
+            }
+            // The control core reports it, with the age of the data.
+            Command::Restore(_) => {}
             Command::RaiseLevel { to } => out.push(ControlOutput::Event(ControlEvent::LevelRaised { to })),
         }
     }

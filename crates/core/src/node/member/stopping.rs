@@ -15,9 +15,11 @@ use jumpgate_types::codec;
 use super::Member;
 use super::operators::{Awaited, Begun, report, slot_of};
 use crate::control::{Command, Recovery};
+use crate::journal::JournalReport;
 use crate::keep::{Holders, Offer, Report};
 use crate::node::ControlOutput;
 use crate::node::event::found;
+use crate::node::journal_event::describe_cost;
 use crate::node::message::ControlMessage;
 use crate::raft::{Payload, ProposeError};
 
@@ -208,6 +210,7 @@ const TELL_KEPT_EVERY: Duration = Duration::from_millis(200);
 #[derive(Debug, Default)]
 pub(super) struct KeptReporter {
     report: Arc<Report>,
+    journal: Option<Arc<JournalReport>>,
     /// When it next tells the leader, or as the leader the other founders.
     tell_at: Instant,
     /// The leader that has said that the founding waits, for which nodes, and why.
@@ -237,8 +240,8 @@ fn recovered(found: &Recovery) -> Recovered {
 
 impl Member {
     /// Sets what this process kept before it knew the cluster.
-    pub(in crate::node) fn keep_report(&mut self, report: &Arc<Report>) {
-        self.keeping.report = Arc::clone(report);
+    pub(in crate::node) fn keep_report(&mut self, report: &Arc<Report>, journal: Option<&Arc<JournalReport>>) {
+        (self.keeping.report, self.keeping.journal) = (Arc::clone(report), journal.cloned());
     }
 
     /// Tells the first leader what this founder has kept. The leader decides how the cluster begins, and tells the
@@ -250,9 +253,9 @@ impl Member {
         let Some(leader) = self.raft.leader() else { return };
         let releases = Arc::clone(&self.supervisor.releases);
         let common = |node: NodeId| releases.of(node).newest.min(options.speaks);
-        let report = &self.keeping.report;
+        let (report, journal) = (&self.keeping.report, self.keeping.journal.as_deref());
         if leader == self.me {
-            self.supervisor.handle_kept(self.me, Report::clone(report));
+            self.supervisor.handle_kept(self.me, Report::clone(report), journal.cloned());
             if let Some((slots, why)) = self.founding_waits(options) {
                 let others = self.raft.membership().all_members().into_iter().filter(|node| *node != self.me);
                 for to in others.filter(|node| common(*node) >= Level::THIRD) {
@@ -260,6 +263,9 @@ impl Member {
                     out.push(ControlOutput::Stream { to, message });
                 }
             }
+        } else if let Some(journal) = journal.filter(|_| common(leader) >= Level::FOURTH) {
+            let message = ControlMessage::JournalReport(Box::new((Report::clone(report), journal.clone())));
+            out.push(ControlOutput::Stream { to: leader, message });
         } else if common(leader) >= Level::THIRD {
             out.push(ControlOutput::Stream { to: leader, message: ControlMessage::KeptReport(Report::clone(report)) });
         } else if releases.of(leader).newest >= Level::SECOND {
@@ -284,11 +290,17 @@ impl Member {
         Some((*slots, why.clone()))
     }
 
-    /// The other founders that this one hasn't heard for `time`, before the cluster is founded.
-    pub(in crate::node) fn silent_founders(&self, now: Instant, time: Duration) -> SlotSet {
+    /// The other voters that this one hasn't heard for `time`.
+    pub(in crate::node) fn silent_voters(&self, now: Instant, time: Duration) -> SlotSet {
         let is_silent = |slot: &Slot| self.measurements.heard_at(*slot).is_none_or(|at| now.since(at) >= time);
-        let founders = self.raft.membership().voters.iter().filter(|_| self.state.settings().is_none());
-        founders.map(|node| node.slot).filter(is_silent).collect::<SlotSet>().without(self.me.slot)
+        self.raft
+            .membership()
+            .voters
+            .iter()
+            .map(|node| node.slot)
+            .filter(is_silent)
+            .collect::<SlotSet>()
+            .without(self.me.slot)
     }
 
     /// The commands of the log entries after `index`, committed or not; `None` for an entry without one.
@@ -303,8 +315,9 @@ impl Member {
 
     /// Whether the log has a founding that isn't applied yet. Other nodes may have applied it.
     pub(in crate::node) fn is_being_founded(&self) -> bool {
-        self.commands_after(self.state.applied())
-            .any(|(_, command)| matches!(command, Some(Command::Found { .. } | Command::Resume { .. })))
+        self.commands_after(self.state.applied()).any(|(_, command)| {
+            matches!(command, Some(Command::Found { .. } | Command::Resume { .. } | Command::Restore(_)))
+        })
     }
 
     /// Whether an operator may have given up data in an entry after `index`.
@@ -362,7 +375,8 @@ impl Member {
             let why = format!("it is unknown what {} has kept: wait for it, or name it in --without", names(unheard));
             return Err(Error::Conflict(why));
         }
-        let choice = self.supervisor.choice_without(&self.raft, given_up);
+        let outcome = self.supervisor.outcome_without(&self.raft, given_up);
+        let (choice, cost) = outcome.map(|outcome| (outcome.choice, outcome.cost)).unzip();
         let unnamed = choice.as_ref().map_or(SlotSet::EMPTY, |choice| choice.plan.missing.difference(given_up));
         let unnamed = unnamed.intersection(SlotSet::first(options.slots));
         if !unnamed.is_empty() {
@@ -382,6 +396,7 @@ impl Member {
                 let age = Duration::from_secs(unix_ms.saturating_sub(choice.unix_ms) / 1000);
                 steps.push(format!("that data is {} old", humantime::format_duration(age)));
             }
+            steps.extend(cost.flatten().map(|cost| describe_cost(&cost, &found(&choice.plan))));
             if choice.is_superseded {
                 steps.push("the cluster has run since: what was written then is lost".to_owned());
             }

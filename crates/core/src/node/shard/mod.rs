@@ -29,6 +29,7 @@
 //! | `long_runs` | more time for the answers of large commands |
 //! | `waiters`, `holds` | clients with a blocking command; popped jobs that no gateway has settled |
 //! | `partitions` | the replicas: records, outputs, giving partitions back, kept copies, unresponsive nodes |
+//! | `journal` | the changes that the journal hasn't taken yet |
 //! | `listings` | pages of keys from all shards of all nodes |
 //! | `census` | the numbers of keys, from all shards of all nodes |
 //! | `feed_events` | this shard's part of the feed |
@@ -48,6 +49,7 @@ mod eviction;
 mod feed_events;
 mod holds;
 mod in_flight;
+mod journal;
 mod listings;
 mod local_reads;
 mod long_runs;
@@ -243,6 +245,7 @@ pub struct ShardCore {
     scratch: Vec<replica::Output>,
     verifier: Verifier,
     keeping: KeptCopies,
+    journal: journal::ChangeQueue,
     evictor: Evictor,
     candidates: Candidates,
     rejected: BTreeMap<&'static str, u64>,
@@ -305,6 +308,7 @@ impl ShardCore {
             unsent: VecDeque::new(),
             scratch: Vec::new(),
             keeping: KeptCopies::default(),
+            journal: journal::ChangeQueue::default(),
             evictor: Evictor::default(),
             candidates: Candidates::new(seed ^ 0x0e71_c7ed),
             rejected: BTreeMap::new(),

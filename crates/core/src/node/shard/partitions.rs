@@ -94,6 +94,9 @@ impl ShardCore {
             self.retry_in.push(partition);
         }
         self.runs.hold_work += (changes.applied + changes.rows) as usize;
+        if self.replicas[index].is_tapped() {
+            self.queue_changes(index);
+        }
         self.verifier.note(now, index, changes);
         self.candidates.note_change(index);
         if changes.applied > 0 || changes.serves_more {
@@ -191,6 +194,7 @@ impl ShardCore {
         self.armed = vec![Instant::FAR; self.replicas.len()];
         self.acts += 1;
         self.acted_on_at = vec![self.acts; self.replicas.len()];
+        self.open_change_queue();
         self.restore_kept();
         #[cfg(any(test, feature = "sim"))]
         if self.has_tiny_steps {
@@ -266,9 +270,9 @@ impl ShardCore {
         self.untold.remove(&self.index(partition));
         let view = Arc::clone(&self.view);
         let Some(record) = view.record(partition) else { return };
-        let closed = self.source.closed();
+        let closed = self.source.closed().max(view.version_floor);
         self.with_replica(now, partition, |replica, out| {
-            // A new primary's versions must be above those that this shard has closed.
+            // A new primary's versions must be above those that this shard has closed, and those of lost writes.
             replica.raise_version(closed);
             replica.handle_record(now, record, &view.registered, out);
         });
@@ -532,6 +536,7 @@ impl ShardCore {
             }
             let index = self.index(partition);
             let changes = self.replicas[index].change(|replica| replica.restore(copy));
+            self.maybe_tap_restored(index);
             self.table_keys = self.table_keys.wrapping_add_signed(changes.records);
             self.table_bytes = self.table_bytes.wrapping_add_signed(changes.bytes);
         }

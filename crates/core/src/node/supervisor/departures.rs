@@ -7,7 +7,8 @@ use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{Instant, Level, LogIndex, NodeId, Options, Slot, SlotSet};
 
 use super::{Supervisor, propose};
-use crate::control::{Command, ControlState, Recovery, Roster, Settings};
+use crate::control::{Command, ControlState, Origin, Recovery, Restoration, Roster, Settings};
+use crate::journal::{self, JournalReport, Outcome};
 use crate::keep::{Choice, KeptData, Plan, Report};
 use crate::node::event::{found, is_settled};
 use crate::node::{ControlEvent, KeptEvent};
@@ -262,6 +263,8 @@ const PLANS_EVERY: Duration = Duration::from_millis(100);
 pub(super) struct KeptReports {
     /// The last report from each slot.
     reports: BTreeMap<Slot, (NodeId, Report)>,
+    /// What came with it about a journal.
+    journals: BTreeMap<Slot, Option<JournalReport>>,
     /// The slots whose kept data an operator has given up, and what the operator was told would be left.
     consent: Option<(SlotSet, Option<Recovery>)>,
     /// Why the cluster isn't founded.
@@ -272,8 +275,11 @@ pub(super) struct KeptReports {
 
 impl Supervisor {
     /// A founder says what it has kept.
-    pub(in crate::node) fn handle_kept(&mut self, from: NodeId, report: Report) {
-        if self.leadership.is_some() && report.offer().is_none_or(|offer| offer.is_sound()) {
+    pub(in crate::node) fn handle_kept(&mut self, from: NodeId, report: Report, journal: Option<JournalReport>) {
+        let is_sound =
+            report.offer().is_none_or(|offer| offer.is_sound()) && journal.iter().all(JournalReport::is_sound);
+        if self.leadership.is_some() && is_sound {
+            self.keeping.journals.insert(from.slot, journal);
             self.keeping.reports.insert(from.slot, (from, report));
         }
     }
@@ -309,8 +315,13 @@ impl Supervisor {
     }
 
     /// The choice among the founders' files, except those in `given_up`.
-    pub(in crate::node) fn choice_without(&self, raft: &Raft, given_up: SlotSet) -> Option<Choice> {
-        Choice::of(&self.reports(raft).cloned().collect(), given_up)
+    pub(in crate::node) fn outcome_without(&self, raft: &Raft, given_up: SlotSet) -> Option<Outcome> {
+        let journal = |(node, _): &(NodeId, Report)| Some((*node, self.keeping.journals.get(&node.slot)?.clone()?));
+        journal::choose(
+            &self.reports(raft).cloned().collect(),
+            &self.reports(raft).filter_map(journal).collect(),
+            given_up,
+        )
     }
 
     /// An operator gives up the data that only these slots have kept, and was told that `found` is left. The consent
@@ -354,8 +365,8 @@ impl Supervisor {
         if now < self.keeping.plans_at {
             return None;
         }
-        let choice = self.choice_without(raft, given_up);
-        if let Some(obstacle) = self.obstacle_to(choice.as_ref(), &founders, common, options) {
+        let outcome = self.outcome_without(raft, given_up);
+        if let Some(obstacle) = self.obstacle_to(outcome.as_ref(), &founders, common, options) {
             // If the operator was told something else, all files count again.
             self.keeping.plans_at = now + PLANS_EVERY;
             if self.keeping.consent.take().is_none() {
@@ -364,6 +375,8 @@ impl Supervisor {
             return None;
         }
         self.keeping.obstacle = None;
+        let is_agreed = outcome.as_ref().is_some_and(Outcome::needs_operator);
+        let (choice, origin) = outcome.map(|outcome| (outcome.choice, outcome.origin)).unzip();
         let configured = SlotSet::first(options.slots);
         let slots = Some(configured.difference(choice.as_ref().map_or(SlotSet::EMPTY, |choice| choice.outside)));
         let slots = slots.filter(|slots| !slots.is_empty()).unwrap_or(configured);
@@ -382,21 +395,33 @@ impl Supervisor {
         let Plan { in_sync, complete, key_hash, .. } = plan;
         let level = if is_enforced(Rule::ResumingKeepsTheLevel) { level } else { common };
         let is_raised = self.leadership.as_ref().is_some_and(|leadership| leadership.raised_to >= Some(level));
-        let resume = Command::Resume { settings, slots, founders, in_sync, complete, found, key_hash };
+        let resume = match origin.flatten().map(|origin| Origin { is_agreed, ..origin }) {
+            Some(origin) => Command::Restore(Box::new(Restoration {
+                settings,
+                slots,
+                founders,
+                in_sync,
+                complete,
+                found,
+                key_hash,
+                origin,
+            })),
+            None => Command::Resume { settings, slots, founders, in_sync, complete, found, key_hash },
+        };
         Some((if is_raised { state.level() } else { level }, resume))
     }
 
-    /// Why the cluster can't be founded by `choice`, or empty if there is none.
+    /// Why the cluster can't be founded with `outcome`, or empty if there is none.
     fn obstacle_to(
         &self,
-        choice: Option<&Choice>,
+        outcome: Option<&Outcome>,
         founders: &[NodeId],
         common: Level,
         options: &Options,
     ) -> Option<KeptEvent> {
-        let outcome = choice.map(|choice| found(&choice.plan));
-        let is_agreed = self.keeping.consent.as_ref().map(|(_, told)| *told == outcome);
-        let Some((choice, found)) = choice.zip(outcome) else {
+        let left = outcome.map(|outcome| found(&outcome.choice.plan));
+        let is_agreed = self.keeping.consent.as_ref().map(|(_, told)| *told == left);
+        let Some((outcome @ Outcome { choice, cost, .. }, found)) = outcome.zip(left) else {
             return (is_agreed == Some(false)).then_some(KeptEvent::Unheard(SlotSet::EMPTY));
         };
         // This comes first, because no consent of an operator could overcome it.
@@ -405,12 +430,20 @@ impl Supervisor {
             return Some(KeptEvent::TooOld(founders.iter().filter(is_old).map(|node| node.slot).collect()));
         }
         let Choice { plan, others, .. } = choice;
-        let mut needs_operator = !plan.costs_nothing();
+        let mut needs_operator = outcome.needs_operator();
         if !is_enforced(Rule::OnlyOperatorsGiveUpData) {
             needs_operator &= founders.iter().any(|node| plan.missing.contains(node.slot));
         }
         if plan.in_sync.is_empty() || !is_agreed.unwrap_or(!needs_operator) {
-            return Some(if choice.is_superseded || !others.is_empty() {
+            return Some(if let Some(cost) = cost.clone() {
+                KeptEvent::JournalsIncomplete {
+                    missing: plan.missing,
+                    others: *others,
+                    is_certain: plan.is_certain,
+                    found,
+                    cost,
+                }
+            } else if choice.is_superseded || !others.is_empty() {
                 KeptEvent::Superseded { missing: plan.missing, others: *others, found }
             } else {
                 KeptEvent::Incomplete { missing: plan.missing, is_certain: plan.is_certain, found }

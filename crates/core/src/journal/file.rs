@@ -1,0 +1,345 @@
+//! The format of a journal's file.
+//!
+//! | bytes | content |
+//! |---|---|
+//! | 8 | `jgjrnl` and a line break, which shows if the file was transferred as text |
+//! | 4 | [`FORMAT`] |
+//! | 8 | a number that enters each checksum, so that no block of a deleted file passes for one of this |
+//! | … | blocks |
+//!
+//! | bytes of a block | content |
+//! |---|---|
+//! | 8 | its own offset, by which a reader finds blocks behind damage |
+//! | 8 | how much of the file was synced when it was written. That tells damage from the torn end after a power cut |
+//! | 8 | the time of day in milliseconds, from which its times to live count |
+//! | 4, 4 | the length of its entries; a CRC-32 of all else |
+//! | … | entries: 4 bytes for the length, 2 for the partition, and an `Entry` in bincode |
+//!
+//! Integers outside of bincode are little-endian.
+
+use std::io::{self, Read};
+use std::sync::Arc;
+
+use bincode::{Decode, Encode};
+use jumpgate_types::base::limits::FRAME_BYTES_MAX;
+use jumpgate_types::base::{ClusterId, NodeId, PartitionId, Position, Version};
+use jumpgate_types::codec;
+use thiserror::Error;
+
+use super::briefing::RecordedState;
+use super::report::Moment;
+use crate::placement::PartitionSet;
+use crate::replica::ScannedRecord;
+use crate::store::{Aged, Digest, Effect};
+
+/// The version of the format.
+pub const FORMAT: u32 = 1;
+const MAGIC: [u8; 8] = *b"jgjrnl\r\n";
+const FILE_HEADER_BYTES: usize = 20;
+const BLOCK_HEADER_BYTES: usize = 32;
+const ENTRY_HEADER_BYTES: usize = 6;
+/// The size of a block, except for its last entry.
+const BLOCK_BYTES: usize = 256 << 10;
+const BLOCK_BYTES_MAX: usize = BLOCK_BYTES + ENTRY_HEADER_BYTES + FRAME_BYTES_MAX;
+/// The entries with data come first, so that a survey can skip them by their first byte.
+const KINDS_WITH_DATA: u8 = 2;
+
+/// One entry. The first seven are about a partition.
+#[derive(Clone, Debug, PartialEq, Encode, Decode)]
+pub(super) enum Entry {
+    /// It counts with the next `Commit`. Its time to live began `age_ms` before the block's time.
+    Effect { age_ms: u64, effect: Arc<Effect> },
+    /// The next part of a scan.
+    Records(Vec<ScannedRecord>),
+    /// The effects so far end with a whole write.
+    Commit { last: Position, version_max: Version },
+    /// An image begins after `last`. If it `overlaps`, the one before goes on until this one is whole.
+    Begin { last: Position, overlaps: bool, recent: Vec<Aged> },
+    /// Its scan has ended.
+    Whole { digest: Digest, version_max: Version },
+    /// An image begins with the copy that ended at `last` in `cluster`, in an earlier file.
+    Continue { cluster: ClusterId, last: Position },
+    /// Other nodes have later images than this file.
+    Released,
+    /// The images of `partitions` have every write that was acknowledged before `moment`.
+    Mark { moment: Moment, partitions: PartitionSet, version_max: Version },
+    /// What the node knows. A file has one cluster.
+    State(Box<RecordedState>),
+    /// The process has this identity.
+    Life(NodeId),
+    /// The first entry: the cluster's name, the process whose kept file this one has loaded, and the version by its clock.
+    Head { name: String, follows: Option<NodeId>, version: Version },
+}
+
+/// Why a file isn't read to its end.
+#[derive(Debug, Error)]
+pub enum Flaw {
+    /// It ends in a part that was never synced.
+    #[error("its end is torn at byte {0}, as after a power cut")]
+    Torn(u64),
+    /// A part differs from what was synced.
+    #[error("it is damaged at byte {0}")]
+    Damaged(u64),
+    /// An image differs from the table that it was made of.
+    #[error("its copy of {0} doesn't match its digest")]
+    Mismatch(PartitionId),
+    /// The operating system reports an error.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// The file is something else.
+    #[error("it was not written by jumpgate")]
+    Foreign,
+    /// Another release wrote it.
+    #[error("it has format {0}, and this program reads {FORMAT}")]
+    OtherFormat(u32),
+    /// It belongs to a cluster with another name.
+    #[error("it belongs to the cluster {0:?}")]
+    OtherCluster(String),
+}
+
+impl Flaw {
+    /// Whether the file may have had more than was read, besides what was never synced.
+    #[must_use]
+    pub const fn hides_data(&self) -> bool {
+        !matches!(self, Self::Torn(_))
+    }
+}
+
+/// Gathers the entries of one file in blocks.
+#[derive(Debug)]
+pub(super) struct BlockWriter {
+    salt: u64,
+    /// The bytes before `buffer`.
+    written: u64,
+    /// How many of them are synced.
+    pub(super) synced: u64,
+    buffer: Vec<u8>,
+    /// Where the unfinished block begins in it.
+    block_at: Option<usize>,
+}
+
+impl BlockWriter {
+    pub(super) fn new(salt: u64) -> Self {
+        let buffer = [&MAGIC[..], &FORMAT.to_le_bytes(), &salt.to_le_bytes()].concat();
+        Self { salt, written: 0, synced: 0, buffer, block_at: None }
+    }
+
+    pub(super) const fn written(&self) -> u64 {
+        self.written
+    }
+
+    /// Adds an entry, and returns its size. All entries until [`Self::write`] have the same `unix_ms`.
+    pub(super) fn add(&mut self, unix_ms: u64, partition: PartitionId, entry: &Entry) -> usize {
+        let block_at = self.block_at.unwrap_or_else(|| {
+            let at = self.buffer.len();
+            [self.written + at as u64, self.synced, unix_ms, 0]
+                .iter()
+                .for_each(|it| self.buffer.extend(it.to_le_bytes()));
+            *self.block_at.insert(at)
+        });
+        let at = self.buffer.len();
+        self.buffer.extend([0; 4]);
+        self.buffer.extend(partition.0.to_le_bytes());
+        codec::encode_into(entry, &mut self.buffer).expect("an entry has no more than a message between nodes");
+        let length = self.buffer.len() - at - ENTRY_HEADER_BYTES;
+        self.buffer[at..at + 4].copy_from_slice(&(length as u32).to_le_bytes());
+        if self.buffer.len() - block_at >= BLOCK_BYTES {
+            self.end_block();
+        }
+        length
+    }
+
+    fn end_block(&mut self) {
+        let Some(at) = self.block_at.take() else { return };
+        let (header, entries) = self.buffer[at..].split_at_mut(BLOCK_HEADER_BYTES);
+        header[24..28].copy_from_slice(&(entries.len() as u32).to_le_bytes());
+        let sum = checksum(self.salt, header, entries);
+        header[28..].copy_from_slice(&sum.to_le_bytes());
+    }
+
+    /// Passes all that it has gathered to `append`, if there is anything.
+    pub(super) fn write(&mut self, append: impl FnOnce(&[u8]) -> io::Result<()>) -> io::Result<()> {
+        self.end_block();
+        if !self.buffer.is_empty() {
+            append(&self.buffer)?;
+        }
+        self.written += self.buffer.len() as u64;
+        self.buffer.clear();
+        self.buffer.shrink_to(4 * BLOCK_BYTES);
+        Ok(())
+    }
+}
+
+fn checksum(salt: u64, header: &[u8], entries: &[u8]) -> u32 {
+    let mut hasher = crc32fast::Hasher::new();
+    [&salt.to_le_bytes(), &header[..28], entries].iter().for_each(|bytes| hasher.update(bytes));
+    hasher.finalize()
+}
+
+fn number_at(bytes: &[u8], at: usize) -> u64 {
+    u64::from_le_bytes(bytes[at..at + 8].try_into().expect("these are eight bytes"))
+}
+
+/// An entry that isn't decoded yet.
+pub(super) struct RawEntry<'a> {
+    /// Its offset in the file.
+    pub(super) at: u64,
+    pub(super) unix_ms: u64,
+    pub(super) partition: PartitionId,
+    bytes: &'a [u8],
+}
+
+impl RawEntry<'_> {
+    /// Whether it has an effect or records.
+    pub(super) fn has_data(&self) -> bool {
+        self.bytes.first().is_some_and(|kind| *kind < KINDS_WITH_DATA)
+    }
+
+    pub(super) fn decode(&self) -> Result<Entry, Flaw> {
+        codec::decode(self.bytes).map_err(|_| Flaw::Damaged(self.at))
+    }
+}
+
+/// Passes each entry of a file to `visit`, as far as the file is sound and that returns true.
+pub(super) fn read(
+    mut source: impl Read,
+    visit: &mut dyn FnMut(RawEntry<'_>) -> Result<bool, Flaw>,
+) -> Result<(), Flaw> {
+    let mut block = Vec::new();
+    let is_whole = read_more(&mut source, &mut block, FILE_HEADER_BYTES)?;
+    if block.iter().zip(MAGIC).any(|(found, wanted)| *found != wanted && *found != 0) {
+        return Err(Flaw::Foreign);
+    } else if !is_whole || block[..8] != MAGIC {
+        return Err(flaw_at(0, block, source));
+    }
+    let (format, salt) = (number_at(&block, 8) as u32, number_at(&block, 12));
+    if format != FORMAT {
+        return Err(Flaw::OtherFormat(format));
+    }
+    let mut offset = FILE_HEADER_BYTES as u64;
+    loop {
+        block.clear();
+        match read_block(&mut source, &mut block, offset, salt)? {
+            true => {}
+            false if block.is_empty() => return Ok(()),
+            false => return Err(flaw_at(offset, block, source)),
+        }
+        let (unix_ms, mut rest) = (number_at(&block, 16), &block[BLOCK_HEADER_BYTES..]);
+        offset += block.len() as u64;
+        while !rest.is_empty() {
+            let at = offset - rest.len() as u64;
+            let ([a, b, c, d, low, high], behind) = rest.split_first_chunk().ok_or(Flaw::Damaged(at))?;
+            let length = u32::from_le_bytes([*a, *b, *c, *d]) as usize;
+            let (bytes, behind) = behind.split_at_checked(length).ok_or(Flaw::Damaged(at))?;
+            if !visit(RawEntry { at, unix_ms, partition: PartitionId(u16::from_le_bytes([*low, *high])), bytes })? {
+                return Ok(());
+            }
+            rest = behind;
+        }
+    }
+}
+
+/// Reads the block at `offset`, or what stands in its place. Returns whether it is sound.
+fn read_block(source: &mut impl Read, block: &mut Vec<u8>, offset: u64, salt: u64) -> io::Result<bool> {
+    if !read_more(source, block, BLOCK_HEADER_BYTES)? || number_at(block, 0) != offset {
+        return Ok(false);
+    }
+    let (length, sum) = (number_at(block, 24) as u32 as usize, (number_at(block, 24) >> 32) as u32);
+    Ok(length <= BLOCK_BYTES_MAX
+        && read_more(source, block, length)?
+        && checksum(salt, block, &block[BLOCK_HEADER_BYTES..]) == sum)
+}
+
+/// Appends up to `count` bytes. Returns whether all were there.
+fn read_more(source: &mut impl Read, bytes: &mut Vec<u8>, count: usize) -> io::Result<bool> {
+    Ok(source.take(count as u64).read_to_end(bytes)? == count)
+}
+
+/// What is wrong at `offset`, where `window` begins: it is damage if a later block says that this part was synced.
+fn flaw_at(offset: u64, mut window: Vec<u8>, mut source: impl Read) -> Flaw {
+    let mut begins_at = offset;
+    loop {
+        let has_more = match read_more(&mut source, &mut window, BLOCK_BYTES) {
+            Ok(has_more) => has_more,
+            Err(error) => return error.into(),
+        };
+        let proves = |(at, header): (u64, &[u8])| {
+            number_at(header, 0) == at && (offset + 1..=at).contains(&number_at(header, 8))
+        };
+        if (begins_at..).zip(window.windows(16)).any(proves) {
+            return Flaw::Damaged(offset);
+        } else if !has_more {
+            return Flaw::Torn(offset);
+        }
+        begins_at += window.drain(..window.len() - 15).len() as u64;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jumpgate_types::base::{Incarnation, Slot};
+
+    use super::*;
+
+    fn life(number: u8) -> Entry {
+        Entry::Life(NodeId::new(Slot(number), Incarnation(u128::MAX)))
+    }
+
+    /// Six blocks of one entry each. The first two were synced before the others were written.
+    fn file() -> (Vec<u8>, usize) {
+        let (mut writer, mut bytes) = (BlockWriter::new(7), Vec::new());
+        for number in 0..6 {
+            writer.add(1000, PartitionId(3), &life(number));
+            writer.write(|more| Ok(bytes.extend_from_slice(more))).expect("memory takes it");
+            if number == 1 {
+                writer.synced = writer.written();
+            }
+        }
+        (bytes, writer.synced as usize)
+    }
+
+    fn entries(bytes: &[u8]) -> (Vec<Entry>, Option<Flaw>) {
+        let mut found = Vec::new();
+        let flaw = read(bytes, &mut |raw| raw.decode().map(|entry| found.push(entry)).map(|()| true)).err();
+        (found, flaw)
+    }
+
+    #[test]
+    fn a_file_that_is_cut_anywhere_is_read_up_to_its_last_whole_block() {
+        let (bytes, _) = file();
+        let each = (bytes.len() - FILE_HEADER_BYTES) / 6;
+        for length in 0..=bytes.len() {
+            let (found, flaw) = entries(&bytes[..length]);
+            let whole = length.saturating_sub(FILE_HEADER_BYTES) / each;
+            assert_eq!(found, (0..whole as u8).map(life).collect::<Vec<_>>());
+            let is_at_a_block = length == FILE_HEADER_BYTES + whole * each;
+            assert!(
+                if is_at_a_block { flaw.is_none() } else { matches!(flaw, Some(Flaw::Torn(_))) },
+                "{length}: {flaw:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_changed_byte_is_damage_where_it_was_synced_and_a_torn_end_behind_that() {
+        let (bytes, synced) = file();
+        for at in 0..bytes.len() {
+            let mut changed = bytes.clone();
+            changed[at] ^= 0x10;
+            let (found, flaw) = entries(&changed);
+            assert!(found.len() < 6 && found.iter().zip(0..).all(|(entry, number)| *entry == life(number)), "{at}");
+            assert_eq!(flaw.map(|flaw| flaw.hides_data()), Some(at < synced), "{at}");
+        }
+    }
+
+    #[test]
+    fn only_entries_with_data_are_skipped() {
+        let effect = Entry::Effect { age_ms: 0, effect: Arc::new(Effect::EpochStart { version: Version(1) }) };
+        let commit = Entry::Commit { last: Position::ZERO, version_max: Version(1) };
+        let (mut writer, mut has_data) = (BlockWriter::new(7), Vec::new());
+        [effect, Entry::Records(Vec::new()), commit].iter().for_each(|entry| _ = writer.add(0, PartitionId(0), entry));
+        let mut visit = |raw: RawEntry<'_>| Ok(has_data.push(raw.has_data())).map(|()| true);
+        writer.write(|bytes| read(bytes, &mut visit).map_err(io::Error::other)).expect("it is sound");
+        assert_eq!(has_data, [true, true, false]);
+    }
+}

@@ -1,0 +1,243 @@
+//! Which copies a cluster is founded with if some founders have a journal.
+//!
+//! 1. If the kept files have every acknowledged write, [their plan](Choice) counts, as without a journal.
+//! 2. Otherwise each partition continues with its best copy in any file of the last cluster's descent. That copy has all
+//!    that any other one has, so it is complete up to the last mark of any of them.
+//! 3. If a majority of the last voters has its journal, the newest mark is from the end of the run: the cluster can't have gone
+//!    on without one of them.
+//! 4. The cluster goes on by itself if that is so, and each partition was marked at most [`LOST_MS_MAX`] before.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jumpgate_types::base::rule::{Rule, is_enforced, requires};
+use jumpgate_types::base::{ClusterId, Level, NodeId, PartitionId, Slot, SlotSet, Version};
+
+use super::report::{HeldCopy, Holdings, JournalReport, Moment};
+use crate::control::Origin;
+use crate::keep::{Choice, Holders, KeptData, Plan, Report};
+
+/// How long before the newest mark a partition's last one may be. Each node syncs a mark every second, at a time of its own.
+pub const LOST_MS_MAX: u64 = 3000;
+/// How far versions leap. Writes that are lost have had higher ones than any in the files, and a clock may be set back.
+pub(super) const VERSION_LEAP_MICROS: u64 = 60_000_000;
+
+/// What a cluster would be founded with.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Outcome {
+    /// The copies.
+    pub choice: Choice,
+    /// For the cluster's log; `None` if no journal has a part in it.
+    pub origin: Option<Origin>,
+    /// What is lost; `None` if the kept files alone count.
+    pub cost: Option<Cost>,
+}
+
+/// What a founding from journals loses.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Cost {
+    /// The partitions with a copy that lacks more than the last seconds.
+    pub stale: Vec<PartitionId>,
+    /// The time of day up to which these are complete; `None` if that isn't known of all.
+    pub stale_until_ms: Option<u64>,
+    /// The same for the others.
+    pub fresh_until_ms: Option<u64>,
+}
+
+impl Outcome {
+    /// Whether an operator has to agree to it.
+    #[must_use]
+    pub fn needs_operator(&self) -> bool {
+        let plan = &self.choice.plan;
+        match &self.cost {
+            Some(cost) => !(plan.is_certain && plan.lost.is_empty() && cost.stale.is_empty()),
+            None => !plan.costs_nothing(),
+        }
+    }
+}
+
+/// The outcome of these reports, without the files of the slots `given_up`; `None` if no other node has a file.
+#[must_use]
+pub fn choose(
+    reports: &BTreeMap<NodeId, Report>,
+    journals: &BTreeMap<NodeId, JournalReport>,
+    given_up: SlotSet,
+) -> Option<Outcome> {
+    let kept = Choice::of(reports, given_up);
+    let counts = |node: &NodeId| !given_up.contains(node.slot);
+    let journals: BTreeMap<_, _> = journals.iter().filter(|(node, _)| counts(node)).collect();
+    if journals.values().all(|journal| journal.holdings.is_none()) {
+        return kept.map(|choice| Outcome { choice, origin: None, cost: None });
+    }
+    let holdings = |(node, report): (&NodeId, &Report)| {
+        let of_journal = journals.get(node).and_then(|journal| journal.holdings.clone());
+        Some((node.slot, of_journal.or_else(|| Holdings::of_kept(report))?))
+    };
+    let reports = reports.iter().filter(|(node, _)| counts(node));
+    let files = Files {
+        holdings: reports.clone().filter_map(holdings).collect(),
+        lives: journals.values().flat_map(|journal| journal.lives.iter().copied()).collect(),
+    };
+    let stopped = reports.filter_map(|(_, report)| Some(report).filter(|it| it.data != KeptData::Nothing)?.offer());
+    let stopped = stopped.filter(|offer| kept.as_ref().is_some_and(|kept| kept.cluster == offer.cluster));
+    let generation = stopped.map(|offer| offer.generation).max();
+    match kept.filter(|kept| kept.plan.costs_nothing() && !files.know_more_than(kept, generation)) {
+        Some(choice) => {
+            let origin = Some(files.descent(choice.cluster).origin()).filter(|_| choice.level >= Level::FOURTH);
+            Some(Outcome { choice, origin, cost: None })
+        }
+        None => files.best_outcome(),
+    }
+}
+
+/// What all founders have.
+struct Files {
+    holdings: BTreeMap<Slot, Holdings>,
+    /// The ended processes whose journals show when they ended.
+    lives: BTreeSet<NodeId>,
+}
+
+/// The files of a cluster, and of those that it was founded from.
+struct Descent<'a> {
+    /// The earliest first.
+    clusters: Vec<ClusterId>,
+    holdings: BTreeMap<Slot, &'a Holdings>,
+}
+
+impl Files {
+    fn descent(&self, cluster: ClusterId) -> Descent<'_> {
+        let own = || self.holdings.values().filter(|it| it.cluster() == cluster);
+        let mut clusters =
+            own().map(|it| &it.state.origin.ancestors).max_by_key(|it| it.len()).cloned().unwrap_or_default();
+        clusters.push(cluster);
+        let partitions = own().map(|it| it.copies.len()).max();
+        let belongs = |it: &Holdings| clusters.contains(&it.cluster()) && Some(it.copies.len()) == partitions;
+        let holdings = self.holdings.iter().filter(|(_, it)| belongs(it)).map(|(slot, it)| (*slot, it)).collect();
+        Descent { clusters, holdings }
+    }
+
+    /// Whether a journal has what the `kept` files of this `generation` lack: a later run, or a partition that was lost.
+    fn know_more_than(&self, kept: &Choice, generation: Option<jumpgate_types::base::Generation>) -> bool {
+        let descent = self.descent(kept.cluster);
+        let is_later = |it: &Holdings| {
+            it.state.origin.ancestors.contains(&kept.cluster)
+                || it.cluster() == kept.cluster && Some(it.state.offer.generation) > generation
+                || !descent.clusters.contains(&it.cluster()) && it.unix_ms > kept.unix_ms
+        };
+        self.holdings.values().any(is_later)
+            || kept.plan.without_copy().any(|partition| descent.copies(partition).next().is_some())
+    }
+
+    fn best_outcome(&self) -> Option<Outcome> {
+        let is_last =
+            |cluster: &ClusterId| self.holdings.values().all(|it| !it.state.origin.ancestors.contains(cluster));
+        let clusters: BTreeSet<ClusterId> = self.holdings.values().map(Holdings::cluster).filter(is_last).collect();
+        let mut outcomes: Vec<Outcome> = clusters.into_iter().filter_map(|it| self.descent(it).outcome(self)).collect();
+        outcomes.sort_by_key(|Outcome { choice, .. }| (choice.plan.is_certain, choice.unix_ms));
+        let mut best = outcomes.pop()?;
+        let rivals = |Outcome { choice, .. }: &Outcome| choice.plan.is_certain || choice.unix_ms > best.choice.unix_ms;
+        best.choice.is_superseded |= outcomes.iter().any(rivals);
+        best.choice.plan.is_certain &= !best.choice.is_superseded;
+        Some(best)
+    }
+}
+
+impl Descent<'_> {
+    fn depth(&self, cluster: ClusterId) -> Option<usize> {
+        self.clusters.iter().position(|known| *known == cluster)
+    }
+
+    fn copies(&self, partition: PartitionId) -> impl Iterator<Item = (Slot, HeldCopy)> {
+        let copies =
+            self.holdings.iter().filter_map(move |(slot, it)| Some((*slot, (*it.copies.get(partition.index())?)?)));
+        copies.filter(|(_, copy)| self.depth(copy.cluster).is_some())
+    }
+
+    fn newest_mark(&self) -> Option<Moment> {
+        self.holdings.values().filter_map(|it| it.newest).max()
+    }
+
+    /// The origin of a cluster that goes on from here without a loss.
+    fn origin(&self) -> Origin {
+        let origins = || self.holdings.values().map(|it| &it.state.origin);
+        let clock_ms = origins().map(|it| it.clock_ms).chain(self.newest_mark().map(|it| it.clock_ms)).max();
+        Origin {
+            ancestors: self.clusters[self.clusters.len().saturating_sub(Origin::ANCESTORS_MAX)..].to_vec(),
+            taken: self.holdings.keys().copied().collect(),
+            clock_ms: clock_ms.unwrap_or_default(),
+            version_floor: origins().map(|it| it.version_floor).max().unwrap_or_default(),
+            ..Origin::default()
+        }
+    }
+
+    fn outcome(&self, files: &Files) -> Option<Outcome> {
+        let state = self
+            .holdings
+            .values()
+            .map(|it| &it.state)
+            .max_by_key(|it| (self.depth(it.offer.cluster), it.offer.age()))?;
+        let offer = &state.offer;
+        let known = offer.registered.iter().flatten().chain(&offer.members.voters).map(|life| life.slot);
+        let mut plan = Plan {
+            key_hash: offer.key_hash,
+            missing: known
+                .collect::<SlotSet>()
+                .difference(self.holdings.values().map(|it| it.state.offer.life.slot).collect()),
+            is_certain: requires(Rule::JournalsNeedMajority, offer.members.is_quorum(|it| files.lives.contains(&it))),
+            ..Plan::default()
+        };
+        let marks: Vec<_> =
+            (0..).zip(&offer.holders).filter_map(|(it, holders)| self.add(&mut plan, it, *holders)).collect();
+        let newest_ms = self.newest_mark().unwrap_or_default().clock_ms;
+        let is_recent = |mark: Moment| {
+            requires(Rule::StaleImagesNeedOperator, newest_ms.saturating_sub(mark.clock_ms) <= LOST_MS_MAX)
+        };
+        let (fresh, stale): (Vec<_>, Vec<_>) = marks.iter().copied().partition(|(_, mark)| mark.is_some_and(is_recent));
+        let until = |marks: &[(PartitionId, Option<Moment>)]| {
+            marks.iter().map(|(_, mark)| Some(mark.as_ref()?.unix_ms)).min()?
+        };
+        let mut origin = self.origin();
+        origin.may_lack_writes = true;
+        origin.complete_until_ms = until(&marks).filter(|_| plan.without_copy().next().is_none());
+        if is_enforced(Rule::VersionsLeapAfterLoss) {
+            let highest = self.holdings.values().map(|it| it.version_max).fold(origin.version_floor, Version::max);
+            origin.version_floor = Version(highest.0.saturating_add(VERSION_LEAP_MICROS));
+        }
+        let cost = Cost {
+            stale_until_ms: until(&stale),
+            fresh_until_ms: until(&fresh),
+            stale: stale.iter().map(|it| it.0).collect(),
+        };
+        let choice = Choice {
+            plan,
+            cluster: offer.cluster,
+            level: state.level,
+            unix_ms: self.holdings.values().map(|it| it.unix_ms).max().unwrap_or_default(),
+            outside: offer.outside(),
+            is_superseded: self.holdings.values().any(|it| it.knows_later_run && it.cluster() == offer.cluster),
+            others: files.holdings.keys().copied().collect::<SlotSet>().difference(origin.taken),
+        };
+        Some(Outcome { origin: Some(origin).filter(|_| choice.level >= Level::FOURTH), choice, cost: Some(cost) })
+    }
+
+    /// Adds the next partition to `plan`. Returns its last mark, if it has a copy.
+    fn add(&self, plan: &mut Plan, number: u16, holders: Holders) -> Option<(PartitionId, Option<Moment>)> {
+        let partition = PartitionId(number);
+        let rank = |copy: &HeldCopy| copy.rank(self.depth(copy.cluster));
+        let best = self.copies(partition).max_by_key(|(_, copy)| rank(copy));
+        let is_equal = |slot: Slot, copy: &HeldCopy| {
+            best.is_some_and(|(of, best)| {
+                of == slot || best.is_whole && requires(Rule::LongestImageCounts, rank(copy) == rank(&best))
+            })
+        };
+        plan.in_sync
+            .push(self.copies(partition).filter(|(slot, copy)| is_equal(*slot, copy)).map(|(slot, _)| slot).collect());
+        plan.complete.push(SlotSet::EMPTY);
+        match best {
+            Some(_) => plan.lossy.push(partition),
+            // Partitions that were lost before don't count as a new loss.
+            None if holders == Holders::default() => {}
+            None => plan.lost.push(partition),
+        }
+        best.map(|_| (partition, self.copies(partition).filter_map(|(_, copy)| copy.mark).max()))
+    }
+}

@@ -1,0 +1,298 @@
+//! The control core's part in the [journal](crate::journal): what nodes ask each other about theirs, and what it tells its own.
+//!
+//! ```text
+//! a node with a journal, five times a second          each other node
+//!   │ AskJournal(its instant) ──────────────────────▶   │
+//!   │ ◀──── JournalNote(that instant, age of its last synced mark, the log's index if it leads)
+//! ```
+//!
+//! An answer is made after the question. So the asker knows by its own clock until when the other's disk has each partition,
+//! and, once it has applied the leader's index, since when it can have missed no change of an in-sync set. A lease doesn't show
+//! that: an expelled backup keeps its own. Both messages carry the cluster's clock, and the later one counts.
+//!
+//! Nodes without a journal ask only while they are asked, to show the others' state. So a cluster without one sends nothing.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jumpgate_types::api::{JournalStatus, LossAtStart, NodeJournal};
+use jumpgate_types::base::rule::{Rule, is_enforced};
+use jumpgate_types::base::{ClusterId, Instant, Level, LogIndex, NodeId, PartitionId, Slot, Version};
+
+use super::{ControlCore, ControlOutput};
+use crate::journal::{Briefing, DiskReport, RecordedState};
+use crate::node::message::{ControlMessage, DiskNote, JournalNote};
+use crate::node::{ControlEvent, JournalEvent};
+use crate::placement::PartitionSet;
+
+/// How often a node asks. A mark claims up to this much less than it could.
+const ASK_EVERY: Duration = Duration::from_millis(200);
+/// How long a node without a journal goes on asking.
+const ASKED_FOR: Duration = Duration::from_secs(5);
+/// A disk that confirms no sync for this long is in trouble.
+const SLOW_AFTER: Duration = Duration::from_secs(5);
+/// How often a lasting trouble is logged.
+const LOG_EVERY: Duration = Duration::from_secs(60);
+
+/// What a node knows about the journals of its cluster.
+#[derive(Debug, Default)]
+pub(super) struct JournalWatch {
+    /// The cluster that the next four are about.
+    cluster: ClusterId,
+    /// An instant, and the cluster's clock at it.
+    clock: (Instant, u64),
+    /// The leader had applied this entry after that instant, and this node hasn't yet.
+    awaited: Option<(Instant, LogIndex)>,
+    current_at: Option<Instant>,
+    peers: BTreeMap<Slot, Peer>,
+    asks_at: Instant,
+    asks_until: Instant,
+    state: Option<(LogIndex, Arc<RecordedState>)>,
+    pub(super) disk: DiskReport,
+    /// When it last logged a trouble that may still last.
+    logged_at: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct Peer {
+    node: NodeId,
+    asked_at: Instant,
+    /// `None` if it has no journal.
+    disk: Option<DiskNote>,
+}
+
+impl JournalWatch {
+    fn clock_ms(&self, now: Instant) -> u64 {
+        let (at, clock_ms) = self.clock;
+        (clock_ms + now.since(at).as_millis() as u64).saturating_sub(at.since(now).as_millis() as u64)
+    }
+
+    fn advance_clock(&mut self, now: Instant, clock_ms: u64) {
+        // A number that no run reaches would overflow.
+        if clock_ms > self.clock_ms(now) && clock_ms < 1 << 62 {
+            self.clock = (now, clock_ms);
+        }
+    }
+}
+
+/// Until when a disk has its partitions, if `note` was made after `asked_at`.
+fn on_disk_until(note: &DiskNote, asked_at: Instant) -> Instant {
+    note.age_ms.map_or(Instant::ZERO, |age_ms| asked_at - Duration::from_millis(age_ms))
+}
+
+impl ControlCore {
+    const fn has_journal(&self) -> bool {
+        self.options.journal_queue_bytes.is_some()
+    }
+
+    /// Notes the state of this node's journal.
+    pub fn handle_disk(&mut self, report: DiskReport) {
+        if report.journal == self.keeper.journal() {
+            self.journals.disk = report;
+        }
+    }
+
+    /// Handles a message about journals, or returns another one.
+    pub(super) fn on_journal_message(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        message: ControlMessage,
+    ) -> Option<ControlMessage> {
+        let is_ready = self.journals.cluster == self.view.cluster;
+        match message {
+            ControlMessage::AskJournal { at, clock_ms, has_journal } if is_ready => {
+                self.journals.advance_clock(now, clock_ms);
+                if has_journal {
+                    self.journals.asks_until = now + ASKED_FOR;
+                }
+                let (decided, disk) = (self.decided(now), self.disk_note(now));
+                let note = JournalNote { asked_at: at, clock_ms: self.journals.clock_ms(now), decided, disk };
+                self.outputs.push_back(ControlOutput::Stream {
+                    to: from,
+                    message: ControlMessage::JournalNote(Box::new(note)),
+                });
+            }
+            ControlMessage::JournalNote(note) if is_ready && note.asked_at <= now.0 => {
+                let (journals, asked_at) = (&mut self.journals, Instant(note.asked_at));
+                journals.advance_clock(now, note.clock_ms);
+                journals.awaited = journals.awaited.or(note.decided.map(|index| (asked_at, index)));
+                journals.peers.insert(from.slot, Peer { node: from, asked_at, disk: note.disk });
+            }
+            ControlMessage::AskJournal { .. } | ControlMessage::JournalNote(_) => {}
+            other => return Some(other),
+        }
+        None
+    }
+
+    /// The last decided entry, if this node leads and no other can.
+    fn decided(&self, now: Instant) -> Option<LogIndex> {
+        let member = self.member().filter(|member| member.raft().is_ready_leader() && now < member.lease_until())?;
+        Some(member.raft().commit_index())
+    }
+
+    /// Asks the others, if that is due. The view is the newest.
+    pub(super) fn advance_journals(&mut self, now: Instant) {
+        self.log_trouble(now);
+        let view = Arc::clone(&self.view);
+        let Some(state) = self.state().filter(|_| view.settings.is_some() && view.level >= Level::FOURTH) else {
+            return;
+        };
+        if self.journals.cluster != view.cluster {
+            let clock_ms =
+                state.origin().map_or(0, |origin| origin.clock_ms).max(self.keeper.clock_ms_in(view.cluster));
+            let JournalWatch { disk, logged_at, .. } = std::mem::take(&mut self.journals);
+            self.journals = JournalWatch {
+                cluster: view.cluster,
+                clock: (now, clock_ms),
+                disk,
+                logged_at,
+                ..JournalWatch::default()
+            };
+        }
+        let has_journal = self.has_journal();
+        if !has_journal && now >= self.journals.asks_until {
+            return self.journals.peers.clear();
+        }
+        let own = self.decided(now).map(|index| (now, index));
+        let own = if is_enforced(Rule::MarksNeedTheNewestState) { own } else { Some((now, view.applied)) };
+        let journals = &mut self.journals;
+        if let Some((at, _)) = own.or(journals.awaited).filter(|(_, index)| *index <= view.applied) {
+            (journals.current_at, journals.awaited) = (journals.current_at.max(Some(at)), None);
+        }
+        if now >= journals.asks_at {
+            journals.asks_at = now + ASK_EVERY;
+            let message = ControlMessage::AskJournal { at: now.0, clock_ms: journals.clock_ms(now), has_journal };
+            let peers = view.up.without(view.me.slot).iter().filter_map(|slot| view.registered(slot));
+            self.outputs.extend(peers.map(|to| ControlOutput::Stream { to, message: message.clone() }));
+        }
+    }
+
+    /// Why this node's journal falls behind.
+    fn trouble(&self, now: Instant) -> Option<String> {
+        let (disk, view) = (&self.journals.disk, &self.view);
+        let waited = now.since(disk.synced_at);
+        if view.settings.is_some() && view.level < Level::FOURTH {
+            Some("it begins when the upgrade is finished: jumpgate upgrade --finish".to_owned())
+        } else if disk.trouble.is_none() && waited >= SLOW_AFTER && disk.journal == self.keeper.journal() {
+            Some(format!("the disk has confirmed nothing for {} s", waited.as_secs()))
+        } else {
+            disk.trouble.clone()
+        }
+    }
+
+    fn log_trouble(&mut self, now: Instant) {
+        if !self.has_journal() || self.view.has_ended {
+            return;
+        }
+        let event = match (self.trouble(now), self.journals.logged_at) {
+            (Some(_), Some(at)) if now.since(at) < LOG_EVERY => return,
+            (None, None) => return,
+            (Some(why), _) => JournalEvent::Trouble(why),
+            (None, Some(_)) => JournalEvent::CaughtUp,
+        };
+        self.journals.logged_at = (event != JournalEvent::CaughtUp).then_some(now);
+        self.outputs.push_back(ControlOutput::Event(ControlEvent::Journal(event)));
+    }
+
+    fn disk_note(&self, now: Instant) -> Option<DiskNote> {
+        let disk = &self.journals.disk;
+        self.has_journal().then(|| DiskNote {
+            age_ms: disk.on_disk.as_ref().map(|(at, _)| now.since(*at).as_millis() as u64 + 1),
+            partitions: disk.on_disk.as_ref().map(|(_, partitions)| partitions.clone()).unwrap_or_default(),
+            bytes: disk.bytes,
+            is_rewriting: disk.is_rewriting,
+            trouble: self.trouble(now),
+            lost_partitions: self.keeper.lost_partitions(&self.view),
+        })
+    }
+
+    /// The last answer of the node that is registered in `slot`.
+    fn journal_peer(&self, slot: Slot) -> Option<&Peer> {
+        self.journals.peers.get(&slot).filter(|peer| self.view.registered(slot) == Some(peer.node))
+    }
+
+    /// What this node's journal should know. The shards must have its view before the journal gets it.
+    pub fn briefing(&mut self, now: Instant) -> Briefing {
+        let view = Arc::clone(&self.view);
+        let (journal, me) = (self.keeper.journal(), self.me);
+        let (is_founded, inherited) = (self.keeper.has_known_cluster(), self.keeper.journal_fate());
+        let blank = Briefing { journal, me, is_founded, inherited, ..Briefing::default() };
+        let Some(member) = self.member().filter(|_| self.journals.cluster == view.cluster) else { return blank };
+        let index = LogIndex(member.raft().last_index().0 + view.applied.0);
+        if self.journals.state.as_ref().is_none_or(|(known, _)| *known != index) {
+            let origin = member.state().origin().cloned().unwrap_or_default();
+            let state = member.offer(&self.options).map(|(offer, level)| RecordedState { offer, level, origin });
+            self.journals.state = state.map(|state| (index, Arc::new(state)));
+        }
+        let partitions = || (0..view.table.len()).map(|number| PartitionId(number as u16));
+        let is_held = |partition: &PartitionId| {
+            view.registered(me.slot) == Some(me) && view.table[partition.index()].in_sync.contains(me.slot)
+        };
+        Briefing {
+            state: self.journals.state.as_ref().map(|(_, state)| Arc::clone(state)),
+            current_at: self.journals.current_at.map(|at| (at, self.journals.clock_ms(at))),
+            version: Version(self.options.unix_micros_at_zero + now.0 / 1000),
+            held: partitions().filter(is_held).collect::<PartitionSet>(),
+            elsewhere: partitions().map(|partition| self.elsewhere_until(partition)).collect(),
+            table_bytes: self.load().memory_bytes,
+            ..blank
+        }
+    }
+
+    /// Until when `partition` is on the disks of all its in-sync nodes that have a journal.
+    fn elsewhere_until(&self, partition: PartitionId) -> Instant {
+        let (view, record) = (&self.view, &self.view.table[partition.index()]);
+        let min_copies = view.settings.map_or(1, |settings| settings.min_copies.min(settings.replicas).max(1));
+        if record.in_sync.intersection(view.up).len() < usize::from(min_copies) || record.reserve.is_called_back {
+            return Instant::ZERO;
+        }
+        let until = |slot: Slot| match self.journal_peer(slot) {
+            Some(Peer { disk: None, .. }) => Instant::FAR,
+            Some(Peer { disk: Some(note), asked_at, .. }) if note.partitions.contains(partition) => {
+                on_disk_until(note, *asked_at)
+            }
+            _ => Instant::ZERO,
+        };
+        record.in_sync.iter().map(until).min().unwrap_or_default()
+    }
+
+    /// The journals of all nodes, and what the cluster's start has lost.
+    #[must_use]
+    pub fn journal_status(&self, now: Instant) -> JournalStatus {
+        let own = self.disk_note(now);
+        let note_of = |slot: Slot| match self.journal_peer(slot) {
+            _ if slot == self.me.slot => Some((own.as_ref()?, now)),
+            Some(peer) if self.view.up.contains(slot) => Some((peer.disk.as_ref()?, peer.asked_at)),
+            _ => None,
+        };
+        let slots = (0..self.options.slots).map(|slot| Slot(slot as u8));
+        let mut notes: Vec<(Slot, &DiskNote, Instant)> =
+            slots.filter_map(|slot| note_of(slot).map(|(note, at)| (slot, note, on_disk_until(note, at)))).collect();
+        let behind_ms = |until: Instant| (until > Instant::ZERO).then(|| now.since(until).as_millis() as u64 + 1);
+        let mut status = JournalStatus::default();
+        for &(slot, note, until) in &notes {
+            let mut node = NodeJournal::new(self.options.name(slot).to_owned());
+            (node.bytes, node.is_rewriting, node.trouble) = (note.bytes, note.is_rewriting, note.trouble.clone());
+            (node.behind_ms, node.lost_partitions) = (behind_ms(until), note.lost_partitions);
+            status.nodes.push(node);
+        }
+        // From the disk that is least behind on: each time that every partition is on one more, this is how far that holds.
+        notes.sort_by_key(|(.., until)| std::cmp::Reverse(*until));
+        let mut disks = vec![0; if notes.is_empty() { 0 } else { self.view.table.len() }];
+        for (_, note, until) in notes {
+            note.partitions.iter().for_each(|it| disks.get_mut(it.index()).into_iter().for_each(|count| *count += 1));
+            if disks.iter().min().is_some_and(|count| *count > status.behind_ms.len()) {
+                status.behind_ms.extend(behind_ms(until));
+            }
+        }
+        let founding = self.state().filter(|state| state.settings().is_some());
+        let origin = founding.and_then(|state| state.origin()).filter(|origin| origin.may_lack_writes);
+        status.loss_at_start = origin.map(|origin| LossAtStart::new(origin.complete_until_ms));
+        status.has_lost_nothing = origin.is_none()
+            && self.view.generation == jumpgate_types::base::Generation::ZERO
+            && founding.and_then(|state| state.recovery()).is_some_and(|it| it.lossy.is_empty() && it.lost.is_empty());
+        status
+    }
+}

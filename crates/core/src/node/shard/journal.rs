@@ -1,0 +1,80 @@
+//! The changes of a shard's copies, until the [journal](crate::journal) takes them.
+
+use jumpgate_types::base::{ClusterId, Level, PartitionId};
+
+use super::ShardCore;
+use crate::journal::Copies;
+use crate::replica::{Change, Replica};
+
+/// The changes that wait. If there are too many, all taps are removed.
+#[derive(Debug, Default)]
+pub(super) struct ChangeQueue {
+    /// Their cluster. They outlast it, so that the journal can write them after the node has ended.
+    cluster: ClusterId,
+    changes: Vec<(PartitionId, Change)>,
+    bytes: usize,
+    has_overflowed: bool,
+}
+
+impl ShardCore {
+    /// Whether the journal has changes to take.
+    #[must_use]
+    pub const fn has_changes(&self) -> bool {
+        !self.journal.changes.is_empty()
+    }
+
+    /// Begins the queue of a new cluster.
+    pub(super) fn open_change_queue(&mut self) {
+        self.journal = ChangeQueue { cluster: self.view.cluster, ..ChangeQueue::default() };
+    }
+
+    /// Lets the journal continue the loaded copy at `index`.
+    pub(super) fn maybe_tap_restored(&mut self, index: usize) {
+        if self.options.journal_queue_bytes.is_some() && self.view.level >= Level::FOURTH {
+            self.replicas[index].tap_restored();
+        }
+    }
+
+    /// Queues the changes of the tapped replica at `index`.
+    pub(super) fn queue_changes(&mut self, index: usize) {
+        let bytes_max = self.options.journal_queue_bytes.unwrap_or_default() / usize::from(self.options.shards);
+        let (partition, queue, mut bytes) = (self.partition(index), &mut self.journal, 0);
+        self.replicas[index].take_changes(|change| {
+            if let Change::Applied { effect, .. } = &change {
+                bytes += effect.bytes();
+            }
+            queue.changes.push((partition, change));
+        });
+        // One huge write is no sign of a slow disk, and shares most of its memory with the table.
+        queue.bytes += bytes.min(bytes_max / 8);
+        if queue.bytes > bytes_max {
+            queue.has_overflowed = true;
+            self.replicas.iter_mut().for_each(Replica::remove_tap);
+        }
+    }
+}
+
+impl Copies for ShardCore {
+    fn take_changes(&mut self, cluster: ClusterId, changes: &mut Vec<(PartitionId, Change)>) -> bool {
+        if self.journal.cluster != cluster {
+            return false;
+        }
+        std::mem::swap(&mut self.journal.changes, changes);
+        self.journal.bytes = 0;
+        std::mem::take(&mut self.journal.has_overflowed)
+    }
+
+    fn in_sync(&mut self, cluster: ClusterId, partition: PartitionId) -> Option<&mut Replica> {
+        let (view, index) = (&self.view, self.index(partition));
+        let is_in_sync = view.cluster == cluster
+            && view.registered(view.me.slot) == Some(view.me)
+            && view.record(partition).is_some_and(|record| record.in_sync.contains(view.me.slot))
+            && self.owns(partition);
+        self.replicas.get_mut(index).filter(|replica| is_in_sync && replica.holds_all())
+    }
+
+    fn remove_taps(&mut self) {
+        self.replicas.iter_mut().for_each(Replica::remove_tap);
+        self.journal = ChangeQueue { cluster: self.journal.cluster, ..ChangeQueue::default() };
+    }
+}
