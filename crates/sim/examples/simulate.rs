@@ -14,6 +14,8 @@
 //! | `--strict` | also requires that a single death during other faults loses nothing |
 //! | `--no-redis` | leaves the Redis clients out |
 //! | `--restarts` | another scenario: nodes that keep their data are stopped, killed and started at any instant |
+//! | `--power-cuts` | another scenario: nodes with journals lose their power at any instant, and their disks fail |
+//! | `--journals` | all nodes write journals, which are checked whenever one dies |
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -22,7 +24,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use jumpgate_sim::{Outcome, Restarts, Scenario, WorldOptions};
+use jumpgate_sim::{Outcome, PowerCuts, Restarts, Scenario, WorldOptions};
 use serde::{Deserialize, Serialize};
 
 /// As in the program itself. A seed allocates a lot, and this saves a twentieth of its time.
@@ -43,6 +45,8 @@ struct Arguments {
     strict: bool,
     no_redis: bool,
     restarts: bool,
+    power_cuts: bool,
+    journals: bool,
 }
 
 impl Arguments {
@@ -50,8 +54,27 @@ impl Arguments {
         if self.restarts {
             return Restarts { world: WorldOptions { verbose, ..Restarts::of(nodes).world } }.run(seed);
         }
-        let scenario = Scenario { is_strict: self.strict, has_redis_clients: !self.no_redis, ..Scenario::of(nodes) };
+        if self.power_cuts {
+            let mut scenario = PowerCuts::of(nodes);
+            scenario.world.verbose = verbose;
+            return scenario.run(seed);
+        }
+        let mut scenario =
+            Scenario { is_strict: self.strict, has_redis_clients: !self.no_redis, ..Scenario::of(nodes) };
+        scenario.world.journals = self.journals;
         if verbose { scenario.verbose().run(seed) } else { scenario.run(seed) }
+    }
+
+    /// The options that choose the scenario, each after a space.
+    fn options(&self) -> String {
+        let all = [
+            (self.strict, " --strict"),
+            (self.no_redis, " --no-redis"),
+            (self.restarts, " --restarts"),
+            (self.power_cuts, " --power-cuts"),
+            (self.journals, " --journals"),
+        ];
+        all.into_iter().filter_map(|(is_set, name)| is_set.then_some(name)).collect()
     }
 }
 
@@ -177,12 +200,10 @@ fn run_batch(seeds: std::ops::Range<u64>, arguments: &Arguments, sums: &mut Sums
                     if !outcome.complaints.is_empty() {
                         println!("seed {seed} with {nodes} nodes: {}", outcome.complaints.join("; "));
                         // Some assertions exist in one profile only.
-                        let strict = if arguments.strict { " --strict" } else { "" };
-                        let no_redis = if arguments.no_redis { " --no-redis" } else { "" };
-                        let restarts = if arguments.restarts { " --restarts" } else { "" };
                         let profile = if cfg!(debug_assertions) { "" } else { "--release " };
                         println!(
-                            "again: cargo run {profile}-p jumpgate-sim --example simulate -- {seed} 1 {nodes}{strict}{no_redis}{restarts}"
+                            "again: cargo run {profile}-p jumpgate-sim --example simulate -- {seed} 1 {nodes}{}",
+                            arguments.options()
                         );
                     }
                     shared.lock().expect("no thread panics with it").add(seed, nodes, &outcome);
@@ -226,6 +247,8 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
         strict: false,
         no_redis: false,
         restarts: false,
+        power_cuts: false,
+        journals: false,
     };
     let number = |word: &str| word.parse::<u64>().map_err(|error| format!("{word}: {error}"));
     let mut place = 0;
@@ -239,6 +262,8 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
             "--strict" => arguments.strict = true,
             "--no-redis" => arguments.no_redis = true,
             "--restarts" => arguments.restarts = true,
+            "--power-cuts" => arguments.power_cuts = true,
+            "--journals" => arguments.journals = true,
             _ if place == 0 => (arguments.first, place) = (number(&word)?, 1),
             _ if place == 1 => (arguments.count, place) = (number(&word)?, 2),
             _ if place == 2 => {

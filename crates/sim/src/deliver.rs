@@ -152,6 +152,7 @@ impl World {
             self.note_evictions(slot);
         }
         self.look_at_commits(slot);
+        self.follow_histories(slot);
         if let Err(words) = self.check_collections(slot).and_then(|()| self.find_wrong(slot)) {
             self.complain(words);
         }

@@ -19,6 +19,8 @@
 //! | `planned_stop` | each slot's folder; signals, and processes that end when their core says so |
 //! | `resident` | the resident size of a process |
 //! | `kept_checks`, `restarts` | the rules of kept data; [`Restarts`]: stops, kills and starts at any instant |
+//! | `disk`, `journals` | a disk that loses what wasn't synced; each slot's journal |
+//! | `journal_checks`, `power_cuts` | what a founding with journals must have; [`PowerCuts`]: all nodes die at any instant |
 //! | `evictions` | values that full nodes evict |
 //! | `bit_rot`, `loss` | damaged copies; partitions that lose their last copy |
 //! | `scenario` | [`Scenario`]: faults for a while, then a quiet time, then everything must be well |
@@ -38,16 +40,20 @@ mod checks;
 mod clients;
 mod counters;
 mod deliver;
+mod disk;
 mod evictions;
 mod faults;
 mod firewall;
 mod history;
 mod jobs;
+mod journal_checks;
+mod journals;
 mod kept_checks;
 mod linear;
 mod loss;
 mod network;
 mod planned_stop;
+mod power_cuts;
 mod probes;
 mod process;
 mod redis;
@@ -66,6 +72,7 @@ pub use clients::Clients;
 pub use firewall::{Chain, FirewallRule, Passage, Plane, PortMatch};
 pub use network::{Cut, Network};
 pub use planned_stop::KeptFile;
+pub use power_cuts::PowerCuts;
 pub use redis::{command, script};
 pub use restarts::Restarts;
 pub use scenario::{Outcome, Scenario, check_data, check_linearizability, is_whole, misplaced};

@@ -28,6 +28,8 @@ pub(super) struct Host {
     unfinished: Option<Vec<u8>>,
     /// Whether the next process lacks the setting, although the world has it.
     lacks_setting: bool,
+    /// When a file was last marked as used.
+    renamed_at: Option<Instant>,
     /// Whether the process was told to stop.
     pub(super) is_told: bool,
 }
@@ -41,6 +43,8 @@ pub(super) enum DelayedTask {
     },
     Reload,
     Exit,
+    /// A step of its journal.
+    Journal,
 }
 
 /// The longest time that answering the last clients, writing the file or loading it takes.
@@ -65,6 +69,16 @@ impl Host {
             bytes.truncate(bytes.len() / 2);
             self.unfinished = Some(bytes);
         }
+    }
+
+    /// All files are gone.
+    pub(super) fn clear(&mut self) {
+        (self.files, self.unfinished) = (BTreeMap::new(), None);
+    }
+
+    /// Whether a power cut `now` may give a used file its name back.
+    pub(super) fn is_rename_unsynced(&self, now: Instant) -> bool {
+        self.renamed_at.is_some_and(|at| now.since(at) < Duration::from_secs(1)) && self.names() == [FileName::Used]
     }
 
     fn take(&mut self, name: FileName) -> Option<Vec<u8>> {
@@ -141,6 +155,9 @@ impl World {
 
     /// Gives a process that has just started, or has asked for it, what its folder holds.
     pub(super) fn load_folder(&mut self, slot: Slot) {
+        if self.node(slot).is_some_and(|node| node.control().options().journal_queue_bytes.is_some()) {
+            return self.load_with_journal(slot);
+        }
         let unix_ms = self.unix_ms();
         let process = &mut self.nodes[slot.index()];
         let now = process.clock.show(self.now);
@@ -156,7 +173,10 @@ impl World {
         while let Some(action) = self.nodes[slot.index()].node.as_mut().and_then(Node::poll_action) {
             self.note(|| format!("{slot}: {action:?}"));
             match action {
-                HostAction::MarkUsed => self.rename_file(slot, FileName::Kept, FileName::Used),
+                HostAction::MarkUsed => {
+                    self.nodes[slot.index()].host.renamed_at = Some(self.now);
+                    self.rename_file(slot, FileName::Kept, FileName::Used);
+                }
                 HostAction::SetAside { file, .. } => {
                     self.count("file set aside");
                     self.rename_file(slot, file, file.aside(&self.folder(slot)));
@@ -188,27 +208,36 @@ impl World {
     }
 
     pub(super) fn do_chore(&mut self, slot: Slot, task: DelayedTask) {
-        self.finish_writing(slot);
+        if task != DelayedTask::Journal {
+            self.finish_writing(slot);
+        }
         match task {
+            DelayedTask::Journal => self.step_journal(slot),
             DelayedTask::Write { reloads } => {
                 self.begin_writing(slot);
                 self.schedule(slot, if reloads { DelayedTask::Reload } else { DelayedTask::Exit });
             }
             DelayedTask::Reload => {
+                self.close_journal(slot);
                 self.load_folder(slot);
                 self.settle(slot);
             }
-            DelayedTask::Exit => self.kill(slot),
+            DelayedTask::Exit => {
+                self.close_journal(slot);
+                self.kill(slot);
+            }
         }
     }
 
     fn begin_writing(&mut self, slot: Slot) {
         self.note_last_copies(slot);
+        self.note_kept_tails(slot);
         let unix_ms = self.unix_ms();
         let process = &mut self.nodes[slot.index()];
         let Some(node) = &mut process.node else { return };
         process.host.part = node.handle_end(process.clock.show(self.now), unix_ms);
         self.note(|| format!("{slot} ends"));
+        self.close_journal(slot);
         self.settle(slot);
     }
 
@@ -227,16 +256,16 @@ impl World {
     }
 
     /// All machines have the same calendar time.
-    fn unix_ms(&self) -> u64 {
+    pub(super) fn unix_ms(&self) -> u64 {
         1_700_000_000_000 + self.now.0 / 1_000_000
     }
 }
 
 /// A folder that is being loaded into a node.
-struct Loading<'a> {
-    host: &'a mut Host,
-    node: &'a mut Node,
-    now: Instant,
+pub(super) struct Loading<'a> {
+    pub(super) host: &'a mut Host,
+    pub(super) node: &'a mut Node,
+    pub(super) now: Instant,
 }
 
 impl Storage for Loading<'_> {

@@ -8,6 +8,7 @@ use jumpgate_core::node::{Load, Node, Resident, View};
 use jumpgate_types::base::{Instant, NodeId, Slot};
 use jumpgate_types::codec::Keyring;
 
+use super::journals::JournalHost;
 use super::planned_stop::Host;
 use super::resident::Pages;
 use super::world::World;
@@ -35,6 +36,7 @@ pub(super) struct Process {
     pub(super) reads_by: Vec<(Arc<View>, Instant)>,
     /// The folder, which outlives the process.
     pub(super) host: Host,
+    pub(super) journal: JournalHost,
     pub(super) pages: Pages,
 }
 
@@ -52,6 +54,7 @@ impl Process {
             acts_seen: Vec::new(),
             reads_by: Vec::new(),
             host: Host::default(),
+            journal: JournalHost::default(),
             pages: Pages::default(),
         }
     }

@@ -208,14 +208,14 @@ impl Operator<'_> {
     }
 }
 
-fn start_if_ended(world: &mut World, slot: Slot) {
+pub(super) fn start_if_ended(world: &mut World, slot: Slot) {
     if world.node(slot).is_none() {
         world.start(slot);
     }
 }
 
 /// Whether all nodes are up and stay, and every partition has all its copies.
-fn serves(world: &World) -> bool {
+pub(super) fn serves(world: &World) -> bool {
     let Some(view) = world.leader().and_then(|leader| world.node(leader)).map(Node::view) else { return false };
     let is_up = |slot: usize| {
         let node = world.nodes[slot].node.as_ref().filter(|_| !world.nodes[slot].host.is_told);
@@ -226,7 +226,7 @@ fn serves(world: &World) -> bool {
 }
 
 /// Does what an operator would do about a cluster that doesn't serve. Returns false if nothing tells what is wrong.
-fn follow_advice(world: &mut World) -> bool {
+pub(super) fn follow_advice(world: &mut World) -> bool {
     let level = world.level().max(Level::SECOND);
     let is_too_old = |slot: &Slot| world.node(*slot).is_some_and(|node| node.control().options().speaks < level);
     let advice = world.why_waiting();

@@ -329,7 +329,7 @@ fn why_misplaced(world: &World) -> String {
     found.map(describe).next().unwrap_or_default()
 }
 
-fn why_not_whole(world: &World) -> String {
+pub(super) fn why_not_whole(world: &World) -> String {
     let running = world.running();
     if running.len() < world.options.nodes {
         return format!("only {running:?} run");
@@ -396,6 +396,7 @@ fn check_at_rest(world: &mut World, weight: &Weight) {
     world.check_transactions();
     world.check_redis_tables();
     world.check_subscribers();
+    world.running().into_iter().for_each(|slot| world.check_files(slot));
     use_every_partition(world);
 }
 

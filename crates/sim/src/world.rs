@@ -18,6 +18,8 @@ use jumpgate_types::codec::{Keyring, NameHash, Payload, fragments, frame};
 use super::checks::{Consensus, Data, Readers};
 use super::clients::{Clients, MIN_COPIES};
 use super::jobs::JobQueue;
+use super::journal_checks::Histories;
+use super::journals::QUEUE_BYTES;
 use super::kept_checks::Ledger;
 use super::network::{Network, Packet};
 use super::planned_stop::DelayedTask;
@@ -46,6 +48,8 @@ pub struct WorldOptions {
     pub shards: u16,
     /// Whether nodes keep their data when all of them are told to stop.
     pub keeps: bool,
+    /// Whether they have journals. Without `keeps`, no start reads them, and they are only checked.
+    pub journals: bool,
     /// How often copies are hashed again and compared.
     pub sync_interval: Duration,
     /// The longest pause of a client between two operations.
@@ -83,6 +87,7 @@ impl Default for WorldOptions {
             partitions: 16,
             shards: 2,
             keeps: false,
+            journals: false,
             sync_interval: Duration::from_millis(800),
             think: Duration::from_millis(10),
             timing_adapts: true,
@@ -129,6 +134,7 @@ pub struct World {
     /// The life of the process and the effect at which the collections of each copy were last checked.
     pub(super) rows_checked: BTreeMap<(Slot, PartitionId), (u64, Position)>,
     pub(super) ledger: Ledger,
+    pub(super) histories: Histories,
     complaints: Vec<String>,
     /// The changes that each slot's viewers have seen, and whether nothing is missed from now on.
     pub(super) seen: Vec<Vec<FeedEvent>>,
@@ -237,6 +243,7 @@ impl World {
             readers: Readers::new(options.nodes, options.partitions),
             rows_checked: BTreeMap::new(),
             ledger: Ledger::default(),
+            histories: Histories::default(),
             complaints: Vec::new(),
             seen: vec![Vec::new(); options.nodes],
             is_live: vec![false; options.nodes],
@@ -327,6 +334,7 @@ impl World {
     /// Kills the process of `slot`.
     pub fn kill(&mut self, slot: Slot) {
         self.note_last_copies(slot);
+        self.kill_journal(slot);
         self.nodes[slot.index()].host.handle_exit();
         let Some(node) = self.nodes[slot.index()].node.take() else { return };
         self.note(|| format!("kill {slot}"));
@@ -399,6 +407,8 @@ impl World {
             replace_after: Duration::from_secs(1),
             demote_after: Duration::from_secs(3),
             keeps: self.keeps(slot),
+            journal_queue_bytes: (self.options.journals && self.releases[slot.index()] >= Level::FOURTH)
+                .then_some(QUEUE_BYTES),
             sync_interval: self.options.sync_interval,
             timing: Timing::default(),
             timing_adapts: self.options.timing_adapts,
@@ -628,6 +638,7 @@ impl World {
         let found = self.clients.take_complaints();
         found.into_iter().for_each(|words| self.complain(words));
         self.wake(slot, wake_at);
+        self.maybe_wake_journal(slot);
     }
 
     fn send_datagram(&mut self, from: Slot, to: Slot, bytes: Vec<u8>) {

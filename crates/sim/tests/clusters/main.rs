@@ -11,6 +11,7 @@ mod feed;
 mod half_down;
 mod idempotency;
 mod jobs;
+mod journal;
 mod keep;
 mod large_partitions;
 mod locks;

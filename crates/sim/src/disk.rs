@@ -1,0 +1,153 @@
+//! A simulated disk for a journal. A power cut loses, tears and reorders what wasn't synced. It also stalls, and fills up.
+
+use std::collections::BTreeMap;
+use std::io::{self, Cursor, ErrorKind, Read};
+use std::time::Duration;
+
+use jumpgate_core::journal::{self, Listing};
+use jumpgate_types::base::{Instant, Rng};
+
+/// What reaches the disk whole or not at all. It is small, because simulated files are.
+const SECTOR_BYTES: usize = 64;
+
+/// One node's folder.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Disk {
+    files: BTreeMap<u64, File>,
+    /// Files whose deletion isn't synced.
+    removed: BTreeMap<u64, File>,
+    is_behind: bool,
+    /// When the present sync ends, and the sizes that it makes last.
+    sync: Option<(Instant, Vec<(u64, usize)>)>,
+    /// The world's time.
+    pub(super) now: Instant,
+    pub(super) sync_takes: Duration,
+    /// No sync ends before this.
+    pub(super) stalled_until: Instant,
+    /// It takes no more than so many bytes until then.
+    pub(super) full: Option<(usize, Instant)>,
+    /// How many files were set aside.
+    pub(super) set_aside: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+struct File {
+    bytes: Vec<u8>,
+    /// How many of them last; `None` if not even its name does.
+    synced: Option<usize>,
+    is_open: bool,
+    is_aside: bool,
+}
+
+impl Disk {
+    /// The size of the files that a start would read.
+    pub(super) fn bytes(&self) -> usize {
+        self.files.values().filter(|file| !file.is_aside).map(|file| file.bytes.len()).sum()
+    }
+
+    /// Notes that its process has ended. What that has written stays.
+    pub(super) fn handle_exit(&mut self) {
+        self.sync = None;
+        self.files.values_mut().for_each(|file| file.is_open = false);
+    }
+
+    /// Any part of what wasn't synced is gone, also from the middle.
+    pub(super) fn cut_power(&mut self, rng: &mut Rng) {
+        self.handle_exit();
+        self.files.extend(std::mem::take(&mut self.removed).into_iter().filter(|_| rng.below(2) == 0));
+        self.files.retain(|_, file| file.synced.is_some() || rng.below(2) == 0);
+        for File { bytes, synced, .. } in self.files.values_mut() {
+            let from = synced.unwrap_or(0);
+            match rng.below(4) {
+                0 => bytes.truncate(from),
+                1 => bytes.truncate(from + rng.below((bytes.len() - from) as u64 + 1) as usize),
+                2 => {
+                    let sectors = bytes.chunks_mut(SECTOR_BYTES).zip((0..).step_by(SECTOR_BYTES));
+                    for (sector, at) in sectors.filter(|_| rng.below(8) == 0) {
+                        sector.iter_mut().skip(from.saturating_sub(at)).for_each(|byte| *byte = 0);
+                    }
+                }
+                _ => {}
+            }
+            *synced = Some(bytes.len());
+        }
+    }
+
+    /// Changes one byte of the largest file.
+    pub(super) fn damage(&mut self, rng: &mut Rng) {
+        let largest = self.files.values_mut().filter(|file| !file.is_aside).max_by_key(|file| file.bytes.len());
+        if let Some(File { bytes, .. }) = largest.filter(|file| !file.bytes.is_empty()) {
+            let at = rng.below(bytes.len() as u64) as usize;
+            bytes[at] ^= 1 << rng.below(8);
+        }
+    }
+
+    fn file(&mut self, number: u64) -> &mut File {
+        self.files.get_mut(&number).expect("the journal names a file that it has")
+    }
+}
+
+impl journal::Disk for Disk {
+    fn list(&self) -> io::Result<Listing> {
+        let numbers = self.files.iter().filter(|(_, file)| !file.is_aside).map(|(number, _)| *number).collect();
+        Ok(Listing { numbers, highest: self.files.keys().max().copied().unwrap_or(0), is_behind: self.is_behind })
+    }
+
+    fn open(&mut self, number: u64) -> io::Result<Box<dyn Read>> {
+        let file = self.file(number);
+        file.synced = Some(file.bytes.len());
+        Ok(Box::new(Cursor::new(file.bytes.clone())))
+    }
+
+    fn create(&mut self, number: u64) -> io::Result<()> {
+        self.removed.remove(&number);
+        let replaced = self.files.insert(number, File { is_open: true, ..File::default() });
+        assert!(replaced.is_none(), "the journal replaces its file {number}");
+        Ok(())
+    }
+
+    fn append(&mut self, number: u64, bytes: &[u8]) -> io::Result<()> {
+        let full = self.full.filter(|(_, until)| self.now < *until);
+        let room = full.map_or(usize::MAX, |(bytes_max, _)| bytes_max.saturating_sub(self.bytes()));
+        let file = self.file(number);
+        assert!(file.is_open, "the journal appends to its closed file {number}");
+        file.bytes.extend(&bytes[..bytes.len().min(room)]);
+        if bytes.len() <= room { Ok(()) } else { Err(ErrorKind::StorageFull.into()) }
+    }
+
+    fn close(&mut self, number: u64) {
+        self.file(number).is_open = false;
+    }
+
+    fn begin_sync(&mut self) {
+        let sizes =
+            self.files.iter().filter(|(_, file)| file.is_open).map(|(number, file)| (*number, file.bytes.len()));
+        let earlier = self.sync.replace((self.now + self.sync_takes, sizes.collect()));
+        assert!(earlier.is_none(), "the journal begins two syncs");
+    }
+
+    fn poll_sync(&mut self, waits: bool) -> Option<io::Result<()>> {
+        let (_, sizes) = self.sync.take_if(|(at, _)| waits || self.now >= self.stalled_until.max(*at))?;
+        if self.now < self.stalled_until {
+            return Some(Err(ErrorKind::TimedOut.into()));
+        }
+        self.removed.clear();
+        for (number, bytes) in sizes {
+            self.files.entry(number).and_modify(|file| file.synced = Some(bytes));
+        }
+        Some(Ok(()))
+    }
+
+    fn remove(&mut self, number: u64) {
+        self.removed.extend(self.files.remove_entry(&number));
+    }
+
+    fn set_aside(&mut self, number: u64) {
+        self.file(number).is_aside = true;
+        self.set_aside += 1;
+    }
+
+    fn set_behind(&mut self, is_behind: bool) {
+        self.is_behind = is_behind;
+    }
+}

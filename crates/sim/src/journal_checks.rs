@@ -1,0 +1,231 @@
+//! Checks of what a cluster has after it was founded with journals.
+//!
+//! They replay each committed effect on a table of their own, and remember its digest after each whole write. So they need none
+//! of the journal's reasoning.
+//!
+//! | rule | check of each restored copy |
+//! |---|---|
+//! | a partition is at one point of its history | it has a remembered digest |
+//! | what is called complete is complete | the next write was committed after the reported time, and after the time that any status has named |
+//! | no more than seconds are lost without an operator | the cluster has run for no longer after that write |
+//! | no version repeats | new effects have higher versions than all of earlier clusters |
+//! | expiry counts the outage | each deadline is about where it was |
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use jumpgate_core::control::Origin;
+use jumpgate_core::journal::LOST_MS_MAX;
+use jumpgate_core::replica::{Replica, ReplicaRole};
+use jumpgate_core::store::{Digest, Effect, Table};
+use jumpgate_types::base::{ClusterId, Epoch, Instant, PartitionId, Seq, Slot, Version};
+
+use super::checks::replica;
+use super::world::World;
+
+/// What a cut may lose with healthy disks.
+const USUAL_LOSS_MS: u64 = 2000;
+/// A longer pause between two commits isn't time for which the cluster has run.
+const PAUSE_MS_MAX: u64 = 200;
+/// How far a deadline may move: copies get their effects late, also by a pause.
+const DEADLINE_MOVES_MS: u64 = 1200;
+
+/// What the checks remember.
+#[derive(Debug, Default)]
+pub(super) struct Histories {
+    partitions: BTreeMap<PartitionId, History>,
+    /// The time for which the clusters have committed writes, and the time of day of the last one.
+    run_ms: u64,
+    committed_ms: u64,
+    /// The deadlines of values, by their versions.
+    deadlines: BTreeMap<(PartitionId, Version), u64>,
+    /// A status has said that all before this time of day is on a disk.
+    pub(super) promised_ms: u64,
+    /// Whether no more than the usual may be lost, and whether any amount may be, because no node can know.
+    pub(super) is_gentle: bool,
+    pub(super) is_blind: bool,
+    pub(super) has_damaged_files: bool,
+    /// Whether an operator has given up partitions of the running cluster.
+    pub(super) has_accepted_loss: bool,
+}
+
+#[derive(Debug, Default)]
+struct History {
+    cluster: ClusterId,
+    table: Table,
+    epoch: Epoch,
+    seq: Seq,
+    /// The effects that the last write still lacks.
+    left: u16,
+    states: Vec<State>,
+    /// The highest version so far, and the highest that no later one may have.
+    version_max: Version,
+    version_floor: Version,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct State {
+    digest: Digest,
+    /// When the next write was committed: the time of day, and [`Histories::run_ms`].
+    ended: Option<(u64, u64)>,
+}
+
+impl History {
+    fn note_state(&mut self, at: (u64, u64)) {
+        let digest = self.table.digest();
+        if self.states.last().is_none_or(|last| last.digest != digest) {
+            self.states
+                .iter_mut()
+                .rev()
+                .take_while(|state| state.ended.is_none())
+                .for_each(|state| state.ended = Some(at));
+            self.states.push(State { digest, ended: None });
+        }
+    }
+
+    fn take_table_of(&mut self, copy: &Replica, at: (u64, u64)) {
+        let status = copy.status();
+        (self.table, self.epoch, self.seq, self.left) = (copy.table().clone(), status.epoch, status.applied.seq, 0);
+        self.note_state(at);
+    }
+
+    /// The place of the last state with this digest.
+    fn find(&self, digest: Digest) -> Option<usize> {
+        self.states.iter().rposition(|state| state.digest == digest)
+    }
+}
+
+impl Histories {
+    /// Follows what `copy` has applied. Returns a version that repeats.
+    fn follow(&mut self, copy: &Replica, unix_ms: u64) -> Option<Version> {
+        let (partition, status) = (copy.partition(), copy.status());
+        let history = self.partitions.get_mut(&partition)?;
+        if status.epoch < history.epoch || matches!(status.role, ReplicaRole::None | ReplicaRole::Learner) {
+            return None;
+        }
+        if copy.is_serving() {
+            history.epoch = status.epoch;
+        }
+        let mut entries = copy.ring().after(history.seq).into_iter().flatten().peekable();
+        let mut repeated = None;
+        while let Some(entry) = entries.next() {
+            self.run_ms += (unix_ms - std::mem::replace(&mut self.committed_ms, unix_ms)).min(PAUSE_MS_MAX);
+            let version = entry.effect.version();
+            history.table.apply(Instant::ZERO, &entry.effect);
+            (history.seq, history.left) = (entry.seq, entry.effect.left_after(history.left));
+            history.version_max = history.version_max.max(version);
+            repeated = repeated.or(Some(version).filter(|version| *version <= history.version_floor));
+            if let Effect::Put { ttl_ms: Some(left), .. } = *entry.effect {
+                self.deadlines.insert((partition, version), unix_ms + left);
+            }
+            if history.left == 0 && entries.peek().is_none_or(|next| !next.effect.is_drop()) {
+                history.note_state((unix_ms, self.run_ms));
+            }
+        }
+        // A copy of the reserve has taken over, or an operator has accepted a loss.
+        if copy.is_serving() && (history.seq != status.applied.seq || history.table.digest() != copy.table().digest()) {
+            history.take_table_of(copy, (unix_ms, self.run_ms));
+        }
+        repeated
+    }
+}
+
+impl World {
+    /// Looks at the copies that `slot` has used since the last check.
+    pub(super) fn follow_histories(&mut self, slot: Slot) {
+        let (unix_ms, process) = (self.unix_ms(), &self.nodes[slot.index()]);
+        let Some(node) = process.node.as_ref().filter(|_| self.options.journals) else { return };
+        let shards = node.shards().iter().zip(&process.acts_seen);
+        let used = shards
+            .flat_map(|(shard, seen)| shard.acted_on_since(*seen).map(|it| (shard.view().cluster, it.partition())));
+        for (cluster, partition) in used.collect::<Vec<_>>() {
+            let is_known = self.histories.partitions.get(&partition).is_some_and(|history| history.cluster == cluster);
+            let Some(copy) = self.nodes[slot.index()].node.as_ref().and_then(|node| replica(node, partition)) else {
+                continue;
+            };
+            if copy.holds_all() && !is_known {
+                self.note_first_copy(slot, &copy.clone(), cluster);
+            } else if let Some(version) = is_known.then(|| self.histories.follow(copy, unix_ms)).flatten() {
+                self.complain(format!("journal: {partition} uses {version} again"));
+            }
+        }
+    }
+
+    /// Notes the copies of a process that ends. Its kept file also has what it doesn't know to be committed.
+    pub(super) fn note_kept_tails(&mut self, slot: Slot) {
+        let Some(node) = &self.nodes[slot.index()].node else { return };
+        for (partition, history) in &mut self.histories.partitions {
+            let copy = replica(node, *partition).filter(|copy| copy.holds_all() && copy.uncommitted() > 0);
+            let digest = copy.and_then(|copy| copy.clone().take_copy()).map(|copy| copy.table.digest());
+            let is_new = |digest: &Digest| history.find(*digest).is_none();
+            if let Some(digest) = digest.filter(is_new) {
+                let place = history.states.len() - 1;
+                history.states.insert(place, State { digest, ended: None });
+            }
+        }
+    }
+
+    /// Checks the copy with which a cluster begins, and goes on with its history.
+    fn note_first_copy(&mut self, slot: Slot, copy: &Replica, cluster: ClusterId) {
+        let origin = self.node(slot).and_then(|node| node.control().state()?.origin().cloned());
+        let (partition, at) = (copy.partition(), (self.unix_ms(), self.histories.run_ms));
+        // A partition whose only copy has died at once may start over empty.
+        let is_restored = !self.histories.has_accepted_loss;
+        if let Some(origin) =
+            origin.as_ref().filter(|it| is_restored && (!it.is_agreed || it.complete_until_ms.is_some()))
+        {
+            self.check_restored(slot, copy, origin);
+        }
+        let history = self.histories.partitions.entry(partition).or_default();
+        // The writes after it are lost, and no later founding owes them.
+        let place = history.find(copy.table().digest()).unwrap_or(history.states.len());
+        history.states[place..].iter_mut().for_each(|state| state.ended = None);
+        let repeats_none = origin.is_some_and(|origin| !origin.is_agreed) && !self.histories.is_blind;
+        (history.cluster, history.version_floor) =
+            (cluster, if repeats_none { history.version_max } else { Version::ZERO });
+        history.version_max = history.version_floor;
+        history.states.push(State { digest: copy.table().digest(), ended: None });
+        history.take_table_of(copy, at);
+    }
+
+    fn check_restored(&mut self, slot: Slot, copy: &Replica, origin: &Origin) {
+        self.count("restored copy checked");
+        let partition = copy.partition();
+        let reported_ms = if origin.may_lack_writes { origin.complete_until_ms } else { Some(u64::MAX) };
+        let ended = self.check_copy(partition, copy.table(), reported_ms.max(Some(self.histories.promised_ms)));
+        let lost_ms = ended.map_or(0, |(_, run_ms)| self.histories.run_ms - run_ms);
+        let lost_ms_max = if self.histories.is_gentle { USUAL_LOSS_MS } else { LOST_MS_MAX + USUAL_LOSS_MS };
+        if lost_ms > lost_ms_max && !origin.is_agreed && !self.histories.is_blind {
+            self.complain(format!("journal: {partition} has lost {lost_ms} ms, and no operator was asked"));
+        }
+        let (now, unix_ms) = (self.clock(slot), self.unix_ms());
+        for stored in copy.table().scan(&[], None) {
+            let wanted =
+                self.histories.deadlines.get(&(partition, stored.version())).map(|it| it.saturating_sub(unix_ms));
+            if let Some((left, wanted)) = stored.ttl_ms(now).zip(wanted).filter(|it| it.0 > it.1 + DEADLINE_MOVES_MS) {
+                return self.complain(format!("journal: {:?} expires in {left} ms, not in {wanted}", stored.key()));
+            }
+        }
+    }
+
+    /// Checks that `table` is `partition` after some write, and has all that were committed before `until_ms`. Returns when the
+    /// next one was.
+    pub(super) fn check_copy(
+        &mut self,
+        partition: PartitionId,
+        table: &Table,
+        until_ms: Option<u64>,
+    ) -> Option<(u64, u64)> {
+        let history = self.histories.partitions.get(&partition)?;
+        let Some(place) = history.find(table.digest()) else {
+            self.complain(format!("journal: a copy of {partition} is at no point of its history"));
+            return None;
+        };
+        let ended = history.states[place].ended;
+        if let Some(((at, _), until_ms)) = ended.zip(until_ms).filter(|((at, _), until_ms)| at < until_ms) {
+            let early = Duration::from_millis(until_ms - at);
+            self.complain(format!("journal: {partition} is called complete, and lacks a write of {early:.0?} before"));
+        }
+        ended
+    }
+}

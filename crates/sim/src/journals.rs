@@ -1,0 +1,161 @@
+//! Each slot's journal: its disk, and the thread that runs it.
+
+use std::io::Read;
+use std::time::Duration;
+
+use jumpgate_core::journal::{self, Journal, JournalOptions};
+use jumpgate_core::keep::{FileName, KeptError, Storage};
+use jumpgate_core::node::{Node, ShardCore};
+use jumpgate_core::replica::KeptCopy;
+use jumpgate_types::base::{Instant, PartitionId, Rng, Slot};
+
+use super::disk::Disk;
+use super::planned_stop::{DelayedTask, Loading};
+use super::world::{Event, World};
+
+/// How long the thread lets changes gather.
+const GATHERS_FOR: Duration = Duration::from_millis(4);
+/// The changes that may wait for it: those of about three seconds.
+pub(super) const QUEUE_BYTES: usize = 200_000;
+/// So little that files are rewritten every few seconds.
+const SLACK_BYTES: u64 = 2000;
+
+/// The journal of one slot.
+#[derive(Debug, Default)]
+pub(super) struct JournalHost {
+    pub(super) disk: Disk,
+    pub(super) journal: Option<Journal>,
+    /// When its next step is.
+    due_at: Option<Instant>,
+    /// Its thread hangs in a write until then.
+    pub(super) hangs_until: Instant,
+}
+
+impl World {
+    /// Gives the process of `slot` what its kept file and its journal hold, and begins its next journal.
+    pub(super) fn load_with_journal(&mut self, slot: Slot) {
+        let (unix_ms, process) = (self.unix_ms(), &mut self.nodes[slot.index()]);
+        let now = process.clock.show(self.now);
+        let Some(node) = &mut process.node else { return };
+        let options = options_of(node, now);
+        let host = &mut process.journal;
+        if !self.options.keeps {
+            host.disk = Disk::default();
+        }
+        host.disk.now = self.now;
+        let loaded =
+            journal::load(&mut Loading { host: &mut process.host, node, now }, &mut host.disk, options, now, unix_ms);
+        let found = format!("{:?}, {:?}", loaded.files.folder.read, loaded.flaws);
+        let is_damaged = loaded.flaws.iter().any(|(_, flaw)| flaw.hides_data());
+        node.handle_files(now, loaded.files);
+        (host.journal, host.due_at) = (Some(loaded.journal), None);
+        self.note(|| format!("{slot} loads its journal: {found}"));
+        if is_damaged && !self.histories.has_damaged_files {
+            self.complain(format!("journal: {slot} finds its files damaged, but they were left alone: {found}"));
+        }
+        self.wake_journal(slot, self.now);
+    }
+
+    /// Lets the journal of `slot` take the changes that its shards have queued.
+    pub(super) fn maybe_wake_journal(&mut self, slot: Slot) {
+        if self.node(slot).is_some_and(|node| node.shards().iter().any(ShardCore::has_changes)) {
+            self.wake_journal(slot, self.now + GATHERS_FOR);
+        }
+    }
+
+    fn wake_journal(&mut self, slot: Slot, at: Instant) {
+        let process = &mut self.nodes[slot.index()];
+        let (at, life) = (at.max(process.journal.hangs_until), process.lives);
+        if process.journal.journal.is_some() && process.journal.due_at.is_none_or(|due_at| at < due_at) {
+            process.journal.due_at = Some(at);
+            self.push(at, Event::DelayedTask { slot, life, task: DelayedTask::Journal });
+        }
+    }
+
+    pub(super) fn step_journal(&mut self, slot: Slot) {
+        let (unix_ms, process) = (self.unix_ms(), &mut self.nodes[slot.index()]);
+        let JournalHost { disk, journal: Some(journal), due_at, hangs_until } = &mut process.journal else { return };
+        let Some(node) = process.node.as_mut().filter(|_| due_at.take_if(|at| *at <= self.now).is_some()) else {
+            return;
+        };
+        if self.now < *hangs_until {
+            return self.wake_journal(slot, self.now);
+        }
+        let now = process.clock.show(self.now);
+        disk.now = self.now;
+        node.handle_load(now, node.load());
+        let due = node.step_journal(now, unix_ms, journal, disk);
+        self.wake_journal(slot, self.now + due.since(now));
+        self.settle(slot);
+    }
+
+    /// Writes the last changes of the process in `slot`, which ends or loads its files again.
+    pub(super) fn close_journal(&mut self, slot: Slot) {
+        let (unix_ms, process) = (self.unix_ms(), &mut self.nodes[slot.index()]);
+        let JournalHost { disk, journal, hangs_until, .. } = &mut process.journal;
+        if let Some((journal, node)) = journal.take().zip(process.node.as_mut()).filter(|_| self.now >= *hangs_until) {
+            disk.now = self.now;
+            node.close_journal(process.clock.show(self.now), unix_ms, journal, disk);
+        }
+        disk.handle_exit();
+    }
+
+    /// Ends the journal of a process that is killed. In a world that doesn't read journals, this checks what a power cut
+    /// would leave of it.
+    pub(super) fn kill_journal(&mut self, slot: Slot) {
+        if !self.options.keeps {
+            self.check_files(slot);
+        }
+        let host = &mut self.nodes[slot.index()].journal;
+        host.journal = None;
+        host.disk.handle_exit();
+    }
+
+    /// Checks the copies that a start would load from the disk of `slot` after a power cut now.
+    pub(super) fn check_files(&mut self, slot: Slot) {
+        let Some(node) = self.node(slot).filter(|_| self.nodes[slot.index()].journal.journal.is_some()) else { return };
+        let (mut disk, mut copies) = (self.nodes[slot.index()].journal.disk.clone(), Copies::default());
+        disk.cut_power(&mut Rng::new(self.now.0));
+        let loaded =
+            journal::load(&mut copies, &mut disk, options_of(node, Instant::ZERO), Instant::ZERO, self.unix_ms());
+        let Some(holdings) = loaded.files.report.holdings else { return };
+        if let Some((_, flaw)) = loaded.flaws.iter().find(|(_, flaw)| flaw.hides_data() && self.decayed.is_empty()) {
+            self.complain(format!("journal: a file of {slot} was left alone, and {flaw}"));
+        }
+        for (partition, copy) in copies.0 {
+            let until_ms = holdings.copies[partition.index()].and_then(|copy| copy.mark).map(|mark| mark.unix_ms);
+            if !self.may_have_lost(partition) && !self.decayed.contains(&partition) {
+                self.count("image checked");
+                self.check_copy(partition, &copy.table, until_ms);
+            }
+        }
+    }
+}
+
+fn options_of(node: &Node, now: Instant) -> JournalOptions {
+    JournalOptions::of(node.control().options(), node.control().me(), now, SLACK_BYTES)
+}
+
+/// A folder without a kept file, which collects what is loaded.
+#[derive(Default)]
+struct Copies(Vec<(PartitionId, KeptCopy)>);
+
+impl Storage for Copies {
+    fn names(&self) -> Vec<FileName> {
+        Vec::new()
+    }
+
+    fn rename_unfinished(&mut self, _: FileName) {}
+
+    fn open(&self, _: FileName) -> Result<Box<dyn Read>, KeptError> {
+        Err(KeptError::Foreign)
+    }
+
+    fn give(&mut self, partition: PartitionId, copy: KeptCopy) {
+        self.0.push((partition, copy));
+    }
+
+    fn drop_given(&mut self) {
+        self.0.clear();
+    }
+}

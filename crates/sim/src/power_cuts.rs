@@ -1,0 +1,389 @@
+//! A cluster with journals that loses its power at any instant: in a rewrite, a move, a rolling restart, a founding, and again
+//! right after it. `journal_checks` watches each founding.
+//!
+//! In a *gentle* round the disks are healthy, and one node at most is away before the end. Then the cluster must start by
+//! itself, lose two seconds at most, and set no file aside. In the others disks stall, fill up, are damaged and vanish. Then it
+//! must serve, or say what it waits for.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jumpgate_core::journal::Disk as _;
+use jumpgate_core::keep::FileName;
+use jumpgate_types::api::{AdminAction, Database, Key, KeySpace, Operation, Request};
+use jumpgate_types::base::{Rng, Slot};
+use jumpgate_types::redis::Step;
+
+use super::disk::Disk;
+use super::redis::command;
+use super::requests::node_name;
+use super::restarts::{follow_advice, serves, start_if_ended};
+use super::scenario::{Outcome, outcome_of, put, why_not_whole};
+use super::world::{World, WorldOptions};
+
+/// How long a cluster may take to serve, or to say why it doesn't.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
+/// The most things that the operator does after one round.
+const CURES_MAX: usize = 6;
+const ROUNDS: usize = 2;
+/// The longest pause between two writes.
+const WRITE_EVERY: Duration = Duration::from_millis(60);
+
+/// The scenario.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct PowerCuts {
+    /// The options of the world.
+    pub world: WorldOptions,
+}
+
+impl PowerCuts {
+    /// The scenario for a cluster of `nodes` nodes.
+    #[must_use]
+    pub fn of(nodes: usize) -> Self {
+        Self { world: WorldOptions { nodes, partitions: 6, keeps: true, journals: true, ..WorldOptions::default() } }
+    }
+
+    /// Runs the scenario with everything drawn from `seed`. A panic counts as an error.
+    #[must_use]
+    pub fn run(&self, seed: u64) -> Outcome {
+        let mut rng = Rng::new(seed ^ 0x90_3e4c);
+        let options = WorldOptions { has_tiny_steps: rng.below(3) > 0, ..self.world.clone() };
+        outcome_of(World::new(options, seed), |world| {
+            world.expect_losses();
+            let keeps_in_memory = rng.below(3) == 0;
+            let mut operator = Operator { world, rng, keeps_in_memory, drained: None, written: 0 };
+            for slot in operator.slots() {
+                operator.world.nodes[slot.index()].journal.disk.sync_takes =
+                    operator.rng.duration(Duration::from_millis(40));
+            }
+            for _ in 0..ROUNDS {
+                operator.round();
+            }
+            0
+        })
+    }
+}
+
+struct Operator<'a> {
+    world: &'a mut World,
+    rng: Rng,
+    /// Whether a power cut takes the kept files.
+    keeps_in_memory: bool,
+    drained: Option<Slot>,
+    written: u64,
+}
+
+impl Operator<'_> {
+    fn slots(&self) -> Vec<Slot> {
+        (0..self.world.options.nodes).map(|slot| Slot(slot as u8)).collect()
+    }
+
+    fn any_slot(&mut self) -> Slot {
+        Slot(self.rng.below(self.world.options.nodes as u64) as u8)
+    }
+
+    fn round(&mut self) {
+        if self.world.is_broken() {
+            return;
+        }
+        if !self.work_until(ANSWERS_WITHIN, is_on_all_disks) && !self.world.is_broken() {
+            return self.world.complain("journal: the disks are healthy, and don't catch up".to_owned());
+        }
+        let is_gentle = self.rng.below(2) == 0;
+        let histories = &mut self.world.histories;
+        (histories.is_gentle, histories.is_blind, histories.has_accepted_loss) = (is_gentle, false, false);
+        let set_aside = self.set_aside();
+        self.work_for(700);
+        for _ in 0..if is_gentle { 1 } else { 1 + self.rng.below(3) } {
+            if is_gentle || self.rng.below(3) == 0 { self.operate() } else { self.harm() }
+        }
+        self.end_all();
+        if !is_gentle {
+            self.harm_files();
+        }
+        self.start_all();
+        if self.rng.below(2) == 0 {
+            self.world.count("cut again");
+            let most = [300, 500, 1000, 3000][self.rng.below(4) as usize];
+            self.work_for(most);
+            self.slots().into_iter().for_each(|slot| self.cut_power(slot));
+            self.start_all();
+        }
+        self.cure();
+        if is_gentle && self.set_aside() > set_aside && !self.world.is_broken() {
+            self.world.complain("journal: files are set aside, although nothing but seconds was lost".to_owned());
+        }
+    }
+
+    fn set_aside(&self) -> u64 {
+        self.world.nodes.iter().map(|process| process.journal.disk.set_aside).sum()
+    }
+
+    // ---- clients -----------------------------------------------------------------------------------------------
+
+    /// Writes for a random time up to `most_ms`.
+    fn work_for(&mut self, most_ms: u64) {
+        let time = self.rng.duration(Duration::from_millis(most_ms));
+        self.work_until(time, |_| false);
+    }
+
+    fn work_until(&mut self, most: Duration, condition: impl Fn(&World) -> bool) -> bool {
+        let end = self.world.now + most;
+        while self.world.now < end && !self.world.is_broken() && !condition(self.world) {
+            let (slot, request) = (self.any_slot(), self.next_write());
+            if let Some(node) =
+                self.world.node(slot).filter(|node| node.view().settings.is_some() && !self.world.is_any_paused())
+            {
+                let behind_ms = node.control().journal_status(self.world.clock(slot)).behind_ms;
+                let promised_ms =
+                    behind_ms.first().map_or(0, |behind_ms| self.world.unix_ms() - behind_ms - behind_ms / 500);
+                self.world.histories.promised_ms = self.world.histories.promised_ms.max(promised_ms);
+                self.world.submit(slot, request);
+            }
+            // Some rounds end between two slices of a write.
+            let most = if self.rng.below(4) == 0 { Duration::from_millis(2) } else { WRITE_EVERY };
+            let pause = self.rng.duration(most).min(end.since(self.world.now));
+            self.world.run(pause);
+        }
+        condition(self.world)
+    }
+
+    fn next_write(&mut self) -> Request {
+        self.written += 1;
+        let (number, tag) = (self.written, self.rng.below(5));
+        let members: String = (0..7).map(|nth| format!(" {nth} m{}-{nth}", number % 2)).collect();
+        let lines = match self.rng.below(10) {
+            0..=2 => return put(&format!("value-{}", self.rng.below(24)), &number.to_string()),
+            3 => vec![format!("SET {{{tag}}}lease {number} PX {}", 200 + self.rng.below(20_000))],
+            4 | 5 => vec![
+                format!("DECR {{{tag}}}from"),
+                format!("RPUSH {{{tag}}}log{members}"),
+                format!("LTRIM {{{tag}}}log -12 -1"),
+                format!("INCR {{{tag}}}to"),
+            ],
+            6 => {
+                vec![format!("DEL {{{tag}}}set"), format!("ZADD {{{tag}}}set{members}"), format!("LPOP {{{tag}}}log 7")]
+            }
+            7 => vec![format!("RENAME {{{tag}}}log {{{tag}}}old"), format!("DEL {{{tag}}}from")],
+            8 => vec![format!("HSET hash{tag}{members}"), format!("SET last {number}")],
+            _ if tag == 0 => vec!["FLUSHDB".to_owned()],
+            _ => vec![format!("DEL hash{tag}"), format!("SET last {number}")],
+        };
+        let key = match lines[0].contains('{') {
+            true => Key::in_space(KeySpace::Main, format!("{{{tag}}}").as_bytes()),
+            false => Key::in_space(KeySpace::Database(Database::default()), b"last"),
+        };
+        let mut request = self.world.run_of(&key.expect("it is short"), &lines[0]);
+        if let (Operation::Run(_, run), 2..) = (&mut request.operation, lines.len()) {
+            let calls = lines.iter().map(|line| command(line)).collect();
+            Arc::make_mut(run).steps = vec![Step::Exec { watches: Vec::new(), calls }];
+        }
+        request
+    }
+
+    // ---- before the end ----------------------------------------------------------------------------------------
+
+    /// Does what operators do every day, and doesn't wait for its end.
+    fn operate(&mut self) {
+        let slot = self.any_slot();
+        match self.rng.below(6) {
+            0 => {
+                self.world.count("rewrite asked for");
+                self.world
+                    .nodes
+                    .iter_mut()
+                    .filter_map(|it| it.journal.journal.as_mut())
+                    .for_each(|it| it.handle_rewrite());
+                return self.work_for(150);
+            }
+            1 => {
+                self.world.signal(slot);
+                self.work_until(Duration::from_secs(4), |world| world.node(slot).is_none());
+                start_if_ended(self.world, slot);
+            }
+            2 => {
+                self.cut_power(slot);
+                self.work_for(1500);
+                start_if_ended(self.world, slot);
+            }
+            3 if self.drained.is_none() => {
+                self.drained = Some(slot);
+                let leader = self.world.leader();
+                leader.into_iter().for_each(|it| self.world.admin(it, AdminAction::Drain { node: node_name(slot) }));
+            }
+            4 => {
+                let other = self.world.draw_other(&mut self.rng, slot);
+                self.world.count("streams cut");
+                self.world.network.cut_both_ways(slot, other, false, true);
+                self.work_for(1500);
+                self.world.network.cuts.clear();
+                return self.work_for(50);
+            }
+            _ => {}
+        }
+        self.work_for(1800);
+    }
+
+    fn harm(&mut self) {
+        let (slot, time) = (self.any_slot(), self.rng.duration(Duration::from_secs(8)));
+        let slots = if self.rng.below(3) == 0 { self.slots() } else { vec![slot] };
+        let (kind, until) = (self.rng.below(6), self.world.now + time);
+        for &slot in &slots {
+            let host = &mut self.world.nodes[slot.index()].journal;
+            match kind {
+                0 | 1 => host.disk.full = Some((self.rng.below(host.disk.bytes() as u64 + 4000) as usize, until)),
+                2 => host.disk.stalled_until = until,
+                3 => host.hangs_until = until,
+                4 if slots.len() == 1 => self.cut_power(slot),
+                _ if slots.len() == 1 => self.world.network.isolate(slot, kind == 4, true),
+                _ => {}
+            }
+        }
+        self.world
+            .count(["disk full", "disk full", "sync stalls", "write hangs", "node away", "streams cut"][kind as usize]);
+        // A disk that hangs can't say so.
+        self.world.histories.is_blind |= matches!(kind, 2 | 3);
+        self.work_for(8000);
+    }
+
+    // ---- the end, and the start --------------------------------------------------------------------------------
+
+    fn cut_power(&mut self, slot: Slot) {
+        self.world.kill(slot);
+        let process = &mut self.world.nodes[slot.index()];
+        process.journal.disk.cut_power(&mut self.rng);
+        if self.keeps_in_memory {
+            process.host.clear();
+        } else if process.host.is_rename_unsynced(self.world.now) && self.rng.below(2) == 0 {
+            self.world.rename_file(slot, FileName::Used, FileName::Kept);
+        }
+    }
+
+    fn end_all(&mut self) {
+        let mut slots = self.slots();
+        let first = self.any_slot().index();
+        slots.rotate_left(first);
+        let spread = [0, 0, 20, 300][self.rng.below(4) as usize];
+        let kind = self.rng.below(6);
+        self.world.count(
+            ["power cut", "power cut", "power cut", "all killed", "majority lost", "all stopped"][kind as usize],
+        );
+        slots.truncate(if kind == 4 {
+            slots.len().div_ceil(2) + self.rng.below(slots.len() as u64 / 2) as usize
+        } else {
+            9
+        });
+        for slot in slots {
+            match kind {
+                3 => self.world.kill(slot),
+                5 => self.world.signal(slot),
+                _ => self.cut_power(slot),
+            }
+            self.work_for(spread);
+        }
+        if kind == 5 {
+            self.work_until(Duration::from_secs(8), |world| world.running().is_empty());
+            self.slots().into_iter().for_each(|slot| self.world.kill(slot));
+        }
+        let outage = self.rng.duration(Duration::from_secs(if kind == 4 { 1 } else { 6 }));
+        self.world.run(outage);
+    }
+
+    fn harm_files(&mut self) {
+        for _ in 0..self.rng.below(3) {
+            let slot = self.any_slot();
+            let (process, histories) = (&mut self.world.nodes[slot.index()], &mut self.world.histories);
+            if process.node.is_some() {
+                continue;
+            }
+            histories.promised_ms = 0;
+            if self.rng.below(2) == 0 {
+                process.journal.disk.damage(&mut self.rng);
+                histories.has_damaged_files = true;
+                self.world.count("file damaged");
+            } else {
+                process.journal.disk = Disk::default();
+                process.host.clear();
+                self.world.count("disk lost");
+            }
+        }
+    }
+
+    fn start_all(&mut self) {
+        self.world.network.cuts.clear();
+        self.drained = None;
+        let most = Duration::from_millis([0, 0, 30, 600][self.rng.below(4) as usize]);
+        for slot in self.slots() {
+            let host = &mut self.world.nodes[slot.index()].journal;
+            (host.disk.full, host.disk.stalled_until, host.hangs_until) = Default::default();
+            start_if_ended(self.world, slot);
+            let pause = self.rng.duration(most);
+            self.world.run(pause);
+        }
+    }
+
+    /// Does what the cluster recommends until it serves.
+    fn cure(&mut self) {
+        let mut has_restarted = false;
+        for _ in 0..CURES_MAX {
+            let (begun, mut waits_since) = (self.world.now, None);
+            while !self.world.is_broken() && !serves(self.world) && self.world.now.since(begun) < ANSWERS_WITHIN {
+                self.slots().into_iter().for_each(|slot| start_if_ended(self.world, slot));
+                self.work_until(Duration::from_millis(100), serves);
+                let waits =
+                    self.world.why_waiting().is_some_and(|why| why.contains("To go on")) || has_lost(self.world);
+                waits_since = waits_since.or(Some(self.world.now)).filter(|_| waits);
+                if waits_since.is_some_and(|since| self.world.now.since(since) > Duration::from_secs(1)) {
+                    break;
+                }
+            }
+            let world = &mut *self.world;
+            if world.is_broken() || serves(world) {
+                return world.count("served after a cut");
+            } else if world.histories.is_gentle {
+                return world
+                    .complain(format!("journal: the cluster doesn't start by itself: {:?}", world.why_waiting()));
+            } else if has_lost(world) && !std::mem::replace(&mut has_restarted, true) {
+                world.count("advice: restart all");
+                world.stop_all(Duration::ZERO);
+                continue;
+            }
+            world.histories.has_accepted_loss |= has_lost(world);
+            world.histories.promised_ms = 0;
+            if !follow_advice(world) {
+                return world.complain(format!(
+                    "journal: the cluster doesn't serve, and doesn't say why: {}",
+                    why_not_whole(world)
+                ));
+            }
+        }
+        self.world.complain(format!("journal: no advice helps; the last is {:?}", self.world.why_waiting()));
+    }
+}
+
+fn has_lost(world: &World) -> bool {
+    world
+        .leader()
+        .and_then(|leader| world.node(leader))
+        .is_some_and(|node| node.view().table.iter().any(|it| it.is_lost()))
+}
+
+/// Whether the cluster serves, each copy is on its disk, and no node has files from before its start.
+fn is_on_all_disks(world: &World) -> bool {
+    let Some((leader, node)) = world.leader().and_then(|slot| Some((slot, world.node(slot)?))) else { return false };
+    let behind_ms = node.control().journal_status(world.clock(leader)).behind_ms;
+    let replicas = node.view().settings.map_or(1, |settings| usize::from(settings.replicas));
+    let is_tidy = |process: &super::process::Process| {
+        process.host.files().all(|(name, _)| name.is_aside())
+            && process.journal.disk.list().is_ok_and(|listing| listing.numbers.len() == 1)
+            && process
+                .journal
+                .journal
+                .as_ref()
+                .is_some_and(|it| it.report().has_replaced_inherited && it.report().trouble.is_none())
+    };
+    serves(world)
+        && behind_ms.get(replicas - 1).is_some_and(|behind_ms| *behind_ms < 1500)
+        && world.nodes.iter().all(is_tidy)
+}

@@ -1,0 +1,49 @@
+//! Journals: power cuts at any instant, and the rules that keep their losses small.
+
+use jumpgate_sim::{Outcome, PowerCuts, Scenario};
+use jumpgate_types::base::rule::{Rule, with_broken};
+
+fn cut_power(seed: u64) -> Outcome {
+    PowerCuts::of(3 + seed as usize % 3).run(seed)
+}
+
+/// Every operation and every fault of the main scenario, with journals that are checked whenever a node dies.
+fn write_journals(seed: u64) -> Outcome {
+    let mut scenario = Scenario::of(3 + seed as usize % 3);
+    scenario.world.journals = true;
+    scenario.run(seed)
+}
+
+fn count(outcomes: &[Outcome], what: &str) -> u64 {
+    outcomes.iter().filter_map(|outcome| outcome.counts.get(what)).sum()
+}
+
+#[test]
+fn power_cuts_lose_seconds_and_tear_nothing() {
+    let outcomes: Vec<Outcome> = (0..40).map(cut_power).collect();
+    outcomes.iter().zip(0..).for_each(|(outcome, seed)| assert_eq!(outcome.complaints, [""; 0], "seed {seed}"));
+    for what in ["power cut", "cut again", "majority lost", "disk full", "disk lost", "restored copy checked"] {
+        assert!(count(&outcomes, what) > 0, "no seed has had this: {what}");
+    }
+}
+
+#[test]
+fn images_of_all_operations_are_points_of_their_history() {
+    let outcomes: Vec<Outcome> = (0..12).map(write_journals).collect();
+    outcomes.iter().zip(0..).for_each(|(outcome, seed)| assert_eq!(outcome.complaints, [""; 0], "seed {seed}"));
+    assert!(count(&outcomes, "image checked") > 100);
+}
+
+#[test]
+#[ignore = "it runs some hundred seeds"]
+fn broken_rules_of_journals_are_noticed() {
+    for rule in Rule::OF_JOURNALS {
+        if std::env::var("ONLY").is_ok_and(|only| !only.contains(&format!("{rule:?}"))) {
+            continue;
+        }
+        let most = std::env::var("MOST").map_or(150, |it| it.parse().expect("a number"));
+        let run = |seed: u64| with_broken(rule, || if seed % 4 == 3 { write_journals(seed) } else { cut_power(seed) });
+        let found = (0..most).find_map(|seed| Some((seed, run(seed).complaints.pop()?)));
+        println!("{rule:?}: {found:?}");
+    }
+}
