@@ -182,11 +182,19 @@ impl Config {
         })
     }
 
-    /// The file for the data of the node in `slot` while all nodes are stopped; `None` if `keep` isn't set.
+    /// The file for the data of the node in `slot` while all nodes are stopped; `None` if neither `keep` nor `journal` is
+    /// set.
     #[must_use]
     pub fn kept_file(&self, slot: Slot) -> Option<PathBuf> {
         let id = &self.nodes.get(slot.index())?.id;
-        Some(certificates::path(self.cluster.keep.as_ref()?, id).join(format!("{id}.kept")))
+        let folder = self.cluster.keep.as_ref().or(self.cluster.journal.as_ref())?;
+        Some(certificates::path(folder, id).join(format!("{id}.kept")))
+    }
+
+    /// The folder for the journal of the node in `slot`; `None` if `journal` isn't set.
+    #[must_use]
+    pub fn journal_folder(&self, slot: Slot) -> Option<PathBuf> {
+        Some(certificates::path(self.cluster.journal.as_ref()?, &self.nodes.get(slot.index())?.id))
     }
 
     /// The files with which the gateway of the node in `slot` proves its identity; none without TLS.

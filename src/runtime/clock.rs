@@ -1,5 +1,7 @@
 //! The clock of a process.
 
+use std::time::{SystemTime, UNIX_EPOCH};
+
 use jumpgate_types::base::Instant;
 use rustix::time::{ClockId, clock_gettime};
 
@@ -24,6 +26,11 @@ impl Clock {
     pub fn now(&self) -> Instant {
         Instant(boot_ns() - self.start_ns)
     }
+}
+
+/// The time of day.
+pub(crate) fn unix_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }
 
 fn boot_ns() -> u64 {

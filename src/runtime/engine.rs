@@ -9,9 +9,11 @@
 //! | `tasks` | timers, gathered writes, and reports of progress |
 //! | `turns` | the threads for scripts |
 //! | `turn_memory` | what they take from the pool |
+//! | `journal` | what the journal's thread takes and is told |
 //! | `kept` | copies that outlive the process |
 
 mod frames;
+mod journal;
 mod kept;
 mod outputs;
 mod requests;
@@ -35,6 +37,7 @@ use jumpgate_types::base::{Instant, Options, PartitionId, ShardId, Slot};
 use jumpgate_types::codec::Envelope;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
+use self::journal::JournalLink;
 use self::shard::LockedShard;
 use self::turns::Turns;
 use super::clock::Clock;
@@ -107,6 +110,7 @@ pub struct Engine {
     resident_gauge: OnceLock<ResidentGauge>,
     /// What the control core last knew about kept data.
     kept: ArcSwap<KeptStatus>,
+    journal: JournalLink,
 }
 
 impl Engine {
@@ -160,6 +164,7 @@ impl Engine {
             host: OnceLock::new(),
             resident_gauge: OnceLock::new(),
             kept: ArcSwap::default(),
+            journal: JournalLink::default(),
             clock,
             options,
         })
@@ -199,6 +204,10 @@ impl Engine {
     #[must_use]
     pub fn memory_bytes_max(&self) -> u64 {
         self.options.memory_bytes_max_at(self.view.load().level)
+    }
+
+    pub(crate) fn options(&self) -> &Options {
+        &self.options
     }
 
     /// The memory for what clients cause.

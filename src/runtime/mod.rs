@@ -41,6 +41,7 @@ pub(crate) mod sweeps;
 mod transport;
 
 pub use clock::Clock;
+pub(crate) use clock::unix_ms;
 pub(crate) use engine::ResidentGauge;
 pub use engine::{Engine, EventSink, Host};
 pub use pulse::{ControlCounts, ControlInput, PulseThread};

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use jumpgate_core::journal::Files;
 use jumpgate_core::keep::{Folder, Offer};
 use jumpgate_core::node::message::{ControlMessage, PeerMessage, SetAside};
 use jumpgate_core::node::{ControlCore, ControlOutput};
@@ -56,6 +57,8 @@ pub enum ControlInput {
     Folder(Box<Folder>),
     /// The files that are set aside.
     SetAside(SetAside),
+    /// Like [`Self::Folder`], from a process with a journal.
+    Files(Box<Files>),
 }
 
 /// The control core's counters.
@@ -155,15 +158,17 @@ impl<L: PulseTransport> Pulse<L> {
 
     async fn drive(mut self) {
         let mut buffer = [0; limits::DATAGRAM_BYTES_MAX + 1];
-        let mut load_at = Instant::ZERO;
+        let (mut load_at, mut was_founded) = (Instant::ZERO, false);
         self.carry();
         while !self.is_halted {
             let now = self.engine.now();
             if let Some(at) = self.engine.progress_at() {
                 self.core.handle_progress(now, at);
             }
-            if now >= load_at {
-                load_at = now + LOAD_EVERY;
+            // The journal should hear of a founding at once.
+            let is_founded = self.core.view().settings.is_some();
+            if now >= load_at || is_founded != was_founded {
+                (load_at, was_founded) = (now + LOAD_EVERY, is_founded);
                 self.core.handle_load(now, self.engine.load());
                 if let Some(resident) = self.engine.resident() {
                     self.core
@@ -172,6 +177,9 @@ impl<L: PulseTransport> Pulse<L> {
                 }
                 self.engine.handle_kept_status(self.core.kept_status(now));
                 self.carry();
+                if !self.is_halted {
+                    self.engine.brief_journal(&mut self.core, now);
+                }
             }
             let due = self.core.poll_timeout().min(load_at + LOAD_LATE_BY);
             tokio::select! {
@@ -241,6 +249,7 @@ impl<L: PulseTransport> Pulse<L> {
             }
             ControlInput::Signal => self.core.handle_signal(now),
             ControlInput::Folder(folder) => self.core.handle_folder(now, *folder),
+            ControlInput::Files(files) => self.core.handle_files(now, *files),
             ControlInput::SetAside(set_aside) => self.core.handle_set_aside(set_aside),
             ControlInput::Stop => {}
         }

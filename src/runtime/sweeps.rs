@@ -66,7 +66,7 @@ pub(super) fn accompany(free: impl FnOnce()) {
 }
 
 /// Sweeps this thread's heap if a round was called since it last did, and says so. Hold no lock meanwhile.
-pub(super) fn answer() -> bool {
+pub(crate) fn answer() -> bool {
     let round = ROUND.load(Ordering::Acquire);
     let answered = ANSWERED.replace(round);
     if answered == round {

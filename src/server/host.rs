@@ -1,19 +1,20 @@
 //! Carries out the control core's orders about kept files and the end of the process.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use jumpgate_core::node::{Ending, HostAction};
+use jumpgate_core::node::{ControlCore, ControlEvent, Ending, HostAction, KeptEvent};
 use jumpgate_gateway::service::Core as _;
 use jumpgate_types::api::{AdminReport, Error, Prospect};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
 use super::keep::Keeper;
 use super::{Server, ServerError, hand_over};
-use crate::runtime::{ControlInput, Engine, Host};
+use crate::runtime::{ControlInput, Engine, EventSink, Host};
 
 /// Orders that may wait. The core gives one every few seconds at most, so no write of a file takes long enough to fill
 /// the queue. Further ones are logged and dropped.
@@ -49,6 +50,41 @@ impl Host for Orders {
         let none = || Error::Conflict("this node has no folder for kept data: [cluster] keep isn't set".to_owned());
         self.keeper.as_ref().ok_or_else(none)?.delete_set_aside(dry_run)
     }
+}
+
+/// Gives a node that has just started what its files hold.
+pub(super) fn load_at_start(
+    keeper: Option<&Keeper>,
+    engine: &Arc<Engine>,
+    core: &mut ControlCore,
+) -> Result<(), ServerError> {
+    match keeper.map(|keeper| keeper.load(engine)).transpose().map_err(ServerError::system("starting the journal"))? {
+        Some(ControlInput::Folder(folder)) => core.handle_folder(engine.now(), *folder),
+        Some(ControlInput::Files(files)) => core.handle_files(engine.now(), *files),
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Passes events on, and warns if this process founds an empty cluster after the one before it was killed.
+pub(super) fn warn_of_empty_start(keeper: Option<&Keeper>, events: EventSink) -> EventSink {
+    if !keeper.is_some_and(Keeper::note_start) {
+        return events;
+    }
+    let is_founder = AtomicBool::new(false);
+    Arc::new(move |event, options| {
+        // A process that joins a running cluster also applies the entry that founded it.
+        if matches!(event, ControlEvent::Founded { .. }) {
+            is_founder.store(true, Ordering::Relaxed);
+        } else if *event == ControlEvent::Kept(KeptEvent::Nothing) && is_founder.swap(false, Ordering::Relaxed) {
+            warn!(
+                node = options.name(options.me.slot),
+                "this node's last process was killed, and the new cluster is empty: all data from before is lost. With \
+                 `[cluster] journal` it would have continued"
+            );
+        }
+        events(event, options);
+    })
 }
 
 /// Makes this process the host of the node `name`. The result says when and how it ends.
@@ -109,19 +145,29 @@ async fn keep_and_reload(keeper: Arc<Keeper>, engine: &Arc<Engine>, name: &str) 
 
 async fn reload(keeper: Arc<Keeper>, engine: &Arc<Engine>) {
     let shards = Arc::clone(engine);
-    let folder = blocking(move || keeper.load(&shards)).await;
-    engine.submit_control(ControlInput::Folder(Box::new(folder))).await;
+    let loaded =
+        blocking(move || keeper.load(&shards).inspect_err(|error| error!("the files can't be loaded: {error}")).ok());
+    // Without its files the node would take part in the founding of an empty cluster.
+    engine.submit_control(loaded.await.unwrap_or(ControlInput::Stop)).await;
 }
 
 /// Ends the node and writes its file. Returns whether it had anything to write.
 async fn end_and_write(keeper: Arc<Keeper>, engine: &Arc<Engine>) -> Result<bool, ServerError> {
     let Some(offer) = engine.end().await else { return Ok(false) };
     let engine = Arc::clone(engine);
-    blocking(move || keeper.write(&engine, &offer)).await.then_some(true).ok_or(ServerError::Unwritten)
+    let write = move || {
+        let is_journaled = keeper.close_journal();
+        let is_written = keeper.write(&engine, &offer);
+        if is_journaled && !is_written {
+            warn!("the journal has all that this node has committed, so the next start continues with that");
+        }
+        is_written || is_journaled
+    };
+    blocking(write).await.then_some(true).ok_or(ServerError::Unwritten)
 }
 
 /// Runs `work` on a thread that may block. After a panic there, the result is the default.
-async fn blocking<T: Default + Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+pub(super) async fn blocking<T: Default + Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     tokio::task::spawn_blocking(work).await.unwrap_or_default()
 }
 
@@ -133,7 +179,7 @@ impl Server {
     /// # Errors
     /// If that file can't be written, or the node's state is inconsistent.
     pub async fn leave(&self, name: &str) -> Result<(), ServerError> {
-        self.leaving.store(true, std::sync::atomic::Ordering::Relaxed);
+        self.leaving.store(true, Ordering::Relaxed);
         self.engine.submit_control(ControlInput::Signal).await;
         let mut ending = self.ending.clone();
         let ending = tokio::select! {

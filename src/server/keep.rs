@@ -2,13 +2,12 @@
 //!
 //! A file is written as `n1.kept.part`, and renamed when it is complete. No rename replaces another file.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use indicatif::{HumanBytes, HumanCount};
 use jumpgate_core::keep::{FileName, Folder, KeptError, Offer, Reader, Storage, Writer};
@@ -20,13 +19,18 @@ use jumpgate_types::base::{PartitionId, Slot};
 use tracing::{error, info, warn};
 
 use super::ServerError;
+use super::journal::Journaler;
 use super::keep_space::{self, Space};
 use super::memory_plan::MemoryPlan;
+use super::private_files::{self, unless_missing};
 use crate::config::Config;
-use crate::runtime::Engine;
+use crate::runtime::{ControlInput, Engine, unix_ms};
 
 /// The buffer size for reading and writing the file.
 const BUFFER_BYTES: usize = 1 << 20;
+
+/// The end of the name of an empty file that shows that a process runs, or was killed.
+const RUNNING: &str = ".running";
 
 /// Warns if the node ends while its file is being written. Returns whether it warned.
 pub(super) fn tell_unwritten(keeper: Option<&Arc<Keeper>>) -> bool {
@@ -47,6 +51,7 @@ pub(super) struct Keeper {
     node: String,
     cluster: String,
     file: PathBuf,
+    journaler: Option<Journaler>,
     /// The most that its tables may take.
     memory_bytes_max: u64,
     /// The file is being written.
@@ -56,14 +61,16 @@ pub(super) struct Keeper {
 }
 
 impl Keeper {
-    /// The keeper of the node in `slot`; `None` if `[cluster] keep` isn't set.
+    /// The keeper of the node in `slot`; `None` if neither `[cluster] keep` nor `journal` is set.
     ///
     /// # Errors
-    /// If its folder can't be used.
+    /// If the folder of `keep` can't be used. That of a journal never keeps a node from serving.
     pub(super) fn of(config: &Config, slot: Slot) -> Result<Option<Arc<Self>>, ServerError> {
         let Some(file) = config.kept_file(slot) else { return Ok(None) };
         let keeper = Self::new(config, slot, file);
-        keeper.require_folder(keeper.folder())?;
+        if config.cluster.keep.is_some() {
+            keeper.require_folder(keeper.folder())?;
+        }
         Ok(Some(Arc::new(keeper)))
     }
 
@@ -74,6 +81,7 @@ impl Keeper {
     pub(super) fn check(config: &Config, slot: Slot) -> Result<(), ServerError> {
         let Some(file) = config.kept_file(slot) else { return Ok(()) };
         let keeper = Self::new(config, slot, file);
+        keeper.journaler.as_ref().map_or(Ok(()), Journaler::check)?;
         // A folder that is made now might belong to the wrong user. And a running node needs the name of its own probe.
         let existing = keeper.folder().ancestors().find(|folder| fs::symlink_metadata(folder).is_ok());
         let stand_in = existing.unwrap_or(Path::new(".")).join(format!("check-{}", std::process::id()));
@@ -89,6 +97,7 @@ impl Keeper {
             node: config.nodes[slot.index()].id.clone(),
             cluster: config.cluster.name.clone(),
             file,
+            journaler: Journaler::of(config, slot),
             memory_bytes_max: MemoryPlan::find(&config.limits, 1).data_bytes,
             is_writing: AtomicBool::new(false),
             is_unmarked: AtomicBool::new(false),
@@ -146,23 +155,18 @@ impl Keeper {
     /// Checks that a file of `bytes` can be written.
     fn probe(&self, bytes: u64) -> io::Result<()> {
         let path = self.with_end(".probe");
-        let file = self.create(&path)?;
+        let file = private_files::replace(&path)?;
         let reserved = if bytes > 0 { keep_space::reserve(&file, self.folder(), bytes) } else { Ok(()) };
         reserved.and(fs::remove_file(path))
     }
 
-    /// Creates a file that only this user can read, in the place of any that an earlier process has left.
-    fn create(&self, path: &Path) -> io::Result<File> {
-        // Cleaners of temporary files remove empty folders at any time.
-        DirBuilder::new().recursive(true).mode(0o700).create(self.folder())?;
-        fs::remove_file(path).or_else(unless_missing)?;
-        OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)
-    }
-
     // ---- the start ---------------------------------------------------------------------------------------------
 
-    /// Loads the newest file into the shards of `engine`.
-    pub(super) fn load(&self, engine: &Engine) -> Folder {
+    /// Loads the newest file and the journal into the shards of `engine`. Returns what to tell the control core.
+    ///
+    /// # Errors
+    /// If the journal's threads can't be started.
+    pub(super) fn load(&self, engine: &Arc<Engine>) -> io::Result<ControlInput> {
         let bytes = self.file.metadata().map_or(0, |metadata| metadata.len());
         if let Some(doubt) = self.file.parent().and_then(|folder| keep_space::doubt_of_loading(folder, bytes)) {
             warn!(
@@ -171,9 +175,18 @@ impl Keeper {
                 self.file.display()
             );
         }
-        let begun = Instant::now();
-        let (folder, error) =
-            Folder::load(&mut Loading { keeper: self, engine }, &self.cluster, engine.now(), unix_ms());
+        let (begun, mut loading) = (Instant::now(), Loading { keeper: self, engine });
+        let Some(journaler) = &self.journaler else {
+            let (folder, error) = Folder::load(&mut loading, &self.cluster, engine.now(), unix_ms());
+            self.tell_loaded(&folder, error, begun);
+            return Ok(ControlInput::Folder(Box::new(folder)));
+        };
+        let (files, error) = journaler.load(&mut loading, engine)?;
+        self.tell_loaded(&files.folder, error, begun);
+        Ok(ControlInput::Files(Box::new(files)))
+    }
+
+    fn tell_loaded(&self, folder: &Folder, error: Option<KeptError>, begun: Instant) {
         let path = self.path(folder.read.unwrap_or(FileName::Kept));
         if let Some(error) = error {
             error!("[cluster] keep: {} can't be used: {error}", path.display());
@@ -186,24 +199,24 @@ impl Keeper {
                 begun.elapsed()
             );
         }
-        if folder.report.is_outdated() {
+        if folder.report.is_outdated() && self.journaler.is_none() {
             warn!("{} is from before the last start: what was written since isn't in it", path.display());
         }
-        folder
+    }
+
+    /// Notes that a process without a journal runs, until [`Self::close`]. Returns whether the last one was killed.
+    pub(super) fn note_start(&self) -> bool {
+        let marker = self.with_end(RUNNING);
+        let was_killed = fs::remove_file(&marker).is_ok();
+        if self.journaler.is_none() {
+            let _ = private_files::create(&marker);
+        }
+        was_killed
     }
 
     /// Opens a file that only this user can have written.
     fn open(&self, name: FileName) -> Result<Box<dyn Read>, KeptError> {
-        let file = File::open(self.path(name))?;
-        let metadata = file.metadata()?;
-        // Kubernetes lets the group of a volume write to its files.
-        let is_own_group = metadata.gid() == rustix::process::getegid().as_raw();
-        let others = if is_own_group { 0o002 } else { 0o022 };
-        if metadata.uid() != rustix::process::geteuid().as_raw() || metadata.mode() & others != 0 {
-            let why =
-                "another user may have written it: it has to belong to the user that runs this node, with mode 600";
-            return Err(KeptError::Io(io::Error::other(why)));
-        }
+        let file = private_files::open(&self.path(name))?;
         Ok(Box::new(BufReader::with_capacity(BUFFER_BYTES, file)))
     }
 
@@ -269,6 +282,7 @@ impl Keeper {
     /// The files that are set aside.
     fn aside(&self) -> Vec<(PathBuf, fs::Metadata)> {
         let paths = self.names().into_iter().filter(|name| name.is_aside()).map(|name| self.path(name));
+        let paths = paths.chain(self.journaler.iter().flat_map(|journaler| journaler.paths.aside()));
         paths.filter_map(|path| fs::symlink_metadata(&path).ok().map(|metadata| (path, metadata))).collect()
     }
 
@@ -312,6 +326,17 @@ impl Keeper {
 
     // ---- the end -----------------------------------------------------------------------------------------------
 
+    /// Writes the last changes to the journal. Returns whether there is one, and it has all that the node has committed.
+    pub(super) fn close_journal(&self) -> bool {
+        self.journaler.as_ref().is_some_and(Journaler::close)
+    }
+
+    /// The process ends in order.
+    pub(super) fn close(&self) {
+        self.close_journal();
+        let _ = fs::remove_file(self.with_end(RUNNING));
+    }
+
     /// Whether a file of `bytes` can be written. Logs why not.
     pub(super) fn has_room(&self, bytes: u64) -> bool {
         let refusal = self.probe(bytes).err();
@@ -346,7 +371,7 @@ impl Keeper {
     }
 
     fn try_write(&self, engine: &Engine, offer: &Offer) -> io::Result<(u64, u64)> {
-        let file = self.create(&self.part())?;
+        let file = private_files::replace(&self.part())?;
         // Reserve first: if the data doesn't fit, no copy has been freed yet.
         keep_space::reserve(&file, self.folder(), engine.kept_bytes())?;
         let out = BufWriter::with_capacity(BUFFER_BYTES, file);
@@ -407,13 +432,4 @@ impl Storage for Loading<'_> {
     fn drop_given(&mut self) {
         self.engine.drop_given();
     }
-}
-
-/// Treats a missing file as success.
-fn unless_missing(error: io::Error) -> io::Result<()> {
-    if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) }
-}
-
-fn unix_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }

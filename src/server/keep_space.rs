@@ -14,6 +14,11 @@ const TMPFS: rustix::fs::FsWord = 0x0102_1994;
 /// The approximate memory of the process without its tables.
 const BESIDE_TABLES: u64 = 64 << 20;
 
+/// Whether `folder` is on tmpfs.
+pub(super) fn lies_in_memory(folder: &Path) -> bool {
+    statfs(folder).is_ok_and(|found| found.f_type == TMPFS)
+}
+
 /// The limits on the size of a node's file.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Space {

@@ -3,6 +3,7 @@
 //! Most are read directly. Those of the control core are requested from it. If it doesn't answer in time, the others
 //! are shown without them, because metrics matter most while something hangs.
 
+mod journal;
 mod reasons;
 
 use std::collections::BTreeMap;
@@ -95,6 +96,7 @@ impl Numbers {
         families.extend(self.data(status.as_ref()));
         families.extend(self.dropped_keys(status.as_ref()));
         families.extend(self.copies());
+        families.extend(journal::families(&self.engine.journal(), &self.names[self.engine.node().slot.index()]));
         // Omitted if the core didn't answer: zeros would look like a restart.
         families.extend(counts.map(|counts| self.refusals(counts)));
         families.extend(process::families());

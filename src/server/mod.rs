@@ -18,12 +18,15 @@ mod ftp;
 mod gateway_tls;
 mod hand_over;
 mod host;
+mod journal;
+mod journal_folder;
 mod keep;
 mod keep_space;
 mod machine_memory;
 mod memory_plan;
 mod metrics;
 mod open_files;
+mod private_files;
 mod renewal;
 mod resident_size;
 mod secrets;
@@ -197,7 +200,7 @@ impl Server {
         let inbox = PulseThread::inbox();
         let tally = Arc::new(metrics::Tally::default());
         let keeper = Keeper::of(config, slot)?;
-        let events = tally.counting(events);
+        let events = host::warn_of_empty_start(keeper.as_deref(), tally.counting(events));
         let engine =
             Engine::with_pool(options.clone(), clock, Arc::<PeerStreams>::clone(&links), inbox.0.clone(), events, pool);
         if let Some(gauge) = memory.gauge() {
@@ -218,10 +221,7 @@ impl Server {
         let names = options.names.clone();
         let mut core = ControlCore::new(options, engine.now());
         core.handle_keyring(keyring);
-        if let Some(keeper) = &keeper {
-            let folder = keeper.load(&engine);
-            core.handle_folder(engine.now(), folder);
-        }
+        host::load_at_start(keeper.as_deref(), &engine, &mut core)?;
         let ending = host::start(config.nodes[slot.index()].id.clone(), keeper.clone(), &engine, &shutdown, &tasks);
         let link = move || Ok(UdpLink { socket: PulseSocket::new(socket, pulse_counters)?, addresses });
         let pulse = PulseThread::start(core, Arc::clone(&engine), inbox, link)
@@ -264,6 +264,7 @@ impl Server {
         self.gateway.close();
         self.gateway.wait().await;
         self.pulse.stop().await;
+        host::blocking(move || self.keeper.iter().for_each(|keeper| keeper.close())).await;
         self.shutdown.cancel();
         self.tasks.close();
         self.tasks.wait().await;
@@ -463,8 +464,11 @@ pub fn dev(
             out.print(&format.printed(&introduction(&config)));
         };
         until_signalled_beside(signal, told).await;
+        // Otherwise the next start would take this end for a crash.
+        let leaving = servers.iter().zip(&config.nodes).filter(|_| config.cluster.journal.is_some());
+        let left = futures_util::future::join_all(leaving.map(|(server, node)| server.leave(&node.id))).await;
         futures_util::future::join_all(servers.into_iter().map(Server::stop)).await;
-        Ok(())
+        left.into_iter().collect()
     })
 }
 
@@ -530,7 +534,8 @@ fn options(config: &Config, slot: Slot, memory: &MemoryPlan) -> Options {
         replicas: config.replicas(),
         min_copies: config.cluster.min_copies,
         replicas_auto: config.cluster.replicas == Replicas::Auto,
-        keeps: config.cluster.keep.is_some(),
+        keeps: config.kept_file(slot).is_some(),
+        journal_queue_bytes: config.cluster.journal.as_ref().map(|_| journal::queue_bytes(memory.pool_bytes)),
         sync_interval: config.cluster.sync_interval,
         replace_after: config.cluster.replace_after,
         demote_after: config.cluster.demote_after,

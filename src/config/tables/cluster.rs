@@ -22,6 +22,8 @@ pub struct ClusterConfig {
     pub partitions: u16,
     /// The folder for a node's data while all nodes are stopped; by default nothing is kept. See [`Config::kept_file`].
     pub keep: Option<PathBuf>,
+    /// The folder for a node's journal; by default there is none. See [`Config::journal_folder`].
+    pub journal: Option<PathBuf>,
     /// How often copies are compared.
     pub sync_interval: Duration,
     /// After this time a silent node's copies are made on other nodes.
@@ -70,6 +72,7 @@ impl Default for ClusterConfig {
             min_copies: 2,
             partitions: Self::partitions_default(3),
             keep: None,
+            journal: None,
             sync_interval: Duration::from_secs(10),
             replace_after: Duration::from_secs(10),
             demote_after: Duration::from_secs(30),
@@ -122,6 +125,12 @@ const SETTINGS: &[Setting] = &[
         "a node keeps its data here when all are stopped; {node} stands for its id",
         |config, raw| set(&mut config.cluster.keep, values::path(raw)),
         |config| show::path(config.cluster.keep.as_ref()?),
+    ),
+    Setting::new(
+        "journal",
+        "a node appends its writes here, so that they outlast the death of all nodes; {node} stands for its id",
+        |config, raw| set(&mut config.cluster.journal, values::path(raw)),
+        |config| show::path(config.cluster.journal.as_ref()?),
     ),
     Setting::new(
         "sync_interval",

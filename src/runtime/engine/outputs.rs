@@ -101,11 +101,12 @@ impl Engine {
         // view.
         let lease_until = Instant(self.lease_until.load(Ordering::Acquire));
         let view = self.view.load();
+        let had_changes = state.shard.has_changes();
         state.shard.handle_neighbours(locked.others_bytes.load(Ordering::Relaxed));
         state.shard.catch_up_with(now, &view, lease_until);
         let result = act(&mut state, now);
         let deferred = self.carry(&mut state, writes, &view);
-        let has_gathered = state.shard.has_gathered();
+        let (has_gathered, has_changes) = (state.shard.has_gathered(), state.shard.has_changes());
         // Decided under the lock. Otherwise the timer could go to sleep with an outdated deadline.
         let is_earlier = state.next_wake() < state.wake_at;
         if is_earlier {
@@ -118,6 +119,9 @@ impl Engine {
         }
         if has_gathered {
             locked.has_gathered.notify_one();
+        }
+        if has_changes && !had_changes {
+            self.journal.wake();
         }
         (result, deferred)
     }

@@ -11,7 +11,8 @@ use jumpgate_gateway::service::{
 };
 use jumpgate_types::api::{
     AdminAction, AdminReport, AdminRequest, CensusScope, ClusterCensus, ClusterStatus, Database, Error, FeedCursor,
-    FeedPart, HashSlotMap, KeptStatus, Key, KeySpace, LastCopies, Location, PartitionMap, Request, Value,
+    FeedPart, HashSlotMap, JournalStatus, KeptStatus, Key, KeySpace, LastCopies, Location, PartitionMap, Request,
+    Value,
 };
 use jumpgate_types::base::Blob;
 use jumpgate_types::base::{Instant, KeyHash, Level, NodeId, PartitionId, ShardId};
@@ -95,6 +96,15 @@ impl Core for Engine {
 
     fn kept(&self) -> KeptStatus {
         KeptStatus::clone(&self.kept.load())
+    }
+
+    fn journal(&self) -> JournalStatus {
+        self.journal.status(self.now())
+    }
+
+    fn rewrite_journal(&self) -> bool {
+        self.journal.ask_for_rewrite();
+        self.options.journal_queue_bytes.is_some()
     }
 
     fn census(&self, scope: CensusScope, wait: Duration) -> BoxFuture<'_, Option<ClusterCensus>> {

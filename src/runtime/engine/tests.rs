@@ -46,6 +46,7 @@ fn engine_with(transport: Arc<NoTransport>) -> Arc<Engine> {
         replace_after: Duration::from_secs(10),
         demote_after: Duration::from_secs(30),
         keeps: false,
+        journal_queue_bytes: None,
         sync_interval: Duration::from_secs(10),
         timing: Timing::default(),
         timing_adapts: true,

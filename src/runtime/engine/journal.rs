@@ -1,0 +1,62 @@
+//! Where the journal's thread meets the shards and the control core. None of them waits for it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::Thread;
+
+use arc_swap::{ArcSwap, ArcSwapOption};
+use jumpgate_core::journal::{Briefing, Copies, DiskReport, Shards};
+use jumpgate_core::node::ControlCore;
+use jumpgate_types::api::JournalStatus;
+use jumpgate_types::base::{Instant, ShardId};
+
+use super::Engine;
+
+/// The latest word of each side.
+#[derive(Debug, Default)]
+pub(crate) struct JournalLink {
+    pub(crate) briefing: ArcSwap<Briefing>,
+    pub(crate) report: ArcSwap<DiskReport>,
+    pub(crate) thread: ArcSwapOption<Thread>,
+    pub(crate) wants_rewrite: AtomicBool,
+    status: ArcSwap<(Instant, JournalStatus)>,
+}
+
+impl JournalLink {
+    pub(super) fn wake(&self) {
+        self.thread.load().iter().for_each(|thread| thread.unpark());
+    }
+
+    pub(super) fn ask_for_rewrite(&self) {
+        self.wants_rewrite.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn status(&self, now: Instant) -> JournalStatus {
+        let (at, status) = &**self.status.load();
+        status.clone().aged(now.since(*at).as_millis() as u64 + 1)
+    }
+}
+
+impl Engine {
+    pub(crate) const fn journal_link(&self) -> &JournalLink {
+        &self.journal
+    }
+
+    /// Lets the control core and the journal tell each other their news. The shards have the core's view.
+    pub(in crate::runtime) fn brief_journal(&self, core: &mut ControlCore, now: Instant) {
+        if self.options.journal_queue_bytes.is_some() {
+            core.handle_disk(DiskReport::clone(&self.journal.report.load()));
+            let briefing = Arc::new(core.briefing(now));
+            if self.journal.briefing.swap(Arc::clone(&briefing)).state.is_some() != briefing.state.is_some() {
+                self.journal.wake();
+            }
+        }
+        self.journal.status.store(Arc::new((now, core.journal_status(now))));
+    }
+}
+
+impl Shards for &Engine {
+    fn with(&mut self, shard: ShardId, act: &mut dyn FnMut(&mut dyn Copies)) {
+        self.with_shard(shard, |state, _| act(&mut state.shard));
+    }
+}

@@ -1,0 +1,165 @@
+//! A node's journal: its loading, and its thread. `jumpgate_core::journal` decides what is written, synced and deleted.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, channel};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
+
+use indicatif::HumanBytes;
+use jumpgate_core::journal::{self, Disk as _, Files, Journal, JournalOptions, Loaded};
+use jumpgate_core::keep::{KeptError, Storage};
+use jumpgate_gateway::service::Core as _;
+use jumpgate_types::base::Slot;
+use tracing::{error, info, warn};
+
+use super::journal_folder::{JournalFolder, JournalPaths};
+use super::{ServerError, keep_space, private_files};
+use crate::config::Config;
+use crate::runtime::{Engine, sweeps, unix_ms};
+
+/// How long changes gather after a step. A process that is killed loses them.
+const GATHERS_FOR: Duration = Duration::from_millis(4);
+/// So that little data under many writes isn't rewritten all the time.
+const SLACK_BYTES: u64 = 16 << 20;
+/// The most changes that may wait for the disk: a second of the fastest writes. A small pool gives a quarter of its size.
+const QUEUE_BYTES_MAX: u64 = 128 << 20;
+/// How long an ending node waits for its disk.
+const CLOSES_WITHIN: Duration = Duration::from_secs(10);
+
+/// How much may wait for the journal of a node with this pool.
+pub(super) fn queue_bytes(pool_bytes: u64) -> usize {
+    (pool_bytes / 4).min(QUEUE_BYTES_MAX) as usize
+}
+
+/// Loads, runs and closes one node's journal.
+#[derive(Debug)]
+pub(super) struct Journaler {
+    node: String,
+    pub(super) paths: JournalPaths,
+    running: Mutex<Option<Running>>,
+}
+
+#[derive(Debug)]
+struct Running {
+    thread: Thread,
+    closes: Arc<AtomicBool>,
+    /// Whether the last changes are on the disk.
+    closed: Receiver<bool>,
+}
+
+impl Journaler {
+    /// That of the node in `slot`; `None` if `[cluster] journal` isn't set.
+    pub(super) fn of(config: &Config, slot: Slot) -> Option<Self> {
+        let node = config.nodes.get(slot.index())?.id.clone();
+        Some(Self { paths: JournalPaths::new(config.journal_folder(slot)?, &node), node, running: Mutex::default() })
+    }
+
+    /// Checks that its folder takes a file. Changes nothing.
+    ///
+    /// # Errors
+    /// If it doesn't.
+    pub(super) fn check(&self) -> Result<(), ServerError> {
+        let folder = &self.paths.folder;
+        // A folder that is made now might belong to the wrong user.
+        let existing = folder.ancestors().find(|folder| folder.symlink_metadata().is_ok()).unwrap_or(".".as_ref());
+        let probe = existing.join(format!("check-{}.probe", std::process::id()));
+        self.warn_of_memory(existing);
+        private_files::create(&probe).and_then(|_| std::fs::remove_file(probe)).map_err(|error| {
+            ServerError::Refused(format!("[cluster] journal: {} can't be used: {error}", folder.display()))
+        })
+    }
+
+    fn warn_of_memory(&self, folder: &std::path::Path) {
+        if keep_space::lies_in_memory(folder) {
+            warn!(
+                "[cluster] journal: {} is in memory. It counts against the node's limit, and doesn't survive a power cut",
+                self.paths.folder.display()
+            );
+        }
+    }
+
+    /// Gives `storage` the best copies of the kept file and the journal, and lets the journal go on. Also returns why the kept
+    /// file can't be used, if so.
+    ///
+    /// # Errors
+    /// If a thread can't be started.
+    pub(super) fn load(
+        &self,
+        storage: &mut dyn Storage,
+        engine: &Arc<Engine>,
+    ) -> std::io::Result<(Files, Option<KeptError>)> {
+        self.close();
+        let (mut disk, begun) = (JournalFolder::new(self.paths.clone())?, Instant::now());
+        let size = |number: &u64| self.paths.file(number).metadata().map_or(0, |metadata| metadata.len());
+        let bytes = HumanBytes(disk.list().unwrap_or_default().numbers.iter().map(size).sum());
+        if bytes.0 >= 2 * SLACK_BYTES {
+            info!("{} reads its journal, {bytes}", self.node);
+        }
+        let options = JournalOptions::of(engine.options(), engine.node(), engine.now(), SLACK_BYTES);
+        let Loaded { files, kept_error, flaws, journal } =
+            journal::load(storage, &mut disk, options, engine.now(), unix_ms());
+        for (number, flaw) in flaws {
+            let path = if number == 0 { self.paths.folder.clone() } else { self.paths.file(number) };
+            match flaw.hides_data() {
+                true => error!("[cluster] journal: {} is read only as far as it is sound: {flaw}", path.display()),
+                false => warn!("[cluster] journal: {} is read as far as it was written: {flaw}", path.display()),
+            }
+        }
+        match files.report.holdings.as_ref().filter(|_| files.has_inherited) {
+            Some(holdings) => info!(
+                "{} has copies of {} partitions from its journal ({bytes}), last written {} ago and read within {:.1?}",
+                self.node,
+                holdings.copies.iter().flatten().count(),
+                humantime::format_duration(Duration::from_secs(holdings.age(unix_ms()).as_secs())),
+                begun.elapsed()
+            ),
+            None => info!("{} begins a journal in {}", self.node, self.paths.folder.display()),
+        }
+        self.warn_of_memory(&self.paths.folder);
+        self.start(journal, disk, Arc::clone(engine))?;
+        Ok((files, kept_error))
+    }
+
+    fn start(&self, journal: Journal, disk: JournalFolder, engine: Arc<Engine>) -> std::io::Result<()> {
+        let (closes, (done, closed)) = (Arc::new(AtomicBool::new(false)), channel());
+        let is_told = Arc::clone(&closes);
+        let run = move || _ = done.send(drive(journal, disk, &engine, &is_told));
+        let thread = thread::Builder::new().name("journal".to_owned()).spawn(run)?.thread().clone();
+        *self.running.lock().unwrap_or_else(PoisonError::into_inner) = Some(Running { thread, closes, closed });
+        Ok(())
+    }
+
+    /// Writes the last changes, and ends the thread. Returns whether the journal ran, and has all that the node has committed.
+    pub(super) fn close(&self) -> bool {
+        let running = self.running.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let Some(Running { thread, closes, closed }) = running else { return false };
+        closes.store(true, Ordering::Relaxed);
+        thread.unpark();
+        closed.recv_timeout(CLOSES_WITHIN).unwrap_or_else(|_| {
+            warn!("[cluster] journal: the disk of {} doesn't answer, and may lack the last writes", self.node);
+            false
+        })
+    }
+}
+
+fn drive(mut journal: Journal, mut disk: JournalFolder, mut engine: &Engine, closes: &AtomicBool) -> bool {
+    let link = engine.journal_link();
+    link.thread.store(Some(Arc::new(thread::current())));
+    while !closes.load(Ordering::Relaxed) {
+        if link.wants_rewrite.swap(false, Ordering::Relaxed) {
+            journal.handle_rewrite();
+        }
+        let briefing = link.briefing.load_full();
+        let due = journal.step(engine.now(), unix_ms(), &briefing, &mut engine, &mut disk);
+        if **link.report.load() != *journal.report() {
+            link.report.store(Arc::new(journal.report().clone()));
+        }
+        sweeps::answer();
+        thread::sleep(due.since(engine.now()).min(GATHERS_FOR));
+        thread::park_timeout(due.since(engine.now()));
+    }
+    let is_written = journal.close(engine.now(), unix_ms(), &link.briefing.load_full(), &mut engine, &mut disk);
+    disk.finish();
+    is_written
+}

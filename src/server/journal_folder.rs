@@ -1,0 +1,202 @@
+//! A node's folder for its journal.
+//!
+//! | file | what it is |
+//! |---|---|
+//! | `n1.journal.7` | one file of the journal |
+//! | `n1.journal.7.aside` | set aside: never loaded, and deleted only by an operator |
+//! | `n1.journal.behind` | empty; the node has run on while it couldn't write |
+//!
+//! A second thread syncs and deletes. Both may take long, and appends go on meanwhile.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, BufReader, Read, Write as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::thread::{self, JoinHandle, Thread};
+
+use jumpgate_core::journal::{Disk, Listing};
+use tracing::warn;
+
+use super::private_files;
+
+const ASIDE: &str = ".aside";
+const BEHIND: &str = "behind";
+const BUFFER_BYTES: usize = 1 << 20;
+
+/// The names of one node's files.
+#[derive(Clone, Debug)]
+pub(super) struct JournalPaths {
+    pub(super) folder: PathBuf,
+    /// What each name begins with.
+    stem: String,
+}
+
+impl JournalPaths {
+    pub(super) fn new(folder: PathBuf, node: &str) -> Self {
+        Self { folder, stem: format!("{node}.journal.") }
+    }
+
+    pub(super) fn file(&self, end: impl std::fmt::Display) -> PathBuf {
+        self.folder.join(format!("{}{end}", self.stem))
+    }
+
+    /// What follows the stem in each name.
+    fn ends(&self) -> io::Result<Vec<String>> {
+        let entries = match fs::read_dir(&self.folder) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries?.collect::<io::Result<Vec<_>>>()?,
+        };
+        Ok(entries
+            .iter()
+            .filter_map(|it| Some(it.file_name().to_str()?.strip_prefix(&self.stem)?.to_owned()))
+            .collect())
+    }
+
+    /// The files that are set aside.
+    pub(super) fn aside(&self) -> Vec<PathBuf> {
+        let mut numbers: Vec<u64> =
+            self.ends().iter().flatten().filter_map(|end| number(end.strip_suffix(ASIDE)?)).collect();
+        numbers.sort_unstable();
+        numbers.iter().map(|number| self.file(format_args!("{number}{ASIDE}"))).collect()
+    }
+}
+
+/// The number that a node would write as `digits`.
+fn number(digits: &str) -> Option<u64> {
+    digits.parse().ok().filter(|number: &u64| number.to_string() == digits && (1..1 << 62).contains(number))
+}
+
+/// The folder, with its open files.
+#[derive(Debug)]
+pub(super) struct JournalFolder {
+    paths: JournalPaths,
+    open: BTreeMap<u64, Arc<File>>,
+    jobs: Sender<Job>,
+    results: Receiver<io::Result<()>>,
+    thread: JoinHandle<()>,
+}
+
+#[derive(Debug)]
+enum Job {
+    /// Sync these files and the folder, answer, and wake the thread.
+    Sync(Vec<(PathBuf, Arc<File>)>, Thread),
+    SyncFolder,
+    Remove(PathBuf),
+}
+
+impl JournalFolder {
+    /// # Errors
+    /// If its thread can't be started.
+    pub(super) fn new(paths: JournalPaths) -> io::Result<Self> {
+        let ((jobs, waiting), (done, results), folder) = (channel(), channel(), paths.folder.clone());
+        let thread =
+            thread::Builder::new().name("journal-sync".to_owned()).spawn(move || drive(&folder, &waiting, &done))?;
+        Ok(Self { paths, open: BTreeMap::new(), jobs, results, thread })
+    }
+
+    /// Waits until its files are deleted.
+    pub(super) fn finish(self) {
+        drop(self.jobs);
+        let _ = self.thread.join();
+    }
+
+    fn named(&self, error: &io::Error) -> io::Error {
+        io::Error::new(error.kind(), format!("{}: {error}", self.paths.folder.display()))
+    }
+}
+
+fn drive(folder: &Path, jobs: &Receiver<Job>, done: &Sender<io::Result<()>>) {
+    let sync_folder = || File::open(folder)?.sync_all();
+    for job in jobs {
+        match job {
+            Job::Sync(files, waiting) => {
+                let _ =
+                    done.send(files.iter().try_for_each(|(path, file)| sync(path, file)).and_then(|()| sync_folder()));
+                waiting.unpark();
+            }
+            Job::SyncFolder => _ = sync_folder(),
+            Job::Remove(path) => {
+                if let Err(error) = fs::remove_file(&path).or_else(private_files::unless_missing) {
+                    warn!("{} can't be deleted: {error}", path.display());
+                }
+            }
+        }
+    }
+}
+
+/// Writes to a file that was deleted, or whose volume is gone, succeed. So this also looks whether its path still leads to it.
+fn sync(path: &Path, file: &File) -> io::Result<()> {
+    file.sync_data()?;
+    let place = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
+    let is_there = fs::metadata(path).map(place).ok() == Some(place(file.metadata()?));
+    if is_there { Ok(()) } else { Err(io::Error::other("its file was deleted or replaced")) }
+}
+
+impl Disk for JournalFolder {
+    fn list(&self) -> io::Result<Listing> {
+        let ends = self.paths.ends()?;
+        Ok(Listing {
+            numbers: ends.iter().filter_map(|end| number(end)).collect(),
+            highest: ends.iter().filter_map(|end| number(end.strip_suffix(ASIDE).unwrap_or(end))).max().unwrap_or(0),
+            is_behind: ends.iter().any(|end| end == BEHIND),
+        })
+    }
+
+    fn open(&mut self, number: u64) -> io::Result<Box<dyn Read>> {
+        let file = private_files::open(&self.paths.file(number))?;
+        // A disk that has become read-only still has its data.
+        let _ = file.sync_data();
+        Ok(Box::new(BufReader::with_capacity(BUFFER_BYTES, file)))
+    }
+
+    fn create(&mut self, number: u64) -> io::Result<()> {
+        let file = private_files::create(&self.paths.file(number)).map_err(|error| self.named(&error))?;
+        self.open.insert(number, Arc::new(file));
+        Ok(())
+    }
+
+    fn append(&mut self, number: u64, bytes: &[u8]) -> io::Result<()> {
+        (&*self.open[&number]).write_all(bytes).map_err(|error| self.named(&error))
+    }
+
+    fn close(&mut self, number: u64) {
+        self.open.remove(&number);
+    }
+
+    fn begin_sync(&mut self) {
+        let files = self.open.iter().map(|(number, file)| (self.paths.file(number), Arc::clone(file)));
+        let _ = self.jobs.send(Job::Sync(files.collect(), thread::current()));
+    }
+
+    fn poll_sync(&mut self, waits: bool) -> Option<io::Result<()>> {
+        let result = if waits { self.results.recv().ok() } else { self.results.try_recv().ok() };
+        result.map(|result| result.map_err(|error| self.named(&error)))
+    }
+
+    fn remove(&mut self, number: u64) {
+        let _ = self.jobs.send(Job::Remove(self.paths.file(number)));
+    }
+
+    fn set_aside(&mut self, number: u64) {
+        let (path, aside) = (self.paths.file(number), self.paths.file(format_args!("{number}{ASIDE}")));
+        match fs::rename(&path, &aside) {
+            Ok(()) => warn!(
+                "{} is set aside as {}: the cluster may lack some of its data. If you don't need it: jumpgate delete-set-aside, \
+                 at this node",
+                path.display(),
+                aside.display()
+            ),
+            Err(error) => warn!("{} can't be set aside: move it away ({error})", path.display()),
+        }
+    }
+
+    fn set_behind(&mut self, is_behind: bool) {
+        let path = self.paths.file(BEHIND);
+        // If even this fails, no later start can know.
+        let _ = if is_behind { private_files::create(&path).map(drop) } else { fs::remove_file(path) };
+        let _ = self.jobs.send(Job::SyncFolder);
+    }
+}
