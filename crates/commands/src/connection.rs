@@ -8,7 +8,7 @@ use crate::args::Args;
 use crate::flags::CommandFlags;
 use crate::keys::select;
 use crate::pubsub::{PubSubQuery, SubscriptionChange};
-use crate::table::{EVERY, Handler, L1, NO_KEYS, Spec, row};
+use crate::table::{EVERY, Handler, L1, L4, NO_KEYS, Spec, row};
 
 const ANYTIME: &str = "noscript loading stale fast";
 const ADMIN: &str = "admin noscript loading stale";
@@ -22,6 +22,10 @@ pub(crate) static COMMANDS: &[Spec] = &[
         REDIRECT),
     row("auth", L1, -2, ANYTIME, NO_KEYS, "fast connection", "connection", "1.0.0", "Authenticates by a token",
         Handler::Connection(parse_auth)).flagged(CommandFlags::SENTINEL.union(CommandFlags::SECRET_ARGUMENTS)),
+    row("bgrewriteaof", L4, 1, "admin noscript", NO_KEYS, "admin slow dangerous", "server", "1.0.0", "Rewrites this node's journal",
+        Handler::Connection(|_| local(LocalCommand::Persistence(PersistenceCommand::BgRewriteAof)))),
+    row("bgsave", L4, -1, "admin noscript", NO_KEYS, "admin slow dangerous", "server", "1.0.0", "Rewrites this node's journal",
+        Handler::Connection(parse_bgsave)),
     row("client", L1, -2, "", NO_KEYS, "slow connection", "connection", "2.4.0", "Names, lists or closes connections",
         Handler::Connection(|args| session(SessionCommand::Client(args.iter_from(1).map(Blob::from).collect()))))
         .flagged(CommandFlags::SENTINEL),
@@ -43,6 +47,8 @@ pub(crate) static COMMANDS: &[Spec] = &[
         .flagged(CommandFlags::SENTINEL.union(CommandFlags::SECRET_OPTION)),
     row("info", L1, -1, "loading stale", NO_KEYS, "slow dangerous", "server", "1.0.0", "Describes the node and its cluster",
         Handler::Connection(|args| local(LocalCommand::Info(texts(args))))).flagged(CommandFlags::SENTINEL),
+    row("lastsave", L4, 1, "loading stale fast", NO_KEYS, "admin fast dangerous", "server", "1.0.0", "Returns the time before which every write is on a disk",
+        Handler::Connection(|_| local(LocalCommand::Persistence(PersistenceCommand::LastSave)))),
     row("latency", L1, -2, ADMIN, NO_KEYS, "admin slow dangerous", "server", "2.8.13", "Answers as a server whose latency monitor is off",
         Handler::Connection(|args| local(LocalCommand::Latency(texts(args))))),
     row("monitor", L1, 1, ADMIN, NO_KEYS, "admin slow dangerous", "server", "1.0.0", "Shows the commands that this node's clients send",
@@ -73,6 +79,8 @@ pub(crate) static COMMANDS: &[Spec] = &[
         Handler::Connection(|_| session(SessionCommand::Unwatch))),
     row("wait", L1, 3, "noscript", NO_KEYS, "slow connection", "generic", "3.0.0", "Returns the number of backups that have the last write",
         Handler::Connection(|args| args.integer(1).and(args.integer(2)).and(local(LocalCommand::Wait)))),
+    row("waitaof", L4, 4, "noscript", NO_KEYS, "slow connection", "generic", "7.2.0", "Waits until the earlier writes are on disks",
+        Handler::Connection(parse_waitaof)),
     row("watch", L1, -2, ANYTIME, EVERY, "fast transaction", "transactions", "2.2.0", "Cancels the next transaction if a key changes",
         Handler::Connection(parse_watch)).flagged(CommandFlags::NEVER_QUEUED),
 ];
@@ -99,6 +107,8 @@ pub enum LocalCommand {
     Role,
     /// `WAIT`, which returns the number of backups that have the client's last write.
     Wait,
+    /// A command about the journal.
+    Persistence(PersistenceCommand),
     /// `INFO`, with the names of sections.
     Info(Vec<String>),
     /// `CONFIG`
@@ -119,6 +129,26 @@ pub enum LocalCommand {
     PubSub(PubSubQuery),
     /// A command of a transaction with a wrong argument. It fails when its turn comes.
     Invalid(Failure),
+}
+
+/// A command about the journal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PersistenceCommand {
+    /// `LASTSAVE`
+    LastSave,
+    /// `BGSAVE`
+    BgSave,
+    /// `BGREWRITEAOF`
+    BgRewriteAof,
+    /// `WAITAOF`
+    WaitAof {
+        /// 1 to wait for a first disk.
+        local: u64,
+        /// How many more disks to wait for.
+        replicas: u64,
+        /// 0 for no limit.
+        timeout_ms: u64,
+    },
 }
 
 /// A command that changes the state of its connection.
@@ -177,6 +207,27 @@ pub(crate) fn texts(args: Args<'_>) -> Vec<String> {
 /// The user name is ignored, because the token identifies the client.
 fn parse_auth(args: Args<'_>) -> Result<ConnectionCommand, Failure> {
     if args.count() > 3 { Err(Failure::syntax()) } else { session(SessionCommand::Auth(args.value(args.count() - 1))) }
+}
+
+fn parse_bgsave(args: Args<'_>) -> Result<ConnectionCommand, Failure> {
+    if args.count() > 2 || args.count() == 2 && args.upper(1).as_slice() != b"SCHEDULE" {
+        return Err(Failure::syntax());
+    }
+    local(LocalCommand::Persistence(PersistenceCommand::BgSave))
+}
+
+fn parse_waitaof(args: Args<'_>) -> Result<ConnectionCommand, Failure> {
+    let number = |nth, range: std::ops::RangeInclusive<i64>, complaint: &'static str| {
+        Some(args.integer(nth)?)
+            .filter(|number| range.contains(number))
+            .map(i64::cast_unsigned)
+            .ok_or_else(|| Failure::generic(complaint))
+    };
+    local(LocalCommand::Persistence(PersistenceCommand::WaitAof {
+        local: number(1, 0..=1, "value is out of range, value must between 0 and 1")?,
+        replicas: number(2, 0..=i64::MAX, "value is out of range, must be positive")?,
+        timeout_ms: number(3, 0..=i64::MAX, "timeout is negative")?,
+    }))
 }
 
 fn parse_ping(args: Args<'_>) -> Result<ConnectionCommand, Failure> {

@@ -10,7 +10,7 @@ use super::{Failure, Operating};
 /// The arguments of `delete-set-aside`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-A node sets a file of [cluster] keep aside if the cluster may lack some of its data. No node deletes such a file by itself.
+A node sets a file of [cluster] keep or journal aside if the cluster may lack some of its data. No node deletes such a file by itself.
 `jumpgate status` names the nodes that have some. The node at --url deletes its own.
 
 Examples:

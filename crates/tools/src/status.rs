@@ -1,6 +1,7 @@
 //! `jumpgate status` and `jumpgate health`.
 
 mod databases;
+mod journals;
 mod no_quorum;
 mod short_copies;
 
@@ -113,7 +114,10 @@ impl Status {
                 if let Some(databases) = databases::table(&answer, for_people) {
                     output.line(format!("\n{databases}"))?;
                 }
-                super::kept::lines(&answer).iter().try_for_each(|line| output.line(line))?;
+                [journals::lines(&answer), super::kept::lines(&answer)]
+                    .concat()
+                    .iter()
+                    .try_for_each(|line| output.line(line))?;
                 let processes: Vec<String> = answer.status.nodes.iter().map(|node| node.incarnation.clone()).collect();
                 if processes != asked_of {
                     output.flush()?;

@@ -170,7 +170,10 @@ async fn only_what_is_already_so_can_be_set() {
         ("CONFIG SET maxmemory 1073741824", "OK"),
         ("CONFIG SET maxmemory 1g", too_much),
         ("CONFIG SET timeout 0 maxmemory 0", too_much),
-        ("CONFIG SET appendonly yes", "!ERR CONFIG SET failed: 'appendonly' is 'no'; no setting changes that"),
+        (
+            "CONFIG SET appendonly yes",
+            "!ERR CONFIG SET failed: 'appendonly' is 'no'; change [cluster] journal in cluster.toml",
+        ),
         ("CONFIG SET hz 10", "!ERR Unknown option for CONFIG SET - 'hz': jumpgate has no such setting"),
         ("CONFIG SET timeout", "!ERR wrong number of arguments for 'config|set' command"),
         ("CONFIG SET timeout 0 save", "!ERR syntax error"),

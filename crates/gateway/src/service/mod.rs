@@ -23,7 +23,7 @@ pub use deliveries::Deliveries;
 pub use jumpgate_commands::blocking::Faults;
 use jumpgate_types::api::{
     AdminReport, AdminRequest, CensusScope, ClusterCensus, ClusterStatus, Database, Error, FeedCursor, FeedPart,
-    HashSlotMap, KeptStatus, Key, LastCopies, Location, PartitionMap, Request, Value,
+    HashSlotMap, JournalStatus, KeptStatus, Key, LastCopies, Location, PartitionMap, Request, Value,
 };
 use jumpgate_types::base::{Blob, FollowerMode, KeyHash, Level, NodeId, Slot};
 use jumpgate_types::redis::{TopicCount, TopicKind};
@@ -77,6 +77,16 @@ pub trait Core: Send + Sync + 'static {
     /// What a founding waits for, and the kept files that are set aside. Cheap.
     fn kept(&self) -> KeptStatus {
         KeptStatus::default()
+    }
+
+    /// The journals of the cluster's nodes, as of now. Cheap.
+    fn journal(&self) -> JournalStatus {
+        JournalStatus::default()
+    }
+
+    /// Lets this node's journal write all its copies anew. Returns false if it has none.
+    fn rewrite_journal(&self) -> bool {
+        false
     }
 
     /// Counts the cluster's keys, and returns what it has after `wait`. `None` if the nodes can't be asked.

@@ -107,7 +107,8 @@ async fn cluster(shared: &Shared) -> HandlerResult {
     let census = shared.census(CensusScope::DatabasesAtAnyCopy).await.unwrap_or_default();
     match tokio::time::timeout(STATUS_TIMEOUT, shared.core.status()).await {
         Ok(status) => json(&ClusterJson {
-            status: FullStatus::new(with_traffic(shared, status), shared.core.kept(), census.databases),
+            status: FullStatus::new(with_traffic(shared, status), shared.core.kept(), census.databases)
+                .with_journal(shared.core.journal()),
             redis_clients: redis_clients(shared),
         }),
         Err(_) => Err(Problem::not_ready("this node's state was not available in time")),

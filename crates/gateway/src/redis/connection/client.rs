@@ -14,6 +14,7 @@
 //! | `memory` | reserves memory for long commands, transactions and long answers |
 //! | `dispatch` | passes commands to the executor or the session |
 //! | `transaction` | `WATCH` and `EXEC` |
+//! | `wait_aof` | the command that waits for disks |
 //! | `blocked` | a blocking command |
 //! | `subscribed` | a subscriber |
 //! | `replies` | writes replies |
@@ -31,6 +32,7 @@ mod replies;
 mod socket;
 mod subscribed;
 mod transaction;
+mod wait_aof;
 
 use std::io;
 use std::net::SocketAddr;

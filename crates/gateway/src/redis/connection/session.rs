@@ -15,7 +15,7 @@ use std::time::Instant;
 
 use jumpgate_commands::args::Args;
 use jumpgate_commands::command::{self, Command, DataCommand, check_slots};
-use jumpgate_commands::connection::{LocalCommand, SessionCommand};
+use jumpgate_commands::connection::{LocalCommand, PersistenceCommand, SessionCommand};
 use jumpgate_commands::flags::CommandFlags;
 use jumpgate_commands::glob::literal_prefix;
 use jumpgate_commands::keys::crosses_databases;
@@ -519,6 +519,9 @@ fn allowed(grant: &Grant, command: &Command) -> Result<(), Denied> {
             if args.first().is_some_and(|word| word.eq_ignore_ascii_case(b"flush")) =>
         {
             grant.may(Role::Write)
+        }
+        Command::Local(LocalCommand::Persistence(PersistenceCommand::BgSave | PersistenceCommand::BgRewriteAof)) => {
+            grant.may(Role::Admin)
         }
         // These show the commands of all tokens, or end their connections.
         Command::Local(LocalCommand::Slowlog(_)) | Command::Session(SessionCommand::Monitor) => grant.may(Role::Admin),

@@ -174,7 +174,12 @@ fn settings(shared: &Shared, executor: &Executor) -> Vec<Setting> {
         }
     };
     let mut settings = vec![
-        text("appendonly", &"no", None),
+        text("appendfsync", &"everysec", None),
+        text(
+            "appendonly",
+            &if shared.core.journal().nodes.is_empty() { "no" } else { "yes" },
+            Some("[cluster] journal"),
+        ),
         text("cluster-require-full-coverage", &"no", None),
         text("databases", &databases, None),
         text("latency-monitor-threshold", &0, None),

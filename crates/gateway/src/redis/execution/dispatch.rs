@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout};
 use super::executor::Executor;
 use super::local_draft::{self, Drafted};
 use super::pipeline::{Pipeline, route_of};
-use super::{cluster, config, describe, info, legacy, listing};
+use super::{cluster, config, describe, info, legacy, listing, persistence};
 use crate::redis::{Port, inspection, pubsub};
 use crate::shared::clock::micros_now;
 use crate::shared::{STATUS_TIMEOUT, Shared};
@@ -136,6 +136,7 @@ impl Executor {
                 };
                 Ok(Reply::Number(i64::from(copies.saturating_sub(1))))
             }
+            LocalCommand::Persistence(command) => persistence::answer(&*shared.core, command),
             LocalCommand::Info(sections) => Ok(info::answer(shared, self, &sections).await),
             LocalCommand::Config(args) => Box::pin(config::answer(shared, self, &args, self.access.may_write)).await,
             LocalCommand::Slowlog(args) => self.slow_log().answer(&args),

@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use super::config::{eviction_policy, listening_port};
 use super::executor::Executor;
 use super::listing::estimated_keys;
+use super::persistence;
 use crate::redis::Port;
 use crate::shared::{STATUS_TIMEOUT, Shared};
 use crate::telemetry::process;
@@ -81,10 +82,9 @@ pub(super) async fn answer(shared: &Shared, executor: &mut Executor, sections: &
     }
     if info.begin("Persistence") {
         info.add("loading", u8::from(has_hash_slots.is_none()));
-        // Tools wait for these to end. A node writes neither kind of file.
-        for name in ["async_loading", "rdb_bgsave_in_progress", "aof_enabled", "aof_rewrite_in_progress"] {
-            info.add(name, 0);
-        }
+        persistence::fields(&shared.core.journal(), &status.node)
+            .iter()
+            .for_each(|(name, value)| info.add(name, value));
     }
     if info.begin("Stats") {
         counts.stats.iter().for_each(|(name, count)| info.add(name, count));

@@ -17,6 +17,7 @@
 //! | `multi` | `WATCH`, and whether and how `EXEC` is atomic |
 //! | `scripts`, `local_draft` | known scripts and `SCRIPT`; steps that the gateway executes itself |
 //! | `listing`, `cursors` | commands on all keys of the main key space, and where their listings continue |
+//! | `persistence` | the commands about the journal |
 //! | `info`, `config`, `describe` | `INFO`, `CONFIG` and `COMMAND` |
 //! | `statistics` | the counters of `INFO`, since `CONFIG RESETSTAT` |
 //! | `cluster` | the map of hash slots for clients of Redis Cluster, and redirections |
@@ -40,6 +41,7 @@ mod listing;
 mod local_draft;
 mod long_work;
 mod multi;
+pub(super) mod persistence;
 mod pipeline;
 mod scripts;
 mod settlements;

@@ -194,10 +194,22 @@ function verdict() {
     return ['warn', healing ? `Healing: ${count(reduced)} partitions${left}` : `${count(reduced)} partitions short of copies`];
   }
   if (dead.length > 0) return ['warn', `${list(dead)} down, no copy missing`];
+  const behind = status.journal?.nodes.filter((journal) => journal.trouble).map((journal) => journal.node) ?? [];
+  if (behind.length > 0) return ['warn', `The journal of ${list(behind)} falls behind: see jumpgate status`];
   const aside = status.kept?.set_aside.map((files) => files.node) ?? [];
   if (aside.length > 0) return ['warn', `Kept files are set aside on ${list(aside)}`];
   const isReady = status.upgrade && status.upgrade.behind.length === 0;
   return ['good', isReady ? 'Healthy; the upgrade can be finished: jumpgate upgrade --finish' : 'Healthy'];
+}
+
+// How far the disks are behind, and what the cluster's start may have lost.
+function journalFacts(journal) {
+  const facts = [];
+  const behind = journal?.behind_ms[0];
+  if (journal?.nodes.length > 0) facts.push(['On disk', behind == null ? 'not all' : `all but ${Math.ceil(behind / 1000)} s`]);
+  const until = journal?.loss_at_start?.complete_until_ms;
+  if (journal?.loss_at_start) facts.push(['Restored', until == null ? 'with losses' : `up to ${new Date(until).toLocaleString()}`]);
+  return facts;
 }
 
 function showVerdict() {
@@ -214,6 +226,7 @@ function showVerdict() {
     ['Term', count(status.term)],
     ['Nodes', `${alive} of ${status.nodes.length}`],
     ['Copies', `${status.replicas}, at least ${status.min_copies}`],
+    ...journalFacts(status.journal),
   ];
   const shown = facts.map(([name, value]) => el('div', {}, el('dt', {}, name), el('dd', {}, value)));
   if ($('facts').textContent !== facts.flat().join('')) $('facts').replaceChildren(...shown);

@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use jumpgate_commands::command::Command;
-use jumpgate_commands::connection::{LocalCommand, SessionCommand};
+use jumpgate_commands::connection::{LocalCommand, PersistenceCommand, SessionCommand};
 use jumpgate_commands::table::Spec;
 use jumpgate_types::base::Blob;
 use jumpgate_types::redis::{ErrorCode, Failure, Reply};
@@ -95,6 +95,11 @@ impl Client {
                 reply
             }
             Command::Data(command) if self.may_block(&command).await => return Box::pin(self.block(command)).await,
+            Command::Local(LocalCommand::Persistence(PersistenceCommand::WaitAof { local, replicas, timeout_ms }))
+                if self.shared.core.level() >= spec.level =>
+            {
+                return Box::pin(self.wait_for_disks(spec, [local, replicas], timeout_ms)).await;
+            }
             Command::Session(SessionCommand::Subscriptions(change)) => self.change_subscriptions(change).await?,
             Command::Session(SessionCommand::Monitor) => self.begin_to_monitor().into(),
             Command::Local(LocalCommand::Ping(text)) if self.session.is_in_subscribed_mode() => {

@@ -1,0 +1,43 @@
+//! What `jumpgate status` says about journals.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use indicatif::BinaryBytes;
+use jumpgate_types::api::{FullStatus, JournalStatus, NodeJournal};
+
+use crate::output::printable;
+use crate::pairs::milliseconds;
+
+/// The last moment that has a year of four digits.
+const UNIX_MS_MAX: u64 = 253_402_300_799_999;
+
+/// The lines below the tables; none without a journal.
+pub(super) fn lines(FullStatus { status, journal, .. }: &FullStatus) -> Vec<String> {
+    let JournalStatus { nodes, behind_ms, loss_at_start, .. } = journal;
+    let mut lines = Vec::new();
+    if !nodes.is_empty() && !status.cluster_id.is_empty() {
+        let reach = behind_ms.first().map_or("some partitions are on no disk".to_owned(), |behind_ms| {
+            format!("every write older than {} is on a disk", milliseconds(*behind_ms))
+        });
+        let size = |it: &NodeJournal| {
+            format!("{} {}{}", it.node, BinaryBytes(it.bytes), if it.is_rewriting { " (rewriting)" } else { "" })
+        };
+        lines.push(format!("journal: {reach}; {}", nodes.iter().map(size).collect::<Vec<_>>().join(", ")));
+    }
+    for NodeJournal { node, trouble, lost_partitions, .. } in nodes {
+        lines.extend(trouble.iter().map(|why| format!("warning: the journal of {node} falls behind: {why}")));
+        if *lost_partitions > 0 {
+            lines.push(format!(
+                "the journal of {node} has {lost_partitions} lost partitions: to get them back, stop all nodes and start them again"
+            ));
+        }
+    }
+    lines.extend(loss_at_start.map(|loss| match loss.complete_until_ms {
+        Some(unix_ms) => format!(
+            "this cluster began with journals: they were complete up to {}, and later writes from before its start may be missing",
+            humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(unix_ms.min(UNIX_MS_MAX)))
+        ),
+        None => "this cluster began with journals, in which some partitions were lost or of unknown age".to_owned(),
+    }));
+    lines.iter().map(|line| printable(line).to_string()).collect()
+}
