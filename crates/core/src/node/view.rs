@@ -161,16 +161,21 @@ impl View {
         Some(Envelope { cluster: self.cluster, generation: self.generation, from: self.me, to })
     }
 
-    /// The nodes that get no more data of `partition` because they are short of memory. Copies that `min_copies` needs
-    /// get data until their node is overfull.
+    /// The nodes that get no more data of `partition` because they are short of memory. Those that
+    /// [need it](Self::needing_data) get it until they are overfull.
     #[must_use]
     pub fn shut_out(&self, partition: PartitionId) -> SlotSet {
         let Shortage { tight, overfull, .. } = self.shortage;
         if tight.is_empty() {
             return SlotSet::EMPTY;
         }
-        let counting = self.record(partition).map_or(SlotSet::EMPTY, |record| record.counting);
-        tight.difference(counting).union(overfull)
+        tight.difference(self.needing_data(partition)).union(overfull)
+    }
+
+    /// The learners that `min_copies` needs, and those that still have a late copy. Only a fill replaces that, so a node that
+    /// it keeps full would stay full, whatever clients delete.
+    pub(super) fn needing_data(&self, partition: PartitionId) -> SlotSet {
+        self.record(partition).map_or(SlotSet::EMPTY, |record| record.counting.union(record.reserve.complete))
     }
 
     /// The primary of `partition`, if there is one.

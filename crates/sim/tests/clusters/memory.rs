@@ -396,3 +396,18 @@ fn each_broken_rule_of_real_limits_does_harm() {
         assert!(is_harmful, "nothing went wrong without {rule:?}");
     }
 }
+
+#[test]
+fn a_full_node_that_was_late_gets_its_copies_back_and_loses_what_was_deleted() {
+    let memory = 128 << 10;
+    let mut world = formed(WorldOptions { nodes: 5, memory_bytes: Some(memory), ..WorldOptions::default() });
+    let is_at_n2 = |world: &World, nth: &usize| record(world, *nth).in_sync.contains(N2);
+    let keys: Vec<usize> = (0..200).filter(|nth| is_at_n2(&world, nth)).collect();
+    let written: Vec<usize> = keys.into_iter().filter(|nth| is_done(&mut world, put(*nth, 2048))).collect();
+    assert!(held(&world, N2) > memory * 9 / 10);
+    world.pause(N2, Duration::from_millis(400));
+    world.run(Duration::from_millis(600));
+    written.iter().for_each(|nth| assert!(is_done(&mut world, delete(*nth))));
+    assert!(world.run_until(PATIENCE, is_whole), "n2 still holds {} bytes", held(&world, N2));
+    assert!(held(&world, N2) < memory / 2 && !world.is_broken(), "{:?}", world.complaints());
+}

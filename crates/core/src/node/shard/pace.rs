@@ -153,9 +153,9 @@ impl ShardCore {
     /// The learners that have nothing of the partition at `index` yet, and no room for all of it.
     pub(super) fn unfit_learners(&self, index: usize) -> SlotSet {
         let replica = &self.replicas[index];
-        let (record, bytes) = (replica.record(), replica.table().bytes() as u64);
+        let (needing, bytes) = (self.view.needing_data(replica.partition()), replica.table().bytes() as u64);
         let is_unfit = |slot: &Slot| {
-            forbids(Rule::CopiesMustFit, bytes > self.view.rooms.copy_bytes_max(*slot, record.counting.contains(*slot)))
+            forbids(Rule::CopiesMustFit, bytes > self.view.rooms.copy_bytes_max(*slot, needing.contains(*slot)))
         };
         replica.unscanned_learners().iter().filter(is_unfit).collect()
     }
