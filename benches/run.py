@@ -8,7 +8,6 @@ programs take turns in each round, so other work on the machine affects all of t
 import argparse
 import importlib
 import pathlib
-import signal
 import sys
 
 sys.dont_write_bytecode = True
@@ -17,9 +16,9 @@ TESTS = pathlib.Path(__file__).resolve().parents[1] / "tests/redis_clients"
 sys.path += [str(TESTS), str(TESTS / "applications")]
 
 from harness import Failure  # noqa: E402
+from harness.tools import exit_at_signals  # noqa: E402
 
-SUITES = ("commands", "hot-key", "collections", "jobs", "hit-rate", "http", "compare", "curves", "profile", "instructions")
-SIGNALS = [it for it in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP) if signal.getsignal(it) != signal.SIG_IGN]
+SUITES = "commands hot-key collections jobs hit-rate journal http compare curves profile instructions".split()
 EXAMPLES = """examples, after `cargo build --profile dist`:
   python3 benches/run.py commands --only SET             SET beside Redis and Valkey
   python3 benches/run.py http --jumpgate ./old ./new     two programs, round by round
@@ -41,17 +40,9 @@ def parse_options() -> argparse.Namespace:
     return parser.parse_args()
 
 
-def stop(number: int, _frame: object) -> None:
-    """The first signal unwinds the suite, which stops its servers. Later ones must not interrupt that."""
-    for it in SIGNALS:
-        signal.signal(it, signal.SIG_IGN)
-    sys.exit(128 + number)
-
-
 def main() -> None:
     options = parse_options()
-    for it in SIGNALS:
-        signal.signal(it, stop)
+    exit_at_signals()
     try:
         options.run(options)
     except (Failure, OSError) as error:

@@ -72,9 +72,9 @@ class Launcher(contextlib.ExitStack):
         self.callback(server.stop)
         return Redis([server.process], server.port)
 
-    def redis_with_replica(self, program: str = "redis-server") -> Redis:
-        master = self.redis(*REPLICATED, program=program)
-        replica = self.redis(*REPLICATED, "--replicaof", "127.0.0.1", master.port, program=program)
+    def redis_with_replica(self, program: str = "redis-server", *options: object) -> Redis:
+        master = self.redis(*REPLICATED, *options, program=program)
+        replica = self.redis(*REPLICATED, *options, "--replicaof", "127.0.0.1", master.port, program=program)
         wait_until(lambda: has_replica(master.port), f"the replica of {program}")
         return Redis([*master.servers, *replica.servers], master.port)
 

@@ -4,7 +4,9 @@ import contextlib
 import pathlib
 import re
 import shutil
+import signal
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -51,16 +53,29 @@ def running(*words: object, **how: Any) -> Iterator[subprocess.Popen[bytes]]:
             process.kill()
 
 
-def wait_until(is_true: Callable[[], object], what: str) -> None:
+def exit_at_signals() -> None:
+    """The first signal unwinds the program, which stops its servers. Later ones must not interrupt that."""
+    signals = [it for it in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP) if signal.getsignal(it) != signal.SIG_IGN]
+
+    def stop(number: int, _frame: object) -> None:
+        for it in signals:
+            signal.signal(it, signal.SIG_IGN)
+        sys.exit(128 + number)
+
+    for it in signals:
+        signal.signal(it, stop)
+
+
+def wait_until(is_true: Callable[[], object], what: str, pause: float = 0.1) -> None:
     """A server that can't be reached or refuses is asked again."""
     last_error = ""
-    for _ in range(600):
+    for _ in range(round(60 / pause)):
         try:
             if is_true():
                 return
         except (OSError, Failure) as error:
             last_error = f": {error}"
-        time.sleep(0.1)
+        time.sleep(pause)
     raise Failure(f"gave up waiting for {what}{last_error}")
 
 

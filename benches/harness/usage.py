@@ -1,5 +1,6 @@
 """What servers use, by Linux's accounts."""
 
+import os
 import pathlib
 import re
 import subprocess
@@ -16,6 +17,12 @@ def processor_seconds(servers: Processes) -> float:
         raise Failure("a server has ended")
     # The clock of a whole process, as clock_getcpuclockid(3) names it.
     return sum(time.clock_gettime(~server.pid << 3 | 2) for server in servers)
+
+
+def children_seconds(servers: Processes) -> float:
+    """The processor time of their child processes that have ended."""
+    fields = (pathlib.Path(f"/proc/{it.pid}/stat").read_text().rpartition(")")[2].split() for it in servers)
+    return sum(int(it[13]) + int(it[14]) for it in fields) / os.sysconf("SC_CLK_TCK")
 
 
 class Meter:
