@@ -1,4 +1,4 @@
-"""Starts a cluster of processes, and a real redis-server. The benchmarks and tests/small_containers use it, too."""
+"""Starts a cluster of processes, and a real redis-server. The benchmarks and the drills in tests use it, too."""
 
 import contextlib
 import os

@@ -1,0 +1,159 @@
+"""One cut after the other: load, kill, damage, start, and judge what is missing."""
+
+import collections
+import itertools
+import math
+import random
+import time
+from typing import NamedTuple
+
+from harness import Failure, wait_until
+from loads import MAIN, Client, all_loads
+from traffic import Traffic, insist
+
+MIB = 1 << 20
+# The oldest write that may be missing, in seconds. Killed processes lose milliseconds, unless the journal's thread is starved.
+POWER_BOUND, PROCESS_BOUND = 2.0, 1.0
+# A machine that holds clients up for longer holds the journal up, too. Such a wait is added to the bound.
+USUAL_WAIT = 0.3
+# It exceeds `Expiring.TOLERANCE`, so that times to live show whether they count the outage.
+LONG_OUTAGE = 2.5
+# A file is rewritten at twice the data and 16 MiB. Each start or rewrite that a kill interrupts leaves one more for a while.
+FILES_MAX, DATA_FACTOR_MAX, SLACK_MAX = 10, 6, 32 * MIB
+
+
+class Kind(NamedTuple):
+    name: str
+    has_power: bool = False
+    rewrites: bool = False
+    has_long_outage: bool = False
+    # The power goes, right after the start.
+    strikes_again: bool = False
+
+
+# In turn, so that a short run has each.
+KINDS = [
+    Kind("power"),
+    Kind("power, in a rewrite", rewrites=True),
+    Kind("power, twice", strikes_again=True),
+    Kind("processes", has_power=True),
+    Kind("power, for long", has_long_outage=True),
+    Kind("processes, in a rewrite, then power", has_power=True, rewrites=True, strikes_again=True),
+]
+
+
+class Outcome(NamedTuple):
+    kind: Kind
+    missing: int
+    # In seconds before the kill: the oldest missing write, the time that the cluster names, and what was allowed.
+    loss: float
+    named: float | None
+    bound: float
+    start_seconds: float
+    files: int
+    folder_bytes: int
+    data_bytes: int
+
+    @property
+    def has_large_folder(self):
+        return self.files > FILES_MAX or self.folder_bytes > DATA_FACTOR_MAX * self.data_bytes + SLACK_MAX
+
+    @property
+    def kept_power(self):
+        return self.kind.has_power and not self.kind.strikes_again
+
+
+class Drill:
+    def __init__(self, nodes, lie_seconds):
+        self.nodes, self.lie_seconds, self.loads = nodes, lie_seconds, all_loads()
+        self.kinds, self.damages = itertools.cycle(KINDS), collections.Counter()
+        for load in self.loads:
+            insist(nodes, load.space, load.prepare)
+        insist(nodes, 0, Client.ask, "WAITAOF", 1, 0, 0)
+
+    def cut(self):
+        kind = next(self.kinds)
+        killed_at, waited = self.load_and_kill(kind)
+        files, folder_bytes = self.measure_folders()
+        self.damage(kind.has_power, killed_at)
+        time.sleep(LONG_OUTAGE if kind.has_long_outage else 0)
+        interim_at = self.strike_again() if kind.strikes_again else math.inf
+        began = time.monotonic()
+        self.nodes.start_all()
+        self.nodes.wait_until_ready()
+        start_seconds = time.monotonic() - began
+
+        complete_until = self.complete_until()
+        # The cluster that lived between two cuts may have got far enough that the time is about its own writes.
+        if complete_until >= interim_at:
+            complete_until = None
+        bound = PROCESS_BOUND if kind.has_power and not kind.strikes_again else POWER_BOUND
+        bound += waited if waited > USUAL_WAIT else 0
+        due = max(killed_at - bound, complete_until or 0)
+        missing = sorted(write for load in self.loads for write in insist(self.nodes, load.space, load.check, due))
+        loss = max(0, killed_at - missing[0].acknowledged_at) if missing else 0
+        named = complete_until and killed_at - complete_until
+        if late := [write for write in missing if write.acknowledged_at < due]:
+            claim = "" if named is None else f", and the cluster calls its data complete up to {named:.3f} s before the kill"
+            lines = [f"  {killed_at - at:.3f} s before the kill: {what}" for at, what in late[:10]]
+            heading = f"{kind.name}: {len(late)} acknowledged writes are missing. The last {bound:.3f} s may be lost{claim}"
+            raise Failure("\n".join([heading, *lines]))
+        self.measure_folders()
+        data_bytes = max(node["memory_bytes"] for node in self.nodes.status()["nodes"])
+        return Outcome(kind, len(missing), loss, named, bound, start_seconds, files, folder_bytes, data_bytes)
+
+    def load_and_kill(self, kind):
+        """Returns the time of the kill, and the longest wait of a client shortly before it."""
+        traffic = Traffic(self.nodes, self.loads)
+        try:
+            # Mostly for longer than the bound. A short life ends while the copies are still written anew.
+            time.sleep(random.uniform(0.1, 2) if random.random() < 0.25 else random.uniform(2.2, 3.5))
+            if kind.rewrites:
+                for node in random.sample(list(self.nodes.nodes), random.randint(1, self.nodes.size)):
+                    insist(self.nodes, MAIN, rewrite, node)
+                # While the copies are written, or around the deletion of the old file.
+                time.sleep(random.uniform(0, random.choice((0.15, 1.3))))
+            killed_at = self.nodes.kill_all()
+        finally:
+            self.nodes.stop()
+            traffic.stop()
+        return killed_at, traffic.longest_wait(killed_at - POWER_BOUND - 1, killed_at)
+
+    def damage(self, has_power, killed_at):
+        self.damages.update(self.nodes.damage(has_power, killed_at - self.lie_seconds if self.lie_seconds else math.inf))
+
+    def strike_again(self):
+        """While the nodes read their files, found the cluster, or write their copies anew. Returns when they started."""
+        started_at = time.time()
+        self.nodes.start_all()
+        if random.random() < 0.5:
+            self.nodes.wait_until_ready()
+        time.sleep(random.uniform(0, random.choice((0.3, 1.2))))
+        self.damage(False, self.nodes.kill_all())
+        return started_at
+
+    def complete_until(self):
+        def loss_at_start():
+            return self.nodes.status().get("journal", {}).get("loss_at_start")
+
+        wait_until(loss_at_start, "`journal.loss_at_start` in /v1/cluster")
+        if (until_ms := loss_at_start().get("complete_until_ms")) is None:
+            raise Failure("the cluster has started by itself, but names no time up to which its data is complete")
+        return until_ms / 1000
+
+    def measure_folders(self):
+        """The most files and the most bytes of a node."""
+        folders = [disk.sizes() for disk in self.nodes.disks.values()]
+        if aside := [name for sizes in folders for name in sizes if name.endswith(".aside")]:
+            raise Failure(f"files are set aside: {', '.join(aside)}")
+        return max(map(len, folders)), max(sum(sizes.values()) for sizes in folders)
+
+    def finish(self):
+        """A cluster that is left alone gets all its copies, and deletes its old files."""
+        self.nodes.wait_until_ready("/readyz/copies")
+        wait_until(lambda: self.measure_folders()[0] == 1, "each folder to have one file")
+
+
+def rewrite(client, node):
+    client.node = node
+    client.ask("BGREWRITEAOF")

@@ -1,0 +1,60 @@
+"""A cluster with journals, whose nodes die together."""
+
+import json
+import math
+import time
+
+from disks import Disk, build_library
+from harness import Failure
+from servers import Cluster
+
+
+class Nodes(Cluster):
+    def __init__(self, program, work, size):
+        self.disks = {node: Disk(work / f"n{node}") for node in range(1, size + 1)}
+        variables = {"JUMPGATE_CLUSTER_JOURNAL": str(work / "{node}"), "LD_PRELOAD": str(build_library(work))}
+        super().__init__(program, work, variables=variables, size=size)
+
+    def note(self, node, text):
+        """Puts what the drill does between the lines of the node's log."""
+        with open(self.work / f"n{node}.log", "a") as log:
+            print(f"== {time.time():.3f} the drill: {text}", file=log)
+
+    def status(self, node=1):
+        return json.loads(self.wait(node, "/v1/cluster"))
+
+    def kill_all(self):
+        """Returns the Unix time at which all were still alive."""
+        for node, process in self.nodes.items():
+            if process.poll() is not None:
+                raise Failure(f"n{node} has ended by itself, with status {process.returncode}")
+        killed_at = time.time()
+        for process in self.nodes.values():
+            process.kill()
+        self.stop()
+        return killed_at
+
+    def damage(self, has_power, synced_until=math.inf):
+        """After `kill_all`. Returns the kind of each change to a file."""
+        kinds = []
+        for node, disk in self.disks.items():
+            disk.read_record(synced_until)
+            self.note(node, f"killed, with the files {disk.sizes()}")
+            if not disk.syncs:
+                raise Failure(f"no sync of n{node} was recorded: is the program linked statically?")
+            for kind, details in [] if has_power else disk.lose_power():
+                self.note(node, f"{kind} {details}")
+                kinds.append(kind)
+        return kinds
+
+    def start_all(self):
+        for node in self.disks:
+            self.start(node)
+
+    def wait_until_ready(self, path="/readyz"):
+        for node in self.nodes:
+            try:
+                self.wait(node, path)
+            except OSError as error:
+                reason = error.read().decode() if hasattr(error, "read") else error
+                raise Failure(f"the cluster doesn't start by itself: n{node}: {reason}") from error
