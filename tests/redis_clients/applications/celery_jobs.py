@@ -4,7 +4,7 @@ import sys
 import time
 
 from celery import Celery, chord
-from ledger import PATIENCE, SENTINELS, STORE, check, enqueue, note
+from ledger import LAG, PATIENCE, SENTINELS, STORE, check, enqueue, note
 
 address = ";".join(f"sentinel://{host}:{port}" for host, port in SENTINELS) or STORE
 app = Celery("celery_jobs", broker=address, backend=address)
@@ -13,7 +13,8 @@ if SENTINELS:
 
 
 @app.task(name="numbered", ignore_result=True)
-def numbered(job):
+def numbered(job, due):
+    time.sleep(max(0.0, due - time.time()))
     note("celery.done", job)
 
 
@@ -48,5 +49,5 @@ if __name__ == "__main__":
     {
         "work": lambda: app.worker_main(["worker", "--concurrency=2"]),
         "scenario": scenario,
-        "enqueue": lambda: enqueue("celery", lambda job, delay: numbered.apply_async([job], countdown=delay)),
+        "enqueue": lambda: enqueue("celery", lambda job, delay: numbered.apply_async([job, time.time() + LAG], countdown=delay)),
     }[sys.argv[1]]()

@@ -199,4 +199,5 @@ def main():
     sys.exit(has_lost)
 
 
-main()
+if __name__ == "__main__":
+    main()

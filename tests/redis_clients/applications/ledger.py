@@ -1,6 +1,7 @@
 """What the programs of this folder share: where their store is, and the files in which they note jobs.
 
 STORE is a redis:// address, or the host:port of Sentinels with commas between them. LEDGER is a folder, outside of any store.
+With LAG, a worker finishes a numbered job no sooner than so many seconds after it was sent, so the later ones wait in the queue.
 """
 
 import os
@@ -9,6 +10,7 @@ import time
 
 STORE = os.environ["STORE"]
 SENTINELS = [] if STORE.startswith("redis://") else [address.split(":") for address in STORE.split(",")]
+LAG = float(os.environ.get("LAG", 0))
 PATIENCE = 90.0
 
 

@@ -1,10 +1,11 @@
 # Sidekiq: sidekiq -r ./sidekiq_jobs.rb | ruby sidekiq_jobs.rb scenario | ruby sidekiq_jobs.rb enqueue COUNT SECONDS
-# ledger.py explains STORE and LEDGER.
+# ledger.py explains STORE, LEDGER and LAG.
 
 require "sidekiq"
 require "sidekiq/api"
 
 STORE = ENV.fetch("STORE")
+LAG = Float(ENV.fetch("LAG", 0))
 sentinels = STORE.split(",").map { |address| [:host, :port].zip(address.split(":")).to_h }
 redis = STORE.start_with?("redis://") ? {url: STORE} : {url: "redis://mymaster", sentinels: sentinels, role: :master}
 Sidekiq.configure_server { |config| config.redis = redis }
@@ -23,7 +24,11 @@ end
 
 class Numbered
   include Sidekiq::Worker
-  def perform(job) = note("done", job)
+
+  def perform(job, due = 0)
+    sleep [0, due - Time.now.to_f].max
+    note("done", job)
+  end
 end
 
 class SucceedsLate
@@ -52,7 +57,7 @@ def enqueue(count, seconds)
     is_later = (number += 1) % 101 == 0
     job = "#{is_later ? "later" : "job"}-#{number}"
     begin
-      is_later ? Numbered.perform_in(2, job) : Numbered.perform_async(job)
+      is_later ? Numbered.perform_in(2, job) : Numbered.perform_async(job, Time.now.to_f + LAG)
     rescue => error # It may be done or not, so its number isn't used again.
       warn "#{job}: #{error}"
       next sleep(0.1)
