@@ -27,7 +27,8 @@ ENV PATH=/usr/local/bin
 USER 65532:65532
 # HTTP; pulse is UDP; stream is TCP.
 EXPOSE 7501/tcp 8501/udp 9501/tcp
-HEALTHCHECK --interval=2s --timeout=3s --start-period=10s --retries=3 \
+# A node answers nothing while it reads its journal, which may have some GB. The first answer ends the start period.
+HEALTHCHECK --interval=2s --timeout=3s --start-period=5m --retries=3 \
     CMD ["/usr/local/bin/jumpgate", "health", "--url", "http://127.0.0.1:7501", "--timeout", "2s"]
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["/usr/local/bin/jumpgate"]

@@ -15,9 +15,13 @@
 # All nodes read cluster.toml; JUMPGATE_NODE selects the container's node. Peers are names, looked up again when a
 # container returns with another address.
 #
-# Nothing is on disk: if the host fails, or all containers are killed at once, all data is lost. `docker compose down`
-# leaves it in the host's memory for the next `up`. To delete it: `sudo rm -r /dev/shm/jumpgate`, with the name of your
-# project.
+# By default nothing is on disk: if the host fails, or all containers are killed at once, all data is lost. This line in
+# the file .env turns on the journal (docs/operating/journal.md), in the volume `journal`:
+#
+#   JUMPGATE_CLUSTER_JOURNAL=/var/lib/jumpgate
+#
+# `docker compose down` leaves the data for the next `up`. To delete it: `docker compose down --volumes`, and
+# `sudo rm -r /dev/shm/jumpgate`, with the name of your project.
 
 x-image: &image
   image: ${JUMPGATE_IMAGE:-jumpgate}
@@ -34,6 +38,8 @@ x-image: &image
 # Desktop has no such folder: set JUMPGATE_KEPT=./kept.
 x-kept: &kept
   JUMPGATE_CLUSTER_KEEP: /kept/${COMPOSE_PROJECT_NAME:-jumpgate}
+  # Empty is off. Releases before 0.4.0 only warn of this variable.
+  JUMPGATE_CLUSTER_JOURNAL: ${JUMPGATE_CLUSTER_JOURNAL:-}
 
 # The ports for Redis clients. They aren't in cluster.toml, because releases before 0.3.0 would refuse that file; of these
 # variables they only warn. Clients on this machine are given the published ports, and other containers the nodes' names.
@@ -56,12 +62,14 @@ x-node: &node
     - ./cluster.toml:/etc/jumpgate/cluster.toml:ro
     - secret:/run/jumpgate:ro
     - ${JUMPGATE_KEPT:-/dev/shm}:/kept
+    - journal:/var/lib/jumpgate # each node has files of its own in it
   networks:
     cluster:
       aliases: [jumpgate]
   # The first process of a container misses a SIGTERM that comes before its handler, such as a stop right after a start.
   init: true
-  # A crashed node restarts empty, and the others fill it. A node that was stopped on purpose stays stopped.
+  # A crashed node restarts, and the others fill it. After a reboot, nodes start with Docker's engine. A node that was
+  # stopped on purpose, also by `docker kill`, stays stopped.
   restart: unless-stopped
   # A stopping node ends within seconds, unless it has the last copy of some data. Then it waits until others have
   # copies: ten minutes suffice for 4 GiB at 100 Mbit/s.
@@ -116,3 +124,4 @@ networks:
 
 volumes:
   secret: {}
+  journal: {}
