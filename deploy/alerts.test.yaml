@@ -1,6 +1,6 @@
 # Tests of some alerts: `promtool test rules deploy/alerts.test.yaml`; deploy/check.sh runs them.
 rule_files: [alerts.yaml]
-evaluation_interval: 10s
+evaluation_interval: 30s
 tests:
   - name: one of two nodes is down, then both
     interval: 10s
@@ -29,7 +29,7 @@ tests:
           - exp_labels: {severity: critical, job: jumpgate}
             exp_annotations:
               summary: "no node answers: if all have stopped, data that they haven't kept is lost"
-  - name: nodes restart one by one, then all at once
+  - name: nodes without jumpgate_started_without_loss restart one by one, then all at once
     interval: 10s
     input_series:
       - series: jumpgate_cluster{job="jumpgate", instance="n1", id="a"}
@@ -44,10 +44,91 @@ tests:
         exp_alerts: []
       - alertname: JumpgateNewCluster
         eval_time: 15m
-        exp_alerts:
+        exp_alerts: &data_may_be_lost
           - exp_labels: {severity: critical, job: jumpgate}
             exp_annotations:
-              summary: "all nodes had stopped, and founded a new cluster within the last hour: their logs say whether it is empty"
+              summary: "all nodes had stopped within the last hour, and data may be lost: their logs say how much"
       - alertname: JumpgateNewCluster
         eval_time: 80m
         exp_alerts: []
+  - name: a planned restart loses nothing, which the node learns a scrape late
+    interval: 10s
+    input_series:
+      - series: jumpgate_cluster{job="jumpgate", instance="n1", id="a"}
+        values: 1x60 stale
+      - series: jumpgate_cluster{job="jumpgate", instance="n1", id="b"}
+        values: _x70 1x400
+      - series: jumpgate_started_without_loss{job="jumpgate", instance="n1"}
+        values: 0x60 stale _x8 0 1x399
+    alert_rule_test:
+      - {alertname: JumpgateNewCluster, eval_time: 0m, exp_alerts: []}
+      - {alertname: JumpgateNewCluster, eval_time: 12m, exp_alerts: []}
+      - {alertname: JumpgateNewCluster, eval_time: 15m, exp_alerts: []}
+      - {alertname: JumpgateNewCluster, eval_time: 70m, exp_alerts: []}
+      - {alertname: JumpgateNewCluster, eval_time: 70m30s, exp_alerts: []}
+      - {alertname: JumpgateNewCluster, eval_time: 75m, exp_alerts: []}
+  - name: a cluster that began without loss dies
+    interval: 10s
+    input_series:
+      - series: jumpgate_cluster{job="jumpgate", instance="n1", id="a"}
+        values: 1x60 stale
+      - series: jumpgate_cluster{job="jumpgate", instance="n1", id="b"}
+        values: _x70 1x400
+      - series: jumpgate_started_without_loss{job="jumpgate", instance="n1"}
+        values: 1x60 stale _x8 0x400
+    alert_rule_test:
+      - {alertname: JumpgateNewCluster, eval_time: 9m, exp_alerts: []}
+      - {alertname: JumpgateNewCluster, eval_time: 13m, exp_alerts: *data_may_be_lost}
+      - {alertname: JumpgateNewCluster, eval_time: 69m, exp_alerts: *data_may_be_lost}
+      - {alertname: JumpgateNewCluster, eval_time: 72m, exp_alerts: []}
+  - name: a planned restart follows one that lost data, whose series has no mark of its end
+    interval: 10s
+    input_series:
+      - series: jumpgate_cluster{job="jumpgate", instance="n1", id="a"}
+        values: 1x60 stale
+      - series: jumpgate_cluster{job="jumpgate", instance="n1", id="b"}
+        values: _x70 1x50
+      - series: jumpgate_cluster{job="jumpgate", instance="n1", id="c"}
+        values: _x125 1x400
+      - series: jumpgate_started_without_loss{job="jumpgate", instance="n1"}
+        values: 0x120 _x4 1x400
+    alert_rule_test:
+      - {alertname: JumpgateNewCluster, eval_time: 15m, exp_alerts: *data_may_be_lost}
+      - {alertname: JumpgateNewCluster, eval_time: 30m, exp_alerts: *data_may_be_lost}
+      - {alertname: JumpgateNewCluster, eval_time: 69m, exp_alerts: *data_may_be_lost}
+      - {alertname: JumpgateNewCluster, eval_time: 72m, exp_alerts: []}
+  - name: the disk of n1 fails briefly, then for long, and n2 is cut off
+    interval: 10s
+    input_series:
+      - series: jumpgate_journal_healthy{job="jumpgate", instance="n1"}
+        values: 1x10 0x10 1x38 0x60
+      - series: jumpgate_journal_healthy{job="jumpgate", instance="n2"}
+        values: 1x120
+      - series: jumpgate_journal_behind_seconds{job="jumpgate", instance="n1"}
+        values: 0.6x120
+      - series: jumpgate_journal_behind_seconds{job="jumpgate", instance="n2"}
+        values: 20+10x120
+    alert_rule_test:
+      - {alertname: JumpgateJournalBehind, eval_time: 8m, exp_alerts: []}
+      - alertname: JumpgateJournalBehind
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: jumpgate, instance: n1}
+            exp_annotations:
+              summary: "the journal of n1 doesn't keep up"
+  - name: a partition is on no disk, then writes are far behind
+    interval: 10s
+    input_series:
+      - series: jumpgate_journal_healthy{job="jumpgate", instance="n1"}
+        values: 1x120
+      - series: jumpgate_journal_behind_seconds{job="jumpgate", instance="n1"}
+        values: Inf Inf Inf Inf Inf Inf 20+10x54 0.6x60
+    alert_rule_test:
+      - {alertname: JumpgateJournalBehind, eval_time: 4m, exp_alerts: []}
+      - {alertname: JumpgateJournalBehind, eval_time: 11m, exp_alerts: []}
+      - alertname: JumpgateJournalBehind
+        eval_time: 5m10s
+        exp_alerts:
+          - exp_labels: {severity: warning, job: jumpgate}
+            exp_annotations:
+              summary: "writes that are older than 10 s are on no disk"

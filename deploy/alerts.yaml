@@ -28,10 +28,22 @@ groups:
         annotations:
           summary: "no node answers: if all have stopped, data that they haven't kept is lost"
       - alert: JumpgateNewCluster
-        expr: count by (job) (count by (job, id) (last_over_time(jumpgate_cluster[1h]))) > 1
+        # The clusters of the last hour, without the oldest one, and without those of which a node has said that they lost
+        # nothing. Equal timestamps make sure that it said so in the same scrape, and not about a later cluster.
+        expr: |
+          count by (job) (
+            max by (job, id) (max_over_time(jumpgate_cluster[1h:10s]))
+            unless bottomk by (job) (1, min by (job, id) (min_over_time(timestamp(jumpgate_cluster)[1h:10s])))
+            unless max by (job, id) (max_over_time((
+              timestamp(jumpgate_cluster) == on (job, instance) group_left timestamp(jumpgate_started_without_loss)
+                and on (job, instance) jumpgate_started_without_loss == 1
+            )[1h:10s]))
+          )
+        # A node may know its cluster a moment before it knows how that began.
+        for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "all nodes had stopped, and founded a new cluster within the last hour: their logs say whether it is empty"
+          summary: "all nodes had stopped within the last hour, and data may be lost: their logs say how much"
       - alert: JumpgateNodeNotReady
         expr: jumpgate_ready == 0
         for: 1m
@@ -111,6 +123,13 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} uses more than 80 % of [limits] memory"
+      - alert: JumpgateJournalBehind
+        # Here the best report counts: a node that is cut off doesn't know of the others' disks.
+        expr: jumpgate_journal_healthy == 0 or min by (job) (jumpgate_journal_behind_seconds) > 10
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.instance }}the journal of {{ . }} doesn't keep up{{ else }}writes that are older than 10 s are on no disk{{ end }}"
       - alert: JumpgateDescriptorsHigh
         expr: process_open_fds{job="jumpgate"} > 0.8 * process_max_fds{job="jumpgate"}
         for: 2m
