@@ -359,6 +359,17 @@ fn pops_of_large_jobs_keep_the_pace_and_small_ones_pass_them() {
     }
 }
 
+#[test]
+fn a_large_pop_that_begins_too_late_for_its_reply_leaves_its_job() {
+    let mut world = in_containers(&[32, 32, 32], WorldOptions::default());
+    assert_eq!(reply(&mut world, &format!("RPUSH {{jobs}} {}", "x".repeat(600 << 10))), Reply::number(1));
+    world.run(Duration::from_secs(1));
+    let pop = world.run_of(&"{jobs}".parse().expect("a key"), "LPOP {jobs}");
+    let answer = world.ask(N1, Request { timeout_ms: 700, ..pop });
+    assert!(matches!(answer, Some(Err(_))), "{:.200}", format!("{answer:?}"));
+    assert!(reply(&mut world, "LPOP {jobs}").bytes() > 600 << 10);
+}
+
 /// Kills a node with a partition of 4 MiB, which only the small n1 can replace. Returns the keys, too.
 fn without_room_for_a_copy() -> (World, Vec<usize>) {
     let mut world = in_containers(&[4, 32, 32], WorldOptions::default());

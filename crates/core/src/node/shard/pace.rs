@@ -29,6 +29,10 @@ const MODEST_BYTES_MAX: u64 = 512 << 10;
 const TIGHT_PART: u64 = 4;
 /// So they take turns by the time of day. Each begins one in a slot of this length, and the next one has heard of it.
 const TIGHT_SLOT: Duration = Duration::from_millis(200);
+/// A gateway may drop a reply that takes more than this part of the largest write, and fetch it again when it has room.
+const DROPPED_PART: u64 = 64;
+/// That needs this much time. A plain pop that began later could lose its job.
+const LONG_REPLY_NEEDS: Duration = Duration::from_millis(750);
 /// A shard counts so many bytes by itself. Otherwise all cores would write to one cache line for each small write.
 const UNCOUNTED_BYTES_MAX: u64 = 16 << 10;
 /// The least pause of what waits for the pace, so that many go on together.
@@ -89,9 +93,18 @@ impl ShardCore {
         self.is_ahead_of_pace(now, nodes, bytes)
     }
 
+    /// Whether `work`, which has `begun` only after a wait, would have too little time for a reply that its node may have to drop.
+    pub(super) fn is_late_for_its_reply(&self, begun: Instant, work: &Work) -> bool {
+        let bytes = u64::from(work.moved_bytes);
+        bytes > MODEST_BYTES_MAX
+            && begun + LONG_REPLY_NEEDS >= work.deadline
+            && bytes > self.view.rooms.write_bytes_max(SlotSet::EMPTY.with(self.asker(work))) / DROPPED_PART
+    }
+
     /// Lets `work` wait that is held back. It is refused before its time ends, so that its client knows that nothing has happened.
     pub(super) fn wait_or_refuse(&mut self, now: Instant, work: Work) {
-        if now + COST_MAX + AHEAD < work.deadline {
+        let needs = if u64::from(work.moved_bytes) > MODEST_BYTES_MAX { LONG_REPLY_NEEDS } else { COST_MAX + AHEAD };
+        if now + needs < work.deadline {
             return self.wait(work);
         }
         let detail = "its long reply has waited for memory, or for other clients to read theirs".to_owned();

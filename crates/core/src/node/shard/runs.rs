@@ -470,7 +470,8 @@ impl ShardCore {
                 .reply(work.origin, Err(Error::BadRequest("a run that should only read has written".to_owned())));
         }
         reads.keys.iter().for_each(|key| self.note_use(now, index, key));
-        let is_held_back = !is_withheld && self.must_hold_back(now, index, &work);
+        let is_held_back = !is_withheld
+            && (self.is_late_for_its_reply(reads.clock.now, &work) || self.must_hold_back(now, index, &work));
         let admission = match is_withheld || is_held_back {
             true => Admission::Soon,
             false => self.admit_run(now, index, &work, &reads, outcome.added_bytes, is_full),
