@@ -19,7 +19,7 @@ USUAL_WAIT = 0.3
 # It exceeds `Expiring.TOLERANCE`, so that times to live show whether they count the outage.
 LONG_OUTAGE = 2.5
 # A file is rewritten at twice the data and 16 MiB. Each start or rewrite that a kill interrupts leaves one more for a while.
-FILES_MAX, DATA_FACTOR_MAX, SLACK_MAX = 10, 6, 32 * MIB
+FILES_MAX, DATA_FACTOR_MAX, SLACK_MAX = 8, 6, 32 * MIB
 
 
 class Kind(NamedTuple):

@@ -72,11 +72,13 @@ pub fn load(
 
     let follows = folder.report.offer().map(|offer| offer.life);
     let mut holdings = merge(&mut folder.report, &surveys);
+    let mut replaced = Vec::new();
     if let Some(holdings) = &mut holdings {
         let chains = choose_copies(holdings, &mut folder.report, &surveys, &mut copies);
         replay_all(disk, &mut surveys, &chains, &mut copies, now, unix_ms);
         holdings.note_loaded(&copies);
         holdings.note_traceless_runs(&surveys);
+        replaced = replaced_files(holdings, &surveys, &chains, &copies);
     }
     let loaded = match &holdings {
         Some(holdings) => holdings.copies.iter().map(|copy| copy.map(|it| (it.cluster, it.last))).collect(),
@@ -97,7 +99,10 @@ pub fn load(
     let is_stray = |survey: &Survey| {
         survey.cluster().is_some_and(|it| report.holdings.as_ref().is_none_or(|holdings| holdings.depth(it).is_none()))
     };
-    let files = surveys.iter().map(|survey| (survey.number, hides_data(survey) || is_stray(survey))).collect();
+    let mut files: Vec<_> = surveys.iter().map(|it| (it.number, hides_data(it) || is_stray(it))).collect();
+    for (number, _) in files.extract_if(.., |(number, _)| !is_doubtful && replaced.contains(number)) {
+        disk.remove(number);
+    }
     flaws.extend(surveys.into_iter().filter_map(|survey| Some((survey.number, survey.flaw?))));
     let inheritance = Inheritance { files, highest: listing.highest, loaded, follows, is_behind: listing.is_behind };
     let journal = Journal::begin(options, inheritance, disk, now, unix_ms);
@@ -192,6 +197,27 @@ fn choose_copies(
         chains.insert(partition, chain);
     }
     chains
+}
+
+/// The files without which the next start would load and report the same. Only a process that lives for some seconds deletes
+/// what it has inherited, so they would pile up in a crash loop.
+fn replaced_files(
+    holdings: &Holdings,
+    surveys: &[Survey],
+    chains: &BTreeMap<PartitionId, Chain>,
+    copies: &BTreeMap<PartitionId, KeptCopy>,
+) -> Vec<u64> {
+    let is_marked = |chain: &Chain| chain.last().is_some_and(|(_, image)| image.mark.is_some());
+    let suffice = chains.keys().eq(copies.keys()) && chains.values().all(is_marked) && !holdings.state.origin.is_agreed;
+    let Some(first) = chains.values().map(|chain| chain[0].0).min().filter(|_| suffice) else { return Vec::new() };
+    let next = &surveys[first];
+    let is_replaced = |survey: &&Survey| {
+        survey.cluster().is_none_or(|cluster| holdings.depth(cluster).is_some())
+            && survey.follows.is_none_or(|life| next.follows == Some(life))
+            && survey.newest <= next.newest
+            && survey.version_max <= next.version_max
+    };
+    surveys[..first].iter().filter(is_replaced).map(|survey| survey.number).collect()
 }
 
 /// Replays `chains` into `copies`. A copy whose images can't be read to their ends is dropped.
