@@ -1,12 +1,14 @@
 //! Breaks the rules of the protocol one by one, and prints how many seeds the simulator needs to notice, and by which
 //! check.
 //!
-//! `cargo run --release -p jumpgate-sim --example mutants -- [SEEDS] [RULE]... [--threads N]`
+//! `cargo run --release -p jumpgate-sim --example mutants -- [SEEDS] [RULE]... [--threads N] [--journals]`
+//!
+//! `--journals` takes the rules of journals instead, and cuts the power.
 
 use std::process::ExitCode;
 use std::sync::Mutex;
 
-use jumpgate_sim::Scenario;
+use jumpgate_sim::{PowerCuts, Scenario};
 use jumpgate_types::base::rule::{Rule, with_broken};
 
 const SIZES: [usize; 4] = [3, 4, 5, 7];
@@ -14,7 +16,8 @@ const SIZES: [usize; 4] = [3, 4, 5, 7];
 const PROGRESS_EVERY: u64 = 250;
 
 /// A part of a complaint, and the check that it comes from. The first match counts.
-const CHECKS: [(&str, &str); 64] = [
+const CHECKS: [(&str, &str); 65] = [
+    ("journal: ", "what a start from journals has"),
     ("Collections:", "heads and rows fit together"),
     ("subscribers at", "Redis: subscribers get the committed messages"),
     ("is committed twice", "Redis: a run is committed once"),
@@ -98,22 +101,23 @@ fn main() -> ExitCode {
     if std::env::args().any(|word| word == "--help") {
         return help();
     }
-    let (mut most, mut only, mut threads) = (10_000, Vec::new(), 1);
+    let (mut most, mut only, mut threads, mut rules) = (10_000, Vec::new(), 1, Rule::ALL.to_vec());
     let mut words = std::env::args().skip(1);
     while let Some(word) = words.next() {
         match (word.as_str(), word.parse::<u64>()) {
             ("--threads", _) => threads = words.next().and_then(|word| word.parse().ok()).unwrap_or(1),
+            ("--journals", _) => rules = Rule::OF_JOURNALS.map(|rule| (rule, "journal")).to_vec(),
             (_, Ok(number)) => most = number,
             (_, Err(_)) => only.push(word),
         }
     }
     std::panic::set_hook(Box::new(|_| {}));
-    if let Some(unknown) = only.iter().find(|name| Rule::ALL.iter().all(|(rule, _)| **name != format!("{rule:?}"))) {
+    if let Some(unknown) = only.iter().find(|name| rules.iter().all(|(rule, _)| **name != format!("{rule:?}"))) {
         eprintln!("there is no rule {unknown}");
         return ExitCode::from(2);
     }
     let chosen: Vec<_> =
-        Rule::ALL.into_iter().filter(|(rule, _)| only.is_empty() || only.contains(&format!("{rule:?}"))).collect();
+        rules.into_iter().filter(|(rule, _)| only.is_empty() || only.contains(&format!("{rule:?}"))).collect();
     let deaths = hunt(&chosen.iter().map(|(rule, _)| *rule).collect::<Vec<_>>(), most, threads);
     let mut table = String::from("| rule | broken | noticed by | seeds |\n|---|---|---|---|\n");
     for ((rule, heading), death) in chosen.iter().zip(&deaths) {
@@ -163,8 +167,12 @@ fn hunt(rules: &[Rule], most: u64, threads: u64) -> Vec<Option<Death>> {
 fn run(rule: Rule, seed: u64) -> Option<Death> {
     let nodes = SIZES[seed as usize % SIZES.len()];
     // Some rules only prevent losses that a single death may cause, and others forgive those.
-    let scenario = Scenario { is_strict: true, ..Scenario::of(nodes) };
-    let outcome = with_broken(rule, || scenario.run(seed));
+    let mut scenario = Scenario { is_strict: true, ..Scenario::of(nodes) };
+    scenario.world.journals = Rule::OF_JOURNALS.contains(&rule);
+    let outcome = with_broken(rule, || match scenario.world.journals && !seed.is_multiple_of(3) {
+        true => PowerCuts::of(nodes).run(seed),
+        false => scenario.run(seed),
+    });
     let words = outcome.complaints.first()?.chars().take(200).collect();
     Some(Death { seed, nodes, words })
 }

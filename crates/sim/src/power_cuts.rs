@@ -11,7 +11,7 @@ use std::time::Duration;
 use jumpgate_core::journal::Disk as _;
 use jumpgate_core::keep::FileName;
 use jumpgate_types::api::{AdminAction, Database, Key, KeySpace, Operation, Request};
-use jumpgate_types::base::{Rng, Slot};
+use jumpgate_types::base::{NodeId, Rng, Slot};
 use jumpgate_types::redis::Step;
 
 use super::disk::Disk;
@@ -93,12 +93,15 @@ impl Operator<'_> {
         let is_gentle = self.rng.below(2) == 0;
         let histories = &mut self.world.histories;
         (histories.is_gentle, histories.is_blind, histories.has_accepted_loss) = (is_gentle, false, false);
-        let set_aside = self.set_aside();
+        let (set_aside, processes) = (self.set_aside(), self.processes());
         self.work_for(700);
         for _ in 0..if is_gentle { 1 } else { 1 + self.rng.below(3) } {
             if is_gentle || self.rng.below(3) == 0 { self.operate() } else { self.harm() }
         }
         self.end_all();
+        // A new generation begins with a snapshot. A survivor that still has the files of its start can't tell from it
+        // that no loss was accepted, and keeps them for the operator.
+        let has_new_survivor = self.processes().iter().any(|process| !processes.contains(process));
         if !is_gentle {
             self.harm_files();
         }
@@ -111,9 +114,13 @@ impl Operator<'_> {
             self.start_all();
         }
         self.cure();
-        if is_gentle && self.set_aside() > set_aside && !self.world.is_broken() {
+        if is_gentle && !has_new_survivor && self.set_aside() > set_aside && !self.world.is_broken() {
             self.world.complain("journal: files are set aside, although nothing but seconds was lost".to_owned());
         }
+    }
+
+    fn processes(&self) -> Vec<NodeId> {
+        self.slots().into_iter().filter_map(|slot| Some(self.world.node(slot)?.control().me())).collect()
     }
 
     fn set_aside(&self) -> u64 {

@@ -1,7 +1,6 @@
 //! Journals: power cuts at any instant, and the rules that keep their losses small.
 
 use jumpgate_sim::{Outcome, PowerCuts, Scenario};
-use jumpgate_types::base::rule::{Rule, with_broken};
 
 fn cut_power(seed: u64) -> Outcome {
     PowerCuts::of(3 + seed as usize % 3).run(seed)
@@ -32,18 +31,4 @@ fn images_of_all_operations_are_points_of_their_history() {
     let outcomes: Vec<Outcome> = (0..12).map(write_journals).collect();
     outcomes.iter().zip(0..).for_each(|(outcome, seed)| assert_eq!(outcome.complaints, [""; 0], "seed {seed}"));
     assert!(count(&outcomes, "image checked") > 100);
-}
-
-#[test]
-#[ignore = "it runs some hundred seeds"]
-fn broken_rules_of_journals_are_noticed() {
-    for rule in Rule::OF_JOURNALS {
-        if std::env::var("ONLY").is_ok_and(|only| !only.contains(&format!("{rule:?}"))) {
-            continue;
-        }
-        let most = std::env::var("MOST").map_or(150, |it| it.parse().expect("a number"));
-        let run = |seed: u64| with_broken(rule, || if seed % 4 == 3 { write_journals(seed) } else { cut_power(seed) });
-        let found = (0..most).find_map(|seed| Some((seed, run(seed).complaints.pop()?)));
-        println!("{rule:?}: {found:?}");
-    }
 }
