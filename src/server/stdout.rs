@@ -35,7 +35,12 @@ pub(super) fn introduction(config: &Config) -> String {
         text +=
             &format!("those that expect a Sentinel ask {address} for {}\n", config.gateway.sentinel_names.join(" or "));
     }
-    text + "Ctrl-C ends the cluster and everything in it"
+    let data = if config.cluster.journal.is_some() {
+        "; its data stays in the journal's folder"
+    } else {
+        " and everything in it"
+    };
+    text + "Ctrl-C ends the cluster" + data
 }
 
 /// Prints each new leader once, even if several nodes of this process report it, and logs other events.

@@ -141,7 +141,7 @@ fn a_folder_that_is_removed_while_the_cluster_runs_is_made_again() {
     let (mut cluster, scratch) = keeping(3);
     let stored = contents("kept/", 100);
     cluster.put_all(&[0, 1, 2], &stored);
-    (1..=3).for_each(|node| fs::remove_dir(scratch.file(&format!("n{node}"))).expect("it is empty"));
+    (1..=3).for_each(|node| fs::remove_dir_all(scratch.file(&format!("n{node}"))).expect("it is there"));
     stop_all(&mut cluster);
     (0..3).for_each(|node| cluster.spawn(node));
     cluster.wait_until_whole();

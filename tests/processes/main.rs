@@ -16,6 +16,7 @@
 //! | `pauses` | writes that have waited for a paused node, in every gateway |
 //! | `secrets` | secrets that are replaced under load, and many connections without a secret |
 //! | `keep` | a planned stop of all nodes, which loses nothing |
+//! | `journal` | all nodes are killed, and go on with their journals; disks in trouble |
 //! | `memory_limit` | nodes find their limit of memory, and warn of a setting that doesn't fit |
 //! | `stops` | stopping nodes that have the last copies |
 //! | `transactions` | transfers by Redis clients under overlapping faults |
@@ -29,6 +30,7 @@ mod failures;
 mod faults;
 mod held_jobs;
 mod hostile;
+mod journal;
 mod keep;
 mod keep_expiry;
 mod memory_limit;

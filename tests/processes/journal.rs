@@ -1,0 +1,179 @@
+//! Nodes with journals that are killed, stopped and given bad disks. `tests/power_cuts` also drops what wasn't synced.
+
+use std::fs;
+use std::net::Ipv4Addr;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+
+use jumpgate_testing::processes::{Cluster, Contents, Scratch, add_redis_standalone, contents, program, until};
+use jumpgate_testing::resp::Resp;
+use serde_json::Value;
+
+const ALL: [usize; 3] = [0, 1, 2];
+
+/// Three nodes with journals and some values, which are on two disks each.
+fn journaling() -> (Cluster, Scratch, Contents) {
+    let scratch = Scratch::new();
+    let cluster = Cluster::start_with(3, |config| {
+        config.cluster.journal = Some(scratch.file("{node}"));
+        add_redis_standalone(config);
+    });
+    let stored = contents("journal/", 100);
+    cluster.put_all(&ALL, &stored);
+    assert_eq!(ask(&cluster, &["WAITAOF 1 1 0"]), ["[:1, :1]"]);
+    (cluster, scratch, stored)
+}
+
+/// The replies of the first node that runs.
+fn ask(cluster: &Cluster, commands: &[&str]) -> Vec<String> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    runtime.block_on(async {
+        let port = cluster.redis_standalone_port(cluster.running()[0]);
+        let (mut client, mut replies) = (Resp::connect((Ipv4Addr::LOCALHOST, port).into()).await, Vec::new());
+        for command in commands {
+            replies.push(client.ask(command).await);
+        }
+        replies
+    })
+}
+
+fn journal(cluster: &Cluster, node: usize) -> Value {
+    cluster.http(node).ask("GET /v1/cluster", b"").map_or(Value::Null, |answer| answer.json()["journal"].clone())
+}
+
+fn command(cluster: &Cluster, arguments: &[&str]) -> String {
+    let ran = program(arguments).args(["--url", &cluster.config.nodes[0].advertise]).output().expect("it starts");
+    String::from_utf8_lossy(&[ran.stdout, ran.stderr].concat()).into_owned()
+}
+
+fn files(scratch: &Scratch, node: usize) -> Vec<PathBuf> {
+    let entries = fs::read_dir(scratch.file(&format!("n{}", node + 1))).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path()).collect()
+}
+
+fn start(cluster: &mut Cluster, nodes: &[usize]) {
+    nodes.iter().for_each(|node| cluster.spawn(*node));
+    cluster.wait_until_whole();
+}
+
+#[test]
+fn all_nodes_are_killed_and_go_on_with_their_journals() {
+    let (mut cluster, scratch, stored) = journaling();
+    let replies = ask(&cluster, &["RPUSH jobs a b", "SET lease x PX 600000", "BGREWRITEAOF", "WAITAOF 1 0 0"]);
+    assert!(replies[2].contains("rewriting started") && replies[3].starts_with("[:1"), "{replies:?}");
+    let version = cluster.put(0, "last", b"maybe lost");
+    cluster.kill(&ALL);
+    start(&mut cluster, &ALL);
+    cluster.expect(&ALL, &stored);
+    let replies = ask(&cluster, &["LLEN jobs", "PTTL lease", "INFO persistence"]);
+    let left_ms: u64 = replies[1][1..].parse().expect("it has a time to live");
+    assert!(replies[0] == ":2" && left_ms < 600_000 && replies[2].contains("aof_enabled:1"), "{replies:?}");
+    assert!(cluster.put(0, "last", b"new") > version + 50_000_000, "versions leap");
+    assert!(command(&cluster, &["status"]).contains("they were complete up to 20"));
+    assert!(cluster.process(1).log().contains("The data is complete up to 20"));
+    for node in ALL {
+        let [file] = until("the old files are deleted", || <[PathBuf; 1]>::try_from(files(&scratch, node)).ok());
+        assert_eq!(file.metadata().map(|it| it.mode() & 0o777).ok(), Some(0o600));
+    }
+}
+
+#[test]
+fn a_planned_stop_loses_nothing_with_the_journal_alone() {
+    let (mut cluster, _scratch, _) = journaling();
+    let stored = contents("late/", 20);
+    cluster.put_all(&ALL, &stored);
+    ALL.iter().for_each(|node| cluster.process(*node).signal("TERM"));
+    assert!(ALL.iter().all(|node| cluster.wait(*node).success()));
+    start(&mut cluster, &ALL);
+    cluster.expect(&ALL, &stored);
+    until("the start is called complete", || (journal(&cluster, 0)["has_lost_nothing"] == true).then_some(()));
+}
+
+#[test]
+fn a_survivor_goes_on_with_the_journals_of_the_majority_once_all_nodes_run() {
+    let (mut cluster, _scratch, stored) = journaling();
+    cluster.kill(&[1, 2]);
+    until("it names the command", || {
+        command(&cluster, &["status"]).contains("waits for n2,n3, which may").then_some(())
+    });
+    start(&mut cluster, &[1, 2]);
+    cluster.expect(&ALL, &stored);
+}
+
+#[test]
+fn one_disk_may_be_gone_and_with_two_the_cluster_names_the_cost() {
+    let (mut cluster, scratch, stored) = journaling();
+    let wipe = |node: &str| fs::remove_dir_all(scratch.file(node)).expect("it is there");
+    cluster.kill(&ALL);
+    wipe("n3");
+    start(&mut cluster, &ALL);
+    cluster.expect(&ALL, &stored);
+    assert_eq!(ask(&cluster, &["WAITAOF 1 1 0"]), ["[:1, :1]"]);
+    cluster.kill(&ALL);
+    ["n2", "n3"].into_iter().for_each(wipe);
+    ALL.iter().for_each(|node| cluster.spawn(*node));
+    let said = until("it waits", || Some(command(&cluster, &["status"])).filter(|it| it.contains("--without n2,n3")));
+    assert!(said.contains("partitions are LOST, with") && said.contains("database"), "{said}");
+    command(&cluster, &["init", "--force", "--without", "n2,n3", "--yes"]);
+    cluster.wait_until("it is founded", |status| status.partitions.lost > 0);
+}
+
+#[test]
+fn a_disk_that_is_gone_stops_no_client_and_the_journal_catches_up_by_itself() {
+    let (mut cluster, scratch, _) = journaling();
+    fs::rename(scratch.file("n2"), scratch.file("unmounted")).expect("it is there");
+    // The node may just have made its folder again.
+    until("a file is in its place", || {
+        fs::write(scratch.file("n2"), "").inspect_err(|_| _ = fs::remove_dir_all(scratch.file("n2"))).ok()
+    });
+    let is_behind = |cluster: &Cluster| command(cluster, &["status"]).contains("the journal of n2 falls behind");
+    until("another node reports it", || is_behind(&cluster).then_some(()));
+    let stored = contents("meanwhile/", 50);
+    cluster.put_all(&ALL, &stored);
+    assert_eq!(ask(&cluster, &["WAITAOF 1 1 50"])[0].split(' ').nth(1), Some(":0]"));
+    assert!(cluster.stop(1).success());
+    start(&mut cluster, &[1]);
+    assert!(cluster.process(1).log().contains("this node's journal falls behind"));
+    fs::remove_file(scratch.file("n2")).expect("it is there");
+    until("it has caught up", || (!is_behind(&cluster)).then_some(()));
+    assert_eq!(ask(&cluster, &["WAITAOF 1 1 0"]), ["[:1, :1]"]);
+    cluster.kill(&ALL);
+    fs::remove_dir_all(scratch.file("n1")).expect("it is there");
+    start(&mut cluster, &ALL);
+    cluster.expect(&ALL, &stored);
+}
+
+#[test]
+fn the_journal_is_turned_on_and_off_node_by_node() {
+    let (scratch, mut cluster, stored) =
+        (Scratch::new(), Cluster::start_with(3, add_redis_standalone), contents("on/", 50));
+    cluster.put_all(&ALL, &stored);
+    assert!(ask(&cluster, &["WAITAOF 1 0 0", "BGSAVE", "LASTSAVE"]).iter().all(|reply| reply.starts_with("!ERR")));
+    let restart_with = |cluster: &mut Cluster, is_on: bool, nodes: &[usize]| {
+        cluster.set_views(|_, config| config.cluster.journal = is_on.then(|| scratch.file("{node}")));
+        for node in nodes {
+            assert!(cluster.stop(*node).success());
+            start(cluster, &[*node]);
+        }
+    };
+    restart_with(&mut cluster, true, &ALL);
+    assert_eq!(ask(&cluster, &["WAITAOF 1 1 0"]), ["[:1, :1]"]);
+    cluster.kill(&ALL);
+    start(&mut cluster, &ALL);
+    cluster.expect(&ALL, &stored);
+    restart_with(&mut cluster, false, &ALL);
+    cluster.kill(&ALL);
+    restart_with(&mut cluster, true, &[]);
+    ALL.iter().for_each(|node| cluster.spawn(*node));
+    until("old files wait", || command(&cluster, &["status"]).contains("may have run on after").then_some(()));
+}
+
+#[test]
+fn without_a_journal_an_empty_start_after_a_kill_is_a_warning() {
+    let scratch = Scratch::new();
+    let mut cluster = Cluster::start_with(1, |config| config.cluster.keep = Some(scratch.file("kept")));
+    assert!(!cluster.process(0).log().contains("was killed"));
+    cluster.kill(&[0]);
+    start(&mut cluster, &[0]);
+    until("it warns", || cluster.process(0).log().contains("all data from before is lost").then_some(()));
+}
