@@ -68,9 +68,7 @@ pub(super) fn load_at_start(
 
 /// Passes events on, and warns if this process founds an empty cluster after the one before it was killed.
 pub(super) fn warn_of_empty_start(keeper: Option<&Keeper>, events: EventSink) -> EventSink {
-    if !keeper.is_some_and(Keeper::note_start) {
-        return events;
-    }
+    let Some(journal) = keeper.and_then(Keeper::note_start) else { return events };
     let is_founder = AtomicBool::new(false);
     Arc::new(move |event, options| {
         // A process that joins a running cluster also applies the entry that founded it.
@@ -79,8 +77,7 @@ pub(super) fn warn_of_empty_start(keeper: Option<&Keeper>, events: EventSink) ->
         } else if *event == ControlEvent::Kept(KeptEvent::Nothing) && is_founder.swap(false, Ordering::Relaxed) {
             warn!(
                 node = options.name(options.me.slot),
-                "this node's last process was killed, and the new cluster is empty: all data from before is lost. With \
-                 `[cluster] journal` it would have continued"
+                "this node's last process was killed, and the new cluster is empty: all data from before is lost. {journal}"
             );
         }
         events(event, options);

@@ -1,13 +1,13 @@
 //! A node's journal: its loading, and its thread. `jumpgate_core::journal` decides what is written, synced and deleted.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use indicatif::HumanBytes;
-use jumpgate_core::journal::{self, Disk as _, Files, Journal, JournalOptions, Loaded};
+use jumpgate_core::journal::{self, Files, Journal, JournalOptions, Loaded};
 use jumpgate_core::keep::{KeptError, Storage};
 use jumpgate_gateway::service::Core as _;
 use jumpgate_types::base::Slot;
@@ -24,6 +24,8 @@ const GATHERS_FOR: Duration = Duration::from_millis(4);
 const SLACK_BYTES: u64 = 16 << 20;
 /// The most changes that may wait for the disk: a second of the fastest writes. A small pool gives a quarter of its size.
 const QUEUE_BYTES_MAX: u64 = 128 << 20;
+/// How often a start says that it still reads.
+const LOADING_LOGGED_EVERY: Duration = Duration::from_secs(10);
 /// How long an ending node waits for its disk.
 const CLOSES_WITHIN: Duration = Duration::from_secs(10);
 
@@ -90,9 +92,10 @@ impl Journaler {
         engine: &Arc<Engine>,
     ) -> std::io::Result<(Files, Option<KeptError>)> {
         self.close();
+        let _watch = self.watch_loading();
         let (mut disk, begun) = (JournalFolder::new(self.paths.clone())?, Instant::now());
         let size = |number: &u64| self.paths.file(number).metadata().map_or(0, |metadata| metadata.len());
-        let bytes = HumanBytes(disk.list().unwrap_or_default().numbers.iter().map(size).sum());
+        let bytes = HumanBytes(self.paths.numbers().iter().map(size).sum());
         if bytes.0 >= 2 * SLACK_BYTES {
             info!("{} reads its journal, {bytes}", self.node);
         }
@@ -119,6 +122,21 @@ impl Journaler {
         self.warn_of_memory(&self.paths.folder);
         self.start(journal, disk, Arc::clone(engine))?;
         Ok((files, kept_error))
+    }
+
+    /// Logs that the node still loads, until the result is dropped. A disk may hang without an error.
+    fn watch_loading(&self) -> Sender<()> {
+        let ((watch, ended), node, folder) = (channel(), self.node.clone(), self.paths.folder.clone());
+        let _ = thread::Builder::new().name("journal-watch".to_owned()).spawn(move || {
+            while ended.recv_timeout(LOADING_LOGGED_EVERY) == Err(RecvTimeoutError::Timeout) {
+                warn!(
+                    "{node} still reads its journal in {}. If that disk hangs, kill the node, and start it without \
+                     `[cluster] journal`",
+                    folder.display()
+                );
+            }
+        });
+        watch
     }
 
     fn start(&self, journal: Journal, disk: JournalFolder, engine: Arc<Engine>) -> std::io::Result<()> {

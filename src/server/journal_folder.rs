@@ -7,9 +7,12 @@
 //! | `n1.journal.behind` | empty; the node has run on while it couldn't write |
 //!
 //! A second thread syncs and deletes. Both may take long, and appends go on meanwhile.
+//!
+//! A volume may be mounted or swapped under a running node. So the node knows its files by their first bytes, not by their
+//! names. It touches no other one, and begins no file beside one.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, BufReader, Read, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -25,6 +28,10 @@ use super::private_files;
 const ASIDE: &str = ".aside";
 const BEHIND: &str = "behind";
 const BUFFER_BYTES: usize = 1 << 20;
+/// So much of a file has its random number.
+const BEGINNING_BYTES: usize = 64;
+/// Beyond so many, files that aren't there are forgotten. Until then they may come back with their volume.
+const KNOWN_FILES_MAX: usize = 1024;
 
 /// The names of one node's files.
 #[derive(Clone, Debug)]
@@ -55,6 +62,29 @@ impl JournalPaths {
             .collect())
     }
 
+    /// The numbers of the files that a start would read.
+    pub(super) fn numbers(&self) -> Vec<u64> {
+        self.ends().iter().flatten().filter_map(|end| number(end)).collect()
+    }
+
+    /// Whether a running process writes to one of them.
+    pub(super) fn are_in_use(&self) -> bool {
+        let is_locked = |file: File| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
+        self.numbers().iter().any(|number| File::open(self.file(number)).is_ok_and(is_locked))
+    }
+
+    /// Notes that the node has run on after the last entries in them.
+    pub(super) fn note_behind(&self) {
+        // If even this fails, no later start can know.
+        let _ = private_files::create(&self.file(BEHIND));
+    }
+
+    fn beginning(&self, number: u64) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        File::open(self.file(number))?.take(BEGINNING_BYTES as u64).read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+
     /// The files that are set aside.
     pub(super) fn aside(&self) -> Vec<PathBuf> {
         let mut numbers: Vec<u64> =
@@ -74,6 +104,8 @@ fn number(digits: &str) -> Option<u64> {
 pub(super) struct JournalFolder {
     paths: JournalPaths,
     open: BTreeMap<u64, Arc<File>>,
+    /// The beginnings of the files that it has found at first, or written.
+    known: BTreeMap<u64, Vec<u8>>,
     jobs: Sender<Job>,
     results: Receiver<io::Result<()>>,
     thread: JoinHandle<()>,
@@ -94,7 +126,8 @@ impl JournalFolder {
         let ((jobs, waiting), (done, results), folder) = (channel(), channel(), paths.folder.clone());
         let thread =
             thread::Builder::new().name("journal-sync".to_owned()).spawn(move || drive(&folder, &waiting, &done))?;
-        Ok(Self { paths, open: BTreeMap::new(), jobs, results, thread })
+        let known = paths.numbers().into_iter().map(|it| (it, paths.beginning(it).unwrap_or_default())).collect();
+        Ok(Self { paths, open: BTreeMap::new(), known, jobs, results, thread })
     }
 
     /// Waits until its files are deleted.
@@ -104,7 +137,15 @@ impl JournalFolder {
     }
 
     fn named(&self, error: &io::Error) -> io::Error {
-        io::Error::new(error.kind(), format!("{}: {error}", self.paths.folder.display()))
+        let is_full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
+        let cure = if is_full { "; make room for another copy of this node's data" } else { "" };
+        io::Error::new(error.kind(), format!("{}: {error}{cure}", self.paths.folder.display()))
+    }
+
+    /// Whether the file with this number has data that this process has neither read nor written.
+    fn is_foreign(&self, number: u64) -> bool {
+        let known = self.known.get(&number).map_or(&[][..], Vec::as_slice);
+        self.paths.beginning(number).is_ok_and(|found| !known.starts_with(&found))
     }
 }
 
@@ -153,12 +194,28 @@ impl Disk for JournalFolder {
     }
 
     fn create(&mut self, number: u64) -> io::Result<()> {
+        let numbers = self.paths.numbers();
+        if let Some(foreign) = numbers.iter().find(|number| self.is_foreign(**number)) {
+            return Err(io::Error::other(format!(
+                "{} has appeared since this node started. If its volume came late, kill all nodes, and start them again. \
+                 Otherwise move it away",
+                self.paths.file(foreign).display()
+            )));
+        }
+        if self.known.len() > KNOWN_FILES_MAX {
+            self.known.retain(|number, _| numbers.contains(number));
+        }
         let file = private_files::create(&self.paths.file(number)).map_err(|error| self.named(&error))?;
+        // For `are_in_use`. Some file systems have no locks.
+        let _ = file.try_lock();
+        self.known.insert(number, Vec::new());
         self.open.insert(number, Arc::new(file));
         Ok(())
     }
 
     fn append(&mut self, number: u64, bytes: &[u8]) -> io::Result<()> {
+        let known = self.known.entry(number).or_default();
+        known.extend(bytes.iter().take(BEGINNING_BYTES - known.len()));
         (&*self.open[&number]).write_all(bytes).map_err(|error| self.named(&error))
     }
 
@@ -177,10 +234,15 @@ impl Disk for JournalFolder {
     }
 
     fn remove(&mut self, number: u64) {
-        let _ = self.jobs.send(Job::Remove(self.paths.file(number)));
+        if !self.is_foreign(number) {
+            let _ = self.jobs.send(Job::Remove(self.paths.file(number)));
+        }
     }
 
     fn set_aside(&mut self, number: u64) {
+        if self.is_foreign(number) {
+            return;
+        }
         let (path, aside) = (self.paths.file(number), self.paths.file(format_args!("{number}{ASIDE}")));
         match fs::rename(&path, &aside) {
             Ok(()) => warn!(
@@ -194,9 +256,11 @@ impl Disk for JournalFolder {
     }
 
     fn set_behind(&mut self, is_behind: bool) {
-        let path = self.paths.file(BEHIND);
-        // If even this fails, no later start can know.
-        let _ = if is_behind { private_files::create(&path).map(drop) } else { fs::remove_file(path) };
+        if is_behind {
+            self.paths.note_behind();
+        } else {
+            let _ = fs::remove_file(self.paths.file(BEHIND));
+        }
         let _ = self.jobs.send(Job::SyncFolder);
     }
 }

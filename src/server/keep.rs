@@ -64,10 +64,17 @@ impl Keeper {
     /// The keeper of the node in `slot`; `None` if neither `[cluster] keep` nor `journal` is set.
     ///
     /// # Errors
-    /// If the folder of `keep` can't be used. That of a journal never keeps a node from serving.
+    /// If the folder of `keep` can't be used, or another process writes this node's journal.
     pub(super) fn of(config: &Config, slot: Slot) -> Result<Option<Arc<Self>>, ServerError> {
         let Some(file) = config.kept_file(slot) else { return Ok(None) };
         let keeper = Self::new(config, slot, file);
+        if let Some(Journaler { paths, .. }) = keeper.journaler.as_ref().filter(|it| it.paths.are_in_use()) {
+            return Err(ServerError::Refused(format!(
+                "[cluster] journal: another process runs as {} with its journal in {}. Stop it, or choose another folder",
+                keeper.node,
+                paths.folder.display()
+            )));
+        }
         if config.cluster.keep.is_some() {
             keeper.require_folder(keeper.folder())?;
         }
@@ -204,14 +211,20 @@ impl Keeper {
         }
     }
 
-    /// Notes that a process without a journal runs, until [`Self::close`]. Returns whether the last one was killed.
-    pub(super) fn note_start(&self) -> bool {
+    /// Notes that a process without a journal runs, until [`Self::close`]. Returns what to add to the warning if the next
+    /// cluster is empty; `None` if there is no sign that a process was killed.
+    pub(super) fn note_start(&self) -> Option<&'static str> {
         let marker = self.with_end(RUNNING);
         let was_killed = fs::remove_file(&marker).is_ok();
-        if self.journaler.is_none() {
+        let Some(Journaler { paths, .. }) = &self.journaler else {
             let _ = private_files::create(&marker);
+            return was_killed.then_some("With `[cluster] journal` it would have continued");
+        };
+        let has_files = !paths.numbers().is_empty();
+        if was_killed && has_files {
+            paths.note_behind();
         }
-        was_killed
+        (was_killed || has_files).then_some("The journal has none of it")
     }
 
     /// Opens a file that only this user can have written.

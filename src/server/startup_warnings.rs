@@ -28,7 +28,7 @@ pub(super) async fn warn_until_ready(server: &Server, node: &NodeConfig) {
         }
         warn!(
             "{name} can't serve yet. A new cluster is founded once every configured node is up; an \
-             existing one accepts {name} once a majority of it is up"
+             existing one accepts {name} once a majority of it is up. `jumpgate status` says what it waits for"
         );
         let asked = pulse.clone();
         // Looking up a name blocks.
