@@ -73,6 +73,18 @@ impl Disk {
         }
     }
 
+    /// How many of its deletions aren't synced.
+    pub(super) fn deletions(&self) -> usize {
+        self.removed.len()
+    }
+
+    /// The least that a power cut would leave.
+    pub(super) fn synced_part(&self) -> Self {
+        let synced = |file: &File| Some(File { bytes: file.bytes[..file.synced?].to_vec(), is_open: false, ..*file });
+        let files = self.files.iter().filter_map(|(number, file)| Some((*number, synced(file)?))).collect();
+        Self { files, ..Self::default() }
+    }
+
     /// Changes one byte of the largest file.
     pub(super) fn damage(&mut self, rng: &mut Rng) {
         let largest = self.files.values_mut().filter(|file| !file.is_aside).max_by_key(|file| file.bytes.len());

@@ -96,6 +96,11 @@ impl History {
 }
 
 impl Histories {
+    /// The last cluster that has had `partition`.
+    pub(super) fn cluster_of(&self, partition: PartitionId) -> Option<ClusterId> {
+        self.partitions.get(&partition).map(|history| history.cluster)
+    }
+
     /// Follows what `copy` has applied. Returns a version that repeats.
     fn follow(&mut self, copy: &Replica, unix_ms: u64) -> Option<Version> {
         let (partition, status) = (copy.partition(), copy.status());

@@ -15,6 +15,7 @@ use super::world::{Event, World};
 
 /// How long the thread lets changes gather.
 const GATHERS_FOR: Duration = Duration::from_millis(4);
+const SLOW_SCAN_EVERY: Duration = Duration::from_millis(40);
 /// The changes that may wait for it: those of about three seconds.
 pub(super) const QUEUE_BYTES: usize = 200_000;
 /// So little that files are rewritten every few seconds.
@@ -29,6 +30,8 @@ pub(super) struct JournalHost {
     due_at: Option<Instant>,
     /// Its thread hangs in a write until then.
     pub(super) hangs_until: Instant,
+    /// Whether images take seconds, as those of much data do.
+    pub(super) scans_slowly: bool,
 }
 
 impl World {
@@ -37,8 +40,10 @@ impl World {
         let (unix_ms, process) = (self.unix_ms(), &mut self.nodes[slot.index()]);
         let now = process.clock.show(self.now);
         let Some(node) = &mut process.node else { return };
-        let options = options_of(node, now);
-        let host = &mut process.journal;
+        let (mut options, host) = (options_of(node, now), &mut process.journal);
+        if host.scans_slowly {
+            options.scans_per_step = 1;
+        }
         if !self.options.keeps {
             host.disk = Disk::default();
         }
@@ -74,7 +79,10 @@ impl World {
 
     pub(super) fn step_journal(&mut self, slot: Slot) {
         let (unix_ms, process) = (self.unix_ms(), &mut self.nodes[slot.index()]);
-        let JournalHost { disk, journal: Some(journal), due_at, hangs_until } = &mut process.journal else { return };
+        let JournalHost { disk, journal: Some(journal), due_at, hangs_until, scans_slowly } = &mut process.journal
+        else {
+            return;
+        };
         let Some(node) = process.node.as_mut().filter(|_| due_at.take_if(|at| *at <= self.now).is_some()) else {
             return;
         };
@@ -83,9 +91,13 @@ impl World {
         }
         let now = process.clock.show(self.now);
         disk.now = self.now;
-        node.handle_load(now, node.load());
-        let due = node.step_journal(now, unix_ms, journal, disk);
-        self.wake_journal(slot, self.now + due.since(now));
+        let deletions = disk.deletions();
+        let pause = node.step_journal(now, unix_ms, journal, disk).since(now);
+        let pause = if *scans_slowly { pause.max(SLOW_SCAN_EVERY) } else { pause };
+        if disk.deletions() > deletions {
+            self.check_disks();
+        }
+        self.wake_journal(slot, self.now + pause);
         self.settle(slot);
     }
 
@@ -100,10 +112,26 @@ impl World {
         disk.handle_exit();
     }
 
-    /// Ends the journal of a process that is killed. In a world that doesn't read journals, this checks what a power cut
-    /// would leave of it.
+    /// Checks that each partition is still on two disks, if all are healthy and it was.
+    pub(super) fn check_disks(&mut self) {
+        let node = self.running().into_iter().find_map(|slot| self.node(slot));
+        let Some(options) = node.filter(|_| self.histories.is_gentle).map(|it| options_of(it, Instant::ZERO)) else {
+            return;
+        };
+        let mut disks = vec![0; usize::from(self.options.partitions)];
+        for process in &self.nodes {
+            let (mut disk, mut copies) = (process.journal.disk.synced_part(), Copies::default());
+            journal::load(&mut copies, &mut disk, options.clone(), Instant::ZERO, self.unix_ms());
+            copies.0.iter().for_each(|(partition, _)| disks[partition.index()] += 1);
+        }
+        if let Some(partition) = disks.iter().position(|disks| *disks < 2) {
+            self.complain(format!("journal: p{partition} was on enough disks, and is on {} now", disks[partition]));
+        }
+    }
+
+    /// Ends the journal of a process that is killed, and checks what a power cut would leave of it.
     pub(super) fn kill_journal(&mut self, slot: Slot) {
-        if !self.options.keeps {
+        if !self.histories.has_damaged_files {
             self.check_files(slot);
         }
         let host = &mut self.nodes[slot.index()].journal;
@@ -124,7 +152,12 @@ impl World {
         }
         for (partition, copy) in copies.0 {
             let until_ms = holdings.copies[partition.index()].and_then(|copy| copy.mark).map(|mark| mark.unix_ms);
-            if !self.may_have_lost(partition) && !self.decayed.contains(&partition) {
+            let cluster = holdings.copies[partition.index()].map(|copy| copy.cluster);
+            let is_sound = match self.options.keeps {
+                true => cluster == self.histories.cluster_of(partition) && !self.histories.has_accepted_loss,
+                false => !self.may_have_lost(partition) && !self.decayed.contains(&partition),
+            };
+            if is_sound {
                 self.count("image checked");
                 self.check_copy(partition, &copy.table, until_ms);
             }

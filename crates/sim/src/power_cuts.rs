@@ -49,13 +49,15 @@ impl PowerCuts {
     pub fn run(&self, seed: u64) -> Outcome {
         let mut rng = Rng::new(seed ^ 0x90_3e4c);
         let options = WorldOptions { has_tiny_steps: rng.below(3) > 0, ..self.world.clone() };
+        let options = WorldOptions { replicas: options.replicas.or((rng.below(3) == 0).then_some(2)), ..options };
         outcome_of(World::new(options, seed), |world| {
             world.expect_losses();
             let keeps_in_memory = rng.below(3) == 0;
             let mut operator = Operator { world, rng, keeps_in_memory, drained: None, written: 0 };
-            for slot in operator.slots() {
-                operator.world.nodes[slot.index()].journal.disk.sync_takes =
-                    operator.rng.duration(Duration::from_millis(40));
+            let scans_slowly = operator.rng.below(2) == 0;
+            for process in &mut operator.world.nodes {
+                process.journal.disk.sync_takes = operator.rng.duration(Duration::from_millis(40));
+                process.journal.scans_slowly = scans_slowly;
             }
             for _ in 0..ROUNDS {
                 operator.round();
@@ -98,6 +100,7 @@ impl Operator<'_> {
         for _ in 0..if is_gentle { 1 } else { 1 + self.rng.below(3) } {
             if is_gentle || self.rng.below(3) == 0 { self.operate() } else { self.harm() }
         }
+        self.world.check_disks();
         self.end_all();
         // A new generation begins with a snapshot. A survivor that still has the files of its start can't tell from it
         // that no loss was accepted, and keeps them for the operator.
@@ -234,7 +237,11 @@ impl Operator<'_> {
 
     fn harm(&mut self) {
         let (slot, time) = (self.any_slot(), self.rng.duration(Duration::from_secs(8)));
-        let slots = if self.rng.below(3) == 0 { self.slots() } else { vec![slot] };
+        let slots = match self.rng.below(4) {
+            0 => self.slots(),
+            1 => vec![slot, self.world.draw_other(&mut self.rng, slot)],
+            _ => vec![slot],
+        };
         let (kind, until) = (self.rng.below(6), self.world.now + time);
         for &slot in &slots {
             let host = &mut self.world.nodes[slot.index()].journal;

@@ -50,6 +50,8 @@ pub struct WorldOptions {
     pub keeps: bool,
     /// Whether they have journals. Without `keeps`, no start reads them, and they are only checked.
     pub journals: bool,
+    /// What [`World::replicas`] begins with.
+    pub replicas: Option<u8>,
     /// How often copies are hashed again and compared.
     pub sync_interval: Duration,
     /// The longest pause of a client between two operations.
@@ -88,6 +90,7 @@ impl Default for WorldOptions {
             shards: 2,
             keeps: false,
             journals: false,
+            replicas: None,
             sync_interval: Duration::from_millis(800),
             think: Duration::from_millis(10),
             timing_adapts: true,
@@ -255,7 +258,7 @@ impl World {
             recorded: Vec::new(),
             late_requests: BTreeMap::new(),
             releases: options.releases.clone(),
-            replicas: None,
+            replicas: options.replicas,
             decayed: BTreeSet::new(),
             counts: BTreeMap::new(),
             trace: Trace::new(options.verbose),

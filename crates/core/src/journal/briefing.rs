@@ -28,8 +28,6 @@ pub struct Briefing {
     pub held: PartitionSet,
     /// For each of the others: until when it is on the disks of the nodes that have it; [`Instant::ZERO`] if these are too few.
     pub elsewhere: Vec<Instant>,
-    /// The accounted size of this node's tables.
-    pub table_bytes: u64,
     /// What becomes of the files that were there when it loaded.
     pub inherited: Fate,
 }

@@ -66,6 +66,9 @@ pub trait Copies {
     /// Its copy of `partition`, if that is in sync in `cluster`.
     fn in_sync(&mut self, cluster: ClusterId, partition: PartitionId) -> Option<&mut Replica>;
 
+    /// The accounted size of its tables. The old values that it keeps for the feed don't count.
+    fn table_bytes(&self) -> u64;
+
     /// Removes all taps, and drops their changes.
     fn remove_taps(&mut self);
 }

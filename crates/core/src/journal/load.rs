@@ -207,8 +207,10 @@ fn replaced_files(
     chains: &BTreeMap<PartitionId, Chain>,
     copies: &BTreeMap<PartitionId, KeptCopy>,
 ) -> Vec<u64> {
-    let is_marked = |chain: &Chain| chain.last().is_some_and(|(_, image)| image.mark.is_some());
-    let suffice = chains.keys().eq(copies.keys()) && chains.values().all(is_marked) && !holdings.state.origin.is_agreed;
+    // A kept file may lie in memory, so it replaces none.
+    let stands_alone = |chain: &Chain| chain[0].1.base.is_none() && chain.last().is_some_and(|it| it.1.mark.is_some());
+    let suffice =
+        chains.keys().eq(copies.keys()) && chains.values().all(stands_alone) && !holdings.state.origin.is_agreed;
     let Some(first) = chains.values().map(|chain| chain[0].0).min().filter(|_| suffice) else { return Vec::new() };
     let next = &surveys[first];
     let is_replaced = |survey: &&Survey| {

@@ -57,6 +57,8 @@ pub struct JournalOptions {
     pub shards: u16,
     /// A file is rewritten when it has twice the size of the data, and this much more.
     pub slack_bytes: u64,
+    /// The most holds of a shard for images in one step.
+    pub scans_per_step: usize,
 }
 
 impl JournalOptions {
@@ -64,7 +66,8 @@ impl JournalOptions {
     #[must_use]
     pub fn of(options: &Options, me: NodeId, now: Instant, slack_bytes: u64) -> Self {
         let version = Version(options.unix_micros_at_zero + now.0 / 1000);
-        Self { cluster_name: options.cluster_name.clone(), me, version, shards: options.shards, slack_bytes }
+        let (cluster_name, shards) = (options.cluster_name.clone(), options.shards);
+        Self { cluster_name, me, version, shards, slack_bytes, scans_per_step: SCANS_PER_STEP }
     }
 }
 
@@ -106,6 +109,8 @@ pub struct Journal {
     wants_sync: bool,
     sync: Option<Sync>,
     retry: Option<(Instant, Duration)>,
+    /// The size of each shard's tables at the last look.
+    table_bytes: Vec<u64>,
     /// The size of the newest file and of the tables when its images were complete.
     rewritten: Option<(u64, u64)>,
     wants_rewrite: bool,
@@ -187,6 +192,7 @@ impl Journal {
                 synced_at: now,
                 ..DiskReport::default()
             },
+            table_bytes: vec![0; usize::from(options.shards)],
             options,
             next_number: inherited.highest.saturating_add(1),
             inherited,
@@ -305,7 +311,7 @@ impl Journal {
             }
             self.each_shard(shards, |copies| copies.remove_taps());
             self.open_file(disk)?;
-        } else if self.is_rewrite_due(briefing) {
+        } else if self.is_rewrite_due() {
             self.open_file(disk)?;
         }
         self.record_identity(false);
@@ -372,14 +378,14 @@ impl Journal {
         }
     }
 
-    fn is_rewrite_due(&self, briefing: &Briefing) -> bool {
+    fn is_rewrite_due(&self) -> bool {
         let (Some((file, older)), Some((bytes_then, tables_then))) = (self.files.split_last(), self.rewritten) else {
             return false;
         };
-        let bytes = file.blocks.written();
+        let (bytes, table_bytes) = (file.blocks.written(), self.table_bytes.iter().sum::<u64>());
         // The images of some data are larger than its tables.
-        let would_shrink = bytes > bytes_then + bytes_then / 2 || briefing.table_bytes < tables_then / 2;
-        let is_large = bytes > 2 * briefing.table_bytes + self.options.slack_bytes && would_shrink;
+        let would_shrink = bytes > bytes_then + bytes_then / 2 || table_bytes < tables_then / 2;
+        let is_large = bytes > 2 * table_bytes + self.options.slack_bytes && would_shrink;
         let awaits_mark =
             |older: &File| older.live.keys().any(|partition| file.live.get(partition) == Some(&ImageState::Whole));
         (self.wants_rewrite || is_large) && self.scan.is_none() && !older.iter().any(awaits_mark)
@@ -522,6 +528,7 @@ impl Journal {
         let (mut has_overflowed, mut part) = (false, None);
         shards.with(shard, &mut |copies| {
             has_overflowed = copies.take_changes(cluster, &mut changes);
+            self.table_bytes[usize::from(shard.0)] = copies.table_bytes();
             if let Some(Scan { partition, has_begun, after }) = self.scan.as_ref().filter(|_| scans) {
                 let replica = copies.in_sync(cluster, *partition);
                 part = replica.and_then(|replica| replica.read_image(now, !has_begun, after.as_ref()));
@@ -584,7 +591,7 @@ impl Journal {
         let Some(newest) = self.files.last().filter(|_| self.lacking.is_empty() && self.scan.is_none()) else { return };
         if self.report.is_rewriting || briefing.held.is_empty() {
             // Even if some copy can't have an image now. Otherwise the file could grow for ever.
-            self.rewritten.get_or_insert((newest.blocks.written(), briefing.table_bytes));
+            self.rewritten.get_or_insert((newest.blocks.written(), self.table_bytes.iter().sum()));
         }
         self.lacking
             .extend(briefing.held.iter().filter(|partition| newest.live.get(partition) != Some(&ImageState::Whole)));
@@ -598,7 +605,7 @@ impl Journal {
     /// Goes on with these images. Returns whether the next step can go on at once.
     fn make_images(&mut self, cluster: ClusterId, shards: &mut dyn Shards) -> io::Result<bool> {
         let mut bytes = 0;
-        for _ in 0..SCANS_PER_STEP {
+        for _ in 0..self.options.scans_per_step {
             let next = || self.lacking.pop().map(|partition| Scan { partition, has_begun: false, after: None });
             self.scan = self.scan.take().or_else(next);
             let may_go_on = self.unsynced_scan_bytes < UNSYNCED_BYTES_MAX;

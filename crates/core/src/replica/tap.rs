@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use jumpgate_types::api::Key;
-use jumpgate_types::base::rule::{Rule, is_enforced, requires};
+use jumpgate_types::base::rule::{Rule, requires};
 use jumpgate_types::base::{Epoch, Instant, Position, Seq, Version};
 
 use super::message::ScannedRecord;
@@ -141,7 +141,7 @@ impl Replica {
             self.unapplied.is_some() || next.is_some_and(|it| matches!(*it.effect, Effect::Rows { .. }));
         let has_caught_up = match self.role {
             ReplicaRole::Primary => self.is_serving(),
-            _ => self.has_applied(self.following.filled_through) || !is_enforced(Rule::ImagesAwaitTheFill),
+            _ => requires(Rule::ImagesAwaitTheFill, self.has_applied(self.following.filled_through)),
         };
         // A primary from the reserve numbers from epoch 0, and would rank below older copies.
         has_caught_up && !is_inside_a_write && self.applied.epoch > Epoch::ZERO

@@ -236,7 +236,6 @@ impl ControlCore {
             version: Version(self.options.unix_micros_at_zero + now.0 / 1000),
             held: partitions().filter(is_held).collect::<PartitionSet>(),
             elsewhere: partitions().map(|partition| self.elsewhere_until(partition)).collect(),
-            table_bytes: self.load().memory_bytes,
             ..blank
         }
     }

@@ -73,6 +73,10 @@ impl Copies for ShardCore {
         self.replicas.get_mut(index).filter(|replica| is_in_sync && replica.holds_all())
     }
 
+    fn table_bytes(&self) -> u64 {
+        self.table_bytes
+    }
+
     fn remove_taps(&mut self) {
         self.replicas.iter_mut().for_each(Replica::remove_tap);
         self.journal = ChangeQueue { cluster: self.journal.cluster, ..ChangeQueue::default() };

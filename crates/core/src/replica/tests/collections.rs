@@ -156,6 +156,30 @@ fn whatever_replaces_a_head_drops_its_rows() {
 }
 
 #[test]
+fn a_tap_passes_on_whole_writes_only() {
+    let run = || {
+        let mut net = Net::with_lists(&[0, 1]);
+        let (mut table, mut seen) = (net.replicas[1].table.clone(), Vec::new());
+        net.replicas[1].tap_restored();
+        net.order(0, LARGE_PUSH);
+        for _ in 0..100 {
+            net.deliver();
+            net.pass(SLICE_EVERY);
+            net.replicas[1].take_changes(|change| {
+                if let crate::replica::Change::Applied { effect, .. } = change {
+                    table.apply(net.now, &effect);
+                }
+            });
+            seen.push(table.digest());
+        }
+        seen.dedup();
+        (seen.len(), lists_in(&table))
+    };
+    assert_eq!(run(), (2, AFTER_LARGE_PUSH.map(str::to_owned).to_vec()));
+    assert_ne!(with_broken(Rule::JournalsHaveWholeWrites, run), run());
+}
+
+#[test]
 fn a_new_primary_that_has_the_delete_of_a_head_has_its_drop() {
     let run = || {
         let mut net = Net::with_lists(&[0, 1]);
