@@ -112,8 +112,8 @@ fn one_disk_may_be_gone_and_with_two_the_cluster_names_the_cost() {
     cluster.kill(&ALL);
     ["n2", "n3"].into_iter().for_each(wipe);
     ALL.iter().for_each(|node| cluster.spawn(*node));
-    let said = until("it waits", || Some(command(&cluster, &["status"])).filter(|it| it.contains("--without n2,n3")));
-    assert!(said.contains("partitions are LOST, with") && said.contains("database"), "{said}");
+    let said = until("it waits", || Some(command(&cluster, &["status"])).filter(|it| it.contains("are LOST, with")));
+    assert!(said.contains("--without n2,n3") && said.contains("database"), "{said}");
     command(&cluster, &["init", "--force", "--without", "n2,n3", "--yes"]);
     cluster.wait_until("it is founded", |status| status.partitions.lost > 0);
 }
@@ -141,6 +141,61 @@ fn a_disk_that_is_gone_stops_no_client_and_the_journal_catches_up_by_itself() {
     fs::remove_dir_all(scratch.file("n1")).expect("it is there");
     start(&mut cluster, &ALL);
     cluster.expect(&ALL, &stored);
+}
+
+#[test]
+fn if_one_of_a_dead_majority_is_gone_the_named_cure_uses_the_journal_of_the_other() {
+    let (mut cluster, _scratch, stored) = journaling();
+    cluster.kill(&[1, 2]);
+    cluster.spawn(1);
+    let cure = "restart the surviving nodes, and run: jumpgate init --force --without n3";
+    let said = until("it names the cure", || Some(command(&cluster, &["status"])).filter(|it| it.contains(cure)));
+    assert!(!said.contains("unsafe-recover"), "{said}");
+    until("unsafe-recover warns", || {
+        command(&cluster, &["unsafe-recover", "--dry-run"]).contains("JOURNALS OF n2 ARE SET ASIDE").then_some(())
+    });
+    cluster.stop(0);
+    cluster.spawn(0);
+    until("it waits", || command(&cluster, &["status"]).contains("waits for n3. Start them").then_some(()));
+    command(&cluster, &["init", "--force", "--without", "n3", "--yes"]);
+    cluster.wait_until("it serves", |status| status.quorum && status.partitions.full > 0);
+    cluster.expect(&[0, 1], &stored);
+}
+
+#[test]
+fn files_that_appear_under_a_running_node_stay_and_a_second_process_is_refused() {
+    let scratch = Scratch::new();
+    let mut cluster = Cluster::start_with(1, |config| {
+        config.cluster.journal = Some(scratch.file("{node}"));
+        add_redis_standalone(config);
+    });
+    let stored = contents("volume/", 20);
+    cluster.put_all(&[0], &stored);
+    assert_eq!(ask(&cluster, &["WAITAOF 1 0 0"]), ["[:1, :0]"]);
+    let second = Cluster::prepare(1, |config| config.cluster.journal = Some(scratch.file("{node}")));
+    let second = second.command(0).output().expect("it starts");
+    assert!(String::from_utf8_lossy(&[second.stdout, second.stderr].concat()).contains("another process runs as n1"));
+    cluster.kill(&[0]);
+    let (file, late) = (scratch.file("n1").join("n1.journal.1"), scratch.file("late"));
+    fs::rename(&file, &late).expect("it is there");
+    start(&mut cluster, &[0]);
+    fs::rename(&late, &file).expect("it is there");
+    until("it is named", || command(&cluster, &["status"]).contains("n1.journal.1 has appeared").then_some(()));
+    cluster.kill(&[0]);
+    cluster.spawn(0);
+    until("it asks", || command(&cluster, &["status"]).contains("jumpgate accept-loss").then_some(()));
+    command(&cluster, &["accept-loss", "--yes"]);
+    cluster.wait_until_whole();
+    cluster.expect(&[0], &stored);
+}
+
+#[test]
+fn a_hot_key_does_not_grow_the_files() {
+    let (cluster, scratch, _) = journaling();
+    (0..40).for_each(|_| _ = cluster.put(0, "hot", &vec![7; 1 << 20]));
+    assert_eq!(ask(&cluster, &["WAITAOF 1 1 0"]), ["[:1, :1]"]);
+    let bytes = |node| files(&scratch, node).iter().flat_map(|file| file.metadata()).map(|it| it.len()).sum::<u64>();
+    until("they are rewritten", || ALL.into_iter().all(|node| bytes(node) < 20 << 20).then_some(()));
 }
 
 #[test]

@@ -110,7 +110,7 @@ impl Status {
             if self.json {
                 output.line(as_json(&answer, self.watch))?;
             } else {
-                output.line(as_table(&answer.status, for_people))?;
+                output.line(as_table(&answer.status, !answer.journal.nodes.is_empty(), for_people))?;
                 if let Some(databases) = databases::table(&answer, for_people) {
                     output.line(format!("\n{databases}"))?;
                 }
@@ -140,7 +140,7 @@ fn as_json(status: &impl serde::Serialize, one_line: bool) -> String {
     text.expect("a status has a JSON form")
 }
 
-fn as_table(status: &ClusterStatus, for_people: bool) -> String {
+fn as_table(status: &ClusterStatus, has_journal: bool, for_people: bool) -> String {
     let mut table = Table::new();
     table.load_style(if for_people { presets::UTF8_FULL_CONDENSED } else { presets::NOTHING });
     table.set_header(HEADER);
@@ -154,7 +154,7 @@ fn as_table(status: &ClusterStatus, for_people: bool) -> String {
     }
     let rows: Vec<String> = table.lines().map(|line| line.trim_end().to_owned()).collect();
     let mut text = summary(status);
-    if let Some(advice) = no_quorum::advice(status) {
+    if let Some(advice) = no_quorum::advice(status, has_journal) {
         text += &format!("\n{advice}");
     }
     if let Some(healing) = &status.healing {
@@ -369,7 +369,7 @@ mod tests {
 
     #[test]
     fn in_a_pipe_each_node_is_one_plain_line() {
-        let text = as_table(&cluster(), false);
+        let text = as_table(&cluster(), false, false);
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines.len(), 4, "{text}");
         assert_eq!(
@@ -401,9 +401,13 @@ mod tests {
         let mut status = cluster();
         status.partitions = PartitionCounts { total: 4096, lost: 3, full: 4093, ..PartitionCounts::default() };
         status.lost = vec![1, 2, 9];
-        assert!(as_table(&status, false).contains("4093 full, 3 LOST (p1-p2, p9); "), "{}", as_table(&status, false));
+        assert!(
+            as_table(&status, false, false).contains("4093 full, 3 LOST (p1-p2, p9); "),
+            "{}",
+            as_table(&status, false, false)
+        );
         status.lost = (0..4096).filter(|number| number % 3 > 0).collect();
-        let text = as_table(&status, false);
+        let text = as_table(&status, false, false);
         assert!(
             text.contains("(p1-p2, p4-p5, p7-p8, p10-p11, p13-p14, p16-p17, p19-p20, p22-p23 and others; "),
             "{text}"
@@ -428,7 +432,7 @@ mod tests {
         status.timing = Some(TimingStatus { heartbeat_ms: 20.0, ..TimingStatus::default() });
         let hears = PeerStatus { name: "n2".to_owned(), last_heard_ms: Some(7), ..PeerStatus::default() };
         status.nodes[0].peers = vec![hears];
-        let text = as_table(&status, false);
+        let text = as_table(&status, false, false);
         assert!(text.contains("(dead), draining, stalled for 1.5 s"), "{text}");
         let filling = "filling 96 partitions: 3.00 MiB copied, 10.00 MiB left, 4.00 MiB/s, about 3 s";
         assert_eq!(text.lines().nth(1), Some(filling));

@@ -617,6 +617,7 @@ impl KeptEvent {
                  --without {names}",
                 names = names(slots)
             ),
+            Self::StillRunning(_) if options.journal_queue_bytes.is_some() => self.describe_journals(options),
             Self::StillRunning(slots) => format!(
                 "this node has kept data, and {} still belongs to a cluster that doesn't let it in. If that cluster has lost \
                  its majority, stop these nodes too, and start them again",
@@ -656,13 +657,20 @@ impl KeptEvent {
         match self {
             Self::JournalsIncomplete { missing, others, is_certain, found, cost } => format!(
                 "nodes have journals, but {}. With what there is, {}. To go on with that: {}",
-                describe_doubt(*missing, *others, *is_certain, names),
+                describe_doubt(*missing, *others, *is_certain, options.slots, names),
                 describe_cost(cost, found),
                 command_without(*missing, options)
             ),
             Self::MajoritySilent(slots) => format!(
                 "the cluster has no majority, and waits for {}, which may still lead elsewhere. Once a process runs for every \
-                 node, it goes on by itself with memory and journals. If they are gone for good: jumpgate unsafe-recover",
+                 node, it goes on by itself with memory and journals. If they are gone for good, restart the surviving nodes, \
+                 and run: {}",
+                names(*slots),
+                command_without(*slots, options)
+            ),
+            Self::StillRunning(slots) => format!(
+                "this node has a journal, and {} still belongs to a cluster that doesn't let it in. If that cluster has lost \
+                 its majority, it goes on once a process runs for every node",
                 names(*slots)
             ),
             _ => String::new(),

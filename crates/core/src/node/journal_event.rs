@@ -99,15 +99,19 @@ fn describe_keys(partitions: &[PartitionId], count: usize) -> String {
     }
 }
 
-/// Why journals aren't enough, as the beginning of a sentence. `names` gives the names of slots.
+/// Why journals aren't enough, as the beginning of a sentence. `names` gives the names of the first `slots` slots.
 pub(super) fn describe_doubt(
     missing: SlotSet,
     others: SlotSet,
     is_certain: bool,
+    slots: usize,
     names: impl Fn(SlotSet) -> String,
 ) -> String {
     let mut reasons = Vec::new();
-    let missing = missing.difference(others);
+    let unknown = missing.difference(SlotSet::first(slots));
+    let lacks = || format!("cluster.toml lacks {} of their nodes (to use all files, put them back)", unknown.len());
+    reasons.extend((!unknown.is_empty()).then(lacks));
+    let missing = missing.difference(others).difference(unknown);
     reasons
         .extend((!missing.is_empty()).then(|| format!("the files of {} are missing or can't be used", names(missing))));
     reasons.extend(

@@ -10,7 +10,7 @@ pub(super) fn has_restarted(node: &NodeStatus) -> bool {
 }
 
 /// The lines below the summary; `None` if there is a quorum, or no cluster yet.
-pub(super) fn advice(status: &ClusterStatus) -> Option<String> {
+pub(super) fn advice(status: &ClusterStatus, has_journal: bool) -> Option<String> {
     if status.quorum {
         return None;
     }
@@ -18,7 +18,7 @@ pub(super) fn advice(status: &ClusterStatus) -> Option<String> {
         let member = status.nodes.iter().find(|node| node.role == Role::Follower && status.cluster_id.is_empty())?;
         let [me, name, url] = [&status.node, &member.name, &member.url].map(|text| printable(text));
         return Some(format!(
-            "{me} is empty, and waits for the leader of the cluster that {name} belongs to. If this lasts, see why: jumpgate \
+            "{me} has no cluster, and waits for the leader of the cluster that {name} belongs to. If this lasts, see why: jumpgate \
              status --url {url}"
         ));
     }
@@ -41,6 +41,10 @@ pub(super) fn advice(status: &ClusterStatus) -> Option<String> {
     let may_return = 2 * (alive.len() + silent.len()) > count;
     if may_return {
         lines.push(format!("silent: {}. If they are cut off or paused, bring them back as they are", names(&silent)));
+    }
+    if has_journal {
+        lines.push("once a process runs for every node, they go on by themselves with memory and journals".to_owned());
+        return Some(lines.join("\n"));
     }
     let if_not = if is_half {
         let start = if silent.is_empty() { "" } else { "if they have ended, start them: " };
@@ -95,24 +99,34 @@ mod tests {
             (&[Candidate, Starting], &[3, 5]),
             (&[Candidate, Starting, Starting, Starting, Dead], &[4, 5]),
         ] {
-            let text = advice(&seen_by_n1(roles)).expect("there is no quorum");
+            let text = advice(&seen_by_n1(roles), false).expect("there is no quorum");
             let mut named: Vec<usize> = (0..cures.len()).filter(|nth| text.contains(cures[*nth])).collect();
             named.sort_by_key(|nth| text.find(cures[*nth]));
             assert_eq!(named, expected, "{roles:?}: {text}");
         }
-        assert_eq!(advice(&ClusterStatus { quorum: true, ..seen_by_n1(&[Follower, Follower, Dead]) }), None);
+        assert_eq!(advice(&ClusterStatus { quorum: true, ..seen_by_n1(&[Follower, Follower, Dead]) }, false), None);
     }
 
     #[test]
     fn a_survivor_of_an_earlier_release_is_not_said_to_go_on_by_itself() {
         let mut status = seen_by_n1(&[Candidate, Starting]);
         status.nodes[0].release = Some("0.2.0".to_owned());
-        assert!(advice(&status).is_some_and(|text| !text.contains("by themselves") && text.contains("unsafe-recover")));
+        assert!(
+            advice(&status, false)
+                .is_some_and(|text| !text.contains("by themselves") && text.contains("unsafe-recover"))
+        );
+    }
+
+    #[test]
+    fn with_journals_the_cure_is_to_start_all_nodes() {
+        let text = advice(&seen_by_n1(&[Candidate, Starting, Dead]), true).expect("there is no quorum");
+        assert!(text.contains("by themselves") && !text.contains("unsafe-recover"), "{text}");
     }
 
     #[test]
     fn an_empty_process_points_to_a_member() {
-        let empty = |roles| advice(&ClusterStatus { partitions: PartitionCounts::default(), ..seen_by_n1(roles) });
+        let empty =
+            |roles| advice(&ClusterStatus { partitions: PartitionCounts::default(), ..seen_by_n1(roles) }, false);
         assert_eq!(empty(&[Starting; 3]), None);
         assert!(empty(&[Starting, Starting, Follower]).is_some_and(|text| text.ends_with("status --url http://n3")));
     }

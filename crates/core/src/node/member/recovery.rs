@@ -147,6 +147,7 @@ impl Member {
                 .to_owned(),
             "if the other nodes return, they start over empty".to_owned(),
         ]);
+        steps.extend(self.warn_of_journals(now, &alive, options));
         let mut report = report(steps);
         if dry_run {
             report.recovered = after.recovery().map(recovered);
@@ -154,6 +155,20 @@ impl Member {
         }
         self.listen_before_recovery(now);
         Ok((report, Some(Awaited::Recovery(self.generation))))
+    }
+
+    /// A recovery uses only memory. So it is the wrong cure where restarted nodes have loaded their journals.
+    fn warn_of_journals(&self, now: Instant, alive: &[NodeId], options: &Options) -> Option<String> {
+        options.journal_queue_bytes?;
+        let dead = self.raft.membership().all_voters().into_iter().filter(|node| !alive.contains(node));
+        let restarted = dead.filter(|node| self.newcomer_heard_at(now, node.slot).is_some());
+        let names = restarted.map(|node| options.name(node.slot)).collect::<Vec<_>>().join(", ");
+        (!names.is_empty()).then(|| {
+            format!(
+                "THE JOURNALS OF {names} ARE SET ASIDE, although they may have what is lost here. To use them, answer no, \
+                 and do what `jumpgate status` says"
+            )
+        })
     }
 
     /// Whether the longest log of `survivors` has every committed entry, because every majority includes one of them.

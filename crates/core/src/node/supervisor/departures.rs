@@ -377,16 +377,7 @@ impl Supervisor {
         self.keeping.obstacle = None;
         let is_agreed = outcome.as_ref().is_some_and(Outcome::needs_operator);
         let (choice, origin) = outcome.map(|outcome| (outcome.choice, outcome.origin)).unzip();
-        let configured = SlotSet::first(options.slots);
-        let slots = Some(configured.difference(choice.as_ref().map_or(SlotSet::EMPTY, |choice| choice.outside)));
-        let slots = slots.filter(|slots| !slots.is_empty()).unwrap_or(configured);
-        let is_auto = options.replicas_auto && slots != configured;
-        let replicas = if is_auto { Options::replicas_auto(slots.len()) } else { options.replicas };
-        let settings = Settings {
-            partitions: options.partitions,
-            replicas: replicas.min(slots.len() as u8),
-            min_copies: options.min_copies.min(replicas),
-        };
+        let (slots, settings) = shape_without(choice.as_ref().map_or(SlotSet::EMPTY, |choice| choice.outside), options);
         let Some(Choice { plan, level, .. }) = choice else {
             return Some((common, Command::Found { settings, slots, founders }));
         };
@@ -478,4 +469,18 @@ impl Supervisor {
         let stopping = state.stopping().without(options.me.slot);
         stopping.iter().filter_map(|slot| state.node(slot).node).filter(|node| !waits(node)).collect()
     }
+}
+
+/// The slots and settings of a new cluster that leaves out the slots `outside`.
+fn shape_without(outside: SlotSet, options: &Options) -> (SlotSet, Settings) {
+    let configured = SlotSet::first(options.slots);
+    let slots = Some(configured.difference(outside)).filter(|slots| !slots.is_empty()).unwrap_or(configured);
+    let is_auto = options.replicas_auto && slots != configured;
+    let replicas = if is_auto { Options::replicas_auto(slots.len()) } else { options.replicas };
+    let settings = Settings {
+        partitions: options.partitions,
+        replicas: replicas.min(slots.len() as u8),
+        min_copies: options.min_copies.min(replicas),
+    };
+    (slots, settings)
 }
