@@ -13,7 +13,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
-use std::io::{self, BufReader, Read, Write as _};
+use std::io::{self, BufReader, Read, Seek as _, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -168,6 +168,14 @@ fn drive(folder: &Path, jobs: &Receiver<Job>, done: &Sender<io::Result<()>>) {
     }
 }
 
+/// A file that something was copied over would go on behind a hole, and hide it.
+fn append(mut file: &File, bytes: &[u8]) -> io::Result<()> {
+    if file.metadata()?.len() != file.stream_position()? {
+        return Err(io::Error::other("another program has changed its file"));
+    }
+    file.write_all(bytes)
+}
+
 /// Writes to a file that was deleted, or whose volume is gone, succeed. So this also looks whether its path still leads to it.
 fn sync(path: &Path, file: &File) -> io::Result<()> {
     file.sync_data()?;
@@ -197,8 +205,8 @@ impl Disk for JournalFolder {
         let numbers = self.paths.numbers();
         if let Some(foreign) = numbers.iter().find(|number| self.is_foreign(**number)) {
             return Err(io::Error::other(format!(
-                "{} has appeared since this node started. If its volume came late, kill all nodes, and start them again. \
-                 Otherwise move it away",
+                "{} has appeared since this node started. If the cluster has its data, restart this node. If it has begun \
+                 empty because its volumes came late, kill all nodes with SIGKILL, and start them again",
                 self.paths.file(foreign).display()
             )));
         }
@@ -216,7 +224,7 @@ impl Disk for JournalFolder {
     fn append(&mut self, number: u64, bytes: &[u8]) -> io::Result<()> {
         let known = self.known.entry(number).or_default();
         known.extend(bytes.iter().take(BEGINNING_BYTES - known.len()));
-        (&*self.open[&number]).write_all(bytes).map_err(|error| self.named(&error))
+        append(&self.open[&number], bytes).map_err(|error| self.named(&error))
     }
 
     fn close(&mut self, number: u64) {

@@ -144,6 +144,18 @@ fn a_disk_that_is_gone_stops_no_client_and_the_journal_catches_up_by_itself() {
 }
 
 #[test]
+fn a_survivor_whose_journal_is_in_trouble_is_not_told_to_restart() {
+    let (mut cluster, scratch, _) = journaling();
+    until("a file is in the place of its folder", || {
+        fs::write(scratch.file("n1"), "").inspect_err(|_| _ = fs::remove_dir_all(scratch.file("n1"))).ok()
+    });
+    until("it is reported", || command(&cluster, &["status"]).contains("journal of n1 falls behind").then_some(()));
+    cluster.kill(&[1, 2]);
+    let said = until("a cure", || Some(command(&cluster, &["status"])).filter(|it| it.contains("unsafe-recover")));
+    assert!(!said.contains("restart the surviving"), "{said}");
+}
+
+#[test]
 fn if_one_of_a_dead_majority_is_gone_the_named_cure_uses_the_journal_of_the_other() {
     let (mut cluster, _scratch, stored) = journaling();
     cluster.kill(&[1, 2]);
@@ -187,6 +199,15 @@ fn files_that_appear_under_a_running_node_stay_and_a_second_process_is_refused()
     command(&cluster, &["accept-loss", "--yes"]);
     cluster.wait_until_whole();
     cluster.expect(&[0], &stored);
+}
+
+#[test]
+fn a_file_that_is_overwritten_in_place_is_written_anew() {
+    let (_cluster, scratch, _) = journaling();
+    let file = scratch.file("n1").join("n1.journal.1");
+    let bytes = fs::read(&file).expect("it is there");
+    fs::write(&file, &bytes[..100]).expect("it is ours");
+    until("the next one has replaced it", || (!file.exists()).then_some(()));
 }
 
 #[test]

@@ -41,6 +41,8 @@ pub(super) struct Histories {
     deadlines: BTreeMap<(PartitionId, Version), u64>,
     /// A status has said that all before this time of day is on a disk.
     pub(super) promised_ms: u64,
+    /// Whether files were harmed in this round. A survivor's status still counts on them.
+    pub(super) has_harmed_files: bool,
     /// Whether no more than the usual may be lost, and whether any amount may be, because no node can know.
     pub(super) is_gentle: bool,
     pub(super) is_blind: bool,
@@ -162,7 +164,8 @@ impl World {
         for (partition, history) in &mut self.histories.partitions {
             let copy = replica(node, *partition).filter(|copy| copy.holds_all() && copy.uncommitted() > 0);
             let digest = copy.and_then(|copy| copy.clone().take_copy()).map(|copy| copy.table.digest());
-            let is_new = |digest: &Digest| history.find(*digest).is_none();
+            // A delete may lead back to an earlier digest.
+            let is_new = |digest: &Digest| history.find(*digest).is_none_or(|it| history.states[it].ended.is_some());
             if let Some(digest) = digest.filter(is_new) {
                 let place = history.states.len() - 1;
                 history.states.insert(place, State { digest, ended: None });

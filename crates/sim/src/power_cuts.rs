@@ -11,7 +11,7 @@ use std::time::Duration;
 use jumpgate_core::journal::Disk as _;
 use jumpgate_core::keep::FileName;
 use jumpgate_types::api::{AdminAction, Database, Key, KeySpace, Operation, Request};
-use jumpgate_types::base::{NodeId, Rng, Slot};
+use jumpgate_types::base::{LogIndex, Rng, Slot};
 use jumpgate_types::redis::Step;
 
 use super::disk::Disk;
@@ -95,16 +95,18 @@ impl Operator<'_> {
         let is_gentle = self.rng.below(2) == 0;
         let histories = &mut self.world.histories;
         (histories.is_gentle, histories.is_blind, histories.has_accepted_loss) = (is_gentle, false, false);
-        let (set_aside, processes) = (self.set_aside(), self.processes());
+        histories.has_harmed_files = false;
+        let (set_aside, applied) = (self.set_aside(), self.applied());
         self.work_for(700);
         for _ in 0..if is_gentle { 1 } else { 1 + self.rng.below(3) } {
             if is_gentle || self.rng.below(3) == 0 { self.operate() } else { self.harm() }
         }
         self.world.check_disks();
+        let has_changed = self.applied() != applied || self.drained.is_some();
         self.end_all();
-        // A new generation begins with a snapshot. A survivor that still has the files of its start can't tell from it
-        // that no loss was accepted, and keeps them for the operator.
-        let has_new_survivor = self.processes().iter().any(|process| !processes.contains(process));
+        // A new generation begins with a snapshot, which doesn't show that no loss was accepted. So a node keeps its files
+        // for the operator if their partitions have just changed hands.
+        let may_set_aside = has_changed && !self.world.running().is_empty();
         if !is_gentle {
             self.harm_files();
         }
@@ -117,13 +119,14 @@ impl Operator<'_> {
             self.start_all();
         }
         self.cure();
-        if is_gentle && !has_new_survivor && self.set_aside() > set_aside && !self.world.is_broken() {
+        if is_gentle && !may_set_aside && self.set_aside() > set_aside && !self.world.is_broken() {
             self.world.complain("journal: files are set aside, although nothing but seconds was lost".to_owned());
         }
     }
 
-    fn processes(&self) -> Vec<NodeId> {
-        self.slots().into_iter().filter_map(|slot| Some(self.world.node(slot)?.control().me())).collect()
+    /// The last entry that each node has applied.
+    fn applied(&self) -> Vec<Option<LogIndex>> {
+        self.slots().into_iter().map(|slot| Some(self.world.node(slot)?.view().applied)).collect()
     }
 
     fn set_aside(&self) -> u64 {
@@ -148,7 +151,9 @@ impl Operator<'_> {
                 let behind_ms = node.control().journal_status(self.world.clock(slot)).behind_ms;
                 let promised_ms =
                     behind_ms.first().map_or(0, |behind_ms| self.world.unix_ms() - behind_ms - behind_ms / 500);
-                self.world.histories.promised_ms = self.world.histories.promised_ms.max(promised_ms);
+                let histories = &mut self.world.histories;
+                histories.promised_ms =
+                    if histories.has_harmed_files { 0 } else { histories.promised_ms.max(promised_ms) };
                 self.world.submit(slot, request);
             }
             // Some rounds end between two slices of a write.
@@ -311,7 +316,7 @@ impl Operator<'_> {
             if process.node.is_some() {
                 continue;
             }
-            histories.promised_ms = 0;
+            (histories.promised_ms, histories.has_harmed_files) = (0, true);
             if self.rng.below(2) == 0 {
                 process.journal.disk.damage(&mut self.rng);
                 histories.has_damaged_files = true;
@@ -400,4 +405,88 @@ fn is_on_all_disks(world: &World) -> bool {
     serves(world)
         && behind_ms.get(replicas - 1).is_some_and(|behind_ms| *behind_ms < 1500)
         && world.nodes.iter().all(is_tidy)
+}
+
+/// The rules whose situations chance rarely finds.
+#[cfg(test)]
+mod tests {
+    use jumpgate_types::base::Instant;
+    use jumpgate_types::base::rule::{Rule, with_broken};
+
+    use super::*;
+
+    /// Runs `story` once all is on the disks of a cluster with two copies. Returns the complaints.
+    fn tell(nodes: usize, seed: u64, story: impl Fn(&mut Operator<'_>)) -> Vec<String> {
+        let options = WorldOptions { replicas: Some(2), has_tiny_steps: true, ..PowerCuts::of(nodes).world };
+        let outcome = outcome_of(World::new(options, seed), |world| {
+            world.expect_losses();
+            let mut operator =
+                Operator { world, rng: Rng::new(seed), keeps_in_memory: false, drained: None, written: 0 };
+            assert!(operator.work_until(ANSWERS_WITHIN, is_on_all_disks));
+            operator.work_until(Duration::from_secs(2), |_| false);
+            story(&mut operator);
+            0
+        });
+        outcome.complaints
+    }
+
+    fn assert_needed(rule: Rule, nodes: usize, story: impl Fn(&mut Operator<'_>)) {
+        let seed = (0..60).find(|seed| !with_broken(rule, || tell(nodes, *seed, &story)).is_empty());
+        let seed = seed.unwrap_or_else(|| panic!("{rule:?} is broken, and all goes well"));
+        assert_eq!(tell(nodes, seed, &story), [""; 0], "{rule:?}, seed {seed}");
+    }
+
+    #[test]
+    fn a_cut_after_long_trouble_with_disks_waits_for_an_operator() {
+        let cases = [
+            (Rule::LateJournalsAreNoWitnesses, 3, 3),
+            (Rule::JournalsNeedMajority, 3, 3),
+            (Rule::StaleImagesNeedOperator, 5, 2),
+        ];
+        for (rule, nodes, full) in cases {
+            assert_needed(rule, nodes, |operator| {
+                operator.world.nodes[..full].iter_mut().for_each(|it| it.journal.disk.full = Some((0, Instant::FAR)));
+                operator.work_until(Duration::from_secs(8), |_| false);
+                operator.slots().into_iter().for_each(|slot| operator.cut_power(slot));
+                operator.start_all();
+                operator.cure();
+            });
+        }
+    }
+
+    #[test]
+    fn a_kept_file_whose_renaming_is_lost_is_not_called_complete() {
+        assert_needed(Rule::LoadedFilesAreOutdated, 3, |operator| {
+            operator.world.stop_all(Duration::ZERO);
+            operator.start_all();
+            operator.world.nodes.iter_mut().for_each(|it| it.journal.disk.stalled_until = Instant::FAR);
+            operator.work_until(Duration::from_secs(2), |_| false);
+            for slot in operator.slots() {
+                operator.world.kill(slot);
+                let disk = &mut operator.world.nodes[slot.index()].journal.disk;
+                *disk = disk.synced_part();
+                operator.world.rename_file(slot, FileName::Used, FileName::Kept);
+            }
+            operator.start_all();
+            operator.cure();
+        });
+    }
+
+    #[test]
+    fn the_images_of_a_copy_that_is_filled_again_are_points_of_its_history() {
+        assert_needed(Rule::EndedImagesStayAsTheyAre, 3, |operator| {
+            let slot = operator.any_slot();
+            operator.world.nodes[slot.index()].journal.scans_slowly = true;
+            operator.cut_power(slot);
+            start_if_ended(operator.world, slot);
+            operator.work_until(ANSWERS_WITHIN, is_on_all_disks);
+            operator.world.network.isolate(slot, true, true);
+            operator.work_for(1500);
+            operator.world.network.cuts.clear();
+            for _ in 0..60 {
+                operator.work_until(Duration::from_millis(50), |_| false);
+                operator.world.check_files(slot);
+            }
+        });
+    }
 }

@@ -110,7 +110,7 @@ impl Status {
             if self.json {
                 output.line(as_json(&answer, self.watch))?;
             } else {
-                output.line(as_table(&answer.status, !answer.journal.nodes.is_empty(), for_people))?;
+                output.line(as_table(&answer.status, journals::are_healthy(&answer.journal), for_people))?;
                 if let Some(databases) = databases::table(&answer, for_people) {
                     output.line(format!("\n{databases}"))?;
                 }
@@ -140,7 +140,7 @@ fn as_json(status: &impl serde::Serialize, one_line: bool) -> String {
     text.expect("a status has a JSON form")
 }
 
-fn as_table(status: &ClusterStatus, has_journal: bool, for_people: bool) -> String {
+fn as_table(status: &ClusterStatus, has_healthy_journals: bool, for_people: bool) -> String {
     let mut table = Table::new();
     table.load_style(if for_people { presets::UTF8_FULL_CONDENSED } else { presets::NOTHING });
     table.set_header(HEADER);
@@ -154,7 +154,7 @@ fn as_table(status: &ClusterStatus, has_journal: bool, for_people: bool) -> Stri
     }
     let rows: Vec<String> = table.lines().map(|line| line.trim_end().to_owned()).collect();
     let mut text = summary(status);
-    if let Some(advice) = no_quorum::advice(status, has_journal) {
+    if let Some(advice) = no_quorum::advice(status, has_healthy_journals) {
         text += &format!("\n{advice}");
     }
     if let Some(healing) = &status.healing {

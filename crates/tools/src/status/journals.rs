@@ -11,6 +11,11 @@ use crate::pairs::milliseconds;
 /// The last moment that has a year of four digits.
 const UNIX_MS_MAX: u64 = 253_402_300_799_999;
 
+/// Whether there are journals, and all of them work.
+pub(super) fn are_healthy(journal: &JournalStatus) -> bool {
+    !journal.nodes.is_empty() && journal.nodes.iter().all(|node| node.trouble.is_none())
+}
+
 /// The lines below the tables; none without a journal.
 pub(super) fn lines(FullStatus { status, journal, .. }: &FullStatus) -> Vec<String> {
     let JournalStatus { nodes, behind_ms, loss_at_start, .. } = journal;

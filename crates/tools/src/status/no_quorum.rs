@@ -10,7 +10,7 @@ pub(super) fn has_restarted(node: &NodeStatus) -> bool {
 }
 
 /// The lines below the summary; `None` if there is a quorum, or no cluster yet.
-pub(super) fn advice(status: &ClusterStatus, has_journal: bool) -> Option<String> {
+pub(super) fn advice(status: &ClusterStatus, has_healthy_journals: bool) -> Option<String> {
     if status.quorum {
         return None;
     }
@@ -42,7 +42,7 @@ pub(super) fn advice(status: &ClusterStatus, has_journal: bool) -> Option<String
     if may_return {
         lines.push(format!("silent: {}. If they are cut off or paused, bring them back as they are", names(&silent)));
     }
-    if has_journal {
+    if has_healthy_journals {
         lines.push("once a process runs for every node, they go on by themselves with memory and journals".to_owned());
         return Some(lines.join("\n"));
     }

@@ -662,12 +662,9 @@ mod switch {
         pub const OF_REAL_LIMITS: [Self; 4] =
             [Self::ResidentSizeCounts, Self::ResidentSizeEvictsNothing, Self::PrimariesKeepPace, Self::CopiesMustFit];
 
-        /// `crates/sim/tests/clusters/journal.rs` notices these. They need disks, and power cuts.
-        pub const OF_JOURNALS: [Self; 20] = [
+        /// `mutants --journals` notices these. They need disks, and power cuts.
+        pub const OF_JOURNALS: [Self; 13] = [
             Self::TracelessRunsCount,
-            Self::JournalsHaveWholeWrites,
-            Self::ImagesAwaitTheFill,
-            Self::EndedImagesStayAsTheyAre,
             Self::MarksAwaitCommits,
             Self::MarksNeedTheNewestState,
             Self::ImagesAwaitSuccessors,
@@ -675,10 +672,6 @@ mod switch {
             Self::LoadedFilesAwaitImages,
             Self::LoadedCopiesAreContinued,
             Self::ContinuedCopiesStay,
-            Self::LoadedFilesAreOutdated,
-            Self::LateJournalsAreNoWitnesses,
-            Self::JournalsNeedMajority,
-            Self::StaleImagesNeedOperator,
             Self::LongestImageCounts,
             Self::LaterClustersOutrank,
             Self::VersionsLeapAfterLoss,

@@ -375,7 +375,10 @@ impl ControlCore {
                 let silent = member
                     .silent_voters(now, ANNOUNCED_FOR)
                     .difference(self.keeper.announced(now).map(|it| it.node.slot).collect());
-                if outside.is_empty() && self.keeper.journal.is_some() {
+                // A survivor whose disk takes nothing would lose its memory by a restart.
+                let journals = self.journal_status(now).nodes;
+                let are_healthy = self.keeper.journal.is_some() && journals.iter().all(|it| it.trouble.is_none());
+                if outside.is_empty() && are_healthy {
                     KeptEvent::MajoritySilent(silent)
                 } else {
                     KeptEvent::FilesOutside(outside)

@@ -159,14 +159,14 @@ impl Member {
 
     /// A recovery uses only memory. So it is the wrong cure where restarted nodes have loaded their journals.
     fn warn_of_journals(&self, now: Instant, alive: &[NodeId], options: &Options) -> Option<String> {
-        options.journal_queue_bytes?;
+        options.journal_queue_bytes.filter(|_| self.state.level() >= Level::FOURTH)?;
         let dead = self.raft.membership().all_voters().into_iter().filter(|node| !alive.contains(node));
         let restarted = dead.filter(|node| self.newcomer_heard_at(now, node.slot).is_some());
         let names = restarted.map(|node| options.name(node.slot)).collect::<Vec<_>>().join(", ");
         (!names.is_empty()).then(|| {
             format!(
                 "THE JOURNALS OF {names} ARE SET ASIDE, although they may have what is lost here. To use them, answer no, \
-                 and do what `jumpgate status` says"
+                 mend any survivor's disk that is in trouble, and do what `jumpgate status` says then"
             )
         })
     }
