@@ -39,6 +39,10 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(8);
 /// The most holds of a shard for images in one step, and the bytes after which no further one begins.
 const SCANS_PER_STEP: usize = 16;
 const SCANNED_BYTES_PER_STEP: usize = 512 << 10;
+/// A rewrite scans so many bytes each millisecond, and so many more for each byte of changes. Faster ones would delay clients,
+/// and slower ones let the files grow.
+const REWRITTEN_BYTES_PER_MS: u64 = 32 << 10;
+const REWRITTEN_PER_CHANGED_BYTE: u64 = 4;
 /// Images wait while so much of them isn't synced. Otherwise a slow disk would take seconds for the sync of the next mark.
 const UNSYNCED_BYTES_MAX: usize = 16 << 20;
 /// For entries that are about no partition.
@@ -102,6 +106,8 @@ pub struct Journal {
     lacking: Vec<PartitionId>,
     looks_at: Instant,
     unsynced_scan_bytes: usize,
+    /// How much a rewrite has scanned ahead of its pace.
+    ahead_bytes: u64,
     round: Option<Round>,
     round_at: Instant,
     /// The last mark that no sync has taken yet, and whether a sync is due.
@@ -204,6 +210,7 @@ impl Journal {
             lacking: Vec::new(),
             looks_at: now,
             unsynced_scan_bytes: 0,
+            ahead_bytes: 0,
             round: None,
             round_at: now,
             unsynced_mark: None,
@@ -246,7 +253,8 @@ impl Journal {
         shards: &mut dyn Shards,
         disk: &mut dyn Disk,
     ) -> Instant {
-        (self.now, self.unix_ms) = (now, unix_ms);
+        let due_bytes = now.since(self.now).as_micros() as u64 * REWRITTEN_BYTES_PER_MS / 1000;
+        (self.now, self.unix_ms, self.ahead_bytes) = (now, unix_ms, self.ahead_bytes.saturating_sub(due_bytes));
         let blank = Briefing { me: self.options.me, ..Briefing::default() };
         let briefing = if briefing.journal == self.id() { briefing } else { &blank };
         self.heed(briefing, disk);
@@ -557,6 +565,8 @@ impl Journal {
             match change {
                 Change::Applied { position, received, effect } => {
                     commits.insert(partition, Entry::Commit { last: position, version_max: effect.version() });
+                    self.ahead_bytes =
+                        self.ahead_bytes.saturating_sub(REWRITTEN_PER_CHANGED_BYTE * effect.bytes() as u64);
                     // The others change no table. Nobody asks for stored replies after all nodes have died.
                     if effect.key().is_some() || matches!(*effect, Effect::Rows { .. }) {
                         self.add(
@@ -612,7 +622,14 @@ impl Journal {
             let Some(partition) = self.scan.as_ref().filter(|_| may_go_on).map(|scan| scan.partition) else {
                 return Ok(false);
             };
-            match self.pull(cluster, ShardId::of(partition, self.options.shards), true, shards)? {
+            // Any other image is urgent: the disk lacks that copy.
+            let is_rewritten = self.files.iter().any(|file| file.live.get(&partition) == Some(&ImageState::Whole));
+            if is_rewritten && self.ahead_bytes > REWRITTEN_BYTES_PER_MS {
+                break;
+            }
+            let scanned = self.pull(cluster, ShardId::of(partition, self.options.shards), true, shards)?;
+            self.ahead_bytes += scanned.filter(|_| is_rewritten).unwrap_or_default() as u64;
+            match scanned {
                 Some(more) if bytes + more >= SCANNED_BYTES_PER_STEP => break,
                 Some(more) => bytes += more,
                 None => self.scan = None,
