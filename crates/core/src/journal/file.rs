@@ -290,7 +290,7 @@ mod tests {
         let (mut writer, mut bytes) = (BlockWriter::new(7), Vec::new());
         for number in 0..6 {
             writer.add(1000, PartitionId(3), &life(number));
-            writer.write(|more| Ok(bytes.extend_from_slice(more))).expect("memory takes it");
+            writer.write(|more| io::Write::write_all(&mut bytes, more)).expect("memory takes it");
             if number == 1 {
                 writer.synced = writer.written();
             }
@@ -338,7 +338,10 @@ mod tests {
         let commit = Entry::Commit { last: Position::ZERO, version_max: Version(1) };
         let (mut writer, mut has_data) = (BlockWriter::new(7), Vec::new());
         [effect, Entry::Records(Vec::new()), commit].iter().for_each(|entry| _ = writer.add(0, PartitionId(0), entry));
-        let mut visit = |raw: RawEntry<'_>| Ok(has_data.push(raw.has_data())).map(|()| true);
+        let mut visit = |raw: RawEntry<'_>| {
+            has_data.push(raw.has_data());
+            Ok(true)
+        };
         writer.write(|bytes| read(bytes, &mut visit).map_err(io::Error::other)).expect("it is sound");
         assert_eq!(has_data, [true, true, false]);
     }

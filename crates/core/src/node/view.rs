@@ -162,7 +162,7 @@ impl View {
     }
 
     /// The nodes that get no more data of `partition` because they are short of memory. Those that
-    /// [need it](Self::needing_data) get it until they are overfull.
+    /// need it get it until they are overfull.
     #[must_use]
     pub fn shut_out(&self, partition: PartitionId) -> SlotSet {
         let Shortage { tight, overfull, .. } = self.shortage;
