@@ -99,7 +99,7 @@ class Drill:
             heading = f"{kind.name}: {len(late)} acknowledged writes are missing. The last {bound:.3f} s may be lost{claim}"
             raise Failure("\n".join([heading, *lines]))
         self.measure_folders()
-        data_bytes = max(node["memory_bytes"] for node in self.nodes.status()["nodes"])
+        data_bytes = max(node["memory_bytes"] or 0 for node in self.nodes.status()["nodes"])
         return Outcome(kind, len(missing), loss, named, bound, start_seconds, files, folder_bytes, data_bytes)
 
     def load_and_kill(self, kind):
