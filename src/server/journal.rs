@@ -161,6 +161,11 @@ impl Journaler {
     }
 }
 
+/// The time of day, and the engine's time. In this order, a thread that is held up between them makes its marks claim less.
+fn clocks(engine: &Engine) -> (u64, jumpgate_types::base::Instant) {
+    (unix_ms(), engine.now())
+}
+
 fn drive(mut journal: Journal, mut disk: JournalFolder, mut engine: &Engine, closes: &AtomicBool) -> bool {
     let link = engine.journal_link();
     link.thread.store(Some(Arc::new(thread::current())));
@@ -169,7 +174,8 @@ fn drive(mut journal: Journal, mut disk: JournalFolder, mut engine: &Engine, clo
             journal.handle_rewrite();
         }
         let briefing = link.briefing.load_full();
-        let due = journal.step(engine.now(), unix_ms(), &briefing, &mut engine, &mut disk);
+        let (unix_ms, now) = clocks(engine);
+        let due = journal.step(now, unix_ms, &briefing, &mut engine, &mut disk);
         if **link.report.load() != *journal.report() {
             link.report.store(Arc::new(journal.report().clone()));
         }
@@ -177,7 +183,8 @@ fn drive(mut journal: Journal, mut disk: JournalFolder, mut engine: &Engine, clo
         thread::sleep(due.since(engine.now()).min(GATHERS_FOR));
         thread::park_timeout(due.since(engine.now()));
     }
-    let is_written = journal.close(engine.now(), unix_ms(), &link.briefing.load_full(), &mut engine, &mut disk);
+    let (unix_ms, now) = clocks(engine);
+    let is_written = journal.close(now, unix_ms, &link.briefing.load_full(), &mut engine, &mut disk);
     disk.finish();
     is_written
 }

@@ -12,6 +12,7 @@
 //! | expiry counts the outage | each deadline is about where it was |
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use jumpgate_core::control::Origin;
@@ -43,6 +44,8 @@ pub(super) struct Histories {
     pub(super) promised_ms: u64,
     /// Whether files were harmed in this round. A survivor's status still counts on them.
     pub(super) has_harmed_files: bool,
+    /// Whether a disk was full in this round.
+    pub(super) has_full_disk: bool,
     /// Whether no more than the usual may be lost, and whether any amount may be, because no node can know.
     pub(super) is_gentle: bool,
     pub(super) is_blind: bool,
@@ -60,6 +63,8 @@ struct History {
     /// The effects that the last write still lacks.
     left: u16,
     states: Vec<State>,
+    /// The times of day from the first write that the last founding has lost, to that founding.
+    lost: Option<Range<u64>>,
     /// The highest version so far, and the highest that no later one may have.
     version_max: Version,
     version_floor: Version,
@@ -184,11 +189,18 @@ impl World {
         {
             self.check_restored(slot, copy, origin);
         }
+        // Its first marks may name a moment shortly before its copies serve.
+        let founded_ms = at.0 - 100;
         let history = self.histories.partitions.entry(partition).or_default();
         // The writes after it are lost, and no later founding owes them.
         let place = history.find(copy.table().digest()).unwrap_or(history.states.len());
+        history.lost =
+            history.states.get(place).and_then(|state| state.ended).map(|(lost_at, _)| lost_at + 1..founded_ms);
         history.states[place..].iter_mut().for_each(|state| state.ended = None);
-        let repeats_none = origin.is_some_and(|origin| !origin.is_agreed) && !self.histories.is_blind;
+        // Only a node's own files tell how far its clock was ahead.
+        let Histories { is_blind, has_harmed_files, has_full_disk, .. } = self.histories;
+        let knows_clocks = !is_blind && !has_harmed_files && !has_full_disk;
+        let repeats_none = origin.is_some_and(|origin| !origin.is_agreed) && knows_clocks;
         (history.cluster, history.version_floor) =
             (cluster, if repeats_none { history.version_max } else { Version::ZERO });
         history.version_max = history.version_floor;
@@ -201,6 +213,10 @@ impl World {
         let partition = copy.partition();
         let reported_ms = if origin.may_lack_writes { origin.complete_until_ms } else { Some(u64::MAX) };
         let ended = self.check_copy(partition, copy.table(), reported_ms.max(Some(self.histories.promised_ms)));
+        let lost_before = self.histories.partitions.get(&partition).and_then(|history| history.lost.clone());
+        if lost_before.zip(reported_ms).is_some_and(|(lost, reported_ms)| lost.contains(&reported_ms)) {
+            self.complain(format!("journal: {partition} is called complete up to a time that the last start has lost"));
+        }
         let lost_ms = ended.map_or(0, |(_, run_ms)| self.histories.run_ms - run_ms);
         let lost_ms_max = if self.histories.is_gentle { USUAL_LOSS_MS } else { LOST_MS_MAX + USUAL_LOSS_MS };
         if lost_ms > lost_ms_max && !origin.is_agreed && !self.histories.is_blind {

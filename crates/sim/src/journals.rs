@@ -114,8 +114,9 @@ impl World {
 
     /// Checks that each partition is still on two disks, if all are healthy and it was.
     pub(super) fn check_disks(&mut self) {
+        let must_hold = self.histories.is_gentle && self.nodes.iter().all(|it| it.journal.disk.set_aside == 0);
         let node = self.running().into_iter().find_map(|slot| self.node(slot));
-        let Some(options) = node.filter(|_| self.histories.is_gentle).map(|it| options_of(it, Instant::ZERO)) else {
+        let Some(options) = node.filter(|_| must_hold).map(|it| options_of(it, Instant::ZERO)) else {
             return;
         };
         let mut disks = vec![0; usize::from(self.options.partitions)];

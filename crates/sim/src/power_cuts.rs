@@ -95,7 +95,7 @@ impl Operator<'_> {
         let is_gentle = self.rng.below(2) == 0;
         let histories = &mut self.world.histories;
         (histories.is_gentle, histories.is_blind, histories.has_accepted_loss) = (is_gentle, false, false);
-        histories.has_harmed_files = false;
+        (histories.has_harmed_files, histories.has_full_disk) = (false, false);
         let (set_aside, applied) = (self.set_aside(), self.applied());
         self.work_for(700);
         for _ in 0..if is_gentle { 1 } else { 1 + self.rng.below(3) } {
@@ -261,6 +261,7 @@ impl Operator<'_> {
         }
         self.world
             .count(["disk full", "disk full", "sync stalls", "write hangs", "node away", "streams cut"][kind as usize]);
+        self.world.histories.has_full_disk |= kind < 2;
         // A disk that hangs can't say so.
         self.world.histories.is_blind |= matches!(kind, 2 | 3);
         self.work_for(8000);

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jumpgate_types::base::rule::{Rule, is_enforced, requires};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{ClusterId, Level, NodeId, PartitionId, Slot, SlotSet, Version};
 
 use super::report::{HeldCopy, Holdings, JournalReport, Moment};
@@ -192,9 +192,14 @@ impl Descent<'_> {
             requires(Rule::StaleImagesNeedOperator, newest_ms.saturating_sub(mark.clock_ms) <= LOST_MS_MAX)
         };
         let (fresh, stale): (Vec<_>, Vec<_>) = marks.iter().copied().partition(|(_, mark)| mark.is_some_and(is_recent));
-        let until = |marks: &[(PartitionId, Option<Moment>)]| {
-            marks.iter().map(|(_, mark)| Some(mark.as_ref()?.unix_ms)).min()?
+        // A time from before the last start must allow for what that start has lost, also in partitions with later marks.
+        let until_ms = |mark: Moment| match &state.origin {
+            last if forbids(Rule::EarlierLossesCount, last.may_lack_writes && mark.clock_ms <= last.clock_ms) => {
+                last.complete_until_ms.min(Some(mark.unix_ms))
+            }
+            _ => Some(mark.unix_ms),
         };
+        let until = |marks: &[(PartitionId, Option<Moment>)]| marks.iter().map(|(_, mark)| until_ms((*mark)?)).min()?;
         let mut origin = self.origin();
         origin.may_lack_writes = true;
         origin.complete_until_ms = until(&marks).filter(|_| plan.without_copy().next().is_none());

@@ -1,6 +1,7 @@
 //! Journals: power cuts at any instant, and the rules that keep their losses small.
 
 use jumpgate_sim::{Outcome, PowerCuts, Scenario};
+use jumpgate_types::base::rule::{Rule, with_broken};
 
 fn cut_power(seed: u64) -> Outcome {
     PowerCuts::of(3 + seed as usize % 3).run(seed)
@@ -31,4 +32,13 @@ fn images_of_all_operations_are_points_of_their_history() {
     let outcomes: Vec<Outcome> = (0..12).map(write_journals).collect();
     outcomes.iter().zip(0..).for_each(|(outcome, seed)| assert_eq!(outcome.complaints, [""; 0], "seed {seed}"));
     assert!(count(&outcomes, "image checked") > 100);
+}
+
+#[test]
+fn the_rules_that_every_cut_needs_are_noticed_when_broken() {
+    let rare = [Rule::TracelessRunsCount, Rule::EarlierLossesCount, Rule::LoadedCopiesAreContinued];
+    for rule in Rule::OF_JOURNALS.into_iter().filter(|rule| !rare.contains(rule)) {
+        let is_noticed = (0..150).any(|seed| !with_broken(rule, || cut_power(seed)).complaints.is_empty());
+        assert!(is_noticed, "{rule:?} is broken, and all goes well");
+    }
 }

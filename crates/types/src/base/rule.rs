@@ -434,6 +434,8 @@ rules! {
     VersionsLeapAfterLoss,
     /// Two foundings with the same files begin with the same versions.
     TracelessRunsCount,
+    /// After two cuts in a row, data is called complete up to a time before which the first one has lost writes.
+    EarlierLossesCount,
     /// Times to live stand still while no node runs.
     OutagesCountForExpiry,
     /// The survivors of a lost majority wait for an operator, although the others are back with their journals.
@@ -663,8 +665,9 @@ mod switch {
             [Self::ResidentSizeCounts, Self::ResidentSizeEvictsNothing, Self::PrimariesKeepPace, Self::CopiesMustFit];
 
         /// `mutants --journals` notices these. They need disks, and power cuts.
-        pub const OF_JOURNALS: [Self; 13] = [
+        pub const OF_JOURNALS: [Self; 14] = [
             Self::TracelessRunsCount,
+            Self::EarlierLossesCount,
             Self::MarksAwaitCommits,
             Self::MarksNeedTheNewestState,
             Self::ImagesAwaitSuccessors,
