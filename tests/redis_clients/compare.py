@@ -21,6 +21,8 @@ from servers import side_by_side
 SEEDS = 224
 # Commands whose replies describe the server or the connection. tests/servers/redis has their tests.
 NOT_COMPARED = "asking auth cluster function info latency monitor quit readonly readwrite role slowlog time wait"
+# They describe the journal: tests/processes/journal.rs tries them.
+NOT_COMPARED += " bgrewriteaof bgsave lastsave waitaof"
 # compare_pubsub.py has these.
 NOT_COMPARED += " psubscribe publish pubsub punsubscribe spublish ssubscribe subscribe sunsubscribe unsubscribe"
 # compare_blocking.py has these.
