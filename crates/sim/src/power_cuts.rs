@@ -115,11 +115,16 @@ impl Operator<'_> {
             self.world.count("cut again");
             let most = [300, 500, 1000, 3000][self.rng.below(4) as usize];
             self.work_for(most);
+            // Until its images are whole, a journal may continue a kept file that the cut takes.
+            let rests_on_kept_file =
+                |it: &super::process::Process| it.journal.scans_slowly && it.host.files().next().is_some();
+            self.world.histories.is_gentle &=
+                !(self.keeps_in_memory && self.world.nodes.iter().any(rests_on_kept_file));
             self.slots().into_iter().for_each(|slot| self.cut_power(slot));
             self.start_all();
         }
         self.cure();
-        if is_gentle && !may_set_aside && self.set_aside() > set_aside && !self.world.is_broken() {
+        if self.world.histories.is_gentle && !may_set_aside && self.set_aside() > set_aside && !self.world.is_broken() {
             self.world.complain("journal: files are set aside, although nothing but seconds was lost".to_owned());
         }
     }
