@@ -71,7 +71,8 @@ impl Storage for NoKeptFile {
 fuzz_target!(|bytes: &[u8]| {
     for file in [bytes.to_vec(), sealed(bytes)] {
         let (cluster_name, me) = ("store".to_owned(), NodeId::default());
-        let options = JournalOptions { cluster_name, me, version: Version::ZERO, shards: 1, slack_bytes: 0 };
+        let options =
+            JournalOptions { cluster_name, me, version: Version::ZERO, shards: 1, slack_bytes: 0, scans_per_step: 1 };
         let loaded = journal::load(&mut NoKeptFile, &mut Folder(file), options, Instant::ZERO, 1 << 40);
         assert!(loaded.files.report.is_sound(), "the leader would refuse this report");
     }

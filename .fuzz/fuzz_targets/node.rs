@@ -34,6 +34,7 @@ fn options() -> Options {
         min_copies: 2,
         replicas_auto: true,
         keeps: false,
+        journal_queue_bytes: None,
         sync_interval: Duration::from_secs(10),
         replace_after: Duration::from_secs(10),
         demote_after: Duration::from_secs(30),
