@@ -17,11 +17,11 @@ class Caller:
         nodes = trial.cluster.present()
         self.trial, self.who, self.node, self.connection = trial, who, nodes[nth % len(nodes)], None
         # What the last call met.
-        self.kinds, self.was_turned_away = set(), False
+        self.kinds, self.is_unknown, self.was_turned_away = set(), False, False
 
     def begin(self):
         self.trial.check()
-        self.kinds = set()
+        self.kinds, self.is_unknown = set(), False
         while self.node == self.trial.victim or self.was_turned_away:
             self.close()
             self.was_turned_away = False
@@ -37,6 +37,7 @@ class Caller:
 
     def note_error(self, error, count=1):
         self.was_turned_away |= "max number of clients" in error
+        self.is_unknown |= error.startswith("UNKNOWN")
         self.kinds.add(self.trial.note_error(self.who, error, count))
 
     def note_break(self, error):

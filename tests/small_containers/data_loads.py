@@ -129,7 +129,7 @@ class LargeJobs(Filling):
     QUEUES = 16
 
     def writers(self):
-        self.pushed, self.popped = set(), set()
+        self.pushed, self.popped, self.unknown = set(), set(), [0] * self.QUEUES
         return [(Redis(self.trial, self.name, nth, is_main=True), self.write) for nth in range(3)]
 
     @staticmethod
@@ -146,10 +146,16 @@ class LargeJobs(Filling):
         is_blocking = nth % 4 > 0
         reply = redis.ask("BLPOP", f"queue{nth}", 1) if is_blocking else redis.ask("LPOP", f"queue{nth}")
         if not (reply and reply.value):
+            self.unknown[nth] += not is_blocking and redis.is_unknown
             return 0.25
         job = elements(reply)[1] if is_blocking else reply.value
         if job == self.job(number := int(job[:9])):
             self.popped.add(number)
+
+    def have_all_come(self):
+        """A plain pop with an unknown outcome may have taken a job. A blocking one gives it back."""
+        missing = [number % self.QUEUES for number in self.pushed - self.popped.copy()]
+        return all(missing.count(nth) <= self.unknown[nth] for nth in missing)
 
     def release(self):
         super().release()
@@ -157,7 +163,7 @@ class LargeJobs(Filling):
         for nth, redis in enumerate(workers):
             self.stored[redis] = 0
             self.threads.repeat(functools.partial(self.take, redis, nth))
-        self.trial.wait_until(lambda: self.pushed <= self.popped, "all large jobs to come", lambda: len(self.popped))
+        self.trial.wait_until(self.have_all_come, "all large jobs to come", lambda: len(self.popped))
         self.threads.stop()
 
 
