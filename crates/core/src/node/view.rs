@@ -104,6 +104,11 @@ impl View {
         self.table.get(partition.index())
     }
 
+    /// How many nodes must have a partition before a file with it may be deleted.
+    pub(super) fn copies_required(&self) -> usize {
+        self.settings.map_or(1, |settings| usize::from(settings.min_copies.min(settings.replicas).max(1)))
+    }
+
     /// The node registered in `slot`.
     #[must_use]
     pub fn registered(&self, slot: Slot) -> Option<NodeId> {

@@ -243,8 +243,7 @@ impl ControlCore {
     /// Until when `partition` is on the disks of all its in-sync nodes that have a journal.
     fn elsewhere_until(&self, partition: PartitionId) -> Instant {
         let (view, record) = (&self.view, &self.view.table[partition.index()]);
-        let min_copies = view.settings.map_or(1, |settings| settings.min_copies.min(settings.replicas).max(1));
-        if record.in_sync.intersection(view.up).len() < usize::from(min_copies) || record.reserve.is_called_back {
+        if record.in_sync.intersection(view.up).len() < view.copies_required() || record.reserve.is_called_back {
             return Instant::ZERO;
         }
         let until = |slot: Slot| match self.journal_peer(slot) {

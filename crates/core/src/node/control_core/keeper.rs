@@ -564,9 +564,8 @@ impl ControlCore {
         };
         let view = &self.view;
         let informed = informed(member, view, since);
-        let min_copies = view.settings.map_or(1, |settings| settings.min_copies.min(settings.replicas).max(1));
         let is_safe = |record: &PartitionRecord| {
-            record.in_sync.intersection(informed).len() >= usize::from(min_copies) && !record.reserve.is_called_back
+            record.in_sync.intersection(informed).len() >= view.copies_required() && !record.reserve.is_called_back
         };
         let may_go = |offer: &Offer| {
             // A used file shows that the files of its cluster are outdated. That matters while nodes that haven't
