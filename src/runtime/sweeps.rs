@@ -9,7 +9,7 @@
 //! | every 10 ms while garbage is freed | takes back what was freed. Otherwise that would be one long stall, later. |
 //! | every second, and when memory is short | also gives its empty pages to the system |
 //!
-//! The heaps of threads that have ended are swept by whoever comes next. The pulse allocates little, and isn't disturbed.
+//! The next thread that sweeps also sweeps the heaps of ended threads. The pulse thread allocates little, and is never asked.
 
 use std::cell::Cell;
 use std::sync::OnceLock;
@@ -117,7 +117,7 @@ fn drive_rounds(runtime: &Handle) {
 }
 
 fn call_round(runtime: &Handle, calls: &mut Vec<JoinHandle<()>>, purges: bool) {
-    // What belongs to no thread may be gigabytes. Whoever sweeps first waits while the kernel takes them.
+    // Free pages that belong to no thread may be gigabytes. This thread returns them first, so that no worker waits for that.
     purge();
     let round = ROUND.load(Ordering::Relaxed) + 1;
     if purges {

@@ -46,7 +46,7 @@ fn whatever_stops_a_node_waits_until_others_have_its_last_copies() {
     assert_eq!(value("deploy/kubernetes.yaml", "terminationGracePeriodSeconds:"), "600");
 }
 
-/// They set no `memory`, and an operator who applies them to a running cluster must not get less room.
+/// The shipped files set no `[limits] memory`. A node must still hold 2 GiB when an operator applies them to a running cluster.
 #[test]
 fn the_shipped_limits_give_a_node_the_2_gib_of_earlier_releases() {
     let files = [
