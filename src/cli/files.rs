@@ -1,11 +1,14 @@
-//! The gateway's knowledge of files, for `jumpgate export`.
+//! The gateway's knowledge of files, for exports and backups.
 
 use jumpgate_gateway::files::Backup;
 use jumpgate_tools::FileBackup;
 use jumpgate_types::api::ContentType;
 
-#[derive(Default)]
-pub(super) struct ExportedFiles(Backup);
+struct ExportedFiles(Backup);
+
+pub(super) fn new_file_backup() -> Box<dyn FileBackup> {
+    Box::new(ExportedFiles(Backup::default()))
+}
 
 impl FileBackup for ExportedFiles {
     fn add(&mut self, key: &str, value: &[u8], content_type: Option<&ContentType>) {
@@ -14,6 +17,10 @@ impl FileBackup for ExportedFiles {
 
     fn takes(&mut self, key: &str) -> bool {
         self.0.takes(key)
+    }
+
+    fn unnamed(&self, key: &str, value: &[u8]) -> Vec<String> {
+        self.0.unnamed(key, value)
     }
 
     fn broken(&self) -> Vec<&str> {

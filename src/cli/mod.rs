@@ -17,7 +17,7 @@
 //! | `cert` | `cert`: certificates for a cluster's nodes and gateways |
 //! | `plan` | `plan`: places the copies as the nodes would |
 //! | `drill` | the configuration of the nodes that `drill` starts |
-//! | `files` | what `export` needs to know of files |
+//! | `files` | what exports and backups need to know of files |
 //! | `completions` | `completions`: completions for a shell |
 
 mod cert;
@@ -39,11 +39,11 @@ pub use dev::Dev;
 use futures_util::future::LocalBoxFuture;
 use jumpgate_gateway::files::imported_record;
 pub use jumpgate_tools::{
-    AcceptLoss, Add, Append, Bench, Delete, DeleteSetAside, Drill, Export, Failure, Get, Health, Import, Init,
+    AcceptLoss, Add, Append, Backup, Bench, Delete, DeleteSetAside, Drill, Export, Failure, Get, Health, Import, Init,
     KeyOptions, List, Locate, Members, Node, NodeCommand, Operating, Put, Status, Target, Touch, Transfer,
     UnsafeRecover, Upgrade, Watch,
 };
-use jumpgate_tools::{Tool as _, run_drill, run_export, run_import, without_passwords};
+use jumpgate_tools::{Tool as _, run_backup, run_drill, run_export, run_import, without_passwords};
 pub use plan::Plan;
 pub use secret::Secret;
 pub use serve::Serve;
@@ -158,9 +158,11 @@ pub enum ClientCommand {
     DeleteSetAside(DeleteSetAside),
     /// Show each node's release, and finish an upgrade
     Upgrade(Upgrade),
-    /// Store the values of an export, of a table, or of a Redis or its RDB file
+    /// Save all keys in a dated file, each database at one moment
+    Backup(Backup),
+    /// Restore a backup, or store the values of an export, of a table, or of a Redis or its RDB file
     Import(Import),
-    /// Write all values as lines of JSON, or as commands for a Redis
+    /// Write all values as lines of JSON, or for a Redis: as its commands or its RDB file
     Export(Export),
     /// Check that a node is ready, for health checks of containers
     Health(Health),
@@ -197,8 +199,9 @@ impl ClientCommand {
             Self::AcceptLoss(accept) => accept.execute(),
             Self::DeleteSetAside(delete) => delete.execute(),
             Self::Upgrade(upgrade) => upgrade.execute(),
-            Self::Import(import) => run_import(import, imported_record),
-            Self::Export(export) => run_export(export, Box::new(files::ExportedFiles::default())),
+            Self::Import(import) => run_import(import, imported_record, files::new_file_backup),
+            Self::Export(export) => run_export(export, files::new_file_backup()),
+            Self::Backup(backup) => run_backup(backup, files::new_file_backup),
             Self::Health(health) => health.execute(),
             Self::Bench(bench) => bench.execute(),
             Self::Drill(drill) => run_drill(drill, drill::cluster_file),

@@ -11,11 +11,11 @@ pub mod api {
         ClusterCensus, ClusterStatus, CollectionId, CollectionKind, Consistency, ContentType, Database, DatabaseStatus,
         Decimal, Done, Error, EventKind, FILES, FeedCursor, FeedEvent, FeedPart, Fingerprint, FullStatus, HashSlotMap,
         HashSlotRange, HeadersJson, HealingStatus, HeldBackStatus, Idempotency, IdempotencyKey, Item, JournalStatus,
-        KeptStatus, Key, KeyCounts, KeyError, KeySpace, LastCopies, Location, LossAtStart, Match, MemoryLimits,
-        NodeJournal, NodeStatus, Operation, Outcome, Page, PartitionCounts, PartitionMap, PartitionState, PeerStatus,
-        Precondition, Prospect, PutMode, RESERVED, Recovered, Request, Response, Retry, Returns, Role, Scope,
-        SetAsideStatus, StreamId, TimingStatus, TrafficStatus, UPLOADS, UpgradeStatus, Value, VerificationStatus,
-        collection_length,
+        KeptStatus, Key, KeyCounts, KeyError, KeySpace, LastBackup, LastCopies, Location, LossAtStart, Match,
+        MemoryLimits, NodeJournal, NodeStatus, Operation, Outcome, Page, PartitionCounts, PartitionMap, PartitionState,
+        PeerStatus, Precondition, Prospect, PutMode, RESERVED, Recovered, Request, Response, Retry, Returns, Role,
+        Scope, SetAsideStatus, StreamId, TimingStatus, TrafficStatus, UPLOADS, UpgradeStatus, Value,
+        VerificationStatus, collection_length,
     };
     #[doc(hidden)]
     pub use jumpgate_types::api::{HashSlotMap as SlotMap, HashSlotRange as SlotRange, Idempotency as Once};

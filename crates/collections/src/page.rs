@@ -35,6 +35,13 @@ impl Collection {
         is_inline.then(|| self.values(0..self.len()).map(|value| self.member(value)).collect())
     }
 
+    /// All members, as pages in [any order](Order::Any) have them.
+    pub fn members(&self) -> impl Iterator<Item = Member> {
+        let rows = if let Form::Rows(rows) = &self.form { Some(rows) } else { None };
+        let of_rows = rows.into_iter().flat_map(|rows| self.members_from(rows, 0));
+        self.inline_members().into_iter().flatten().chain(of_rows)
+    }
+
     /// A page of the collection, whose head has this `version`. `None` if the cursor is that of another collection, or its place
     /// is lost.
     #[must_use]
@@ -63,17 +70,23 @@ impl Collection {
             return None;
         }
         let start = cursor.map_or(0, |cursor| rows.rank(&cursor.address));
-        let stream = (self.kind() == CollectionKind::Stream).then(|| Stream::of(self.clone()));
-        let end = stream.as_ref().map_or(rows.len(), Stream::member_rows).max(start);
-        let all = rows.range(start..end).map(|row| match &stream {
-            Some(stream) => Member::Stream(stream.member(row).into()),
-            None => self.member(row.value),
-        });
+        let all = self.members_from(rows, start);
+        let end = start + all.len();
         let members = take_page(&mut all.peekable(), limit);
         let next = rows.range(start + members.len()..end).next();
         Some(Page {
             members,
             next: next.map(|row| Cursor { number, version, address: row.address.into(), scored: None }),
+        })
+    }
+
+    /// The members in its `rows`, from the rank `start` on.
+    fn members_from(&self, rows: &Rows, start: usize) -> impl ExactSizeIterator<Item = Member> {
+        let stream = (self.kind() == CollectionKind::Stream).then(|| Stream::of(self.clone()));
+        let end = stream.as_ref().map_or(rows.len(), Stream::member_rows).max(start);
+        rows.range(start..end).map(move |row| match &stream {
+            Some(stream) => Member::Stream(stream.member(row).into()),
+            None => self.member(row.value),
         })
     }
 

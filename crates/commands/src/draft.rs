@@ -263,7 +263,8 @@ impl<'a> Draft<'a> {
         })
     }
 
-    const fn count_lookup(&mut self, is_hit: bool) {
+    /// Counts a hit or a miss.
+    pub(crate) const fn count_lookup(&mut self, is_hit: bool) {
         *if is_hit { &mut self.hits } else { &mut self.misses } += 1;
     }
 

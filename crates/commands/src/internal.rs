@@ -205,6 +205,23 @@ fn add_all<T: Restorable>(draft: &mut Draft<'_>, collection: &mut T, part: &Part
     Ok(())
 }
 
+/// Adds a member that fits to a collection of any type. Returns whether it is new.
+pub(crate) fn add_member(collection: &mut Collection, member: &Member) -> bool {
+    fn add<T: Restorable>(collection: &mut Collection, member: &Member) -> bool {
+        let mut typed = T::of(std::mem::replace(collection, Collection::new(T::KIND)));
+        let is_new = typed.add(member);
+        *collection = typed.into_collection();
+        is_new
+    }
+    match collection.kind() {
+        CollectionKind::Hash => add::<Hash>(collection, member),
+        CollectionKind::List => add::<List>(collection, member),
+        CollectionKind::Set => add::<Set>(collection, member),
+        CollectionKind::SortedSet => add::<SortedSet>(collection, member),
+        CollectionKind::Stream => add::<Stream>(collection, member),
+    }
+}
+
 /// A collection that is built from the members of parts.
 trait Restorable: Typed {
     /// Adds a member that fits. Returns whether it is new.

@@ -16,12 +16,14 @@
 //! | [`hashes`], [`lists`], [`sets`], [`sorted_sets`], [`sort`] | the families on collections |
 //! | `members`, `indices`, `multi_pop` | what several of these share |
 //! | `object` | `OBJECT` and `MEMORY` |
+//! | `dump`, [`rdb`] | `DUMP` and `RESTORE`; Redis' format for values and files |
 //! | [`edit`], [`events`] | the effect of a command on one key, and its name in notifications |
 //! | [`run`], [`draft`], [`source`] | the steps of a run, their changes, and the data under these |
 //! | [`script`], [`loaded_scripts`] | what an interpreter has to do, and what `SCRIPT LOAD` has loaded |
 //! | [`pubsub`], [`topics`] | the commands of publish and subscribe; which channels and patterns a message is for |
 //! | [`blocking`] | commands that wait, and the jobs that they hold |
 //! | [`internal`] | the commands that only gateways send: pages of collections, and restoring or merging one |
+//! | [`image`] | a partition at one moment, as a backup reads it |
 //! | [`lane`] | a gateway's requests for commands that must keep their order |
 //! | [`level`] | refuses commands that the cluster's level lacks |
 //! | [`retry`] | whether and when any other failed write is sent again |
@@ -37,12 +39,14 @@ pub mod command;
 pub mod connection;
 pub mod double;
 pub mod draft;
+mod dump;
 pub mod edit;
 pub mod events;
 pub mod flags;
 pub mod glob;
 pub mod hashes;
 pub mod hyperloglog;
+pub mod image;
 mod indices;
 pub mod internal;
 pub mod keys;
@@ -57,6 +61,7 @@ mod multi_pop;
 pub mod number;
 mod object;
 pub mod pubsub;
+pub mod rdb;
 pub mod retry;
 pub mod run;
 pub mod script;

@@ -15,6 +15,7 @@
 //! | `--no-redis` | leaves the Redis clients out |
 //! | `--restarts` | another scenario: nodes that keep their data are stopped, killed and started at any instant |
 //! | `--power-cuts` | another scenario: nodes with journals lose their power at any instant, and their disks fail |
+//! | `--backups` | a backup reads one partition after the other |
 //! | `--journals` | all nodes write journals, which are checked whenever one dies |
 
 use std::collections::BTreeMap;
@@ -47,6 +48,7 @@ struct Arguments {
     restarts: bool,
     power_cuts: bool,
     journals: bool,
+    backups: bool,
 }
 
 impl Arguments {
@@ -62,6 +64,7 @@ impl Arguments {
         let mut scenario =
             Scenario { is_strict: self.strict, has_redis_clients: !self.no_redis, ..Scenario::of(nodes) };
         scenario.world.journals = self.journals;
+        scenario.world.backups = self.backups;
         if verbose { scenario.verbose().run(seed) } else { scenario.run(seed) }
     }
 
@@ -73,6 +76,7 @@ impl Arguments {
             (self.restarts, " --restarts"),
             (self.power_cuts, " --power-cuts"),
             (self.journals, " --journals"),
+            (self.backups, " --backups"),
         ];
         all.into_iter().filter_map(|(is_set, name)| is_set.then_some(name)).collect()
     }
@@ -249,6 +253,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
         restarts: false,
         power_cuts: false,
         journals: false,
+        backups: false,
     };
     let number = |word: &str| word.parse::<u64>().map_err(|error| format!("{word}: {error}"));
     let mut place = 0;
@@ -264,6 +269,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
             "--restarts" => arguments.restarts = true,
             "--power-cuts" => arguments.power_cuts = true,
             "--journals" => arguments.journals = true,
+            "--backups" => arguments.backups = true,
             _ if place == 0 => (arguments.first, place) = (number(&word)?, 1),
             _ if place == 1 => (arguments.count, place) = (number(&word)?, 2),
             _ if place == 2 => {

@@ -38,6 +38,8 @@ pub(super) struct Histories {
     /// The time for which the clusters have committed writes, and the time of day of the last one.
     run_ms: u64,
     committed_ms: u64,
+    /// The time of day at which each cluster had its first copy. A lost partition gets one only when it is given up.
+    founded_ms: BTreeMap<ClusterId, u64>,
     /// The deadlines of values, by their versions.
     deadlines: BTreeMap<(PartitionId, Version), u64>,
     /// A status has said that all before this time of day is on a disk.
@@ -146,7 +148,9 @@ impl World {
     /// Looks at the copies that `slot` has used since the last check.
     pub(super) fn follow_histories(&mut self, slot: Slot) {
         let (unix_ms, process) = (self.unix_ms(), &self.nodes[slot.index()]);
-        let Some(node) = process.node.as_ref().filter(|_| self.options.journals) else { return };
+        let Some(node) = process.node.as_ref().filter(|_| self.options.journals || self.options.backups) else {
+            return;
+        };
         let shards = node.shards().iter().zip(&process.acts_seen);
         let used = shards
             .flat_map(|(shard, seen)| shard.acted_on_since(*seen).map(|it| (shard.view().cluster, it.partition())));
@@ -190,7 +194,7 @@ impl World {
             self.check_restored(slot, copy, origin);
         }
         // Its first marks may name a moment shortly before its copies serve.
-        let founded_ms = at.0 - 100;
+        let founded_ms = *self.histories.founded_ms.entry(cluster).or_insert(at.0) - 100;
         let history = self.histories.partitions.entry(partition).or_default();
         // The writes after it are lost, and no later founding owes them.
         let place = history.find(copy.table().digest()).unwrap_or(history.states.len());
@@ -212,7 +216,8 @@ impl World {
         self.count("restored copy checked");
         let partition = copy.partition();
         let reported_ms = if origin.may_lack_writes { origin.complete_until_ms } else { Some(u64::MAX) };
-        let ended = self.check_copy(partition, copy.table(), reported_ms.max(Some(self.histories.promised_ms)));
+        let ended =
+            self.check_digest(partition, copy.table().digest(), reported_ms.max(Some(self.histories.promised_ms)));
         let lost_before = self.histories.partitions.get(&partition).and_then(|history| history.lost.clone());
         if lost_before.zip(reported_ms).is_some_and(|(lost, reported_ms)| lost.contains(&reported_ms)) {
             self.complain(format!("journal: {partition} is called complete up to a time that the last start has lost"));
@@ -232,16 +237,16 @@ impl World {
         }
     }
 
-    /// Checks that `table` is `partition` after some write, and has all that were committed before `until_ms`. Returns when the
+    /// Checks that the table with this `digest` is `partition` after some write, and has all that were committed before `until_ms`. Returns when the
     /// next one was.
-    pub(super) fn check_copy(
+    pub(super) fn check_digest(
         &mut self,
         partition: PartitionId,
-        table: &Table,
+        digest: Digest,
         until_ms: Option<u64>,
     ) -> Option<(u64, u64)> {
         let history = self.histories.partitions.get(&partition)?;
-        let Some(place) = history.find(table.digest()) else {
+        let Some(place) = history.find(digest) else {
             self.complain(format!("journal: a copy of {partition} is at no point of its history"));
             return None;
         };

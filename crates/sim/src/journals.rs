@@ -160,7 +160,7 @@ impl World {
             };
             if is_sound {
                 self.count("image checked");
-                self.check_copy(partition, &copy.table, until_ms);
+                self.check_digest(partition, copy.table.digest(), until_ms);
             }
         }
     }

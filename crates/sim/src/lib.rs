@@ -21,6 +21,7 @@
 //! | `kept_checks`, `restarts` | the rules of kept data; [`Restarts`]: stops, kills and starts at any instant |
 //! | `disk`, `journals` | a disk that loses what wasn't synced; each slot's journal |
 //! | `journal_checks`, `power_cuts` | what a founding with journals must have; [`PowerCuts`]: all nodes die at any instant |
+//! | `backups` | a backup that reads images while faults happen |
 //! | `evictions` | values that full nodes evict |
 //! | `bit_rot`, `loss` | damaged copies; partitions that lose their last copy |
 //! | `scenario` | [`Scenario`]: faults for a while, then a quiet time, then everything must be well |
@@ -34,6 +35,7 @@
 //! must be one leader. Every partition must be complete and usable, every acknowledged value must be there, and all
 //! copies must be equal. An order of all operations on each key must explain every answer.
 
+mod backups;
 mod bandwidth;
 mod bit_rot;
 mod checks;

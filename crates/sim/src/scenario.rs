@@ -143,6 +143,9 @@ impl Scenario {
         } else if self.has_redis_clients {
             world.add_redis_clients(Rng::new(seed ^ 0x4ed15), has_shortages(seed));
         }
+        if world.options.backups {
+            world.add_backup(Rng::new(seed ^ 0xb_ac0b));
+        }
         world.run(Duration::from_millis(100));
         nemesis.harm(world, self.faults_for);
         if !world.is_broken() {

@@ -15,6 +15,7 @@ use jumpgate_types::base::{
 };
 use jumpgate_types::codec::{Keyring, NameHash, Payload, fragments, frame};
 
+use super::backups::Backup;
 use super::checks::{Consensus, Data, Readers};
 use super::clients::{Clients, MIN_COPIES};
 use super::jobs::JobQueue;
@@ -50,6 +51,8 @@ pub struct WorldOptions {
     pub keeps: bool,
     /// Whether they have journals. Without `keeps`, no start reads them, and they are only checked.
     pub journals: bool,
+    /// Whether a [`Scenario`](super::Scenario) takes backups.
+    pub backups: bool,
     /// What [`World::replicas`] begins with.
     pub replicas: Option<u8>,
     /// How often copies are hashed again and compared.
@@ -90,6 +93,7 @@ impl Default for WorldOptions {
             shards: 2,
             keeps: false,
             journals: false,
+            backups: false,
             replicas: None,
             sync_interval: Duration::from_millis(800),
             think: Duration::from_millis(10),
@@ -123,6 +127,7 @@ pub struct World {
     pub clients: Clients,
     pub(super) redis: Option<RedisClients>,
     pub(super) jobs: Option<Box<JobQueue>>,
+    pub(super) backup: Option<Box<Backup>>,
     pub(super) turns: Turns,
     pub(super) nodes: Vec<Process>,
     agenda: BinaryHeap<Reverse<(Instant, u64, Event)>>,
@@ -196,6 +201,8 @@ pub(super) enum Event {
     },
     /// The clients of the job queue go on.
     Jobs,
+    /// The backup goes on.
+    Backup,
     /// The thread of a turn goes on.
     Turn {
         number: u64,
@@ -235,6 +242,7 @@ impl World {
             clients: Clients::new(rng.fork()),
             redis: None,
             jobs: None,
+            backup: None,
             turns: Turns::new(Rng::new(seed ^ 0x7_0425)),
             nodes: Vec::new(),
             agenda: BinaryHeap::new(),
@@ -530,6 +538,7 @@ impl World {
             Event::Client { client } => return self.client_step(*client),
             Event::RedisClient { client } => return self.redis_step(*client),
             Event::Jobs => return self.step_jobs(),
+            Event::Backup => return self.step_backup(),
             Event::Turn { number } => return self.continue_turn(*number),
             Event::GivesUp { client, number } => return self.client_gives_up(*client, *number),
             Event::Request { slot, life, number } => return self.read_late_request(*slot, *life, *number),
@@ -583,7 +592,7 @@ impl World {
             }
             Event::Signal { .. } | Event::DelayedTask { .. } => {}
             Event::Client { .. } | Event::GivesUp { .. } | Event::Request { .. } => {}
-            Event::RedisClient { .. } | Event::Turn { .. } | Event::Jobs => {}
+            Event::RedisClient { .. } | Event::Turn { .. } | Event::Jobs | Event::Backup => {}
         }
     }
 

@@ -19,12 +19,17 @@ impl Draft {
         // Not the process id: in a container that is always the same, and a killed process leaves its file.
         written.as_mut_os_string().push(format!(".new-{:08x}", rand::random::<u32>()));
         let mut options = OpenOptions::new();
-        options.write(true).create_new(true);
+        options.read(true).write(true).create_new(true);
         #[cfg(unix)]
         std::os::unix::fs::OpenOptionsExt::mode(&mut options, mode);
         #[cfg(not(unix))]
         let _ = mode;
         Ok(Self { file: options.open(&written)?, written, wanted: wanted.to_owned() })
+    }
+
+    /// The open file, which can be read too.
+    pub(super) const fn file(&self) -> &File {
+        &self.file
     }
 
     /// Gives it the owner and the permissions of the file that it replaces.
@@ -95,6 +100,11 @@ impl Drop for Draft {
         // If it was renamed, there is nothing to delete.
         let _ = fs::remove_file(&self.written);
     }
+}
+
+/// A file in `folder` without a name, which goes with the process.
+pub(super) fn unnamed_file(folder: &Path) -> io::Result<File> {
+    Draft::beside(&folder.join("jumpgate"), 0o600)?.file.try_clone()
 }
 
 /// Gives the file at `path` a second name on disk, with the time of its last change. It replaces no other file.

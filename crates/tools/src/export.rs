@@ -1,7 +1,8 @@
-//! `jumpgate export`: writes all values as lines of JSON or as commands of Redis, in the order of their keys.
+//! `jumpgate export`: writes all values as lines of JSON or as commands of Redis, in the order of their keys, or as an RDB file.
 
 mod collections;
 mod held;
+mod rdb;
 mod redis_commands;
 
 use std::collections::BTreeMap;
@@ -15,16 +16,17 @@ use indicatif::{BinaryBytes, ProgressBar};
 use jumpgate_client::client::{Client, ClientError};
 use jumpgate_types::api::json::{ItemJson, Listed, from_base64, to_base64};
 use jumpgate_types::api::members::STAGING;
-use jumpgate_types::api::{ContentType, Database, FILES, HeadersJson, Key, KeySpace, RESERVED, Scope};
+use jumpgate_types::api::{ContentType, Database, FILES, HeadersJson, Key, KeySpace, LAST_BACKUP, RESERVED, Scope};
 use serde::Serialize;
 
 use self::collections::Reading;
 use self::redis_commands::Commands;
+use super::files::is_of_tree;
 use super::import::LINE_BYTES_MAX;
 use super::key_options::database;
 use super::output::{note, printable};
 use super::signals::Signals;
-use super::sink::{Sink, is_drafted};
+use super::sink::{Sink, is_drafted, is_stdout};
 use super::{Failure, FileBackup, Target};
 
 /// Keys in one request, with their values. Each page searches all partitions, and a longer one holds a shard for longer.
@@ -51,7 +53,7 @@ key_base64 instead of key, and a key of a database has db. Releases 0.1.0 and 0.
 
 A collection or a stream has type and members, in lines of up to 1000 members. Releases 0.1.0 and 0.2.0 can't import those.
 
-An export is no snapshot. A string that changes meanwhile is in it as it was before or after. A collection has every member that
+An export is no snapshot; `jumpgate backup` is. A string that changes meanwhile is in it as it was before or after. A collection has every member that
 stays, once and in its order; those that come or go may be missing. If a file changes, or a collection is replaced again and again,
 its name is printed and the exit code is 1. An export with a prefix has no contents of files.
 
@@ -61,8 +63,12 @@ export replaces or deletes such a file.
 With --format redis, the export is commands for `redis-cli --pipe`. Database N goes to database N, and the main key space to
 database 0, or to that of `redis-cli -n`. Files and content types are left out.
 
+With --format rdb, it is a file that Redis 7 or later and Valkey load, with the same databases. Each of them is at one moment, as in
+`jumpgate backup`. That needs level 4, and room for the largest database beside --output, or in TMPDIR.
+
 Examples:
   jumpgate export --output store.ndjson
+  jumpgate export --format rdb --output dump.rdb
   jumpgate export --format redis | redis-cli -h old --pipe
   jumpgate export --db 0 --output jobs.ndjson
   jumpgate export --prefix users/ | gzip > users.ndjson.gz
@@ -96,6 +102,8 @@ enum Format {
     Json,
     /// Commands, for `redis-cli --pipe`
     Redis,
+    /// The file that Redis and Valkey load when they start
+    Rdb,
 }
 
 /// Runs an export.
@@ -109,8 +117,11 @@ pub fn run_export(export: Export, files: Box<dyn FileBackup>) -> LocalBoxFuture<
 
 impl Export {
     async fn run(self, files: Box<dyn FileBackup>) -> Result<(), Failure> {
-        if self.text && self.format == Format::Redis {
-            return Err(Failure::Usage("--text is for JSON, not for --format redis".to_owned()));
+        if self.text && self.format != Format::Json {
+            return Err(Failure::Usage("--text is for JSON, not for --format redis or rdb".to_owned()));
+        }
+        if self.format == Format::Rdb && self.output.as_deref().is_none_or(is_stdout) && io::stdout().is_terminal() {
+            return Err(Failure::Usage("an RDB file is no text: name a file with --output".to_owned()));
         }
         if !self.output.as_deref().is_some_and(is_drafted) {
             // A signal ends the process at once, even if the reader of a pipe has stopped reading.
@@ -144,6 +155,9 @@ impl Export {
     }
 
     async fn export(self, mut files: Box<dyn FileBackup>) -> Result<(), Failure> {
+        if self.format == Format::Rdb {
+            return rdb::export(self).await;
+        }
         let (client, sink) = (self.target.client()?, Sink::open(self.output.as_deref())?);
         let mut exporter = Exporter {
             client,
@@ -173,7 +187,7 @@ impl Export {
                 while let Some(mut items) = page {
                     if scope == Scope::Text && self.format == Format::Redis {
                         let listed = items.len();
-                        items.retain(|item| !is_of_tree(&item.json));
+                        items.retain(|item| !is_of_tree(&item.json.key, item.json.content_type.as_deref()));
                         exporter.files_left_out += listed - items.len();
                     } else if scope == Scope::Text && self.prefix.is_empty() {
                         items.retain(|item| is_wanted(&mut *files, &item.json));
@@ -270,12 +284,7 @@ impl Exporter {
         self.bar.finish_and_clear();
         let kept = self.sink.finish_keeping_larger()?;
         note(&format!("exported {} keys ({}) in {:.2?}", self.keys, BinaryBytes(self.bytes), self.started.elapsed()));
-        if let Some(kept) = kept {
-            note(&format!(
-                "this export is less than half the size of the file that it replaces, so that file is kept as {}",
-                printable(&kept.to_string_lossy())
-            ));
-        }
+        note_kept(kept);
         if self.may_lack_held {
             note(
                 "jobs that are on their way to workers may be missing, except in database 0: a node of release 0.3.0 can't \
@@ -319,8 +328,18 @@ impl Exporter {
     }
 }
 
+/// Names the file that an export has kept, if any.
+fn note_kept(kept: Option<PathBuf>) {
+    if let Some(kept) = kept {
+        note(&format!(
+            "this export is less than half the size of the file that it replaces, so that file is kept as {}",
+            printable(&kept.to_string_lossy())
+        ));
+    }
+}
+
 /// Whether the gateway lacks the route, or the cluster the level.
-fn is_unknown_scope(error: &ClientError) -> bool {
+pub(super) fn is_unknown_scope(error: &ClientError) -> bool {
     matches!(error, ClientError::Refused { problem, .. }
         if problem.status == 404 || problem.kind == "urn:jumpgate:problem:level-too-low")
 }
@@ -328,7 +347,7 @@ fn is_unknown_scope(error: &ClientError) -> bool {
 /// Whether a full export needs this item. Of files, it needs only chunks that belong to files in this export.
 fn is_wanted(files: &mut dyn FileBackup, item: &ItemJson) -> bool {
     if item.key.starts_with(RESERVED) {
-        return files.takes(&item.key);
+        return item.key != LAST_BACKUP && files.takes(&item.key);
     }
     if item.key.starts_with(FILES)
         && let Some(value) = item.value.as_deref().and_then(|value| from_base64(value).ok())
@@ -336,12 +355,6 @@ fn is_wanted(files: &mut dyn FileBackup, item: &ItemJson) -> bool {
         files.add(&item.key, &value, item.content_type.as_deref().and_then(ContentType::new).as_ref());
     }
     true
-}
-
-/// Whether an item is jumpgate's own record of a file or a folder, or a part of a file.
-fn is_of_tree(item: &ItemJson) -> bool {
-    let is_ours = item.content_type.as_deref().is_some_and(|kind| kind.starts_with("application/vnd.jumpgate."));
-    item.key.starts_with(RESERVED) || item.key.starts_with(FILES) && is_ours
 }
 
 /// A progress line on stderr. None if the records go to a terminal, or stderr is no terminal.

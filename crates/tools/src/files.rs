@@ -1,7 +1,7 @@
-//! What `export` and `import` need to know of files. Only the gateway knows how they are stored as values, so the program
+//! What `export`, `backup` and `import` need to know of files. Only the gateway knows how they are stored as values, so the program
 //! passes its code in, and this crate compiles without it.
 
-use jumpgate_types::api::ContentType;
+use jumpgate_types::api::{ContentType, FILES, RESERVED};
 use jumpgate_types::base::Blob;
 
 /// Follows the files of a full export. Their manifests come first, and their chunks last.
@@ -12,8 +12,20 @@ pub trait FileBackup {
     /// Whether the export needs the value under this reserved key.
     fn takes(&mut self, key: &str) -> bool;
 
+    /// The keys of the file whose upload has this record, if that is complete and no manifest names it.
+    fn unnamed(&self, key: &str, value: &[u8]) -> Vec<String>;
+
     /// The keys of files whose chunks didn't all follow.
     fn broken(&self) -> Vec<&str>;
+}
+
+/// Begins to follow files.
+pub type NewFileBackup = fn() -> Box<dyn FileBackup>;
+
+/// Whether a text key of the main key space is jumpgate's own record of a file or a folder, or a part of a file.
+pub(super) fn is_of_tree(key: &str, content_type: Option<&str>) -> bool {
+    let is_ours = content_type.is_some_and(|kind| kind.starts_with("application/vnd.jumpgate."));
+    key.starts_with(RESERVED) || key.starts_with(FILES) && is_ours
 }
 
 /// Merges the imported record of a file's chunks with the cluster's own, if any. Returns `None` while the chunks are being

@@ -1,4 +1,4 @@
-//! `jumpgate import`: stores the records of an export, of other JSON or of a table, or the keys of a Redis.
+//! `jumpgate import`: stores the records of an export, of other JSON or of a table, or the keys of a backup or a Redis.
 //!
 //! A thread reads and parses the lines, and passes them on in chunks. The command collects records of different keys
 //! in batches, and has a limited number of requests and bytes under way. A batch is sent when it is full, when it
@@ -9,11 +9,12 @@
 //! ```text
 //! lines ─▶ record ─┬─ its key is on its way, or there is no room ─▶ waits for an answer
 //!                  ├─ larger than a batch ─▶ PUT
-//!                  └─▶ gathered ─▶ POST /v1/batch ─┬─ each has its own outcome
+//!                  └─▶ gathered ─▶ POST /v1/batch ─┬─ in a database: as one write, until one is refused
+//!                                                  ├─ each has its own outcome
 //!                                                  └─ refused as a whole: nothing was done ─▶ each of them by PUT
 //! ```
 //!
-//! `redis_server` and `rdb` read a Redis and its file, and `redis_keys` makes the same records of their keys.
+//! `redis_server` and `rdb` read a Redis and its file, and `redis_keys` makes the same records of their keys. So does `backup`.
 //!
 //! A small collection is gathered like any record, and goes to `/v1/restore`. `collections` sends a larger one part by part.
 //! With `--merge` they go to `/v1/merge` instead. A dry run takes the same way, and `dry_run` answers in the cluster's place.
@@ -29,6 +30,7 @@
 //! the lines before it are sent.) With `--continue-on-error`, only the end of the input or the loss of the cluster ends
 //! the import.
 
+mod backup;
 mod collections;
 mod dry_run;
 mod encoding;
@@ -41,7 +43,7 @@ mod redis_server;
 mod report;
 mod table;
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -72,7 +74,7 @@ use super::export::unix_ms;
 use super::failure::explain;
 use super::key_options::database;
 use super::output::{Output, note};
-use super::{Failure, MergeUpload, Target};
+use super::{Failure, MergeUpload, NewFileBackup, Target};
 
 /// The size of a batch in JSON: what every gateway accepts, minus the frame around the records.
 const BATCH_BYTES_MAX: usize = limits::BATCH_BYTES_MIN - 1024;
@@ -86,7 +88,10 @@ const CLOCK_SLACK_MS: u64 = 60_000;
 /// The arguments of `import`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The input is JSON or a table, in UTF-8 or UTF-16, and may be compressed with gzip. Existing values are replaced, and the later
+A file of `jumpgate backup` is checked before anything is stored. --db N restores only that database, --main only the main key space, and
+--prefix only such keys. --from-db N with --db M restores one database into another. Keys that the backup lacks stay as they are.
+
+Other input is JSON or a table, in UTF-8 or UTF-16, and may be compressed with gzip. Existing values are replaced, and the later
 of two records with the same key wins. If an import stops, you can run it again.
 
 JSON has records on one line each, indented, or in a list: {\"key\":…,\"value\":…} with the value in base64, or
@@ -109,6 +114,9 @@ where other users of this machine can't see it. Stop the writers first, because 
 checked before anything is stored. What can't be kept, such as a module's value, is named, and the exit code is 1.
 
 Examples:
+  jumpgate import store-20261229T020000Z.backup --dry-run     when it was taken, and what it has
+  jumpgate import store-20261229T020000Z.backup
+  jumpgate import store-20261229T020000Z.backup --db 3 --merge     after FLUSHDB, while clients go on
   jumpgate import redis://old:6379 --dry-run            the memory that it needs, and what wouldn't fit
   jumpgate import redis://old:6379
   REDISCLI_AUTH=… jumpgate import rediss://app@old:6380/2 --db 0
@@ -126,9 +134,12 @@ Examples:
 pub struct Import {
     /// The file to read, or a Redis: redis://USER:PASSWORD@HOST:PORT, or rediss://…; stdin by default
     pub file: Option<PathBuf>,
-    /// Store records without db, or the keys of a Redis, in this database, from 0 to 15
+    /// Store records without db, or the keys of a Redis, in this database, from 0 to 15; of a backup, restore only this one
     #[arg(long, value_name = "N", value_parser = database)]
     pub db: Option<Database>,
+    /// Of a backup, restore only keys with this prefix
+    #[arg(long, value_name = "PREFIX")]
+    prefix: Option<String>,
     /// Number of requests under way at once, each with up to 1000 values
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=4096))]
     pub concurrency: u16,
@@ -150,14 +161,14 @@ pub struct Import {
     /// Store nothing; say how much memory the source needs, and what would be refused
     #[arg(long)]
     dry_run: bool,
+    /// Read only this database of a Redis, of its file, or of a backup
+    #[arg(long, value_name = "N")]
+    from_db: Option<u64>,
+    /// Store its keys in the main key space, which the cluster port and HTTP serve; of a backup, restore only that
+    #[arg(long, conflicts_with = "db")]
+    main: bool,
     #[command(flatten)]
     table: TableOptions,
-    /// Read only this database of a Redis or of its file
-    #[arg(long, value_name = "N", help_heading = "Redis")]
-    from_db: Option<u64>,
-    /// Store its keys in the main key space, which the cluster port and HTTP serve
-    #[arg(long, conflicts_with = "db", help_heading = "Redis")]
-    main: bool,
     #[command(flatten)]
     tls: TlsOptions,
     /// The cluster.
@@ -176,35 +187,20 @@ enum MergeAt {
 /// # Errors
 /// The message for the user, with the exit code.
 #[must_use]
-pub fn run_import(import: Import, merge_upload: MergeUpload) -> LocalBoxFuture<'static, Result<(), Failure>> {
-    Box::pin(import.run(merge_upload))
+pub fn run_import(
+    import: Import,
+    merge_upload: MergeUpload,
+    files: NewFileBackup,
+) -> LocalBoxFuture<'static, Result<(), Failure>> {
+    Box::pin(import.run(merge_upload, files))
 }
 
 impl Import {
-    async fn run(self, merge_upload: MergeUpload) -> Result<(), Failure> {
+    async fn run(mut self, merge_upload: MergeUpload, files: NewFileBackup) -> Result<(), Failure> {
         let client = self.target.client()?;
-        let into = self.db.map(KeySpace::Database).or(self.main.then_some(KeySpace::Main));
-        let choice = Choice { from: self.from_db, into, revives_fields: self.relative_ttl };
         let end = if self.merge_at == Some(MergeAt::Left) { ListEnd::Left } else { ListEnd::Right };
         let (merge, keeps_values) = (self.merge.then_some(end), self.create || self.merge);
-        let (report, mut chunks) = match self.file {
-            Some(url) if redis_server::is_url(&url) => {
-                let server = Server::new(&url, &self.tls, self.target.timeout)?;
-                let report = Report::new(server.name.clone(), None, self.dry_run);
-                let read = move |mut outlet: Outlet| {
-                    let result = redis_server::import(&server, &mut outlet, choice);
-                    outlet.finish(result);
-                };
-                (report, Outlet::spawn(read))
-            }
-            file => {
-                let name = file.as_deref().map(|file| file.display().to_string()).unwrap_or_default();
-                let is_named_rdb = name.ends_with(".rdb") || name.ends_with(".rdb.gz");
-                let source = Source::open(file)?;
-                let report = Report::new(source.name.clone(), source.bytes_total, self.dry_run);
-                (report, source.read(Reading { table: self.table, choice, is_named_rdb }))
-            }
-        };
+        let (report, mut chunks) = self.open(files)?;
         let dry_run = if self.dry_run { Some(DryRun::new(&client, &report, self.merge).await?) } else { None };
         if self.merge && dry_run.as_ref().is_none_or(DryRun::knows_cluster) {
             collections::check_merges(&client).await?;
@@ -218,14 +214,14 @@ impl Import {
             merge_upload,
             dry_run,
             // With `--create`, a record that came twice would be counted as one whose key had a value.
-            are_new: Arc::new(AtomicBool::new(!keeps_values)),
+            shortcuts: Arc::new(Shortcuts { is_atomic: true.into(), are_new: (!keeps_values).into() }),
             continue_on_error: self.continue_on_error || self.dry_run,
             relative_ttl: self.relative_ttl,
             started: Instant::now(),
             gathered: Gathered::default(),
             upload: None,
             in_flight: JoinSet::new(),
-            keys_in_flight: BTreeSet::new(),
+            keys_in_flight: HashSet::new(),
             bytes_in_flight: 0,
             stored: 0,
             kept: 0,
@@ -241,20 +237,58 @@ impl Import {
         importer.store_all(&mut chunks).await;
         importer.finish()
     }
+
+    /// Begins to read the source.
+    fn open(&mut self, files: NewFileBackup) -> Result<(Report, mpsc::Receiver<Vec<Line>>), Failure> {
+        let into = self.db.map(KeySpace::Database).or(self.main.then_some(KeySpace::Main));
+        let choice = Choice { from: self.from_db, into, revives_fields: self.relative_ttl };
+        if let Some(url) = self.file.as_ref().filter(|file| redis_server::is_url(file)) {
+            if self.prefix.is_some() {
+                return Err(Failure::Usage(lines::PREFIX_OF_BACKUPS.to_owned()));
+            }
+            let server = Server::new(url, &self.tls, self.target.timeout)?;
+            let report = Report::new(server.name.clone(), None, self.dry_run);
+            let read = move |mut outlet: Outlet| {
+                let result = redis_server::import(&server, &mut outlet, choice);
+                outlet.finish(result);
+            };
+            return Ok((report, Outlet::spawn(read)));
+        }
+        let source = Source::open(self.file.take())?;
+        let name = source.name.strip_suffix(".gz").unwrap_or(&source.name);
+        let endings = [(".rdb", "an RDB file"), (crate::backup::folder::ENDING, "a backup")];
+        let named = endings.into_iter().find(|(ending, _)| name.ends_with(ending)).map(|(_, named)| named);
+        let (table, prefix) = (std::mem::take(&mut self.table), self.prefix.take());
+        let report = Report::new(source.name.clone(), source.bytes_total, self.dry_run);
+        Ok((report, source.read(Reading { table, choice, named, prefix, files: Some(files) })))
+    }
 }
 
 /// Reads any bytes as an RDB file, and returns how many things were found, or what is wrong.
 #[cfg(fuzzing)]
 pub(super) fn found_in_rdb(mut bytes: &[u8]) -> Result<usize, String> {
     let mut count = 0;
-    rdb::read(&mut bytes, &mut |_| count += 1).map(|_| count)
+    jumpgate_commands::rdb::read(&mut bytes, &mut |_| count += 1).map(|_| count)
+}
+
+/// Reads any bytes as a backup, and returns the number of its records, or what is wrong.
+#[cfg(fuzzing)]
+pub(super) fn found_in_backup(bytes: Vec<u8>, files: NewFileBackup) -> Result<usize, String> {
+    let (sender, chunks) = std::sync::mpsc::channel();
+    let mut outlet = Outlet::new(move |chunk| sender.send(chunk).is_ok());
+    let restore = backup::Restore::new(Choice::default(), "", files);
+    restore
+        .and_then(|it| it.read(std::io::Cursor::new(bytes), &mut outlet))
+        .map_err(|failure| format!("{failure:?}"))?;
+    outlet.finish(Ok(()));
+    Ok(chunks.into_iter().flatten().filter(|line| matches!(line.content, lines::Content::Record(_))).count())
 }
 
 /// Records of different keys in one scope that are sent together, with their lines.
 #[derive(Default)]
 struct Gathered {
     records: Vec<(u64, Record)>,
-    keys: BTreeSet<Key>,
+    keys: HashSet<Key>,
     batch_bytes: usize,
 }
 
@@ -311,7 +345,7 @@ impl NotStored {
 async fn store(
     client: &Client,
     mut records: Vec<Record>,
-    are_new: &AtomicBool,
+    shortcuts: &Shortcuts,
     merge: Option<ListEnd>,
     merge_upload: MergeUpload,
 ) -> Vec<Result<Stored, NotStored>> {
@@ -322,14 +356,34 @@ async fn store(
     let are_strings: Vec<bool> = records.iter().map(|record| record.chunk.is_none()).collect();
     let (strings, others) = records.into_iter().partition(|record| record.chunk.is_none());
     let (strings, others) =
-        tokio::join!(store_strings(client, strings, are_new), collections::store(client, others, merge));
+        tokio::join!(store_strings(client, strings, shortcuts), collections::store(client, others, merge));
     let (mut strings, mut others) = (strings.into_iter(), others.into_iter());
     are_strings.into_iter().filter_map(|is_string| if is_string { strings.next() } else { others.next() }).collect()
 }
 
-/// Idempotency keys would take half as much memory as small records. A create needs none: if it comes twice or late, it finds
-/// the key taken. So strings are first created, while most keys `are_new`.
-async fn store_strings(client: &Client, records: Vec<Record>, are_new: &AtomicBool) -> Vec<Result<Stored, NotStored>> {
+/// The ways to store strings that are cheaper than a put with an idempotency key each. One is left when it doesn't pay.
+struct Shortcuts {
+    /// A database is one partition, so a batch can be one write.
+    is_atomic: AtomicBool,
+    /// Idempotency keys would take half as much memory as small records. A create needs none: if it comes twice or late, it
+    /// finds the key taken. So strings are first created, while most keys are new.
+    are_new: AtomicBool,
+}
+
+async fn store_strings(client: &Client, records: Vec<Record>, ways: &Shortcuts) -> Vec<Result<Stored, NotStored>> {
+    let Shortcuts { is_atomic, are_new } = ways;
+    let scope = records.get(1).map(|second| Scope::of(&second.key));
+    if let Some(scope @ Scope::Database(_)) = scope.filter(|_| is_atomic.load(Ordering::Relaxed)) {
+        let ops: Vec<_> = records.iter().map(|record| record.to_op(record.options.mode)).collect();
+        match client.atomic_batch_in(scope, &ops, &BatchOptions::default()).await {
+            Ok(()) => return records.iter().map(|_| Ok(Stored::Now)).collect(),
+            // The other ways tell which record it was.
+            Err(error) if is_about_batch(&error) || is_refused_with(&error, &[412, 507]) => {
+                is_atomic.store(false, Ordering::Relaxed);
+            }
+            Err(error) => return records.iter().map(|_| Err(NotStored::of(&error))).collect(),
+        }
+    }
     if records.len() < 2 || !are_new.load(Ordering::Relaxed) {
         return put_strings(client, records).await;
     }
@@ -380,7 +434,11 @@ async fn put_strings(client: &Client, records: Vec<Record>) -> Vec<Result<Stored
 /// Whether one of the records can't be stored, or the gateway has no batches. Nothing was done then. Any other refusal, such as
 /// a wrong token, would meet each record again.
 fn is_about_batch(error: &ClientError) -> bool {
-    matches!(error, ClientError::Refused { problem, .. } if matches!(problem.status, 400 | 404 | 405 | 413 | 415))
+    is_refused_with(error, &[400, 404, 405, 413, 415])
+}
+
+fn is_refused_with(error: &ClientError, statuses: &[u16]) -> bool {
+    matches!(error, ClientError::Refused { problem, .. } if statuses.contains(&problem.status))
 }
 
 async fn put_one_by_one(client: &Client, records: Vec<Record>) -> Vec<Result<Stored, NotStored>> {
@@ -407,8 +465,7 @@ struct Importer {
     merge_upload: MergeUpload,
     /// It gets all that would be sent.
     dry_run: Option<DryRun>,
-    /// See [`store_strings`].
-    are_new: Arc<AtomicBool>,
+    shortcuts: Arc<Shortcuts>,
     continue_on_error: bool,
     relative_ttl: bool,
     started: Instant,
@@ -416,7 +473,7 @@ struct Importer {
     /// The collection whose next line is expected.
     upload: Option<Upload>,
     in_flight: JoinSet<Done>,
-    keys_in_flight: BTreeSet<Key>,
+    keys_in_flight: HashSet<Key>,
     bytes_in_flight: usize,
     stored: u64,
     /// Keys that had a value, which was kept.
@@ -540,12 +597,12 @@ impl Importer {
         let value_bytes = size(&records);
         self.keys_in_flight.extend(records.iter().map(|(_, record)| record.key.clone()));
         self.bytes_in_flight += value_bytes;
-        let (client, are_new) = (self.client.clone(), Arc::clone(&self.are_new));
+        let (client, shortcuts) = (self.client.clone(), Arc::clone(&self.shortcuts));
         let (merge, merge_upload) = (self.merge, self.merge_upload);
         self.in_flight.spawn(async move {
             let names: Vec<(u64, Key)> = records.iter().map(|(number, record)| (*number, record.key.clone())).collect();
             let records = records.into_iter().map(|(_, record)| record).collect();
-            let results = store(&client, records, &are_new, merge, merge_upload).await;
+            let results = store(&client, records, &shortcuts, merge, merge_upload).await;
             let records = names.into_iter().zip(results).map(|((number, key), result)| (number, key, result));
             Done { records: records.collect(), value_bytes }
         });

@@ -1,5 +1,5 @@
 //! The commands of `jumpgate` that talk to a running cluster, as its clients. The program parses their arguments and runs
-//! them as a [`Tool`]. [`run_export`], [`run_import`] and [`run_drill`] also take what only the server knows.
+//! them as a [`Tool`]. [`run_export`], [`run_backup`], [`run_import`] and [`run_drill`] also take what only the server knows.
 //!
 //! Results go to stdout. Everything else goes to stderr, one line each that begins with `jumpgate: `. A pipe gets plain
 //! lines, a terminal gets tables and progress bars. Control characters of keys and values are escaped on a terminal.
@@ -14,7 +14,8 @@
 //! | `admin` | `node`, `transfer`, `init`, `unsafe-recover`, `accept-loss` |
 //! | `kept` | `delete-set-aside` |
 //! | `upgrade` | `upgrade` |
-//! | `export`, `import` | all values as lines of JSON |
+//! | `backup` | `backup`: all keys in a dated file, each partition at one moment |
+//! | `export`, `import` | all values as lines of JSON, or in Redis' formats; `import` also restores a backup |
 //! | `bench` | `bench`: measures throughput and latency of a running cluster |
 //! | `drill` | `drill`: kills as many nodes as the cluster survives, under load, and compares every key |
 //!
@@ -22,7 +23,7 @@
 //! |---|---|
 //! | `tool` | how the program runs them |
 //! | `target` | the options that all of them have |
-//! | `files` | what `export` and `import` need to know of files |
+//! | `files` | what `export`, `backup` and `import` need to know of files |
 //! | `key_options` | `--db` and `--binary` |
 //! | `operation`, `moving` | an operation's plan, question and report; waiting until copies have moved |
 //! | `pairs` | the part of `status` that shows how the nodes hear each other |
@@ -32,6 +33,7 @@
 //! | `harness` | starts and breaks nodes, for drills and tests |
 
 mod admin;
+mod backup;
 mod bench;
 mod change;
 mod delete;
@@ -63,6 +65,7 @@ mod values;
 mod watch;
 
 pub use admin::{AcceptLoss, Init, Node, NodeCommand, Transfer, UnsafeRecover};
+pub use backup::{Backup, run_backup};
 pub use bench::Bench;
 pub use change::{Add, Append, Touch};
 pub use delete::Delete;
@@ -70,7 +73,7 @@ pub use draft::Draft;
 pub use drill::{ClusterFile, Drill, run_drill};
 pub use export::{Export, run_export};
 pub use failure::{Failure, without_passwords};
-pub use files::{FileBackup, MergeUpload};
+pub use files::{FileBackup, MergeUpload, NewFileBackup};
 pub use import::{Import, run_import};
 pub use kept::DeleteSetAside;
 pub use key_options::KeyOptions;
@@ -101,6 +104,16 @@ pub mod fuzzing {
     /// The message for the user.
     pub fn rdb(input: &[u8]) -> Result<usize, String> {
         super::import::found_in_rdb(input)
+    }
+
+    /// Reads a backup as an import does. With `is_sealed` its checksums are made right first. Returns the number of its records, or
+    /// what is wrong with it.
+    ///
+    /// # Errors
+    /// The message for the user.
+    pub fn backup(input: &[u8], is_sealed: bool, files: super::NewFileBackup) -> Result<usize, String> {
+        let input = if is_sealed { super::backup::file::sealed(input) } else { input.to_vec() };
+        super::import::found_in_backup(input, files)
     }
 
     /// Prints `input` as a binary key and reads it back, and reads it as an argument of `--binary`.

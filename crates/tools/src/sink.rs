@@ -59,6 +59,12 @@ impl Sink {
         })
     }
 
+    /// The folder of its file, unless it is stdout or a device.
+    pub(super) fn folder(&self) -> Option<PathBuf> {
+        let Self::File(path, _) = self else { return None };
+        Some(path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new(".")).to_owned())
+    }
+
     /// Whether there is a file in the place of this one.
     pub(super) fn replaces_file(&self) -> bool {
         matches!(self, Self::File(path, _) if path.exists())
@@ -105,6 +111,6 @@ fn behind_links(path: &Path) -> PathBuf {
     std::iter::successors(Some(path.to_owned()), target).take(LINKS_MAX + 1).last().unwrap_or_default()
 }
 
-fn cannot_write(path: &Path, error: &io::Error) -> Failure {
+pub(super) fn cannot_write(path: &Path, error: &io::Error) -> Failure {
     Failure::Failed(format!("cannot write {}: {error}", path.display()))
 }

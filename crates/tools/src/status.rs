@@ -12,9 +12,10 @@ use clap::Args;
 use comfy_table::{CellAlignment, Table, presets};
 use indicatif::BinaryBytes;
 use jumpgate_types::api::{
-    ClusterStatus, HealingStatus, NodeStatus, PartitionCounts, UpgradeStatus, VerificationStatus,
+    ClusterStatus, HealingStatus, LastBackup, NodeStatus, PartitionCounts, UpgradeStatus, VerificationStatus,
 };
 
+use super::backup::folder::{age_text, time_text};
 use super::operation::ranges;
 use super::output::{Output, note, one_line, printable};
 use super::pairs::{self, milliseconds};
@@ -114,7 +115,7 @@ impl Status {
                 if let Some(databases) = databases::table(&answer, for_people) {
                     output.line(format!("\n{databases}"))?;
                 }
-                [journals::lines(&answer), super::kept::lines(&answer)]
+                [journals::lines(&answer), Vec::from_iter(answer.backup.map(last_backup)), super::kept::lines(&answer)]
                     .concat()
                     .iter()
                     .try_for_each(|line| output.line(line))?;
@@ -132,6 +133,10 @@ impl Status {
             tokio::time::sleep(WATCH_INTERVAL).await;
         }
     }
+}
+
+fn last_backup(LastBackup { began_at_ms, age_ms, keys, bytes, .. }: LastBackup) -> String {
+    format!("last backup: {} ago, at {}; {keys} keys, {}", age_text(age_ms), time_text(began_at_ms), BinaryBytes(bytes))
 }
 
 /// As JSON; on one line if several follow each other.

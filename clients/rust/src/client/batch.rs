@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::exchange::PROBLEM_LOST;
 use super::rounds::REPEATS_WITHIN;
-use super::{Call, Client, ClientError, Safety, random_key};
+use super::{Call, Client, ClientError, Safety, idempotency_header, random_key};
 
 /// The first and the longest pause before a retry. A failover takes a few of them.
 pub(super) const PAUSE_FIRST: Duration = Duration::from_millis(20);
@@ -24,6 +24,8 @@ type Op = Keyed<BatchOpJson>;
 /// The body of a request.
 #[derive(Serialize)]
 struct Body<'a> {
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    atomic: bool,
     ops: &'a [Op],
 }
 
@@ -80,6 +82,23 @@ impl Client {
         self.ask_batch(scope, ops, Instant::now() + options.timeout.unwrap_or(self.timeout)).await
     }
 
+    /// Does all `ops` or none, as one write with one idempotency key. Their keys must be different, and in one partition.
+    ///
+    /// # Errors
+    /// If the batch was refused, did not happen in time, or may have happened.
+    pub async fn atomic_batch_in(
+        &self,
+        scope: Scope,
+        ops: &[Keyed<BatchOpJson>],
+        options: &BatchOptions,
+    ) -> Result<(), ClientError> {
+        let body = serde_json::to_vec(&Body { atomic: true, ops }).expect("strings and numbers are JSON");
+        let mut call = Call::write_json(format!("{}/batch", scope.root()), Bytes::from(body));
+        call.headers.push(idempotency_header(None)?);
+        let reply = self.call(&call, options.timeout.unwrap_or(self.timeout)).await?;
+        if reply.status == StatusCode::OK { Ok(()) } else { Err(reply.refusal()) }
+    }
+
     async fn run_batch(
         &self,
         scope: Scope,
@@ -128,7 +147,7 @@ impl Client {
     }
 
     async fn ask_batch(&self, scope: Scope, ops: &[Op], ends: Instant) -> Result<Vec<BatchResultJson>, ClientError> {
-        let body = serde_json::to_vec(&Body { ops }).expect("strings and numbers are JSON");
+        let body = serde_json::to_vec(&Body { atomic: false, ops }).expect("strings and numbers are JSON");
         let is_write = ops.iter().any(|op| op.json.op.is_write());
         let safety = if is_write { Safety::IdempotentWrite } else { Safety::Read };
         let call = Call { safety, ..Call::write_json(format!("{}/batch", scope.root()), Bytes::from(body)) };

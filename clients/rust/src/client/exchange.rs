@@ -77,7 +77,8 @@ impl Call {
     /// The target, with the time that the gateway may wait for a leader. That is a little less than the client waits,
     /// so that the gateway's answer, which says what happened, arrives in time.
     fn target_within(&self, limit: Duration) -> String {
-        if !["/v1/kv", "/v1/members", "/v1/batch", "/v1/admin"].iter().any(|waits| self.target.starts_with(waits)) {
+        let waiting = ["/v1/kv", "/v1/members", "/v1/batch", "/v1/backup", "/v1/admin"];
+        if !waiting.iter().any(|waits| self.target.starts_with(waits)) {
             return self.target.clone();
         }
         let margin = (limit / 10).clamp(MARGIN_MIN, Duration::from_millis(500));

@@ -54,6 +54,7 @@
 
 mod address;
 mod admin;
+mod backup;
 mod batch;
 mod change;
 mod error;

@@ -51,7 +51,12 @@ impl Draft<'_> {
 
     /// Replaces whatever `key` holds by a collection without expiry. An empty one deletes the key, with the event `del`.
     pub(crate) fn store<T: Typed>(&mut self, key: &Key, collection: T) -> Result<(), Failure> {
-        let mut collection = collection.into_collection().copied();
+        self.store_any(key, collection.into_collection())
+    }
+
+    /// The same for a collection whose type isn't known.
+    pub(crate) fn store_any(&mut self, key: &Key, collection: Collection) -> Result<(), Failure> {
+        let mut collection = collection.copied();
         collection.take_changed();
         self.put_collection(key, collection, None)
     }

@@ -69,12 +69,14 @@
 //! | `peer_copies` | what a primary knows about one other copy |
 //! | `scan_window` | the chunks under way to a learner |
 //! | `tail`, `ring` | effects that aren't committed yet; the last committed ones, for the feed |
+//! | `image` | what a backup gets: a scan, and the changes behind it |
 //! | `tap` | what the journal gets: whole writes, and scans |
 //! | `simulation` | for tests: the copies of one partition under faults from a seed |
 
 mod backup;
 mod collections;
 mod history;
+mod image;
 mod message;
 mod peer_copies;
 mod primary;

@@ -7,7 +7,7 @@ use jumpgate_types::api::ContentType;
 
 use super::manifest::Manifest;
 use super::path::PREFIX;
-use super::record::UploadId;
+use super::record::{Record, State, UploadId};
 
 /// The files of an export, and their chunks that are still missing.
 #[derive(Debug, Default)]
@@ -42,6 +42,15 @@ impl Backup {
         let Some((_, missing)) = self.uploads.get_mut(&upload) else { return false };
         *missing = missing.saturating_sub(1);
         true
+    }
+
+    /// The keys of the file whose upload has this record, if that is complete and no manifest names it. The file has come, gone or
+    /// moved between the reading of the two.
+    #[must_use]
+    pub fn unnamed(&self, key: &str, value: &[u8]) -> Vec<String> {
+        let is_unnamed = UploadId::of_record(key).is_some_and(|upload| !self.uploads.contains_key(&upload));
+        let record = Record::read(value).filter(|record| is_unnamed && record.state == State::Settled);
+        record.into_iter().flat_map(|record| record.paths).map(|path| format!("{PREFIX}{path}")).collect()
     }
 
     /// The keys of files that are incomplete in the export, because their chunks were deleted too early.

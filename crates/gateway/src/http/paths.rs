@@ -20,6 +20,10 @@ pub(crate) const HELD: &str = "/held";
 pub(crate) const RESTORE: &str = "/restore";
 /// Joins collections with those that are there.
 pub(crate) const MERGE: &str = "/merge";
+/// A part of a partition's image. Only `/v1` has it.
+pub(crate) const BACKUP_PART: &str = "/backup/part";
+/// Notes that a backup is complete. Only `/v1` has it.
+pub(crate) const BACKUP_DONE: &str = "/backup/done";
 
 /// Paths that need no token.
 const OPEN: [&str; 7] = ["/", "/healthz", "/readyz", "/readyz/copies", "/leaderz", "/servez", "/openapi.json"];
@@ -31,9 +35,16 @@ pub(crate) fn route_of(path: &str) -> &str {
     Scope::split(path).map_or("", |(_, route)| route)
 }
 
-/// Whether a path is that of [`LIST`], [`MEMBERS`] or [`SEARCH`], which only read although their method is POST.
+/// Whether a path is that of [`LIST`], [`MEMBERS`], [`SEARCH`] or a backup, which are for readers although their method is POST.
 pub(crate) fn is_posted_listing(path: &str) -> bool {
-    matches!(Scope::split(path), Some((Scope::Binary | Scope::Database(_), LIST) | (_, MEMBERS | SEARCH)))
+    matches!(
+        Scope::split(path),
+        Some(
+            (Scope::Binary | Scope::Database(_), LIST)
+                | (_, MEMBERS | SEARCH)
+                | (Scope::Text, BACKUP_PART | BACKUP_DONE)
+        )
+    )
 }
 
 /// Whether a path needs no token.

@@ -22,9 +22,9 @@ use super::answers::HandlerResult;
 use super::answers::compress;
 use super::connection::HttpConnection;
 use super::handlers::feed::{sse, websocket};
-use super::handlers::{admin, batch, delete_prefix, files, held, kv, list, local, members, restore, search};
+use super::handlers::{admin, backup, batch, delete_prefix, files, held, kv, list, local, members, restore, search};
 use super::headers::finalize;
-use super::paths::{BATCH, EVENTS, FEED, HELD, LIST, MEMBERS, MERGE, RESTORE, SEARCH};
+use super::paths::{BACKUP_DONE, BACKUP_PART, BATCH, EVENTS, FEED, HELD, LIST, MEMBERS, MERGE, RESTORE, SEARCH};
 use super::problem::Problem;
 use super::request::body::Body;
 use super::request::call::{Call, call};
@@ -95,6 +95,10 @@ where
         MERGE => {
             require_level(shared, Level::FOURTH)?;
             restore::handle(shared, call, body, true).await
+        }
+        _ if is_text && matches!(route, BACKUP_PART | BACKUP_DONE) => {
+            require_level(shared, Level::FOURTH)?;
+            backup::handle(shared, call, body, route).await
         }
         _ if route == SEARCH => search::handle(shared, call, body).await,
         _ if route == MEMBERS => members::handle_posted(shared, call, body).await,

@@ -14,6 +14,8 @@
 //! | `unread`, `pages` | charges to the pool: for answers that wait for their clients, and for pages of listings |
 //! | `file_store`, `collector` | run [`crate::files`] on the core; delete chunks that no file uses |
 //! | `waiting_clients` | the numbers of blocked and subscribed clients in each key space |
+//! | `partition_keys` | a key in each partition |
+//! | `last_backup` | the record that says when the last backup was taken |
 //! | `clock` | the gateway's clocks |
 
 pub(crate) mod client_tasks;
@@ -22,8 +24,10 @@ pub(crate) mod collector;
 pub(crate) mod connection;
 pub(crate) mod file_store;
 pub(crate) mod guard;
+mod last_backup;
 pub(crate) mod options;
 pub(crate) mod pages;
+pub(crate) mod partition_keys;
 mod password_checks;
 mod submit;
 pub(crate) mod subnets;
@@ -42,6 +46,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::options::GatewayOptions;
 use self::pages::Pages;
+use self::partition_keys::PartitionKeys;
 pub(crate) use self::submit::{Arrival, GRACE, SentWrite, is_degraded, no_quorum, wait};
 use self::unread::SentValues;
 use self::waiting_clients::ClientCounts;
@@ -73,6 +78,9 @@ pub(crate) struct Shared {
     pub(crate) subscribers: ClientCounts,
     /// Numbers the runs that restore collections.
     pub(crate) restores: Mutex<OpenRuns>,
+    /// By these keys the parts of a backup find their partitions.
+    pub(crate) image_routes: PartitionKeys,
+    last_backup: last_backup::KnownBackup,
     /// Cancelled when connections should finish their requests and close.
     pub(crate) shutdown: CancellationToken,
     /// Cancelled when all connections have closed, or the drain time-out has passed: then they close at once.
@@ -93,6 +101,8 @@ impl Shared {
             blocked: ClientCounts::default(),
             subscribers: ClientCounts::default(),
             restores: Mutex::new(OpenRuns::new(rand::random())),
+            image_routes: PartitionKeys::default(),
+            last_backup: Arc::default(),
             shutdown: CancellationToken::new(),
             abort: CancellationToken::new(),
         }

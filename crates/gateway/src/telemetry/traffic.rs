@@ -57,7 +57,7 @@ labels! {
     Route {
         /// `/v1/kv/{key}`
         Kv => "kv",
-        /// `/v1/kv`, `/v1/members/{key}`
+        /// `/v1/kv`, `/v1/members/{key}`, `/v1/backup/…`
         List => "list",
         /// `/v1/batch`, `/v1/restore`, `/v1/merge`
         Batch => "batch",
@@ -137,7 +137,7 @@ impl Route {
         match first {
             "kv" if rest.len() == first.len() => Self::List,
             "kv" => Self::Kv,
-            "members" | "held" | "search" => Self::List,
+            "members" | "held" | "search" | "backup" => Self::List,
             "batch" | "restore" | "merge" => Self::Batch,
             "feed" => Self::Feed,
             "locate" => Self::Cluster,

@@ -3,6 +3,7 @@
 //! `cargo test -p jumpgate-sim simulation::` runs the tests of one file.
 
 mod anti_entropy;
+mod backups;
 mod databases;
 mod deadlines;
 mod eviction;

@@ -18,8 +18,7 @@ use crate::sink::Sink;
 #[derive(Default)]
 pub(super) struct Commands {
     selected: KeySpace,
-    /// Hashes of the names in the main key space.
-    main_keys: HashSet<[u8; 16]>,
+    names: SharedNames,
     /// Keys of database 0 that the main key space has too.
     pub(super) twice: Vec<Key>,
     /// Pending entries whose entry was deleted or trimmed. No command makes such a one.
@@ -29,6 +28,24 @@ pub(super) struct Commands {
     ids: Vec<StreamId>,
     groups: Vec<GroupMember>,
     bytes: Vec<u8>,
+}
+
+/// The hashes of the names in the main key space, and in database 0. Both go to the same database of a Redis.
+#[derive(Default)]
+pub(super) struct SharedNames([HashSet<[u8; 16]>; 2]);
+
+impl SharedNames {
+    /// Notes `key`. Returns whether the other key space has had its name, once for each name.
+    pub(super) fn is_repeated(&mut self, key: &Key) -> bool {
+        let own = match key.space().database().map(|database| database.number()) {
+            None => 0,
+            Some(0) => 1,
+            Some(_) => return false,
+        };
+        let hash = blake3::hash(key.name());
+        let hash = std::array::from_fn(|index| hash.as_bytes()[index]);
+        self.0[own].insert(hash) && self.0[1 - own].contains(&hash)
+    }
 }
 
 impl Commands {
@@ -78,14 +95,9 @@ impl Commands {
     }
 
     fn begin(&mut self, key: &Key) {
-        let hash = || {
-            let hash = blake3::hash(key.name());
-            std::array::from_fn(|index| hash.as_bytes()[index])
-        };
-        match key.space().database().map(|database| database.number()) {
-            None => _ = self.main_keys.insert(hash()),
-            Some(0) if !self.main_keys.is_empty() && self.main_keys.remove(&hash()) => self.twice.push(key.clone()),
-            Some(_) => {}
+        // The main key space comes first.
+        if (key.space() == KeySpace::Main || !self.names.0[0].is_empty()) && self.names.is_repeated(key) {
+            self.twice.push(key.clone());
         }
         if std::mem::replace(&mut self.selected, key.space()) != key.space() {
             self.add(cmd("SELECT").arg(key.space().database().map_or(0, |database| database.number())));

@@ -1,23 +1,26 @@
 //! The records of the input with their lines, read ahead by a thread of its own.
 //!
-//! The first lines show whether the input is JSON, a table or an RDB file. Records arrive in chunks, with as many as are there without
+//! The first lines show whether the input is JSON, a table, a backup or an RDB file. Records arrive in chunks, with as many as are there without
 //! waiting. So a line that is typed or piped slowly is stored at once, and a file is read a thousand records at a time. Only
 //! a table without a header waits for its first hundred lines, which show its delimiter.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Cursor, Read, Seek as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use jumpgate_commands::rdb::begins as is_rdb;
 use jumpgate_types::api::{Database, KeySpace};
 use jumpgate_types::base::limits;
 use tokio::sync::mpsc;
 
+use super::backup::Restore;
 use super::encoding::{self, GZIP, READ_AHEAD_BYTES, Reader};
 use super::record::Record;
 use super::redis_keys::Choice;
 use super::table::{self, TableOptions};
 use super::{json, rdb};
-use crate::Failure;
+use crate::backup::folder::ENDING;
+use crate::{Failure, NewFileBackup, backup};
 
 /// The longest record: the largest field and value in base64, their key in escapes, and the rest.
 pub(crate) const LINE_BYTES_MAX: usize = 44 << 20;
@@ -29,6 +32,9 @@ const CHUNK_BYTES: u64 = 1 << 20;
 /// The most lines and bytes that are looked at to detect the format.
 const SAMPLE_LINES: usize = 100;
 const SAMPLE_BYTES: usize = 1 << 20;
+/// Why other sources refuse `--prefix`.
+pub(super) const PREFIX_OF_BACKUPS: &str =
+    "--prefix is for a backup; `jumpgate export --prefix` chooses the keys of an export";
 
 pub(super) struct Source {
     reader: Reader,
@@ -45,7 +51,7 @@ pub(super) struct Line {
     /// Counted from 1. A Redis has no lines.
     pub(super) number: u64,
     pub(super) content: Content,
-    /// The bytes of the source that were read since the one before; after [`Content::Redis`], the keys.
+    /// The bytes of the source that were read since the one before; after [`Content::Keys`], the keys.
     pub(super) progress: u64,
 }
 
@@ -55,13 +61,13 @@ pub(super) enum Content {
     Bad(String),
     /// What the user should know.
     Note(String),
-    /// More of an RDB file was checked.
+    /// More of an RDB file or a backup was checked.
     Checked,
-    /// The keys of a Redis follow; about so many.
-    Redis {
+    /// The keys of a Redis or a backup follow; about so many.
+    Keys {
         keys: u64,
     },
-    /// What a Redis has that can't be kept. The import goes on.
+    /// What a Redis or a backup has that can't be kept. The import goes on.
     Lost(String),
     /// Why the source ends here.
     Failed(Failure),
@@ -72,8 +78,11 @@ pub(super) enum Content {
 pub(super) struct Reading {
     pub(super) table: TableOptions,
     pub(super) choice: Choice,
-    /// The file's name says that it is an RDB file.
-    pub(super) is_named_rdb: bool,
+    /// What the file's name says that it is, if that is "an RDB file" or "a backup".
+    pub(super) named: Option<&'static str>,
+    /// For a backup: `--prefix`, and what follows files.
+    pub(super) prefix: Option<String>,
+    pub(super) files: Option<NewFileBackup>,
 }
 
 /// Passes lines to the import, in chunks.
@@ -95,7 +104,7 @@ impl Outlet {
     }
 
     /// `deliver` returns false if no more is wanted.
-    fn new(deliver: impl FnMut(Vec<Line>) -> bool + 'static) -> Self {
+    pub(super) fn new(deliver: impl FnMut(Vec<Line>) -> bool + 'static) -> Self {
         Self { deliver: Box::new(deliver), chunk: Vec::new(), chunk_bytes: 0, is_wanted: true }
     }
 
@@ -106,6 +115,12 @@ impl Outlet {
         if self.chunk_bytes >= CHUNK_BYTES || self.chunk.len() >= limits::BATCH_OPS_MAX {
             self.flush();
         }
+    }
+
+    /// Adds a record of a source that has keys instead of lines.
+    pub(super) fn push_key(&mut self, record: Record) {
+        let (bytes, is_last) = (record.batch_bytes() as u64, record.chunk.as_ref().is_none_or(|chunk| !chunk.more));
+        self.push(Line { number: 0, content: Content::Record(Box::new(record)), progress: u64::from(is_last) }, bytes);
     }
 
     /// Adds what belongs to no line.
@@ -139,7 +154,7 @@ impl Source {
         let mut file = File::open(&path).map_err(cannot)?;
         let metadata = file.metadata().map_err(cannot)?;
         if metadata.is_dir() {
-            return Err(Failure::Failed(format!("cannot read {name}: it is a directory")));
+            return Err(Failure::Failed(format!("cannot read {name}: it is a directory{}", newest_backup(&path))));
         }
         let bytes_total =
             if metadata.is_file() && !is_packed(&mut file).map_err(cannot)? { Some(metadata.len()) } else { None };
@@ -158,6 +173,13 @@ impl Source {
     }
 }
 
+/// A hint at the newest backup in `folder`, if it has any. That may be from after a loss, so it isn't simply taken.
+fn newest_backup(folder: &Path) -> String {
+    let paths = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+    let newest = paths.filter(|path| path.to_string_lossy().ends_with(ENDING)).max();
+    newest.map(|path| format!("; name one of its backups, such as the newest: {}", path.display())).unwrap_or_default()
+}
+
 /// Whether a file is compressed. Then the size of its content is unknown.
 fn is_packed(file: &mut File) -> io::Result<bool> {
     let mut start = Vec::new();
@@ -168,7 +190,7 @@ fn is_packed(file: &mut File) -> io::Result<bool> {
 
 /// Reads the source to its end, or until no more is wanted.
 fn read_chunks(source: Reader, file: Option<File>, reading: &Reading, outlet: Outlet) {
-    let Reading { table: options, choice, is_named_rdb } = reading;
+    let Reading { table: options, choice, named, prefix, files } = reading;
     let mut input = Input {
         database: choice.into.and_then(KeySpace::database),
         sample: Cursor::default(),
@@ -181,17 +203,27 @@ fn read_chunks(source: Reader, file: Option<File>, reading: &Reading, outlet: Ou
         input.source = text;
         is_table(&mut input.source, &mut sample, options)
     });
-    if is_table.is_ok() && rdb::begins(&sample) {
-        let result = rdb::import(Cursor::new(sample).chain(input.source), file, &mut input.outlet, *choice);
+    if let Some(files) = files.filter(|_| is_table.is_ok() && backup::file::begins(&sample)) {
+        let restore = Restore::new(*choice, prefix.as_deref().unwrap_or_default(), files);
+        let result = restore.and_then(|it| it.run(Cursor::new(sample).chain(input.source), file, &mut input.outlet));
         return input.outlet.finish(result);
     }
     // Otherwise a file that has lost its beginning, or all, might pass as a table.
-    if *is_named_rdb && is_table.is_ok() && !json::begins(&sample) {
-        let reason = "it doesn't begin as an RDB file does. Nothing was stored";
-        return input.outlet.finish(Err(Failure::Failed(reason.to_owned())));
+    if let Some(named) = named.filter(|_| is_table.is_ok() && !json::begins(&sample) && !is_rdb(&sample)) {
+        let reason = format!("it doesn't begin as {named} does. Nothing was stored");
+        return input.outlet.finish(Err(Failure::Failed(reason)));
+    }
+    if prefix.is_some() && is_table.is_ok() {
+        return input.outlet.finish(Err(Failure::Usage(PREFIX_OF_BACKUPS.to_owned())));
+    }
+    if is_table.is_ok() && is_rdb(&sample) {
+        let result = rdb::import(Cursor::new(sample).chain(input.source), file, &mut input.outlet, *choice);
+        return input.outlet.finish(result);
     }
     if (choice.from.is_some() || choice.into == Some(KeySpace::Main)) && is_table.is_ok() {
-        return input.outlet.finish(Err(Failure::Usage("--from-db and --main are for a Redis or its file".to_owned())));
+        return input.outlet.finish(Err(Failure::Usage(
+            "--from-db and --main are for a Redis or its file, or for a backup".to_owned(),
+        )));
     }
     input.sample = Cursor::new(sample.clone());
     match is_table {
@@ -210,7 +242,7 @@ fn is_table(source: &mut Reader, sample: &mut Vec<u8>, options: &TableOptions) -
         if source.by_ref().take((SAMPLE_BYTES - start) as u64).read_until(b'\n', sample)? == 0 {
             break;
         }
-        if rdb::begins(sample) {
+        if is_rdb(sample) || backup::file::begins(sample) {
             break;
         }
         let line = &sample[start..];
@@ -305,7 +337,7 @@ pub(crate) mod testing {
             Content::Bad(reason) => format!("{number}! {reason}"),
             Content::Note(note) | Content::Lost(note) => format!("{number}? {note}"),
             Content::Failed(failure) => format!("{failure:?}"),
-            Content::Checked | Content::Redis { .. } => String::new(),
+            Content::Checked | Content::Keys { .. } => String::new(),
         };
         chunks.into_iter().flatten().map(tell).filter(|text| !text.is_empty()).collect()
     }

@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jumpgate_client::client::PutOptions;
+use jumpgate_commands::rdb::{Expiry, Found};
 use jumpgate_types::api::members::{Member, PAGE_BYTES_MAX};
 use jumpgate_types::api::{CollectionKind, Database, Key, KeySpace};
 use jumpgate_types::base::limits;
 
 use super::collections::Chunk;
-use super::lines::{Content, Line, Outlet};
+use super::lines::{Content, Outlet};
 use super::record::{Record, Written};
 use crate::Failure;
 use crate::export::unix_ms;
@@ -21,39 +22,6 @@ use crate::members::PAGE_MEMBERS;
 
 /// Of a key that is too long, a message shows so many bytes.
 const NAME_BYTES_SHOWN: usize = 100;
-/// The remark on a pending entry without an owner.
-pub(super) const RELEASED: &str = "entries that XNACK has released now belong to a consumer with an empty name";
-/// The remark on a stream that remembers its producers.
-pub(super) const PRODUCERS: &str = "the IDs by which XADD IDMP knows repetitions are left out";
-/// What is said of a library of `FUNCTION LOAD`.
-pub(super) const FUNCTIONS: &str = "a library of functions is left out";
-
-/// What a reader has found.
-#[derive(Debug, PartialEq)]
-pub(super) enum Found {
-    /// A key of this database begins. What follows belongs to it, up to `End`, `Gone` or `LeftOut`.
-    Key(u64, Vec<u8>),
-    String(Vec<u8>),
-    Member(CollectionKind, Member),
-    /// A field of a hash that ends at this time, in milliseconds since 1970.
-    ExpiringField(Member, u64),
-    End(Option<Expiry>),
-    /// The key was deleted while it was read.
-    Gone,
-    /// Why the key can't be stored.
-    LeftOut(String),
-    /// Data that is missing afterwards: of the key, or else of the source.
-    Lost(String),
-    /// A difference that loses no data.
-    Remark(String),
-}
-
-/// When a key ends, and when that was read, in milliseconds since 1970.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Expiry {
-    pub(super) at_ms: u64,
-    pub(super) read_at_ms: Option<u64>,
-}
 
 /// Which databases of a Redis the user wants, and where.
 #[derive(Clone, Copy, Debug, Default)]
@@ -123,7 +91,7 @@ impl<'a> RedisKeys<'a> {
         choice: Choice,
     ) -> Result<Self, Failure> {
         let places = choice.places(counts.keys().copied(), is_cluster).map_err(Failure::Usage)?;
-        outlet.tell(Content::Redis { keys: places.keys().map(|number| counts[number]).sum() });
+        outlet.tell(Content::Keys { keys: places.keys().map(|number| counts[number]).sum() });
         for (number, keys) in counts {
             outlet.tell(Content::Note(match places.get(number) {
                 Some(space) => format!("database {number} has {keys} keys, for {}", space_name(*space)),
@@ -210,7 +178,7 @@ impl<'a> RedisKeys<'a> {
     fn void(&mut self) {
         if let Some(OpenKey { key, chunk: Some(Chunk { kind, offset: 1.., .. }), .. }) = self.open.take() {
             let chunk = Chunk { kind, offset: 0, more: false, members: Vec::new() };
-            self.pass_on(record(key, Bytes::new(), Some(chunk)));
+            self.outlet.push_key(record(key, Bytes::new(), Some(chunk)));
         }
     }
 
@@ -229,7 +197,7 @@ impl<'a> RedisKeys<'a> {
         let full = Chunk { more: true, ..std::mem::replace(chunk, next) };
         open.bytes = bytes;
         let record = record(open.key.clone(), Bytes::new(), Some(full));
-        self.pass_on(record);
+        self.outlet.push_key(record);
     }
 
     fn close(&mut self, expiry: Option<Expiry>) {
@@ -240,7 +208,7 @@ impl<'a> RedisKeys<'a> {
         if value.is_none() && chunk.is_none() {
             if has_ended_fields {
                 // A hash ends with its last field, and is counted like any key that has expired.
-                self.pass_on(Record { expires_at_ms: Some(0), ..record(key, Bytes::new(), None) });
+                self.outlet.push_key(Record { expires_at_ms: Some(0), ..record(key, Bytes::new(), None) });
             }
             return;
         }
@@ -252,13 +220,7 @@ impl<'a> RedisKeys<'a> {
             record.expires_at_ms = Some(at_ms);
             record.options.ttl = ttl_ms.map(|ttl_ms| Duration::from_millis(ttl_ms.min(limits::TTL_MS_MAX)));
         }
-        self.pass_on(record);
-    }
-
-    fn pass_on(&mut self, record: Record) {
-        let (bytes, is_last) = (record.batch_bytes() as u64, record.chunk.as_ref().is_none_or(|chunk| !chunk.more));
-        let line = Line { number: 0, content: Content::Record(Box::new(record)), progress: u64::from(is_last) };
-        self.outlet.push(line, bytes);
+        self.outlet.push_key(record);
     }
 }
 

@@ -16,11 +16,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use connection::{Connection, Stop, array, number, text};
 pub(super) use connection::{Server, TlsOptions, is_url};
+use jumpgate_commands::rdb::{FUNCTIONS, Found};
 use redis::{Value, cmd};
 use values::DatabaseReader;
 
 use super::lines::Outlet;
-use super::redis_keys::{Choice, FUNCTIONS, Found, RedisKeys};
+use super::redis_keys::{Choice, RedisKeys};
 use crate::Failure;
 
 /// The first and the last of some slots, and the host and port of their primary.

@@ -13,7 +13,7 @@ use crate::output::{note, one_line};
 
 /// How often the progress bar is updated.
 const TICK: Duration = Duration::from_millis(100);
-/// An import names so many losses, and so many remarks on a Redis. A dry run names all.
+/// An import names so many losses, and so many remarks on a Redis or a backup. A dry run names all.
 const NAMED_MAX: u64 = 100;
 
 pub(super) struct Report {
@@ -21,10 +21,10 @@ pub(super) struct Report {
     pub(super) name: String,
     pub(super) bar: ProgressBar,
     /// The source has keys instead of lines.
-    is_redis: bool,
+    has_keys: bool,
     named_max: u64,
     notes: u64,
-    /// The things of a Redis that can't be kept.
+    /// The things that can't be kept.
     lost: u64,
     /// Why the source has ended early.
     failure: Option<Failure>,
@@ -39,7 +39,7 @@ impl Report {
         bar.set_style(style(template));
         bar.enable_steady_tick(TICK);
         let named_max = if names_all { u64::MAX } else { NAMED_MAX };
-        Self { name, bar, is_redis: false, named_max, notes: 0, lost: 0, failure: None }
+        Self { name, bar, has_keys: false, named_max, notes: 0, lost: 0, failure: None }
     }
 
     /// Shows what a line has to tell. Returns its record, or why it has none that can be read.
@@ -57,8 +57,8 @@ impl Report {
                 self.tell_some(self.lost, number, &text);
             }
             Content::Checked => self.bar.set_message("checking"),
-            Content::Redis { keys } => {
-                self.is_redis = true;
+            Content::Keys { keys } => {
+                self.has_keys = true;
                 self.bar.set_style(style("{bar:30} {percent} % of {len}: {msg}, {eta} left"));
                 self.bar.set_length(keys);
                 self.bar.reset();
@@ -69,19 +69,19 @@ impl Report {
     }
 
     pub(super) fn tell(&self, number: u64, text: &str) {
-        let place = if self.is_redis { String::new() } else { format!(":{number}") };
+        let place = if self.has_keys { String::new() } else { format!(":{number}") };
         let message = one_line(&format!("{}{place}: {text}", self.name));
         self.bar.suspend(|| note(&message));
     }
 
     /// A text about a record, with its key if there is no line to find it by.
     pub(super) fn about(&self, key: &Key, text: &str) -> String {
-        if self.is_redis { format!("{key} in {}: {text}", space_name(key.space())) } else { text.to_owned() }
+        if self.has_keys { format!("{key} in {}: {text}", space_name(key.space())) } else { text.to_owned() }
     }
 
     /// What the source consists of.
     pub(super) const fn unit(&self) -> &'static str {
-        if self.is_redis { "key" } else { "line" }
+        if self.has_keys { "key" } else { "line" }
     }
 
     /// Such as "3 lines".
@@ -104,7 +104,7 @@ impl Report {
     }
 
     fn tell_some(&self, nth: u64, number: u64, text: &str) {
-        if nth <= self.named_max || !self.is_redis {
+        if nth <= self.named_max || !self.has_keys {
             self.tell(number, text);
         } else if nth == self.named_max + 1 {
             self.tell(number, "there is more of this kind; --dry-run names all");

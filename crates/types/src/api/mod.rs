@@ -21,6 +21,7 @@
 //! | `feed`, `cursor` | [`FeedEvent`], [`FeedCursor`] |
 //! | `status` | [`ClusterStatus`]: `/v1/cluster` and `jumpgate status` |
 //! | `journal` | [`JournalStatus`]: how far the disks are behind |
+//! | `backup` | [`LastBackup`]: when the last backup was taken |
 //! | `memory_limits` | [`MemoryLimits`]: how much memory a node may use |
 //! | `census` | [`ClusterCensus`]: the numbers of keys, and [`DatabaseStatus`] |
 //! | `hash_slot_map` | [`HashSlotMap`]: the nodes that serve hash slots, for clients of Redis Cluster |
@@ -29,6 +30,7 @@
 //! | `batch`, `change` | the JSON forms of a batch and of a change |
 
 mod admin;
+mod backup;
 pub mod batch;
 mod census;
 pub mod change;
@@ -57,6 +59,7 @@ mod stream_id;
 pub mod stream_members;
 
 pub use admin::{AdminAction, AdminReport, AdminRequest, LastCopies, Prospect, Recovered};
+pub use backup::{LAST_BACKUP, LastBackup};
 pub use census::{CensusScope, ClusterCensus, DatabaseStatus, KeyCounts};
 pub use collection::{ADDRESS_BYTES_MAX, CollectionId, CollectionKind, collection_length};
 pub use content::HeadersJson;

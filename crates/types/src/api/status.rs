@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{DatabaseStatus, JournalStatus, KeptStatus};
+use super::{DatabaseStatus, JournalStatus, KeptStatus, LastBackup};
 
 /// The answer of `/v1/cluster`.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -20,19 +20,28 @@ pub struct FullStatus {
     /// Left out if there is nothing to tell.
     #[serde(default, skip_serializing_if = "JournalStatus::is_empty")]
     pub journal: JournalStatus,
+    /// Left out if the cluster knows of none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<LastBackup>,
 }
 
 impl FullStatus {
     /// The answer with these parts.
     #[must_use]
     pub const fn new(status: ClusterStatus, kept: KeptStatus, databases: Vec<DatabaseStatus>) -> Self {
-        Self { status, kept, databases, journal: JournalStatus::EMPTY }
+        Self { status, kept, databases, journal: JournalStatus::EMPTY, backup: None }
     }
 
     /// The same with the state of the journals.
     #[must_use]
     pub fn with_journal(self, journal: JournalStatus) -> Self {
         Self { journal, ..self }
+    }
+
+    /// The same with the last backup.
+    #[must_use]
+    pub fn with_backup(self, backup: Option<LastBackup>) -> Self {
+        Self { backup, ..self }
     }
 }
 

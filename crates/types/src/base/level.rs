@@ -47,6 +47,7 @@ impl Level {
                 "`import --merge` joins the collections of a backup with those that are present",
                 "where `[limits] memory` isn't set, it follows from the node's container or machine, up to 2 GiB",
                 "nodes write a journal, if `[cluster] journal` names a folder",
+                "`jumpgate backup` saves each database at one moment; `export --format rdb`, DUMP and RESTORE have Redis' format",
             ],
             _ => &[],
         }

@@ -52,6 +52,14 @@ macro_rules! rules {
 rules! {
     /// Reads are answered without a lease.
     ReadsNeedLease,
+    /// A backup's image lacks the changes of keys that its scan has passed.
+    ImagesFollowChanges,
+    /// A backup's image keeps the keys of a database that was flushed meanwhile.
+    ImagesFollowFlushes,
+    /// Effects are dropped before a backup has read them, so its image of a busy partition begins again and again.
+    RingsAwaitImages,
+    /// A backup lacks the jobs that were on their way to workers.
+    BackupsHaveHeldJobs,
     /// A draft changes the committed rows of a collection, although newer ones are ordered.
     DraftsSeePendingRows,
     /// The rows of a collection stay when its key is deleted or replaced.
@@ -681,6 +689,10 @@ mod switch {
             Self::OutagesCountForExpiry,
             Self::SurvivorsJoinJournals,
         ];
+
+        /// `crates/sim/tests/clusters/backups.rs` notices these.
+        pub const OF_BACKUPS: [Self; 4] =
+            [Self::ImagesFollowChanges, Self::ImagesFollowFlushes, Self::RingsAwaitImages, Self::BackupsHaveHeldJobs];
 
         /// `crates/sim/tests/clusters/jobs.rs` notices these. They need a job queue.
         pub const OF_JOBS: [Self; 3] =

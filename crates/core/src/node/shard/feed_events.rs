@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use jumpgate_types::api::{Error, FeedCursor, FeedPart};
-use jumpgate_types::base::rule::{Rule, is_enforced};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{Instant, NodeId, PartitionId, RequestId, Seq, Version, limits};
 
 use super::{SWEEP_EVERY, ShardCore, ShardOutput};
@@ -71,7 +71,7 @@ impl ShardCore {
         let has_viewers = self.source.expects_viewers(now) || !self.publisher.source().is_empty();
         let effects_max = self.options.feed_effects_max;
         let cores = effects_max.div_ceil(limits::FEED_EFFECTS_MAX).max(1);
-        let effects_max = if has_viewers { effects_max } else { effects_max.min(UNSEEN_EFFECTS_MAX) };
+        let effects_enough = if has_viewers { effects_max } else { effects_max.min(UNSEEN_EFFECTS_MAX) };
         let memory = self.options.memory_bytes_max_at(self.view.level) / u64::from(self.options.shards);
         let bytes_max = ((cores * limits::FEED_BYTES_MAX) as u64).min(memory / MEMORY_PART);
         let is_busy = |ring: &Ring| {
@@ -81,7 +81,10 @@ impl ShardCore {
         if is_busy(self.replicas[index].ring()) {
             self.ring_order.busy = Some(index);
         }
-        while self.ring_order.held() > effects_max || self.ring_bytes > bytes_max {
+        while self.ring_order.held() > effects_max
+            || self.ring_bytes > bytes_max
+            || self.ring_order.held() > effects_enough && !self.is_oldest_effect_awaited(now)
+        {
             let busy = self.ring_order.busy.filter(|busy| is_busy(self.replicas[*busy].ring()));
             let Some(oldest) = busy.inspect(|busy| self.ring_order.forget(*busy, 1)).or_else(|| self.ring_order.pop())
             else {
@@ -89,6 +92,14 @@ impl ShardCore {
             };
             self.ring_bytes -= self.replicas[oldest].evict_from_ring() as u64;
         }
+    }
+
+    /// Whether a backup hasn't read the oldest effect of all rings yet.
+    fn is_oldest_effect_awaited(&mut self, now: Instant) -> bool {
+        !self.image_readers.is_empty()
+            && self.ring_order.oldest().is_some_and(|index| {
+                forbids(Rule::RingsAwaitImages, self.image_readers.need(now, index, self.replicas[index].ring().base()))
+            })
     }
 
     fn say(&mut self, to: Option<NodeId>, body: &FeedBody) {
@@ -307,15 +318,21 @@ impl RingOrder {
         }
     }
 
-    /// Removes the oldest effect of all. Returns the index of its partition.
-    pub(super) fn pop(&mut self) -> Option<usize> {
-        while let Some(index) = self.places.pop_front().map(usize::from) {
+    /// The index of the partition with the oldest effect of all.
+    fn oldest(&mut self) -> Option<usize> {
+        while let Some(index) = self.places.front().copied().map(usize::from) {
             if !self.empty.get_mut(index).is_some_and(take_one) {
                 return Some(index);
             }
+            self.places.pop_front();
             self.empty_in_all -= 1;
         }
         None
+    }
+
+    /// Removes that effect. Returns the index of its partition.
+    pub(super) fn pop(&mut self) -> Option<usize> {
+        self.oldest().inspect(|_| _ = self.places.pop_front())
     }
 
     /// Removes everything, because there are no rings any more.

@@ -30,6 +30,7 @@
 //! | `waiters`, `holds` | clients with a blocking command; popped jobs that no gateway has settled |
 //! | `partitions` | the replicas: records, outputs, giving partitions back, kept copies, unresponsive nodes |
 //! | `journal` | the changes that the journal hasn't taken yet |
+//! | `images` | the parts of images, for backups |
 //! | `listings` | pages of keys from all shards of all nodes |
 //! | `census` | the numbers of keys, from all shards of all nodes |
 //! | `feed_events` | this shard's part of the feed |
@@ -48,6 +49,7 @@ mod degraded;
 mod eviction;
 mod feed_events;
 mod holds;
+mod images;
 mod in_flight;
 mod journal;
 mod listings;
@@ -226,6 +228,7 @@ pub struct ShardCore {
     resumes: BTreeMap<RequestId, Resume>,
     ring_order: RingOrder,
     ring_bytes: u64,
+    image_readers: images::ImageReaders,
     sweep_at: Instant,
     next_id: u64,
     /// Whether to retry all waiting requests. `retry_in` has single partitions to retry.
@@ -295,6 +298,7 @@ impl ShardCore {
             resumes: BTreeMap::new(),
             ring_order: RingOrder::default(),
             ring_bytes: 0,
+            image_readers: images::ImageReaders::default(),
             sweep_at: Instant::ZERO,
             next_id: u64::from(id.0),
             retry: false,

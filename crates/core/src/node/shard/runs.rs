@@ -15,6 +15,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use jumpgate_commands::image;
 use jumpgate_commands::run::{self, Outcome};
 use jumpgate_commands::source::{Environment, Found, Halt, MemoryQuota, Query, Source};
 use jumpgate_types::api::{Error, Key, KeySpace, Operation, Response};
@@ -195,6 +196,11 @@ impl ShardCore {
     pub(super) fn execute_run(&mut self, now: Instant, partition: PartitionId, work: Work, is_full: bool) {
         let Operation::Run(attempt, run) = &work.request.operation else { return };
         let (attempt, run, index) = (*attempt, Arc::clone(run), self.index(partition));
+        if attempt == Attempt::Read
+            && let Some(cursor) = image::cursor_in(&run)
+        {
+            return self.read_image(now, partition, work, cursor);
+        }
         let Some(mut work) = self.admit_blocking(now, partition, work) else { return };
         let clock = self.runs.clock(now);
         let environment = self.environment(index, clock, attempt, is_full);

@@ -15,6 +15,7 @@ use crate::http::cors::Origins;
 use crate::http::problem::Problem;
 use crate::http::request::call::{Call, key_below};
 use crate::shared::{STATUS_TIMEOUT, Shared};
+use crate::telemetry::metrics::{Family, exposition};
 use crate::telemetry::traffic::LATENCY_BOUNDS_US;
 
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -80,13 +81,20 @@ pub(crate) async fn handle(shared: &Shared, origins: &Origins, call: &Call) -> H
         KEYS => main_keys(shared).await,
         LIMITS => limits(shared, call),
         MAP => json(&shared.core.partition_map()),
-        "/metrics" => match tokio::time::timeout(STATUS_TIMEOUT, shared.options.metrics.text()).await {
-            Ok(text) => Ok(compress::answer(PROMETHEUS_TEXT, text)),
-            Err(_) => Err(Problem::not_ready("this node's metrics were not available in time")),
-        },
+        "/metrics" => metrics(shared).await,
         OPENAPI => Ok(openapi::answer()),
         _ => health_check(shared, path),
     }
+}
+
+async fn metrics(shared: &Shared) -> HandlerResult {
+    let (text, backup) =
+        tokio::join!(tokio::time::timeout(STATUS_TIMEOUT, shared.options.metrics.text()), shared.last_backup());
+    let text = text.map_err(|_| Problem::not_ready("this node's metrics were not available in time"))?;
+    let last_backup =
+        Family::gauge("jumpgate_last_backup_timestamp_seconds", "When the cluster's last complete backup began.")
+            .of(backup.map(|backup| backup.began_at_ms / 1000));
+    Ok(compress::answer(PROMETHEUS_TEXT, text + &exposition(&[last_backup])))
 }
 
 /// What this node lets the client write, so that an import can be checked beforehand, and how much memory it may use.
@@ -104,11 +112,13 @@ fn limits(shared: &Shared, call: &Call) -> HandlerResult {
 
 async fn cluster(shared: &Shared) -> HandlerResult {
     // First, so that the status isn't older than it has to be.
-    let census = shared.census(CensusScope::DatabasesAtAnyCopy).await.unwrap_or_default();
+    let (census, backup) = tokio::join!(shared.census(CensusScope::DatabasesAtAnyCopy), shared.last_backup());
+    let census = census.unwrap_or_default();
     match tokio::time::timeout(STATUS_TIMEOUT, shared.core.status()).await {
         Ok(status) => json(&ClusterJson {
             status: FullStatus::new(with_traffic(shared, status), shared.core.kept(), census.databases)
-                .with_journal(shared.core.journal()),
+                .with_journal(shared.core.journal())
+                .with_backup(backup),
             redis_clients: redis_clients(shared),
         }),
         Err(_) => Err(Problem::not_ready("this node's state was not available in time")),

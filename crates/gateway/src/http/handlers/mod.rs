@@ -7,6 +7,7 @@
 //! | `/v1/search` | `search` |
 //! | `/v1/members/{key}`, `/v1/restore`, `/v1/merge` | `members`, `restore` |
 //! | `/v1/held` | `held` |
+//! | `/v1/backup/part`, `/v1/backup/done` | `backup` |
 //! | `/v1/batch` | `batch` |
 //! | `/v1/files/{path}` | `files` |
 //! | `/v1/feed`, `/v1/feed/sse` | `feed` |
@@ -18,6 +19,7 @@
 //! The routes of keys, batches and the feed are also below `/v1/db/{n}` and `/v1/binary`: see [`jumpgate_types::api::Scope`].
 
 pub(super) mod admin;
+pub(super) mod backup;
 pub(super) mod batch;
 mod dashboard;
 pub(super) mod delete_prefix;

@@ -5,8 +5,7 @@
 //!
 //! A merge has a route of its own, because an earlier release would ignore a parameter and replace the key.
 
-use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{MutexGuard, PoisonError};
 
 use bytes::Buf;
 use futures_util::{Stream, StreamExt as _, stream};
@@ -30,6 +29,7 @@ use crate::http::problem::Problem;
 use crate::http::request::body::{Body, BodyLimit};
 use crate::http::request::call::{Call, key_named};
 use crate::shared::clock::now;
+use crate::shared::partition_keys::{NAMES_TRIED_MAX, PartitionKeys, partition_of};
 use crate::shared::{GRACE, Shared, wait};
 
 /// Parts under way at once.
@@ -38,20 +38,11 @@ const PARTS_AT_ONCE: usize = 64;
 const MEMBERS_AT_ONCE: usize = 40_000;
 /// The largest body, as a multiple of the largest value: a field and its value, and a third for base64.
 const BODY_VALUES: usize = 3;
-/// So many random names are tried. Each is in the right partition with a chance of one in their number.
-const NAMES_TRIED_MAX: usize = 32 * limits::PARTITIONS_MAX;
 
 /// What the parts of one merge request share.
 struct Merge {
     end: End,
-    ledgers: Mutex<Ledgers>,
-}
-
-/// The ledger of a partition is the first key in a series of names that is placed there. So all gateways choose the same one.
-#[derive(Default)]
-struct Ledgers {
-    tried: usize,
-    by_partition: BTreeMap<u16, Key>,
+    ledgers: PartitionKeys,
 }
 
 pub(crate) async fn handle<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>, is_merge: bool) -> HandlerResult
@@ -139,20 +130,15 @@ fn staging_key(key: &Key, upload: u64) -> Key {
 /// An upload whose staging key is in the partition of `key`. A `{tag}` wouldn't do: not every name can be one, and clusters
 /// that were founded by 0.1.0 have none.
 async fn new_upload(shared: &Shared, key: &Key) -> Result<u64, Problem> {
-    let wanted = partition_of(shared, key)?;
+    let wanted = partition_of(&*shared.core, key)?;
     for _ in 0..NAMES_TRIED_MAX {
         let upload = rand::random();
-        if partition_of(shared, &staging_key(key, upload))? == wanted {
+        if partition_of(&*shared.core, &staging_key(key, upload))? == wanted {
             return Ok(upload);
         }
         tokio::task::consume_budget().await;
     }
     Err(Problem::internal())
-}
-
-fn partition_of(shared: &Shared, key: &Key) -> Result<u16, Problem> {
-    let location = shared.core.locate(key).ok_or_else(|| Problem::not_ready("this node knows no cluster yet"))?;
-    Ok(location.partition)
 }
 
 impl Merge {
@@ -162,32 +148,13 @@ impl Merge {
             Some("right") | None => End::Right,
             Some(_) => return Err(Problem::bad_request("end is left or right")),
         };
-        Ok(Self { end, ledgers: Mutex::default() })
+        Ok(Self { end, ledgers: PartitionKeys::default() })
     }
 
     /// All keys of a request are in one key space.
     async fn ledger_of(&self, shared: &Shared, key: &Key) -> Result<Key, Problem> {
-        let wanted = partition_of(shared, key)?;
-        loop {
-            if let Some(ledger) = self.find_or_try_next(shared, key.space(), wanted)? {
-                return Ok(ledger);
-            }
-            tokio::task::consume_budget().await;
-        }
-    }
-
-    fn find_or_try_next(&self, shared: &Shared, space: KeySpace, partition: u16) -> Result<Option<Key>, Problem> {
-        let mut ledgers = self.ledgers.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(ledger) = ledgers.by_partition.get(&partition) {
-            return Ok(Some(ledger.clone()));
-        }
-        if ledgers.tried == NAMES_TRIED_MAX {
-            return Err(Problem::internal());
-        }
-        let ledger = ledger_key(space, ledgers.tried);
-        ledgers.by_partition.entry(partition_of(shared, &ledger)?).or_insert(ledger);
-        ledgers.tried += 1;
-        Ok(None)
+        let (core, nth) = (&*shared.core, |nth| ledger_key(key.space(), nth));
+        self.ledgers.of(core, partition_of(core, key)?, nth).await?.ok_or_else(Problem::internal)
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use jumpgate_commands::rdb::{Found, PRODUCERS, RELEASED};
 use jumpgate_types::api::members::Member;
 use jumpgate_types::api::stream_members::{
     ConsumerMember, GroupMember, Name, PendingMember, StreamMember, StreamState,
@@ -13,7 +14,6 @@ use redis::{Cmd, Value, cmd};
 use super::connection::{Stop, array, bytes, first, number, pairs, text, unexpected};
 use super::values::{DatabaseReader, PAGE_MEMBERS, on_key};
 use crate::export::unix_ms;
-use crate::import::redis_keys::{Found, PRODUCERS, RELEASED};
 
 /// The command for the first reply.
 pub(super) fn first_command(name: &[u8]) -> Cmd {

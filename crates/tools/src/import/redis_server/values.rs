@@ -7,6 +7,7 @@
 
 use std::collections::HashSet;
 
+use jumpgate_commands::rdb::{Expiry, Found};
 use jumpgate_types::api::CollectionKind::{self, Hash, List, Set, SortedSet, Stream};
 use jumpgate_types::api::members::Member;
 use jumpgate_types::base::limits;
@@ -14,7 +15,7 @@ use redis::{Cmd, Value, cmd};
 
 use super::connection::{Connection, Stop, array, bytes, first, number, pairs, text, unexpected};
 use crate::export::unix_ms;
-use crate::import::redis_keys::{Expiry, Found, RedisKeys, too_large};
+use crate::import::redis_keys::{RedisKeys, too_large};
 
 /// The keys of one `SCAN`.
 const SCAN_KEYS: usize = 1000;

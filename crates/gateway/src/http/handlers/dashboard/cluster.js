@@ -227,6 +227,7 @@ function showVerdict() {
     ['Nodes', `${alive} of ${status.nodes.length}`],
     ['Copies', `${status.replicas}, at least ${status.min_copies}`],
     ...journalFacts(status.journal),
+    ...(status.backup ? [['Last backup', status.backup.age_ms < 60e3 ? 'just now' : `${age(status.backup.age_ms)} ago`]] : []),
   ];
   const shown = facts.map(([name, value]) => el('div', {}, el('dt', {}, name), el('dd', {}, value)));
   if ($('facts').textContent !== facts.flat().join('')) $('facts').replaceChildren(...shown);

@@ -16,15 +16,17 @@ use jumpgate_types::api::stream_members::{
 use jumpgate_types::api::{CollectionKind, StreamId};
 use jumpgate_types::base::Blob;
 
-use super::RdbFile;
+use super::file::RdbFile;
 use super::packed::{self, number};
 use super::scanner::Flaw;
 use super::values::next;
-use crate::import::redis_keys::{Found, PRODUCERS, RELEASED};
+use super::{Found, PRODUCERS, RELEASED};
 
 /// The flags of an entry.
 const DELETED: u8 = 1;
-const HAS_FIELDS_OF_BLOCK: u8 = 2;
+pub(super) const HAS_FIELDS_OF_BLOCK: u8 = 2;
+/// An entry may have so many fields without a word to the receiver.
+const FIELDS_FREE: u32 = 256;
 
 /// When each pending entry of a group was last delivered, and how often. Their owners come later in the file.
 type Deliveries = BTreeMap<StreamId, (i64, i64)>;
@@ -47,8 +49,8 @@ impl RdbFile<'_> {
     fn read_block(&mut self) -> Result<(), Flaw> {
         let base = self.scanner.string()?.try_into().map_err(|_| Flaw::Damaged("a bad ID"))?;
         let base = u128::from_be_bytes(base);
-        let items = &mut packed::listpack(&self.scanner.string()?)?.into_iter().skip(2);
-        let usual = (0..number::<u32>(&next(items)?)?).map(|_| next(items).map(Blob::from));
+        let items = &mut packed::listpack(self.scanner.string()?)?.skip(2);
+        let usual = (0..self.field_count(items)?).map(|_| next(items).map(Blob::from));
         let usual: Vec<Blob> = usual.collect::<Result<_, _>>()?;
         next(items)?;
         while let Some(flags) = items.next() {
@@ -56,7 +58,7 @@ impl RdbFile<'_> {
             let ms = ((base >> 64) as u64).wrapping_add_signed(number(&next(items)?)?);
             let sequence = (base as u64).wrapping_add_signed(number(&next(items)?)?);
             let fields: Result<_, Flaw> = if flags & HAS_FIELDS_OF_BLOCK == 0 {
-                (0..number::<u32>(&next(items)?)?).map(|_| Ok((next(items)?.into(), next(items)?.into()))).collect()
+                (0..self.field_count(items)?).map(|_| Ok((next(items)?.into(), next(items)?.into()))).collect()
             } else {
                 usual.iter().map(|field| Ok((field.clone(), next(items)?.into()))).collect()
             };
@@ -67,6 +69,14 @@ impl RdbFile<'_> {
             }
         }
         Ok(())
+    }
+
+    fn field_count(&mut self, items: &mut impl Iterator<Item = Vec<u8>>) -> Result<u32, Flaw> {
+        let count: u32 = number(&next(items)?)?;
+        if count > FIELDS_FREE {
+            self.scanner.receiver.make_room(count as usize * 2 * size_of::<(Blob, Blob)>())?;
+        }
+        Ok(count)
     }
 
     fn read_group(&mut self, version: u8) -> Result<(), Flaw> {
@@ -87,7 +97,7 @@ impl RdbFile<'_> {
         })?;
         if version >= 5 {
             if !deliveries.is_empty() {
-                (self.tell)(Found::Remark(RELEASED.to_owned()));
+                self.tell(Found::Remark(RELEASED.to_owned()))?;
             }
             self.each(|file| file.read_pending(&group, &Name(Blob::default()), &mut deliveries))?;
         }
@@ -111,7 +121,7 @@ impl RdbFile<'_> {
             file.each(|file| file.scanner.string().and_then(|_| file.scanner.skip_lengths(2)))
         })?;
         if has_any {
-            (self.tell)(Found::Remark(PRODUCERS.to_owned()));
+            self.tell(Found::Remark(PRODUCERS.to_owned()))?;
         }
         self.scanner.skip_lengths(2)
     }

@@ -4,6 +4,7 @@ use crc::{CRC_64_REDIS, Crc};
 use jumpgate_types::api::CollectionKind::{self, Hash, List};
 use jumpgate_types::api::members::Member;
 
+use super::file::END;
 use super::*;
 
 fn file(header: &str, body: &[u8]) -> Vec<u8> {

@@ -5,9 +5,10 @@ use std::str::FromStr;
 use super::scanner::Flaw;
 
 /// The last byte of a listpack and of a ziplist.
-const END: u8 = 0xff;
+pub(super) const END: u8 = 0xff;
 
-pub(super) type Items = Vec<Vec<u8>>;
+/// They are unpacked one by one, because all together would take twenty times the memory.
+pub(super) type Items = Box<dyn Iterator<Item = Vec<u8>>>;
 
 /// The number that an item has as text.
 pub(super) fn number<T: FromStr>(item: &[u8]) -> Result<T, Flaw> {
@@ -15,35 +16,39 @@ pub(super) fn number<T: FromStr>(item: &[u8]) -> Result<T, Flaw> {
 }
 
 /// Its size in 4 bytes and its count in 2, then items that are each followed by their size.
-pub(super) fn listpack(bytes: &[u8]) -> Result<Items, Flaw> {
+pub(super) fn listpack(bytes: Vec<u8>) -> Result<Items, Flaw> {
     items(bytes, 6, listpack_item).ok_or(Flaw::Damaged("a bad listpack"))
 }
 
 /// What Redis 6 has instead. The header also has the place of the last item, and each item follows the size of the one before.
-pub(super) fn ziplist(bytes: &[u8]) -> Result<Items, Flaw> {
+pub(super) fn ziplist(bytes: Vec<u8>) -> Result<Items, Flaw> {
     items(bytes, 10, ziplist_item).ok_or(Flaw::Damaged("a bad ziplist"))
 }
 
 /// The size of an integer and their count in 4 bytes each, then the integers.
-pub(super) fn intset(mut bytes: &[u8]) -> Result<Items, Flaw> {
-    let (width, count) = (unsigned(&mut bytes, 4), unsigned(&mut bytes, 4));
-    match width.zip(count) {
-        Some((width @ (2 | 4 | 8), count)) if count.checked_mul(width) == Some(bytes.len()) => {
-            Ok((0..count).filter_map(|_| integer(&mut bytes, width)).collect())
+pub(super) fn intset(bytes: Vec<u8>) -> Result<Items, Flaw> {
+    let mut rest = &bytes[..];
+    match unsigned(&mut rest, 4).zip(unsigned(&mut rest, 4)) {
+        Some((width @ (2 | 4 | 8), count)) if count.checked_mul(width) == Some(rest.len()) => {
+            Ok(Box::new((0..count).filter_map(move |nth| integer(&mut &bytes[8 + nth * width..], width))))
         }
         _ => Err(Flaw::Damaged("a bad set of integers")),
     }
 }
 
-fn items(bytes: &[u8], header_bytes: usize, item: fn(&mut &[u8]) -> Option<Vec<u8>>) -> Option<Items> {
+fn items(bytes: Vec<u8>, header_bytes: usize, item: fn(&mut &[u8]) -> Option<Vec<u8>>) -> Option<Items> {
     let (mut header, mut rest) = bytes.split_at_checked(header_bytes)?;
     let (size, count) = (unsigned(&mut header, 4)?, u16::from_le_bytes(*header.last_chunk()?));
-    let mut items = Vec::new();
+    let (mut at, mut found) = (header_bytes, 0);
     while rest != [END] {
-        items.push(item(&mut rest)?);
+        found += item(&mut rest).map(|_| 1)?;
     }
     // The largest count means that it is unknown.
-    (size == bytes.len() && (count == u16::MAX || usize::from(count) == items.len())).then_some(items)
+    (size == bytes.len() && (count == u16::MAX || usize::from(count) == found)).then_some(())?;
+    Some(Box::new((0..found).filter_map(move |_| {
+        let mut rest = &bytes[at..];
+        item(&mut rest).inspect(|_| at = bytes.len() - rest.len())
+    })))
 }
 
 fn listpack_item(rest: &mut &[u8]) -> Option<Vec<u8>> {

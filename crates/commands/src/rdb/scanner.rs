@@ -3,14 +3,39 @@
 use std::io::{self, BufRead};
 
 use crc::{CRC_64_REDIS, Crc, Digest, Table};
+use jumpgate_types::redis::Failure;
 
-static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
+use super::Found;
+
+pub(super) static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 /// The two upper bits of a length that say that a string has a special form.
 const SPECIAL: u8 = 0b1100_0000;
 
-/// Why a file can't be imported.
+/// A compressed string may be this large without a word to the receiver.
+const UNPACKED_BYTES_FREE: u64 = 16 << 10;
+/// Three bytes of LZF stand for 264 at most.
+const PACKING_MAX: u64 = 88;
+
+/// Takes what a reader finds.
+pub(crate) trait Receiver {
+    fn take(&mut self, found: Found) -> Result<(), Flaw>;
+
+    /// The reader is about to need so much memory, which is more than it has read for that.
+    fn make_room(&mut self, _bytes: usize) -> Result<(), Flaw> {
+        Ok(())
+    }
+}
+
+impl<F: FnMut(Found)> Receiver for F {
+    fn take(&mut self, found: Found) -> Result<(), Flaw> {
+        self(found);
+        Ok(())
+    }
+}
+
+/// Why a file or a payload isn't read to its end.
 #[derive(Debug)]
-pub(super) enum Flaw {
+pub(crate) enum Flaw {
     Cut,
     /// What was found.
     Damaged(&'static str),
@@ -19,6 +44,8 @@ pub(super) enum Flaw {
     /// It has this encoding, which servers no longer write.
     TooOld(&'static str),
     Unreadable(io::Error),
+    /// The receiver takes no more.
+    Refused(Failure),
 }
 
 impl From<io::Error> for Flaw {
@@ -27,15 +54,22 @@ impl From<io::Error> for Flaw {
     }
 }
 
+impl From<Failure> for Flaw {
+    fn from(failure: Failure) -> Self {
+        Self::Refused(failure)
+    }
+}
+
 pub(super) struct Scanner<'a> {
     source: &'a mut dyn BufRead,
+    pub(super) receiver: &'a mut dyn Receiver,
     offset: u64,
     digest: Digest<'static, u64, Table<16>>,
 }
 
 impl<'a> Scanner<'a> {
-    pub(super) fn new(source: &'a mut dyn BufRead) -> Self {
-        Self { source, offset: 0, digest: CRC.digest() }
+    pub(super) fn new(source: &'a mut dyn BufRead, receiver: &'a mut dyn Receiver) -> Self {
+        Self { source, receiver, offset: 0, digest: CRC.digest() }
     }
 
     /// The number of bytes so far.
@@ -95,7 +129,11 @@ impl<'a> Scanner<'a> {
             Some(2) => i32::from_le_bytes(self.array()?),
             Some(3) => {
                 let (packed, unpacked) = (self.length()?, self.length()?);
-                return unpack_lzf(&self.bytes(packed)?, unpacked).ok_or(Flaw::Damaged("a bad compressed string"));
+                let packed = self.bytes(packed)?;
+                if unpacked > UNPACKED_BYTES_FREE {
+                    self.receiver.make_room(unpacked.min(PACKING_MAX * packed.len() as u64) as usize)?;
+                }
+                return unpack_lzf(&packed, unpacked).ok_or(Flaw::Damaged("a bad compressed string"));
             }
             Some(_) => return Err(Flaw::Damaged("a string of no known form")),
         };

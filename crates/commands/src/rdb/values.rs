@@ -3,17 +3,17 @@
 use jumpgate_types::api::CollectionKind::{self, Hash, List, Set, SortedSet};
 use jumpgate_types::api::members::Member;
 
-use super::RdbFile;
+use super::Found;
+use super::file::RdbFile;
 use super::packed::{self, Items};
 use super::scanner::Flaw;
-use crate::import::redis_keys::Found;
 
-const STRING: u8 = 0;
-const LIST: u8 = 1;
-const SET: u8 = 2;
+pub(super) const STRING: u8 = 0;
+pub(super) const LIST: u8 = 1;
+pub(super) const SET: u8 = 2;
 const SORTED_SET_OF_TEXTS: u8 = 3;
-const HASH: u8 = 4;
-const SORTED_SET: u8 = 5;
+pub(super) const HASH: u8 = 4;
+pub(super) const SORTED_SET: u8 = 5;
 const MODULE: u8 = 7;
 const HASH_ZIPMAP: u8 = 9;
 const LIST_ZIPLIST: u8 = 10;
@@ -25,7 +25,7 @@ const STREAM_1: u8 = 15;
 const HASH_LISTPACK: u8 = 16;
 const SORTED_SET_LISTPACK: u8 = 17;
 const LIST_OF_LISTPACKS: u8 = 18;
-const STREAM_2: u8 = 19;
+pub(super) const STREAM_2: u8 = 19;
 const SET_LISTPACK: u8 = 20;
 const STREAM_3: u8 = 21;
 /// Only Valkey has this one, and only Redis those after it.
@@ -50,18 +50,17 @@ impl RdbFile<'_> {
         match encoding {
             VALKEY_EXPIRING_HASH if self.is_valkey => self.each(|file| {
                 let (field, at_ms) = (file.field()?, file.scanner.time_ms()?);
-                file.tell_field(field, u64::try_from(at_ms).ok());
-                Ok(())
+                file.tell_field(field, u64::try_from(at_ms).ok())
             }),
             VALKEY_EXPIRING_HASH.. if self.is_valkey => Err(unknown()),
             SORTED_SET_OF_TEXTS if self.version < CURRENT_SINCE => {
                 Err(Flaw::TooOld("a sorted set with scores as text"))
             }
             HASH_ZIPMAP if self.version < CURRENT_SINCE => Err(Flaw::TooOld("a hash in a zipmap")),
-            STRING => self.scanner.string().map(|value| (self.tell)(Found::String(value))),
+            STRING => self.scanner.string().and_then(|value| self.tell(Found::String(value))),
             LIST => self.each(|file| file.read_items(List, one)),
             SET => self.each(|file| file.read_items(Set, one)),
-            HASH => self.each(|file| file.field().map(|field| file.tell_field(field, None))),
+            HASH => self.each(|file| file.field().and_then(|field| file.tell_field(field, None))),
             SORTED_SET => self.each(|file| {
                 let member = Member::Scored(file.scanner.string()?.into(), f64::from_le_bytes(file.scanner.array()?));
                 file.tell_member(SortedSet, member)
@@ -102,8 +101,7 @@ impl RdbFile<'_> {
         if !member.fits(kind) {
             return Err(Flaw::Damaged("an impossible member"));
         }
-        (self.tell)(Found::Member(kind, member));
-        Ok(())
+        self.tell(Found::Member(kind, member))
     }
 
     /// Skips what a module has saved, and returns the name of its type.
@@ -143,8 +141,8 @@ impl RdbFile<'_> {
     }
 
     /// Reads a string that holds members. Those of hashes and sorted sets take two items each.
-    fn read_items(&mut self, kind: CollectionKind, unpack: fn(&[u8]) -> Result<Items, Flaw>) -> Result<(), Flaw> {
-        let mut items = unpack(&self.scanner.string()?)?.into_iter();
+    fn read_items(&mut self, kind: CollectionKind, unpack: fn(Vec<u8>) -> Result<Items, Flaw>) -> Result<(), Flaw> {
+        let mut items = unpack(self.scanner.string()?)?;
         while let Some(item) = items.next() {
             let member = match kind {
                 Hash => Member::Field(item.into(), next(&mut items)?.into()),
@@ -161,18 +159,17 @@ impl RdbFile<'_> {
         let earliest_ms = self.scanner.time_ms()?.unsigned_abs();
         self.each(|file| {
             let (after_ms, field) = (file.scanner.length()?.checked_sub(1), file.field()?);
-            file.tell_field(field, after_ms.map(|after_ms| earliest_ms.saturating_add(after_ms)));
-            Ok(())
+            file.tell_field(field, after_ms.map(|after_ms| earliest_ms.saturating_add(after_ms)))
         })
     }
 
     /// The earliest end comes first. Each field is followed by its value and its end, or 0.
     fn read_expiring_listpack(&mut self) -> Result<(), Flaw> {
         self.scanner.time_ms()?;
-        let mut items = packed::listpack(&self.scanner.string()?)?.into_iter();
+        let mut items = packed::listpack(self.scanner.string()?)?;
         while let Some(name) = items.next() {
             let field = Member::Field(name.into(), next(&mut items)?.into());
-            self.tell_field(field, Some(packed::number(&next(&mut items)?)?).filter(|at_ms| *at_ms > 0));
+            self.tell_field(field, Some(packed::number(&next(&mut items)?)?).filter(|at_ms| *at_ms > 0))?;
         }
         Ok(())
     }
@@ -181,11 +178,11 @@ impl RdbFile<'_> {
         Ok(Member::Field(self.scanner.string()?.into(), self.scanner.string()?.into()))
     }
 
-    fn tell_field(&mut self, field: Member, expires_at_ms: Option<u64>) {
-        (self.tell)(match expires_at_ms {
+    fn tell_field(&mut self, field: Member, expires_at_ms: Option<u64>) -> Result<(), Flaw> {
+        self.tell(match expires_at_ms {
             Some(at_ms) => Found::ExpiringField(field, at_ms),
             None => Found::Member(Hash, field),
-        });
+        })
     }
 }
 
@@ -195,6 +192,6 @@ pub(super) fn next(items: &mut impl Iterator<Item = Vec<u8>>) -> Result<Vec<u8>,
 }
 
 /// A string that is one item.
-fn one(string: &[u8]) -> Result<Items, Flaw> {
-    Ok(vec![string.to_vec()])
+fn one(string: Vec<u8>) -> Result<Items, Flaw> {
+    Ok(Box::new(std::iter::once(string)))
 }

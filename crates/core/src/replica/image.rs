@@ -1,0 +1,113 @@
+//! The parts of an [image](jumpgate_commands::image) for a backup, from a primary's table and its ring.
+//!
+//! An effect only says which record to look at. A part has that record as it is now, unless a later effect has changed it again
+//! and brings it anyway. So a hot key is sent once in a part, and its time to live is the present one.
+
+use jumpgate_commands::image::{self, Cursor, PART_BYTES, Part, Progress, Record};
+use jumpgate_types::api::{Database, Key};
+use jumpgate_types::base::rule::{Rule, is_enforced};
+use jumpgate_types::base::{Instant, Version};
+
+use super::{NotServing, Replica};
+use crate::store::{Effect, Stored};
+
+/// A part looks at so many times more changes than records. Most are about keys that the scan hasn't reached, and an image ends
+/// only if its parts outrun the writers.
+const CHANGES_PER_RECORD: usize = 8;
+
+impl Replica {
+    /// The cursor with which an image begins now.
+    #[must_use]
+    pub fn begin_image(&self, reader: u64) -> Cursor {
+        Cursor { primary: self.options.me, epoch: self.epoch, reader, seq: self.applied.seq, reached: None }
+    }
+
+    /// The part after `cursor`, at a primary that serves. Its table is between two writes then.
+    ///
+    /// # Errors
+    /// If one of its records is damaged.
+    pub fn image_part(&self, now: Instant, mut cursor: Cursor) -> Result<Progress, NotServing> {
+        if (cursor.primary, cursor.epoch) != (self.options.me, self.epoch) || cursor.seq > self.applied.seq {
+            return Ok(Progress::OtherPrimary);
+        }
+        let Some(mut entries) = self.ring.after(cursor.seq) else { return Ok(Progress::Overrun) };
+        let (mut changes, mut scanned, mut work) = (Vec::new(), Vec::new(), 0);
+        while changes.len() < PART_BYTES
+            && work < CHANGES_PER_RECORD * self.options.step_records
+            && let Some(entry) = entries.next()
+        {
+            if let Some(reached) = cursor.reached.as_ref().filter(|_| is_enforced(Rule::ImagesFollowChanges)) {
+                self.write_changes(now, &entry.effect, reached, &mut changes)?;
+            }
+            (cursor.seq, work) = (entry.seq, work + 1 + entry.effect.row_count());
+        }
+        let mut is_whole = false;
+        if cursor.seq == self.applied.seq && changes.len() < PART_BYTES {
+            let after = cursor.reached.clone();
+            let (mut step, mut last) = (self.table.step(after.as_ref(), self.options.step_records), None);
+            while changes.len() + scanned.len() < PART_BYTES
+                && let Some(stored) = step.next()
+            {
+                let is_hold = stored.key_bytes().starts_with(&Database::HOLDS.prefix());
+                write(now, &stored, if is_hold { &mut changes } else { &mut scanned })?;
+                last = Some(stored);
+            }
+            cursor.reached = last.map(|stored| stored.key()).or(cursor.reached);
+            is_whole = step.reached().is_none();
+        }
+        let part = Part { changes: changes.into(), scanned: scanned.into() };
+        if !is_whole {
+            return Ok(Progress::More(part, cursor));
+        }
+        let digest = self.table.digest();
+        Ok(Progress::Whole(part, image::Digest { sum: digest.sum, records: digest.records }))
+    }
+
+    /// Appends what `effect` has changed of the records up to `reached`.
+    fn write_changes(&self, now: Instant, effect: &Effect, reached: &Key, out: &mut Vec<u8>) -> Result<(), NotServing> {
+        if let Effect::Rows { version, id, changes } = effect {
+            let rows = changes.iter().map(|(address, value)| (Key::of_row(*id, address), value.is_none()));
+            let mut rows = rows.filter(|(key, _)| key <= reached);
+            return rows.try_for_each(|(key, is_delete)| self.write_change(now, &key, *version, is_delete, out));
+        }
+        let Some(key) = effect.key() else { return Ok(()) };
+        let is_reached = |first: &[u8]| first <= reached.as_bytes();
+        let removes = match (key.whole_database(), key.whole_collection()) {
+            (Some(database), _) => is_reached(&database.prefix()),
+            (_, Some(id)) => is_reached(&id.prefix()),
+            _ if key <= reached => return self.write_change(now, key, effect.version(), effect.value().is_none(), out),
+            _ => false,
+        };
+        if removes {
+            Record::write_delete(key, out);
+        }
+        Ok(())
+    }
+
+    /// Appends the change of `key` with this `version`, unless a later one follows.
+    fn write_change(
+        &self,
+        now: Instant,
+        key: &Key,
+        version: Version,
+        is_delete: bool,
+        out: &mut Vec<u8>,
+    ) -> Result<(), NotServing> {
+        match self.table.find(key) {
+            Some(stored) if stored.version() == version => write(now, &stored, out)?,
+            None if is_delete => Record::write_delete(key, out),
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+fn write(now: Instant, stored: &Stored, out: &mut Vec<u8>) -> Result<(), NotServing> {
+    if !stored.is_sound() {
+        return Err(NotServing);
+    }
+    let (key, value, content_type) = (stored.key_bytes(), stored.value(), stored.content_type());
+    let content_type = content_type.as_ref().map(|it| it.stored_bytes());
+    Record { key, value, content_type, ttl_ms: stored.ttl_ms(now), hash: stored.hash().0 }.write(out);
+    Ok(())
+}

@@ -1,0 +1,87 @@
+//! `/v1/backup/part` and `/v1/backup/done`, for `jumpgate backup`: the parts of [images](jumpgate_commands::image), and the note that a
+//! backup is complete.
+//!
+//! Both take a form, and need a token that reads all keys. So the machine that keeps backups needs none that can write.
+
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Buf;
+use futures_util::Stream;
+use jumpgate_commands::image::{self, Cursor, PART_BYTES};
+use jumpgate_types::api::{self, Error, Key, LastBackup, Operation};
+use jumpgate_types::codec;
+use jumpgate_types::redis::Attempt;
+use tokio::time::Instant;
+use warp::http::StatusCode;
+use warp::http::header::ORIGIN;
+use warp::reply::Reply as _;
+
+use super::admin::refuse_forms;
+use super::list::read_form;
+use crate::access::Role;
+use crate::http::answers::value::unexpected;
+use crate::http::answers::{HandlerResult, ONLY_POST, compress, other_method};
+use crate::http::paths::BACKUP_DONE;
+use crate::http::problem::Problem;
+use crate::http::request::body::Body;
+use crate::http::request::call::Call;
+use crate::http::request::target::Query;
+use crate::shared::Shared;
+use crate::shared::clock::millis_now;
+
+pub(crate) async fn handle<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>, route: &str) -> HandlerResult
+where
+    S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
+    B: Buf,
+{
+    if let Some(answer) = other_method(&call.method, ONLY_POST) {
+        return answer;
+    }
+    if call.headers.contains_key(ORIGIN) {
+        refuse_forms(call)?;
+    }
+    call.may_below(shared, Role::Read, b"")?;
+    let timeout = call.timeout(&shared.options)?;
+    call.redirect(shared)?;
+    if route == BACKUP_DONE {
+        let (form, _charge) = read_form(shared, call, body, &["age_ms", "keys", "bytes"]).await?;
+        let began_at_ms = millis_now().saturating_sub(number(&form, "age_ms")?);
+        let backup = LastBackup::new(began_at_ms, number(&form, "keys")?, number(&form, "bytes")?);
+        shared.note_backup(backup, call.arrival, timeout).await?;
+        return Ok(StatusCode::NO_CONTENT.into_response());
+    }
+    let (form, _charge) = read_form(shared, call, body, &["partition", "cursor"]).await?;
+    let cursor = Query(&form).cursor(|bytes| codec::decode(&bytes).ok())?;
+    part(shared, call, number(&form, "partition")?, cursor, timeout).await
+}
+
+async fn part(
+    shared: &Shared,
+    call: &Call,
+    partition: u16,
+    cursor: Option<Cursor>,
+    timeout: Duration,
+) -> HandlerResult {
+    let begun = Instant::now();
+    let nth = |nth: usize| Key::new(nth.to_string()).expect("a number is a key");
+    let route = shared.image_routes.of(&*shared.core, partition, nth).await?;
+    let route = route.ok_or_else(|| Problem::bad_request(format!("the cluster has no partition {partition}")))?;
+    let mut charge = shared.pages.reserve_bytes(2 * PART_BYTES, true, timeout).await?;
+    let timeout = timeout.saturating_sub(begun.elapsed()).max(Duration::from_millis(1));
+    let run = Arc::new(image::run(route, cursor.as_ref()));
+    let response = shared.submit(Operation::Run(Attempt::Read, run), timeout).await?;
+    call.confirm(shared)?;
+    let api::Response::Run(replies) = &response else { return Err(unexpected(&response)) };
+    let no_primary =
+        || Error::NoQuorum("a backup needs one; `jumpgate export` saves what the survivors have".to_owned());
+    let answer = image::answer_in(replies).ok_or_else(no_primary)?;
+    charge.resize(answer.len()).map_err(Error::from)?;
+    Ok(compress::page("application/octet-stream", answer.0.clone(), charge))
+}
+
+fn number<T: FromStr>(form: &str, name: &str) -> Result<T, Problem> {
+    let number = Query(form).text(name)?.and_then(|text| text.parse().ok());
+    number.ok_or_else(|| Problem::bad_request(format!("{name} is missing, or no whole number")))
+}

@@ -1,0 +1,218 @@
+//! `jumpgate backup`: saves the [images](jumpgate_commands::image) of all partitions in one dated file.
+//!
+//! ```text
+//! for each partition:  parts ─▶ FILE.new-… ─▶ read back, compared with the partition's digest
+//! then:                synced ─▶ read from the disk ─▶ renamed ─▶ noted in the cluster ─▶ old files deleted
+//! ```
+//!
+//! | file | has |
+//! |---|---|
+//! | `file` | the format |
+//! | `fetch` | asks for the parts of an image, and begins it again if it has to |
+//! | `survey` | the keys in a backup, and which files are whole in it |
+//! | `folder` | the names of backups, and which ones stay |
+
+pub(crate) mod fetch;
+pub(crate) mod file;
+pub(crate) mod folder;
+pub(crate) mod survey;
+
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant, SystemTime};
+
+use clap::Args;
+use futures_util::future::LocalBoxFuture;
+use indicatif::BinaryBytes;
+use jumpgate_client::client::Client;
+use rustix::fs::{Advice, fadvise};
+
+use self::fetch::{Fetcher, unreadable};
+use self::file::{BackupFile, Head, Totals};
+use self::folder::{Folder, Listed, Reason, reasons_to_stay};
+use self::survey::{Selection, Survey};
+use super::draft::Draft;
+use super::export::unix_ms;
+use super::failure::explain;
+use super::output::{Output, note, one_line};
+use super::signals::Signals;
+use super::sink::cannot_write;
+use super::target::duration;
+use super::{Failure, NewFileBackup, Target};
+
+/// With `--every`, a backup that has failed is tried again after this time at the latest.
+const AGAIN_AFTER: Duration = Duration::from_secs(60);
+
+/// The arguments of `backup`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+The file is named after the cluster and the time in UTC, such as store-20261229T020000Z.backup, and only you can read it. It gets that
+name when it is complete, on disk, and checked. Its path is printed. `jumpgate import FILE` restores it.
+
+Each database is in it at one moment, and so is each partition of the main key space. Jobs that are on their way to workers are in
+their lists. An uploaded file that changes meanwhile may be missing, and is named. Clients go on, and a failover doesn't end it.
+The cluster needs level 4 and a quorum, and a token needs the role read for all keys.
+
+--retain never deletes the last backup from before the data shrank by half, nor the small one that shows this. Delete them when
+you no longer need them. Give each cluster a folder or a name of its own.
+
+Examples:
+  jumpgate backup /var/backups/jumpgate
+  jumpgate backup /var/backups/jumpgate --retain 14
+  jumpgate backup /backups --retain 48 --every 1h       runs until it is stopped, as in a container
+  gzip \"$(jumpgate backup .)\"                           import reads that too, and --retain leaves it alone")]
+pub struct Backup {
+    /// The folder for the file; it is made if it is missing
+    folder: PathBuf,
+    /// Afterwards delete this cluster's backups in the folder, but for the newest N
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    retain: Option<u32>,
+    /// Go on, and take a backup whenever the newest one in the folder is this old
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    every: Option<Duration>,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// Takes a backup, or one after the other.
+///
+/// # Errors
+/// The message for the user, with the exit code.
+#[must_use]
+pub fn run_backup(backup: Backup, files: NewFileBackup) -> LocalBoxFuture<'static, Result<(), Failure>> {
+    Box::pin(backup.run(files))
+}
+
+impl Backup {
+    async fn run(self, files: NewFileBackup) -> Result<(), Failure> {
+        let (client, mut signals) = (self.target.client()?, Signals::new()?);
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(&self.folder);
+        made.map_err(|error| cannot_write(&self.folder, &error))?;
+        let backups = async {
+            let Some(every) = self.every else { return self.take_if_due(&client, files).await.map(drop) };
+            loop {
+                let pause = self.take_if_due(&client, files).await.unwrap_or_else(|failure| {
+                    _ = failure.report();
+                    every.min(AGAIN_AFTER)
+                });
+                tokio::time::sleep(pause).await;
+            }
+        };
+        tokio::select! {
+            result = backups => result,
+            // This deletes the unfinished file.
+            () = signals.next() => match self.every {
+                Some(_) => Ok(()),
+                None => Err(Failure::Failed("interrupted: the backup has not ended".to_owned())),
+            },
+        }
+    }
+
+    /// Takes a backup unless `--every` says that it is too early. Returns the time until the next one.
+    async fn take_if_due(&self, client: &Client, files: NewFileBackup) -> Result<Duration, Failure> {
+        let cluster = client.status().await?.name;
+        let (folder, every) = (Folder::new(&self.folder, &cluster), self.every.unwrap_or_default());
+        let cannot_list = |error: io::Error| Failure::Failed(format!("cannot read {}: {error}", self.folder.display()));
+        let mut earlier = folder.delete_abandoned().and_then(|()| folder.backups()).map_err(cannot_list)?;
+        // So a container that restarts again and again doesn't replace all generations.
+        let age = earlier.iter().rev().filter(|it| it.totals.is_ok()).find_map(|it| it.began_at.elapsed().ok());
+        if let Some(left) = age.and_then(|age| every.checked_sub(age)) {
+            note(&format!("the next backup begins in {}", folder::age_text(left.as_millis() as u64)));
+            return Ok(left);
+        }
+        while folder.path_at(SystemTime::now()).exists() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        let (began, path) = (Instant::now(), folder.path_at(SystemTime::now()));
+        let (totals, bytes) = self.write(client, Head { cluster, began_at_ms: unix_ms() }, &path, files).await?;
+        note(&format!("saved {} keys ({}) in {:.2?}", totals.keys, BinaryBytes(bytes), began.elapsed()));
+        let mut output = Output::new();
+        let told = output.line(path.display().to_string()).and_then(|()| output.flush());
+        if let Err(error) = client.note_backup(began.elapsed(), totals.keys, bytes).await {
+            note(&one_line(&format!(
+                "the cluster hasn't noted this backup, so its status and alert don't know it: {}",
+                explain(&error)
+            )));
+        }
+        // It counts as the newest, even if the clock was set back.
+        earlier.push(Listed { path, began_at: SystemTime::now(), totals: Ok(totals) });
+        self.delete_old(earlier).and(told).map(|()| every.saturating_sub(began.elapsed()))
+    }
+
+    /// Writes the file. Returns what it has, and its size.
+    async fn write(
+        &self,
+        client: &Client,
+        head: Head,
+        path: &Path,
+        files: NewFileBackup,
+    ) -> Result<(Totals, u64), Failure> {
+        let cannot = |error| cannot_write(&self.folder, &error);
+        let draft = Draft::beside(path, 0o600).map_err(cannot)?;
+        // Where there are no locks, no other backup takes it for abandoned either.
+        _ = draft.file().try_lock();
+        let mut file = BackupFile::create(draft.file(), head).map_err(cannot)?;
+        let (mut fetcher, mut survey, all) =
+            (Fetcher::new(client, &self.folder), Survey::default(), Selection::default());
+        let mut partition = 0;
+        while fetcher.has(partition) {
+            let found = fetcher.fetch(partition, &mut file, |file, image| Survey::of(file, image, &all)).await?;
+            survey.add(found.unwrap_or_default());
+            partition += 1;
+        }
+        fetcher.bar.set_message("checking");
+        file.finish(survey.totals()).map_err(cannot)?;
+        let bytes = file.bytes();
+        draft.file().set_len(bytes).and_then(|()| draft.file().sync_all()).map_err(cannot)?;
+        // So that the check reads what the disk has.
+        _ = fadvise(draft.file(), 0, None, Advice::DontNeed);
+        let checked = BackupFile::open(draft.file()).and_then(|mut file| file.check(&mut |_| {}));
+        checked.map_err(|flaw| unreadable(&self.folder, &flaw))?;
+        draft.replace().map_err(cannot)?;
+        drop(fetcher);
+        survey.files(files(), &all).missing.iter().for_each(|key| note(&one_line(&survey::lacks(key))));
+        Ok((survey.totals(), bytes))
+    }
+
+    /// Deletes what `--retain` doesn't keep of `backups`, the oldest first, and tells if the data has shrunk.
+    fn delete_old(&self, backups: Vec<Listed>) -> Result<(), Failure> {
+        let (mut paths, mut totals, mut result) = (Vec::new(), Vec::new(), Ok(()));
+        for Listed { path, totals: read, .. } in backups {
+            match read {
+                Ok(read) => {
+                    paths.push(path);
+                    totals.push(read);
+                }
+                Err(flaw) => {
+                    note(&one_line(&format!("{}: {flaw}. It stays, and doesn't count as a backup", path.display())))
+                }
+            }
+        }
+        if let ([.., path, _], [.., before, now]) = (&paths[..], &totals[..])
+            && (now.keys < before.keys.div_ceil(2) || now.bytes < before.bytes.div_ceil(2))
+        {
+            let (path, keys) = (path.display(), before.keys);
+            note(&one_line(&format!(
+                "warning: this backup has less than half the data of {path}, which has {keys} keys"
+            )));
+        }
+        let Some(count) = self.retain else { return Ok(()) };
+        for (path, reason) in paths.iter().zip(reasons_to_stay(&totals, count as usize)) {
+            let name = path.display();
+            match reason.map_or_else(|| fs::remove_file(path).map(|()| None), |reason| Ok(Some(reason))) {
+                Ok(None) => note(&one_line(&format!("deleted {name}"))),
+                Ok(Some(Reason::BeforeShrinking)) => {
+                    note(&one_line(&format!("{name} stays: it is the last one from before the data shrank by half")));
+                }
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    result =
+                        Err(Failure::Failed(format!("the backup is complete, but {name} cannot be deleted: {error}")));
+                }
+                _ => {}
+            }
+        }
+        result
+    }
+}

@@ -1,0 +1,134 @@
+//! Fetches the images of a cluster's partitions into a file, one part at a time.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
+use jumpgate_client::client::Client;
+use jumpgate_commands::image::{self, Answer, Cursor, Progress};
+use jumpgate_types::base::ClusterId;
+use jumpgate_types::codec;
+
+use super::file::{BackupFile, Flaw, Image};
+use crate::Failure;
+use crate::export::{is_unknown_scope, unix_ms};
+use crate::sink::cannot_write;
+
+/// So often the image of one partition is begun.
+const ATTEMPTS_MAX: usize = 20;
+/// The pause before another attempt. What has ended the last one, such as a burst of writes, may pass.
+const PAUSE: Duration = Duration::from_millis(200);
+const TICK: Duration = Duration::from_millis(100);
+
+/// Reads one cluster.
+pub(crate) struct Fetcher<'a> {
+    client: &'a Client,
+    /// Where the file is, for messages.
+    folder: &'a Path,
+    /// What the first answer has said: the cluster, and the number of its partitions.
+    cluster: Option<(ClusterId, u16)>,
+    pub(crate) bar: ProgressBar,
+    bytes: u64,
+}
+
+impl<'a> Fetcher<'a> {
+    pub(crate) fn new(client: &'a Client, folder: &'a Path) -> Self {
+        let style = ProgressStyle::with_template("{bar:30} {pos} of {len} partitions, {msg}, {elapsed}");
+        let bar = ProgressBar::new(1).with_style(style.expect("the template is a constant"));
+        bar.enable_steady_tick(TICK);
+        Self { client, folder, cluster: None, bar, bytes: 0 }
+    }
+
+    /// Whether the cluster has this partition. Before the first answer, only that of number 0 is known.
+    pub(crate) fn has(&self, partition: u16) -> bool {
+        partition < self.cluster.map_or(1, |(_, partitions)| partitions)
+    }
+
+    /// Adds the image of `partition` to `file`, unless that is empty, and returns what `check` makes of it. `check` must read it all.
+    pub(crate) async fn fetch<T>(
+        &mut self,
+        partition: u16,
+        file: &mut BackupFile<&File>,
+        mut check: impl FnMut(&mut BackupFile<&File>, Image) -> Result<T, Flaw>,
+    ) -> Result<Option<T>, Failure> {
+        let (image, mut why) = (file.next_image(), "");
+        for attempt in 0..ATTEMPTS_MAX {
+            if attempt > 0 {
+                file.discard(image);
+                tokio::time::sleep(PAUSE).await;
+            }
+            let mut cursor = None;
+            why = loop {
+                match self.ask(partition, cursor.as_ref()).await? {
+                    Progress::More(part, next) => {
+                        file.add_part(part, unix_ms()).map_err(|error| self.cannot_write(&error))?;
+                        cursor = Some(next);
+                    }
+                    Progress::Whole(_, digest) if digest.records == 0 => {
+                        file.discard(image);
+                        return Ok(None);
+                    }
+                    Progress::Whole(part, digest) => {
+                        let written = file.add_part(part, unix_ms()).and_then(|()| file.end_image(partition, digest));
+                        written.map_err(|error| self.cannot_write(&error))?;
+                        match check(file, image) {
+                            Ok(checked) => return Ok(Some(checked)),
+                            // A repair changes a table without an effect.
+                            Err(Flaw::Wrong(_)) => break "its image differed from its digest",
+                            Err(flaw) => return Err(unreadable(self.folder, &flaw)),
+                        }
+                    }
+                    Progress::OtherPrimary => break "it got another primary",
+                    Progress::Overrun => {
+                        break "it changed faster than it could be read; try it nearer to the cluster, or at less load";
+                    }
+                }
+            };
+        }
+        Err(Failure::Failed(format!("partition {partition} was begun {ATTEMPTS_MAX} times. The last time, {why}")))
+    }
+
+    async fn ask(&mut self, partition: u16, cursor: Option<&Cursor>) -> Result<Progress, Failure> {
+        let bytes = match self.client.backup_part(partition, cursor.map(image::encoded).as_deref()).await {
+            Err(error) if is_unknown_scope(&error) => return Err(needs_upgrade()),
+            answer => answer?,
+        };
+        let unexpected =
+            |error| Failure::Failed(format!("{} has sent no part of a backup: {error}", self.client.last_url()));
+        let Answer { cluster, partitions, progress } = codec::decode(&bytes).map_err(unexpected)?;
+        if *self.cluster.get_or_insert((cluster, partitions)) != (cluster, partitions) {
+            let text = "another cluster answers than at first: all nodes were restarted, or --url names two clusters";
+            return Err(Failure::Failed(text.to_owned()));
+        }
+        self.bytes += bytes.len() as u64;
+        self.bar.set_length(partitions.into());
+        self.bar.set_position(partition.into());
+        self.bar.set_message(BinaryBytes(self.bytes).to_string());
+        Ok(progress)
+    }
+
+    fn cannot_write(&self, error: &io::Error) -> Failure {
+        cannot_write(self.folder, error)
+    }
+}
+
+impl Drop for Fetcher<'_> {
+    fn drop(&mut self) {
+        self.bar.finish_and_clear();
+    }
+}
+
+/// The failure to read a file that was just written.
+pub(crate) fn unreadable(folder: &Path, flaw: &Flaw) -> Failure {
+    Failure::Failed(format!("what was written to {} doesn't read back: {flaw}", folder.display()))
+}
+
+fn needs_upgrade() -> Failure {
+    Failure::Failed(
+        "this needs a cluster of level 4: upgrade all nodes to release 0.4.0 or later, then run `jumpgate upgrade --finish`. \
+         `jumpgate export` works at any level, also with --format redis"
+            .to_owned(),
+    )
+}

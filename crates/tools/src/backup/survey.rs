@@ -1,0 +1,138 @@
+//! What a backup has: the keys of each key space, and which files are whole in it.
+//!
+//! The manifest of a file, its chunks and the record of their upload lie in different partitions, so they are of different moments.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{Read, Seek};
+
+use jumpgate_commands::image::Record;
+use jumpgate_types::api::members::STAGING;
+use jumpgate_types::api::{ContentType, Database, FILES, Key, KeySpace, LAST_BACKUP, UPLOADS};
+use jumpgate_types::codec;
+use jumpgate_types::redis::Hold;
+
+use super::file::{BackupFile, Flaw, Image, Totals};
+use crate::FileBackup;
+
+/// Which keys of a backup are wanted.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Selection {
+    /// `None` for all.
+    pub(crate) space: Option<KeySpace>,
+    pub(crate) prefix: Vec<u8>,
+}
+
+/// The wanted keys of some images.
+#[derive(Debug, Default)]
+pub(crate) struct Survey {
+    /// The numbers of clients' keys.
+    pub(crate) keys: BTreeMap<KeySpace, u64>,
+    bytes: u64,
+    /// A list that has only such jobs has no record.
+    has_held_jobs: bool,
+    /// What may be manifests.
+    manifests: Vec<(Key, Vec<u8>, Option<ContentType>)>,
+    /// The main key space's reserved keys with their images, and with their values if they are records of uploads.
+    reserved: Vec<(Key, Image, Vec<u8>)>,
+}
+
+/// The files among the wanted keys.
+#[derive(Debug, Default)]
+pub(crate) struct Files {
+    /// The reserved keys that the whole ones need, with their images.
+    pub(crate) parts: BTreeMap<Key, Image>,
+    /// The keys of those that lack chunks, or have nothing else.
+    pub(crate) missing: BTreeSet<String>,
+}
+
+impl Selection {
+    /// Whether `key` is one of clients, and wanted.
+    pub(crate) fn has(&self, key: &Key) -> bool {
+        let is_ours = !key.is_storable()
+            || key.is_text() && key.is_reserved()
+            || key.space().database().is_some_and(Database::is_hidden)
+            || key.name().starts_with(STAGING.as_bytes());
+        !is_ours && self.has_space(key.space()) && key.name().starts_with(&self.prefix)
+    }
+
+    fn has_space(&self, space: KeySpace) -> bool {
+        self.space.is_none_or(|wanted| wanted == space)
+    }
+}
+
+impl Survey {
+    /// Reads one image, and checks that it is its partition.
+    pub(crate) fn of(
+        file: &mut BackupFile<impl Read + Seek>,
+        image: Image,
+        selection: &Selection,
+    ) -> Result<Self, Flaw> {
+        let mut survey = Self::default();
+        file.records(image, &mut |record| survey.note(record, image, selection)).map(|()| survey)
+    }
+
+    fn note(&mut self, record: Record<'_>, image: Image, selection: &Selection) {
+        let Some(key) = Key::from_stored(record.key) else { return };
+        if selection.has(&key) {
+            *self.keys.entry(key.space()).or_default() += 1;
+            self.bytes += (key.name().len() + record.value.len()) as u64;
+            if record.key.starts_with(FILES.as_bytes())
+                && record.content_type.is_some_and(|it| it.starts_with(b"application/vnd."))
+            {
+                let content_type = record.content_type.and_then(ContentType::from_stored_bytes);
+                self.manifests.push((key, record.value.to_vec(), content_type));
+            }
+        } else if key.is_hold() {
+            self.has_held_jobs |= codec::decode::<Hold>(record.value).is_ok_and(|hold| selection.has(&hold.list));
+        } else if !key.is_storable() {
+            self.bytes += record.value.len() as u64;
+        } else if key.is_text() && key.is_reserved() && selection.has_space(KeySpace::Main) {
+            let name = key.as_str();
+            if name != LAST_BACKUP && !name.starts_with(STAGING) {
+                self.bytes += record.value.len() as u64;
+                let value = if name.starts_with(UPLOADS) { record.value.to_vec() } else { Vec::new() };
+                self.reserved.push((key, image, value));
+            }
+        }
+    }
+
+    /// Whether any key is wanted.
+    pub(crate) fn has_any(&self) -> bool {
+        !self.keys.is_empty() || self.has_held_jobs
+    }
+
+    /// Adds another image.
+    pub(crate) fn add(&mut self, other: Self) {
+        other.keys.into_iter().for_each(|(space, keys)| *self.keys.entry(space).or_default() += keys);
+        self.bytes += other.bytes;
+        self.manifests.extend(other.manifests);
+        self.reserved.extend(other.reserved);
+    }
+
+    pub(crate) fn totals(&self) -> Totals {
+        Totals { keys: self.keys.values().sum(), bytes: self.bytes }
+    }
+
+    /// Sorts the files out, once it has all images.
+    pub(crate) fn files(&self, mut follower: Box<dyn FileBackup>, selection: &Selection) -> Files {
+        self.manifests.iter().for_each(|(key, value, kind)| follower.add(key.as_str(), value, kind.as_ref()));
+        let named: BTreeSet<&str> = self.manifests.iter().map(|(key, ..)| key.as_str()).collect();
+        let mut files = Files::default();
+        for (key, image, value) in &self.reserved {
+            if follower.takes(key.as_str()) {
+                files.parts.insert(key.clone(), *image);
+            }
+            let paths = follower.unnamed(key.as_str(), value);
+            if !paths.iter().any(|path| named.contains(&**path)) {
+                files.missing.extend(paths.into_iter().filter(|path| path.as_bytes().starts_with(&selection.prefix)));
+            }
+        }
+        files.missing.extend(follower.broken().into_iter().map(str::to_owned));
+        files
+    }
+}
+
+/// What is said of a file that a backup lacks.
+pub(crate) fn lacks(key: &str) -> String {
+    format!("{key} was uploaded, moved or deleted while the backup was taken, and is not in it")
+}

@@ -1,0 +1,146 @@
+//! An export as an RDB file. It is made of the images that a backup has, so each database is at one moment.
+//!
+//! An image is read twice, so each lies in a temporary file until its keys are written.
+
+use std::time::Instant;
+
+use indicatif::BinaryBytes;
+use jumpgate_commands::image::{Contents, Entry};
+use jumpgate_commands::rdb::{FileWriter, Value};
+use jumpgate_types::api::{ContentType, Database, Key, KeySpace};
+
+use super::redis_commands::SharedNames;
+use super::{Export, note_kept, unix_ms};
+use crate::Failure;
+use crate::backup::fetch::{Fetcher, unreadable};
+use crate::backup::file::{BackupFile, Head};
+use crate::backup::survey::Selection;
+use crate::draft::unnamed_file;
+use crate::files::is_of_tree;
+use crate::output::{note, one_line};
+use crate::sink::{Sink, cannot_write};
+
+/// So much is gathered for one write.
+const WRITTEN_BYTES: usize = 256 << 10;
+
+/// The file so far.
+struct RdbExport {
+    sink: Sink,
+    writer: FileWriter,
+    unwritten: Vec<u8>,
+    /// The first error of the sink.
+    written: Result<(), Failure>,
+    /// `None` if there is only one key space.
+    names: Option<SharedNames>,
+    keys: u64,
+    bytes: u64,
+    files: u64,
+    /// What is said of the keys that are missing.
+    missing: Vec<String>,
+    misread: Vec<Key>,
+}
+
+pub(super) async fn export(export: Export) -> Result<(), Failure> {
+    let (client, sink, started) = (export.target.client()?, Sink::open(export.output.as_deref())?, Instant::now());
+    let folder = sink.folder().unwrap_or_else(std::env::temp_dir);
+    let spool = unnamed_file(&folder).map_err(|error| cannot_write(&folder, &error))?;
+    let head = Head { cluster: String::new(), began_at_ms: unix_ms() };
+    let mut spool = BackupFile::create(&spool, head).map_err(|error| cannot_write(&folder, &error))?;
+    let selection = Selection { space: export.db.map(KeySpace::Database), prefix: export.prefix.into_bytes() };
+    let only = match export.db {
+        Some(database) => Some(client.locate(&any_key_of(database)).await?.partition),
+        None => None,
+    };
+    let (mut rdb, mut fetcher) = (RdbExport::new(sink, only.is_none()), Fetcher::new(&client, &folder));
+    let mut next = Some(only.unwrap_or(0));
+    while let Some(partition) = next {
+        let whole =
+            fetcher.fetch(partition, &mut spool, |file, image| file.records(image, &mut |_| {}).map(|()| image));
+        if let Some(image) = whole.await? {
+            let read = spool.entries(image, &|key| selection.has(key), &mut |entry| rdb.add(entry));
+            read.map_err(|flaw| unreadable(&folder, &flaw)).and(rdb.written.clone())?;
+            spool.discard(image);
+        }
+        next = Some(partition + 1).filter(|next| only.is_none() && fetcher.has(*next));
+    }
+    drop(fetcher);
+    rdb.finish(started)
+}
+
+fn any_key_of(database: Database) -> Key {
+    Key::in_space(KeySpace::Database(database), b"0").expect("it is short")
+}
+
+impl RdbExport {
+    fn new(sink: Sink, has_all_spaces: bool) -> Self {
+        let mut unwritten = Vec::new();
+        let (writer, names) = (FileWriter::begin(unix_ms(), &mut unwritten), has_all_spaces.then(SharedNames::default));
+        Self {
+            sink,
+            writer,
+            unwritten,
+            written: Ok(()),
+            names,
+            keys: 0,
+            bytes: 0,
+            files: 0,
+            missing: Vec::new(),
+            misread: Vec::new(),
+        }
+    }
+
+    fn add(&mut self, Entry { key, contents, ttl_ms, read_at_ms }: Entry) {
+        let value = match &contents {
+            _ if ttl_ms == Some(0) || self.written.is_err() => return,
+            Contents::String(_, kind)
+                if key.is_text() && is_of_tree(key.as_str(), kind.as_ref().map(ContentType::as_str)) =>
+            {
+                return self.files += 1;
+            }
+            Contents::String(value, _) => Value::String(value),
+            Contents::Collection(collection) => Value::Collection(collection),
+            Contents::Lost(why) => return self.missing.push(format!("{key}: {why}")),
+        };
+        if self.names.as_mut().is_some_and(|names| names.is_repeated(&key)) {
+            let (kept, missing) = match key.space() {
+                KeySpace::Main => ("database 0", "the main key space"),
+                KeySpace::Database(_) => ("the main key space", "database 0"),
+            };
+            return self.missing.push(format!("{key} of {missing} is left out, because {kept} has it too"));
+        }
+        self.misread.extend(value.is_misread_by_redis_7().then(|| key.clone()));
+        let (database, expires_at_ms) =
+            (key.space().database(), ttl_ms.map(|ttl_ms| read_at_ms.saturating_add(ttl_ms)));
+        self.writer.add(database.map_or(0, Database::number), key.name(), value, expires_at_ms, &mut self.unwritten);
+        self.keys += 1;
+        if self.unwritten.len() >= WRITTEN_BYTES {
+            self.bytes += self.unwritten.len() as u64;
+            self.written = self.sink.bytes(&self.unwritten);
+            self.unwritten.clear();
+        }
+    }
+
+    fn finish(mut self, started: Instant) -> Result<(), Failure> {
+        self.writer.end(&mut self.unwritten);
+        self.sink.bytes(&self.unwritten)?;
+        let (kept, bytes) = (self.sink.finish_keeping_larger()?, self.bytes + self.unwritten.len() as u64);
+        note(&format!("exported {} keys ({}) in {:.2?}", self.keys, BinaryBytes(bytes), started.elapsed()));
+        note_kept(kept);
+        if self.files > 0 {
+            note(&format!("{} files and folders are left out, because Redis has none", self.files));
+        }
+        for key in &self.misread {
+            note(&one_line(&format!(
+                "warning: the stream {key} has a value of 16,378 or 2,097,146 bytes. Redis 8.8 and Valkey 9.1 load that, but Redis 7 \
+                 misreads it in any file of theirs or ours: use --format redis for it"
+            )));
+        }
+        self.missing.iter().for_each(|text| note(&one_line(text)));
+        match self.missing.len() {
+            0 => Ok(()),
+            count => {
+                Err(Failure::Failed(format!("the file lacks what is named above ({count}), and has all other keys")))
+            }
+        }
+    }
+}
