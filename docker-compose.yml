@@ -20,7 +20,11 @@
 #
 #   JUMPGATE_CLUSTER_JOURNAL=/var/lib/jumpgate
 #
-# `docker compose down` leaves the data for the next `up`. To delete it: `docker compose down --volumes`, and
+# This one takes a backup every day (docs/operating/backups.md), in the volume `backups`:
+#
+#   COMPOSE_PROFILES=backup
+#
+# `docker compose down` leaves the data for the next `up`. To delete it, with the backups: `docker compose down --volumes`, and
 # `sudo rm -r /dev/shm/jumpgate`, with the name of your project.
 
 x-image: &image
@@ -119,9 +123,27 @@ services:
   # For a sixth node, copy n5 here and in cluster.toml, with n6 for n5, and the ports 7406, 7446, 7466 and 7486. Then:
   #   deploy/rolling-restart.sh && docker compose up -d --no-deps n6 && jumpgate node add n6
 
+  # Restore with: docker compose run --rm --no-deps backup import /backups/FILE
+  backup:
+    <<: *image
+    profiles: [backup]
+    command: ["backup", "/backups", "--every", "${JUMPGATE_BACKUP_EVERY:-24h}", "--retain", "${JUMPGATE_BACKUP_RETAIN:-14}"]
+    environment:
+      JUMPGATE_URL: http://n1:7501,http://n2:7501,http://n3:7501,http://n4:7501,http://n5:7501
+      JUMPGATE_TOKEN: ${JUMPGATE_BACKUP_TOKEN:-}
+      TMPDIR: /backups
+    volumes:
+      - ${JUMPGATE_BACKUPS:-backups}:/backups # a folder of the host must belong to the user 65532
+    networks: [cluster]
+    init: true
+    restart: unless-stopped
+    healthcheck:
+      disable: true
+
 networks:
   cluster: {}
 
 volumes:
   secret: {}
   journal: {}
+  backups: {}

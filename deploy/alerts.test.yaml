@@ -132,3 +132,18 @@ tests:
           - exp_labels: {severity: warning, job: jumpgate}
             exp_annotations:
               summary: "writes that are older than 10 s are on no disk"
+  - name: one backup is missed, and later the cluster starts empty and none follows
+    interval: 1h
+    input_series:
+      - series: jumpgate_last_backup_timestamp_seconds{job="jumpgate", instance="n1"}
+        values: 0x29 108000x5 stale
+    alert_rule_test:
+      - {alertname: JumpgateBackupOld, eval_time: 25h, exp_alerts: []}
+      - alertname: JumpgateBackupOld
+        eval_time: 27h
+        exp_alerts: &backup_is_old
+          - exp_labels: {severity: warning, job: jumpgate}
+            exp_annotations:
+              summary: "the last backup began 1d 3h 0m 0s ago"
+      - {alertname: JumpgateBackupOld, eval_time: 31h, exp_alerts: []}
+      - {alertname: JumpgateBackupOld, eval_time: 57h, exp_alerts: *backup_is_old}

@@ -130,6 +130,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ with $labels.instance }}the journal of {{ . }} doesn't keep up{{ else }}writes that are older than 10 s are on no disk{{ end }}"
+      - alert: JumpgateBackupOld
+        # For daily backups. It is silent where none was ever taken. A cluster that has started empty no longer knows its last one.
+        expr: time() - max by (job) (max_over_time(jumpgate_last_backup_timestamp_seconds[7d])) > 26 * 3600
+        labels: { severity: warning }
+        annotations:
+          summary: "the last backup began {{ $value | humanizeDuration }} ago"
       - alert: JumpgateDescriptorsHigh
         expr: process_open_fds{job="jumpgate"} > 0.8 * process_max_fds{job="jumpgate"}
         for: 2m

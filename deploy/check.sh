@@ -10,7 +10,7 @@
 # | the cluster.toml in it | jumpgate on the path, or JUMPGATE=path | cargo build |
 # | alerts.yaml | promtool, which also runs alerts.test.yaml | Debian's package prometheus |
 # | the example in docs/operating/proxies.md | nginx -t | Debian's package nginx |
-# | jumpgate.service | systemd-analyze verify | systemd |
+# | the units of systemd | systemd-analyze verify | systemd |
 #
 #   --install   installs kubernetes-validate in a virtual environment below target/
 set -euo pipefail
@@ -151,9 +151,10 @@ fi
 
 # Some of what it finds it only says, so that it must say nothing. The program needn't be installed here.
 unit() {
-    sed 's|^ExecStart=/usr/local/bin/jumpgate|ExecStart=/bin/true|' "$1" >"$work/jumpgate.service"
-    systemd-analyze verify --man=no "$work/jumpgate.service" >"$work/said" 2>&1 || { cat "$work/said"; return 1; }
-    grep jumpgate.service "$work/said" && return 1
+    local name=${1##*/}
+    sed 's|^ExecStart=/usr/local/bin/jumpgate|ExecStart=/bin/true|' "$1" >"$work/$name"
+    systemd-analyze verify --man=no "$work/$name" >"$work/said" 2>&1 || { cat "$work/said"; return 1; }
+    grep -F "$name" "$work/said" && return 1
     return 0
 }
 if command -v systemd-analyze >/dev/null; then
@@ -161,9 +162,11 @@ if command -v systemd-analyze >/dev/null; then
     refuses "a unit" unit "$copy"
     copy=$(broken deploy/jumpgate.service 's/^MemoryMax=5200M/MemoryMax=much/')
     refuses "a unit" unit "$copy"
-    good "jumpgate.service, by systemd-analyze" unit deploy/jumpgate.service
+    for name in jumpgate.service jumpgate-backup.service jumpgate-backup.timer; do
+        good "$name, by systemd-analyze" unit "deploy/$name"
+    done
 else
-    missing "jumpgate.service, because systemd-analyze isn't there"
+    missing "the units of systemd, because systemd-analyze isn't there"
 fi
 
 exit "$failed"

@@ -10,7 +10,7 @@ fi
 program=$1
 mkdir -p "$2"
 root=$(cd "$2" && pwd)
-mkdir -p "$root/usr/local/bin" "$root/etc/jumpgate" "$root/run/jumpgate" "$root/var/lib/jumpgate" "$root/tmp"
+mkdir -p "$root/usr/local/bin" "$root/etc/jumpgate" "$root/run/jumpgate" "$root/var/lib/jumpgate" "$root/backups" "$root/tmp"
 strip -o "$root/usr/local/bin/jumpgate" "$program"
 ldd "$program" | grep -o '/[^ ]*' | xargs -I{} cp -L --parents {} "$root"
 echo 'jumpgate:x:65532:65532::/:/nonexistent' >"$root/etc/passwd"
@@ -23,6 +23,6 @@ for text in /usr/share/doc/{libc6,libgcc-s1}/copyright; do
 done
 
 # An empty volume gets the owner and mode of the folder at which it is mounted.
-chown 65532:65532 "$root/run/jumpgate" "$root/var/lib/jumpgate"
-chmod 700 "$root/run/jumpgate" "$root/var/lib/jumpgate"
+chown 65532:65532 "$root/run/jumpgate" "$root/var/lib/jumpgate" "$root/backups"
+chmod 700 "$root/run/jumpgate" "$root/var/lib/jumpgate" "$root/backups"
 chmod 1777 "$root/tmp"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Makes a tar.gz and a .deb in target/packages, each with the program, the systemd unit, an example configuration,
+# Makes a tar.gz and a .deb in target/packages, each with the program, the systemd units, an example configuration,
 # completions for bash, zsh and fish, the manual and all licences. It needs Debian's package dpkg-dev.
 #
 #   deploy/package.sh            builds the program with the profile `dist`, in about ten minutes
@@ -26,10 +26,12 @@ mkdir -p target/packages
 
 # fill FOLDER PREFIX ZSH_FOLDER: the files of an installation below PREFIX.
 fill() {
-    local docs=$1/share/doc/jumpgate
+    local docs=$1/share/doc/jumpgate unit
     mkdir -p "$1"/{bin,lib/systemd/system} "$1"/share/{bash-completion/completions,fish/vendor_completions.d,"zsh/$3"} "$docs"
     strip -o "$1/bin/jumpgate" "$program"
-    sed "s|/usr/local/bin/|$2/bin/|" deploy/jumpgate.service >"$1/lib/systemd/system/jumpgate.service"
+    for unit in jumpgate.service jumpgate-backup.service jumpgate-backup.timer; do
+        sed "s|/usr/local/bin/|$2/bin/|" "deploy/$unit" >"$1/lib/systemd/system/$unit"
+    done
     "$program" completions bash >"$1/share/bash-completion/completions/jumpgate"
     "$program" completions fish >"$1/share/fish/vendor_completions.d/jumpgate.fish"
     "$program" completions zsh >"$1/share/zsh/$3/_jumpgate"
@@ -73,7 +75,7 @@ END
 cat >"$work/deb/DEBIAN/prerm" <<'END'
 #!/bin/sh
 set -e
-if [ "$1" = remove ] && [ -d /run/systemd/system ]; then systemctl disable --now jumpgate || true; fi
+if [ "$1" = remove ] && [ -d /run/systemd/system ]; then systemctl disable --now jumpgate jumpgate-backup.timer || true; fi
 END
 chmod 755 "$work"/deb/DEBIAN/{postinst,prerm}
 dpkg-deb --root-owner-group --build "$work/deb" "target/packages/jumpgate_${version}_$architecture.deb" >/dev/null

@@ -25,6 +25,8 @@ runs() {
 # has_files PREFIX
 has_files() {
     grep -q "^ExecStart=$2/bin/jumpgate " "$1/lib/systemd/system/jumpgate.service"
+    grep -q "^ExecStart=$2/bin/jumpgate backup " "$1/lib/systemd/system/jumpgate-backup.service"
+    cmp deploy/jumpgate-backup.timer "$1/lib/systemd/system/jumpgate-backup.timer"
     cmp cluster.toml "$1/share/doc/jumpgate/cluster.toml"
     bash -n "$1/share/bash-completion/completions/jumpgate"
     [ -s "$1/share/doc/jumpgate/licenses/tokio/LICENSE" ]
