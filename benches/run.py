@@ -18,7 +18,7 @@ sys.path += [str(TESTS), str(TESTS / "applications")]
 from harness import Failure  # noqa: E402
 from harness.tools import exit_at_signals  # noqa: E402
 
-SUITES = "commands hot-key collections jobs hit-rate journal http compare curves profile instructions".split()
+SUITES = "commands hot-key collections jobs hit-rate journal backup http compare curves profile instructions".split()
 EXAMPLES = """examples, after `cargo build --profile dist`:
   python3 benches/run.py commands --only SET             SET beside Redis and Valkey
   python3 benches/run.py http --jumpgate ./old ./new     two programs, round by round

@@ -20,6 +20,7 @@ python3 tests/redis_clients/compare_sentinel.py "$jumpgate"
 python3 tests/redis_clients/held_jobs.py "$jumpgate"
 python3 tests/redis_clients/lagging_subscriber.py "$jumpgate"
 python3 tests/redis_clients/round_trip.py "$jumpgate" --keys 2000
+python3 tests/redis_clients/backups.py "$jumpgate"
 python3 tests/redis_clients/import_export.py "$jumpgate"
 python3 tests/redis_clients/laravel.py "$jumpgate"
 

@@ -23,6 +23,8 @@ SEEDS = 224
 NOT_COMPARED = "asking auth cluster function info latency monitor quit readonly readwrite role slowlog time wait"
 # They describe the journal: tests/processes/journal.rs tries them.
 NOT_COMPARED += " bgrewriteaof bgsave lastsave waitaof"
+# Payloads differ from server to server: round_trip.py compares what they restore.
+NOT_COMPARED += " dump restore restore-asking"
 # compare_pubsub.py has these.
 NOT_COMPARED += " psubscribe publish pubsub punsubscribe spublish ssubscribe subscribe sunsubscribe unsubscribe"
 # compare_blocking.py has these.

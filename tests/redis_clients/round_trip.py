@@ -1,4 +1,5 @@
-"""Moves keys of all types from a Redis to jumpgate and on to another Redis, from the server and from its RDB file.
+"""Moves keys of all types from a Redis to jumpgate and on to another Redis, from the server and from its RDB file. They go back
+as commands, and as an RDB file after a backup and its restore. Last, DUMP and RESTORE carry them both ways.
 
 Both Redis must then have the same DEBUG DIGEST, and the same of what that leaves out: ends of keys, and groups of streams.
 """
@@ -64,11 +65,14 @@ def commands(dice, key, kind, size, version):
         yield from stream(dice, key, size, version)
 
 
-def corners():
+def corners(version):
     """Keys at the limits of Redis' encodings."""
     yield ["SET", "", "the empty key"]
     yield ["SET", "k" * 60_000, random.Random(1).randbytes(3 << 20)]
     yield ["RPUSH", "lengths", *("x" * n for n in (63, 64, 125, 126, 253, 254, 4095, 4096, 16377, 16378, 16379, 2 << 20))]
+    # Redis 7 has a form of its own for two lengths, which later servers can't read.
+    for length in sorted([63, 64, 125, 126, 4095, 4096, 16377, 16379, 2097145, 2097147] + [16378, 2097146] * (version >= (8, 8))):
+        yield ["XADD", "entry lengths", f"{length}-1", "f", "x" * length]
     yield ["XADD", "empty stream", "MAXLEN", 0, "5-5", "a", "b"]
     yield ["XGROUP", "CREATE", "new stream", "g", 0, "MKSTREAM"]
     yield ["XGROUP", "DESTROY", "new stream", "g"]
@@ -82,7 +86,7 @@ def fill(server, count):
     large = list(itertools.product(dict.fromkeys(small), (200, 499, 2500 + count // 10)))
 
     def everything():
-        for n in range(count - 6):
+        for n in range(count - 7):
             kind, size = large[n] if n < len(large) else (dice.choice(small), dice.randrange(6))
             db, key = DATABASES[n * len(DATABASES) // count], (b"%s:%d" if n % 7 else b"\xff\0%s:%d") % (kind.encode(), n)
             yield ["SELECT", db]
@@ -92,7 +96,7 @@ def fill(server, count):
                 expiring.append((db, key))
             if kind == "stream":
                 streams.append((db, key))
-        yield from corners()
+        yield from corners(server.version)
         streams.extend((DATABASES[-1], key) for key in ("empty stream", "new stream", "last id"))
 
     errors = [reply.error for reply in ask_all(client, everything()) if reply.error]
@@ -147,13 +151,13 @@ def compare(source, target, expiring, streams):
     return ours
 
 
-def debuggable(work, program):
+def debuggable(work, program, *options):
     """A server that allows DEBUG. Before Redis 7 each does, and the option is unknown."""
-    server = RealServer(work, program=program)
+    server = RealServer(work, *options, program=program)
     if server.version < (7, 0):
         return server
     server.stop()
-    return RealServer(work, "--enable-debug-command", "local", program=program)
+    return RealServer(work, "--enable-debug-command", "local", *options, program=program)
 
 
 def export_to(target, command):
@@ -164,6 +168,57 @@ def export_to(target, command):
     # Redis 6 refuses the counters of streams.
     refusals = [line for line in piped.stderr.splitlines() if target.version >= (7, 0) or not re.search("xsetid|SETID", line)]
     assert "errors: " in piped.stdout and not refusals, refusals[:3]
+
+
+def load_rdb(stack, options, cluster, url, work):
+    """Restores a backup into the emptied cluster, and starts a server with the RDB file of that. The server checks every value."""
+    folder = tempfile.mkdtemp(dir=work)
+    backup = subprocess.check_output([options.jumpgate, "backup", folder, *url], text=True).strip()
+    assert not Connection(cluster.standalone_port(1)).ask("FLUSHALL").error
+    subprocess.run([options.jumpgate, "import", backup, *url], check=True)
+    subprocess.run([options.jumpgate, "export", "--format", "rdb", "--output", f"{folder}/dump.rdb", *url], check=True)
+    server = debuggable(folder, options.server, "--sanitize-dump-payload", "yes")
+    stack.callback(server.stop)
+    while Connection(server.port).ask("DBSIZE").error.startswith("LOADING"):
+        time.sleep(0.05)
+    return server
+
+
+def copy_by_dump(source_port, target_port):
+    """As the tools do that copy keys between servers."""
+    source, target = Connection(source_port), Connection(target_port)
+    for db in DATABASES:
+        for client in (source, target):
+            client.pipeline([["SELECT", db], *([["FLUSHDB"]] if client is target else [])])
+        keys = [key.value for key in source.ask("KEYS", "*").value]
+        for some in (keys[nth : nth + 50] for nth in range(0, len(keys), 50)):
+            replies = source.pipeline([[command, key] for key in some for command in ("PTTL", "DUMP")])
+            restores = [["RESTORE", key, max(0, int(ttl.value)), it.value] for key, ttl, it in zip(some, replies[::2], replies[1::2])]
+            errors = [(key, reply.error) for key, reply in zip(some, target.pipeline(restores)) if reply.error]
+            assert not errors, errors[:3]
+
+
+def compare_restores(real_port, own_port):
+    """Options, their errors and the order of these."""
+    real, own = Connection(real_port), Connection(own_port)
+    real.ask("RPUSH", "model", "a", "b")
+    good = real.ask("DUMP", "model").value
+    real.ask("DEL", "model")
+    endings = [[], ["REPLACE"], ["ABSTTL", "replace"], ["IDLETIME", 5], ["IDLETIME", -1], ["IDLETIME"], ["FREQ", 255], ["FREQ", 256]]
+    endings += [["FREQ", "x"], ["FREQ", 1, "IDLETIME", 1], ["NX"]]
+    for exists, ttl, payload, ending in itertools.product((0, 1), (0, 99_000, -1, "x"), (good, good[:-1], b""), endings):
+        commands = [["SET", "k", 1] if exists else ["DEL", "k"], ["RESTORE", "k", ttl, payload, *ending], ["TYPE", "k"], ["DUMP", "no"]]
+        theirs, ours = (client.pipeline(commands)[1:] for client in (real, own))
+        assert theirs == ours, (commands, theirs, ours)
+
+
+def try_redis_format(stack, options, cluster, url, source, target, keys, work):
+    same = compare(source, load_rdb(stack, options, cluster, url, work), *keys)
+    print(f"backup, restore and RDB file: both digests are {same}", flush=True)
+    copy_by_dump(source.port, cluster.standalone_port(1))
+    copy_by_dump(cluster.standalone_port(2), target.port)
+    print(f"DUMP and RESTORE, there and back: both digests are {compare(source, target, *keys)}", flush=True)
+    compare_restores(target.port, cluster.standalone_port(3))
 
 
 def main():
@@ -188,10 +243,12 @@ def main():
                 started = time.monotonic()
                 export_to(target, [options.jumpgate, "export", *url])
                 back = time.monotonic() - started
+                same = compare(source, target, expiring, streams)
+                print(f"{origin}: {told.strip()}, back in {back:.1f}s, both digests are {same}", flush=True)
+                if origin.endswith(".rdb") and target.version >= (7, 0) and not options.nodes:
+                    try_redis_format(stack, options, cluster, url, source, target, (expiring, streams), work)
             finally:
                 cluster.stop()
-            same = compare(source, target, expiring, streams)
-            print(f"{origin}: {told.strip()}, back in {back:.1f}s, both digests are {same}", flush=True)
             Connection(target.port).ask("FLUSHALL")
 
 

@@ -20,7 +20,7 @@ const JOB_BYTES: usize = 32 << 10;
 
 impl Cluster {
     /// Pushes one job to `list`. Returns a worker that has popped it, and whose side can't acknowledge it.
-    fn hold_job(&self, database: Option<u8>, list: &str) -> Resp {
+    pub(super) fn hold_job(&self, database: Option<u8>, list: &str) -> Resp {
         let address = ([127, 0, 0, 1], self.redis_ports[if database.is_some() { DATABASE } else { MAIN }]).into();
         self.runtime.block_on(async {
             let socket = TcpSocket::new_v4().expect("a socket");

@@ -2,6 +2,7 @@
 //!
 //! `gateway.rs` tests the gateway with a mock core, and `processes.rs` tests real processes.
 
+mod backup;
 mod collections;
 mod databases;
 mod export;
