@@ -245,10 +245,14 @@ fn gateway_names(config: &Config) -> Vec<String> {
     };
     let advertised = config.nodes.iter().map(|node| host(&node.advertise));
     let listening = config.nodes.iter().map(|node| node.gateway.host.clone());
-    let redis = config
-        .nodes
-        .iter()
-        .flat_map(|node| [node.redis_address(), node.redis_standalone_address(), node.redis_sentinel_address()]);
+    let redis = config.nodes.iter().flat_map(|node| {
+        [
+            node.redis_address(),
+            node.redis_standalone_address(),
+            node.redis_sentinel_address(),
+            node.redis_replica_address(),
+        ]
+    });
     let redis = redis.flatten().map(|address| address.host);
     let further = config.gateway.hosts.iter().cloned();
     let local = ["localhost", "127.0.0.1"].map(str::to_owned);

@@ -68,10 +68,10 @@ fn nodes(settings: &Settings<'_>, transport: Transport, scheme: &str) -> Result<
     let nodes = tables.iter().map(|table| node::read(table, transport, scheme, &mut taken));
     let (mut nodes, redis) = (nodes.collect::<Result<Vec<_>, _>>()?, settings.table("redis"));
     redis_ports::assign(redis, &mut nodes, transport)?;
-    if nodes.iter().any(|node| node.redis_sentinel.is_some())
+    if nodes.iter().any(|node| node.redis_sentinel.is_some() || node.redis_replica.is_some())
         && nodes.iter().all(|node| node.redis_standalone.is_none())
     {
-        return Err(redis.error("standalone", "is missing; Sentinels send their clients to that port"));
+        return Err(redis.error("standalone", "is missing; Sentinels and replicas name that port as their master"));
     }
     Ok(nodes)
 }

@@ -11,10 +11,11 @@ type Addresses<'a> = (&'a mut Option<Address>, &'a mut Option<Address>);
 /// Selects those of one port.
 type Select = fn(&mut NodeConfig) -> Addresses<'_>;
 
-const PORTS: [(&str, Select); 3] = [
+const PORTS: [(&str, Select); 4] = [
     ("cluster", |node| (&mut node.redis, &mut node.advertise_redis)),
     ("standalone", |node| (&mut node.redis_standalone, &mut node.advertise_redis_standalone)),
     ("sentinel", |node| (&mut node.redis_sentinel, &mut node.advertise_redis_sentinel)),
+    ("replica", |node| (&mut node.redis_replica, &mut node.advertise_redis_replica)),
 ];
 
 /// Gives each port of `table` to the nodes that have no address of their own for it. Nodes that share a host get
@@ -117,21 +118,30 @@ mod tests {
             ("ADVERTISE_SENTINEL", "7481"),
             ("SENTINEL_NAMES", "jobs, cache"),
             ("DIRECT_NEIGHBOURS", "on"),
+            ("REPLICA", "6390"),
+            ("PATIENCE", "2500ms"),
+            ("TOKEN_PATIENCE", "workers=1m, web = 4s"),
+            ("READS_WITHOUT_QUORUM", "off"),
         ];
         let config = parse(["a", "b"], "", &variables).expect("valid");
         assert_eq!(config.gateway.sentinel_names, ["jobs", "cache"]);
+        assert_eq!(config.gateway.patience.of_tokens["web"].as_secs(), 4);
         assert_eq!(config.nodes[1].redis_sentinel_address().map(|address| address.port), Some(7482));
         assert_eq!(Config::parse("printed", &config.to_toml(), std::iter::empty()).expect("valid").0, config);
     }
 
     #[test]
     fn ports_and_names_that_can_not_work_are_refused() {
-        let table: [(&[(&str, &str)], &str); 7] = [
+        let table: [(&[(&str, &str)], &str); 11] = [
             (&[("CLUSTER", "6379"), ("STANDALONE", "6380")], "node n0 would get port 6380, which node n1 has"),
             (&[("CLUSTER", "9501")], "node n0 would get port 9501, which node n1 has"),
             (&[("CLUSTER", "0.0.0.0:6379")], "JUMPGATE_REDIS_CLUSTER: [redis] cluster: \"0.0.0.0:6379\" is not a port"),
             (&[("CLUSTER", "65535")], "is not a port"),
             (&[("SENTINEL", "26379")], "[redis] standalone: is missing"),
+            (&[("REPLICA", "6390")], "[redis] standalone: is missing"),
+            (&[("PATIENCE", "61s")], "write a duration from 1500ms to 60s"),
+            (&[("PATIENCE", "1s")], "write a duration from 1500ms to 60s"),
+            (&[("TOKEN_PATIENCE", "workers")], "such as [\"workers=30s\"]"),
             (&[("SENTINEL_NAMES", "my master")], "is not a list of names"),
             (&[("SENTINEL_NAMES", "[]")], "is not a list of names"),
         ];

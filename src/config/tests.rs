@@ -327,7 +327,7 @@ fn each_mistake_has_its_message() {
         ),
         (
             "[[node]]\nid = 'a'\nport = 1",
-            "3: [[node]] 1 port: there is no such setting; allowed are id, pulse, stream, gateway, advertise, bind_pulse, bind_stream, bind_gateway, redis, advertise_redis, redis_standalone, advertise_redis_standalone, redis_sentinel, advertise_redis_sentinel",
+            "3: [[node]] 1 port: there is no such setting; allowed are id, pulse, stream, gateway, advertise, bind_pulse, bind_stream, bind_gateway, redis, advertise_redis, redis_standalone, advertise_redis_standalone, redis_sentinel, advertise_redis_sentinel, redis_replica, advertise_redis_replica",
         ),
         (
             "[[node]]\nid = 'a'\npulse = 'a:1'\nstream = 'a:2'\ngateway = 'a:2'",

@@ -1,11 +1,13 @@
 //! Values as people write them. Each function returns the value, or a sentence that says what is wrong and what is
 //! allowed.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use jumpgate_gateway::RedisPatience;
 use jumpgate_types::base::{limits, parse_duration};
 
 use super::read::Raw;
@@ -208,6 +210,24 @@ pub(super) fn duration(raw: &Raw<'_>) -> Result<Duration, String> {
         let months = months.map_or_else(String::new, |reason| format!(": {reason}"));
         Err(format!("{raw} is out of range{months}; write a duration from 1ms to 24h"))
     }
+}
+
+/// How long a Redis command may wait.
+pub(super) fn patience(raw: &Raw<'_>) -> Result<Duration, String> {
+    let time = Some(duration(raw)?).filter(|time| RedisPatience::RANGE.contains(time));
+    time.ok_or_else(|| format!("{raw} is out of range; write a duration from 1500ms to 60s"))
+}
+
+/// The same for tokens by their names.
+pub(super) fn token_patience(raw: &Raw<'_>) -> Result<BTreeMap<String, Duration>, String> {
+    // It isn't quoted, because someone may have written a token instead of its name.
+    let wrong = || r#"write the names of tokens with times from 1500ms to 60s, such as ["workers=30s"]"#.to_owned();
+    let read = |item: &str| {
+        let (name, time) = item.rsplit_once('=').filter(|(name, _)| !name.trim().is_empty())?;
+        Some((name.trim().to_owned(), patience(&Raw::Text(time.trim())).ok()?))
+    };
+    let items = raw.as_list().ok_or_else(wrong)?;
+    items.into_iter().filter(|item| !item.is_empty()).map(|item| read(item).ok_or_else(wrong)).collect()
 }
 
 const UNITS: [(&str, u32); 3] = [("GiB", 30), ("MiB", 20), ("KiB", 10)];

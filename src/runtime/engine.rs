@@ -232,6 +232,8 @@ impl Engine {
             } else if before.up.contains(slot) && !view.up.contains(slot) && !view.let_go.contains(slot) {
                 // What waits for a dead or silent node would take the clients' memory until it returns.
                 self.transport.peer_changed(slot, None);
+            } else if !before.up.contains(slot) && view.up.contains(slot) {
+                self.transport.peer_reachable(slot);
             }
         }
         self.shards.iter().for_each(|locked| locked.wake.notify_one());

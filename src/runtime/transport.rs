@@ -18,7 +18,7 @@ pub trait StreamTransport: Send + Sync + 'static {
     fn peer_changed(&self, slot: Slot, envelope: Option<&Envelope>);
 
     /// The node in `slot` was heard after a silence. An attempt to connect may have begun before it was up, so it is
-    /// repeated, and a pause before the next one ends.
+    /// repeated, and a pause before the next one ends. A connection that waits for TCP's backoff is replaced.
     fn peer_reachable(&self, slot: Slot);
 }
 

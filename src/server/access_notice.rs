@@ -11,6 +11,7 @@ pub(super) fn log_access(config: &Config, slot: Slot) {
     let own = [
         ("Redis clients", node.redis.clone()),
         ("Redis clients", node.redis_standalone.clone()),
+        ("Redis clients", node.redis_replica.clone()),
         ("FTP clients", config.ftp_address(slot)),
     ];
     let own = own.iter().filter_map(|(what, address)| Some((*what, address.as_ref()?)));

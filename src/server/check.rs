@@ -34,6 +34,7 @@ fn refuse_shared_ports(config: &Config, slot: Slot) -> Result<(), ServerError> {
         ("redis", node.redis.as_ref()),
         ("redis_standalone", node.redis_standalone.as_ref()),
         ("redis_sentinel", node.redis_sentinel.as_ref()),
+        ("redis_replica", node.redis_replica.as_ref()),
     ];
     let listeners: Vec<_> = listeners.into_iter().filter_map(|(name, address)| Some((name, address?))).collect();
     let covers =

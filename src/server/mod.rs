@@ -48,7 +48,9 @@ pub(crate) use check::obstacles;
 use jumpgate_core::node::{ControlCore, Ending};
 use jumpgate_gateway::pool::Pool;
 use jumpgate_gateway::service::Core;
-use jumpgate_gateway::{Gateway, GatewayOptions, Guard, Listeners, Neighbours, PeerGateway, RedisAddress, Subnets};
+use jumpgate_gateway::{
+    Gateway, GatewayOptions, Guard, Listeners, Neighbours, PeerGateway, RedisAddress, ReplicaPort, Subnets,
+};
 use jumpgate_types::base::{self, Incarnation, NodeId, Options, ShardId, Slot, limits};
 use jumpgate_types::codec::frame::Frame;
 use jumpgate_types::codec::{Keyring, NameHash};
@@ -203,6 +205,7 @@ impl Server {
         let events = host::warn_of_empty_start(keeper.as_deref(), tally.counting(events));
         let engine =
             Engine::with_pool(options.clone(), clock, Arc::<PeerStreams>::clone(&links), inbox.0.clone(), events, pool);
+        links.report_to(&engine);
         if let Some(gauge) = memory.gauge() {
             engine.set_resident_gauge(gauge);
         }
@@ -227,8 +230,9 @@ impl Server {
         let pulse = PulseThread::start(core, Arc::clone(&engine), inbox, link)
             .map_err(ServerError::system("starting the pulse thread"))?;
 
-        let listeners = listeners(sockets.gateway, [sockets.redis, sockets.redis_standalone, sockets.redis_sentinel])
-            .map_err(ServerError::system("watching the gateway's listeners"))?;
+        let redis = [sockets.redis, sockets.redis_standalone, sockets.redis_sentinel, sockets.redis_replica];
+        let listeners =
+            listeners(sockets.gateway, redis).map_err(ServerError::system("watching the gateway's listeners"))?;
         let (pool, limits) = (Some(Arc::clone(engine.pool())), Some(memory.limits(names[slot.index()].clone())));
         let mut options = GatewayOptions { guard, tls, pool, memory: limits, ..gateway_options(config, slot) };
         options.metrics = {
@@ -276,7 +280,7 @@ fn start_gateway(
     config: &Config,
     engine: &Arc<Engine>,
     options: GatewayOptions,
-    listeners: Listeners,
+    (listeners, replica): (Listeners, Option<tokio::net::TcpListener>),
     ftp: Option<TcpListener>,
 ) -> Result<(CancellationToken, TaskTracker), ServerError> {
     let (shutdown, tasks) = (CancellationToken::new(), TaskTracker::new());
@@ -284,22 +288,23 @@ fn start_gateway(
     if let Some(listener) = ftp {
         ftp::start(listener, config, Arc::clone(&core), options.clone(), shutdown.clone(), &tasks)?;
     }
-    tasks.spawn(Gateway::serve_all(listeners, core, options, shutdown.clone()));
+    tasks.spawn(Gateway::serve_with_replica(listeners, replica, core, options, shutdown.clone()));
     Ok((shutdown, tasks))
 }
 
-/// Registers the gateway's sockets with the runtime.
+/// Registers the gateway's sockets with the runtime. The replica port comes apart.
 fn listeners(
     http: TcpListener,
-    [redis, redis_standalone, redis_sentinel]: [Option<TcpListener>; 3],
-) -> io::Result<Listeners> {
+    [redis, redis_standalone, redis_sentinel, redis_replica]: [Option<TcpListener>; 4],
+) -> io::Result<(Listeners, Option<tokio::net::TcpListener>)> {
     let register = tokio::net::TcpListener::from_std;
-    Ok(Listeners {
+    let listeners = Listeners {
         http: register(http)?,
         redis: redis.map(register).transpose()?,
         redis_standalone: redis_standalone.map(register).transpose()?,
         redis_sentinel: redis_sentinel.map(register).transpose()?,
-    })
+    };
+    Ok((listeners, redis_replica.map(register).transpose()?))
 }
 
 /// Checks the certificate that the configuration names for the node in `slot`.
@@ -566,7 +571,14 @@ fn gateway_options(config: &Config, slot: Slot) -> GatewayOptions {
         |node: &NodeConfig| PeerGateway { advertised: node.advertise.clone(), address: node.gateway.to_string() };
     let redis = |address| redis_addresses(config, address);
     let me = &config.nodes[slot.index()];
+    let mut redis_replica = ReplicaPort::default();
+    redis_replica.port = me.redis_replica.as_ref().map(|address| address.port);
+    redis_replica.addresses = redis(NodeConfig::redis_replica_address);
+    redis_replica.direct_addresses = redis(|node| Some(node.direct_address(node.redis_replica.as_ref()?)));
     GatewayOptions {
+        redis_replica,
+        redis_patience: config.gateway.patience.clone(),
+        redis_reads_without_quorum: config.gateway.reads_without_quorum,
         redis_port: me.redis.as_ref().map(|address| address.port),
         redis_standalone_port: me.redis_standalone.as_ref().map(|address| address.port),
         redis_addresses: redis(NodeConfig::redis_address),
@@ -705,6 +717,10 @@ impl FrameSink for Sink {
 
     /// The listener has counted it.
     fn handle_rejected(&self, _reason: &'static str) {}
+
+    fn handle_broken(&self, from: Slot) {
+        self.engine.handle_broken_stream(from);
+    }
 
     fn pool(&self) -> Option<&Arc<Pool>> {
         Some(self.engine.pool())

@@ -20,6 +20,7 @@ pub struct Sockets {
     pub(super) redis: Option<TcpListener>,
     pub(super) redis_standalone: Option<TcpListener>,
     pub(super) redis_sentinel: Option<TcpListener>,
+    pub(super) redis_replica: Option<TcpListener>,
 }
 
 impl Sockets {
@@ -41,6 +42,7 @@ impl Sockets {
             redis: optional("redis", node.redis.as_ref())?,
             redis_standalone: optional("redis_standalone", node.redis_standalone.as_ref())?,
             redis_sentinel: optional("redis_sentinel", node.redis_sentinel.as_ref())?,
+            redis_replica: optional("redis_replica", node.redis_replica.as_ref())?,
         })
     }
 
@@ -58,6 +60,7 @@ impl Sockets {
             redis: None,
             redis_standalone: None,
             redis_sentinel: None,
+            redis_replica: None,
         })
     }
 

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 
 use jumpgate_core::node::message::PeerMessage;
 use jumpgate_gateway::pool::Pool;
@@ -16,9 +16,9 @@ use crate::config::{Config, NodeConfig, Transport};
 use crate::net::Counters;
 use crate::net::listen::{self, BindError};
 use crate::net::quic::{self, Identities};
-use crate::net::stream::{FrameSink, Link, LinkOptions, ListenerOptions, Outbox};
+use crate::net::stream::{FrameSink, Link, LinkEvent, LinkOptions, ListenerOptions, Outbox};
 use crate::net::tcp::{self, Secrets};
-use crate::runtime::StreamTransport;
+use crate::runtime::{Engine, StreamTransport};
 
 /// Bytes that may wait for one peer. Replication keeps as much in its tails; a longer queue wouldn't help a slower
 /// peer.
@@ -70,14 +70,26 @@ pub(super) struct Plane {
 impl Plane {
     /// Starts a writer to each peer.
     pub(super) fn start_links(&self, config: &Config, pool: &Arc<Pool>) -> PeerStreams {
+        let engine = Arc::default();
         let outbox = |(slot, node): (usize, &NodeConfig)| {
             let slot = Slot(slot as u8);
-            (slot != self.me).then(|| self.start_link(slot, node, pool))
+            (slot != self.me).then(|| self.start_link(slot, node, pool, Arc::clone(&engine)))
         };
-        PeerStreams { outboxes: config.nodes.iter().enumerate().map(outbox).collect() }
+        PeerStreams { outboxes: config.nodes.iter().enumerate().map(outbox).collect(), engine }
     }
 
-    fn start_link(&self, slot: Slot, node: &NodeConfig, pool: &Arc<Pool>) -> Arc<Outbox> {
+    fn start_link(
+        &self,
+        slot: Slot,
+        node: &NodeConfig,
+        pool: &Arc<Pool>,
+        engine: Arc<OnceLock<Weak<Engine>>>,
+    ) -> Arc<Outbox> {
+        let on_event = move |event| {
+            if let (LinkEvent::Disconnected(slot), Some(engine)) = (event, engine.get().and_then(Weak::upgrade)) {
+                engine.handle_broken_stream(slot);
+            }
+        };
         let outbox = Arc::new(Outbox::new(OUTBOX_BYTES_MAX, Arc::clone(&self.counters)).with_pool(pool));
         let link = Link {
             me: self.me,
@@ -86,7 +98,7 @@ impl Plane {
             name: self.name,
             outbox: Arc::clone(&outbox),
             counters: Arc::clone(&self.counters),
-            on_event: Arc::new(|_| {}),
+            on_event: Arc::new(on_event),
             options: LinkOptions { seed: rand::random(), ..LinkOptions::default() },
         };
         let shutdown = self.shutdown.clone();
@@ -123,9 +135,15 @@ impl Plane {
 /// The streams to all peers.
 pub(super) struct PeerStreams {
     outboxes: Vec<Option<Arc<Outbox>>>,
+    /// It is told of broken connections. It owns these streams, so it comes later.
+    engine: Arc<OnceLock<Weak<Engine>>>,
 }
 
 impl PeerStreams {
+    pub(super) fn report_to(&self, engine: &Arc<Engine>) {
+        self.engine.get_or_init(|| Arc::downgrade(engine));
+    }
+
     fn outbox(&self, slot: Slot) -> Option<&Arc<Outbox>> {
         self.outboxes.get(slot.index())?.as_ref()
     }

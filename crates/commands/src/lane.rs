@@ -11,6 +11,11 @@
 //!
 //! A repeat has the idempotency key of the first attempt. The primary stores the replies with the changes, so whichever copy
 //! is primary then gives the first answer.
+//!
+//! With [`Patience`] each attempt has the usual time, and they go on for longer. Only an unknown outcome keeps its idempotency key
+//! then, because an open run makes its partition store the replies of all later ones.
+
+mod numbering;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,9 +25,10 @@ use jumpgate_types::api::{
     Consistency, Error, Idempotency, Key, KeySpace, Operation, Outcome, Precondition, PutMode, Request, Response, Value,
 };
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
-use jumpgate_types::base::{Instant, limits};
+use jumpgate_types::base::{ClusterId, Generation, Instant, PartitionId, limits};
 use jumpgate_types::redis::{Access, Attempt, Call, ErrorCode, Failure, Protocol, Reply, Run, RunReplies, Step};
 
+pub use self::numbering::{Numbering, OpenRuns, is_patient};
 use crate::args::Args;
 use crate::edit::{Edit, Expiry};
 use crate::retry::{self, PAUSE};
@@ -39,8 +45,10 @@ pub const EXTENSION: Duration = Duration::from_secs(15);
 /// it isn't repeated after an unknown outcome.
 const HUGE_TIMEOUT: Duration = Duration::from_secs(10);
 const HUGE_BYTES: usize = limits::FRAME_BYTES_MAX;
-/// A run that takes longer waits for more than a failover.
-const SLOW_AFTER: Duration = Duration::from_millis(250);
+/// The longest time for all attempts of a patient client's request. Copies remember them twice as long.
+pub const PATIENCE_MAX: Duration = Duration::from_secs(60);
+/// The pause between attempts after [`TIMEOUT`]. Thousands of clients may be waiting by then.
+const LONG_PAUSE: Duration = Duration::from_millis(100);
 /// A request takes further steps up to this size, and this number.
 const BYTES_ENOUGH: usize = 1 << 20;
 const STEPS_MAX: usize = 1024;
@@ -63,18 +71,28 @@ pub struct Client<'a> {
     pub access: &'a Access,
     /// Its protocol.
     pub protocol: Protocol,
+    /// Needs level 4.
+    pub patience: Option<Patience>,
 }
 
-/// Numbers the writes of a gateway's process.
-pub trait Numbering {
-    /// The idempotency key of a write whose reply needn't be stored.
-    fn next_blind(&mut self) -> Idempotency;
+/// A client may wait longer than [`TIMEOUT`]. The caller gives that with each request, for as long as the client is there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Patience {
+    /// Until when. No request waits longer than [`PATIENCE_MAX`].
+    pub until: Instant,
+    /// The partition of the lane's key.
+    pub place: Place,
+}
 
-    /// The idempotency key of a run that is repeated until `deadline` at most, and the value of [`Run::settled`].
-    fn open(&mut self, now: Instant, deadline: Instant) -> (Idempotency, u64);
-
-    /// The run won't be sent again.
-    fn close(&mut self, idempotency: Idempotency);
+/// A partition in one history of a cluster. Another history may have a run's changes without its stored replies.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Place {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// Its generation.
+    pub generation: Generation,
+    /// The partition.
+    pub partition: PartitionId,
 }
 
 /// Steps for one partition, and the replies that weren't taken yet.
@@ -118,6 +136,35 @@ struct Sent {
     is_sent_once: bool,
     /// The first error with an unknown outcome, or else the last one.
     error: Option<Box<Error>>,
+    patient: Option<Box<Patient>>,
+}
+
+/// The attempts of a patient client's request.
+#[derive(Clone, Copy, Debug)]
+struct Patient {
+    since: Instant,
+    /// The end of all attempts.
+    until: Instant,
+    /// The time for one.
+    timeout: Duration,
+    place: Place,
+}
+
+impl Sent {
+    /// Whether an attempt may have changed something.
+    fn is_in_doubt(&self) -> bool {
+        self.idempotency.is_some() && self.error.as_ref().is_some_and(|error| error.outcome() == Outcome::Unknown)
+    }
+
+    /// The pause before another attempt; `None` if there is no time for one.
+    fn pause(&self, now: Instant) -> Option<Duration> {
+        let (pause, until) = match self.patient.as_deref() {
+            Some(Patient { since, until, .. }) if now.since(*since) >= TIMEOUT => (LONG_PAUSE, *until),
+            Some(Patient { until, .. }) => (PAUSE, *until),
+            None => (PAUSE, self.deadline),
+        };
+        (now + pause < until).then_some(pause)
+    }
 }
 
 impl Lane {
@@ -172,6 +219,12 @@ impl Lane {
         self.tally.copies.is_some() || self.steps.iter().any(|it| !it.is_read) || self.replies.iter().any(is_unknown)
     }
 
+    /// Whether its next request is another attempt.
+    #[must_use]
+    pub fn is_repeating(&self) -> bool {
+        self.sent.as_ref().is_some_and(|sent| sent.error.is_some())
+    }
+
     /// Takes the next reply.
     pub fn poll_reply(&mut self) -> Option<Reply> {
         self.replies.pop_front()
@@ -216,12 +269,15 @@ impl Lane {
         client: Client<'_>,
         numbering: &mut impl Numbering,
     ) -> Option<Request> {
+        if self.is_repeating() {
+            self.maybe_wait_longer(now, client, numbering);
+        }
         if self.sent.as_ref().is_some_and(|sent| sent.deadline.since(now).as_millis() == 0) {
             self.tally.has_timed_out = true;
             self.give_up(Error::DeadlineBefore("there was no time left".to_owned()), numbering);
         }
         if self.sent.is_none() && self.declined.is_none() {
-            self.sent = self.begin(now, client, numbering);
+            self.sent = self.begin(now, now, client, numbering);
         }
         let sent = self.sent.as_ref()?;
         let limit = sent.deadline.since(now);
@@ -312,39 +368,74 @@ impl Lane {
         Some(Operation::Put { key, value, content_type: None, ttl_ms, mode, precondition })
     }
 
-    /// Makes a request of the next steps.
-    fn begin(&mut self, now: Instant, client: Client<'_>, numbering: &mut impl Numbering) -> Option<Sent> {
-        let deadline = now + TIMEOUT;
+    /// Gives the next attempt of a patient client its time.
+    fn maybe_wait_longer(&mut self, now: Instant, client: Client<'_>, numbering: &mut impl Numbering) {
+        let Some(sent) = &mut self.sent else { return };
+        let Some(Patient { since, until, timeout, place }) = sent.patient.as_deref().copied() else { return };
+        match (client.patience, sent.idempotency.filter(|_| sent.is_in_doubt())) {
+            // It may have sent the command again.
+            (None, _) => sent.deadline = sent.deadline.min(since + timeout),
+            (Some(patience), Some(idempotency)) => {
+                let deadline = until.min(now + timeout);
+                let is_remembered = patience.place == place && numbering.renew(idempotency, deadline);
+                sent.deadline = if is_remembered { deadline } else { now };
+            }
+            (Some(patience), None) => {
+                let error = self.close(numbering).and_then(|sent| sent.error);
+                let client = Client { patience: Some(Patience { until, ..patience }), ..client };
+                self.sent = self.begin(now, since, client, numbering).map(|sent| Sent { error, ..sent });
+            }
+        }
+    }
+
+    /// Makes a request of the next steps, which were first tried at `since`.
+    fn begin(
+        &mut self,
+        now: Instant,
+        since: Instant,
+        client: Client<'_>,
+        numbering: &mut impl Numbering,
+    ) -> Option<Sent> {
+        let mut bytes = self.steps.front()?.step.bytes();
+        let is_huge = bytes > HUGE_BYTES;
+        let timeout = if is_huge { HUGE_TIMEOUT } else { TIMEOUT };
+        let patient = client.patience.map(|Patience { until, place }| {
+            Box::new(Patient { since, until: until.clamp(since + timeout, since + PATIENCE_MAX), timeout, place })
+        });
+        let deadline = patient.as_ref().map_or(now + timeout, |patient| patient.until.min(now + timeout));
         let sent = |operation, idempotency, count| Sent {
             operation,
             idempotency,
             count,
             deadline,
-            is_sent_once: false,
+            is_sent_once: is_huge && idempotency.is_some() && patient.is_none(),
             error: None,
+            patient,
         };
         if self.lone_read().is_some() {
             let read = Operation::Get { key: self.key.clone(), consistency: Consistency::Linearizable };
             return Some(sent(read, None, 1));
         }
-        if let Some(put) = self.lone_put() {
+        // Copies remember a put only for seconds.
+        if let Some(put) = self.lone_put().filter(|_| client.patience.is_none() && !is_huge) {
             return Some(sent(put, Some(numbering.next_blind()), 1));
         }
-        let mut bytes = self.steps.front()?.step.bytes();
         if bytes > limits::RUN_BYTES_MAX {
             let detail = format!("at most {} bytes of commands can be executed together", limits::RUN_BYTES_MAX);
             self.declined = Some(Failure::new(ErrorCode::TooLarge, detail));
             return None;
         }
-        let is_huge = bytes > HUGE_BYTES;
-        let deadline = if is_huge { now + HUGE_TIMEOUT } else { deadline };
         let further = self.steps.iter().take(self.window).skip(1).take_while(|queued| {
             bytes += queued.step.bytes();
             bytes <= BYTES_ENOUGH
         });
         let count = 1 + further.count();
         let is_read = self.steps.range(..count).all(|queued| queued.is_read);
-        let (idempotency, settled) = (!is_read).then(|| numbering.open(now, deadline)).unzip();
+        let open = || match client.patience {
+            Some(Patience { place, .. }) => numbering.open_patient(now, since, deadline, place.partition),
+            None => numbering.open(now, deadline),
+        };
+        let (idempotency, settled) = (!is_read).then(open).unzip();
         let run = Run {
             key: self.key.clone(),
             steps: self.steps.range(..count).map(|queued| queued.step.clone()).collect(),
@@ -353,11 +444,7 @@ impl Lane {
             settled: settled.unwrap_or(0),
         };
         let attempt = if is_read { Attempt::Read } else { Attempt::First };
-        Some(Sent {
-            deadline,
-            is_sent_once: is_huge && !is_read,
-            ..sent(Operation::Run(attempt, Arc::new(run)), idempotency, count)
-        })
+        Some(sent(Operation::Run(attempt, Arc::new(run)), idempotency, count))
     }
 
     fn on_replies(&mut self, answer: RunReplies, numbering: &mut impl Numbering) {
@@ -422,8 +509,8 @@ impl Lane {
             sent.error = Some(Box::new(error.clone()));
         }
         let may_repeat = !sent.is_sent_once || error.outcome() != Outcome::Unknown;
-        if retry::is_transient(&error) && may_repeat && now + PAUSE < sent.deadline {
-            return PAUSE;
+        if let Some(pause) = sent.pause(now).filter(|_| retry::is_transient(&error) && may_repeat) {
+            return pause;
         }
         self.tally.has_timed_out = retry::is_transient(&error);
         self.give_up(error, numbering);
@@ -436,59 +523,6 @@ impl Lane {
             numbering.close(idempotency);
         }
         Some(sent)
-    }
-}
-
-// ---- numbering ------------------------------------------------------------------------------------------------------
-
-/// The runs of one gateway's process that it may still repeat.
-#[derive(Debug)]
-pub struct OpenRuns {
-    gateway: u64,
-    /// The number of the oldest of them.
-    first: u64,
-    /// From that one on, until when each may be repeated. So a run whose connection has vanished ends by itself.
-    deadlines: VecDeque<Instant>,
-    blind: u64,
-}
-
-impl OpenRuns {
-    /// `gateway` is a random number, which no other process may have.
-    #[must_use]
-    pub const fn new(gateway: u64) -> Self {
-        Self { gateway, first: 0, deadlines: VecDeque::new(), blind: 0 }
-    }
-
-    /// Whether the oldest one has been unanswered for long.
-    #[must_use]
-    pub fn has_slow_run(&self, now: Instant) -> bool {
-        let oldest = self.deadlines.iter().find(|deadline| now < **deadline);
-        oldest.is_some_and(|deadline| deadline.since(now) + SLOW_AFTER <= TIMEOUT)
-    }
-}
-
-impl Numbering for OpenRuns {
-    fn next_blind(&mut self) -> Idempotency {
-        self.blind += 1;
-        Idempotency::of_gateway(!self.gateway, self.blind)
-    }
-
-    fn open(&mut self, now: Instant, deadline: Instant) -> (Idempotency, u64) {
-        while self.deadlines.front().is_some_and(|deadline| *deadline <= now) {
-            self.deadlines.pop_front();
-            self.first += 1;
-        }
-        let number = self.first + self.deadlines.len() as u64;
-        self.deadlines.push_back(deadline);
-        let settled = if is_enforced(Rule::OnlyAnsweredRunsAreSettled) { self.first } else { number };
-        (Idempotency::of_gateway(self.gateway, number), settled)
-    }
-
-    fn close(&mut self, idempotency: Idempotency) {
-        let place = idempotency.gateway_and_number().and_then(|(_, number)| number.checked_sub(self.first));
-        if let Some(deadline) = place.and_then(|place| self.deadlines.get_mut(place as usize)) {
-            *deadline = Instant::ZERO;
-        }
     }
 }
 

@@ -21,6 +21,7 @@
 //! | [`files`] | files of any size, as values of the store |
 //! | [`pool`] | the memory for all that clients cause |
 //! | [`service`] | the interface to the core |
+//! | [`tcp_state`] | what the kernel knows of a connection |
 //! | [`telemetry`] | counters of requests, and Prometheus' text format |
 //! | `released` | earlier names of public methods |
 //!
@@ -42,6 +43,7 @@ mod redis;
 mod released;
 pub mod service;
 mod shared;
+pub mod tcp_state;
 pub mod telemetry;
 
 pub use access::Refused;
@@ -49,7 +51,7 @@ pub use access::Refused;
 pub use ftp::{Ftp, FtpOptions};
 pub use listen::{Gateway, Listeners};
 pub use shared::guard::Guard;
-pub use shared::options::{GatewayOptions, Neighbours, PeerGateway, RedisAddress};
+pub use shared::options::{GatewayOptions, Neighbours, PeerGateway, RedisAddress, RedisPatience, ReplicaPort};
 pub use shared::subnets::Subnets;
 pub use shared::tls::{Tls, TlsError, TlsFile, TlsIdentity, TlsPems};
 

@@ -68,7 +68,7 @@ pub struct Listeners {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Protocol {
     Http,
-    Redis(redis::Port),
+    Redis(redis::Port, redis::Role),
     Sentinel,
 }
 
@@ -112,6 +112,18 @@ impl Gateway {
         options: GatewayOptions,
         shutdown: CancellationToken,
     ) -> BoxFuture<'static, ()> {
+        Self::serve_with_replica(listeners, None, core, options, shutdown)
+    }
+
+    /// Like [`Self::serve_all`], with a listener for Redis clients to which every node is a replica.
+    #[must_use]
+    pub fn serve_with_replica(
+        listeners: Listeners,
+        redis_replica: Option<TcpListener>,
+        core: Arc<dyn Core>,
+        options: GatewayOptions,
+        shutdown: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let collecting = collector::run(Arc::clone(&core), options.clone(), shutdown.clone());
             let acceptor = Acceptor::new(core, options, shutdown);
@@ -121,8 +133,9 @@ impl Gateway {
             }
             let all = [
                 (Some(listeners.http), Protocol::Http),
-                (listeners.redis, Protocol::Redis(redis::Port::Cluster)),
-                (listeners.redis_standalone, Protocol::Redis(redis::Port::Standalone)),
+                (listeners.redis, Protocol::Redis(redis::Port::Cluster, redis::Role::Master)),
+                (listeners.redis_standalone, Protocol::Redis(redis::Port::Standalone, redis::Role::Master)),
+                (redis_replica, Protocol::Redis(redis::Port::Standalone, redis::Role::Replica)),
                 (listeners.redis_sentinel, Protocol::Sentinel),
             ];
             join_all(all.into_iter().filter_map(|(listener, protocol)| Some(acceptor.accept(listener?, protocol))))
@@ -205,7 +218,7 @@ impl Acceptor {
         // The spare connections are for health checks, which use HTTP.
         let (permits, spares, refusal) = match protocol {
             Protocol::Http => (&self.permits, Some(&self.spares), http::REFUSAL),
-            Protocol::Redis(_) => (&self.permits, None, redis::REFUSAL),
+            Protocol::Redis(..) => (&self.permits, None, redis::REFUSAL),
             Protocol::Sentinel => (&self.sentinel_permits, None, redis::REFUSAL),
         };
         let bytes = CONNECTION_BYTES + if self.shared.options.tls.is_some() { TLS_BYTES } else { 0 };
@@ -231,12 +244,12 @@ impl Acceptor {
             Protocol::Http => {
                 client_tasks::spawn(Arc::clone(&self.http).serve(stream, peer, connection(permit), is_spare))
             }
-            Protocol::Redis(port) => client_tasks::spawn(redis::serve(
+            Protocol::Redis(port, role) => client_tasks::spawn(redis::serve(
                 stream,
                 peer,
                 Arc::new(connection(permit)),
                 Arc::clone(&self.redis),
-                port,
+                (port, role),
             )),
             Protocol::Sentinel => {
                 self.tracker.spawn(ClientTask::new(Arc::clone(&self.sentinel).serve(stream, peer, permit)))

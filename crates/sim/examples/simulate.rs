@@ -16,6 +16,7 @@
 //! | `--restarts` | another scenario: nodes that keep their data are stopped, killed and started at any instant |
 //! | `--power-cuts` | another scenario: nodes with journals lose their power at any instant, and their disks fail |
 //! | `--backups` | a backup reads one partition after the other |
+//! | `--outages` | the network fails for 2 to 90 s, while Redis clients wait |
 //! | `--journals` | all nodes write journals, which are checked whenever one dies |
 
 use std::collections::BTreeMap;
@@ -49,6 +50,7 @@ struct Arguments {
     power_cuts: bool,
     journals: bool,
     backups: bool,
+    outages: bool,
 }
 
 impl Arguments {
@@ -65,6 +67,7 @@ impl Arguments {
             Scenario { is_strict: self.strict, has_redis_clients: !self.no_redis, ..Scenario::of(nodes) };
         scenario.world.journals = self.journals;
         scenario.world.backups = self.backups;
+        scenario.has_outage = self.outages;
         if verbose { scenario.verbose().run(seed) } else { scenario.run(seed) }
     }
 
@@ -77,6 +80,7 @@ impl Arguments {
             (self.power_cuts, " --power-cuts"),
             (self.journals, " --journals"),
             (self.backups, " --backups"),
+            (self.outages, " --outages"),
         ];
         all.into_iter().filter_map(|(is_set, name)| is_set.then_some(name)).collect()
     }
@@ -254,6 +258,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
         power_cuts: false,
         journals: false,
         backups: false,
+        outages: false,
     };
     let number = |word: &str| word.parse::<u64>().map_err(|error| format!("{word}: {error}"));
     let mut place = 0;
@@ -270,6 +275,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
             "--power-cuts" => arguments.power_cuts = true,
             "--journals" => arguments.journals = true,
             "--backups" => arguments.backups = true,
+            "--outages" => arguments.outages = true,
             _ if place == 0 => (arguments.first, place) = (number(&word)?, 1),
             _ if place == 1 => (arguments.count, place) = (number(&word)?, 2),
             _ if place == 2 => {

@@ -192,6 +192,19 @@ impl Nemesis {
         }
     }
 
+    /// Cuts the network for `time`: around each node, around one, or in two.
+    pub(super) fn outage(&mut self, world: &mut World, time: Duration) {
+        world.note(|| format!("-- outage of {time:?}"));
+        let slot = self.target(world);
+        match self.rng.below(4) {
+            0 => self.cut(world, Fault::Isolation, slot),
+            1 => self.cut(world, Fault::Partition, slot),
+            _ => SlotSet::first(world.options.nodes).iter().for_each(|slot| world.network.isolate(slot, true, true)),
+        }
+        self.run(world, time);
+        world.network.cuts.clear();
+    }
+
     /// Ends all faults and starts all dead nodes.
     pub(super) fn relent(&mut self, world: &mut World) {
         world.note(|| "-- peace".to_owned());
@@ -368,7 +381,7 @@ impl Nemesis {
             Fault::Lateness => world.network.lateness = self.rng.below(50_000) as u32,
             Fault::Corruption => world.network.corruption = self.rng.below(50_000) as u32,
             Fault::Replays => world.network.replays = self.rng.below(100_000) as u32,
-            Fault::Reset => world.network.break_all(slot),
+            Fault::Reset => world.reset_connections(slot),
             Fault::Stall => {
                 let (other, time) = (world.draw_other(&mut self.rng, slot), self.rng.duration(STALL_MAX));
                 world.network.stall(slot, other, world.now + time);

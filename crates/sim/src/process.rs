@@ -69,6 +69,20 @@ impl World {
         process.is_suspended = false;
     }
 
+    /// Resets all connections of `slot`. The processes at both ends are told, unless they are paused.
+    pub fn reset_connections(&mut self, slot: Slot) {
+        self.network.break_all(slot);
+        for other in self.running().into_iter().filter(|other| *other != slot) {
+            for (end, peer) in [(slot, other), (other, slot)] {
+                let (local, process) = (self.clock(end), &mut self.nodes[end.index()]);
+                if let Some(node) = process.node.as_mut().filter(|_| process.paused_until <= self.now) {
+                    node.handle_broken_stream(local, peer);
+                    self.settle(end);
+                }
+            }
+        }
+    }
+
     /// Suspends the machine of `slot`. Its clock continues, what arrives is lost, and its connections break.
     pub fn suspend(&mut self, slot: Slot, time: Duration) {
         self.pause(slot, time);

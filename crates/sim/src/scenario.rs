@@ -38,6 +38,8 @@ pub struct Scenario {
     pub has_redis_clients: bool,
     /// Whether a job queue runs in place of them.
     pub has_job_queue: bool,
+    /// Whether the network fails for 2 to 90 s before the other faults.
+    pub has_outage: bool,
 }
 
 impl Default for Scenario {
@@ -50,6 +52,7 @@ impl Default for Scenario {
             is_strict: false,
             has_redis_clients: true,
             has_job_queue: false,
+            has_outage: false,
         }
     }
 }
@@ -147,6 +150,10 @@ impl Scenario {
             world.add_backup(Rng::new(seed ^ 0xb_ac0b));
         }
         world.run(Duration::from_millis(100));
+        if self.has_outage {
+            nemesis
+                .outage(world, Duration::from_secs(2) + rng.duration(Duration::from_secs([8, 88][seed as usize % 2])));
+        }
         nemesis.harm(world, self.faults_for);
         if !world.is_broken() {
             nemesis.relent(world);

@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use jumpgate_gateway::RedisPatience;
 use jumpgate_types::base::FollowerMode;
 
 use crate::config::read::Raw;
@@ -33,6 +34,10 @@ pub struct GatewayConfig {
     /// `[redis] direct_neighbours`: whether Redis clients in a node's own subnet are given the nodes' hosts in `gateway`
     /// and the ports on which they listen, instead of the advertised addresses.
     pub direct_neighbours: bool,
+    /// `[redis] patience` and `token_patience`: how long commands wait for the cluster.
+    pub patience: RedisPatience,
+    /// `[redis] reads_without_quorum`: whether a node without a quorum answers reads at the cluster port.
+    pub reads_without_quorum: bool,
 }
 
 impl Default for GatewayConfig {
@@ -46,6 +51,8 @@ impl Default for GatewayConfig {
             at_most_once_lists: Vec::new(),
             sentinel_names: vec!["mymaster".to_owned()],
             direct_neighbours: false,
+            patience: RedisPatience::default(),
+            reads_without_quorum: true,
             slow_request: Duration::from_secs(1),
             idle_timeout: Duration::from_secs(75),
         }
@@ -133,9 +140,11 @@ const REDIS_SETTINGS: &[Setting] = &[
     port("cluster"),
     port("standalone"),
     port("sentinel"),
+    port("replica"),
     port("advertise_cluster"),
     port("advertise_standalone"),
     port("advertise_sentinel"),
+    port("advertise_replica"),
     Setting::new(
         "direct_neighbours",
         "on: clients in a node's subnet aren't given advertised addresses",
@@ -151,6 +160,27 @@ const REDIS_SETTINGS: &[Setting] = &[
         |config| show::list(&config.gateway.sentinel_names),
     )
     .always_printed(),
+    Setting::new(
+        "patience",
+        "how long commands wait for the cluster",
+        |config, raw| set(&mut config.gateway.patience.all, values::patience(raw)),
+        |config| show::duration(config.gateway.patience.all?),
+    ),
+    Setting::new(
+        "token_patience",
+        "the same for the clients of single tokens",
+        |config, raw| set(&mut config.gateway.patience.of_tokens, values::token_patience(raw)),
+        |config| {
+            let of_token = |(name, time): (&String, &Duration)| format!("{name}={}ms", time.as_millis());
+            show::list(&config.gateway.patience.of_tokens.iter().map(of_token).collect::<Vec<_>>())
+        },
+    ),
+    Setting::new(
+        "reads_without_quorum",
+        "off: a node without one refuses reads at the cluster port",
+        |config, raw| set(&mut config.gateway.reads_without_quorum, values::choice(raw, &SWITCH)),
+        |config| show::choice(config.gateway.reads_without_quorum, &SWITCH),
+    ),
 ];
 
 /// A port of all nodes. `redis_ports` gives it to them, and it is printed with each.

@@ -37,6 +37,10 @@ pub struct NodeConfig {
     pub redis_sentinel: Option<Address>,
     /// The address that clients are given for that port; by default see [`NodeConfig::redis_sentinel_address`].
     pub advertise_redis_sentinel: Option<Address>,
+    /// The address on which it answers as a replica of the standalone port, if any.
+    pub redis_replica: Option<Address>,
+    /// The address that clients are given for that port; by default see [`NodeConfig::redis_replica_address`].
+    pub advertise_redis_replica: Option<Address>,
 }
 
 impl NodeConfig {
@@ -54,6 +58,8 @@ impl NodeConfig {
             advertise_redis_standalone: None,
             redis_sentinel: None,
             advertise_redis_sentinel: None,
+            redis_replica: None,
+            advertise_redis_replica: None,
             pulse,
             stream,
             gateway,
@@ -88,6 +94,12 @@ impl NodeConfig {
         Some(self.advertised(self.redis_sentinel.as_ref()?, self.advertise_redis_sentinel.as_ref()))
     }
 
+    /// Like [`Self::redis_address`], for the replica port.
+    #[must_use]
+    pub fn redis_replica_address(&self) -> Option<Address> {
+        Some(self.advertised(self.redis_replica.as_ref()?, self.advertise_redis_replica.as_ref()))
+    }
+
     /// The address at which machines of the nodes' own network reach a port that `listens` there.
     pub(crate) fn direct_address(&self, listens: &Address) -> Address {
         let host = if listens.is_any() { &self.gateway.host } else { &listens.host };
@@ -101,7 +113,7 @@ impl NodeConfig {
 
     /// The addresses on which it listens for Redis clients.
     pub(in crate::config) fn redis_binds(&self) -> impl Iterator<Item = &Address> {
-        self.redis.iter().chain(&self.redis_standalone).chain(&self.redis_sentinel)
+        self.redis.iter().chain(&self.redis_standalone).chain(&self.redis_sentinel).chain(&self.redis_replica)
     }
 
     /// Whether only processes on the same machine can reach it.
@@ -204,6 +216,18 @@ pub(in crate::config) const SETTINGS: &[NodeSetting] = &[
         |node, raw| set(&mut node.advertise_redis_sentinel, values::address(raw)),
         |node| show::text(node.advertise_redis_sentinel.as_ref()?),
     ),
+    NodeSetting::new(
+        "redis_replica",
+        "Redis clients: a replica, which Sentinels name",
+        |node, raw| set(&mut node.redis_replica, values::address(raw)),
+        |node| show::text(node.redis_replica.as_ref()?),
+    ),
+    NodeSetting::new(
+        "advertise_redis_replica",
+        "the address that they are given",
+        |node, raw| set(&mut node.advertise_redis_replica, values::address(raw)),
+        |node| show::text(node.advertise_redis_replica.as_ref()?),
+    ),
 ];
 
 /// Values that must be unique: (key, value) → the node that has it.
@@ -257,6 +281,7 @@ fn check_ports(node: &NodeConfig, table: &Table<'_>, transport: Transport) -> Re
         ("redis", &node.redis),
         ("redis_standalone", &node.redis_standalone),
         ("redis_sentinel", &node.redis_sentinel),
+        ("redis_replica", &node.redis_replica),
     ];
     for (key, address) in redis {
         let Some(address) = address else { continue };

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use jumpgate_gateway::pool::Pool;
+use jumpgate_types::base::Slot;
 use jumpgate_types::base::limits::NODES_MAX;
 use jumpgate_types::codec::Frame;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
@@ -25,6 +26,9 @@ pub trait FrameSink: Send + Sync + 'static {
 
     /// Called with the reason when this side closes a connection.
     fn handle_rejected(&self, reason: &'static str);
+
+    /// Called when a connection has broken on which the node in this slot has sent frames. Some may be lost.
+    fn handle_broken(&self, _from: Slot) {}
 
     /// The pool that counts long messages while they arrive and are decoded.
     #[doc(hidden)]

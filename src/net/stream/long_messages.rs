@@ -105,6 +105,10 @@ impl Incoming {
         Self { reassembler: Reassembler::default(), arriving, decoding, decoding_kib_max }
     }
 
+    pub(super) fn is_within_message(&self) -> bool {
+        self.reassembler.bytes() > 0
+    }
+
     /// Takes a fragment, and passes a complete message to `sink` on another thread. It waits if too much is being decoded.
     pub(super) async fn add(&mut self, fragment: &Frame, sink: &Arc<impl FrameSink>) -> Result<(), CodecError> {
         let whole = self.reassembler.add(fragment)?;

@@ -230,8 +230,8 @@ impl Outbox {
         control.iter().chain(live).take(2).map(|chunk| chunk.messages).sum::<u64>() <= 1
     }
 
-    /// Wakes a writer that pauses before it reconnects, because the peer was just heard. For the return of a peer,
-    /// not for each datagram.
+    /// Wakes a writer that pauses before it reconnects, or whose connection waits for TCP's backoff, because the peer was just
+    /// heard. For the return of a peer, not for each datagram.
     pub fn hint_reachable(&self) {
         self.reachable.notify_one();
     }

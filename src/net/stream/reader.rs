@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::{BufMut as _, BytesMut};
+use jumpgate_types::base::Slot;
 use jumpgate_types::codec::frame::SHORT_PAYLOAD_BYTES_MAX;
 use jumpgate_types::codec::{CodecError, FrameDecoder, fragments};
 use thiserror::Error;
@@ -29,7 +30,7 @@ pub(in crate::net) enum End {
     /// The peer closed it between two frames.
     #[error("the peer closed it")]
     Closed,
-    /// The peer closed it within a frame: it died or gave up.
+    /// The peer closed it within a frame or a long message: it died or gave up.
     #[error("the peer closed it within a frame")]
     CutOff,
     /// The connection broke.
@@ -88,12 +89,29 @@ impl End {
 /// Reads frames from `stream` with `decoder`, and passes them to `sink` until the connection ends. A peer that
 /// `is_proven` may stay idle.
 pub(in crate::net) async fn drive_reader<S: FrameSink>(
+    stream: impl AsyncRead + Unpin,
+    decoder: FrameDecoder,
+    is_proven: bool,
+    sink: &Arc<S>,
+    counters: &Counters,
+    options: &ListenerOptions,
+) -> End {
+    let mut sender = None;
+    let end = read_frames(stream, decoder, is_proven, sink, counters, options, &mut sender).await;
+    if let Some(sender) = sender.filter(|_| !matches!(end, End::Closed)) {
+        sink.handle_broken(sender);
+    }
+    end
+}
+
+async fn read_frames<S: FrameSink>(
     mut stream: impl AsyncRead + Unpin,
     mut decoder: FrameDecoder,
     is_proven: bool,
     sink: &Arc<S>,
     counters: &Counters,
     options: &ListenerOptions,
+    sender: &mut Option<Slot>,
 ) -> End {
     let mut is_known = is_proven;
     let (mut buffer, mut long) = (BytesMut::new(), Incoming::new(sink.pool()));
@@ -115,7 +133,7 @@ pub(in crate::net) async fn drive_reader<S: FrameSink>(
             },
         };
         match read {
-            Ok(0) if decoder.is_within_frame(buffer.len()) => return End::CutOff,
+            Ok(0) if decoder.is_within_frame(buffer.len()) || long.is_within_message() => return End::CutOff,
             Ok(0) => return End::Closed,
             Ok(bytes) => counters.stream_bytes_received.add(bytes as u64),
             Err(error) => return End::Broken(error),
@@ -124,6 +142,7 @@ pub(in crate::net) async fn drive_reader<S: FrameSink>(
             match decoder.decode(&mut buffer) {
                 Ok(Some(frame)) => {
                     counters.frames_received.add(1);
+                    *sender = Some(frame.envelope.from.slot);
                     if !fragments::is_fragment(&frame) {
                         sink.handle_frame(frame);
                     } else if let Err(error) = long.add(&frame, sink).await {

@@ -60,6 +60,7 @@ pub(in crate::net) async fn in_time<T>(future: impl Future<Output = T>) -> T {
 struct Collector {
     frames: UnboundedSender<Frame>,
     rejected: UnboundedSender<&'static str>,
+    broken: UnboundedSender<Slot>,
 }
 
 impl FrameSink for Collector {
@@ -69,6 +70,10 @@ impl FrameSink for Collector {
 
     fn handle_rejected(&self, reason: &'static str) {
         let _ = self.rejected.send(reason);
+    }
+
+    fn handle_broken(&self, from: Slot) {
+        let _ = self.broken.send(from);
     }
 }
 
@@ -80,6 +85,7 @@ pub(in crate::net) struct Receiver {
     pub counters: Arc<Counters>,
     pub frames: UnboundedReceiver<Frame>,
     pub rejected: UnboundedReceiver<&'static str>,
+    pub broken: UnboundedReceiver<Slot>,
     shutdown: CancellationToken,
     task: JoinHandle<std::io::Result<()>>,
 }
@@ -118,7 +124,8 @@ impl Receiver {
     ) -> Self {
         let (frames_in, frames) = unbounded_channel();
         let (rejected_in, rejected) = unbounded_channel();
-        let sink = Arc::new(Collector { frames: frames_in, rejected: rejected_in });
+        let (broken_in, broken) = unbounded_channel();
+        let sink = Arc::new(Collector { frames: frames_in, rejected: rejected_in, broken: broken_in });
         let (counters, shutdown) = (Arc::new(Counters::default()), CancellationToken::new());
         let (secrets, listener_secrets) = watch::channel(Arc::new(keyring));
         let (identities, listener_identities) = watch::channel(identity);
@@ -138,7 +145,7 @@ impl Receiver {
             }
         };
         let address = address.expect("it is bound");
-        Self { secrets, identities, address, counters, frames, rejected, shutdown, task }
+        Self { secrets, identities, address, counters, frames, rejected, broken, shutdown, task }
     }
 
     /// The numbers in the next frame.

@@ -3,20 +3,22 @@
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
+use jumpgate_gateway::tcp_state::TcpState;
 use jumpgate_types::codec::handshake::Session;
 use jumpgate_types::codec::{CODE_BYTES, CodecError, HeaderWriter, Keyring, NameHash, StreamKey, frame};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::net::tcp::OwnedWriteHalf;
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::proof::{self, Secrets};
 use super::tune;
 use crate::net::addresses::Dials;
-use crate::net::stream::{self, Carrier, Chunk, DialError, Dialed, FrameWriter, LINGER, Link};
+use crate::net::stream::{self, Carrier, Chunk, DialError, Dialed, FrameWriter, LINGER, Link, Outbox};
 
 /// Shorter frames are joined before they are written. The kernel takes one piece faster than several.
 const JOINED_BYTES_MAX: usize = 16 << 10;
@@ -64,23 +66,14 @@ impl Dialer {
         let mut stream = not_to_itself(TcpStream::connect(address).await?)?;
         tune(&stream)?;
         let session = proof::dial(&mut stream, &self.secrets, link.name, link.me, link.slot).await;
-        Ok(dialed(stream, session.map_err(DialError::Unproven)?, &self.secrets))
+        Ok(dialed(stream, session.map_err(DialError::Unproven)?, &self.secrets, Arc::clone(&link.outbox)))
     }
 }
 
 /// A connection with its session for signing frames.
-fn dialed(stream: TcpStream, session: Option<Session>, secrets: &Secrets) -> Dialed<Writer> {
+fn dialed(stream: TcpStream, session: Option<Session>, secrets: &Secrets, outbox: Arc<Outbox>) -> Dialed<Writer> {
     let proven_by = session.as_ref().map(Session::proven_by);
-    let (mut from_peer, to_peer) = stream.into_split();
-    // The peer never writes here. Reading lets an idle writer notice a closed connection at once; otherwise it would
-    // lose the next frame.
-    let reading = async move {
-        match from_peer.read(&mut [0]).await {
-            Ok(0) => io::Error::new(io::ErrorKind::ConnectionReset, "the peer closed it"),
-            Ok(_) => io::Error::new(io::ErrorKind::InvalidData, "the peer wrote where it only reads"),
-            Err(error) => error,
-        }
-    };
+    let (from_peer, to_peer) = stream.into_split();
     let removable = secrets.clone();
     let secret_removed = async move {
         proof::until(removable, |keyring| !is_valid(proven_by, keyring)).await;
@@ -96,9 +89,30 @@ fn dialed(stream: TcpStream, session: Option<Session>, secrets: &Secrets) -> Dia
     Dialed {
         writer: Writer { to_peer, headers: HeaderWriter::default(), session, joined: Vec::new() },
         bulk: None,
-        ends: vec![Box::pin(reading), Box::pin(secret_removed)],
+        ends: vec![Box::pin(watch(from_peer, outbox)), Box::pin(secret_removed)],
         renewal: Box::pin(renewal),
         is_outdated: Box::new(is_outdated),
+    }
+}
+
+/// Waits until the connection is of no more use.
+async fn watch(mut from_peer: OwnedReadHalf, outbox: Arc<Outbox>) -> io::Error {
+    let mut byte = [0];
+    loop {
+        tokio::select! {
+            // The peer never writes here. Reading lets an idle writer notice a closed connection at once; otherwise it would
+            // lose the next frame.
+            read = from_peer.read(&mut byte) => return match read {
+                Ok(0) => io::Error::new(io::ErrorKind::ConnectionReset, "the peer closed it"),
+                Ok(_) => io::Error::new(io::ErrorKind::InvalidData, "the peer wrote where it only reads"),
+                Err(error) => error,
+            },
+            () = outbox.reachable() => if TcpState::of(from_peer.as_ref()).is_backing_off {
+                // A reset drops the old bytes, and tells the peer that some are lost.
+                let _ = socket2::SockRef::from(from_peer.as_ref()).set_linger(Some(Duration::ZERO));
+                return io::Error::new(io::ErrorKind::TimedOut, "the peer is back, and TCP would wait before it sends again");
+            }
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use jumpgate_types::base::{Priority, Slot};
 use jumpgate_types::codec::{self, HeaderWriter, Payload, frame, handshake};
 
-use crate::net::stream::testing::{Receiver, Sender, Wire, envelope, in_time, keyring, name};
+use crate::net::stream::testing::{Receiver, Sender, Wire, envelope, in_time, keyring, name, sealed};
 use crate::net::stream::{LinkEvent, ListenerOptions};
 
 /// Sends `bytes` and leaves the connection open.
@@ -66,6 +66,43 @@ async fn an_unanswered_dial_starts_again_when_the_peer_is_heard() {
     assert_eq!(sender.counters.dials_failed.value(), 0, "it gave up by itself");
     drop((first, second));
     sender.stop().await;
+}
+
+#[tokio::test]
+async fn a_connection_that_waits_for_its_backoff_is_replaced_when_the_peer_is_heard() {
+    const DROP_ALL: [socket2::SockFilter; 1] = [socket2::SockFilter::new(0x06, 0, 0, 0)];
+    let peer = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
+    let sender = Sender::start(Wire::Tcp, peer.local_addr().expect("it is bound"));
+    let (first, _) = in_time(peer.accept()).await.expect("it dials");
+    let dials_again = async |hints: usize| {
+        for _ in 0..hints {
+            sender.outbox.hint_reachable();
+            if tokio::time::timeout(Duration::from_millis(100), peer.accept()).await.is_ok() {
+                return true;
+            }
+        }
+        false
+    };
+    assert!(!dials_again(3).await, "a sound connection stays");
+    socket2::SockRef::from(&first).attach_filter(&DROP_ALL).expect("it is open");
+    sender.push(1, 1);
+    // The kernel itself gives up after 8 s.
+    assert!(dials_again(60).await);
+    sender.stop().await;
+}
+
+#[tokio::test]
+async fn the_sink_hears_of_a_connection_that_may_have_lost_frames() {
+    let mut receiver = Receiver::on_free_port(Wire::Tcp);
+    let frame = sealed(&envelope(1));
+    for rest in [&[][..], &frame[..10]] {
+        let connection = send_and_fall_silent(receiver.address, [&frame, rest].concat()).await;
+        in_time(receiver.frames.recv()).await;
+        drop(connection);
+    }
+    assert_eq!(in_time(receiver.broken.recv()).await, Some(envelope(1).from.slot));
+    assert!(receiver.broken.is_empty(), "a close between two frames loses nothing");
+    receiver.stop().await;
 }
 
 #[tokio::test]

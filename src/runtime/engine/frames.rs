@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use jumpgate_core::node::message::PeerMessage;
 use jumpgate_core::node::{Destination, HOLD_WORK_MAX};
-use jumpgate_types::base::{NodeId, ShardId};
+use jumpgate_types::base::{NodeId, ShardId, Slot};
 use jumpgate_types::codec::{CodecError, Frame, frame};
 
 use super::Engine;
@@ -39,6 +39,13 @@ impl Engine {
             }
         }
         SORTED.set(for_shards);
+    }
+
+    /// A connection to or from the node in `slot` has broken.
+    pub(crate) fn handle_broken_stream(&self, slot: Slot) {
+        for shard in (0..self.options.shards).map(ShardId) {
+            self.with_shard(shard, |state, now| state.shard.handle_broken_stream(now, slot));
+        }
     }
 
     /// Passes messages to a shard in their order. It releases the lock in between if they make much work.

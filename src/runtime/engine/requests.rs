@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use jumpgate_core::node::{Destination, Load, Path};
 use jumpgate_gateway::service::{
-    Answer, BoxFuture, Core, DatabaseNodes, Deliveries, Faults, FeedSubscription, Health, Leadership, Usage, stopped,
+    Answer, BoxFuture, Core, DatabaseNodes, Deliveries, Faults, FeedSubscription, Health, Leadership, Place, Usage,
+    stopped,
 };
 use jumpgate_types::api::{
     AdminAction, AdminReport, AdminRequest, CensusScope, ClusterCensus, ClusterStatus, Database, Error, FeedCursor,
@@ -136,6 +137,15 @@ impl Core for Engine {
 
     fn locate(&self, key: &Key) -> Option<Location> {
         self.view.load().locate(key, &self.options.names)
+    }
+
+    fn place(&self, key: &Key) -> Option<Place> {
+        let view = self.view.load();
+        Some(Place {
+            cluster: view.cluster,
+            generation: view.generation,
+            partition: view.partition_of(key.as_bytes())?,
+        })
     }
 
     fn node(&self) -> NodeId {

@@ -23,7 +23,7 @@ pub(super) const PULSE_REASONS: [&str; 20] = [
     "unauthenticated",
     "unencodable",
 ];
-pub(super) const STREAM_REASONS: [&str; 38] = [
+pub(super) const STREAM_REASONS: [&str; 39] = [
     "above_level",
     "bad_certificate",
     "bad_checksum",
@@ -40,6 +40,7 @@ pub(super) const STREAM_REASONS: [&str; 38] = [
     "impossible_sender",
     "malformed",
     "no_certificate",
+    "no_cluster_yet",
     "no_first_frame",
     "no_proof",
     "no_secret",

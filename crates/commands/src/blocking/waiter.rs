@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A failure of the cluster only delays it. There are two exceptions: a first try without a quorum is refused like other
-//! commands, and a try with an unknown outcome is reported unless a hold tells that outcome later.
+//! commands, once its client's patience is over, and a try with an unknown outcome is reported unless a hold tells that outcome later.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -78,6 +78,8 @@ pub struct Waiter {
     deadline: Instant,
     state: State,
     tries: u32,
+    /// Whether a try without a quorum ends it.
+    may_be_refused: bool,
     /// A try may have been executed, and its reply hasn't come.
     is_in_doubt: bool,
     /// The try whose hold has the jobs of the reply.
@@ -112,6 +114,7 @@ impl Waiter {
             deadline: if has_limit { now + wants.timeout } else { Instant::FAR },
             state: State::Due,
             tries: 0,
+            may_be_refused: false,
             is_in_doubt: false,
             held: None,
             renewal: RENEWED_EVERY,
@@ -123,6 +126,18 @@ impl Waiter {
     #[must_use]
     pub const fn deadline(&self) -> Instant {
         self.deadline
+    }
+
+    /// A key of its partition.
+    #[must_use]
+    pub const fn key(&self) -> &Key {
+        &self.route
+    }
+
+    /// Whether its next request is another attempt of a try.
+    #[must_use]
+    pub fn is_repeating(&self) -> bool {
+        matches!(&self.state, State::Trying(lane) if lane.is_repeating())
     }
 
     /// Whether what it pops is held.
@@ -153,10 +168,17 @@ impl Waiter {
         loop {
             match &mut self.state {
                 State::Due | State::Failed => self.begin_try(gateway.node),
-                State::Trying(lane) => match lane.poll_request(now, gateway.client, numbering) {
-                    Some(request) => return Action::Try(request),
-                    None => _ = self.take_reply(true),
-                },
+                State::Trying(lane) => {
+                    // A hold tells the outcome of a try. A stored reply could name a job that has long gone back.
+                    let patience = gateway.client.patience;
+                    let client = Client { patience: patience.filter(|_| !self.holds), ..gateway.client };
+                    let request = lane.poll_request(now, client, numbering);
+                    self.may_be_refused = patience.map_or(self.tries == 1, |it| now >= it.until && !self.has_waited());
+                    match request {
+                        Some(request) => return Action::Try(request),
+                        None => _ = self.take_reply(true),
+                    }
+                }
                 State::Waiting => return Action::Wait(self.wait(now, gateway)),
                 State::Done(reply) => return Action::Reply(reply.take().unwrap_or(Reply::NullList)),
             }
@@ -173,7 +195,7 @@ impl Waiter {
         let State::Trying(lane) = &mut self.state else { return self.on_wait_answered(answer) };
         let error = answer.as_ref().err();
         self.is_in_doubt |= !self.is_read && error.is_some_and(|error| error.outcome() == Outcome::Unknown);
-        let is_refused = matches!(error, Some(Error::NoQuorum(_))) && self.tries == 1 && !self.is_in_doubt;
+        let is_refused = matches!(error, Some(Error::NoQuorum(_))) && self.may_be_refused && !self.is_in_doubt;
         let may_pass = error.is_some_and(retry::is_transient) && !is_refused;
         // An earlier try of the same ticket may still make a hold.
         self.is_in_doubt &= answer.is_err() || self.holds;
@@ -187,7 +209,7 @@ impl Waiter {
             lane.give_up(Error::Busy("its client has left".to_owned()), numbering);
         }
         let has_place = self.has_waited() && now < self.deadline && !matches!(self.state, State::Done(_));
-        let client = Client { access: &Access::ALL, protocol: Protocol::default() };
+        let client = Client { access: &Access::ALL, protocol: Protocol::default(), patience: None };
         let may_hold = self.held.is_some() || self.holds && self.is_in_doubt;
         let delivered = self.held.filter(|_| matches!(self.state, State::Done(None)));
         Ending {

@@ -28,6 +28,7 @@ pub struct Entry {
 
 /// What a key holds.
 #[derive(Clone, Debug)]
+#[allow(clippy::large_enum_variant, reason = "one exists at a time")]
 pub enum Contents {
     /// A string.
     String(Blob, Option<ContentType>),

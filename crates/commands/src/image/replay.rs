@@ -31,12 +31,14 @@ pub struct Changes {
     parts: u64,
 }
 
+type ChangesInOrder<'a> = btree_map::Iter<'a, Vec<u8>, (Vec<u8>, u64)>;
+
 /// The second reading of an image.
 #[derive(Debug)]
 pub struct Replay<'a> {
     changes: &'a Changes,
     /// The changes whose turn hasn't come.
-    waiting: Peekable<btree_map::Iter<'a, Vec<u8>, (Vec<u8>, u64)>>,
+    waiting: Peekable<ChangesInOrder<'a>>,
     reached: Vec<u8>,
     parts: u64,
     digest: Digest,

@@ -9,6 +9,7 @@ struct Sender {
     lane: Lane,
     runs: OpenRuns,
     now: Instant,
+    patience: Option<Patience>,
 }
 
 impl Sender {
@@ -18,11 +19,30 @@ impl Sender {
             let step = Step::Call(line.split(' ').collect::<Words>().into());
             lane.push(Queued { step, is_read: line.starts_with("GET"), is_unproven });
         }
-        Self { lane, runs: OpenRuns::new(7), now: Instant::ZERO + Duration::from_secs(1) }
+        Self { lane, runs: OpenRuns::new(7), now: Instant::ZERO + Duration::from_secs(1), patience: None }
+    }
+
+    fn patient(line: &str, seconds: u64) -> Self {
+        let sender = Self::new(&[line], false);
+        let patience = Patience { until: sender.now + Duration::from_secs(seconds), place: Place::default() };
+        Self { patience: Some(patience), ..sender }
+    }
+
+    /// Lets all attempts fail for this time. Returns their idempotency keys.
+    fn fail_for(&mut self, seconds: u64, error: fn(String) -> Error) -> Vec<Option<Idempotency>> {
+        let (until, mut keys) = (self.now + Duration::from_secs(seconds), Vec::new());
+        while self.now < until
+            && let Some((.., once)) = self.next()
+        {
+            keys.push(once);
+            self.fail(error);
+        }
+        keys.dedup();
+        keys
     }
 
     fn next(&mut self) -> Option<(Attempt, Arc<Run>, Option<Idempotency>)> {
-        let client = Client { access: &Access::ALL, protocol: Protocol::Resp2 };
+        let client = Client { access: &Access::ALL, protocol: Protocol::Resp2, patience: self.patience };
         let request = self.lane.poll_request(self.now, client, &mut self.runs)?;
         let Operation::Run(attempt, run) = request.operation else { panic!("{request:?} is no run") };
         Some((attempt, run, request.once))
@@ -111,4 +131,54 @@ fn a_run_is_settled_when_it_and_all_before_it_are_answered_or_out_of_time() {
     runs.close(first);
     assert_eq!(runs.open(at(2), at(9)).1, 2);
     assert_eq!(runs.open(at(4), at(9)).1, 3);
+}
+
+#[test]
+fn a_patient_client_waits_until_its_time_is_over_and_keeps_the_key_of_an_unknown_outcome() {
+    for (first, keys_max, code) in
+        [(Error::OutcomeUnknown as fn(_) -> _, 1, ErrorCode::Unknown), (Error::Busy, 1000, ErrorCode::Unavailable)]
+    {
+        let mut sender = Sender::patient("SET a 1", 20);
+        sender.next();
+        sender.fail(first);
+        assert!((keys_max / 10 + 1..=keys_max).contains(&sender.fail_for(19, Error::NoQuorum).len()));
+        assert_eq!(sender.codes(), []);
+        sender.fail_for(2, Error::NoQuorum);
+        assert_eq!(sender.codes(), [Some(code)]);
+        assert!(!sender.runs.has_slow_run(sender.now), "nothing stays open");
+    }
+}
+
+#[test]
+fn patience_ends_with_the_client_and_an_unknown_outcome_with_its_history() {
+    let other = Place { generation: Generation(1), ..Place::default() };
+    let endings: [&dyn Fn(&mut Sender); 3] = [
+        &|sender| sender.patience = None,
+        &|sender| sender.patience = sender.patience.map(|patience| Patience { place: other, ..patience }),
+        // Its task has stood still, and a later run has settled it.
+        &|sender| {
+            sender.now = sender.now + Duration::from_secs(3);
+            sender.runs.open_patient(sender.now, sender.now, sender.now, PartitionId(0));
+        },
+    ];
+    for end in endings {
+        let mut sender = Sender::patient("INCR a", 60);
+        sender.fail_for(5, Error::OutcomeUnknown);
+        assert!(sender.runs.has_slow_run(sender.now));
+        end(&mut sender);
+        assert_eq!((sender.next(), sender.codes()), (None, vec![Some(ErrorCode::Unknown)]));
+    }
+}
+
+#[test]
+fn a_patient_run_holds_back_only_the_replies_of_its_partition() {
+    let (mut runs, now) = (OpenRuns::new(u64::MAX), Instant::ZERO);
+    let number = |once: Idempotency| once.gateway_and_number().expect("a gateway's key");
+    let (stuck, _) = runs.open_patient(now, now, now + TIMEOUT, PartitionId(1));
+    for partition in [0, 2] {
+        let (once, settled) = runs.open_patient(now, now, now + TIMEOUT, PartitionId(partition));
+        assert_eq!((is_patient(number(once).0), settled), (true, number(once).1));
+    }
+    assert_eq!(runs.open_patient(now, now, now + TIMEOUT, PartitionId(1)).1, number(stuck).1);
+    assert!(!is_patient(number(runs.open(now, now + TIMEOUT).0).0));
 }

@@ -421,6 +421,14 @@ impl Node {
         id
     }
 
+    /// See [`ShardCore::handle_broken_stream`].
+    pub fn handle_broken_stream(&mut self, now: Instant, slot: Slot) {
+        for shard in self.shard_ids() {
+            self.shard(now, shard).handle_broken_stream(now, slot);
+        }
+        self.drain(now);
+    }
+
     /// Handles the passing of time.
     pub fn handle_timeout(&mut self, now: Instant) {
         if self.control.poll_timeout() <= now {

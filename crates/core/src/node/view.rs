@@ -146,7 +146,10 @@ impl View {
     /// The reason for the refusal, as metrics name it.
     pub fn accept(&self, envelope: &Envelope) -> Result<(), &'static str> {
         let Envelope { cluster, generation, from, to } = *envelope;
-        if cluster == ClusterId::NONE || cluster != self.cluster {
+        if self.cluster == ClusterId::NONE {
+            // This is normal after every start, and says nothing about the sender.
+            Err("no_cluster_yet")
+        } else if cluster != self.cluster {
             Err("other_cluster")
         } else if generation != self.generation {
             Err("other_generation")

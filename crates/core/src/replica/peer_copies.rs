@@ -17,6 +17,11 @@ use super::verify::Verifying;
 use super::{History, Output, ReplicaOptions};
 use crate::store::{Aged, Effect, Table};
 
+/// While a large table is written, one chunk is under way, and so many make an ordinary one. It is then filled in twice the time.
+/// Otherwise each write takes 10 ms, and clients queue up for seconds.
+const SHORT_CHUNKS: usize = 4;
+/// How long a write counts as recent.
+const WRITTEN_LATELY: Duration = Duration::from_millis(100);
 /// The overhead of a scan's chunk, besides its records. Small partitions have many such chunks.
 pub const CHUNK_COSTS: u64 = 4 << 10;
 /// The most chunks of a large table that are under way to one learner. The shard limits their bytes.
@@ -84,6 +89,8 @@ pub(super) struct Filling {
     pub scan_after: Option<Seq>,
     /// The chunks under way.
     pub window: ScanWindow,
+    /// The last effect at the last chunk, and until when the partition counts as written lately.
+    pub written: (Option<Seq>, Instant),
     /// When its chunks, or the question whether its filling is still valid, is sent again. This needs its own timer,
     /// because the acks of new effects say nothing about the scan.
     pub resend_at: Option<Instant>,
@@ -151,6 +158,15 @@ pub struct ScanWaits {
 }
 
 impl Filling {
+    /// Returns whether the partition was written lately. Each write waits for the chunks that were sent before it.
+    fn note_writes(&mut self, context: StreamContext<'_>) -> bool {
+        let (last, (seen, lately_until)) = (context.tail.last().seq, &mut self.written);
+        if seen.replace(last).is_some_and(|seen| seen != last) {
+            *lately_until = context.now + WRITTEN_LATELY;
+        }
+        context.now < *lately_until
+    }
+
     /// The records of the chunk that begins after `after`, and whether they are the last ones.
     fn read_chunk(
         &mut self,
@@ -159,8 +175,10 @@ impl Filling {
         after: Option<&Key>,
     ) -> (Vec<ScannedRecord>, bool) {
         let (mut records, mut bytes) = (Vec::new(), 0);
+        let is_short = context.options.is_large(table) && self.note_writes(context);
+        let bytes_max = context.options.scan_chunk_bytes.div_ceil(if is_short { SHORT_CHUNKS } else { 1 });
         for stored in table.walk(after).chain(table.stored_replies(after).map(Cow::Owned)) {
-            if bytes >= context.options.scan_chunk_bytes {
+            if bytes >= bytes_max {
                 return (records, false);
             }
             // If this record is damaged, another copy probably isn't. Don't send it with a new hash that would hide the
@@ -402,7 +420,8 @@ impl PeerCopy {
             filling.resend_at = Some(context.now + context.options.resend_after);
             return;
         }
-        let chunks_max = if context.options.is_large(table) { CHUNKS_UNDER_WAY_MAX } else { 1 };
+        let is_wide = context.options.is_large(table) && !filling.note_writes(context);
+        let chunks_max = if is_wide { CHUNKS_UNDER_WAY_MAX } else { 1 };
         let (is_open, is_first) = (filling.window.is_open(chunks_max), filling.window.is_empty());
         filling.waits = is_open && !may_send && !filling.has_permit;
         if filling.waits && is_first {

@@ -596,6 +596,14 @@ impl Replica {
         for key in in_doubt.iter().filter_map(|it| it.entry.effect.idempotency_key()) {
             self.unsure.get_or_insert_default().0.push((now, key));
         }
+        // A patient client may ask only when another copy is primary, and stored replies reach that.
+        for Uncommitted { entry, .. } in &in_doubt {
+            if let Effect::Run { version, run, .. } = &*entry.effect
+                && let Some(run) = run.in_doubt()
+            {
+                self.table.merge(now, &Effect::Run { version: *version, count: 0, run, published: Vec::new() });
+            }
+        }
         let learnt = learnt.into_iter().filter(|it| !it.is_refilled && is_kept(it));
         for Uncommitted { entry, .. } in own.into_iter().chain(learnt) {
             self.version_max = self.version_max.max(entry.effect.version());

@@ -8,10 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bincode::{Decode, Encode};
+use jumpgate_commands::lane::{PATIENCE_MAX, is_patient};
 use jumpgate_types::api::{Idempotency, Key};
+use jumpgate_types::base::rule::{Rule, forbids};
 use jumpgate_types::base::{Instant, Version, shrink_if_sparse};
 use jumpgate_types::codec;
-use jumpgate_types::redis::Reply;
+use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 
 use super::{Record, Stored};
 
@@ -86,6 +88,14 @@ impl StoredRun {
         Some(Self { gateway, number, settled, replies, bytes })
     }
 
+    /// The same with an unknown outcome of each step, if it is a patient client's.
+    #[must_use]
+    pub(crate) fn in_doubt(&self) -> Option<Self> {
+        let failure = Failure::new(ErrorCode::Unknown, "the copies that knew whether it was done are gone");
+        let replies = Arc::new(vec![failure.into(); self.replies.len()]);
+        Self::new(self.once(), self.settled, replies).filter(|_| is_patient(self.gateway))
+    }
+
     /// Its idempotency key.
     #[must_use]
     pub fn once(&self) -> Idempotency {
@@ -139,19 +149,19 @@ impl StoredReplies {
 
     /// Whether [`Self::forget_old`] would forget anything.
     pub(super) fn has_old(&self, now: Instant) -> bool {
-        self.gateways.iter().any(|gateway| gateway.heard < now - KEPT_FOR)
+        self.gateways.iter().any(|gateway| gateway.heard < now - kept_for(gateway.id))
     }
 
     /// When replies that are worth a timer can be forgotten. Small ones wait for the next walk over all partitions.
     pub(super) fn old_at(&self) -> Instant {
-        let heard = self.gateways.iter().filter(|_| self.bytes >= TIMED_BYTES_MIN).map(|gateway| gateway.heard).min();
-        heard.map_or(Instant::FAR, |heard| heard + KEPT_FOR + Duration::from_millis(1))
+        let gateways = self.gateways.iter().filter(|_| self.bytes >= TIMED_BYTES_MIN);
+        gateways.map(|it| it.heard + kept_for(it.id) + Duration::from_millis(1)).min().unwrap_or(Instant::FAR)
     }
 
     /// Forgets gateways that have been silent for too long. One that goes on settles its runs by itself.
     pub(super) fn forget_old(&mut self, now: Instant) {
         self.gateways.retain_mut(|gateway| {
-            let is_old = gateway.heard < now - KEPT_FOR;
+            let is_old = gateway.heard < now - kept_for(gateway.id);
             if is_old {
                 self.bytes -= OVERHEAD_BYTES + gateway.runs.iter().map(|run| run.bytes).sum::<usize>();
             }
@@ -175,7 +185,7 @@ impl StoredReplies {
 
     /// Takes one of [`Self::records`] from another copy.
     pub(super) fn insert(&mut self, gateway: u64, number: u64, record: &Record) {
-        let arrived = record.expires_at.map_or(Instant::ZERO, |at| at - KEPT_FOR);
+        let arrived = record.expires_at.map_or(Instant::ZERO, |at| at - kept_for(gateway));
         if number == SETTLED {
             if let Ok(settled) = codec::decode(&record.value) {
                 self.settle(arrived, record.version, gateway, settled);
@@ -201,10 +211,15 @@ impl StoredReplies {
     }
 }
 
+fn kept_for(gateway: u64) -> Duration {
+    if forbids(Rule::PatientRepliesStay, is_patient(gateway)) { 2 * PATIENCE_MAX } else { KEPT_FOR }
+}
+
 fn record(gateway: u64, number: u64, arrived: Instant, version: Version, content: &impl Encode) -> Stored {
     let mut value = Vec::new();
     codec::encode_into(content, &mut value).expect("the replies of a run fit into a frame");
-    let record = Record { value: value.into(), content_type: None, version, expires_at: Some(arrived + KEPT_FOR) };
+    let record =
+        Record { value: value.into(), content_type: None, version, expires_at: Some(arrived + kept_for(gateway)) };
     Stored::new(&Key::of_reply(gateway, number), record)
 }
 

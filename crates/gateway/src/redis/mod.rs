@@ -18,8 +18,8 @@
 //!
 //! # Invariants
 //!
-//! - A command is executed once or not at all. If the outcome is unknown, the client gets an error within two seconds,
-//!   and no library resends the command because of it.
+//! - A command is executed once or not at all. If the outcome is unknown, the client gets an error within two seconds or
+//!   its patience, and no library resends the command because of it.
 //! - Answers leave in the order of the commands. Those of one hash slot or database run in their order; below level 3,
 //!   those on one key.
 //! - What commands build counts against the node's pool before it is allocated. A refusal changes nothing.
@@ -45,6 +45,14 @@ pub(crate) enum Port {
     Cluster,
     /// `redis_standalone`: every node is one Redis server with databases.
     Standalone,
+}
+
+/// What a node is to the clients of a port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    Master,
+    /// `redis_replica`: the standalone port without writes. Primaries still answer its reads.
+    Replica,
 }
 
 /// Entry point for the fuzz target.

@@ -21,6 +21,7 @@ use std::time::Duration;
 pub use answers::{Answer, Completion, LaterAnswer, stopped};
 pub use deliveries::Deliveries;
 pub use jumpgate_commands::blocking::Faults;
+pub use jumpgate_commands::lane::Place;
 use jumpgate_types::api::{
     AdminReport, AdminRequest, CensusScope, ClusterCensus, ClusterStatus, Database, Error, FeedCursor, FeedPart,
     HashSlotMap, JournalStatus, KeptStatus, Key, LastCopies, Location, PartitionMap, Request, Value,
@@ -106,6 +107,11 @@ pub trait Core: Send + Sync + 'static {
 
     /// The location of `key`, as this node knows it; `None` without a cluster.
     fn locate(&self, _key: &Key) -> Option<Location> {
+        None
+    }
+
+    /// The partition of `key` in the cluster's present history; `None` without a cluster. Cheap.
+    fn place(&self, _key: &Key) -> Option<Place> {
         None
     }
 

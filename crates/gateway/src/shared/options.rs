@@ -1,17 +1,20 @@
 //! The settings of a gateway.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use jumpgate_commands::lane;
 use jumpgate_types::api::MemoryLimits;
 use jumpgate_types::base::{EvictInDatabases, WhenFull, limits};
 
 use super::guard::Guard;
 use super::subnets::Subnets;
 use super::tls::Tls;
-use crate::access::Access;
+use crate::access::{Access, Grant};
 use crate::pool::Pool;
 use crate::telemetry::metrics::MetricsSource;
 use crate::telemetry::traffic::Traffic;
@@ -58,6 +61,12 @@ pub struct GatewayOptions {
     pub redis_port: Option<u16>,
     /// The same for the standalone port.
     pub redis_standalone_port: Option<u16>,
+    /// The port at which the nodes are replicas of a Redis server.
+    pub redis_replica: ReplicaPort,
+    /// How long the commands of Redis clients wait for the cluster.
+    pub redis_patience: RedisPatience,
+    /// Whether a node without a quorum answers reads, and tells the map of hash slots, at the cluster port.
+    pub redis_reads_without_quorum: bool,
     /// Time for a request's headers, from their first byte, or from the start of a new connection.
     pub header_timeout: Duration,
     /// How long a connection may be idle between two requests. Longer than the longest request.
@@ -124,12 +133,44 @@ pub struct Neighbours {
     pub redis_sentinel_addresses: Vec<Option<RedisAddress>>,
 }
 
+/// The port for Sentinel clients that ask for a replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReplicaPort {
+    /// The one on which this node listens.
+    pub port: Option<u16>,
+    /// Where clients reach the nodes, in the order of `cluster.toml`.
+    pub addresses: Vec<Option<RedisAddress>>,
+    /// What [`Neighbours`] are given instead.
+    pub direct_addresses: Vec<Option<RedisAddress>>,
+}
+
+/// How long the commands of Redis clients wait for the cluster, where that is set.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RedisPatience {
+    /// For clients without a time of their own.
+    pub all: Option<Duration>,
+    /// By the names of tokens.
+    pub of_tokens: BTreeMap<String, Duration>,
+}
+
+impl RedisPatience {
+    /// The range of the times.
+    pub const RANGE: RangeInclusive<Duration> = lane::TIMEOUT..=lane::PATIENCE_MAX;
+
+    pub(crate) fn of(&self, grant: Option<&Grant>) -> Option<Duration> {
+        grant.and_then(Grant::name).and_then(|name| self.of_tokens.get(name)).copied().or(self.all)
+    }
+}
+
 /// The nodes' addresses at each port as one client is given them, by slot.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct GivenAddresses<'a> {
     pub(crate) cluster: &'a [Option<RedisAddress>],
     pub(crate) standalone: &'a [Option<RedisAddress>],
     pub(crate) sentinel: &'a [Option<RedisAddress>],
+    pub(crate) replica: &'a [Option<RedisAddress>],
 }
 
 impl GatewayOptions {
@@ -145,6 +186,7 @@ impl GatewayOptions {
                 cluster: &direct.redis_addresses,
                 standalone: &direct.redis_standalone_addresses,
                 sentinel: &direct.redis_sentinel_addresses,
+                replica: &self.redis_replica.direct_addresses,
             },
             None => self.advertised_addresses(),
         }
@@ -156,6 +198,7 @@ impl GatewayOptions {
             cluster: &self.redis_addresses,
             standalone: &self.redis_standalone_addresses,
             sentinel: &self.redis_sentinel_addresses,
+            replica: &self.redis_replica.addresses,
         }
     }
 }
@@ -182,6 +225,9 @@ impl Default for GatewayOptions {
             sentinel_names: Vec::new(),
             redis_port: None,
             redis_standalone_port: None,
+            redis_replica: ReplicaPort::default(),
+            redis_patience: RedisPatience::default(),
+            redis_reads_without_quorum: true,
             header_timeout: Duration::from_secs(5),
             idle_timeout: Duration::from_secs(75),
             body_timeout: Duration::from_secs(10),

@@ -17,7 +17,7 @@ use super::{JobQueue, Phase};
 use crate::redis::command;
 use crate::world::{Answer, World};
 
-pub(super) const CLIENT: Client<'static> = Client { access: &Access::ALL, protocol: Protocol::Resp2 };
+pub(super) const CLIENT: Client<'static> = Client { access: &Access::ALL, protocol: Protocol::Resp2, patience: None };
 /// All name both lists, the same one first, so that a gateway needs one settler.
 const POPS: [&str; 4] = [
     "BLPOP {r}high {r}low 0",

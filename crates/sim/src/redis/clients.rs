@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use jumpgate_commands::lane::{self, Lane, Numbering, OpenRuns, Queued};
-use jumpgate_core::node::{Path, Submitted};
+use jumpgate_commands::lane::{self, Lane, Numbering, OpenRuns, Patience, Place, Queued};
+use jumpgate_core::node::{Node, Path, Submitted};
 use jumpgate_core::replica::Replica;
 use jumpgate_types::api::{Error, Key, KeySpace, Operation, Outcome, Request, Response};
 use jumpgate_types::base::{Blob, ClusterId, Generation, Instant, Level, RequestId, Rng, ShardId, Slot};
@@ -43,6 +43,7 @@ pub(crate) struct RedisClients {
     collection_share: u64,
     values: u64,
     pub(super) rng: Rng,
+    patience_rng: Rng,
 }
 
 #[derive(Debug, Default)]
@@ -74,6 +75,8 @@ struct Connection {
     watched_in: usize,
     /// Its only step is sent as a [`plain`] operation.
     is_plain: bool,
+    /// Its patience, and when it began by its gateway's clock.
+    patience: Option<(Duration, Option<Instant>)>,
     under_way: Option<UnderWay>,
     waits_for: Option<(ShardId, RequestId)>,
 }
@@ -150,16 +153,35 @@ impl RedisClients {
         };
         let (access, mut lane) = (workload.access(), Lane::new(key));
         let steps = steps.into_iter().inspect(|it: &Queued| lane.push(it.clone())).map(|it| it.step).collect();
-        let connection =
-            Connection { gateway, lane, access, steps, watched_in, is_plain, under_way: None, waits_for: None };
+        let times = [2, 10, 60, 60].map(Duration::from_secs);
+        let patience = times.get(self.patience_rng.below(8) as usize).map(|time| (*time, None));
+        let connection = Connection {
+            gateway,
+            lane,
+            access,
+            steps,
+            watched_in,
+            is_plain,
+            patience,
+            under_way: None,
+            waits_for: None,
+        };
         self.clients[client] = Client { connection: Some(connection), next };
     }
 
-    /// The next request of a client, by its gateway's clock `local`.
-    fn poll_request(&mut self, now: Instant, local: Instant, client: usize) -> Result<Option<Request>, String> {
+    /// The next request of a client, by its gateway's clock `local`. A gateway that knows its `place` lets it wait.
+    fn poll_request(
+        &mut self,
+        now: Instant,
+        local: Instant,
+        client: usize,
+        place: Option<Place>,
+    ) -> Result<Option<Request>, String> {
         let connection = self.clients[client].connection.as_mut().expect("it is connected");
         let numbering = self.gateways.entry(connection.gateway).or_insert_with(|| OpenRuns::new(self.rng.bits()));
-        let sender = lane::Client { access: &connection.access, protocol: Protocol::Resp2 };
+        let until = connection.patience.as_mut().map(|(time, since)| *since.get_or_insert(local) + *time);
+        let patience = until.zip(place).map(|(until, place)| Patience { until, place });
+        let sender = lane::Client { access: &connection.access, protocol: Protocol::Resp2, patience };
         let request = match connection.is_plain {
             true => {
                 let operation = plain::operation(connection.lane.key().space(), &connection.steps[0]);
@@ -318,6 +340,7 @@ impl World {
             was_upgraded,
             collection_share,
             values: 0,
+            patience_rng: Rng::new(rng.clone().bits() ^ 0x9a71),
             rng,
         });
         (0..CLIENTS).for_each(|client| self.redis_next(client, Duration::ZERO));
@@ -359,7 +382,12 @@ impl World {
             return self.push(at, Event::RedisClient { client });
         }
         let local = process.clock.show(self.now);
-        match redis.poll_request(self.now, local, client) {
+        let view = process.node.as_ref().map(Node::view).filter(|view| view.level >= Level::FOURTH);
+        let place = view.and_then(|view| {
+            let partition = view.partition_of(connection.lane.key().as_bytes())?;
+            Some(Place { cluster: view.cluster, generation: view.generation, partition })
+        });
+        match redis.poll_request(self.now, local, client, place) {
             Ok(Some(request)) => self.redis_send(client, slot, request),
             other => {
                 self.judge_redis(space, other.map(drop));
@@ -399,7 +427,14 @@ impl World {
         let local = self.clock(slot);
         let Some(redis) = &mut self.redis else { return };
         let Some(space) = redis.clients[client].connection.as_ref().map(|it| it.lane.key().space()) else { return };
+        let under_way = redis.clients[client].connection.as_ref().and_then(|it| it.under_way);
+        let is_late =
+            |it: UnderWay| local > it.repeats_until + 2 * lane::TIMEOUT && redis.ledger.is_committed(it.request);
+        let has_waited = answer.is_ok() && under_way.is_some_and(is_late);
         let (pause, checked) = redis.on_answer(self.now, local, client, answer);
+        if has_waited {
+            self.count("write answered after a long wait");
+        }
         self.judge_redis(space, checked);
         self.redis_next(client, pause);
     }

@@ -141,6 +141,11 @@ impl Ledger {
         (sent.since..states.len()).rev().find(fits).ok_or_else(wrong)
     }
 
+    /// Whether the request was committed.
+    pub(super) fn is_committed(&self, request: usize) -> bool {
+        self.requests[request].committed.is_some()
+    }
+
     /// The client was told that the request has done nothing.
     pub(super) fn refuse(&mut self, request: usize) -> Result<(), String> {
         let sent = &mut self.requests[request];

@@ -21,6 +21,7 @@ mod memory;
 mod model;
 mod outcasts;
 mod paths;
+mod patience;
 mod runs;
 mod simulation;
 mod stopping;

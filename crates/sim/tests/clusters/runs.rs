@@ -47,7 +47,8 @@ fn attempt(world: &mut World, attempt: Attempt, number: u64, settled: u64, call:
 fn pipeline(world: &mut World, calls: impl IntoIterator<Item = Call>) -> Vec<Reply> {
     let (mut lane, mut numbering) = (Lane::new(key()), OpenRuns::new(world.now.0));
     calls.into_iter().for_each(|call| lane.push(Queued { step: Step::Call(call), is_read: false, is_unproven: false }));
-    let (gateway, client) = (world.running()[0], Client { access: &Access::ALL, protocol: Protocol::Resp2 });
+    let (gateway, client) =
+        (world.running()[0], Client { access: &Access::ALL, protocol: Protocol::Resp2, patience: None });
     while let Some(request) = lane.poll_request(world.now, client, &mut numbering) {
         let answer = world.ask(gateway, request).unwrap_or_else(|| panic!("{:?}", world.complaints()));
         let pause = lane.on_answer(world.now, answer, &mut numbering);

@@ -152,6 +152,8 @@ rules! {
     WaitsLookAtTheirKeys,
     /// A late attempt is executed although its reply was forgotten.
     SettledRunsAreRefused,
+    /// The replies for patient clients are forgotten as soon as others.
+    PatientRepliesStay,
     /// A new copy doesn't get the stored replies.
     CopiesGetStoredReplies,
     /// A run is answered before the changes that it has read are committed.
@@ -689,6 +691,9 @@ mod switch {
             Self::OutagesCountForExpiry,
             Self::SurvivorsJoinJournals,
         ];
+
+        /// `crates/sim/tests/clusters/patience.rs` notices this. It needs a long outage.
+        pub const OF_PATIENCE: [Self; 1] = [Self::PatientRepliesStay];
 
         /// `crates/sim/tests/clusters/backups.rs` notices these.
         pub const OF_BACKUPS: [Self; 4] =

@@ -460,6 +460,7 @@ impl ShardCore {
         if before.me != view.me || before.cluster != view.cluster || before.generation != view.generation {
             self.cut_viewers(now);
             self.cut_subscribers(now);
+            self.end_waiting_repeats();
         }
         self.open_partitions();
         self.begin_verifying(now);

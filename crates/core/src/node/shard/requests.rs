@@ -6,7 +6,9 @@ use std::time::Duration;
 use jumpgate_commands::lane;
 use jumpgate_types::api::{Consistency, Error, Operation, Request, Response, Value};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
-use jumpgate_types::base::{Epoch, FollowerMode, Instant, Level, NodeId, PartitionId, RequestId, ShardId, limits};
+use jumpgate_types::base::{
+    Epoch, FollowerMode, Instant, Level, NodeId, PartitionId, RequestId, ShardId, Slot, limits,
+};
 use jumpgate_types::codec::encoded_bytes;
 use jumpgate_types::codec::frame::MESSAGE_BYTES_MAX;
 use jumpgate_types::redis::Attempt;
@@ -439,9 +441,25 @@ impl ShardCore {
             let answers = view.let_go.contains(to.slot) && work.request.operation.is_write();
             !is_known || !view.up.contains(to.slot) && !answers
         };
-        let gone = self
-            .in_flight_where(|in_flight| matches!(in_flight, InFlight::Forwarded { to, work } if is_gone(*to, work)));
-        for id in gone {
+        self.reroute(now, is_gone, "went down while it worked on it");
+    }
+
+    /// A connection to or from the node in `slot` has broken, so a request or its answer may be lost. Those that can be repeated
+    /// don't wait for their deadlines.
+    pub fn handle_broken_stream(&mut self, now: Instant, slot: Slot) {
+        // A node that stops closes its connections, and has answered.
+        if self.view.let_go.contains(slot) {
+            return;
+        }
+        let is_repeated = |Work { request, .. }: &Work| {
+            !request.operation.is_write() || request.once.is_some_and(|once| once.gateway_and_number().is_some())
+        };
+        self.reroute(now, |to, work| to.slot == slot && is_repeated(work), "may have got it when the connection broke");
+    }
+
+    /// Gives up the forwarded requests whose answers may never come. Reads are forwarded again.
+    fn reroute(&mut self, now: Instant, is_lost: impl Fn(NodeId, &Work) -> bool, why: &str) {
+        for id in self.in_flight_where(|it| matches!(it, InFlight::Forwarded { to, work } if is_lost(*to, work))) {
             let Some(InFlight::Forwarded { to, work }) = self.in_flight.remove(&id) else { continue };
             // This is also true with an idempotency key. The write would be executed only once, but the refusal of a
             // second attempt would say nothing about the first. Clients know this when they retry.
@@ -449,10 +467,20 @@ impl ShardCore {
             let has_script = super::runs::has_script(&work);
             if forbids(Rule::WritesAreForwardedOnce, work.request.operation.is_write() || has_script) {
                 let name = self.options.name(to.slot);
-                self.reply(work.origin, Err(Error::OutcomeUnknown(format!("{name} went down while it worked on it"))));
+                self.reply(work.origin, Err(Error::OutcomeUnknown(format!("{name} {why}"))));
             } else {
                 self.route(now, *work);
             }
+        }
+    }
+
+    /// Ends the repeats that wait here, because another history has begun. It may have their changes without their replies.
+    pub(super) fn end_waiting_repeats(&mut self) {
+        let is_repeat = |(_, work): &mut (_, Work)| {
+            matches!(work.request.operation, Operation::Run(Attempt::Repeat | Attempt::LookUp, _))
+        };
+        for (_, work) in self.waiting.extract_if(.., is_repeat).collect::<Vec<_>>() {
+            self.reply(work.origin, Err(Error::OutcomeUnknown("the cluster was recovered or founded anew".to_owned())));
         }
     }
 

@@ -14,7 +14,7 @@
 //! shard.
 //!
 //! A *large* partition takes no turns, or gigabytes would have a single copy for minutes. It has several chunks under way,
-//! and only bytes a second limit it. Small partitions that have lost a copy come before it.
+//! or one short one while it is written, and only bytes a second limit it. Small partitions that have lost a copy come before it.
 //!
 //! Waiting learners are in queues. A learner of the second kind is contacted only when its turn comes,
 //! because it gets all new effects from then on. A scan that has begun continues before another one begins.

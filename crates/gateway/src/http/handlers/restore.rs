@@ -173,7 +173,11 @@ async fn execute(shared: &Shared, call: &Call, key: Key, step: Step) -> Option<R
         if let Err(error) = call.arrival.check(&*shared.core) {
             lane.give_up(error, &mut *runs());
         }
-        let request = lane.poll_request(now(), Client { access: &access, protocol: Protocol::default() }, &mut *runs());
+        let request = lane.poll_request(
+            now(),
+            Client { access: &access, protocol: Protocol::default(), patience: None },
+            &mut *runs(),
+        );
         let Some(request) = request else { break };
         let ends = Instant::now() + lane::TIMEOUT + GRACE;
         let answer = wait(&*shared.core, shared.core.submit(request), ends, lane::TIMEOUT).await;

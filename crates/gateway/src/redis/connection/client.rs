@@ -55,11 +55,11 @@ use super::outgoing::Outgoing;
 use super::receipts::Receipts;
 use super::session::{Admission, ReplyMode, Session, no_token};
 use crate::pool::{Charge, Purpose};
-use crate::redis::Port;
-use crate::redis::execution::{Executor, Group, Refusal, ServerState, TimeSlice, not_tried};
+use crate::redis::execution::{Executor, Group, Refusal, ServerState, TimeSlice, no_quorum, not_tried};
 use crate::redis::inspection::{Batch, Listed, Monitor};
 use crate::redis::protocol::{Parser, ProtocolError};
 use crate::redis::pubsub::Subscriber;
+use crate::redis::{Port, Role};
 use crate::shared::Shared;
 use crate::shared::connection::Connection;
 use crate::shared::tls::Socket;
@@ -126,15 +126,16 @@ impl Client {
         server: Arc<ServerState>,
         socket: Socket,
         [peer, local]: [SocketAddr; 2],
-        port: Port,
+        (port, role): (Port, Role),
         waker: Waker,
     ) -> Self {
         let shared = Arc::clone(&connection.shared);
         let options = &shared.options;
-        let executor = Executor::new(server, port, peer.ip(), options.value_bytes_max);
+        let mut executor = Executor::new(server, (port, role), peer.ip(), options.value_bytes_max);
         let listed = Arc::new(Listed::new(executor.client, peer, local, waker));
         executor.clients().add(&listed);
-        let session = Session::new(Arc::clone(&options.guard), listed, port, COMMAND_BYTES_MAX);
+        executor.patience.watch(&socket, &listed);
+        let session = Session::new(Arc::clone(&options.guard), listed, (port, role), COMMAND_BYTES_MAX);
         Self {
             socket,
             session,
@@ -262,7 +263,7 @@ impl Client {
             return Ok(KeepOpen::No);
         }
         self.wait(Goal::Room).await?;
-        if self.executor.port == Port::Standalone && self.burst_bytes >= PACKET_BYTES {
+        if self.burst_bytes >= PACKET_BYTES {
             self.may_go_on_until = Some(Instant::now() + PIPELINE_PAUSE_MAX);
         }
         Ok(if self.is_sent_away { KeepOpen::No } else { KeepOpen::Yes })
@@ -288,6 +289,12 @@ impl Client {
                 reply
             }
             Admission::Execute(_, Command::Data(_)) if self.executor.gave_up => not_tried().into(),
+            Admission::Execute(spec, Command::Data(it))
+                if it.is_read() && self.executor.refuses_reads(&self.shared) =>
+            {
+                self.count_command(Some(spec), CommandResult::Rejected, Duration::ZERO, 1);
+                no_quorum().into()
+            }
             Admission::Execute(spec, Command::Data(command)) => {
                 // A client of Redis Cluster may have an outdated map.
                 match self

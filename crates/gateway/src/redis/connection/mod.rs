@@ -3,7 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | `client` | the loop that reads commands and writes their answers in order |
-//! | `receipts`, `tcp_state` | popped jobs, until the client's side has acknowledged them; how the kernel is asked |
+//! | `receipts` | popped jobs, until the client's side has acknowledged them |
 //! | `session` | the client's token, names, watched keys and queued commands |
 //! | `outgoing` | answers that wait until the client reads them |
 
@@ -11,7 +11,6 @@ mod client;
 mod outgoing;
 mod receipts;
 mod session;
-mod tcp_state;
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -22,8 +21,8 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 
 use self::client::{Client, cancelled};
-use super::Port;
 use super::execution::ServerState;
+use super::{Port, Role};
 use crate::shared::Shared;
 use crate::shared::connection::Connection;
 use crate::shared::tls::{self, AcceptOptions, Socket};
@@ -41,7 +40,7 @@ pub(crate) async fn serve(
     peer: SocketAddr,
     connection: Arc<Connection>,
     server: Arc<ServerState>,
-    port: Port,
+    port: (Port, Role),
 ) {
     let shared = Arc::clone(&connection.shared);
     let served = async {

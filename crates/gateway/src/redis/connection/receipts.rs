@@ -13,10 +13,10 @@ use jumpgate_types::redis::Settlement;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::time::{Sleep, sleep};
 
-use super::tcp_state::{TcpState, stream_of, unacknowledged};
 use crate::redis::execution::Settlements;
 use crate::shared::clock::now;
 use crate::shared::tls::Socket;
+use crate::tcp_state::{TcpState, stream_of, unacknowledged};
 
 /// No event tells of an acknowledgement, so the socket is asked: first after this time, and then less and less often.
 const ASKED_AFTER_MIN: Duration = Duration::from_millis(2);
@@ -168,7 +168,7 @@ impl Receipts {
     fn check(&mut self, socket: &Socket) -> bool {
         // In this order, an acknowledgement between both questions makes a mark too high, which loses no job.
         let (under_way, now) = (unacknowledged(socket), now());
-        let state = (under_way > 0 || self.sent < self.open.len()).then(|| TcpState::of(socket));
+        let state = (under_way > 0 || self.sent < self.open.len()).then(|| TcpState::of_socket(socket));
         let acknowledged = state.and_then(|state| state.acknowledged);
         if self.progress.0 != (acknowledged, under_way) {
             self.progress = ((acknowledged, under_way), now);

@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use jumpgate_commands::args::Args;
 use jumpgate_commands::command::{self, Command, DataCommand, check_slots};
@@ -26,11 +26,11 @@ use jumpgate_types::base::{Blob, limits};
 use jumpgate_types::redis::{Access, ErrorCode, Failure, Protocol, Reply, TopicKind, Watch};
 
 use crate::access::{Denied, Grant, Role};
-use crate::redis::Port;
 use crate::redis::execution::{REDIS_VERSION, disabled};
 use crate::redis::inspection::{Activity, Description, Listed};
 use crate::redis::pubsub::names_key_events;
-use crate::{Guard, Refused};
+use crate::redis::{self, Port};
+use crate::{Guard, RedisPatience, Refused};
 
 /// The longest client name, in bytes.
 const NAME_BYTES_MAX: usize = 256;
@@ -43,6 +43,7 @@ pub(super) struct Session {
     /// The name of its last command.
     last_command: &'static str,
     port: Port,
+    role: redis::Role,
     /// The key space of its commands.
     pub(super) space: KeySpace,
     grant: Option<Grant>,
@@ -98,7 +99,12 @@ pub(super) enum Admission {
 }
 
 impl Session {
-    pub(super) fn new(guard: Arc<Guard>, listed: Arc<Listed>, port: Port, multi_bytes_max: usize) -> Self {
+    pub(super) fn new(
+        guard: Arc<Guard>,
+        listed: Arc<Listed>,
+        (port, role): (Port, redis::Role),
+        multi_bytes_max: usize,
+    ) -> Self {
         // Without a tokens file, every client has full access.
         let grant = guard.access().authenticate(None).ok();
         *listed.description() = Description { grant: grant.clone(), ..Description::default() };
@@ -107,6 +113,7 @@ impl Session {
             listed,
             last_command: "NULL",
             port,
+            role,
             space: if port == Port::Standalone { KeySpace::Database(Database::default()) } else { KeySpace::Main },
             grant,
             protocol: Protocol::default(),
@@ -179,7 +186,8 @@ impl Session {
         self.last_command = spec.name;
         let checked = (self.check_mode(spec, args).and_then(|()| command::parse(spec, args)))
             .or_else(|failure| self.defer(spec, args, failure))
-            .and_then(|command| self.authorize(&command).and_then(|()| self.check_database(spec)).map(|()| command));
+            .and_then(|command| self.authorize(&command).and_then(|()| self.check_database(spec)).map(|()| command))
+            .and_then(|command| self.check_role(&command).map(|()| command));
         let command = match checked {
             Ok(command) => command,
             Err(failure) => {
@@ -272,6 +280,16 @@ impl Session {
         Ok(())
     }
 
+    /// A script may run at a replica, and fails at its first write.
+    fn check_role(&self, command: &Command) -> Result<(), Failure> {
+        match command {
+            Command::Data(it) if self.role == redis::Role::Replica && !it.is_read() && !it.is_script() => {
+                Err(Failure::new(ErrorCode::Custom, "READONLY You can't write against a read only replica."))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Checks that the client's token is still valid and allows the command.
     fn authorize(&mut self, command: &Command) -> Result<(), Failure> {
         if let Command::Session(
@@ -345,7 +363,12 @@ impl Session {
                 Ok(Reply::OK)
             }
             SessionCommand::Reset => {
-                *self = Self::new(Arc::clone(&self.guard), Arc::clone(&self.listed), self.port, self.multi_bytes_max);
+                *self = Self::new(
+                    Arc::clone(&self.guard),
+                    Arc::clone(&self.listed),
+                    (self.port, self.role),
+                    self.multi_bytes_max,
+                );
                 Ok(Reply::status("RESET"))
             }
             _ => Ok(Reply::OK),
@@ -368,7 +391,13 @@ impl Session {
 
     /// The same, for the primaries.
     pub(super) fn access(&self) -> Access {
-        self.grant.as_ref().map_or_else(|| Grant::none().to_access(), Grant::to_access)
+        let access = self.grant.as_ref().map_or_else(|| Grant::none().to_access(), Grant::to_access);
+        if self.role == redis::Role::Replica { Access { may_write: false, may_flush: false, ..access } } else { access }
+    }
+
+    /// The time in `patience` that holds for this client.
+    pub(super) fn patience(&self, patience: &RedisPatience) -> Option<Duration> {
+        patience.of(self.grant.as_ref())
     }
 
     /// Ends the transaction and returns its commands with their rows.
@@ -401,7 +430,7 @@ impl Session {
                 "mode",
                 Reply::fixed(if self.has_hash_slots && self.port == Port::Cluster { "cluster" } else { "standalone" }),
             ),
-            ("role", Reply::fixed("master")),
+            ("role", Reply::fixed(if self.role == redis::Role::Replica { "replica" } else { "master" })),
             ("modules", Reply::List(Vec::new())),
         ];
         Reply::Map(facts.into_iter().map(|(name, value)| (Reply::fixed(name), value)).collect())

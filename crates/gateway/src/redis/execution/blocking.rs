@@ -91,7 +91,7 @@ pub(crate) async fn submit(shared: &Shared, request: Request) -> (Result<Respons
 impl Executor {
     /// The waiter for a command that [wants](DataCommand::wants) something.
     pub(crate) async fn new_waiter(&mut self, shared: &Shared, command: &DataCommand) -> Result<Waiter, Failure> {
-        check_slots(self.require_cluster(&*shared.core).await?, &command.keys)?;
+        check_slots(self.require_cluster(shared).await?, &command.keys)?;
         let blocked = &self.server.blocked;
         let id = TicketId { gateway: blocked.gateway, number: blocked.tickets.fetch_add(1, Ordering::Relaxed) };
         let prefixes = &shared.options.at_most_once_lists;
@@ -101,7 +101,8 @@ impl Executor {
     }
 
     pub(crate) fn poll_waiter(&self, shared: &Shared, waiter: &mut Waiter) -> Action {
-        let client = Client { access: &self.access, protocol: self.protocol };
+        let patience = self.patience.for_lane(shared, waiter.key(), waiter.is_repeating());
+        let client = Client { access: &self.access, protocol: self.protocol, patience };
         let gateway = Gateway { client, node: shared.core.node(), waiters: self.server.blocked.count() };
         waiter.poll(now(), gateway, &mut &self.server.runs)
     }

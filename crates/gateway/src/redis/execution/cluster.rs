@@ -76,6 +76,9 @@ pub(super) fn answer(
     };
     let nodes = nodes.ok_or_else(disabled)?;
     match (subcommand.as_slice(), args.len()) {
+        (b"slots" | b"shards" | b"nodes", 1) if !options.redis_reads_without_quorum && core.is_degraded() => {
+            Err(Failure::new(ErrorCode::ClusterDown, "this node has no quorum, so its map may be old"))
+        }
         (b"slots", 1) => Ok(nodes.slots()),
         (b"shards", 1) => Ok(nodes.shards(options)),
         (b"nodes", 1) => Ok(nodes.lines()),

@@ -11,9 +11,9 @@ use super::cluster;
 use super::describe::check_count;
 use super::executor::Executor;
 use crate::GatewayOptions;
-use crate::redis::Port;
 use crate::redis::inspection::SlowLogSetting;
 use crate::redis::pubsub::EventFlags;
+use crate::redis::{Port, Role};
 use crate::shared::Shared;
 
 /// The units in which Redis takes sizes.
@@ -170,7 +170,9 @@ fn settings(shared: &Shared, executor: &Executor) -> Vec<Setting> {
     let (databases, is_cluster, port_source, policy_source) = match port {
         Port::Cluster => (1, cluster::has_hash_slots(&*shared.core), "[[node]] redis", "[limits] when_full"),
         Port::Standalone => {
-            (Database::COUNT, Some(false), "[[node]] redis_standalone", "[limits] when_full and evict_in_databases")
+            let source =
+                if executor.role == Role::Replica { "[[node]] redis_replica" } else { "[[node]] redis_standalone" };
+            (Database::COUNT, Some(false), source, "[limits] when_full and evict_in_databases")
         }
     };
     let mut settings = vec![
@@ -194,7 +196,7 @@ fn settings(shared: &Shared, executor: &Executor) -> Vec<Setting> {
     ];
     settings.extend(SlowLogSetting::ALL.map(|it| text(it.name(), &executor.slow_log().setting(it), None)));
     settings.extend(is_cluster.map(|is| text("cluster-enabled", &if is { "yes" } else { "no" }, None)));
-    settings.extend(listening_port(options, port).map(|number| text("port", &number, Some(port_source))));
+    settings.extend(listening_port(options, executor).map(|number| text("port", &number, Some(port_source))));
     settings
 }
 
@@ -207,10 +209,11 @@ pub(super) const fn eviction_policy(options: &GatewayOptions, port: Port) -> &'s
     }
 }
 
-/// The number of `port` at this node.
-pub(super) const fn listening_port(options: &GatewayOptions, port: Port) -> Option<u16> {
-    match port {
-        Port::Cluster => options.redis_port,
-        Port::Standalone => options.redis_standalone_port,
+/// The number of the client's port at this node.
+pub(super) const fn listening_port(options: &GatewayOptions, executor: &Executor) -> Option<u16> {
+    match (executor.port, executor.role) {
+        (Port::Cluster, _) => options.redis_port,
+        (Port::Standalone, Role::Master) => options.redis_standalone_port,
+        (Port::Standalone, Role::Replica) => options.redis_replica.port,
     }
 }

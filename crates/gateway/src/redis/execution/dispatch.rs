@@ -12,14 +12,15 @@ use jumpgate_commands::table::Spec;
 use jumpgate_commands::{run, scripting};
 use jumpgate_types::api::{ClusterStatus, Database, Key, KeySpace};
 use jumpgate_types::base::Level;
-use jumpgate_types::redis::{ErrorCode, Failure, Reply, Step, Words};
+use jumpgate_types::redis::{Failure, Reply, Step, Words};
 use tokio::time::{Instant, timeout};
 
 use super::executor::Executor;
 use super::local_draft::{self, Drafted};
 use super::pipeline::{Pipeline, route_of};
-use super::{cluster, config, describe, info, legacy, listing, persistence};
-use crate::redis::{Port, inspection, pubsub};
+use super::{cluster, config, describe, info, legacy, listing, no_quorum, persistence};
+use crate::redis::sentinel::Master;
+use crate::redis::{Port, Role, inspection, pubsub};
 use crate::shared::clock::micros_now;
 use crate::shared::{STATUS_TIMEOUT, Shared};
 
@@ -45,7 +46,7 @@ impl Executor {
         let (key, is_read) = (command.keys.first().cloned(), command.is_read());
         let queued = Queued { step: Step::Call(command.call), is_read, is_unproven: unproven.is_some() };
         if command.keys.len() > 1 {
-            match check_slots(self.require_cluster(&*shared.core).await?, &command.keys) {
+            match check_slots(self.require_cluster(shared).await?, &command.keys) {
                 Err(_) if command.spec.has(CommandFlags::COPIES) => {
                     return Ok(legacy::execute(shared, self, &queued.step).await?);
                 }
@@ -63,7 +64,7 @@ impl Executor {
             return Ok(());
         }
         // A node that has just started doesn't know the level yet.
-        let has_slots = self.require_cluster(&*shared.core).await?;
+        let has_slots = self.require_cluster(shared).await?;
         // A mistake that no upgrade mends is told first.
         spec.check_level(shared.core.level()).or_else(|refusal| check_slots(has_slots, keys).and(Err(refusal)))
     }
@@ -71,7 +72,7 @@ impl Executor {
     /// Refuses a database unless the cluster has them.
     pub(super) async fn require_level(&mut self, shared: &Shared, space: KeySpace) -> Result<(), Failure> {
         if space != KeySpace::Main {
-            self.require_cluster(&*shared.core).await?;
+            self.require_cluster(shared).await?;
             if shared.core.level() < Level::THIRD {
                 return Err(needs_upgrade("this port has databases"));
             }
@@ -115,16 +116,30 @@ impl Executor {
     /// Executes a command that needs no key.
     pub(crate) async fn execute_locally(&mut self, shared: &Shared, command: LocalCommand) -> Result<Reply, Failure> {
         let is_standalone = self.port == Port::Standalone;
+        let is_cut_off = || is_standalone && cluster::is_cut_off(&*shared.core);
+        if matches!(command, LocalCommand::Ping(_)) && !self.gave_up {
+            // Libraries check their connections with it, in the middle of their work.
+            self.patience.wait_while(shared, is_cut_off).await;
+        }
         match command {
             // So that pools and balancers choose another node.
-            LocalCommand::Ping(_) if is_standalone && cluster::is_cut_off(&*shared.core) => {
-                Err(Failure::new(ErrorCode::Unavailable, "this node has no quorum"))
-            }
+            LocalCommand::Ping(_) if is_cut_off() => Err(no_quorum()),
             LocalCommand::Ping(None) => Ok(Reply::status("PONG")),
             LocalCommand::Ping(Some(text)) | LocalCommand::Echo(text) => Ok(Reply::Text(text)),
             LocalCommand::Script(args) => self.script(shared, &args).await,
             LocalCommand::Function(args) => scripting::function(&args),
             LocalCommand::Invalid(failure) => Err(failure),
+            LocalCommand::Role if self.role == Role::Replica => {
+                let Master { host, port, is_known } = Master::for_client(shared, self.peer);
+                let state = Reply::fixed(if is_known { "connected" } else { "connect" });
+                Ok(Reply::List(vec![
+                    Reply::fixed("slave"),
+                    Reply::text(host),
+                    Reply::number(port),
+                    state,
+                    Reply::Number(0),
+                ]))
+            }
             LocalCommand::Role => {
                 Ok(Reply::List(vec![Reply::fixed("master"), Reply::Number(0), Reply::List(Vec::new())]))
             }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use jumpgate_commands::command::DataCommand;
 use jumpgate_commands::lane::{Numbering, OpenRuns};
 use jumpgate_types::api::Idempotency;
-use jumpgate_types::base::{self, Rng};
+use jumpgate_types::base::{self, PartitionId, Rng};
 use jumpgate_types::redis::{Access, ErrorCode, Failure, Protocol};
 use tokio::time::Instant;
 
@@ -18,14 +18,15 @@ use super::command_charge::CommandCharge;
 use super::cursors::Cursors;
 use super::legacy::IdempotencyKeys;
 use super::long_work::LongWork;
+use super::patience::ClientPatience;
 use super::scripts::Scripts;
 use super::settlements::SharedHolds;
 use super::statistics::Statistics;
 use super::time_slice::Rounds;
 use crate::pool::Pool;
-use crate::redis::Port;
 use crate::redis::inspection::{ClientList, Monitors, SlowLog};
 use crate::redis::pubsub::Hub;
+use crate::redis::{Port, Role};
 use crate::service::Core;
 use crate::shared::{Arrival, Shared};
 
@@ -95,6 +96,20 @@ impl Numbering for &SharedRuns {
         self.lock().open(now, deadline)
     }
 
+    fn open_patient(
+        &mut self,
+        now: base::Instant,
+        since: base::Instant,
+        deadline: base::Instant,
+        partition: PartitionId,
+    ) -> (Idempotency, u64) {
+        self.lock().open_patient(now, since, deadline, partition)
+    }
+
+    fn renew(&mut self, idempotency: Idempotency, deadline: base::Instant) -> bool {
+        self.lock().renew(idempotency, deadline)
+    }
+
     fn close(&mut self, idempotency: Idempotency) {
         self.lock().close(idempotency);
     }
@@ -105,6 +120,7 @@ pub(crate) struct Executor {
     pub(super) server: Arc<ServerState>,
     /// The port that the client has connected to.
     pub(crate) port: Port,
+    pub(super) role: Role,
     /// The address that it has connected from.
     pub(super) peer: IpAddr,
     /// The client's number on this node.
@@ -122,6 +138,7 @@ pub(crate) struct Executor {
     /// The client's permissions and protocol, as of the current commands.
     pub(crate) access: Access,
     pub(crate) protocol: Protocol,
+    pub(crate) patience: ClientPatience,
     /// The number of nodes that have the client's last write, for `WAIT`.
     pub(super) copies: Option<u8>,
     pub(crate) long_work: LongWork,
@@ -129,7 +146,12 @@ pub(crate) struct Executor {
 
 impl Executor {
     /// For a new client.
-    pub(crate) fn new(server: Arc<ServerState>, port: Port, peer: IpAddr, value_bytes_max: usize) -> Self {
+    pub(crate) fn new(
+        server: Arc<ServerState>,
+        (port, role): (Port, Role),
+        peer: IpAddr,
+        value_bytes_max: usize,
+    ) -> Self {
         Self {
             client: server.last_client.fetch_add(1, Ordering::Relaxed) + 1,
             charge: CommandCharge::new(&server.pool),
@@ -143,6 +165,8 @@ impl Executor {
             copies: None,
             long_work: LongWork::default(),
             port,
+            role,
+            patience: ClientPatience::default(),
             peer,
             server,
         }
@@ -185,6 +209,11 @@ impl Executor {
         self.server.redirects.of(&*shared.core, shared.options.addresses_for(self.peer).cluster, command)
     }
 
+    /// Whether reads must fail, because they may be old and the operator doesn't want that.
+    pub(crate) fn refuses_reads(&self, shared: &Shared) -> bool {
+        !shared.options.redis_reads_without_quorum && self.port == Port::Cluster && shared.core.is_degraded()
+    }
+
     /// Whether keys have hash slots; `None` if this node knows no cluster yet. Commands that have arrived together wait
     /// for one only once.
     pub(crate) async fn has_hash_slots(&mut self, core: &dyn Core) -> Option<bool> {
@@ -194,7 +223,9 @@ impl Executor {
     }
 
     /// Like [`Self::has_hash_slots`], for a command on keys.
-    pub(crate) async fn require_cluster(&mut self, core: &dyn Core) -> Result<bool, Failure> {
+    pub(crate) async fn require_cluster(&mut self, shared: &Shared) -> Result<bool, Failure> {
+        let core = &*shared.core;
+        self.patience.wait_while(shared, || !self.gave_up && core.key_hash().is_none()).await;
         // Not `LOADING`, after which some libraries resend a whole pipeline.
         self.has_hash_slots(core).await.ok_or_else(|| cluster::loading(ErrorCode::Unavailable))
     }

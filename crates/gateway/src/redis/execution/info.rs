@@ -12,7 +12,8 @@ use super::config::{eviction_policy, listening_port};
 use super::executor::Executor;
 use super::listing::estimated_keys;
 use super::persistence;
-use crate::redis::Port;
+use crate::redis::sentinel::Master;
+use crate::redis::{self, Port};
 use crate::shared::{STATUS_TIMEOUT, Shared};
 use crate::telemetry::process;
 use crate::telemetry::redis::CommandCounts;
@@ -58,6 +59,22 @@ impl Info<'_> {
     }
 }
 
+fn replication(info: &mut Info<'_>, shared: &Shared, executor: &Executor, status: &ClusterStatus) {
+    if executor.role == redis::Role::Master {
+        info.add("role", "master");
+        return info.add("connected_slaves", backups(status));
+    }
+    let Master { host, port, is_known } = Master::for_client(shared, executor.peer);
+    info.add("role", "slave");
+    info.add("master_host", host);
+    info.add("master_port", port);
+    info.add("master_link_status", if is_known { "up" } else { "down" });
+    info.add("master_sync_in_progress", 0);
+    info.add("slave_repl_offset", 0);
+    info.add("slave_read_only", 1);
+    info.add("connected_slaves", 0);
+}
+
 /// The given sections of `INFO`, or the default ones.
 pub(super) async fn answer(shared: &Shared, executor: &mut Executor, sections: &[String]) -> Reply {
     let has_hash_slots = executor.has_hash_slots(&*shared.core).await;
@@ -90,8 +107,7 @@ pub(super) async fn answer(shared: &Shared, executor: &mut Executor, sections: &
         counts.stats.iter().for_each(|(name, count)| info.add(name, count));
     }
     if info.begin("Replication") {
-        info.add("role", "master");
-        info.add("connected_slaves", backups(&status));
+        replication(&mut info, shared, executor, &status);
     }
     if info.begin("CPU")
         && let Some((user, system)) = process::user_and_system_seconds()
@@ -129,7 +145,7 @@ fn server(info: &mut Info, shared: &Shared, executor: &Executor, status: &Cluste
     info.add("arch_bits", usize::BITS);
     info.add("process_id", std::process::id());
     info.add("run_id", status.nodes.iter().find(|node| node.name == status.node).map_or("", |me| &me.incarnation));
-    if let Some(port) = listening_port(&shared.options, executor.port) {
+    if let Some(port) = listening_port(&shared.options, executor) {
         info.add("tcp_port", port);
     }
     info.add("server_time_usec", SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros());

@@ -10,6 +10,7 @@
 //! | `executor` | what the commands of a client, and those of all clients, share |
 //! | `group` | takes the commands that have arrived together, and chooses their path |
 //! | `pipeline` | runs them in lanes |
+//! | `patience` | how long they wait for the cluster |
 //! | `legacy` | the path of clusters at levels 1 and 2 |
 //! | `dispatch` | commands outside of groups; answers `PING`, `TIME`, `WAIT` and the like itself |
 //! | `blocking` | the requests of blocking commands, and `CLIENT UNBLOCK` |
@@ -41,6 +42,7 @@ mod listing;
 mod local_draft;
 mod long_work;
 mod multi;
+mod patience;
 pub(super) mod persistence;
 mod pipeline;
 mod scripts;
@@ -67,4 +69,9 @@ const NOT_TRIED: &str = "the commands before this one got no answer in time";
 /// Why a command wasn't begun.
 pub(super) fn not_tried() -> Failure {
     Failure::new(ErrorCode::Unavailable, NOT_TRIED)
+}
+
+/// Why a node refuses what it could answer from an old state.
+pub(super) fn no_quorum() -> Failure {
+    Failure::new(ErrorCode::Unavailable, "this node has no quorum")
 }

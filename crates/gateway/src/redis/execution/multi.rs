@@ -45,7 +45,7 @@ impl Executor {
         if space != KeySpace::Main || !watches.is_empty() {
             return Ok(true);
         }
-        let has_slots = self.require_cluster(&*shared.core).await?;
+        let has_slots = self.require_cluster(shared).await?;
         let level = shared.core.level();
         data.iter().try_for_each(|command| command.spec.check_level(level))?;
         // Messages without keys keep the order of their channels.

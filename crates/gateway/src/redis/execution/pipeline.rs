@@ -337,13 +337,16 @@ impl Pipeline {
             self.unread.settle();
             return Duration::ZERO;
         }
-        let (client, numbering) =
-            (Client { access: &executor.access, protocol: executor.protocol }, &mut &executor.server.runs);
+        let (client, numbering) = (
+            Client { access: &executor.access, protocol: executor.protocol, patience: None },
+            &mut &executor.server.runs,
+        );
         let (mut sent, mut requests) = (Vec::with_capacity(chosen.len()), Vec::with_capacity(chosen.len()));
         let (mut at, mut late, mut time_limit) = (now(), None, Duration::ZERO);
         for &place in chosen {
             let lane = &mut self.lanes[place].lane;
-            let Some(request) = lane.poll_request(at, client, numbering) else { continue };
+            let patience = executor.patience.for_lane(shared, lane.key(), lane.is_repeating());
+            let Some(request) = lane.poll_request(at, Client { patience, ..client }, numbering) else { continue };
             if request.operation.is_write()
                 && let Err(error) = late.get_or_insert_with(|| executor.arrival.check(core))
             {

@@ -205,7 +205,7 @@ impl Executor {
         }
         if server.scripts.known().find(&digest).is_none() {
             // Until then, a node that has just started doesn't know the level.
-            self.require_cluster(&*shared.core).await?;
+            self.require_cluster(shared).await?;
             let found = match self.ask_hidden(shared, Request::Find(&digest)).await {
                 // Its partition is lost, so the client has to send the text.
                 Err(failure) if failure.code == ErrorCode::Generic => return Ok(None),

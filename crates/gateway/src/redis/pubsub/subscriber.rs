@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
-use jumpgate_commands::lane::TIMEOUT;
+use futures_util::future::OptionFuture;
 use jumpgate_commands::pubsub::SubscriptionChange;
 use jumpgate_commands::topics::Topics;
 use jumpgate_types::api::KeySpace;
@@ -59,8 +59,9 @@ impl Subscriber {
         TopicKind::ALL.map(|kind| self.topics[kind].len())
     }
 
-    /// Changes the subscriptions, and returns a confirmation for each name. What is published afterwards arrives.
-    pub(crate) async fn change(&mut self, change: SubscriptionChange) -> Result<Vec<Reply>, Failure> {
+    /// Changes the subscriptions, and returns a confirmation for each name. What is published afterwards arrives. The
+    /// other nodes have `time` to confirm that.
+    pub(crate) async fn change(&mut self, change: SubscriptionChange, time: Duration) -> Result<Vec<Reply>, Failure> {
         let SubscriptionChange { subscribes, kind, mut names } = change;
         if names.is_empty() {
             names.extend(self.topics[kind].keys().cloned());
@@ -90,7 +91,7 @@ impl Subscriber {
             }
             if !subscribes {
                 self.end(kind, &changed);
-            } else if let Err(failure) = self.begin(kind, changed, &mut added).await {
+            } else if let Err(failure) = self.begin(kind, changed, &mut added, time).await {
                 self.undo(kind, &added).await;
                 return Err(failure);
             }
@@ -127,15 +128,22 @@ impl Subscriber {
     }
 
     /// Registers new subscriptions and moves them to `added`. Then it waits until no message for them is missed.
-    async fn begin(&mut self, kind: TopicKind, mut names: Vec<Blob>, added: &mut Vec<Blob>) -> Result<(), Failure> {
+    async fn begin(
+        &mut self,
+        kind: TopicKind,
+        mut names: Vec<Blob>,
+        added: &mut Vec<Blob>,
+        time: Duration,
+    ) -> Result<(), Failure> {
         if self.charges[kind as usize].add(bytes_of(&names)).is_err() {
             names.iter().for_each(|name| _ = self.set(kind, name, false));
             return Err(Failure::generic("this node has as many subscriptions as it can; use another, or a pattern"));
         }
         let coverage = self.hub.add(&self.shared, (self.number, &self.mailbox), kind, &names);
         added.append(&mut names);
-        match self.shared.core.deliveries() {
-            Some(deliveries) if timeout(TIMEOUT, deliveries.until_live(coverage)).await.is_ok() => Ok(()),
+        let live = self.shared.core.deliveries().map(|it| timeout(time, it.until_live(coverage)));
+        match OptionFuture::from(live.map(|live| self.shared.shutdown.run_until_cancelled(live))).await {
+            Some(Some(Ok(_))) => Ok(()),
             _ => Err(Failure::new(ErrorCode::Unavailable, "not every node has confirmed that it sends its messages")),
         }
     }

@@ -1,7 +1,8 @@
 //! The Sentinel port: tells clients of Redis Sentinel which node's standalone port to use.
 //!
 //! Any node serves any database. The *master* that a Sentinel names is the primary of database 0, because that saves
-//! most clients a detour. Sentinels decide nothing and don't talk to each other: each reports its node's view.
+//! most clients a detour. Sentinels decide nothing and don't talk to each other: each reports its node's view. The
+//! *replicas* are the replica ports of all serving nodes.
 //!
 //! | file | job |
 //! |---|---|
@@ -18,7 +19,7 @@
 //!
 //! # What is left out
 //!
-//! Replicas, events other than `+switch-master`, and commands that change a Sentinel.
+//! Events other than `+switch-master`, and commands that change a Sentinel.
 
 mod session;
 mod topology;
@@ -30,7 +31,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
-use jumpgate_types::api::Database;
 use jumpgate_types::base::Slot;
 use jumpgate_types::redis::{Failure, Reply};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -39,6 +39,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use self::session::Session;
+pub(super) use self::topology::Master;
 use self::topology::Topology;
 use super::connection::accept;
 use super::execution::is_cut_off;
@@ -118,9 +119,7 @@ impl Sentinel {
     }
 
     fn topology<'a>(&'a self, addresses: GivenAddresses<'a>) -> Topology<'a> {
-        let Shared { core, options, .. } = &*self.shared;
-        let nodes = core.database_nodes(Database::default());
-        Topology { names: &options.sentinel_names, addresses, me: core.node(), nodes }
+        Topology::of(&self.shared, addresses)
     }
 }
 

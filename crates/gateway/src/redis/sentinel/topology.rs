@@ -1,14 +1,17 @@
-//! Chooses the master, and describes it and the other Sentinels as Redis Sentinel does.
+//! Chooses the master, and describes it, the replicas and the other Sentinels as Redis Sentinel does.
 
 use std::fmt::Write as _;
+use std::net::IpAddr;
 
 use jumpgate_commands::args::Args;
+use jumpgate_types::api::Database;
 use jumpgate_types::base::{NodeId, Slot};
 use jumpgate_types::redis::{Failure, Reply};
 
 use crate::RedisAddress;
 use crate::redis::execution::node_id;
 use crate::service::DatabaseNodes;
+use crate::shared::Shared;
 use crate::shared::options::GivenAddresses;
 
 /// The subcommands of `SENTINEL` that take the name of a master.
@@ -33,7 +36,28 @@ pub(super) struct Topology<'a> {
     pub(super) nodes: DatabaseNodes,
 }
 
-impl Topology<'_> {
+/// The master that a replica names.
+pub(crate) struct Master {
+    pub(crate) host: String,
+    pub(crate) port: u16,
+    /// Otherwise the address is that of any node.
+    pub(crate) is_known: bool,
+}
+
+impl Master {
+    pub(crate) fn for_client(shared: &Shared, client: IpAddr) -> Self {
+        let topology = Topology::of(shared, shared.options.addresses_for(client));
+        let (_, host, port) = topology.described_master();
+        Self { host: host.to_owned(), port, is_known: topology.master().is_some() }
+    }
+}
+
+impl<'a> Topology<'a> {
+    pub(super) fn of(Shared { core, options, .. }: &'a Shared, addresses: GivenAddresses<'a>) -> Self {
+        let nodes = core.database_nodes(Database::default());
+        Self { names: &options.sentinel_names, addresses, me: core.node(), nodes }
+    }
+
     /// The node that clients should use; `None` if they should ask another Sentinel.
     ///
     /// If the primary can't be named, every Sentinel names the same other node: it serves the other databases, and
@@ -80,7 +104,7 @@ impl Topology<'_> {
                 let text = format!("OK {usable} usable Sentinels. Quorum and failover authorization can be reached");
                 Ok(Reply::Status(text.into()))
             }
-            _ => Ok(Reply::List(Vec::new())),
+            _ => Ok(Reply::List(self.replicas().map(|replica| self.describe_replica(replica)).collect())),
         }
     }
 
@@ -89,7 +113,8 @@ impl Topology<'_> {
         let mut text = format!("# Sentinel\r\nsentinel_masters:{}\r\nsentinel_tilt:0\r\n", self.names.len());
         let status = if self.master().is_some() { "ok" } else { "odown" };
         let ((_, host, port), sentinels) = (self.described_master(), 1 + self.others().count());
-        let state = format!("status={status},address={host}:{port},slaves=0,sentinels={sentinels}");
+        let slaves = self.replicas().count();
+        let state = format!("status={status},address={host}:{port},slaves={slaves},sentinels={sentinels}");
         for (nth, name) in self.names.iter().enumerate() {
             write!(text, "master{nth}:name={name},{state}\r\n").expect("a string takes everything");
         }
@@ -120,6 +145,12 @@ impl Topology<'_> {
         all.filter_map(|(slot, address)| Some((slot, address.as_ref()?))).filter(|(slot, _)| *slot != self.me.slot)
     }
 
+    /// The serving nodes that have a replica port.
+    fn replicas(&self) -> impl Iterator<Item = (Slot, &RedisAddress)> {
+        let serving = self.nodes.serving.iter().filter(|_| self.nodes.is_current);
+        serving.filter_map(|node| Some((node.slot, self.addresses.replica.get(node.slot.index())?.as_ref()?)))
+    }
+
     /// The master with its host and port. Without one, another node stands in: a master that is down has an address, too.
     fn described_master(&self) -> (Slot, &str, u16) {
         let first = || Some(Slot(self.addresses.standalone.iter().position(Option::is_some)? as u8));
@@ -136,13 +167,30 @@ impl Topology<'_> {
             ("role-reported", "master"),
             ("role-reported-time", "0"),
             ("config-epoch", "0"),
-            ("num-slaves", "0"),
+            ("num-slaves", &self.replicas().count().to_string()),
             ("num-other-sentinels", &others.to_string()),
             ("quorum", &quorum.to_string()),
             ("failover-timeout", "1000"),
             ("parallel-syncs", "1"),
         ];
         instance([name, host, &port.to_string(), &self.id(slot), flags], &own)
+    }
+
+    fn describe_replica(&self, (slot, RedisAddress { host, port }): (Slot, &RedisAddress)) -> Reply {
+        let (_, master_host, master_port) = self.described_master();
+        let own = [
+            ("info-refresh", "0"),
+            ("role-reported", "slave"),
+            ("role-reported-time", "0"),
+            ("master-link-down-time", "0"),
+            ("master-link-status", "ok"),
+            ("master-host", master_host),
+            ("master-port", &master_port.to_string()),
+            ("slave-priority", "100"),
+            ("slave-repl-offset", "0"),
+            ("replica-announced", "1"),
+        ];
+        instance([&format!("{host}:{port}"), host, &port.to_string(), &self.id(slot), "slave"], &own)
     }
 
     fn describe_sentinel(&self, (slot, address): (Slot, &RedisAddress)) -> Reply {
@@ -153,7 +201,7 @@ impl Topology<'_> {
     }
 }
 
-/// A master or Sentinel: the values of the fields that both begin with, and the fields of its `own` kind.
+/// A master, replica or Sentinel: the values of the fields that all begin with, and the fields of its `own` kind.
 fn instance(common: [&str; 5], own: &[(&'static str, &str)]) -> Reply {
     let common = ["name", "ip", "port", "runid", "flags"].into_iter().zip(common);
     let fields = common.chain(LINK_FIELDS).chain(own.iter().copied());
@@ -171,7 +219,7 @@ mod tests {
         let master = |primary: Option<u8>, serving: &[u8], is_current| {
             let serving = serving.iter().map(|slot| NodeId { slot: Slot(*slot), ..NodeId::default() }).collect();
             let nodes = DatabaseNodes { primary: primary.map(Slot), serving, is_current };
-            let addresses = GivenAddresses { cluster: &[], standalone: &standalone, sentinel: &[] };
+            let addresses = GivenAddresses { cluster: &[], standalone: &standalone, sentinel: &[], replica: &[] };
             Topology { names: &[], addresses, me: NodeId::default(), nodes }.master().map(|slot| slot.0)
         };
         assert_eq!(master(Some(2), &[0, 1, 2, 3], true), Some(2));

@@ -17,11 +17,11 @@ use tokio::time::{Instant, sleep};
 
 use super::super::receipts::Receipts;
 use super::super::session::no_token;
-use super::super::tcp_state::TcpState;
 use super::{Client, Goal, KeepOpen, READ_BYTES, cancelled};
 use crate::redis::execution::{Registration, UnreadReplies, submit};
 use crate::shared::Arrival;
 use crate::shared::clock::now;
+use crate::tcp_state::TcpState;
 use crate::telemetry::traffic::Verb;
 
 /// Why a command stops waiting without an answer from the store.
@@ -37,7 +37,7 @@ impl Client {
     pub(super) async fn may_block(&mut self, command: &DataCommand) -> bool {
         // A node that has just started doesn't know the level yet.
         command.wants().is_some()
-            && self.executor.has_hash_slots(&*self.shared.core).await.is_some()
+            && self.executor.require_cluster(&self.shared).await.is_ok()
             && !self.executor.gave_up
             && self.shared.core.level() >= command.spec.level
     }
@@ -92,7 +92,7 @@ impl Client {
         let mut may_have_left = self.executor.arrival.check(&*shared.core).is_err();
         loop {
             if may_have_left && waiter.can_stop() {
-                let state = TcpState::of(&self.socket);
+                let state = TcpState::of_socket(&self.socket);
                 if !state.is_open || state.is_silent && waiter.holds() || self.session.listed.is_killed() {
                     return Ok(None);
                 } else if !self.session.is_still_authenticated() {
@@ -108,7 +108,10 @@ impl Client {
                 Action::Wait(request) => {
                     // Room that was reserved for a reply isn't kept while there is none.
                     *unread = UnreadReplies::default();
-                    self.watch_during(submit(&shared, request), deadline, command, &mut registration).await?
+                    let answer =
+                        self.watch_during(submit(&shared, request), deadline, command, &mut registration).await?;
+                    self.executor.patience.begin_again();
+                    answer
                 }
             };
             let answer = answer.map(|(answer, is_local)| unread.admit(&shared.pool, answer, is_local));

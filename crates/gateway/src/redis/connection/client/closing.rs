@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{Client, Goal};
-use crate::redis::connection::tcp_state::{TcpState, unacknowledged};
+use crate::tcp_state::{TcpState, unacknowledged};
 
 /// How long a client may take to close after its last answer.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -61,6 +61,6 @@ impl Client {
     }
 
     fn are_answers_under_way(&self) -> bool {
-        unacknowledged(&self.socket) > 0 && !TcpState::of(&self.socket).is_broken
+        unacknowledged(&self.socket) > 0 && !TcpState::of_socket(&self.socket).is_broken
     }
 }

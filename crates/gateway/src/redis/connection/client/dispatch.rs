@@ -17,9 +17,10 @@ use crate::redis::inspection::Killed;
 use crate::telemetry::traffic::Verb;
 
 impl Client {
-    /// Gives the executor the session's present permissions and protocol.
+    /// Gives the executor the session's present permissions, protocol and patience.
     fn sync_session(&mut self) {
         (self.executor.access, self.executor.protocol) = (self.session.access(), self.session.protocol);
+        self.executor.patience.begin(self.session.patience(&self.shared.options.redis_patience));
     }
 
     /// Executes a group and writes its answers as they become ready. The group is empty then. Returns how long that took,

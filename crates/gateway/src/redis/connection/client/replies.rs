@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use jumpgate_commands::table::Spec;
+use jumpgate_types::base::KeyHash;
 use jumpgate_types::redis::{ErrorCode, Failure, Protocol, Reply};
 use tokio::time::Instant;
 
@@ -98,21 +99,28 @@ impl Client {
         Ok(())
     }
 
-    /// At the standalone port, turns the refusal of a node without a quorum, or of one that the others have left behind, into the
-    /// error after which libraries try again. Then the connection closes, so they may reach another node. Some resend a whole
-    /// pipeline after either, so both happen only if none of it may be executed.
+    /// Turns the refusal of a node without a quorum, or of one that the others have left behind, into the error after which
+    /// libraries try again. At the standalone port the connection closes then, so they may reach another node, and a client with
+    /// patience gets the same for every refusal. Some libraries resend a whole pipeline, so all this happens only if none of it may
+    /// be executed.
     pub(super) fn map_unavailable(&mut self, reply: Reply) -> Reply {
         let Reply::Error(failure) = &reply else { return reply };
         self.executor.has_written |= failure.code == ErrorCode::Unknown;
-        if self.executor.port != Port::Standalone
-            || failure.code != ErrorCode::Unavailable
-            || self.executor.has_written
-            || !self.is_sent_away && !is_cut_off(&*self.shared.core) && self.shared.core.serves_reads()
-        {
+        if failure.code != ErrorCode::Unavailable || self.executor.has_written {
             return reply;
         }
+        let core = &*self.shared.core;
+        let is_left_out = is_cut_off(core) || !core.serves_reads();
+        let code = match self.executor.port {
+            Port::Standalone if is_left_out || self.is_sent_away || self.executor.patience.is_set() => {
+                self.is_sent_away = true;
+                ErrorCode::Loading
+            }
+            Port::Cluster if is_left_out && core.key_hash() != Some(KeyHash::Xxh3) => ErrorCode::ClusterDown,
+            _ => return reply,
+        };
         // The rest must stay undone, also if the quorum returns.
-        (self.is_sent_away, self.executor.gave_up) = (true, true);
-        Failure::new(ErrorCode::Loading, failure.detail.clone()).into()
+        self.executor.gave_up = true;
+        Failure::new(code, failure.detail.clone()).into()
     }
 }

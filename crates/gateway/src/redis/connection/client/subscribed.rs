@@ -94,7 +94,7 @@ impl Client {
 
     async fn confirmations(&mut self, change: SubscriptionChange) -> Result<Vec<Reply>, Failure> {
         if change.subscribes {
-            self.executor.require_cluster(&*self.shared.core).await?;
+            self.executor.require_cluster(&self.shared).await?;
             if self.shared.core.level() < Level::THIRD {
                 return Err(needs_upgrade("subscribing works"));
             }
@@ -103,7 +103,7 @@ impl Client {
             let (shared, executor) = (Arc::clone(&self.shared), &self.executor);
             Box::new(Subscriber::new(shared, Arc::clone(executor.hub()), executor.port, self.session.space))
         });
-        Box::pin(subscriber.change(change)).await
+        Box::pin(subscriber.change(change, self.executor.patience.time())).await
     }
 
     /// Writes all confirmations but the last, which is the command's answer.

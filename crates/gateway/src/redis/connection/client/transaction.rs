@@ -11,13 +11,13 @@ use tokio::time::Instant;
 
 use super::Client;
 use super::metrics::Tally;
-use crate::redis::execution::Group;
+use crate::redis::execution::{Group, no_quorum};
 use crate::telemetry::redis::CommandResult;
 use crate::telemetry::traffic::Verb;
 
 impl Client {
     pub(super) async fn watch(&mut self, keys: Vec<Key>) -> Result<Reply, Failure> {
-        self.session.has_hash_slots = self.executor.require_cluster(&*self.shared.core).await?;
+        self.session.has_hash_slots = self.executor.require_cluster(&self.shared).await?;
         let watches = self.executor.watch(&self.shared, self.session.may_watch(keys)?).await?;
         self.reserve_watched(&watches)?;
         self.session.watched.extend(watches);
@@ -33,6 +33,10 @@ impl Client {
         };
         self.executor.long_work.begin_for(commands.iter().map(parts_of).sum()).await;
         let watches = std::mem::take(&mut self.session.watched);
+        let is_read = |command: &Command| !matches!(command, Command::Data(command) if !command.is_read());
+        if self.executor.refuses_reads(&self.shared) && commands.iter().all(is_read) {
+            return self.write_counted(spec, no_quorum().into(), Verb::Other, begun.elapsed()).await;
+        }
         match self.executor.is_atomic(&self.shared, &commands, &watches).await {
             Ok(true) => {}
             Ok(false) => {

@@ -50,7 +50,7 @@ pub(super) async fn execute(
     commands: &[DataCommand],
 ) -> Result<Reply, StepError> {
     if commands.iter().any(|command| !command.keys.is_empty()) {
-        check_slots(executor.require_cluster(&*shared.core).await?, commands.iter().flat_map(|command| &command.keys))?;
+        check_slots(executor.require_cluster(shared).await?, commands.iter().flat_map(|command| &command.keys))?;
     }
     let ends = Instant::now() + TIMEOUT;
     loop {

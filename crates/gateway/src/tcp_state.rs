@@ -1,8 +1,8 @@
-//! What the kernel knows of a client's connection, from Linux's `TCP_INFO` and `SIOCOUTQ`.
+//! What the kernel knows of a TCP connection, from Linux's `TCP_INFO` and `SIOCOUTQ`.
 
 #![allow(unsafe_code, reason = "no safe wrapper takes a TCP_INFO that is shorter than expected")]
 
-use std::os::fd::AsRawFd as _;
+use std::os::fd::{AsRawFd as _, RawFd};
 use std::sync::Once;
 
 use tokio::net::TcpStream;
@@ -13,6 +13,7 @@ use crate::shared::tls::Socket;
 /// The places of fields in `struct tcp_info`, in bytes. Every kernel since 4.1 has them all.
 const STATE: usize = 0;
 const PROBES: usize = 3;
+const BACKOFF: usize = 4;
 const BYTES_ACKED: usize = 120;
 const INFO_BYTES: usize = BYTES_ACKED + size_of::<u64>();
 const ESTABLISHED: u8 = 1;
@@ -20,36 +21,43 @@ const CLOSE: u8 = 7;
 
 /// The state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct TcpState {
+pub struct TcpState {
     /// The client hasn't closed its side, even behind bytes that weren't read yet.
-    pub(super) is_open: bool,
+    pub(crate) is_open: bool,
     /// It was reset, or has timed out.
-    pub(super) is_broken: bool,
+    pub(crate) is_broken: bool,
     /// The client's side has left a keep-alive probe unanswered until the next one.
-    pub(super) is_silent: bool,
+    pub(crate) is_silent: bool,
+    /// Something was sent again in vain, and the kernel waits ever longer before it tries again.
+    pub is_backing_off: bool,
     /// The bytes that the client's side has acknowledged; `None` where the kernel doesn't tell.
-    pub(super) acknowledged: Option<u64>,
+    pub(crate) acknowledged: Option<u64>,
 }
 
 impl TcpState {
-    pub(super) fn of(socket: &Socket) -> Self {
-        let (stream, mut info, mut length) = (stream_of(socket), [0_u8; INFO_BYTES], INFO_BYTES as libc::socklen_t);
-        // SAFETY: the descriptor is open, and the kernel writes at most `length` bytes to `info`.
-        let result = unsafe {
-            libc::getsockopt(
-                stream.as_raw_fd(),
-                libc::IPPROTO_TCP,
-                libc::TCP_INFO,
-                info.as_mut_ptr().cast(),
-                &mut length,
-            )
-        };
-        let told = if result == 0 { &info[..INFO_BYTES.min(length as usize)] } else { &[] };
-        let state = Self::parse(told, || stream.peer_addr().is_err());
+    /// The state of `stream`.
+    #[must_use]
+    pub fn of(stream: &TcpStream) -> Self {
+        Self::of_descriptor(stream.as_raw_fd(), || stream.peer_addr().is_err())
+    }
+
+    pub(crate) fn of_socket(socket: &Socket) -> Self {
+        let state = Self::of(stream_of(socket));
         if state.acknowledged.is_none() {
             warn_of_ignorance();
         }
         state
+    }
+
+    /// For a caller that can't borrow the stream. `has_no_peer` is asked if the kernel tells nothing.
+    pub(crate) fn of_descriptor(descriptor: RawFd, has_no_peer: impl FnOnce() -> bool) -> Self {
+        let (mut info, mut length) = ([0_u8; INFO_BYTES], INFO_BYTES as libc::socklen_t);
+        // SAFETY: the kernel writes at most `length` bytes to `info`.
+        let result = unsafe {
+            libc::getsockopt(descriptor, libc::IPPROTO_TCP, libc::TCP_INFO, info.as_mut_ptr().cast(), &mut length)
+        };
+        let told = if result == 0 { &info[..INFO_BYTES.min(length as usize)] } else { &[] };
+        Self::parse(told, has_no_peer)
     }
 
     /// Emulators and sandboxes tell only the beginning of `info`, or nothing.
@@ -61,6 +69,7 @@ impl TcpState {
             is_open: state == ESTABLISHED,
             is_broken: state == CLOSE,
             is_silent: info.get(PROBES).is_some_and(|probes| *probes >= 2),
+            is_backing_off: info.get(BACKOFF).is_some_and(|backoff| *backoff > 0),
             acknowledged: acknowledged.map(u64::from_ne_bytes),
         }
     }
@@ -68,7 +77,7 @@ impl TcpState {
 
 /// The bytes that were written to `socket` and aren't acknowledged, also after a reset. Where the kernel doesn't tell, all
 /// count as acknowledged unless the connection is broken.
-pub(super) fn unacknowledged(socket: &Socket) -> u64 {
+pub(crate) fn unacknowledged(socket: &Socket) -> u64 {
     let (stream, mut bytes): (_, libc::c_int) = (stream_of(socket), 0);
     // SAFETY: the descriptor is open, and this request writes one `int`.
     if unsafe { libc::ioctl(stream.as_raw_fd(), libc::TIOCOUTQ, &mut bytes) } == 0 {
@@ -78,7 +87,7 @@ pub(super) fn unacknowledged(socket: &Socket) -> u64 {
     stream.peer_addr().is_err().into()
 }
 
-pub(super) fn stream_of(socket: &Socket) -> &TcpStream {
+pub(crate) fn stream_of(socket: &Socket) -> &TcpStream {
     match socket {
         Either::Left(stream) => stream,
         Either::Right(secured) => secured.get_ref().0,
@@ -104,12 +113,19 @@ mod tests {
         let mut info = [0; INFO_BYTES];
         (info[STATE], info[PROBES]) = (ESTABLISHED, 2);
         info[BYTES_ACKED..].copy_from_slice(&77_u64.to_ne_bytes());
-        let whole = TcpState { is_open: true, is_broken: false, is_silent: true, acknowledged: Some(77) };
+        let whole = TcpState {
+            is_open: true,
+            is_broken: false,
+            is_silent: true,
+            is_backing_off: false,
+            acknowledged: Some(77),
+        };
         assert_eq!(TcpState::parse(&info, || true), whole);
         for length in PROBES + 1..INFO_BYTES {
             assert_eq!(TcpState::parse(&info[..length], || true), TcpState { acknowledged: None, ..whole });
         }
-        let broken = TcpState { is_open: false, is_broken: true, is_silent: false, acknowledged: None };
+        let broken =
+            TcpState { is_open: false, is_broken: true, is_silent: false, is_backing_off: false, acknowledged: None };
         assert_eq!(TcpState::parse(&[], || true), broken);
         assert_eq!(TcpState::parse(&[], || false), TcpState { is_open: true, is_broken: false, ..broken });
     }

@@ -1,0 +1,137 @@
+//! The idempotency keys of a gateway's writes, and which of its runs it may still repeat.
+//!
+//! A run tells its partition below which number all runs are *settled*, so that their stored replies can go. The runs of patient
+//! clients have a gateway's id of their own, and are settled for each partition: one that waits holds back no other partition.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use jumpgate_types::api::Idempotency;
+use jumpgate_types::base::rule::{Rule, is_enforced};
+use jumpgate_types::base::{Instant, PartitionId};
+
+use super::TIMEOUT;
+
+/// A run that takes longer waits for more than a failover.
+const SLOW_AFTER: Duration = Duration::from_millis(250);
+/// A patient run stays open for this long after an attempt's time is over. So one whose connection has vanished ends by itself.
+const RENEWED_WITHIN: Duration = Duration::from_secs(1);
+/// These bits are set in the id under which a gateway sends patient runs. Earlier releases draw such an id now and then, which
+/// only keeps their last replies longer.
+const PATIENT: u64 = 0xff << 56;
+/// The number of a patient run has its partition above this bit.
+const PARTITION_SHIFT: u32 = 48;
+
+/// Whether the runs of this `gateway` may be repeated for [`PATIENCE_MAX`](super::PATIENCE_MAX).
+#[must_use]
+pub const fn is_patient(gateway: u64) -> bool {
+    gateway & PATIENT == PATIENT
+}
+
+/// Numbers the writes of a gateway's process.
+pub trait Numbering {
+    /// The idempotency key of a write whose reply needn't be stored.
+    fn next_blind(&mut self) -> Idempotency;
+
+    /// The idempotency key of a run that is repeated until `deadline` at most, and the value of its `settled`.
+    fn open(&mut self, now: Instant, deadline: Instant) -> (Idempotency, u64);
+
+    /// The same for a run that can be [renewed](Self::renew), and whose client has waited `since` then.
+    fn open_patient(
+        &mut self,
+        now: Instant,
+        since: Instant,
+        deadline: Instant,
+        partition: PartitionId,
+    ) -> (Idempotency, u64);
+
+    /// Moves the deadline of a patient run. Returns false if it is settled by now.
+    fn renew(&mut self, idempotency: Idempotency, deadline: Instant) -> bool;
+
+    /// The run won't be sent again.
+    fn close(&mut self, idempotency: Idempotency);
+}
+
+/// The runs of one gateway's process that it may still repeat.
+#[derive(Debug)]
+pub struct OpenRuns {
+    gateway: u64,
+    /// The number of the oldest of them.
+    first: u64,
+    /// From that one on, until when each may be repeated. So a run whose connection has vanished ends by itself.
+    deadlines: VecDeque<Instant>,
+    blind: u64,
+    /// Patient runs by their numbers: since when each waits, and until when it is open.
+    patient: BTreeMap<u64, (Instant, Instant)>,
+    patient_count: u64,
+}
+
+impl OpenRuns {
+    /// `gateway` is a random number, which no other process may have.
+    #[must_use]
+    pub const fn new(gateway: u64) -> Self {
+        let gateway = if is_patient(gateway) { gateway >> 1 } else { gateway };
+        Self { gateway, first: 0, deadlines: VecDeque::new(), blind: 0, patient: BTreeMap::new(), patient_count: 0 }
+    }
+
+    /// Whether one of them has been unanswered for long.
+    #[must_use]
+    pub fn has_slow_run(&self, now: Instant) -> bool {
+        let oldest = self.deadlines.iter().find(|deadline| now < **deadline);
+        oldest.is_some_and(|deadline| deadline.since(now) + SLOW_AFTER <= TIMEOUT)
+            || self.patient.values().any(|(since, until)| (*since + SLOW_AFTER..*until).contains(&now))
+    }
+}
+
+impl Numbering for OpenRuns {
+    fn next_blind(&mut self) -> Idempotency {
+        self.blind += 1;
+        Idempotency::of_gateway(!self.gateway, self.blind)
+    }
+
+    fn open(&mut self, now: Instant, deadline: Instant) -> (Idempotency, u64) {
+        while self.deadlines.front().is_some_and(|deadline| *deadline <= now) {
+            self.deadlines.pop_front();
+            self.first += 1;
+        }
+        let number = self.first + self.deadlines.len() as u64;
+        self.deadlines.push_back(deadline);
+        let settled = if is_enforced(Rule::OnlyAnsweredRunsAreSettled) { self.first } else { number };
+        (Idempotency::of_gateway(self.gateway, number), settled)
+    }
+
+    fn open_patient(
+        &mut self,
+        now: Instant,
+        since: Instant,
+        deadline: Instant,
+        partition: PartitionId,
+    ) -> (Idempotency, u64) {
+        let lowest = u64::from(partition.0) << PARTITION_SHIFT;
+        let number = lowest + self.patient_count;
+        self.patient_count += 1;
+        let settled = loop {
+            match self.patient.range(lowest..number).next() {
+                Some((&lapsed, (_, until))) if *until <= now => _ = self.patient.remove(&lapsed),
+                oldest => break oldest.map_or(number, |(oldest, _)| *oldest),
+            }
+        };
+        self.patient.insert(number, (since, deadline + RENEWED_WITHIN));
+        (Idempotency::of_gateway(self.gateway | PATIENT, number), settled)
+    }
+
+    fn renew(&mut self, idempotency: Idempotency, deadline: Instant) -> bool {
+        let open = idempotency.gateway_and_number().and_then(|(_, number)| self.patient.get_mut(&number));
+        open.map(|(_, until)| *until = deadline + RENEWED_WITHIN).is_some()
+    }
+
+    fn close(&mut self, idempotency: Idempotency) {
+        let Some((gateway, number)) = idempotency.gateway_and_number() else { return };
+        if is_patient(gateway) {
+            self.patient.remove(&number);
+        } else if let Some(deadline) = number.checked_sub(self.first).and_then(|it| self.deadlines.get_mut(it as usize))
+        {
+            *deadline = Instant::ZERO;
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! How long a client's commands wait for the cluster: `[redis] patience`.
+//!
+//! They wait only while the client is there. One that has closed its connection may have sent its command again.
+
+use std::os::fd::{AsRawFd as _, RawFd};
+use std::sync::Arc;
+use std::time::Duration;
+
+use jumpgate_commands::lane::{Patience, TIMEOUT};
+use jumpgate_commands::retry::PAUSE;
+use jumpgate_types::api::Key;
+use jumpgate_types::base::{Instant, Level};
+
+use crate::redis::inspection::Listed;
+use crate::shared::Shared;
+use crate::shared::clock::now;
+use crate::shared::tls::Socket;
+use crate::tcp_state::{TcpState, stream_of};
+
+/// The patience of one client.
+#[derive(Default)]
+pub(crate) struct ClientPatience {
+    /// Its setting, and when that has run out for the current commands.
+    set: Option<(Duration, Instant)>,
+    /// Its socket, which lives as long as this, and its entry in the list of clients.
+    client: Option<(RawFd, Arc<Listed>)>,
+}
+
+impl ClientPatience {
+    pub(crate) fn watch(&mut self, socket: &Socket, listed: &Arc<Listed>) {
+        self.client = Some((stream_of(socket).as_raw_fd(), Arc::clone(listed)));
+    }
+
+    /// The next commands begin, with this setting.
+    pub(crate) fn begin(&mut self, time: Option<Duration>) {
+        self.set = time.map(|time| (time, now() + time));
+    }
+
+    /// The time that a blocking command has waited for its turn doesn't count.
+    pub(crate) fn begin_again(&mut self) {
+        self.begin(self.set.map(|(time, _)| time));
+    }
+
+    pub(crate) const fn is_set(&self) -> bool {
+        self.set.is_some()
+    }
+
+    /// How long a command may wait.
+    pub(crate) fn time(&self) -> Duration {
+        self.set.map_or(TIMEOUT, |(time, _)| time)
+    }
+
+    /// For the next request to the partition of `key`. The socket is asked only if that `is_repeat`.
+    pub(super) fn for_lane(&self, shared: &Shared, key: &Key, is_repeat: bool) -> Option<Patience> {
+        let (_, until) = self.set.filter(|(time, _)| *time > TIMEOUT && shared.core.level() >= Level::FOURTH)?;
+        let place = shared.core.place(key)?;
+        (!is_repeat || self.is_awaited(shared)).then_some(Patience { until, place })
+    }
+
+    /// Waits while `is_waiting` holds, and the patience lasts.
+    pub(super) async fn wait_while(&self, shared: &Shared, is_waiting: impl Fn() -> bool) {
+        while self.set.is_some_and(|(_, until)| is_waiting() && now() < until) && self.is_awaited(shared) {
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    /// Whether the client still waits for an answer, and this node will stay to give it.
+    fn is_awaited(&self, shared: &Shared) -> bool {
+        let is_there = |(socket, listed): &(RawFd, Arc<Listed>)| {
+            !listed.is_killed() && TcpState::of_descriptor(*socket, || false).is_open
+        };
+        self.client.as_ref().is_some_and(is_there) && !shared.shutdown.is_cancelled()
+    }
+}
