@@ -27,5 +27,6 @@ python3 tests/redis_clients/laravel.py "$jumpgate"
 python3 -m venv "$work/venv"
 "$work/venv/bin/pip" install -q --disable-pip-version-check -r tests/redis_clients/requirements.txt
 "$work/venv/bin/python" tests/redis_clients/clients.py "$jumpgate" "$work"
+"$work/venv/bin/python" tests/redis_clients/replica_port.py "$jumpgate"
 "$work/venv/bin/python" tests/redis_clients/applications/scenarios.py "$jumpgate"
 "$work/venv/bin/python" tests/redis_clients/applications/sentinel_failover.py "$jumpgate"

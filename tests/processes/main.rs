@@ -13,6 +13,7 @@
 //! | `memory_returns` | the resident size after deletes, and under large scripts |
 //! | `faults` | a bad network, and a paused leader, as clients see them |
 //! | `operations` | operators' requests: a command returns when it is done |
+//! | `patience` | Redis commands that wait through an outage |
 //! | `pauses` | writes that have waited for a paused node, in every gateway |
 //! | `secrets` | secrets that are replaced under load, and many connections without a secret |
 //! | `keep` | a planned stop of all nodes, which loses nothing |
@@ -36,6 +37,7 @@ mod keep_expiry;
 mod memory_limit;
 mod memory_returns;
 mod operations;
+mod patience;
 mod pauses;
 mod secrets;
 mod service;

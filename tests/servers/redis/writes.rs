@@ -46,7 +46,7 @@ async fn a_node_that_knows_no_cluster_yet_says_that_it_is_loading() {
         &["MULTI", "SET {t}a 1", "SET {t}b 1", "EXEC"],
     ] {
         let answer = last_answer(&mut client, commands).await;
-        assert!(answer.starts_with("!UNAVAILABLE ") && answer.contains("loading"), "{commands:?}: {answer}");
+        assert!(answer.starts_with("!CLUSTERDOWN ") && answer.contains("loading"), "{commands:?}: {answer}");
     }
     let info = client.ask("INFO").await;
     assert!(info.contains("loading:1") && !info.contains("cluster_enabled") && !info.contains("redis_mode"), "{info}");
@@ -98,11 +98,11 @@ async fn without_a_quorum_no_write_is_answered_from_the_old_copy() {
         &["FLUSHALL"],
     ];
     let answers = join_all(writes.map(async |commands| last_answer(&mut served.connect().await, commands).await)).await;
-    let wrong: Vec<_> = writes.iter().zip(answers).filter(|(_, answer)| !answer.starts_with("!UNAVAILABLE ")).collect();
+    let wrong: Vec<_> = writes.iter().zip(answers).filter(|(_, answer)| !answer.starts_with("!CLUSTERDOWN ")).collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
     client.send_raw(b"DEL gone\r\nDEL gone\r\n").await;
     for answer in [client.answer().await, client.answer().await] {
-        assert!(answer.starts_with("!UNAVAILABLE "), "in a pipeline: {answer}");
+        assert!(answer.starts_with("!CLUSTERDOWN "), "in a pipeline: {answer}");
     }
     let deleted = http(served, "DELETE /v1/kv?prefix=gone", "").await.await;
     assert!(deleted.starts_with("HTTP/1.1 503"), "{deleted}");
@@ -115,8 +115,26 @@ async fn without_a_quorum_no_write_is_answered_from_the_old_copy() {
     ];
     talk(&mut client, &reads).await;
     let answer = client.ask("EVAL_RO return{redis.pcall('getbit',KEYS[1],0)} 1 {t}here").await;
-    assert!(answer.starts_with("!UNAVAILABLE "), "{answer}");
+    assert!(answer.starts_with("!CLUSTERDOWN "), "{answer}");
     assert!(client.ask("CLUSTER INFO").await.contains("cluster_state:fail"));
+    assert!(client.ask("CLUSTER SLOTS").await.starts_with("[["), "with half of the nodes down, a new client can read");
+}
+
+#[tokio::test]
+async fn a_setting_refuses_old_values_and_the_old_map_too() {
+    let mut served = Served::cluster(3, Level::NEWEST, |config| {
+        (config.cluster.replicas, config.gateway.reads_without_quorum) = (Replicas::Number(3), false);
+    })
+    .await;
+    let mut client = served.connect().await;
+    talk(&mut client, &[("SET a 1", "OK"), ("GET a", "\"1\"")]).await;
+    served.stop_node(1).await;
+    served.stop_node(2).await;
+    until(async || served.core(0).is_degraded()).await;
+    for commands in [&["GET a"][..], &["SCAN 0"], &["MULTI", "GET a", "EXEC"], &["CLUSTER SLOTS"], &["CLUSTER NODES"]] {
+        let answer = last_answer(&mut client, commands).await;
+        assert!(answer.starts_with("!CLUSTERDOWN "), "{commands:?}: {answer}");
+    }
 }
 
 /// Commands that change the value of `{t}a` and keep its expiry. Each leaves a number there.
@@ -189,7 +207,10 @@ fn transactions_that_meet_each_other_are_repeated() {
             while done < 20 {
                 let answer = last_answer(&mut client, &["MULTI", "DECR {t}a", "INCR {t}b", "EXEC"]).await;
                 // On a busy machine the deadline may pass between two attempts, or during one.
-                assert!(["[:-", "!UNAVAILABLE ", "!UNKNOWN "].iter().any(|it| answer.starts_with(it)), "{answer}");
+                assert!(
+                    ["[:-", "!UNAVAILABLE ", "!CLUSTERDOWN ", "!UNKNOWN "].iter().any(|it| answer.starts_with(it)),
+                    "{answer}"
+                );
                 done += usize::from(answer.starts_with('['));
                 unknown += usize::from(answer.starts_with("!UNKNOWN "));
             }

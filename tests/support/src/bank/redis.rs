@@ -43,7 +43,7 @@ impl Failure {
 
     fn of_error(text: &str) -> Self {
         match text.split(' ').next() {
-            Some("UNAVAILABLE") => Self::Unavailable,
+            Some("UNAVAILABLE" | "CLUSTERDOWN") => Self::Unavailable,
             Some("LOADING") => Self::Loading,
             Some("NOSCRIPT") => Self::NoScript,
             Some("EXECABORT") => Self::Aborted,

@@ -1,0 +1,74 @@
+//! `[redis] patience`: commands wait while a majority is paused, and are executed once.
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use jumpgate_testing::processes::{Cluster, add_redis_standalone};
+use jumpgate_testing::resp::Resp;
+
+async fn connect(cluster: &Cluster, node: usize) -> Resp {
+    Resp::connect((Ipv4Addr::LOCALHOST, cluster.redis_standalone_port(node)).into()).await
+}
+
+fn patient(seconds: u64) -> Cluster {
+    Cluster::start_with(3, |config| {
+        add_redis_standalone(config);
+        config.gateway.patience.all = Some(Duration::from_secs(seconds));
+    })
+}
+
+fn signal_majority(cluster: &Cluster, signal: &str) {
+    (1..3).for_each(|node| cluster.process(node).signal(signal));
+}
+
+#[tokio::test]
+async fn commands_outlast_an_outage_unless_their_client_leaves() {
+    let cluster = patient(60);
+    let mut client = connect(&cluster, 0).await;
+    assert_eq!(client.ask("RPUSH jobs one two").await, ":2");
+    // The first is sent while the node still counts on the others, so its outcome is unknown at first.
+    let lines = [
+        ("INCR early", ":1"),
+        ("SET plain 1", "OK"),
+        ("STRLEN missing", ":0"),
+        ("EVAL return(redis.call('incr',KEYS[1])) 1 scripted", ":1"),
+        ("BLPOP jobs 0", "[\"jobs\", \"one\"]"),
+        ("BLMOVE jobs taken RIGHT LEFT 0", "\"two\""),
+        ("PING", "PONG"),
+        ("SUBSCRIBE news", "[\"subscribe\", \"news\", :1]"),
+    ];
+    let mut clients = join_all(lines.iter().map(|_| connect(&cluster, 0))).await;
+    signal_majority(&cluster, "STOP");
+    clients[0].send(lines[0].0).await;
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    for (client, (line, _)) in clients.iter_mut().zip(lines).skip(1) {
+        client.send(line).await;
+    }
+    connect(&cluster, 0).await.send("INCR abandoned").await;
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    signal_majority(&cluster, "CONT");
+    for (client, (line, answer)) in clients.iter_mut().zip(lines) {
+        assert_eq!(client.answer().await, answer, "{line}");
+    }
+    assert_eq!(client.ask("MGET early scripted abandoned").await, "[\"1\", \"1\", nil]");
+}
+
+#[tokio::test]
+async fn when_it_has_run_out_the_client_is_sent_away_unless_it_has_written() {
+    let cluster = patient(3);
+    let mut writer = connect(&cluster, 0).await;
+    // Its end is missing, so the pipeline goes on.
+    writer.send_raw(b"INCR n\r\nGET").await;
+    assert_eq!(writer.answer().await, ":1");
+    signal_majority(&cluster, "STOP");
+    while !connect(&cluster, 0).await.ask("PING").await.starts_with("!LOADING ") {}
+    let answers = join_all(["INCR n", "BLPOP jobs 0"].map(async |line| {
+        let mut client = connect(&cluster, 0).await;
+        (client.ask(line).await.starts_with("!LOADING "), client.answer().await)
+    }));
+    writer.send_raw(b" n\r\n").await;
+    assert_eq!(answers.await, [(); 2].map(|()| (true, "closed".to_owned())));
+    assert!(writer.answer().await.starts_with("!UNAVAILABLE "));
+    signal_majority(&cluster, "CONT");
+}
