@@ -147,3 +147,31 @@ tests:
               summary: "the last backup began 1d 3h 0m 0s ago"
       - {alertname: JumpgateBackupOld, eval_time: 31h, exp_alerts: []}
       - {alertname: JumpgateBackupOld, eval_time: 57h, exp_alerts: *backup_is_old}
+  - name: Redis commands fail and are slow for a moment, and later for minutes
+    interval: 10s
+    input_series:
+      - series: jumpgate_redis_commands_total{job="jumpgate", instance="n1", kind="write", result="done"}
+        values: 0+100x120
+      - series: jumpgate_redis_commands_total{job="jumpgate", instance="n1", kind="write", result="failed"}
+        values: 0x12 500x47 500+10x60
+      - series: jumpgate_redis_command_duration_seconds_bucket{job="jumpgate", instance="n1", kind="write", le="0.1"}
+        values: 0+100x120
+      - series: jumpgate_redis_command_duration_seconds_bucket{job="jumpgate", instance="n1", kind="write", le="1"}
+        values: 0+100x12 1800+100x47 6600+110x60
+      - series: jumpgate_redis_command_duration_seconds_bucket{job="jumpgate", instance="n1", kind="write", le="+Inf"}
+        values: 0+100x12 1800+100x47 6600+110x60
+    alert_rule_test:
+      - {alertname: JumpgateRedisCommandsFail, eval_time: 5m30s, exp_alerts: []}
+      - {alertname: JumpgateRedisCommandsSlow, eval_time: 7m30s, exp_alerts: []}
+      - alertname: JumpgateRedisCommandsFail
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: jumpgate}
+            exp_annotations:
+              summary: "more than one Redis command in a hundred fails"
+      - alertname: JumpgateRedisCommandsSlow
+        eval_time: 17m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: jumpgate, kind: write}
+            exp_annotations:
+              summary: "one Redis write in a hundred takes longer than 250 ms"

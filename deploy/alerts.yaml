@@ -97,6 +97,22 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "one {{ $labels.kind }} in a hundred takes longer than {{ $value | humanizeDuration }}"
+      - alert: JumpgateRedisCommandsFail
+        # It lasts longer than its window, so that the failures of one moment don't raise it.
+        expr: |
+          sum by (job) (rate(jumpgate_redis_commands_total{result="failed"}[1m]))
+            > 0.01 * sum by (job) (rate(jumpgate_redis_commands_total[1m]))
+        for: 3m
+        labels: { severity: critical }
+        annotations:
+          summary: "more than one Redis command in a hundred fails"
+      - alert: JumpgateRedisCommandsSlow
+        expr: |
+          histogram_quantile(0.99, sum by (job, kind, le) (rate(jumpgate_redis_command_duration_seconds_bucket[1m]))) > 0.25
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "one Redis {{ $labels.kind }} in a hundred takes longer than 250 ms"
       - alert: JumpgateBusy
         expr: sum by (job) (rate(jumpgate_http_requests_total{status="429"}[5m])) > 1
         for: 5m
