@@ -38,9 +38,11 @@ pub use replay::{Changes, Damaged, Replay};
 
 /// The name of the command that asks for a part. It isn't in the [table](crate::table), so no Redis client or script can call it.
 const COMMAND: &[u8] = b"jumpgate.image";
-/// A part ends after so many bytes. The largest record fits behind them into one frame.
+/// The size of a part while little changes.
 pub const PART_BYTES: usize = 512 << 10;
-const _: () = assert!(PART_BYTES + limits::MEMBER_BYTES_MAX + (256 << 10) < limits::FRAME_BYTES_MAX);
+/// A part that has [`PART_BYTES`] takes nothing that makes it larger than this. So it fits into a frame.
+pub const PART_BYTES_MAX: usize = PART_BYTES + limits::MEMBER_BYTES_MAX;
+const _: () = assert!(PART_BYTES_MAX + (256 << 10) < limits::FRAME_BYTES_MAX);
 
 const IS_DELETE: u8 = 1;
 const HAS_CONTENT_TYPE: u8 = 2;

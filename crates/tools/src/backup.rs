@@ -137,7 +137,7 @@ impl Backup {
             )));
         }
         // It counts as the newest, even if the clock was set back.
-        earlier.push(Listed { path, began_at: SystemTime::now(), totals: Ok(totals) });
+        earlier.push(Listed { path, began_at: SystemTime::UNIX_EPOCH, totals: Ok(totals) });
         self.delete_old(earlier).and(told).map(|()| every.saturating_sub(began.elapsed()))
     }
 
@@ -163,7 +163,8 @@ impl Backup {
             partition += 1;
         }
         fetcher.bar.set_message("checking");
-        file.finish(survey.totals()).map_err(cannot)?;
+        let files = survey.files(files(), &all);
+        file.finish(survey.totals(&files)).map_err(cannot)?;
         let bytes = file.bytes();
         draft.file().set_len(bytes).and_then(|()| draft.file().sync_all()).map_err(cannot)?;
         // So that the check reads what the disk has.
@@ -172,15 +173,18 @@ impl Backup {
         checked.map_err(|flaw| unreadable(&self.folder, &flaw))?;
         draft.replace().map_err(cannot)?;
         drop(fetcher);
-        survey.files(files(), &all).missing.iter().for_each(|key| note(&one_line(&survey::lacks(key))));
-        Ok((survey.totals(), bytes))
+        files.missing.iter().for_each(|key| note(&one_line(&survey::lacks(key))));
+        Ok((survey.totals(&files), bytes))
     }
 
     /// Deletes what `--retain` doesn't keep of `backups`, the oldest first, and tells if the data has shrunk.
     fn delete_old(&self, backups: Vec<Listed>) -> Result<(), Failure> {
         let (mut paths, mut totals, mut result) = (Vec::new(), Vec::new(), Ok(()));
-        for Listed { path, totals: read, .. } in backups {
-            match read {
+        for Listed { path, began_at, totals: read } in backups {
+            let read = read.map_err(|flaw| flaw.to_string());
+            match read
+                .and_then(|read| began_at.elapsed().map(|_| read).map_err(|_| "its time is in the future".to_owned()))
+            {
                 Ok(read) => {
                     paths.push(path);
                     totals.push(read);

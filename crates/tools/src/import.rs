@@ -73,7 +73,7 @@ use tokio::task::JoinSet;
 use super::export::unix_ms;
 use super::failure::explain;
 use super::key_options::database;
-use super::output::{Output, note};
+use super::output::{Output, note, one_line};
 use super::{Failure, MergeUpload, NewFileBackup, Target};
 
 /// The size of a batch in JSON: what every gateway accepts, minus the frame around the records.
@@ -232,6 +232,7 @@ impl Import {
             failed: 0,
             values: 0,
             doubtful: 0,
+            files: Vec::new(),
             stopped: false,
         };
         importer.store_all(&mut chunks).await;
@@ -488,6 +489,8 @@ struct Importer {
     /// Records with a value in base64, and those among them that look like text.
     values: u64,
     doubtful: u64,
+    /// The files whose manifests were sent. Their chunks follow.
+    files: Vec<Key>,
     /// No new request starts.
     stopped: bool,
 }
@@ -597,6 +600,7 @@ impl Importer {
         let value_bytes = size(&records);
         self.keys_in_flight.extend(records.iter().map(|(_, record)| record.key.clone()));
         self.bytes_in_flight += value_bytes;
+        self.files.extend(records.iter().filter(|(_, it)| it.may_be_manifest()).map(|(_, it)| it.key.clone()));
         let (client, shortcuts) = (self.client.clone(), Arc::clone(&self.shortcuts));
         let (merge, merge_upload) = (self.merge, self.merge_upload);
         self.in_flight.spawn(async move {
@@ -654,7 +658,10 @@ impl Importer {
             Stored::Before(Some(_)) => (&mut self.kept, "the key has a value; --merge adds the members that it lacks"),
         };
         *count += 1;
-        self.name_left_out(number, key, reason);
+        // The chunks of files mean nothing to users.
+        if !(key.is_text() && key.is_reserved()) {
+            self.name_left_out(number, key, reason);
+        }
     }
 
     fn name_left_out(&self, number: u64, key: &Key, reason: &str) {
@@ -735,6 +742,15 @@ impl Importer {
         }
         if self.expired > 0 {
             text += &format!("; {} had expired and were left out", self.expired);
+        }
+        if let [first, ..] = &self.files[..]
+            && self.failed > 0
+        {
+            let text = format!(
+                "{} uploaded files, such as {first}, may be incomplete until the import has run to its end",
+                self.files.len()
+            );
+            note(&one_line(&text));
         }
         if self.is_clock_behind {
             note("this machine's clock is behind that of the export, so values may live longer than they should");

@@ -3,7 +3,7 @@
 //! An effect only says which record to look at. A part has that record as it is now, unless a later effect has changed it again
 //! and brings it anyway. So a hot key is sent once in a part, and its time to live is the present one.
 
-use jumpgate_commands::image::{self, Cursor, PART_BYTES, Part, Progress, Record};
+use jumpgate_commands::image::{self, Cursor, PART_BYTES, PART_BYTES_MAX, Part, Progress, Record};
 use jumpgate_types::api::{Database, Key};
 use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{Instant, Version};
@@ -14,6 +14,8 @@ use crate::store::{Effect, Stored};
 /// A part looks at so many times more changes than records. Most are about keys that the scan hasn't reached, and an image ends
 /// only if its parts outrun the writers.
 const CHANGES_PER_RECORD: usize = 8;
+/// The scan goes on only in a part that has all changes, so those may take this much.
+const CHANGES_BYTES_ENOUGH: usize = 16 << 20;
 
 impl Replica {
     /// The cursor with which an image begins now.
@@ -32,28 +34,40 @@ impl Replica {
         }
         let Some(mut entries) = self.ring.after(cursor.seq) else { return Ok(Progress::Overrun) };
         let (mut changes, mut scanned, mut work) = (Vec::new(), Vec::new(), 0);
-        while changes.len() < PART_BYTES
+        while changes.len() < CHANGES_BYTES_ENOUGH
             && work < CHANGES_PER_RECORD * self.options.step_records
             && let Some(entry) = entries.next()
         {
+            let before = changes.len();
             if let Some(reached) = cursor.reached.as_ref().filter(|_| is_enforced(Rule::ImagesFollowChanges)) {
                 self.write_changes(now, &entry.effect, reached, &mut changes)?;
+            }
+            if before >= PART_BYTES && changes.len() > PART_BYTES_MAX {
+                changes.truncate(before);
+                break;
             }
             (cursor.seq, work) = (entry.seq, work + 1 + entry.effect.row_count());
         }
         let mut is_whole = false;
-        if cursor.seq == self.applied.seq && changes.len() < PART_BYTES {
-            let after = cursor.reached.clone();
-            let (mut step, mut last) = (self.table.step(after.as_ref(), self.options.step_records), None);
-            while changes.len() + scanned.len() < PART_BYTES
+        if cursor.seq == self.applied.seq {
+            // The scan keeps pace with the changes, or hot keys would fill every part.
+            let (after, enough) = (cursor.reached.clone(), changes.len() + changes.len().max(PART_BYTES));
+            let (mut step, mut last, mut is_full) =
+                (self.table.step(after.as_ref(), self.options.step_records), None, false);
+            while let (bytes, false) = (changes.len() + scanned.len(), is_full)
+                && bytes < enough
                 && let Some(stored) = step.next()
             {
-                let is_hold = stored.key_bytes().starts_with(&Database::HOLDS.prefix());
-                write(now, &stored, if is_hold { &mut changes } else { &mut scanned })?;
-                last = Some(stored);
+                is_full =
+                    bytes >= PART_BYTES && bytes + stored.key_bytes().len() + stored.value().len() > PART_BYTES_MAX;
+                if !is_full {
+                    let is_hold = stored.key_bytes().starts_with(&Database::HOLDS.prefix());
+                    write(now, &stored, if is_hold { &mut changes } else { &mut scanned })?;
+                    last = Some(stored);
+                }
             }
             cursor.reached = last.map(|stored| stored.key()).or(cursor.reached);
-            is_whole = step.reached().is_none();
+            is_whole = !is_full && step.reached().is_none();
         }
         let part = Part { changes: changes.into(), scanned: scanned.into() };
         if !is_whole {

@@ -66,3 +66,21 @@ fn a_primary_keeps_changes_for_a_backup_but_not_many_and_not_for_long() {
     assert!(is_overrun(second, 1200), "the limit of the rings holds");
     assert!(is_overrun(10 * second, 800), "a reader that has gone costs no memory");
 }
+
+#[test]
+fn an_image_ends_although_more_than_a_part_changes_between_all_of_its_requests() {
+    let mut world = World::new(WorldOptions { has_tiny_steps: true, ..WorldOptions::default() }, 1);
+    assert!(world.run_until(Duration::from_secs(5), is_whole));
+    let key: Key = "{a}".parse().expect("a key");
+    let hot: String = (0..3).map(|nth| format!(" {{a}}{nth} {}", "v".repeat(image::PART_BYTES * 2 / 3))).collect();
+    let mut cursor = None;
+    for _ in 0..10 {
+        let request = world.run_of(&key, &format!("MSET{hot} {{a}}x 1 {{a}}y 1"));
+        assert!(matches!(world.ask(Slot(0), request), Some(Ok(_))));
+        match part_after(&mut world, &key, cursor.as_ref()) {
+            Progress::More(_, next) => cursor = Some(next),
+            progress => return assert!(matches!(progress, Progress::Whole(..))),
+        }
+    }
+    panic!("it stays at {cursor:?}");
+}

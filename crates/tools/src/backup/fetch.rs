@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
 use jumpgate_client::client::Client;
-use jumpgate_commands::image::{self, Answer, Cursor, Progress};
+use jumpgate_commands::image::{self, Answer, Cursor, PART_BYTES, Progress};
 use jumpgate_types::base::ClusterId;
 use jumpgate_types::codec;
 
@@ -20,6 +20,9 @@ use crate::sink::cannot_write;
 const ATTEMPTS_MAX: usize = 20;
 /// The pause before another attempt. What has ended the last one, such as a burst of writes, may pass.
 const PAUSE: Duration = Duration::from_millis(200);
+/// An image is begun again after so many bytes of changes without a new record.
+const STALLED_BYTES_MAX: usize = 256 << 20;
+const TOO_FAST: &str = "it changed faster than it could be read; try it nearer to the cluster, or at less load";
 const TICK: Duration = Duration::from_millis(100);
 
 /// Reads one cluster.
@@ -59,10 +62,13 @@ impl<'a> Fetcher<'a> {
                 file.discard(image);
                 tokio::time::sleep(PAUSE).await;
             }
-            let mut cursor = None;
+            let (mut cursor, mut stalled_bytes) = (None::<Cursor>, 0);
             why = loop {
                 match self.ask(partition, cursor.as_ref()).await? {
+                    Progress::More(..) if stalled_bytes > STALLED_BYTES_MAX => break TOO_FAST,
                     Progress::More(part, next) => {
+                        let is_stalled = cursor.is_some_and(|last| last.reached == next.reached);
+                        stalled_bytes = if is_stalled { stalled_bytes + part.changes.len().max(PART_BYTES) } else { 0 };
                         file.add_part(part, unix_ms()).map_err(|error| self.cannot_write(&error))?;
                         cursor = Some(next);
                     }
@@ -81,9 +87,7 @@ impl<'a> Fetcher<'a> {
                         }
                     }
                     Progress::OtherPrimary => break "it got another primary",
-                    Progress::Overrun => {
-                        break "it changed faster than it could be read; try it nearer to the cluster, or at less load";
-                    }
+                    Progress::Overrun => break TOO_FAST,
                 }
             };
         }

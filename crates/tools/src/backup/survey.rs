@@ -31,16 +31,19 @@ pub(crate) struct Survey {
     /// A list that has only such jobs has no record.
     has_held_jobs: bool,
     /// What may be manifests.
-    manifests: Vec<(Key, Vec<u8>, Option<ContentType>)>,
-    /// The main key space's reserved keys with their images, and with their values if they are records of uploads.
-    reserved: Vec<(Key, Image, Vec<u8>)>,
+    manifests: Vec<(Key, Image, Vec<u8>, Option<ContentType>)>,
+    /// The main key space's reserved keys with their images and sizes, and with their values if they are records of uploads.
+    reserved: Vec<(Key, Image, u64, Vec<u8>)>,
 }
 
 /// The files among the wanted keys.
 #[derive(Debug, Default)]
 pub(crate) struct Files {
-    /// The reserved keys that the whole ones need, with their images.
+    /// The keys of the whole ones, with their images.
+    pub(crate) manifests: BTreeMap<Key, Image>,
+    /// The reserved keys that these need, and their size.
     pub(crate) parts: BTreeMap<Key, Image>,
+    part_bytes: u64,
     /// The keys of those that lack chunks, or have nothing else.
     pub(crate) missing: BTreeSet<String>,
 }
@@ -76,11 +79,9 @@ impl Survey {
         if selection.has(&key) {
             *self.keys.entry(key.space()).or_default() += 1;
             self.bytes += (key.name().len() + record.value.len()) as u64;
-            if record.key.starts_with(FILES.as_bytes())
-                && record.content_type.is_some_and(|it| it.starts_with(b"application/vnd."))
-            {
+            if may_be_manifest(record.key, record.content_type) {
                 let content_type = record.content_type.and_then(ContentType::from_stored_bytes);
-                self.manifests.push((key, record.value.to_vec(), content_type));
+                self.manifests.push((key, image, record.value.to_vec(), content_type));
             }
         } else if key.is_hold() {
             self.has_held_jobs |= codec::decode::<Hold>(record.value).is_ok_and(|hold| selection.has(&hold.list));
@@ -89,9 +90,8 @@ impl Survey {
         } else if key.is_text() && key.is_reserved() && selection.has_space(KeySpace::Main) {
             let name = key.as_str();
             if name != LAST_BACKUP && !name.starts_with(STAGING) {
-                self.bytes += record.value.len() as u64;
                 let value = if name.starts_with(UPLOADS) { record.value.to_vec() } else { Vec::new() };
-                self.reserved.push((key, image, value));
+                self.reserved.push((key, image, record.value.len() as u64, value));
             }
         }
     }
@@ -109,18 +109,20 @@ impl Survey {
         self.reserved.extend(other.reserved);
     }
 
-    pub(crate) fn totals(&self) -> Totals {
-        Totals { keys: self.keys.values().sum(), bytes: self.bytes }
+    /// The chunks of files that were replaced or deleted don't count.
+    pub(crate) fn totals(&self, files: &Files) -> Totals {
+        Totals { keys: self.keys.values().sum(), bytes: self.bytes + files.part_bytes }
     }
 
     /// Sorts the files out, once it has all images.
     pub(crate) fn files(&self, mut follower: Box<dyn FileBackup>, selection: &Selection) -> Files {
-        self.manifests.iter().for_each(|(key, value, kind)| follower.add(key.as_str(), value, kind.as_ref()));
+        self.manifests.iter().for_each(|(key, _, value, kind)| follower.add(key.as_str(), value, kind.as_ref()));
         let named: BTreeSet<&str> = self.manifests.iter().map(|(key, ..)| key.as_str()).collect();
         let mut files = Files::default();
-        for (key, image, value) in &self.reserved {
+        for (key, image, bytes, value) in &self.reserved {
             if follower.takes(key.as_str()) {
                 files.parts.insert(key.clone(), *image);
+                files.part_bytes += bytes;
             }
             let paths = follower.unnamed(key.as_str(), value);
             if !paths.iter().any(|path| named.contains(&**path)) {
@@ -128,11 +130,18 @@ impl Survey {
             }
         }
         files.missing.extend(follower.broken().into_iter().map(str::to_owned));
+        let whole = self.manifests.iter().filter(|(key, ..)| !files.missing.contains(key.as_str()));
+        files.manifests = whole.map(|(key, image, ..)| (key.clone(), *image)).collect();
         files
     }
 }
 
+/// Whether a value with the stored bytes of this key and content type may list the chunks of a file.
+pub(crate) fn may_be_manifest(key: &[u8], content_type: Option<&[u8]>) -> bool {
+    key.starts_with(FILES.as_bytes()) && content_type.is_some_and(|it| it.starts_with(b"application/vnd."))
+}
+
 /// What is said of a file that a backup lacks.
 pub(crate) fn lacks(key: &str) -> String {
-    format!("{key} was uploaded, moved or deleted while the backup was taken, and is not in it")
+    format!("{key} is not in it: it was uploaded, moved or deleted while the backup was taken, or lacked chunks")
 }

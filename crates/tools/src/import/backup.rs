@@ -1,8 +1,9 @@
 //! Restores a backup. All of it is checked first, and then its keys become records like those of an export.
 //!
 //! The chunks of files come after all manifests, and the records of their uploads last, as in an export. So the cluster's collector
-//! never finds chunks that no file names.
+//! never finds chunks that no file names. A file is incomplete in between, so all other keys come first.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read, Seek};
 use std::os::unix::fs::FileExt as _;
@@ -71,10 +72,14 @@ impl Restore {
         let refused = |flaw: Flaw| Failure::Failed(format!("{flaw}. Nothing was stored"));
         let mut file = BackupFile::open(file).map_err(refused)?;
         let (images, files) = self.survey(&mut file, outlet).map_err(refused)?;
-        if images.is_empty() && (self.selection.space.is_some() || !self.selection.prefix.is_empty()) {
-            return Err(Failure::Failed(
-                "it has no such keys; --dry-run without a choice counts those that it has".to_owned(),
-            ));
+        if images.is_empty() {
+            let is_all = self.selection.space.is_none() && self.selection.prefix.is_empty();
+            let hint = if is_all {
+                "keys, so it may be from after the loss"
+            } else {
+                "such keys; --dry-run without a choice counts those that it has"
+            };
+            return Err(Failure::Failed(format!("it has no {hint}")));
         }
         self.pass_all(&mut file, &images, &files, outlet).map_err(|flaw| Failure::Failed(flaw.to_string()))
     }
@@ -94,7 +99,7 @@ impl Restore {
             survey.add(found);
         }
         let files = survey.files((self.files)(), &self.selection);
-        outlet.tell(Content::Keys { keys: survey.totals().keys + files.parts.len() as u64 });
+        outlet.tell(Content::Keys { keys: survey.totals(&files).keys + files.parts.len() as u64 });
         let (time, age) = (time_text(head.began_at_ms), age_text(unix_ms().saturating_sub(head.began_at_ms)));
         outlet.tell(Content::Note(format!("a backup of the cluster {} from {time}, {age} ago", head.cluster)));
         for (space, keys) in &survey.keys {
@@ -113,22 +118,25 @@ impl Restore {
         files: &Files,
         outlet: &mut Outlet,
     ) -> Result<(), Flaw> {
-        let is_whole = |key: &Key| files.missing.is_empty() || !key.is_text() || !files.missing.contains(key.as_str());
+        let is_of_file = |key: &Key| {
+            files.manifests.contains_key(key)
+                || !files.missing.is_empty() && key.is_text() && files.missing.contains(key.as_str())
+        };
         for image in images {
             if !outlet.is_wanted {
                 return Ok(());
             }
-            file.entries(*image, &|key| self.selection.has(key) && is_whole(key), &mut |entry| {
+            file.entries(*image, &|key| self.selection.has(key) && !is_of_file(key), &mut |entry| {
                 self.pass(entry, outlet)
             })?;
         }
-        let (mut uploads, mut with_parts) = (Vec::new(), Vec::from_iter(files.parts.values().copied()));
-        with_parts.sort_unstable();
-        with_parts.dedup();
-        for image in with_parts {
-            file.entries(image, &|key| files.parts.contains_key(key), &mut |entry| {
-                if entry.key.as_str().starts_with(UPLOADS) { uploads.push(entry) } else { self.pass(entry, outlet) }
-            })?;
+        let mut uploads = Vec::new();
+        for keys in [&files.manifests, &files.parts] {
+            for image in keys.values().collect::<BTreeSet<_>>() {
+                file.entries(*image, &|key| keys.contains_key(key), &mut |entry| {
+                    if entry.key.as_str().starts_with(UPLOADS) { uploads.push(entry) } else { self.pass(entry, outlet) }
+                })?;
+            }
         }
         uploads.into_iter().for_each(|entry| self.pass(entry, outlet));
         Ok(())

@@ -157,8 +157,9 @@ impl DryRun {
             output.line(format!(
                 "a node needs up to {shown_needed} for them, holds {shown_held}, and may hold {shown_limit}"
             ))?;
-            if needed + held > limit {
-                objections.push("it may not fit into [limits] memory".to_owned());
+            // The last changes count, too, and a large collection for a moment more than once.
+            if needed + held > limit - limit / 8 {
+                objections.push("it may not fit into [limits] memory, of which an eighth should stay free".to_owned());
             }
         }
         output.flush()?;

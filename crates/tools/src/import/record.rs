@@ -25,6 +25,7 @@ use serde::de::IgnoredAny;
 use super::collections::Chunk;
 use super::{NotStored, Stored, is_kept};
 use crate::MergeUpload;
+use crate::backup::survey::may_be_manifest;
 
 /// The most JSON that an operation needs beside its key, value and content type: names, quotes, a number, an
 /// idempotency key.
@@ -237,6 +238,10 @@ impl Record {
             op = op.ttl(ttl);
         }
         op.keyed(&self.key)
+    }
+
+    pub(super) fn may_be_manifest(&self) -> bool {
+        may_be_manifest(self.key.as_bytes(), self.options.content_type.as_ref().map(ContentType::stored_bytes))
     }
 
     /// Whether it is the record of a file's chunks.
