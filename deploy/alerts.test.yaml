@@ -175,3 +175,18 @@ tests:
           - exp_labels: {severity: warning, job: jumpgate, kind: write}
             exp_annotations:
               summary: "one Redis write in a hundred takes longer than 250 ms"
+  - name: the leader changes with each restart, and later without any
+    interval: 1m
+    input_series:
+      - series: jumpgate_leader_changes_total{job="jumpgate", instance="n1"}
+        values: 0+1x6 6x23 6+1x20
+      - series: process_start_time_seconds{job="jumpgate", instance="n2"}
+        values: 0+60x6 360x44
+    alert_rule_test:
+      - {alertname: JumpgateLeaderChangesOften, eval_time: 8m, exp_alerts: []}
+      - alertname: JumpgateLeaderChangesOften
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: jumpgate}
+            exp_annotations:
+              summary: "the leader changed 15 times in a quarter of an hour, besides restarts"

@@ -74,10 +74,14 @@ groups:
         annotations:
           summary: "{{ $value }} partitions have had fewer copies than they should for ten minutes"
       - alert: JumpgateLeaderChangesOften
-        expr: max by (job) (increase(jumpgate_leader_changes_total[15m])) > 4
+        # Each restart may explain one.
+        expr: |
+          max by (job) (increase(jumpgate_leader_changes_total[15m]))
+            - (sum by (job) (changes(process_start_time_seconds{job="jumpgate"}[15m])) or 0 * max by (job) (jumpgate_leader_changes_total))
+            > 4
         labels: { severity: warning }
         annotations:
-          summary: "the leader changed {{ $value | humanize }} times in a quarter of an hour"
+          summary: "the leader changed {{ $value | humanize }} times in a quarter of an hour, besides restarts"
 
   - name: jumpgate-clients
     rules:

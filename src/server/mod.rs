@@ -194,7 +194,7 @@ impl Server {
         let secret_file = config.security.secret_file.as_deref();
         let keyring = Arc::new(secrets::load(secret_file)?);
         let (streams, secrets) = watch::channel(Arc::clone(&keyring));
-        let guard = Arc::new(Guard::new(tokens::load(config.security.tokens_file.as_deref())?));
+        let guard = Arc::new(Guard::new(tokens::load_at_start(config)?));
         let tls = gateway_tls::start(config, slot, &counters, &shutdown, &tasks)?;
         let plane = plane(config, slot, &sockets.stream, secrets, &counters, &shutdown, &tasks)?;
         let links = Arc::new(plane.start_links(config, &pool));

@@ -16,6 +16,7 @@ use tracing::{info, warn};
 
 use super::ServerError;
 use super::credential_files::{self, Debounce, FileError, LastWarning, Privacy};
+use crate::config::Config;
 
 /// How often the file is read. A change takes effect after two equal reads, so a half-written file never does.
 const READ_EVERY: Duration = Duration::from_millis(250);
@@ -41,6 +42,17 @@ pub(super) fn load(path: Option<&Path>) -> Result<Access, ServerError> {
         ServerError::Refused(format!("[security] tokens_file: {} can't be used: {error}", text::file_name(path)))
     })?;
     tell(&access);
+    Ok(access)
+}
+
+/// The same for a node that starts. It warns of names in `[redis] token_patience` that no token has.
+pub(super) fn load_at_start(config: &Config) -> Result<Access, ServerError> {
+    let access = load(config.security.tokens_file.as_deref())?;
+    // They aren't quoted, because someone may have written a token instead of its name.
+    match config.gateway.patience.of_tokens.keys().filter(|name| !access.has_name(name)).count() {
+        0 => {}
+        unknown => warn!("{unknown} of the names in [redis] token_patience are not in [security] tokens_file"),
+    }
     Ok(access)
 }
 

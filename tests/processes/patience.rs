@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use jumpgate_testing::processes::{Cluster, add_redis_standalone};
+use jumpgate_testing::processes::{Cluster, add_redis, add_redis_standalone};
 use jumpgate_testing::resp::Resp;
 
 async fn connect(cluster: &Cluster, node: usize) -> Resp {
@@ -22,11 +22,19 @@ fn signal_majority(cluster: &Cluster, signal: &str) {
     (1..3).for_each(|node| cluster.process(node).signal(signal));
 }
 
+async fn until_cut_off(cluster: &Cluster) {
+    while !connect(cluster, 0).await.ask("PING").await.starts_with("!LOADING ") {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
 #[tokio::test]
 async fn commands_outlast_an_outage_unless_their_client_leaves() {
     let cluster = patient(60);
     let mut client = connect(&cluster, 0).await;
     assert_eq!(client.ask("RPUSH jobs one two").await, ":2");
+    let digest = connect(&cluster, 1).await.ask("SCRIPT LOAD return(7)").await;
+    let by_digest = format!("EVALSHA {} 0", digest.trim_matches('"'));
     // The first is sent while the node still counts on the others, so its outcome is unknown at first.
     let lines = [
         ("INCR early", ":1"),
@@ -35,6 +43,7 @@ async fn commands_outlast_an_outage_unless_their_client_leaves() {
         ("EVAL return(redis.call('incr',KEYS[1])) 1 scripted", ":1"),
         ("BLPOP jobs 0", "[\"jobs\", \"one\"]"),
         ("BLMOVE jobs taken RIGHT LEFT 0", "\"two\""),
+        (&by_digest, ":7"),
         ("PING", "PONG"),
         ("SUBSCRIBE news", "[\"subscribe\", \"news\", :1]"),
     ];
@@ -62,7 +71,7 @@ async fn when_it_has_run_out_the_client_is_sent_away_unless_it_has_written() {
     writer.send_raw(b"INCR n\r\nGET").await;
     assert_eq!(writer.answer().await, ":1");
     signal_majority(&cluster, "STOP");
-    while !connect(&cluster, 0).await.ask("PING").await.starts_with("!LOADING ") {}
+    until_cut_off(&cluster).await;
     let answers = join_all(["INCR n", "BLPOP jobs 0"].map(async |line| {
         let mut client = connect(&cluster, 0).await;
         (client.ask(line).await.starts_with("!LOADING "), client.answer().await)
@@ -71,4 +80,32 @@ async fn when_it_has_run_out_the_client_is_sent_away_unless_it_has_written() {
     assert_eq!(answers.await, [(); 2].map(|()| (true, "closed".to_owned())));
     assert!(writer.answer().await.starts_with("!UNAVAILABLE "));
     signal_majority(&cluster, "CONT");
+}
+
+#[tokio::test]
+async fn a_cluster_client_hears_clusterdown_whatever_it_has_written_before_and_its_pipeline_stays_undone() {
+    let cluster = Cluster::start_with(3, |config| {
+        add_redis(config);
+        add_redis_standalone(config);
+    });
+    let at_cluster_port = || Resp::connect((Ipv4Addr::LOCALHOST, cluster.redis_port(0)).into());
+    let (mut client, long_write) = (at_cluster_port().await, format!("SET long {}", "v".repeat(2000)));
+    assert_eq!(client.ask(&long_write).await, "OK");
+    signal_majority(&cluster, "STOP");
+    let mut answers = Vec::new();
+    while answers.last().is_none_or(|last: &String| !last.starts_with("!CLUSTERDOWN ")) {
+        assert!(answers.len() < 20, "{answers:?}");
+        answers.push(client.ask(&long_write).await);
+    }
+    until_cut_off(&cluster).await;
+    let mut piper = at_cluster_port().await;
+    piper.send_raw(b"INCR n\r\nINCR n\r\nGET").await;
+    assert!(piper.answer().await.starts_with("!CLUSTERDOWN "));
+    signal_majority(&cluster, "CONT");
+    while client.ask("SET healed 1").await != "OK" {}
+    piper.send_raw(b" n\r\nINCR n\r\n").await;
+    for _ in 0..3 {
+        assert!(piper.answer().await.starts_with("!CLUSTERDOWN "));
+    }
+    assert_eq!(client.ask("GET n").await, "nil");
 }

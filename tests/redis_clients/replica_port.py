@@ -51,7 +51,8 @@ with tempfile.TemporaryDirectory() as work, contextlib.ExitStack() as stack:
     check("the descriptions", describe(ours, Connection(cluster.sentinel_port(1))), describe(judge, Connection(real_sentinel.port)))
     for command in map(str.split, EQUAL.split(";")):
         check(command, ours.ask(*command), judge.ask(*command))
-    check("a script that writes", ours.ask("EVAL", "return redis.call('del', 'key')", 0).kind, "-")
+    check("a script that writes", ours.ask("EVAL", "return redis.call('del', 'key')", 0).error.split()[0], "READONLY")
+    check("SCRIPT FLUSH, which would concern the cluster", ours.ask("SCRIPT", "FLUSH").error.split()[0], "READONLY")
     check("a read at a replica", sentinels.slave_for("mymaster").get("key"), b"1")
     cluster.kill(3)
     living = [("127.0.0.1", first + node) for node in (1, 2)]

@@ -451,7 +451,7 @@ impl Lane {
         let Some(sent) = self.close(numbering) else { return };
         let RunReplies { replies, copies, hits, misses, .. } = answer;
         if replies.is_empty() {
-            let detail = "the primary has failed during a new script, so that isn't tried on the next one";
+            let detail = "the primary or the way to it has failed during a new script, so that isn't tried again";
             return self.give_up(Error::Busy(detail.to_owned()), numbering);
         }
         self.tally.copies = (copies > 0).then_some(copies).or(self.tally.copies);

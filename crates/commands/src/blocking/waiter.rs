@@ -78,8 +78,6 @@ pub struct Waiter {
     deadline: Instant,
     state: State,
     tries: u32,
-    /// Whether a try without a quorum ends it.
-    may_be_refused: bool,
     /// A try may have been executed, and its reply hasn't come.
     is_in_doubt: bool,
     /// The try whose hold has the jobs of the reply.
@@ -114,7 +112,6 @@ impl Waiter {
             deadline: if has_limit { now + wants.timeout } else { Instant::FAR },
             state: State::Due,
             tries: 0,
-            may_be_refused: false,
             is_in_doubt: false,
             held: None,
             renewal: RENEWED_EVERY,
@@ -170,11 +167,8 @@ impl Waiter {
                 State::Due | State::Failed => self.begin_try(gateway.node),
                 State::Trying(lane) => {
                     // A hold tells the outcome of a try. A stored reply could name a job that has long gone back.
-                    let patience = gateway.client.patience;
-                    let client = Client { patience: patience.filter(|_| !self.holds), ..gateway.client };
-                    let request = lane.poll_request(now, client, numbering);
-                    self.may_be_refused = patience.map_or(self.tries == 1, |it| now >= it.until && !self.has_waited());
-                    match request {
+                    let patience = gateway.client.patience.filter(|_| !(self.holds && self.is_in_doubt));
+                    match lane.poll_request(now, Client { patience, ..gateway.client }, numbering) {
                         Some(request) => return Action::Try(request),
                         None => _ = self.take_reply(true),
                     }
@@ -195,7 +189,7 @@ impl Waiter {
         let State::Trying(lane) = &mut self.state else { return self.on_wait_answered(answer) };
         let error = answer.as_ref().err();
         self.is_in_doubt |= !self.is_read && error.is_some_and(|error| error.outcome() == Outcome::Unknown);
-        let is_refused = matches!(error, Some(Error::NoQuorum(_))) && self.may_be_refused && !self.is_in_doubt;
+        let is_refused = matches!(error, Some(Error::NoQuorum(_))) && self.tries == 1 && !self.is_in_doubt;
         let may_pass = error.is_some_and(retry::is_transient) && !is_refused;
         // An earlier try of the same ticket may still make a hold.
         self.is_in_doubt &= answer.is_err() || self.holds;

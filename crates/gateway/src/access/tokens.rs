@@ -116,6 +116,12 @@ impl Access {
         self.tokens.is_none()
     }
 
+    /// Whether a token has this name.
+    #[must_use]
+    pub fn has_name(&self, name: &str) -> bool {
+        self.tokens.iter().flatten().any(|token| token.name == name)
+    }
+
     /// The number of tokens, with the passwords.
     #[must_use]
     pub fn tokens(&self) -> usize {

@@ -99,6 +99,8 @@ pub(super) struct Client {
     may_go_on_until: Option<Instant>,
     /// It was told that this node can't serve it, and should connect anew.
     is_sent_away: bool,
+    /// It was told that nothing of its pipeline is executed, so the rest of that is refused.
+    is_refused: bool,
     time_slice: TimeSlice,
     subscriber: Option<Box<Subscriber>>,
     receipts: Option<Box<Receipts>>,
@@ -152,6 +154,7 @@ impl Client {
             burst_bytes: 0,
             may_go_on_until: None,
             is_sent_away: false,
+            is_refused: false,
             time_slice: TimeSlice::begin(),
             subscriber: None,
             receipts: None,
@@ -223,7 +226,10 @@ impl Client {
             self.executor.join_round(self.buffer.len()).await;
         }
         let mut group = std::mem::take(&mut self.group);
-        (self.executor.gave_up, self.time_slice) = (false, TimeSlice::begin());
+        // Commands that have waited behind those of a patient client have used up their patience, too.
+        self.executor.gave_up &= self.is_refused || self.executor.patience.is_set();
+        self.time_slice = TimeSlice::begin();
+        let read_at = Instant::from_std(self.time_slice.begun());
         loop {
             let length = match self.parser.next(&self.buffer) {
                 Ok(Some(length)) => length,
@@ -264,8 +270,10 @@ impl Client {
         }
         self.wait(Goal::Room).await?;
         if self.burst_bytes >= PACKET_BYTES {
-            self.may_go_on_until = Some(Instant::now() + PIPELINE_PAUSE_MAX);
+            self.may_go_on_until = Some(read_at + PIPELINE_PAUSE_MAX);
         }
+        // The end of so long a pipeline can't be told from a pause.
+        self.is_sent_away |= self.is_refused && self.burst_bytes >= READ_BYTES;
         Ok(if self.is_sent_away { KeepOpen::No } else { KeepOpen::Yes })
     }
 

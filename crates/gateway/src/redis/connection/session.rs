@@ -282,12 +282,20 @@ impl Session {
 
     /// A script may run at a replica, and fails at its first write.
     fn check_role(&self, command: &Command) -> Result<(), Failure> {
-        match command {
-            Command::Data(it) if self.role == redis::Role::Replica && !it.is_read() && !it.is_script() => {
-                Err(Failure::new(ErrorCode::Custom, "READONLY You can't write against a read only replica."))
+        let writes = || match command {
+            Command::Data(command) => !command.is_read() && !command.is_script(),
+            Command::Local(LocalCommand::Script(args)) => {
+                args.first().is_some_and(|it| it.eq_ignore_ascii_case(b"flush"))
             }
-            _ => Ok(()),
-        }
+            _ => false,
+        };
+        if self.role == redis::Role::Replica && writes() { Err(read_only()) } else { Ok(()) }
+    }
+
+    /// A replica's error in place of `failure`. Primaries know only that its clients may not write.
+    pub(super) fn as_read_only(&self, failure: &Failure) -> Option<Failure> {
+        let is_refused_write = failure.code == ErrorCode::NoPerm && failure.detail.contains("the role write");
+        (self.role == redis::Role::Replica && is_refused_write).then(read_only)
     }
 
     /// Checks that the client's token is still valid and allows the command.
@@ -486,6 +494,11 @@ impl Session {
 /// The answer to a client that has shown no valid token.
 pub(super) fn no_token() -> Failure {
     Failure::new(ErrorCode::NoAuth, "Authentication required: send AUTH with a token")
+}
+
+/// Libraries compare this text.
+fn read_only() -> Failure {
+    Failure::new(ErrorCode::Custom, "READONLY You can't write against a read only replica.")
 }
 
 /// `CLIENT LIST` separates names by spaces.

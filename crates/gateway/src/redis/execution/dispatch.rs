@@ -116,14 +116,13 @@ impl Executor {
     /// Executes a command that needs no key.
     pub(crate) async fn execute_locally(&mut self, shared: &Shared, command: LocalCommand) -> Result<Reply, Failure> {
         let is_standalone = self.port == Port::Standalone;
-        let is_cut_off = || is_standalone && cluster::is_cut_off(&*shared.core);
-        if matches!(command, LocalCommand::Ping(_)) && !self.gave_up {
+        if matches!(command, LocalCommand::Ping(_)) && is_standalone {
             // Libraries check their connections with it, in the middle of their work.
-            self.patience.wait_while(shared, is_cut_off).await;
+            self.await_quorum(shared).await;
         }
         match command {
             // So that pools and balancers choose another node.
-            LocalCommand::Ping(_) if is_cut_off() => Err(no_quorum()),
+            LocalCommand::Ping(_) if is_standalone && cluster::is_cut_off(&*shared.core) => Err(no_quorum()),
             LocalCommand::Ping(None) => Ok(Reply::status("PONG")),
             LocalCommand::Ping(Some(text)) | LocalCommand::Echo(text) => Ok(Reply::Text(text)),
             LocalCommand::Script(args) => self.script(shared, &args).await,

@@ -209,6 +209,11 @@ impl Executor {
         self.server.redirects.of(&*shared.core, shared.options.addresses_for(self.peer).cluster, command)
     }
 
+    /// Waits for as long as this node has no quorum, and the client has patience.
+    pub(super) async fn await_quorum(&self, shared: &Shared) {
+        self.patience.wait_while(shared, || !self.gave_up && cluster::is_cut_off(&*shared.core)).await;
+    }
+
     /// Whether reads must fail, because they may be old and the operator doesn't want that.
     pub(crate) fn refuses_reads(&self, shared: &Shared) -> bool {
         !shared.options.redis_reads_without_quorum && self.port == Port::Cluster && shared.core.is_degraded()

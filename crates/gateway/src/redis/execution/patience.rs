@@ -41,6 +41,11 @@ impl ClientPatience {
         self.begin(self.set.map(|(time, _)| time));
     }
 
+    /// The current command waits for `most` at most.
+    pub(crate) fn limit(&mut self, most: Duration) {
+        self.set = self.set.map(|(time, until)| (time, until.min(now() + most.min(time))));
+    }
+
     pub(crate) const fn is_set(&self) -> bool {
         self.set.is_some()
     }

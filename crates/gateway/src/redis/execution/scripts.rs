@@ -206,6 +206,7 @@ impl Executor {
         if server.scripts.known().find(&digest).is_none() {
             // Until then, a node that has just started doesn't know the level.
             self.require_cluster(shared).await?;
+            self.await_quorum(shared).await;
             let found = match self.ask_hidden(shared, Request::Find(&digest)).await {
                 // Its partition is lost, so the client has to send the text.
                 Err(failure) if failure.code == ErrorCode::Generic => return Ok(None),
@@ -233,6 +234,7 @@ impl Executor {
             (b"LOAD", [_, text]) => self.load(shared, text).await,
             (b"EXISTS", [_, names @ ..]) if !names.is_empty() => {
                 let digests: Vec<Digest> = names.iter().map(|name| parse_digest(name).unwrap_or_default()).collect();
+                self.await_quorum(shared).await;
                 let mut shared_ones =
                     self.ask_hidden(shared, Request::Exists(&digests)).await.unwrap_or_default().into_iter();
                 let known = self.server.scripts.known();
@@ -261,6 +263,7 @@ impl Executor {
         let compile = move |lua: &mut LuaInterpreter| lua.compile(&copy, &digest);
         self.server.scripts.with_interpreter(Instant::now() + TIMEOUT, compile).await??;
         // If the store is full or has no quorum, only this node knows it. Clients of the others load it again.
+        self.await_quorum(shared).await;
         if !shared.core.is_degraded() {
             let _ = self.ask_hidden(shared, Request::Load(&digest, text)).await;
         }

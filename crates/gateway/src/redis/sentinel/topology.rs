@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use jumpgate_commands::args::Args;
 use jumpgate_types::api::Database;
-use jumpgate_types::base::{NodeId, Slot};
+use jumpgate_types::base::{Level, NodeId, Slot};
 use jumpgate_types::redis::{Failure, Reply};
 
 use crate::RedisAddress;
@@ -55,6 +55,9 @@ impl Master {
 impl<'a> Topology<'a> {
     pub(super) fn of(Shared { core, options, .. }: &'a Shared, addresses: GivenAddresses<'a>) -> Self {
         let nodes = core.database_nodes(Database::default());
+        // Until an upgrade is finished, some nodes may lack the port.
+        let addresses =
+            if core.level() >= Level::FOURTH { addresses } else { GivenAddresses { replica: &[], ..addresses } };
         Self { names: &options.sentinel_names, addresses, me: core.node(), nodes }
     }
 

@@ -35,9 +35,12 @@ enum Interruption {
 impl Client {
     /// Whether `command` is to wait if there is nothing for it.
     pub(super) async fn may_block(&mut self, command: &DataCommand) -> bool {
+        let Some(wants) = command.wants() else { return false };
+        if !wants.timeout.is_zero() && self.shared.core.key_hash().is_none() {
+            self.executor.patience.limit(wants.timeout);
+        }
         // A node that has just started doesn't know the level yet.
-        command.wants().is_some()
-            && self.executor.require_cluster(&self.shared).await.is_ok()
+        self.executor.require_cluster(&self.shared).await.is_ok()
             && !self.executor.gave_up
             && self.shared.core.level() >= command.spec.level
     }

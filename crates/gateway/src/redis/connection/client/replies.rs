@@ -75,6 +75,9 @@ impl Client {
 
     pub(super) fn write_item(&mut self, reply: &Reply) {
         if let Reply::Error(failure) = reply {
+            if let Some(read_only) = self.session.as_read_only(failure) {
+                return self.write_item(&read_only.into());
+            }
             self.shared.options.traffic.redis.on_error(failure);
             self.executor.note_error(failure.code);
         }
@@ -110,9 +113,9 @@ impl Client {
             return reply;
         }
         let core = &*self.shared.core;
-        let is_left_out = is_cut_off(core) || !core.serves_reads();
+        let is_left_out = self.is_refused || is_cut_off(core) || !core.serves_reads();
         let code = match self.executor.port {
-            Port::Standalone if is_left_out || self.is_sent_away || self.executor.patience.is_set() => {
+            Port::Standalone if is_left_out || self.executor.patience.is_set() => {
                 self.is_sent_away = true;
                 ErrorCode::Loading
             }
@@ -120,7 +123,7 @@ impl Client {
             _ => return reply,
         };
         // The rest must stay undone, also if the quorum returns.
-        self.executor.gave_up = true;
+        (self.is_refused, self.executor.gave_up) = (true, true);
         Failure::new(code, failure.detail.clone()).into()
     }
 }

@@ -11,6 +11,7 @@ use jumpgate_types::redis::{Failure, Reply};
 use tokio::time::Instant;
 
 use super::{Client, Goal};
+use crate::redis::execution::not_tried;
 use crate::redis::pubsub::Subscriber;
 
 impl Client {
@@ -94,6 +95,9 @@ impl Client {
 
     async fn confirmations(&mut self, change: SubscriptionChange) -> Result<Vec<Reply>, Failure> {
         if change.subscribes {
+            if self.executor.gave_up && self.executor.patience.is_set() {
+                return Err(not_tried());
+            }
             self.executor.require_cluster(&self.shared).await?;
             if self.shared.core.level() < Level::THIRD {
                 return Err(needs_upgrade("subscribing works"));

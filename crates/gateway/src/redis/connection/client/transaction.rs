@@ -17,6 +17,9 @@ use crate::telemetry::traffic::Verb;
 
 impl Client {
     pub(super) async fn watch(&mut self, keys: Vec<Key>) -> Result<Reply, Failure> {
+        if self.executor.refuses_reads(&self.shared) {
+            return Err(no_quorum());
+        }
         self.session.has_hash_slots = self.executor.require_cluster(&self.shared).await?;
         let watches = self.executor.watch(&self.shared, self.session.may_watch(keys)?).await?;
         self.reserve_watched(&watches)?;
