@@ -4,12 +4,16 @@ import sys
 import time
 
 from celery import Celery, chord
-from ledger import LAG, PATIENCE, SENTINELS, STORE, check, enqueue, note
+from ledger import DEADLINES, LAG, PATIENCE, SENTINEL_DEADLINES, SENTINELS, STORE, check, enqueue, note
 
 address = ";".join(f"sentinel://{host}:{port}" for host, port in SENTINELS) or STORE
 app = Celery("celery_jobs", broker=address, backend=address)
 if SENTINELS:
-    app.conf.broker_transport_options = app.conf.result_backend_transport_options = {"master_name": "mymaster"}
+    sentinels = {"master_name": "mymaster", "sentinel_kwargs": SENTINEL_DEADLINES}
+    app.conf.broker_transport_options = {**sentinels, **DEADLINES}
+    app.conf.result_backend_transport_options = sentinels
+    app.conf.update(result_backend_thread_safe=True, result_backend_always_retry=True)
+    app.backend.connparams.update(DEADLINES)
 
 
 @app.task(name="numbered", ignore_result=True)

@@ -1,6 +1,6 @@
 """Celery, RQ and Sidekiq do numbered jobs while the hosts of their store fail. It needs root, for network namespaces.
 
-The exit code is 1 if jumpgate has lost an acknowledged job.
+The exit code is 1 if jumpgate has lost an acknowledged job, or a worker has exited while its own node was sound.
 """
 
 import argparse
@@ -11,12 +11,13 @@ import os
 import pathlib
 import re
 import signal
+import subprocess
 import sys
 import tempfile
 import time
 
 import programs
-from stores import HOSTS, Jumpgate, Network, RedisWithSentinel, until
+from stores import HOSTS, Jumpgate, Network, RedisWithSentinel, address, until
 
 # One of RQ's workers does one job at a time.
 WORKERS = {"Celery": 1, "RQ": 3, "Sidekiq": 1}
@@ -25,17 +26,49 @@ ROLES = ("primary", "backup", "workers' node")
 QUIET_SECONDS = 20
 # Between two rounds of faults. Without it, workers would spend most of their time on starting again.
 CALM_SECONDS = 15
+# Shorter than jumpgate's patience, as all outages here are.
+MAJORITY_SECONDS = 20
+# A worker may take so long after the end of a fault to notice it, and to exit.
+EXIT_SECONDS = 10
 
 
 def say(text):
     print(time.strftime("%H:%M:%S"), text, file=sys.stderr)
 
 
-def host_of(store, role):
+class Witness:
+    """Notes which workers had a connection to a host when its fault began or ended. Connections to Sentinels don't count."""
+
+    def __init__(self, store, workers):
+        self.store, self.workers, self.hits = store, workers, collections.defaultdict(list)
+
+    def workers_at(self, host):
+        sockets = subprocess.check_output(["ss", "-Htnp", "dst", f"{address(host)}:{self.store.port}"], text=True)
+        sessions = set()
+        for process in re.findall(r"pid=(\d+)", sockets):
+            with contextlib.suppress(ProcessLookupError):
+                sessions.add(os.getsid(int(process)))
+        return {worker for worker in self.workers if worker.process.pid in sessions}
+
+    @contextlib.contextmanager
+    def fault_of(self, *hosts):
+        begun, hit = time.time(), set().union(*map(self.workers_at, hosts))
+        yield
+        for worker in hit.union(*map(self.workers_at, hosts)):
+            self.hits[worker].append((begun, time.time() + EXIT_SECONDS))
+
+    def exits_at_sound_nodes(self, worker):
+        """The times of those exits that no fault of the worker's own node explains."""
+        return [at for at in worker.exits if not any(begun <= at <= end for begun, end in self.hits[worker])]
+
+
+def host_of(store, witness, role):
     """While a backup is being replaced, the host after the primary stands in for it."""
+    if role == "workers' node":
+        return max(HOSTS, key=lambda host: len(witness.workers_at(host)))
     asked = itertools.cycle(HOSTS)
     copies = until("a primary", lambda: store.copies(next(asked)))
-    return {"primary": copies[0], "backup": [*copies, copies[0] % 3 + 1][1], "workers' node": 1}[role]
+    return {"primary": copies[0], "backup": [*copies, copies[0] % 3 + 1][1]}[role]
 
 
 @contextlib.contextmanager
@@ -59,43 +92,57 @@ def killed(store, host):
     store.start(host)
 
 
-def faults(store):
-    """Each round kills, pauses and cuts off another role, each fault while the last one heals. Then all copies are awaited."""
+@contextlib.contextmanager
+def silently_dead(store, host):
+    store.network.silence(host, True)
+    store.end([host])
+    yield
+    store.network.silence(host, False)
+    store.start(host)
+
+
+def faults(store, witness):
+    """In each round each fault hits another role, while the last one heals. Then all copies are awaited."""
     for round in itertools.count():
-        for nth, fault in enumerate((killed, paused, cut_off)):
+        for nth, (fault, seconds) in enumerate({killed: 2.5, paused: 2.5, cut_off: 2.5, silently_dead: 10}.items()):
             role = ROLES[(round + nth) % 3]
-            host = host_of(store, role)
+            host = host_of(store, witness, role)
             say(f"the {role}, host {host}, is {fault.__name__.replace('_', ' ')}")
-            with fault(store, host):
-                time.sleep(2.5)
+            with witness.fault_of(host), fault(store, host):
+                time.sleep(seconds)
         until("healing", store.is_healed)
         if round == 1:
-            say("a majority is away")
-            with paused(store, 2), cut_off(store, 3):
-                time.sleep(5)
+            time.sleep(CALM_SECONDS)
+            stays = host_of(store, witness, "workers' node")
+            one, other = set(HOSTS) - {stays}
+            say(f"all but the workers' node, host {stays}, are away")
+            with witness.fault_of(one, other), paused(store, one), cut_off(store, other):
+                time.sleep(MAJORITY_SECONDS)
             until("healing", store.is_healed)
         time.sleep(CALM_SECONDS)
         yield round >= 2
 
 
-def rolling_restarts(store):
+def rolling_restarts(store, witness):
     for round in itertools.count():
         host = HOSTS[round % 3]
         say(f"host {host} is restarted")
-        store.end([host], signal.SIGTERM)
-        store.start(host)
+        with witness.fault_of(host):
+            store.end([host], signal.SIGTERM)
+            store.start(host)
         until("healing", store.is_healed)
         time.sleep(CALM_SECONDS)
         yield round >= 2
 
 
-def stops_of_all(store):
+def stops_of_all(store, witness):
     while True:
         time.sleep(CALM_SECONDS)
         say("all hosts are stopped and started")
-        store.end(HOSTS, signal.SIGTERM)
-        for host in HOSTS:
-            store.start(host)
+        with witness.fault_of(*HOSTS):
+            store.end(HOSTS, signal.SIGTERM)
+            for host in HOSTS:
+                store.start(host)
         until("healing", store.is_healed)
         yield True
 
@@ -161,7 +208,8 @@ def drill(store, mode, options):
         for producer in producers:
             stack.callback(programs.kill, producer)
         until("a first job", lambda: all(read(store.work, application, "done") for application in workers))
-        for has_had_each in MODES[mode](store):
+        witness = Witness(store, all_workers)
+        for has_had_each in MODES[mode](store, witness):
             if has_had_each and all(producer.poll() is not None for producer in producers):
                 break
         if any(producer.returncode for producer in producers):
@@ -169,7 +217,15 @@ def drill(store, mode, options):
         drain(store.work, workers)
         for worker in all_workers:
             worker.end()
-        return [count(store, store.work, it, sum(worker.restarts for worker in own)) for it, own in workers.items()]
+        results = []
+        for application, own in workers.items():
+            for worker in own:
+                for at in worker.exits:
+                    say(f"a worker of {application} exited at {time.strftime('%H:%M:%S', time.localtime(at))}")
+            missing, row = count(store, store.work, application, sum(worker.restarts for worker in own))
+            needless = sum(len(witness.exits_at_sound_nodes(worker)) for worker in own)
+            results.append((missing + needless > 0, [*row, needless]))
+        return results
 
 
 def main():
@@ -184,19 +240,20 @@ def main():
     if not os.environ.get("DRILL_HAS_NETWORK"):
         os.execvpe("unshare", ["unshare", "--net", sys.executable, *sys.argv], {**os.environ, "DRILL_HAS_NETWORK": "1"})
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    network, has_lost = Network(), False
-    print("| run | store | application | jobs | missing | kept for later | done twice | longest wait | scheduled, missing | worker's restarts |")
-    print("|---" * 10 + "|")
+    network, has_failed = Network(), False
+    columns = ["run", "store", "application", "jobs", "missing", "kept for later", "done twice", "longest wait", "scheduled, missing"]
+    columns += ["workers' exits", "at a sound node"]
+    print("|", " | ".join(columns), "|\n" + "|---" * len(columns) + "|")
     with tempfile.TemporaryDirectory() as temporary:
         for run in options.runs:
             work = (options.logs or pathlib.Path(temporary)).resolve() / run
             work.mkdir(parents=True)
             store = RedisWithSentinel(network, work) if run == "redis" else Jumpgate(network, work, options.jumpgate, run == "keep")
             mode = "faults" if run == "redis" else run
-            for missing, row in drill(store, mode, options):
+            for is_bad, row in drill(store, mode, options):
                 print("|", " | ".join(map(str, [mode, *row])), "|", flush=True)
-                has_lost |= missing > 0 and run != "redis"
-    sys.exit(has_lost)
+                has_failed |= is_bad and run != "redis"
+    sys.exit(has_failed)
 
 
 if __name__ == "__main__":

@@ -5,6 +5,7 @@ With LAG, a worker finishes a numbered job no sooner than so many seconds after 
 """
 
 import os
+import socket
 import sys
 import time
 
@@ -12,6 +13,14 @@ STORE = os.environ["STORE"]
 SENTINELS = [] if STORE.startswith("redis://") else [address.split(":") for address in STORE.split(",")]
 LAG = float(os.environ.get("LAG", 0))
 PATIENCE = 90.0
+# The deadlines of docs/guides/client-recipes.md. TCP notices a silent server long before `socket_timeout`.
+DEADLINES = {
+    "socket_timeout": 35,
+    "socket_connect_timeout": 1,
+    "socket_keepalive": True,
+    "socket_keepalive_options": {socket.TCP_KEEPIDLE: 1, socket.TCP_KEEPINTVL: 1, socket.TCP_USER_TIMEOUT: 3000},
+}
+SENTINEL_DEADLINES = {"socket_timeout": 0.5, "socket_connect_timeout": 0.5, "retry": None}
 
 
 def note(file, job):

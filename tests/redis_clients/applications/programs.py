@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 
 FOLDER = pathlib.Path(__file__).resolve().parent
 FILES = {
@@ -47,16 +48,20 @@ class Worker(threading.Thread):
     def __init__(self, application, store, ledger):
         super().__init__(daemon=True)
         self.spawn = lambda: start(application, store, ledger, "work")
-        self.restarts, self.has_ended = 0, threading.Event()
+        self.process, self.exits, self.has_ended = self.spawn(), [], threading.Event()
         self.start()
 
     def run(self):
-        process = self.spawn()
         while not self.has_ended.wait(1):
-            if process.poll() is not None:
-                kill(process)
-                process, self.restarts = self.spawn(), self.restarts + 1
-        kill(process)
+            if self.process.poll() is not None:
+                self.exits.append(time.time())
+                kill(self.process)
+                self.process = self.spawn()
+        kill(self.process)
+
+    @property
+    def restarts(self):
+        return len(self.exits)
 
     def end(self):
         self.has_ended.set()

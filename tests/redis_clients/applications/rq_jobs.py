@@ -3,11 +3,24 @@
 import sys
 from datetime import timedelta
 
-from ledger import SENTINELS, STORE, check, enqueue, note, until
-from redis import Redis, Sentinel
+from ledger import DEADLINES, SENTINEL_DEADLINES, SENTINELS, STORE, check, enqueue, note, until
+from redis import Redis, Sentinel, backoff, retry, sentinel
 from rq import Queue, Retry, SimpleWorker, Worker, get_current_job
 
-store = Sentinel(SENTINELS).master_for("mymaster") if SENTINELS else Redis.from_url(STORE)
+
+class AskAgain(sentinel.SentinelManagedConnection):
+    """redis-py 8 would resend to the old address, without asking the Sentinels."""
+
+    def send_packed_command(self, *arguments, **options):
+        self.connect()
+        super().send_packed_command(*arguments, **options)
+
+
+if SENTINELS:
+    sentinels, again = Sentinel(SENTINELS, sentinel_kwargs=SENTINEL_DEADLINES), retry.Retry(backoff.ConstantBackoff(1), 30)
+    store = sentinels.master_for("mymaster", connection_class=AskAgain, retry=again, **DEADLINES)
+else:
+    store = Redis.from_url(STORE)
 queue = Queue(connection=store)
 
 
@@ -47,7 +60,7 @@ def scenario():
 if __name__ == "__main__":
     {
         # The usual worker forks for each job, which would take most of the drill's time.
-        "work": lambda: SimpleWorker([queue], connection=store).work(with_scheduler=True, logging_level="WARNING"),
+        "work": lambda: SimpleWorker([queue], connection=store, worker_ttl=40).work(with_scheduler=True, logging_level="WARNING"),
         "scenario": scenario,
         "enqueue": lambda: enqueue("rq", send),
     }[sys.argv[1]]()

@@ -7,7 +7,8 @@ require "sidekiq/api"
 STORE = ENV.fetch("STORE")
 LAG = Float(ENV.fetch("LAG", 0))
 sentinels = STORE.split(",").map { |address| [:host, :port].zip(address.split(":")).to_h }
-redis = STORE.start_with?("redis://") ? {url: STORE} : {url: "redis://mymaster", sentinels: sentinels, role: :master}
+recipe = {url: "redis://mymaster", sentinels: sentinels, role: :master, connect_timeout: 1, timeout: 3, reconnect_attempts: 0}
+redis = STORE.start_with?("redis://") ? {url: STORE} : recipe
 Sidekiq.configure_server { |config| config.redis = redis }
 Sidekiq.configure_client { |config| config.redis = redis }
 Sidekiq.logger.level = Logger::WARN

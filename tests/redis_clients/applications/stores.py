@@ -10,6 +10,7 @@ import urllib.request
 import redis
 
 HOSTS = (1, 2, 3)
+CLIENTS = 100
 PATIENCE = 120.0
 
 
@@ -35,7 +36,7 @@ class Network:
 
     def __init__(self):
         self.holders = {}
-        self.ip(None, "link set lo up", "link add hosts type bridge", "address add 10.77.0.100/24 dev hosts", "link set hosts up")
+        self.ip(None, "link set lo up", "link add hosts type bridge", f"address add {address(CLIENTS)}/24 dev hosts", "link set hosts up")
         for host in HOSTS:
             holder = ["unshare", "--net", "sh", "-c", "echo; exec cat"]
             self.holders[host] = subprocess.Popen(holder, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
@@ -54,12 +55,25 @@ class Network:
         """Packets between `host` and the other hosts vanish. Clients still reach all."""
         for other in set(HOSTS) - {host}:
             for one, to in ((host, other), (other, host)):
-                nowhere = f"replace {address(to)} dev eth0 lladdr 02:00:00:00:00:00 nud permanent"
-                self.ip(one, f"neighbour {nowhere}" if is_cut else f"neighbour flush to {address(to)} nud all")
+                self.lose(one, to, is_cut)
+
+    def silence(self, host, is_silent):
+        """All packets from and to `host` vanish, also those of clients."""
+        self.cut(host, is_silent)
+        self.lose(None, host, is_silent)
+        self.lose(host, CLIENTS, is_silent)
+
+    def lose(self, host, to, is_lost):
+        """No error tells the sender, as one would if the link were down."""
+        nowhere = f"replace {address(to)} dev {'eth0' if host else 'hosts'} lladdr 02:00:00:00:00:00 nud permanent"
+        self.ip(host, f"neighbour {nowhere}" if is_lost else f"neighbour flush to {address(to)} nud all")
 
 
 class Store:
-    """The processes of each host."""
+    """The processes of each host. The applications know all three Sentinels, which lead them to `port`."""
+
+    for_clients = ",".join(f"{address(host)}:26379" for host in HOSTS)
+    port = 6379
 
     def __init__(self, network, work):
         self.network, self.work, self.processes = network, work, {}
@@ -82,10 +96,9 @@ class Store:
 
 
 class Jumpgate(Store):
-    """Default settings, and a folder for `keep`. The applications know only the first node."""
+    """Default settings but for the patience, and a folder for `keep`."""
 
     name = "jumpgate"
-    for_clients = f"redis://{address(1)}:7461"
 
     def __init__(self, network, work, program, keeps):
         super().__init__(network, work)
@@ -93,8 +106,8 @@ class Jumpgate(Store):
         (work / "secret").touch(0o600)
         (work / "secret").write_text(secrets.token_hex(32))
         (work / "kept").mkdir()
-        settings = ['[cluster]\nname = "jobs"', 'keep = "kept"' * keeps, '[security]\nsecret_file = "secret"']
-        ports = {"pulse": 8401, "stream": 9401, "gateway": 7401, "redis_standalone": 7461}
+        settings = ['[cluster]\nname = "jobs"', 'keep = "kept"' * keeps, '[security]\nsecret_file = "secret"', '[redis]\npatience = "30s"']
+        ports = {"pulse": 8401, "stream": 9401, "gateway": 7401, "redis_standalone": self.port, "redis_sentinel": 26379}
         for host in HOSTS:
             settings += [f'[[node]]\nid = "n{host}"', *(f'{name} = "{address(host)}:{port}"' for name, port in ports.items())]
         (work / "cluster.toml").write_text("\n".join(settings))
@@ -115,14 +128,13 @@ class Jumpgate(Store):
         return all(self.get(host, "/readyz/copies") is not None and len(self.copies(host)) >= 2 for host in HOSTS)
 
     def connect(self):
-        return redis.Redis.from_url(self.for_clients)
+        return redis.Redis(address(1), self.port)
 
 
 class RedisWithSentinel(Store):
     """A master, two replicas and three Sentinels, without persistence. A failover begins after 1 s instead of 30."""
 
     name = "Redis with Sentinel"
-    for_clients = ",".join(f"{address(host)}:26379" for host in HOSTS)
 
     def commands(self, host):
         common = ["--protected-mode", "no", "--dir", str(self.work)]
