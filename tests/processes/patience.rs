@@ -64,6 +64,23 @@ async fn commands_outlast_an_outage_unless_their_client_leaves() {
 }
 
 #[tokio::test]
+async fn a_write_outlasts_a_pause_of_its_node_that_is_shorter_than_the_patience() {
+    for (seconds, pause, answer) in [(60, 2, ":1"), (2, 3, "!LOADING ")] {
+        let cluster = Cluster::start_with(1, |config| {
+            add_redis_standalone(config);
+            config.gateway.patience.all = Some(Duration::from_secs(seconds));
+        });
+        let mut client = connect(&cluster, 0).await;
+        cluster.process(0).signal("STOP");
+        client.send("INCR n").await;
+        tokio::time::sleep(Duration::from_secs(pause)).await;
+        cluster.process(0).signal("CONT");
+        let given = client.answer().await;
+        assert!(given.starts_with(answer), "{given}");
+    }
+}
+
+#[tokio::test]
 async fn when_it_has_run_out_the_client_is_sent_away_unless_it_has_written() {
     let cluster = patient(3);
     let mut writer = connect(&cluster, 0).await;
@@ -76,6 +93,11 @@ async fn when_it_has_run_out_the_client_is_sent_away_unless_it_has_written() {
         let mut client = connect(&cluster, 0).await;
         (client.ask(line).await.starts_with("!LOADING "), client.answer().await)
     }));
+    let (mut worker, mut waits) = (connect(&cluster, 0).await, 0);
+    while !worker.ask("BRPOP jobs 0.5").await.starts_with("!LOADING ") {
+        waits += 1;
+        assert!(waits < 10, "short waits use up the patience together");
+    }
     writer.send_raw(b" n\r\n").await;
     assert_eq!(answers.await, [(); 2].map(|()| (true, "closed".to_owned())));
     assert!(writer.answer().await.starts_with("!UNAVAILABLE "));
@@ -104,8 +126,8 @@ async fn a_cluster_client_hears_clusterdown_whatever_it_has_written_before_and_i
     signal_majority(&cluster, "CONT");
     while client.ask("SET healed 1").await != "OK" {}
     piper.send_raw(b" n\r\nINCR n\r\n").await;
-    for _ in 0..3 {
-        assert!(piper.answer().await.starts_with("!CLUSTERDOWN "));
+    for answer in ["!CLUSTERDOWN ", "nil", "!CLUSTERDOWN "] {
+        assert!(piper.answer().await.starts_with(answer));
     }
     assert_eq!(client.ask("GET n").await, "nil");
 }

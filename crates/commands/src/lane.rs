@@ -49,6 +49,8 @@ const HUGE_BYTES: usize = limits::FRAME_BYTES_MAX;
 pub const PATIENCE_MAX: Duration = Duration::from_secs(60);
 /// The pause between attempts after [`TIMEOUT`]. Thousands of clients may be waiting by then.
 const LONG_PAUSE: Duration = Duration::from_millis(100);
+/// A request isn't repeated after it has used up so many turns. It may never fit into one, and other writers wait meanwhile.
+const LOST_TURNS_MAX: u8 = 3;
 /// A request takes further steps up to this size, and this number.
 const BYTES_ENOUGH: usize = 1 << 20;
 const STEPS_MAX: usize = 1024;
@@ -137,6 +139,7 @@ struct Sent {
     /// The first error with an unknown outcome, or else the last one.
     error: Option<Box<Error>>,
     patient: Option<Box<Patient>>,
+    lost_turns: u8,
 }
 
 /// The attempts of a patient client's request.
@@ -381,9 +384,9 @@ impl Lane {
                 sent.deadline = if is_remembered { deadline } else { now };
             }
             (Some(patience), None) => {
-                let error = self.close(numbering).and_then(|sent| sent.error);
+                let (lost_turns, error) = (sent.lost_turns, self.close(numbering).and_then(|sent| sent.error));
                 let client = Client { patience: Some(Patience { until, ..patience }), ..client };
-                self.sent = self.begin(now, since, client, numbering).map(|sent| Sent { error, ..sent });
+                self.sent = self.begin(now, since, client, numbering).map(|sent| Sent { error, lost_turns, ..sent });
             }
         }
     }
@@ -411,6 +414,7 @@ impl Lane {
             is_sent_once: is_huge && idempotency.is_some() && patient.is_none(),
             error: None,
             patient,
+            lost_turns: 0,
         };
         if self.lone_read().is_some() {
             let read = Operation::Get { key: self.key.clone(), consistency: Consistency::Linearizable };
@@ -508,7 +512,9 @@ impl Lane {
         if !was_unknown {
             sent.error = Some(Box::new(error.clone()));
         }
-        let may_repeat = !sent.is_sent_once || error.outcome() != Outcome::Unknown;
+        sent.lost_turns += u8::from(matches!(&error, Error::DeadlineBefore(why) if why == retry::TURN_IS_OVER));
+        let may_repeat =
+            (!sent.is_sent_once || error.outcome() != Outcome::Unknown) && sent.lost_turns < LOST_TURNS_MAX;
         if let Some(pause) = sent.pause(now).filter(|_| retry::is_transient(&error) && may_repeat) {
             return pause;
         }

@@ -20,6 +20,8 @@ use jumpgate_types::base::Instant;
 
 /// The pause before a failed request is repeated. A failover takes a few of them.
 pub const PAUSE: Duration = Duration::from_millis(20);
+/// Why a primary has ended a run that had its partition's turn.
+pub const TURN_IS_OVER: &str = "its time was over, and it has changed nothing";
 /// Partitions remember a gateway's own idempotency keys for longer than this. So a refusal within it proves that no earlier
 /// attempt has run.
 const SURELY_REMEMBERED_FOR: Duration = Duration::from_secs(1);

@@ -72,8 +72,9 @@ async fn an_unanswered_dial_starts_again_when_the_peer_is_heard() {
 async fn a_connection_that_waits_for_its_backoff_is_replaced_when_the_peer_is_heard() {
     const DROP_ALL: [socket2::SockFilter; 1] = [socket2::SockFilter::new(0x06, 0, 0, 0)];
     let peer = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
-    let sender = Sender::start(Wire::Tcp, peer.local_addr().expect("it is bound"));
+    let mut sender = Sender::start(Wire::Tcp, peer.local_addr().expect("it is bound"));
     let (first, _) = in_time(peer.accept()).await.expect("it dials");
+    assert_eq!(sender.event().await, LinkEvent::Connected(Slot(1)));
     let dials_again = async |hints: usize| {
         for _ in 0..hints {
             sender.outbox.hint_reachable();

@@ -81,6 +81,11 @@ impl Core for Engine {
         view.clocks.has_just_woken(now) || view.clocks.has_just_woken(now - ago)
     }
 
+    fn since_pause_began(&self) -> Duration {
+        let now = self.now();
+        now.since(self.view.load().clocks.pause_began_at(now))
+    }
+
     fn faults(&self) -> Faults {
         self.view.load().clocks.faults(self.now())
     }

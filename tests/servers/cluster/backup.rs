@@ -58,7 +58,7 @@ fn a_backup_restores_all_keys_or_some_into_another_cluster() {
     assert_eq!(restored(&["--db", "3"]), ["a/2", "c"]);
     assert_eq!(restored(&["--prefix", "a/"]), ["a/1", "a/2"]);
     assert_eq!(restored(&["--from-db", "4", "--db", "0"]), ["d"]);
-    assert_eq!(other.redis(DATABASE, "GET d"), "value");
+    assert_eq!(other.redis(DATABASE, "GET d"), "\"value\"");
     assert!(other.run(&["import", &file, "--db", "9"], "").1.contains("no such keys"));
     restored(&[]);
     assert_eq!(other.contents(), cluster.contents());
@@ -75,7 +75,9 @@ fn held_jobs_come_back_and_newer_data_stays_if_that_is_asked_for() {
     let other = Cluster::new();
     drop(worker);
     ["SET count 2", "RPUSH q new"].into_iter().for_each(|command| _ = other.redis(DATABASE, command));
-    for (options, expected) in [(&["--create"][..], ["2", ":1"]), (&["--merge"], ["2", ":2"]), (&[], ["1", ":1"])] {
+    for (options, expected) in
+        [(&["--create"][..], ["\"2\"", ":1"]), (&["--merge"], ["\"2\"", ":2"]), (&[], ["\"1\"", ":1"])]
+    {
         other.succeed(&[&["import", &file], options].concat(), "");
         assert_eq!(["GET count", "LLEN q"].map(|command| other.redis(DATABASE, command)), expected, "{options:?}");
     }
@@ -95,7 +97,7 @@ fn a_file_that_lacks_a_chunk_is_named_and_left_out() {
     assert_eq!(cluster.ask(0, "DELETE /v1/kv/files/moved", b"").status, 204);
     let (file, other) = (cluster.back_up(scratch.folder(), &[]), Cluster::new());
     let (code, said) = other.run(&["import", &file], "");
-    assert!(code == 1 && said.contains("files/lacking was uploaded") && said.contains("files/moved was"), "{said}");
+    assert!(code == 1 && said.contains("files/lacking is not in it") && said.contains("files/moved is not"), "{said}");
     assert_eq!(other.ask(0, "GET /v1/files/lacking", b"").status, 404);
 }
 

@@ -84,7 +84,7 @@ async fn without_a_quorum_a_surviving_copy_answers_short_reads() {
     served.stop_node(2).await;
     until(async || served.connect_standalone(0).await.ask("PING").await.starts_with("!LOADING ")).await;
     until(async || client.ask("LRANGE jobs 0 1").await == "[\"m1\", \"m2\"]").await;
-    assert!(client.ask("LPOP jobs").await.starts_with("!UNAVAILABLE "));
+    assert!(client.ask("LPOP jobs").await.starts_with("!CLUSTERDOWN "));
     assert!(served.connect_standalone(0).await.ask("LLEN jobs").await.starts_with("!LOADING "));
 }
 

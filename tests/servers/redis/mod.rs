@@ -153,7 +153,10 @@ fn transactions_are_done_in_order_or_not_at_all() {
             ("DISCARD", "OK"),
             ("GET a", "\"1\""),
             ("MULTI", "OK"),
-            ("SYNC", "!ERR unknown command 'SYNC': nodes replicate by themselves; `jumpgate status` shows how"),
+            (
+                "REPLICAOF",
+                "!ERR unknown command 'REPLICAOF': nodes replicate by themselves; `jumpgate status` shows how",
+            ),
             ("SET a 2", "QUEUED"),
             ("EXEC", "!EXECABORT Transaction discarded because of previous errors."),
             ("MULTI", "OK"),

@@ -143,7 +143,7 @@ async fn a_node_that_is_cut_off_sends_its_subscribers_away_and_takes_no_new_ones
     served.stop_node(2).await;
     assert_eq!(subscriber.answer().await, "closed");
     let mut client = served.connect().await;
-    assert!(client.ask("SUBSCRIBE c").await.starts_with("!UNAVAILABLE "));
+    assert!(client.ask("SUBSCRIBE c").await.starts_with("!CLUSTERDOWN "));
     talk(&mut client, &[("PING", "PONG"), ("PUBSUB CHANNELS", "[]")]).await;
 }
 

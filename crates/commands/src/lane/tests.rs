@@ -182,3 +182,10 @@ fn a_patient_run_holds_back_only_the_replies_of_its_partition() {
     assert_eq!(runs.open_patient(now, now, now + TIMEOUT, PartitionId(1)).1, number(stuck).1);
     assert!(!is_patient(number(runs.open(now, now + TIMEOUT).0).0));
 }
+
+#[test]
+fn a_run_that_never_fits_into_its_turn_does_not_hold_its_partition_for_all_of_the_patience() {
+    let mut sender = Sender::patient("EVAL x 0", 60);
+    let attempts = sender.fail_for(60, |_| Error::DeadlineBefore(retry::TURN_IS_OVER.to_owned())).len();
+    assert_eq!((attempts, sender.codes()), (LOST_TURNS_MAX.into(), vec![Some(ErrorCode::Unavailable)]));
+}

@@ -216,13 +216,21 @@ pub struct Clocks {
     awake_at: AtomicU64,
     /// When this process continued after its last pause; 0 without a pause.
     woke_at: AtomicU64,
+    /// When that pause began, or the first of those that followed each other closely.
+    paused_at: AtomicU64,
     pub(super) faults: FaultWatch,
 }
 
 impl Default for Clocks {
     fn default() -> Self {
         let ahead = std::array::from_fn(|_| AtomicI64::new(UNKNOWN));
-        Self { ahead, awake_at: AtomicU64::new(0), woke_at: AtomicU64::new(0), faults: FaultWatch::default() }
+        Self {
+            ahead,
+            awake_at: AtomicU64::new(0),
+            woke_at: AtomicU64::new(0),
+            paused_at: AtomicU64::new(0),
+            faults: FaultWatch::default(),
+        }
     }
 }
 
@@ -230,6 +238,7 @@ impl Clocks {
     /// Notes that the control core is awake.
     pub(super) fn note_awake(&self, now: Instant) {
         if self.stands_still(now) {
+            self.paused_at.store(self.pause_began_at(now).0, Ordering::Relaxed);
             self.woke_at.store(now.0, Ordering::Relaxed);
         }
         self.awake_at.store(now.0, Ordering::Relaxed);
@@ -260,6 +269,15 @@ impl Clocks {
     pub fn has_just_woken(&self, now: Instant) -> bool {
         let woke_at = self.woke_at.load(Ordering::Relaxed);
         self.stands_still(now) || woke_at > 0 && now.since(Instant(woke_at)) < SETTLES_WITHIN
+    }
+
+    /// When the last pause began. Nothing that this process reads after it has waited for longer.
+    #[must_use]
+    pub fn pause_began_at(&self, now: Instant) -> Instant {
+        let [awake_at, woke_at, paused_at] =
+            [&self.awake_at, &self.woke_at, &self.paused_at].map(|at| Instant(at.load(Ordering::Relaxed)));
+        let had_settled = woke_at == Instant::ZERO || awake_at.since(woke_at) >= SETTLES_WITHIN;
+        if self.stands_still(now) && had_settled { awake_at } else { paused_at }
     }
 
     /// What this node knows of recent faults.

@@ -67,6 +67,11 @@ pub trait Core: Send + Sync + 'static {
         false
     }
 
+    /// How long ago the last such pause began.
+    fn since_pause_began(&self) -> Duration {
+        Duration::MAX
+    }
+
     /// What this node knows of recent faults. Cheap.
     fn faults(&self) -> Faults {
         Faults::new(None, Duration::ZERO)

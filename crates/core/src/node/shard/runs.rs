@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_commands::image;
+use jumpgate_commands::retry::TURN_IS_OVER;
 use jumpgate_commands::run::{self, Outcome};
 use jumpgate_commands::source::{Environment, Found, Halt, MemoryQuota, Query, Source};
 use jumpgate_types::api::{Error, Key, KeySpace, Operation, Response};
@@ -368,7 +369,7 @@ impl ShardCore {
             self.reply(work.origin, Err(kept_busy(partition)));
         }
         for id in stalled {
-            let error = Error::DeadlineBefore("its time was over, and it has changed nothing".to_owned());
+            let error = Error::DeadlineBefore(TURN_IS_OVER.to_owned());
             self.handle_turn_end(now, id, Err(Halt::Refused(error)));
         }
         if let Some((partition, queue)) = self.runs.backlogs.pop_front() {

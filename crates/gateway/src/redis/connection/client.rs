@@ -99,7 +99,7 @@ pub(super) struct Client {
     may_go_on_until: Option<Instant>,
     /// It was told that this node can't serve it, and should connect anew.
     is_sent_away: bool,
-    /// It was told that nothing of its pipeline is executed, so the rest of that is refused.
+    /// It was told that nothing of its pipeline is executed, so the further writes of that are refused.
     is_refused: bool,
     time_slice: TimeSlice,
     subscriber: Option<Box<Subscriber>>,
@@ -227,7 +227,7 @@ impl Client {
         }
         let mut group = std::mem::take(&mut self.group);
         // Commands that have waited behind those of a patient client have used up their patience, too.
-        self.executor.gave_up &= self.is_refused || self.executor.patience.is_set();
+        self.executor.gave_up &= self.executor.patience.is_set();
         self.time_slice = TimeSlice::begin();
         let read_at = Instant::from_std(self.time_slice.begun());
         loop {
@@ -290,6 +290,7 @@ impl Client {
 
     /// Adds a command of `length` bytes to `group`. Returns it if it must be executed by itself.
     fn join(&mut self, group: &mut Group, admission: Admission, length: usize) -> Option<(&'static Spec, Command)> {
+        self.executor.gave_up |= self.is_refused && admission.may_write();
         let reply = match admission {
             Admission::Queued(_, parts) => self.reserve_queued(length + parts * PART_BYTES),
             Admission::Reply(spec, reply) => {

@@ -98,6 +98,16 @@ pub(super) enum Admission {
     Execute(&'static Spec, Command),
 }
 
+impl Admission {
+    /// Whether it is executed now, and may change a key.
+    pub(super) fn may_write(&self) -> bool {
+        match self {
+            Self::Execute(_, Command::Data(command)) => !command.is_read(),
+            other => matches!(other, Self::Execute(_, Command::Session(SessionCommand::Exec))),
+        }
+    }
+}
+
 impl Session {
     pub(super) fn new(
         guard: Arc<Guard>,

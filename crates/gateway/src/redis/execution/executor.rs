@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use jumpgate_commands::command::DataCommand;
 use jumpgate_commands::lane::{Numbering, OpenRuns};
-use jumpgate_types::api::Idempotency;
+use jumpgate_types::api::{Error, Idempotency};
 use jumpgate_types::base::{self, PartitionId, Rng};
 use jumpgate_types::redis::{Access, ErrorCode, Failure, Protocol};
 use tokio::time::Instant;
@@ -207,6 +207,11 @@ impl Executor {
     /// The `MOVED` for a client of Redis Cluster whose map is outdated.
     pub(crate) fn redirect(&self, shared: &Shared, command: &DataCommand) -> Option<Failure> {
         self.server.redirects.of(&*shared.core, shared.options.addresses_for(self.peer).cluster, command)
+    }
+
+    /// Refuses a write that may have waited during a pause until its client gave up.
+    pub(super) fn check_arrival(&self, shared: &Shared) -> Result<(), Error> {
+        self.arrival.check(&*shared.core).or_else(|late| self.patience.outlasts_pause(shared).then_some(()).ok_or(late))
     }
 
     /// Waits for as long as this node has no quorum, and the client has patience.

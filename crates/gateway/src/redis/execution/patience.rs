@@ -22,6 +22,8 @@ use crate::tcp_state::{TcpState, stream_of};
 pub(crate) struct ClientPatience {
     /// Its setting, and when that has run out for the current commands.
     set: Option<(Duration, Instant)>,
+    /// When it runs out for blocking commands that have timed out, one after the other, at a node without a quorum.
+    idle_until: Option<Instant>,
     /// Its socket, which lives as long as this, and its entry in the list of clients.
     client: Option<(RawFd, Arc<Listed>)>,
 }
@@ -60,6 +62,20 @@ impl ClientPatience {
         let (_, until) = self.set.filter(|(time, _)| *time > TIMEOUT && shared.core.level() >= Level::FOURTH)?;
         let place = shared.core.place(key)?;
         (!is_repeat || self.is_awaited(shared)).then_some(Patience { until, place })
+    }
+
+    /// Whether a write may go on although this node was paused: even if it has waited since the pause began, its client is still patient.
+    pub(super) fn outlasts_pause(&self, shared: &Shared) -> bool {
+        let is_within = |(time, until): (Duration, Instant)| now() < until && shared.core.since_pause_began() < time;
+        self.set.is_some_and(is_within) && shared.core.level() >= Level::FOURTH && self.is_awaited(shared)
+    }
+
+    /// Notes the end of a blocking command that has `waited` so long, and whether it `is_in_vain`: it timed out without a quorum.
+    /// Returns whether the patience has run out. Otherwise a worker whose timeout is shorter would never look for another node.
+    pub(crate) fn on_wait_ended(&mut self, waited: Duration, is_in_vain: bool) -> bool {
+        let first = self.set.map(|(time, _)| now() + time.saturating_sub(waited));
+        self.idle_until = self.idle_until.or(first).filter(|_| is_in_vain);
+        self.idle_until.is_some_and(|until| until <= now())
     }
 
     /// Waits while `is_waiting` holds, and the patience lasts.

@@ -348,7 +348,7 @@ impl Pipeline {
             let patience = executor.patience.for_lane(shared, lane.key(), lane.is_repeating());
             let Some(request) = lane.poll_request(at, Client { patience, ..client }, numbering) else { continue };
             if request.operation.is_write()
-                && let Err(error) = late.get_or_insert_with(|| executor.arrival.check(core))
+                && let Err(error) = late.get_or_insert_with(|| executor.check_arrival(shared))
             {
                 lane.give_up(error.clone(), numbering);
                 continue;

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 use super::super::receipts::Receipts;
 use super::super::session::no_token;
 use super::{Client, Goal, KeepOpen, READ_BYTES, cancelled};
-use crate::redis::execution::{Registration, UnreadReplies, submit};
+use crate::redis::execution::{Registration, UnreadReplies, is_cut_off, no_quorum, submit};
 use crate::shared::Arrival;
 use crate::shared::clock::now;
 use crate::tcp_state::TcpState;
@@ -78,7 +78,11 @@ impl Client {
             }
             receipts.expect(settlement);
         }
-        let Some(reply) = reply? else { return Ok(KeepOpen::No) };
+        let Some(mut reply) = reply? else { return Ok(KeepOpen::No) };
+        let is_in_vain = matches!(reply, Reply::NullList) && is_cut_off(&*self.shared.core);
+        if self.executor.patience.on_wait_ended(took, is_in_vain) {
+            reply = no_quorum().into();
+        }
         self.write_counted(spec, reply, if command.is_read() { Verb::Get } else { Verb::Put }, took).await?;
         self.receipts.iter_mut().for_each(|receipts| receipts.on_written());
         Ok(KeepOpen::Yes)
