@@ -102,9 +102,12 @@ def silently_dead(store, host):
 
 
 def faults(store, witness):
-    """In each round each fault hits another role, while the last one heals. Then all copies are awaited."""
+    """In each round each fault hits another role, while the last one heals, except for a second death. Then all copies are awaited."""
     for round in itertools.count():
         for nth, (fault, seconds) in enumerate({killed: 2.5, paused: 2.5, cut_off: 2.5, silently_dead: 10}.items()):
+            if fault is silently_dead:
+                # The killed host may have had no quorum to join since. With a second death, most of the data would be gone.
+                until("healing", store.is_healed)
             role = ROLES[(round + nth) % 3]
             host = host_of(store, witness, role)
             say(f"the {role}, host {host}, is {fault.__name__.replace('_', ' ')}")

@@ -14,7 +14,8 @@ use super::TIMEOUT;
 
 /// A run that takes longer waits for more than a failover.
 const SLOW_AFTER: Duration = Duration::from_millis(250);
-/// A patient run stays open for this long after an attempt's time is over. So one whose connection has vanished ends by itself.
+/// A patient run stays open for this long after another one has found it overdue. So one whose connection has vanished ends by itself,
+/// and none because the whole process was paused.
 const RENEWED_WITHIN: Duration = Duration::from_secs(1);
 /// These bits are set in the id under which a gateway sends patient runs. Earlier releases draw such an id now and then, which
 /// only keeps their last replies longer.
@@ -61,9 +62,23 @@ pub struct OpenRuns {
     /// From that one on, until when each may be repeated. So a run whose connection has vanished ends by itself.
     deadlines: VecDeque<Instant>,
     blind: u64,
-    /// Patient runs by their numbers: since when each waits, and until when it is open.
-    patient: BTreeMap<u64, (Instant, Instant)>,
+    /// By their numbers.
+    patient: BTreeMap<u64, PatientRun>,
     patient_count: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct PatientRun {
+    since: Instant,
+    /// That of its last attempt.
+    deadline: Instant,
+    found_overdue_at: Option<Instant>,
+}
+
+impl PatientRun {
+    fn has_lapsed(&mut self, now: Instant) -> bool {
+        self.deadline <= now && now.since(*self.found_overdue_at.get_or_insert(now)) >= RENEWED_WITHIN
+    }
 }
 
 impl OpenRuns {
@@ -79,7 +94,7 @@ impl OpenRuns {
     pub fn has_slow_run(&self, now: Instant) -> bool {
         let oldest = self.deadlines.iter().find(|deadline| now < **deadline);
         oldest.is_some_and(|deadline| deadline.since(now) + SLOW_AFTER <= TIMEOUT)
-            || self.patient.values().any(|(since, until)| (*since + SLOW_AFTER..*until).contains(&now))
+            || self.patient.values().any(|run| (run.since + SLOW_AFTER..run.deadline + RENEWED_WITHIN).contains(&now))
     }
 }
 
@@ -111,18 +126,18 @@ impl Numbering for OpenRuns {
         let number = lowest + self.patient_count;
         self.patient_count += 1;
         let settled = loop {
-            match self.patient.range(lowest..number).next() {
-                Some((&lapsed, (_, until))) if *until <= now => _ = self.patient.remove(&lapsed),
-                oldest => break oldest.map_or(number, |(oldest, _)| *oldest),
+            match self.patient.range_mut(lowest..number).next().map(|(oldest, run)| (*oldest, run.has_lapsed(now))) {
+                Some((lapsed, true)) => _ = self.patient.remove(&lapsed),
+                oldest => break oldest.map_or(number, |(oldest, _)| oldest),
             }
         };
-        self.patient.insert(number, (since, deadline + RENEWED_WITHIN));
+        self.patient.insert(number, PatientRun { since, deadline, found_overdue_at: None });
         (Idempotency::of_gateway(self.gateway | PATIENT, number), settled)
     }
 
     fn renew(&mut self, idempotency: Idempotency, deadline: Instant) -> bool {
         let open = idempotency.gateway_and_number().and_then(|(_, number)| self.patient.get_mut(&number));
-        open.map(|(_, until)| *until = deadline + RENEWED_WITHIN).is_some()
+        open.map(|run| (run.deadline, run.found_overdue_at) = (deadline, None)).is_some()
     }
 
     fn close(&mut self, idempotency: Idempotency) {

@@ -28,6 +28,12 @@ impl Sender {
         Self { patience: Some(patience), ..sender }
     }
 
+    fn pause_until_another_run(&mut self) {
+        self.now = self.now + Duration::from_secs(3);
+        let (other, _) = self.runs.open_patient(self.now, self.now, self.now, PartitionId(0));
+        self.runs.close(other);
+    }
+
     /// Lets all attempts fail for this time. Returns their idempotency keys.
     fn fail_for(&mut self, seconds: u64, error: fn(String) -> Error) -> Vec<Option<Idempotency>> {
         let (until, mut keys) = (self.now + Duration::from_secs(seconds), Vec::new());
@@ -155,16 +161,15 @@ fn patience_ends_with_the_client_and_an_unknown_outcome_with_its_history() {
     let endings: [&dyn Fn(&mut Sender); 3] = [
         &|sender| sender.patience = None,
         &|sender| sender.patience = sender.patience.map(|patience| Patience { place: other, ..patience }),
-        // Its task has stood still, and a later run has settled it.
-        &|sender| {
-            sender.now = sender.now + Duration::from_secs(3);
-            sender.runs.open_patient(sender.now, sender.now, sender.now, PartitionId(0));
-        },
+        // Its task has stood still while others went on, and they have settled it.
+        &|sender| (0..2).for_each(|_| sender.pause_until_another_run()),
     ];
     for end in endings {
         let mut sender = Sender::patient("INCR a", 60);
         sender.fail_for(5, Error::OutcomeUnknown);
         assert!(sender.runs.has_slow_run(sender.now));
+        sender.pause_until_another_run();
+        assert_eq!(sender.fail_for(1, Error::OutcomeUnknown).len(), 1, "a pause of the whole process ends nothing");
         end(&mut sender);
         assert_eq!((sender.next(), sender.codes()), (None, vec![Some(ErrorCode::Unknown)]));
     }

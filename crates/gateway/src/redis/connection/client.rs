@@ -268,6 +268,8 @@ impl Client {
             self.write_counted(None, no_token().into(), Verb::Other, Duration::ZERO).await?;
             return Ok(KeepOpen::No);
         }
+        // Once the answers have left, the client's next command couldn't be told from the rest of this pipeline.
+        self.is_idle |= self.executor.gave_up && self.has_read_all();
         self.wait(Goal::Room).await?;
         if self.burst_bytes >= PACKET_BYTES {
             self.may_go_on_until = Some(read_at + PIPELINE_PAUSE_MAX);

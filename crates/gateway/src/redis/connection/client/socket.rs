@@ -2,19 +2,23 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::mem::MaybeUninit;
 use std::pin::pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use socket2::SockRef;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::{Instant, timeout_at};
+use tokio_util::either::Either;
 
 use super::memory::MEMORY_PAUSE;
 use super::{Client, READ_BYTES};
 use crate::redis::connection::outgoing::BYTES_PER_SECOND_MIN;
 use crate::redis::execution::TimeSlice;
 use crate::shared::Arrival;
+use crate::tcp_state::stream_of;
 
 /// What a client's task waits for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -129,6 +133,13 @@ impl Client {
             Goal::Room | Goal::Sent => Poll::Ready(Ok(0)),
             Goal::Never => Poll::Pending,
         }
+    }
+
+    /// Whether no byte of the client waits, here or in the kernel.
+    pub(super) fn has_read_all(&self) -> bool {
+        let is_decrypted = matches!(&self.socket, Either::Right(secured) if !secured.get_ref().1.wants_read());
+        let peeked = SockRef::from(stream_of(&self.socket)).peek(&mut [MaybeUninit::uninit()]);
+        self.buffer.is_empty() && self.skipping.is_none() && !is_decrypted && peeked.is_err()
     }
 
     pub(super) fn check_killed(&self) -> io::Result<()> {
