@@ -52,8 +52,8 @@ impl Replica {
         if cursor.seq == self.applied.seq {
             // The scan keeps pace with the changes, or hot keys would fill every part.
             let (after, enough) = (cursor.reached.clone(), changes.len() + changes.len().max(PART_BYTES));
-            let (mut step, mut last, mut is_full) =
-                (self.table.step(after.as_ref(), self.options.step_records), None, false);
+            let records = self.options.step_records * (1 + changes.len() / (PART_BYTES / 4));
+            let (mut step, mut last, mut is_full) = (self.table.step(after.as_ref(), records), None, false);
             while let (bytes, false) = (changes.len() + scanned.len(), is_full)
                 && bytes < enough
                 && let Some(stored) = step.next()

@@ -304,8 +304,9 @@ impl Session {
 
     /// A replica's error in place of `failure`. Primaries know only that its clients may not write.
     pub(super) fn as_read_only(&self, failure: &Failure) -> Option<Failure> {
-        let is_refused_write = failure.code == ErrorCode::NoPerm && failure.detail.contains("the role write");
-        (self.role == redis::Role::Replica && is_refused_write).then(read_only)
+        // A script passes an error on with its code in the text.
+        let is_denied = || failure.code == ErrorCode::NoPerm || failure.detail.starts_with("NOPERM ");
+        (self.role == redis::Role::Replica && is_denied() && failure.detail.contains("the role write")).then(read_only)
     }
 
     /// Checks that the client's token is still valid and allows the command.
