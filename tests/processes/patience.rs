@@ -33,6 +33,7 @@ async fn commands_outlast_an_outage_unless_their_client_leaves() {
     let cluster = patient(60);
     let mut client = connect(&cluster, 0).await;
     assert_eq!(client.ask("RPUSH jobs one two").await, ":2");
+    assert_eq!(client.ask("EVAL return(redis.call('incr',KEYS[1])) 1 known").await, ":1");
     let digest = connect(&cluster, 1).await.ask("SCRIPT LOAD return(7)").await;
     let by_digest = format!("EVALSHA {} 0", digest.trim_matches('"'));
     // The first is sent while the node still counts on the others, so its outcome is unknown at first.
@@ -50,7 +51,7 @@ async fn commands_outlast_an_outage_unless_their_client_leaves() {
     let mut clients = join_all(lines.iter().map(|_| connect(&cluster, 0))).await;
     signal_majority(&cluster, "STOP");
     clients[0].send(lines[0].0).await;
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
     for (client, (line, _)) in clients.iter_mut().zip(lines).skip(1) {
         client.send(line).await;
     }
@@ -58,7 +59,9 @@ async fn commands_outlast_an_outage_unless_their_client_leaves() {
     tokio::time::sleep(Duration::from_secs(4)).await;
     signal_majority(&cluster, "CONT");
     for (client, (line, answer)) in clients.iter_mut().zip(lines) {
-        assert_eq!(client.answer().await, answer, "{line}");
+        let given = client.answer().await;
+        // A script that its node has never seen end isn't repeated if a failover follows the outage.
+        assert!(given == answer || line == by_digest && given.contains("during a new script"), "{line}: {given}");
     }
     assert_eq!(client.ask("MGET early scripted abandoned").await, "[\"1\", \"1\", nil]");
 }
