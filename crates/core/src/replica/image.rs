@@ -50,7 +50,8 @@ impl Replica {
         }
         let mut is_whole = false;
         if cursor.seq == self.applied.seq {
-            // The scan keeps pace with the changes, or hot keys would fill every part.
+            // The scan keeps pace with the changes, or hot keys would fill every part. It always looks at one record: a step that
+            // wasn't asked would seem to have reached the end.
             let (after, enough) = (cursor.reached.clone(), changes.len() + changes.len().max(PART_BYTES));
             let records = self.options.step_records * (1 + changes.len() / (PART_BYTES / 4));
             let (mut step, mut last, mut is_full) = (self.table.step(after.as_ref(), records), None, false);

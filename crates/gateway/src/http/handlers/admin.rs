@@ -25,7 +25,7 @@ use jumpgate_types::api::{AdminAction, AdminRequest, Error};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
-use warp::http::header::CONTENT_TYPE;
+use warp::http::header::{CONTENT_TYPE, ORIGIN};
 
 use super::relay::{must_redirect, relay};
 use crate::http::answers::{HandlerResult, ONLY_POST, json, other_method};
@@ -214,13 +214,18 @@ fn node_name(raw: &str) -> Result<String, Problem> {
 }
 
 /// Refuses any content type but JSON. An HTML form always sends another one, even without fields.
-pub(crate) fn refuse_forms(call: &Call) -> Result<(), Problem> {
+fn refuse_forms(call: &Call) -> Result<(), Problem> {
     let mut lines = call.headers.get_all(CONTENT_TYPE).iter();
     let is_json = |value: &warp::http::HeaderValue| {
         let essence = value.to_str().ok().and_then(|text| text.split(';').next()).map(str::trim);
         essence.is_some_and(|essence| essence.eq_ignore_ascii_case("application/json"))
     };
     if lines.all(is_json) { Ok(()) } else { Err(Problem::not_json()) }
+}
+
+/// The same only for web pages, which name their origin. Other clients may send any content type.
+pub(super) fn refuse_forms_of_pages(call: &Call) -> Result<(), Problem> {
+    if call.headers.contains_key(ORIGIN) { refuse_forms(call) } else { Ok(()) }
 }
 
 /// Refuses unknown node names, with the list of known ones.

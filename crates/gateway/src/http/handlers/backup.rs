@@ -15,10 +15,9 @@ use jumpgate_types::codec;
 use jumpgate_types::redis::Attempt;
 use tokio::time::Instant;
 use warp::http::StatusCode;
-use warp::http::header::ORIGIN;
 use warp::reply::Reply as _;
 
-use super::admin::refuse_forms;
+use super::admin::refuse_forms_of_pages;
 use super::list::read_form;
 use crate::access::Role;
 use crate::http::answers::value::unexpected;
@@ -39,9 +38,7 @@ where
     if let Some(answer) = other_method(&call.method, ONLY_POST) {
         return answer;
     }
-    if call.headers.contains_key(ORIGIN) {
-        refuse_forms(call)?;
-    }
+    refuse_forms_of_pages(call)?;
     call.may_below(shared, Role::Read, b"")?;
     let timeout = call.timeout(&shared.options)?;
     call.redirect(shared)?;

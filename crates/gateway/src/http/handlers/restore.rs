@@ -20,9 +20,8 @@ use jumpgate_types::base::limits;
 use jumpgate_types::redis::{Access, Protocol, Reply, Step};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
-use warp::http::header::ORIGIN;
 
-use super::admin::refuse_forms;
+use super::admin::refuse_forms_of_pages;
 use crate::access::Role;
 use crate::http::answers::{HandlerResult, ONLY_POST, json, other_method};
 use crate::http::problem::Problem;
@@ -53,9 +52,7 @@ where
     if let Some(answer) = other_method(&call.method, ONLY_POST) {
         return answer;
     }
-    if call.headers.contains_key(ORIGIN) {
-        refuse_forms(call)?;
-    }
+    refuse_forms_of_pages(call)?;
     call.redirect(shared)?;
     let merge = is_merge.then(|| Merge::of(call)).transpose()?;
     let limit = BodyLimit::Batch(BODY_VALUES * shared.options.value_bytes_max + 2 * limits::BATCH_BYTES_MIN);

@@ -27,10 +27,9 @@ use jumpgate_types::api::json::to_base64;
 use jumpgate_types::api::{ContentType, Done, Error, Key, Outcome, Request, Response, Scope};
 use jumpgate_types::base::{Version, limits};
 use tokio::time::Instant;
-use warp::http::header::ORIGIN;
 
 use self::operation::{Op, validate};
-use super::admin::refuse_forms;
+use super::admin::refuse_forms_of_pages;
 use crate::access::Role;
 use crate::http::answers::value::unexpected;
 use crate::http::answers::{HandlerResult, ONLY_POST, compress, other_method};
@@ -63,9 +62,7 @@ where
     }
     let timeout = call.timeout(&shared.options)?;
     // Forms of web pages can't send JSON. Only browsers send `Origin`.
-    if call.headers.contains_key(ORIGIN) {
-        refuse_forms(call)?;
-    }
+    refuse_forms_of_pages(call)?;
     call.redirect(shared)?;
     let bytes_max = body_bytes_max(shared);
     let (bytes, _charge) = body.read_json(BodyLimit::Batch(bytes_max), &shared.options, &shared.pool).await?;
