@@ -40,6 +40,8 @@ fn restored(payload: &[u8], then: &[&str]) -> Option<Outcome> {
         unix_micros: 1 << 50,
         random: 0,
         value_bytes_max: 1 << 20,
+        string_bytes_max: 1 << 20,
+        packing: None,
         key_bytes_max: 1024,
         run_bytes_max: 8 << 20,
         reply_bytes_max: 8 << 20,

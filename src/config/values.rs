@@ -218,6 +218,14 @@ pub(super) fn patience(raw: &Raw<'_>) -> Result<Duration, String> {
     time.ok_or_else(|| format!("{raw} is out of range; write a duration from 1500ms to 60s"))
 }
 
+/// The time of a script. Others wait for it, and no command waits longer than a minute.
+pub(super) fn script_time(raw: &Raw<'_>) -> Result<Duration, String> {
+    let range = Duration::from_millis(50)..=Duration::from_secs(30);
+    Some(duration(raw)?)
+        .filter(|time| range.contains(time))
+        .ok_or_else(|| format!("{raw} is out of range; write a duration from 50ms to 30s"))
+}
+
 /// The same for tokens by their names.
 pub(super) fn token_patience(raw: &Raw<'_>) -> Result<BTreeMap<String, Duration>, String> {
     // It isn't quoted, because someone may have written a token instead of its name.

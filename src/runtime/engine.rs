@@ -19,6 +19,7 @@ mod outputs;
 mod requests;
 mod shard;
 mod tasks;
+mod turn_clock;
 mod turn_memory;
 mod turns;
 

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use jumpgate_types::api::CollectionKind;
+use jumpgate_types::api::{CollectionKind, ContentType};
 use jumpgate_types::base::{Blob, Version};
 
 use crate::head::{Head, RowsHead};
@@ -22,6 +22,8 @@ pub struct Collection {
     origin: Option<(u64, Rows)>,
     written: Written,
     pub(crate) is_changed: bool,
+    /// Whether its rows are the pieces of a [long string](crate::LongString).
+    pub(crate) is_string: bool,
 }
 
 /// A small collection becomes a large one when it outgrows its head, and stays one.
@@ -110,7 +112,8 @@ impl Collection {
     /// An empty one.
     #[must_use]
     pub fn new(kind: CollectionKind) -> Self {
-        Self { kind, form: Form::Inline(Head::EMPTY), origin: None, written: Written::default(), is_changed: false }
+        let (form, written) = (Form::Inline(Head::EMPTY), Written::default());
+        Self { kind, form, origin: None, written, is_changed: false, is_string: false }
     }
 
     /// The collection with this `head`, and the `rows` that it names. `None` if they don't fit together.
@@ -134,12 +137,19 @@ impl Collection {
         self.kind
     }
 
+    /// The content type of its record.
+    #[must_use]
+    pub const fn content_type(&self) -> ContentType {
+        if self.is_string { ContentType::LONG_STRING } else { self.kind.content_type() }
+    }
+
     /// The number of members.
     #[must_use]
     pub fn len(&self) -> usize {
         match &self.form {
             Form::Inline(head) => Head(head).len(),
             Form::Rows(rows) if self.kind == CollectionKind::Stream => crate::stream::count_entries(rows),
+            Form::Rows(rows) if self.is_string => crate::long_string::length_of(rows),
             Form::Rows(rows) => rows.len(),
         }
     }

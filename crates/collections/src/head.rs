@@ -9,7 +9,7 @@
 
 use std::ops::Range;
 
-use jumpgate_types::api::{CollectionId, ContentType, KeySpace, collection_length};
+use jumpgate_types::api::{CollectionId, CollectionKind, ContentType, KeySpace, collection_length};
 use jumpgate_types::base::Blob;
 
 use crate::leaf::Item;
@@ -39,7 +39,7 @@ impl<'a> Head<'a> {
     /// The head of a small collection without members.
     pub(crate) const EMPTY: Blob = Blob::from_static(&[0, 0, 0, 0, INLINE]);
 
-    /// The rows that a record in `space` names, if it is the head of a large collection.
+    /// The rows that a record in `space` names, if it is the head of a large collection or a long string.
     #[must_use]
     #[inline]
     pub fn rows_of(
@@ -47,7 +47,10 @@ impl<'a> Head<'a> {
         content_type: Option<&ContentType>,
         value: &[u8],
     ) -> Option<(CollectionId, RowsHead)> {
-        let (kind, rows) = (content_type?.collection()?, Head(value).rows()?);
+        let content_type = content_type?;
+        let kind =
+            content_type.collection().or_else(|| content_type.is_long_string().then_some(CollectionKind::List))?;
+        let rows = Head(value).rows()?;
         Some((CollectionId { space, kind, number: rows.number }, rows))
     }
 

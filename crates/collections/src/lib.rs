@@ -13,6 +13,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `hash`, `list`, `set`, `sorted_set`, `stream` | the types that commands use |
+//! | `long_string` | [`LongString`]: a string in pieces, which are rows too |
 //! | `members` | finds a member of a hash, set or sorted set |
 //! | `page` | [`Page`]: members from a cursor on, for HTTP |
 //! | `collection` | [`Collection`]: either form, and what a draft has done to it |
@@ -30,6 +31,7 @@ mod hash;
 mod head;
 mod leaf;
 mod list;
+mod long_string;
 mod members;
 mod page;
 mod row_changes;
@@ -48,6 +50,7 @@ pub use hash::Hash;
 pub use head::{Head, RowsHead};
 pub use leaf::Item;
 pub use list::{End, List};
+pub use long_string::LongString;
 pub use page::Page;
 pub use row_changes::RowChanges;
 pub use rows::{Row, RowHash, Rows, Stamp};

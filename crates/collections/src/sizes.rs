@@ -1,4 +1,4 @@
-//! How large heads, leaves and nodes become. Copies needn't agree on any of it.
+//! How large heads, leaves and nodes become. Copies needn't agree on any of it, but for the pieces of strings.
 
 /// The most items in a leaf.
 pub(crate) const LEAF_ITEMS_MAX: usize = 32;
@@ -15,6 +15,10 @@ pub(crate) struct Sizes {
     pub packed_bytes_max: usize,
     /// The rows of one effect. A copy applies them under one hold of a lock.
     pub changed_rows_max: usize,
+    /// A string that is changed in part is replicated whole up to this length.
+    pub whole_string_bytes_max: usize,
+    /// The pieces of a long string begin at multiples of this. It is a part of the format.
+    pub piece_bytes: usize,
 }
 
 const USUAL: Sizes = Sizes {
@@ -25,6 +29,8 @@ const USUAL: Sizes = Sizes {
     children_max: 16,
     packed_bytes_max: 256,
     changed_rows_max: 512,
+    whole_string_bytes_max: 64 << 10,
+    piece_bytes: 4096,
 };
 
 #[cfg(not(any(test, feature = "sim")))]
@@ -49,6 +55,8 @@ mod switch {
         children_max: 3,
         packed_bytes_max: 16,
         changed_rows_max: 3,
+        whole_string_bytes_max: 4,
+        piece_bytes: 3,
         ..USUAL
     };
 
@@ -60,7 +68,8 @@ mod switch {
         SIZES.get()
     }
 
-    /// Runs `act` with room for two members in a head, and three in a leaf, a node or an effect. On this thread only.
+    /// Runs `act` with room for two members in a head, three in a leaf, a node or an effect, and three bytes in a
+    /// piece. On this thread only.
     pub fn with_tiny_trees<T>(act: impl FnOnce() -> T) -> T {
         /// Restores the sizes, even after a panic.
         struct Restore(&'static Sizes);

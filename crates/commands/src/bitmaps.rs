@@ -1,6 +1,6 @@
 //! Commands on the bits of a string. Bit 0 is the most significant one of the first byte.
 //!
-//! A write is a `SETRANGE` of the bytes that change. So a pipeline or script copies a large bitmap once, not for each bit.
+//! A write is a `SETRANGE` of the bytes that change. So it replicates one piece of a large bitmap.
 
 mod bitfield;
 #[cfg(test)]
@@ -24,6 +24,8 @@ use crate::table::{FILL, Handler, L3, ONE, READ, Spec, row};
 const OFFSET_MAX: u64 = (1 << 32) - 1;
 /// So many bytes are counted, searched or combined in one unit of work.
 const BYTES_PER_WORK: usize = 512;
+/// A search reads so much at a time, because it may end long before the string does.
+const SEARCHED_BYTES: usize = 64 << 10;
 
 /// The commands of this family.
 #[rustfmt::skip]
@@ -48,14 +50,20 @@ pub(crate) static COMMANDS: &[Spec] = &[
 
 fn getbit(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     let offset = parse_offset(args.get(2), 1)?;
-    Ok(Reply::number(is_set(&value(draft, &args.key(1)?)?.unwrap_or_default(), offset)))
+    Ok(Reply::number(is_set(&byte_at(draft, &args.key(1)?, byte_of(offset))?, offset % 8)))
+}
+
+/// The byte at an index of the string of `key`, if there is one.
+fn byte_at(draft: &mut Draft<'_>, key: &Key, at: usize) -> Result<Vec<u8>, Failure> {
+    draft.string_length(key)?;
+    Ok(draft.string_part(key, at..at + 1)?.to_vec())
 }
 
 fn setbit(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     let (key, offset) = (args.key(1)?, parse_offset(args.get(2), 1)?);
     let bit = parse_bit(args.get(3)).ok_or_else(|| Failure::generic("bit is not an integer or out of range"))?;
     let (at, mask) = (byte_of(offset), 0x80 >> (offset % 8));
-    let old = draft.string(&key)?.and_then(|record| record.value.get(at).copied());
+    let old = byte_at(draft, &key, at)?.first().copied();
     let new = old.unwrap_or(0) & !mask | if bit { mask } else { 0 };
     if old != Some(new) {
         overwrite(draft, &key, at, &[new])?;
@@ -88,9 +96,10 @@ fn is_set(bytes: &[u8], offset: u64) -> bool {
     bytes.get(byte_of(offset)).is_some_and(|byte| byte << (offset % 8) >= 0x80)
 }
 
-/// The string of `key`. While the caller holds it, a write has to copy it.
-fn value(draft: &mut Draft<'_>, key: &Key) -> Result<Option<Blob>, Failure> {
-    Ok(draft.string(key)?.map(|record| record.value.clone()))
+/// The bytes of a string that have these `bits`, the bits' offsets within them, and the offset at which they begin.
+fn bytes_with(draft: &mut Draft<'_>, key: &Key, bits: Range<u64>) -> Result<(Blob, Range<u64>, u64), Failure> {
+    let base = bits.start / 8 * 8;
+    Ok((draft.string_part(key, byte_of(base)..byte_of(bits.end + 7))?, bits.start - base..bits.end - base, base))
 }
 
 /// Writes `bytes` from the index `at` on, after zeros if the string is shorter.
@@ -110,11 +119,13 @@ fn bitcount(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
         _ => return Err(Failure::syntax()),
     };
     let unit = parse_unit(args, 4)?;
-    let Some(value) = value(draft, &args.key(1)?)? else { return Ok(Reply::Number(0)) };
+    let key = args.key(1)?;
+    let Some(length) = draft.string_length(&key)? else { return Ok(Reply::Number(0)) };
     if last < first && first < 0 {
         return Ok(Reply::Number(0));
     }
-    let (before, bytes, after) = split(&value, bit_range(first, last, unit, value.len()));
+    let (value, bits, _) = bytes_with(draft, &key, bit_range(first, last, unit, length))?;
+    let (before, bytes, after) = split(&value, bits);
     draft.spend(bytes.len() / BYTES_PER_WORK, 0)?;
     let (words, rest) = bytes.as_chunks();
     let in_words = words.iter().map(|word| u64::from_ne_bytes(*word).count_ones());
@@ -130,15 +141,20 @@ fn bitpos(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     }
     let index = |nth| (nth < args.count()).then(|| args.integer(nth)).transpose();
     let (first, unit, last) = (index(3)?, parse_unit(args, 5)?, index(4)?);
-    let Some(value) = value(draft, &args.key(1)?)? else { return Ok(Reply::Number(-i64::from(bit))) };
-    let bits = bit_range(first.unwrap_or(0), last.unwrap_or(-1), unit, value.len());
+    let key = args.key(1)?;
+    let Some(length) = draft.string_length(&key)? else { return Ok(Reply::Number(-i64::from(bit))) };
+    let all = bit_range(first.unwrap_or(0), last.unwrap_or(-1), unit, length);
+    for start in all.clone().step_by(8 * SEARCHED_BYTES) {
+        let (value, bits, base) = bytes_with(draft, &key, start..all.end.min(start + 8 * SEARCHED_BYTES as u64))?;
+        let (before, bytes, after) = split(&value, bits);
+        let skipped = count_leading(bytes, if bit { 0 } else { 0xFF }, draft)?;
+        let mut offsets = before.chain(after.start - 8 * (bytes.len() - skipped) as u64..after.end);
+        if let Some(found) = offsets.find(|it| is_set(&value, *it) == bit) {
+            return Ok(Reply::number(base + found));
+        }
+    }
     // Without an end, zeros follow the string.
-    let beyond = (!bit && last.is_none() && !bits.is_empty()).then_some(bits.end);
-    let (before, bytes, after) = split(&value, bits);
-    let skipped = count_leading(bytes, if bit { 0 } else { 0xFF }, draft)?;
-    let found =
-        before.chain(after.start - 8 * (bytes.len() - skipped) as u64..after.end).find(|it| is_set(&value, *it) == bit);
-    Ok(found.or(beyond).map_or(Reply::Number(-1), Reply::number))
+    Ok(if !bit && last.is_none() && !all.is_empty() { Reply::number(all.end) } else { Reply::Number(-1) })
 }
 
 /// How many of the first bytes are `byte`. It spends only what it reads.
@@ -196,7 +212,7 @@ fn bitop(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
         b"NOT" => return Err(Failure::generic("BITOP NOT must be called with a single source key.")),
         _ => return Err(Failure::syntax()),
     };
-    let sources = (3..args.count()).map(|nth| Ok(value(draft, &args.key(nth)?)?.unwrap_or_default()));
+    let sources = (3..args.count()).map(|nth| Ok(draft.string(&args.key(nth)?)?.unwrap_or_default()));
     let sources: Vec<Blob> = sources.collect::<Result<_, Failure>>()?;
     let length = sources.iter().map(|source| source.len()).max().unwrap_or(0);
     let target = args.key(2)?;

@@ -3,13 +3,17 @@
 //! Commands read their own changes first, and then the [`Source`]. Nothing changes there until the caller writes the finished
 //! draft. So a command that fails, runs out of time or panics has changed nothing.
 
+mod changes;
 mod collections;
 mod publications;
+mod strings;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use jumpgate_collections::{ChangedRows, Collection};
+use jumpgate_collections::{Collection, Head};
 use jumpgate_types::api::{self, CollectionId, Database, Key, KeySpace};
 use jumpgate_types::base::rule::{Rule, is_enforced, requires};
 use jumpgate_types::base::{Blob, limits};
@@ -28,9 +32,8 @@ pub(crate) const RECORD_BYTES: usize = 64;
 const DRAINING_BYTES_FREE: i64 = 2048;
 /// A table copies values up to this size for a read, and shares larger ones.
 const COPIED_BYTES_MAX: usize = 1024;
-
-/// The new states of keys, and the changed rows of their collections.
-type Changes = (Vec<(Key, State)>, Vec<(CollectionId, ChangedRows)>);
+/// The memory for a key that is used, besides its name and value: its place in a map that isn't full, its undoing, its event.
+const ENTRY_BYTES: usize = size_of::<(Key, Entry)>() * 3 / 2 + size_of::<Undo>() + size_of::<Publication>();
 
 /// The changes of one run.
 pub struct Draft<'a> {
@@ -43,6 +46,8 @@ pub struct Draft<'a> {
     step: StepState,
     /// How to return to the start of the step, the oldest first.
     undo: Vec<Undo>,
+    /// The entry for each [`Undo::Kept`]. In `undo` itself, each would make all others as large.
+    kept: Vec<Entry>,
     /// An entry that was last changed before this count is kept before its next change.
     kept_until: u32,
     pub(crate) hits: u32,
@@ -58,13 +63,16 @@ struct Entry {
     state: State,
     /// [`Totals::changes`] after its last change.
     changed_at: u32,
-    /// The members of a collection that a command has opened. The record has its head.
-    collection: Option<Collection>,
+    /// The members of a collection or the pieces of a string, once a command has opened them. The record has the head.
+    collection: Option<Box<Collection>>,
+    /// Whether the source has the key, and which rows it names there.
+    is_stored: bool,
+    stored_rows: Option<CollectionId>,
 }
 
 impl Entry {
-    fn of(record: Option<Record>) -> Self {
-        Self { state: State::of(record), changed_at: 0, collection: None }
+    fn of(record: Option<Record>, stored_rows: Option<CollectionId>) -> Self {
+        Self { is_stored: record.is_some(), stored_rows, state: State::of(record), changed_at: 0, collection: None }
     }
 
     /// The size of its value and content type, without rows. `None` for a missing key.
@@ -84,10 +92,11 @@ impl Entry {
     }
 }
 
-#[expect(clippy::large_enum_variant, reason = "nearly all are entries, and a box would cost each an allocation")]
 enum Undo {
-    /// An entry as it was; `None` if it wasn't read.
-    Entry(Key, Option<Entry>),
+    /// The key had no entry.
+    Unread(Key),
+    /// Its entry was the next one in [`Draft::kept`].
+    Kept(Key),
     /// All entries before a flush.
     Flush(BTreeMap<Key, Entry>),
 }
@@ -162,7 +171,7 @@ impl<'a> Draft<'a> {
             },
             Handler::Each(fold, parse) => {
                 if spec.is_denyoom() {
-                    spec.key_positions(args)?.try_for_each(|nth| self.check_size(args.get(nth + 1).len()))?;
+                    spec.key_positions(args)?.try_for_each(|nth| self.check_string(args.get(nth + 1).len()))?;
                 }
                 let replies = positions.map(|nth| self.edit_and_notify(&args.key(nth)?, &parse(args, nth)));
                 Ok(fold.combine(replies.collect::<Result<_, Failure>>()?, spec.is_write()))
@@ -176,24 +185,6 @@ impl<'a> Draft<'a> {
     /// The record of `key`.
     pub(crate) fn read(&mut self, key: &Key) -> Result<Option<&Record>, Failure> {
         Ok(self.load(key)?.state.record.as_ref())
-    }
-
-    /// The record of `key`, which must be no collection. It counts as a hit or a miss.
-    pub(crate) fn string(&mut self, key: &Key) -> Result<Option<&Record>, Failure> {
-        let kind = self.read(key)?.map(Record::kind);
-        self.count_lookup(kind.is_some());
-        if kind.flatten().is_some() { Err(Failure::wrong_type()) } else { self.read(key) }
-    }
-
-    /// Gives a string or a missing key another value. Its expiry and content type stay. It spends the value's memory.
-    pub(crate) fn put_string(&mut self, key: &Key, value: Blob) -> Result<(), Failure> {
-        self.check_size(value.len())?;
-        let (content_type, ttl) = match self.read(key)? {
-            Some(record) if record.kind().is_some() => return Err(Failure::wrong_type()),
-            Some(record) => (record.content_type.clone(), record.ttl),
-            None => (None, None),
-        };
-        self.replace(key, value.len(), |entry| entry.state.put(Some(Record { value, content_type, ttl })))
     }
 
     /// The time since the last known use of `key`, which exists.
@@ -216,13 +207,16 @@ impl<'a> Draft<'a> {
     /// Applies `edit` to `key`.
     pub(crate) fn edit(&mut self, key: &Key, edit: &Edit) -> Result<Reply, Failure> {
         let (value_bytes, context) = (edit.value().map_or(0, |value| value.len()), self.context());
-        self.check_size(value_bytes)?;
+        self.check_string(value_bytes)?;
         if edit.is_blind() || *edit == Edit::DELETE {
             return self.replace(key, value_bytes, |entry| edit.apply(&mut entry.state, context));
         }
         let length = self.read(key)?.map(|record| record.value.len());
         if edit.is_lookup() {
             self.count_lookup(length.is_some());
+        }
+        if let Some(reply) = self.maybe_edit_long(key, edit)? {
+            return Ok(reply);
         }
         let undo_length = self.undo.len();
         if !edit.is_read() {
@@ -241,10 +235,11 @@ impl<'a> Draft<'a> {
 
     /// Gives `to` the record of `from`, with its content type and expiry. All members of a collection are written again.
     pub(crate) fn copy(&mut self, from: &Key, to: &Key) -> Result<(), Failure> {
-        let collection = self.collection(from)?.map(Collection::copied);
+        self.load(from)?;
+        let collection = self.members(from)?.map(Collection::copied);
         let written = collection.as_ref().map(Collection::written).unwrap_or_default();
         self.spend_on_rows(written, Default::default())?;
-        self.transfer(from, to, collection)
+        self.transfer(from, to, collection.map(Box::new))
     }
 
     /// Moves the record of `from` to another key. The rows of a collection stay as they are.
@@ -254,7 +249,7 @@ impl<'a> Draft<'a> {
         self.edit(from, &Edit::DELETE).map(drop)
     }
 
-    fn transfer(&mut self, from: &Key, to: &Key, collection: Option<Collection>) -> Result<(), Failure> {
+    fn transfer(&mut self, from: &Key, to: &Key, collection: Option<Box<Collection>>) -> Result<(), Failure> {
         let State { record, expiry_of, .. } = self.load(from)?.state.clone();
         self.replace(to, 0, |entry| {
             entry.state.put(record);
@@ -268,9 +263,9 @@ impl<'a> Draft<'a> {
         *if is_hit { &mut self.hits } else { &mut self.misses } += 1;
     }
 
-    /// Refuses a value of this size.
+    /// Refuses a string of this size in a member or a message. It travels in one frame.
     pub(crate) fn check_size(&self, bytes: usize) -> Result<(), Failure> {
-        refuse_above(self.context().value_bytes_max, bytes)
+        refuse_above(self.string_bytes_max().min(limits::MEMBER_STRING_BYTES_MAX), bytes)
     }
 
     /// Refuses a member whose strings have these sizes. Each is a value, and they share a row.
@@ -333,7 +328,7 @@ impl<'a> Draft<'a> {
 
     /// Asks the source, unless the draft has emptied the database.
     fn ask(&mut self, query: Query) -> Result<Option<Found>, Failure> {
-        if self.totals.is_flushed && !matches!(query, Query::OpenCursor(_) | Query::FindCursor(_)) {
+        if self.totals.is_flushed && !matches!(query, Query::OpenCursor { .. } | Query::FindCursor(_)) {
             return Ok(None);
         }
         self.source.ask(query).map(Some).map_err(|halt| self.halt(halt))
@@ -371,16 +366,21 @@ impl<'a> Draft<'a> {
         self.check(key)?;
         if !self.entries.contains_key(key) {
             let record = self.fetch(key)?;
-            self.entries.insert(key.clone(), Entry::of(record));
+            self.keep_read(key, record);
         }
         Ok(&self.entries[key])
+    }
+
+    fn keep_read(&mut self, key: &Key, record: Option<Record>) {
+        let rows = record.as_ref().and_then(|it| Head::rows_of(key.space(), it.content_type.as_ref(), &it.value));
+        self.entries.insert(key.clone(), Entry::of(record, rows.map(|(id, _)| id)));
     }
 
     fn fetch(&mut self, key: &Key) -> Result<Option<Record>, Failure> {
         let found = self.ask(Query::Read(key.clone()))?;
         let record = if let Some(Found::Record(record)) = found { record } else { None };
         let copied_bytes = record.as_ref().map_or(0, |record| record.value.len().min(COPIED_BYTES_MAX));
-        self.spend(0, size_of::<Entry>() + key.as_bytes().len() + copied_bytes)?;
+        self.spend(0, ENTRY_BYTES + key.as_bytes().len() + copied_bytes)?;
         Ok(record)
     }
 
@@ -388,7 +388,11 @@ impl<'a> Draft<'a> {
     /// an entry would cost more than the read.
     fn read_once(&mut self, key: &Key, edit: &Edit) -> Result<Reply, Failure> {
         self.check(key)?;
-        let mut state = State::of(self.fetch(key)?);
+        let mut state = State { record: self.fetch(key)?, ..State::default() };
+        if state.record.as_ref().is_some_and(Record::is_long_string) {
+            self.keep_read(key, state.record);
+            return self.edit(key, edit);
+        }
         if edit.is_lookup() {
             self.count_lookup(state.record.is_some());
         }
@@ -412,12 +416,12 @@ impl<'a> Draft<'a> {
             self.keep_for_undo(key);
             return Ok(self.change(key, None, undo_length, change));
         }
-        self.spend(0, size_of::<Entry>() + key.as_bytes().len() + bytes)?;
+        self.spend(0, ENTRY_BYTES + key.as_bytes().len() + bytes)?;
         let size = if let Some(Found::Size(size)) = self.ask(Query::Size(key.clone()))? { size } else { None };
         let stand_in = size.map(|_| Record { value: Blob::default(), content_type: None, ttl: None });
-        self.undo.push(Undo::Entry(key.clone(), None));
-        self.entries.insert(key.clone(), Entry::of(stand_in));
-        Ok(self.change(key, size, undo_length, change))
+        self.undo.push(Undo::Unread(key.clone()));
+        self.entries.insert(key.clone(), Entry::of(stand_in, size.and_then(|(_, rows)| rows)));
+        Ok(self.change(key, size.map(|(bytes, _)| bytes), undo_length, change))
     }
 
     /// Changes a loaded entry and the totals. `stored_bytes` is the size of a value that wasn't read. If nothing changes,
@@ -434,7 +438,7 @@ impl<'a> Draft<'a> {
         let was_changed = std::mem::take(&mut entry.state.is_changed);
         let result = change(entry);
         if entry.state.is_changed {
-            entry.collection.take_if(|_| entry.state.record.as_ref().and_then(Record::kind).is_none());
+            entry.collection.take_if(|_| !entry.state.record.as_ref().is_some_and(Record::is_head));
             let (after, around) = (entry.stored_bytes(), key.as_bytes().len() + RECORD_BYTES);
             let totals = &mut self.totals;
             let stored = |size: Option<usize>| size.map_or(0, |size| (size + around) as i64);
@@ -446,7 +450,8 @@ impl<'a> Draft<'a> {
             totals.changes += 1;
             entry.changed_at = totals.changes;
         } else {
-            self.undo.truncate(undo_length);
+            let kept = self.undo.drain(undo_length..).filter(|undo| matches!(undo, Undo::Kept(_))).count();
+            self.kept.truncate(self.kept.len() - kept);
         }
         entry.state.is_changed |= was_changed;
         if before.is_none() && entry.state.record.is_some() {
@@ -459,7 +464,8 @@ impl<'a> Draft<'a> {
     fn keep_for_undo(&mut self, key: &Key) {
         let entry = &self.entries[key];
         if entry.changed_at <= self.kept_until {
-            self.undo.push(Undo::Entry(key.clone(), Some(entry.clone())));
+            self.kept.push(entry.clone());
+            self.undo.push(Undo::Kept(key.clone()));
         }
     }
 
@@ -535,9 +541,9 @@ impl Draft<'_> {
         Ok((keys, reached))
     }
 
-    /// A cursor that continues after `key`.
-    pub(crate) fn open_cursor(&mut self, key: Key) -> Result<u64, Failure> {
-        Ok(if let Some(Found::Number(cursor)) = self.ask(Query::OpenCursor(key))? { cursor } else { 0 })
+    /// A cursor that continues `after` a key. It follows the `previous` one of its listing, or 0.
+    pub(crate) fn open_cursor(&mut self, after: Key, previous: u64) -> Result<u64, Failure> {
+        Ok(if let Some(Found::Number(cursor)) = self.ask(Query::OpenCursor { after, previous })? { cursor } else { 0 })
     }
 
     /// The key after which `cursor` continues.
@@ -560,6 +566,7 @@ impl<'a> Draft<'a> {
             published,
             step,
             undo,
+            kept: Vec::new(),
             kept_until: 0,
             hits: 0,
             misses: 0,
@@ -580,6 +587,7 @@ impl<'a> Draft<'a> {
     /// Begins a step. What came before can't be undone any more.
     pub(crate) fn begin_step(&mut self, is_one_command: bool) {
         self.undo.clear();
+        self.kept.clear();
         self.kept_until = self.totals.changes;
         self.step = StepState { before: self.totals, is_one_command, ..StepState::default() };
     }
@@ -607,8 +615,8 @@ impl<'a> Draft<'a> {
         }
         for undo in self.undo.drain(undo_length..).rev() {
             match undo {
-                Undo::Entry(key, Some(entry)) => drop(self.entries.insert(key, entry)),
-                Undo::Entry(key, None) => drop(self.entries.remove(&key)),
+                Undo::Kept(key) => self.entries.extend(self.kept.pop().map(|entry| (key, entry))),
+                Undo::Unread(key) => drop(self.entries.remove(&key)),
                 Undo::Flush(entries) => self.entries = entries,
             }
         }
@@ -645,24 +653,6 @@ impl<'a> Draft<'a> {
         self.check(&watch.key)?;
         let is_changed_here = self.entries.get(&watch.key).is_some_and(|entry| entry.state.is_changed);
         Ok(!is_changed_here && matches!(self.ask(Query::IsUnchanged(watch.clone()))?, Some(Found::Unchanged(true))))
-    }
-
-    /// The changed keys, in the order of their last changes, and the changed rows of their collections.
-    pub(crate) fn into_changes(self) -> Changes {
-        let mut changes: Vec<_> = self.entries.into_iter().filter(|(_, entry)| entry.state.is_changed).collect();
-        changes.sort_unstable_by_key(|(_, entry)| entry.changed_at);
-        let (mut numbers, mut rows) = (self.environment.collection_number.unwrap_or(0).., Vec::new());
-        let changes = changes.into_iter().map(|(key, Entry { mut state, collection, .. })| {
-            if let Some((collection, record)) = collection.zip(state.record.as_mut()) {
-                let (space, kind, changed);
-                (space, kind) = (key.space(), collection.kind());
-                (record.value, changed) = collection.finish(|| numbers.next().unwrap_or_default());
-                let changed = changed.filter(|changed| !changed.changes.is_empty());
-                rows.extend(changed.map(|changed| (CollectionId { space, kind, number: changed.number }, changed)));
-            }
-            (key, state)
-        });
-        (changes.collect(), rows)
     }
 }
 

@@ -33,10 +33,11 @@ fn dump(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     let record = draft.read(&key)?.cloned();
     draft.count_lookup(record.is_some());
     let Some(record) = record else { return Ok(Reply::Null) };
-    let bytes = record.value.len() + record.row_bytes();
+    let bytes = record.string_bytes().max(record.row_bytes());
     draft.spend(bytes / BYTES_PER_WORK, bytes)?;
     let collection = draft.collection(&key)?;
-    Ok(Reply::Text(payload::write(collection.as_ref().map_or(Value::String(&record.value), Value::Collection)).into()))
+    let string = if collection.is_none() { draft.string_part(&key, 0..usize::MAX)? } else { record.value };
+    Ok(Reply::Text(payload::write(collection.as_ref().map_or(Value::String(&string), Value::Collection)).into()))
 }
 
 fn restore(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
@@ -131,7 +132,7 @@ impl Restoring<'_, '_> {
 impl Receiver for Restoring<'_, '_> {
     fn take(&mut self, found: Found) -> Result<(), Flaw> {
         Ok(match found {
-            Found::String(string) => self.draft.check_size(string.len()).map(|()| self.string = Some(string)),
+            Found::String(string) => self.draft.check_string(string.len()).map(|()| self.string = Some(string)),
             Found::Member(kind, member) => self.add(kind, &member),
             Found::ExpiringField(..) => Err(Failure::generic(
                 "this hash has fields that expire, which jumpgate lacks; HPERSIST them, or use `jumpgate import`",

@@ -3,7 +3,7 @@
 //! An [`Edit`] changes a [`State`] and returns the answer. The caller reads and writes the record.
 
 use jumpgate_collections::Head;
-use jumpgate_types::api::{CollectionKind, ContentType, Key, Value};
+use jumpgate_types::api::{CollectionKind, ContentType, Key, Value, collection_length};
 use jumpgate_types::base::Blob;
 use jumpgate_types::base::limits::TTL_MS_MAX;
 use jumpgate_types::redis::{Failure, Reply};
@@ -21,7 +21,7 @@ pub struct State {
     /// Whether the value has changed, not just its time to live.
     pub has_new_value: bool,
     /// What the key held when it was read, if that expires.
-    pub before: Option<Record>,
+    pub before: Option<Box<Record>>,
     /// The key that a [`Ttl::Read`] was read from, if the record was renamed or copied.
     pub expiry_of: Option<Key>,
 }
@@ -153,6 +153,24 @@ impl Record {
         self.content_type.as_ref()?.collection()
     }
 
+    /// Whether it is only the head of a long string.
+    #[must_use]
+    pub fn is_long_string(&self) -> bool {
+        self.content_type.as_ref().is_some_and(ContentType::is_long_string)
+    }
+
+    /// Whether it is the head of a collection or of a long string.
+    #[must_use]
+    pub fn is_head(&self) -> bool {
+        self.content_type.as_ref().is_some_and(ContentType::is_head)
+    }
+
+    /// The length of the string, whether it is long or not.
+    #[must_use]
+    pub fn string_bytes(&self) -> usize {
+        if self.is_long_string() { collection_length(&self.value) as usize } else { self.value.len() }
+    }
+
     /// What `TYPE` calls it.
     #[must_use]
     pub fn type_name(&self) -> &'static str {
@@ -178,7 +196,7 @@ impl Ttl {
 impl State {
     /// What a key holds, before any change.
     pub fn of(record: Option<Record>) -> Self {
-        let before = record.as_ref().filter(|record| record.ttl.is_some()).cloned();
+        let before = record.as_ref().filter(|record| record.ttl.is_some()).cloned().map(Box::new);
         Self { record, before, ..Self::default() }
     }
 
@@ -279,7 +297,7 @@ impl Edit {
     }
 
     /// Whether it is refused for a collection.
-    const fn needs_string(&self) -> bool {
+    pub(crate) const fn needs_string(&self) -> bool {
         match self {
             Self::String(StringEdit::Set(set)) => matches!(set.reply, SetReply::OldValue) || set.condition.compares(),
             Self::String(_) => true,

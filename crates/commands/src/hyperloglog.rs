@@ -47,8 +47,8 @@ fn pfadd(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
 
 fn pfcount(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     if args.count() == 2
-        && let Some(record) = draft.string(&args.key(1)?)?
-        && let Some(count) = Sketch::cached_count(&record.value)?
+        && let Some(value) = draft.string(&args.key(1)?)?
+        && let Some(count) = Sketch::cached_count(&value)?
     {
         return Ok(Reply::number(count));
     }
@@ -99,7 +99,7 @@ fn union(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Union, Failure> {
 /// The value of the key at `nth`. Its memory isn't spent: a command holds one sketch at a time, of 100 KiB at most.
 fn open(args: Args<'_>, nth: usize, draft: &mut Draft<'_>) -> Result<Option<Sketch>, Failure> {
     draft.spend(PASS_WORK / 4, 0)?;
-    Ok(draft.string(&args.key(nth)?)?.map(|record| Sketch::parse(&record.value)).transpose()?)
+    Ok(draft.string(&args.key(nth)?)?.map(|value| Sketch::parse(&value)).transpose()?)
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! The commands that gateways send for HTTP: they read a page of a collection, restore one in parts, or [`merge`] it.
+//! The commands that gateways send for HTTP: they read a page of a collection, restore one in parts, or [`merge`] it. One
+//! reads a [`long_string`].
 //!
 //! They aren't in the [table](crate::table), so neither Redis clients nor scripts can call them.
 //!
@@ -6,6 +7,7 @@
 //! first part ─▶ a staging key, which expires ─▶ further parts ─▶ last part: renamed to the collection's key
 //! ```
 
+pub mod long_string;
 pub mod merge;
 
 use std::time::Duration;
@@ -32,7 +34,7 @@ static RESTORE: Spec = row("jumpgate.restore", L3, 4, FILL, TWO, "", "", "", "",
 
 /// The row of one of these commands.
 pub(crate) fn find(name: &[u8]) -> Option<&'static Spec> {
-    [&PAGE, &RESTORE, &merge::MERGE].into_iter().find(|spec| spec.name.as_bytes() == name)
+    [&PAGE, &RESTORE, &merge::MERGE, &long_string::READ_STRING].into_iter().find(|spec| spec.name.as_bytes() == name)
 }
 
 // ---- at the gateway -------------------------------------------------------------------------------------------------

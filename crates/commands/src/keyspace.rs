@@ -120,12 +120,12 @@ impl KeyspaceCommand {
                 Ok(nth.map_or(Reply::Null, |nth| names.swap_remove(nth as usize)))
             }
             Self::Scan(Scan { cursor, pattern, count, type_name }) => {
-                // A cursor of an earlier primary is unknown. The listing begins again then, and misses nothing.
+                // If a cursor is forgotten, the listing begins again, and misses nothing.
                 let after = if *cursor == 0 { None } else { draft.find_cursor(*cursor)? };
                 let (pattern, count) = (pattern.as_deref().unwrap_or(b"*"), count.unwrap_or(SCANNED).min(SCANNED_MAX));
                 let (names, reached) = list(draft, &prefix, pattern, after, Until::Count(count))?;
                 let names = if let Some(type_name) = type_name { of_type(draft, names, type_name)? } else { names };
-                Ok(page(reached.map_or(Ok(0), |reached| draft.open_cursor(reached))?, names))
+                Ok(page(reached.map_or(Ok(0), |reached| draft.open_cursor(reached, *cursor))?, names))
             }
         }
     }

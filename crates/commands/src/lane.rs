@@ -14,6 +14,9 @@
 //!
 //! With [`Patience`] each attempt has the usual time, and they go on for longer. Only an unknown outcome keeps its idempotency key
 //! then, because an open run makes its partition store the replies of all later ones.
+//!
+//! An attempt is *excused* if its primary was at work: on the run itself, or on a script or a large change before it. Its time
+//! doesn't count, up to [`PATIENCE_MAX`] in all. Otherwise one slow script would end every worker.
 
 mod numbering;
 
@@ -38,8 +41,8 @@ use crate::table::{self, Handler};
 /// The time for all attempts of a request. Its answer comes within two seconds, before libraries give up and resend the
 /// command.
 pub const TIMEOUT: Duration = Duration::from_millis(1500);
-/// How much longer the answer may take once a primary has said that the run is long: for its execution, and for hundreds of
-/// megabytes between nodes.
+/// How much longer the answer may take each time that a primary says that the run is long: for its execution, and for hundreds
+/// of megabytes between nodes.
 pub const EXTENSION: Duration = Duration::from_secs(15);
 /// A request of more than [`HUGE_BYTES`] has this time to reach its primary. Copies don't remember an attempt for so long, so
 /// it isn't repeated after an unknown outcome.
@@ -75,6 +78,8 @@ pub struct Client<'a> {
     pub protocol: Protocol,
     /// Needs level 4.
     pub patience: Option<Patience>,
+    /// Whether it still waits for the answer. Otherwise no attempt is excused.
+    pub is_there: bool,
 }
 
 /// A client may wait longer than [`TIMEOUT`]. The caller gives that with each request, for as long as the client is there.
@@ -108,7 +113,11 @@ pub struct Lane {
     window: usize,
     /// Whether a lone `SET` may travel as [`Operation::Put`].
     may_put: bool,
+    /// Whether a lone `GET` may travel as [`Operation::Get`]. That brings only the head of a long string.
+    may_get: bool,
     declined: Option<Failure>,
+    /// The time of its excused attempts.
+    excused: Duration,
     /// What its requests have done.
     pub tally: Tally,
 }
@@ -140,6 +149,9 @@ struct Sent {
     error: Option<Box<Error>>,
     patient: Option<Box<Patient>>,
     lost_turns: u8,
+    /// When the last attempt was sent, and whether it is excused.
+    sent_at: Instant,
+    is_excused: bool,
 }
 
 /// The attempts of a patient client's request.
@@ -177,7 +189,8 @@ impl Lane {
         // A database may take more writes than a partition remembers without `Run::settled`.
         let may_put = key.space() == KeySpace::Main;
         let (steps, replies, tally) = Default::default();
-        Self { key, steps, replies, sent: None, window: STEPS_MAX, may_put, declined: None, tally }
+        let (window, excused) = (STEPS_MAX, Duration::ZERO);
+        Self { key, steps, replies, sent: None, window, may_put, may_get: true, declined: None, excused, tally }
     }
 
     /// Begins anew for `key`, with the memory that it has.
@@ -228,6 +241,16 @@ impl Lane {
         self.sent.as_ref().is_some_and(|sent| sent.error.is_some())
     }
 
+    /// Whether its next step is a write that may take longer than [`TIMEOUT`]. Only with [`Patience`] can its outcome be found
+    /// out after that.
+    #[must_use]
+    pub fn may_be_long(&self) -> bool {
+        self.steps.front().is_some_and(|Queued { step, is_read, .. }| {
+            let has_many = |calls: &[Call]| calls.len() > STEPS_MAX || step.bytes() > BYTES_ENOUGH / 8;
+            !is_read && (step.has_script() || has_many(step.calls()))
+        })
+    }
+
     /// Takes the next reply.
     pub fn poll_reply(&mut self) -> Option<Reply> {
         self.replies.pop_front()
@@ -254,13 +277,16 @@ impl Lane {
     /// The key, if the only step left is its `GET`. The caller may read it and call [`Self::on_value`].
     #[must_use]
     pub fn lone_read(&self) -> Option<&Key> {
-        let args = self.lone_call().filter(|_| self.sent.is_none())?;
+        let args = self.lone_call().filter(|_| self.sent.is_none() && self.may_get)?;
         // A step has only its words, and every `GET` would pay for a second search of the table.
         (args.count() == 2 && args.is(0, "get")).then_some(&self.key)
     }
 
     /// Takes the value for [`Self::lone_read`].
     pub fn on_value(&mut self, value: Option<Value>) {
+        if value.as_ref().is_some_and(|value| value.long_string_bytes().is_some()) {
+            return self.may_get = false;
+        }
         *if value.is_some() { &mut self.tally.hits } else { &mut self.tally.misses } += 1;
         self.answer_next(value.map_or(Reply::Null, strings::reply_to_get));
     }
@@ -272,7 +298,12 @@ impl Lane {
         client: Client<'_>,
         numbering: &mut impl Numbering,
     ) -> Option<Request> {
-        if self.is_repeating() {
+        let is_excused = self.sent.as_mut().is_some_and(|sent| std::mem::take(&mut sent.is_excused));
+        if is_excused && client.is_there && self.sent.as_ref().is_some_and(|sent| !sent.is_in_doubt()) {
+            let (lost_turns, error) =
+                self.close(numbering).map(|sent| (sent.lost_turns, sent.error)).unwrap_or_default();
+            self.sent = self.begin_anew(now, client, numbering).map(|sent| Sent { error, lost_turns, ..sent });
+        } else if self.is_repeating() {
             self.maybe_wait_longer(now, client, numbering);
         }
         if self.sent.as_ref().is_some_and(|sent| sent.deadline.since(now).as_millis() == 0) {
@@ -280,15 +311,25 @@ impl Lane {
             self.give_up(Error::DeadlineBefore("there was no time left".to_owned()), numbering);
         }
         if self.sent.is_none() && self.declined.is_none() {
-            self.sent = self.begin(now, now, client, numbering);
+            self.sent = self.begin_anew(now, client, numbering);
         }
-        let sent = self.sent.as_ref()?;
+        let sent = self.sent.as_mut()?;
+        sent.sent_at = now;
         let limit = sent.deadline.since(now);
         Some(Request {
             operation: sent.operation.clone(),
             once: sent.idempotency,
             timeout_ms: limit.as_millis() as u32,
         })
+    }
+
+    /// Notes that the primary needs more time for the request. Its reply then stays stored, if the client has [`Patience`].
+    pub fn on_extended(&mut self, numbering: &mut impl Numbering) {
+        let Some(sent) = &mut self.sent else { return };
+        sent.is_excused = true;
+        if let Some((patient, idempotency)) = sent.patient.as_deref().zip(sent.idempotency) {
+            numbering.renew(idempotency, patient.since + PATIENCE_MAX);
+        }
     }
 
     /// Takes the answer to the request. Returns the pause before the next one.
@@ -363,6 +404,8 @@ impl Lane {
         let edit = parse(args).ok().filter(Edit::is_blind)?;
         let Edit::String(StringEdit::Set(Set { value, expiry, reply: SetReply::Ok, .. })) = edit else { return None };
         let ttl_ms = match expiry {
+            // Only a run cuts a string into pieces.
+            _ if value.len() > limits::VALUE_BYTES_DEFAULT => return None,
             Expiry::Forever => None,
             Expiry::For(ms) => Some(ms.min(limits::TTL_MS_MAX)),
             Expiry::Keep | Expiry::Until(_) => return None,
@@ -391,6 +434,12 @@ impl Lane {
         }
     }
 
+    /// Makes a request of the next steps, with all of its time.
+    fn begin_anew(&mut self, now: Instant, client: Client<'_>, numbering: &mut impl Numbering) -> Option<Sent> {
+        let patience = client.patience.map(|patience| Patience { until: patience.until + self.excused, ..patience });
+        self.begin(now, now, Client { patience, ..client }, numbering)
+    }
+
     /// Makes a request of the next steps, which were first tried at `since`.
     fn begin(
         &mut self,
@@ -415,6 +464,8 @@ impl Lane {
             error: None,
             patient,
             lost_turns: 0,
+            sent_at: now,
+            is_excused: false,
         };
         if self.lone_read().is_some() {
             let read = Operation::Get { key: self.key.clone(), consistency: Consistency::Linearizable };
@@ -515,6 +566,14 @@ impl Lane {
         sent.lost_turns += u8::from(matches!(&error, Error::DeadlineBefore(why) if why == retry::TURN_IS_OVER));
         let may_repeat =
             (!sent.is_sent_once || error.outcome() != Outcome::Unknown) && sent.lost_turns < LOST_TURNS_MAX;
+        sent.is_excused |= matches!(&error, Error::DeadlineBefore(why) if why.starts_with(retry::KEPT_BUSY));
+        sent.is_excused &= self.excused < PATIENCE_MAX && (sent.patient.is_some() || !sent.is_in_doubt());
+        if sent.is_excused && retry::is_transient(&error) && may_repeat {
+            let waited = now.since(sent.sent_at) + PAUSE;
+            self.excused += waited;
+            sent.patient.iter_mut().for_each(|it| it.until = (it.until + waited).min(it.since + PATIENCE_MAX));
+            return PAUSE;
+        }
         if let Some(pause) = sent.pause(now).filter(|_| retry::is_transient(&error) && may_repeat) {
             return pause;
         }

@@ -67,7 +67,7 @@ fn value(args: Args<'_>, nth: usize, draft: &mut Draft<'_>) -> Result<Blob, Fail
         Err(failure) if failure.code == ErrorCode::WrongType => {
             Err(Failure::generic("The specified keys must contain string values"))
         }
-        found => Ok(found?.map(|record| record.value.clone()).unwrap_or_default()),
+        found => Ok(found?.unwrap_or_default()),
     }
 }
 

@@ -19,6 +19,7 @@
 //! | `dump`, [`rdb`] | `DUMP` and `RESTORE`; Redis' format for values and files |
 //! | [`edit`], [`events`] | the effect of a command on one key, and its name in notifications |
 //! | [`run`], [`draft`], [`source`] | the steps of a run, their changes, and the data under these |
+//! | [`packed`] | the changes of a run with very many of them |
 //! | [`script`], [`loaded_scripts`] | what an interpreter has to do, and what `SCRIPT LOAD` has loaded |
 //! | [`pubsub`], [`topics`] | the commands of publish and subscribe; which channels and patterns a message is for |
 //! | [`blocking`] | commands that wait, and the jobs that they hold |
@@ -60,6 +61,7 @@ mod members;
 mod multi_pop;
 pub mod number;
 mod object;
+pub mod packed;
 pub mod pubsub;
 pub mod rdb;
 pub mod retry;

@@ -69,6 +69,7 @@ fn object(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
 fn encoding(draft: &mut Draft<'_>, key: &Key) -> Result<&'static str, Failure> {
     let Some(record) = draft.read(key)? else { return Ok("") };
     Ok(match (record.kind(), Head(&record.value).rows().is_some()) {
+        (None, _) if record.is_long_string() => "raw",
         (None, _) if number::integer(&record.value).is_some() => "int",
         (None, _) if record.value.len() <= EMBEDDED_BYTES_MAX => "embstr",
         (None, _) => "raw",

@@ -9,17 +9,19 @@ use std::time::Duration;
 use jumpgate_collections::ChangedRows;
 use jumpgate_types::api::{CollectionId, Database, Key, KeySpace};
 use jumpgate_types::base::limits;
+use jumpgate_types::codec::encoded_bytes;
 use jumpgate_types::redis::{Call, ErrorCode, Failure, Publication, Reply, Run, Step};
 
 use crate::args::Args;
 use crate::draft::Draft;
 use crate::edit::State;
+use crate::packed::Piece;
 use crate::script::Interpreter;
 use crate::source::{Environment, Halt, Source};
 use crate::table::{self, Handler};
 use crate::{internal, loaded_scripts, scripting};
 
-/// The time for all scripts of a run. Each has a shorter one of its own.
+/// The time for all scripts of a run that a gateway executes. Each has a shorter one of its own.
 pub const TIME_MAX: Duration = Duration::from_millis(600);
 /// After so many bytes of replies a run ends, so that a long pipeline needs no memory for all of them.
 const REPLY_BYTES_ENOUGH: usize = 1 << 20;
@@ -27,6 +29,8 @@ const REPLY_BYTES_ENOUGH: usize = 1 << 20;
 const STORED_READ_BYTES_MAX: usize = 64 << 10;
 /// So much of a stored reply doesn't count against the room, so that a full node can still change its counters.
 const REPLY_BYTES_FREE: usize = 1 << 10;
+/// A run counts its effects in 16 bits. The primary adds a few for a flush.
+const PIECES_MAX: usize = 65_000;
 
 /// What the first steps of a run have done.
 #[derive(Clone, Debug, Default)]
@@ -41,6 +45,8 @@ pub struct Outcome {
     pub rows: Vec<(CollectionId, ChangedRows)>,
     /// The messages and key events of the commands, in their order.
     pub published: Vec<Publication>,
+    /// In a packed run, these stand for `changes`, `rows` and `published`.
+    pub pieces: Vec<Piece>,
     /// The size of the changes, the publications and the replies.
     pub bytes: usize,
     /// How many more bytes the store needs, if a full node would refuse a step.
@@ -56,6 +62,12 @@ impl Outcome {
     #[must_use]
     pub fn failed(failure: Failure) -> Self {
         Self { replies: vec![failure.into()], ..Self::default() }
+    }
+
+    /// Whether it changes or publishes anything.
+    #[must_use]
+    pub const fn has_effects(&self) -> bool {
+        self.is_flushed || !self.changes.is_empty() || !self.published.is_empty() || !self.pieces.is_empty()
     }
 }
 
@@ -125,16 +137,24 @@ fn execute_steps(
         // The gateway has another way for it, which must come before the next step.
         let is_declined = matches!(&reply, Reply::Error(failure) if failure.code == ErrorCode::TooLarge);
         replies.push(reply);
-        if is_declined {
+        if is_declined || sizes.is_packed {
             break;
         }
     }
     let (totals, hits, misses) = (draft.totals, draft.hits, draft.misses);
     let added_bytes = sizes.added_bytes.min(totals.added_bytes.max(0).unsigned_abs());
+    let bytes = totals.changed_bytes + totals.published_bytes + sizes.replies;
+    let outcome =
+        Outcome { replies, bytes, is_flushed: totals.is_flushed, added_bytes, hits, misses, ..Outcome::default() };
+    if let Some(packing) = draft.environment().packing.filter(|_| sizes.is_packed) {
+        let pieces = draft.into_pieces(packing);
+        let too_many =
+            || Outcome::failed(Failure::new(ErrorCode::TooLarge, "too much changes together; nothing was done"));
+        return Ok(if pieces.len() > PIECES_MAX { too_many() } else { Outcome { pieces, ..outcome } });
+    }
     let published = std::mem::take(&mut draft.published);
     let (changes, rows) = draft.into_changes();
-    let bytes = totals.changed_bytes + totals.published_bytes + sizes.replies;
-    Ok(Outcome { replies, bytes, is_flushed: totals.is_flushed, changes, rows, published, added_bytes, hits, misses })
+    Ok(Outcome { changes, rows, published, ..outcome })
 }
 
 /// The sizes of a run's replies so far.
@@ -145,6 +165,8 @@ struct Sizes {
     of_reads: usize,
     /// What the run has added up to its last step that needs room.
     added_bytes: u64,
+    /// Whether its first step has changed so much that the run is packed. No other step follows then.
+    is_packed: bool,
 }
 
 impl Sizes {
@@ -156,21 +178,30 @@ impl Sizes {
         let reply = judged.map(|(reply, _)| reply);
         let reply = Reply::from(reply.inspect_err(|_| draft.undo_step()));
         let (bytes, totals) = (reply.bytes(), draft.totals);
-        let Environment { run_bytes_max: bytes_max, reply_bytes_max, .. } = *draft.environment();
+        let Environment { run_bytes_max: bytes_max, reply_bytes_max, packing, .. } = *draft.environment();
         let of_reads = self.of_reads + if draft.has_step_changes() { 0 } else { bytes };
-        let detail = if totals.changed_keys > limits::RUN_KEYS_MAX {
-            format!("at most {} keys can change together; nothing was done", limits::RUN_KEYS_MAX)
-        } else if totals.published_bytes + self.replies + bytes > reply_bytes_max {
+        let keys_max = packing.map_or(limits::RUN_KEYS_MAX, |packing| packing.unpacked_keys_max);
+        let told_bytes = totals.published_bytes + self.replies + bytes;
+        let is_large = totals.changed_keys > keys_max
+            || told_bytes > reply_bytes_max
+            || totals.changed_bytes + told_bytes > limits::RUN_CHANGES_BYTES_MAX;
+        let is_packed = packing.is_some() && totals.changes > 0 && is_large;
+        // Only the replies of a packed run are in one frame, and they are shorter there than in memory.
+        let fits_a_frame = || bytes <= reply_bytes_max || encoded_bytes(&reply).is_ok_and(|it| it <= reply_bytes_max);
+        let detail = if is_packed && !is_first {
+            return None;
+        } else if totals.changed_keys > keys_max && !is_packed {
+            format!("at most {keys_max} keys can change together; nothing was done")
+        } else if if is_packed { !fits_a_frame() } else { told_bytes > reply_bytes_max } {
             format!(
                 "these replies and messages are too large together: at most {reply_bytes_max} bytes can; nothing was done"
             )
-        } else if totals.changes > 0 && totals.changed_bytes + totals.published_bytes + self.replies + bytes > bytes_max
-        {
+        } else if totals.changes > 0 && totals.changed_bytes + told_bytes > bytes_max {
             format!("these values and replies are too large together: at most {bytes_max} bytes can; nothing was done")
         } else if totals.changes > 0 && of_reads > STORED_READ_BYTES_MAX && !is_first {
             return None;
         } else {
-            (self.replies, self.of_reads) = (self.replies + bytes, of_reads);
+            (self.replies, self.of_reads, self.is_packed) = (self.replies + bytes, of_reads, is_packed);
             self.added_bytes = added_bytes.unwrap_or(self.added_bytes);
             return Some(reply);
         };

@@ -226,7 +226,7 @@ impl<'a> Pattern<'a> {
         let Some(key) = key else { return Ok(None) };
         match (draft.read(&key)?.map(Record::kind), field) {
             (Some(None), None) => {
-                let value = draft.string(&key)?.map(|record| record.value.clone());
+                let value = draft.string(&key)?;
                 draft.spend(0, value.as_ref().map_or(0, |value| value.len())).map(|()| value)
             }
             (Some(Some(CollectionKind::Hash)), Some(field)) => {

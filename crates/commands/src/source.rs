@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use jumpgate_collections::Rows;
-use jumpgate_types::api::{self, CollectionId, Database, Key};
+use jumpgate_collections::{Head, Rows};
+use jumpgate_types::api::{self, CollectionId, ContentType, Database, Key, KeySpace};
 use jumpgate_types::base::{Blob, Level};
 use jumpgate_types::redis::{Failure, Seen, Watch};
 
 use crate::edit::Record;
+use crate::packed::Packing;
 use crate::table::Spec;
 
 /// The data under a draft, and the limits of its work. The data doesn't change while the draft is made.
@@ -75,8 +76,13 @@ pub enum Query {
     },
     /// The number of keys. Answered by [`Found::Number`].
     Count(Database),
-    /// A cursor that continues after this key. Answered by [`Found::Number`].
-    OpenCursor(Key),
+    /// A new cursor. Answered by [`Found::Number`].
+    OpenCursor {
+        /// The key after which it continues.
+        after: Key,
+        /// The cursor before it in its listing, or 0.
+        previous: u64,
+    },
     /// Answered by [`Found::Cursor`].
     FindCursor(u64),
     /// For how many subscriptions a message is. Answered by [`Found::Receivers`].
@@ -97,8 +103,8 @@ pub enum Found {
     Record(Option<Record>),
     /// `None` if there are none.
     Rows(Option<Rows>),
-    /// `None` for a missing key.
-    Size(Option<usize>),
+    /// The size, and the rows that the record names; `None` for a missing key.
+    Size(Option<(usize, Option<CollectionId>)>),
     /// The state of a key.
     Seen(Seen),
     /// Whether a watched key is as it was.
@@ -118,6 +124,17 @@ pub enum Found {
         /// The last pattern that was looked at, if there may be more.
         reached: Option<Blob>,
     },
+}
+
+impl Found {
+    /// The answer to [`Query::Size`] for a `record` in `space`.
+    #[must_use]
+    pub fn size_of(space: KeySpace, record: Option<(&[u8], Option<&ContentType>)>) -> Self {
+        Self::Size(record.map(|(value, content_type)| {
+            let rows = Head::rows_of(space, content_type, value);
+            (value.len() + rows.map_or(0, |(_, rows)| rows.bytes as usize), rows.map(|(id, _)| id))
+        }))
+    }
 }
 
 /// Why a step can't go on. Nothing of it is done.
@@ -140,8 +157,12 @@ pub struct Environment {
     pub unix_micros: u64,
     /// A random number.
     pub random: u64,
-    /// The largest value.
+    /// The largest value of one record.
     pub value_bytes_max: usize,
+    /// The longest string. If that is more than a record has, it lies in pieces.
+    pub string_bytes_max: usize,
+    /// `None` if no run is packed.
+    pub packing: Option<Packing>,
     /// The longest name of a key in the main key space.
     pub key_bytes_max: usize,
     /// The most bytes of changes, with their replies.

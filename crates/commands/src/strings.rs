@@ -204,7 +204,7 @@ fn parse_getex(args: Args<'_>) -> Result<Expiry, Failure> {
 fn msetnx(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     let positions = || (1..args.count()).step_by(2);
     for nth in positions() {
-        draft.check_size(args.get(nth + 1).len())?;
+        draft.check_string(args.get(nth + 1).len())?;
         if draft.has(&args.key(nth)?)? {
             return Ok(Reply::Number(0));
         }
@@ -390,7 +390,7 @@ const fn is_copied(part_bytes: usize, value_bytes: usize) -> bool {
 fn overwrite(state: &mut State, at: usize, new: &[u8], context: Context) -> Result<Reply, Failure> {
     let end = at.saturating_add(new.len());
     let length = end.max(value(state.record.as_ref()).len());
-    check_length(length, context)?;
+    check_length(length, context.value_bytes_max)?;
     let before = state.record.as_mut().map(|record| std::mem::take(&mut record.value.0)).unwrap_or_default();
     let mut value = if before.is_unique() {
         let mut value = Vec::from(before);
@@ -431,22 +431,21 @@ fn value(record: Option<&Record>) -> &[u8] {
     record.map_or(&[], |record| &record.value)
 }
 
-fn check_length(bytes: usize, context: Context) -> Result<(), Failure> {
-    let most = context.value_bytes_max;
+pub(crate) fn check_length(bytes: usize, most: usize) -> Result<(), Failure> {
     let refusal = || Failure::generic(format!("the value would have {bytes} bytes; at most {most} are allowed"));
     if bytes > most { Err(refusal()) } else { Ok(()) }
 }
 
 /// Replaces the value. Its type and expiry stay.
 fn replace(state: &mut State, value: Vec<u8>, context: Context) -> Result<(), Failure> {
-    check_length(value.len(), context)?;
+    check_length(value.len(), context.value_bytes_max)?;
     let (content_type, ttl) = state.record.take().map_or((None, None), |record| (record.content_type, record.ttl));
     state.put(Some(Record { value: Blob::from(value), content_type, ttl }));
     Ok(())
 }
 
 /// The range from `first` to `last`. Negative indices count from the end.
-fn part(first: i64, last: i64, length: usize) -> std::ops::Range<usize> {
+pub(crate) fn part(first: i64, last: i64, length: usize) -> std::ops::Range<usize> {
     let length = length as i64;
     let from_start = |place: i64| if place < 0 { place.saturating_add(length).max(0) } else { place.min(length) };
     let (first, end) = (from_start(first), from_start(last).saturating_add(1).min(length));

@@ -15,7 +15,7 @@ const SPACE: KeySpace = KeySpace::Database(Database::FIRST);
 
 /// The keys of database 0.
 pub(crate) struct Store {
-    records: BTreeMap<Key, Record>,
+    pub records: BTreeMap<Key, Record>,
     rows: BTreeMap<CollectionId, Rows>,
     pub protocol: Protocol,
     pub environment: Environment,
@@ -44,7 +44,9 @@ impl Source for Store {
         Ok(match query {
             Query::Read(key) => Found::Record(self.records.get(&key).cloned()),
             Query::Rows(id) => Found::Rows(self.rows.get(&id).cloned()),
-            Query::Size(key) => Found::Size(self.records.get(&key).map(|it| it.value.len() + it.row_bytes())),
+            Query::Size(key) => {
+                Found::size_of(SPACE, self.records.get(&key).map(|it| (&it.value[..], it.content_type.as_ref())))
+            }
             other => panic!("{other:?} is not expected"),
         })
     }
@@ -70,6 +72,8 @@ impl Store {
             unix_micros: 1 << 50,
             random: 0,
             value_bytes_max: 16 << 20,
+            string_bytes_max: 16 << 20,
+            packing: None,
             key_bytes_max: 1024,
             run_bytes_max: limits::RUN_CHANGES_BYTES_MAX,
             reply_bytes_max: limits::STORED_REPLY_BYTES_MAX,

@@ -7,12 +7,12 @@ use std::time::Duration;
 use jumpgate_commands::script::{self, Digest, Flags, Host, Interpreter, ScriptCall, ScriptError};
 use jumpgate_types::redis::{Failure, Reply};
 
-use crate::meter::{MemorySource, Meter, Stop};
+use crate::meter::{MemorySource, Meter, Stop, TimeSource};
 use crate::run::Run;
 use crate::vm::{self, Error, Return, Slot, Stack, Value, Vm};
 use crate::{library, reply, sandbox};
 
-/// The longest run, with its commands.
+/// The longest run, with its commands, unless a [`TimeSource`] gives more.
 const TIME_MAX: Duration = Duration::from_millis(500);
 /// The memory for [`LuaInterpreter::compile`].
 const COMPILE_BYTES_MAX: usize = 64 << 20;
@@ -32,6 +32,7 @@ pub struct LuaInterpreter {
     state: Option<State>,
     time_max: Duration,
     source: Option<Arc<dyn MemorySource>>,
+    time_source: Option<Arc<dyn TimeSource>>,
     /// Gives each run another seed for `math.random`.
     seeds: RandomState,
     runs: u64,
@@ -62,13 +63,19 @@ impl LuaInterpreter {
         Self { state: None, source: Some(source), ..self }
     }
 
+    /// Makes its runs ask `source` for more time, when that of their host is over.
+    #[must_use]
+    pub fn timed_by(self, source: Arc<dyn TimeSource>) -> Self {
+        Self { state: None, time_source: Some(source), ..self }
+    }
+
     /// Frees the Lua state, with the compiled scripts.
     pub fn forget(&mut self) {
         self.state = None;
     }
 
     pub(crate) fn with_time_max(time_max: Duration) -> Self {
-        Self { state: None, time_max, source: None, seeds: RandomState::new(), runs: 0 }
+        Self { state: None, time_max, source: None, time_source: None, seeds: RandomState::new(), runs: 0 }
     }
 
     /// The memory that Lua holds between runs.
@@ -99,7 +106,8 @@ impl LuaInterpreter {
         host: Option<&mut dyn Host>,
         work: impl FnOnce(&mut Stack<'_>, &mut usize) -> vm::Result<Result<Reply, Failure>>,
     ) -> Result<Reply, ScriptError> {
-        let mut state = self.state.take().unwrap_or_else(|| State::new(self.source.clone()));
+        let mut state =
+            self.state.take().unwrap_or_else(|| State::new(Meter::new(self.source.clone(), self.time_source.clone())));
         let time_left = host.as_ref().map_or(Duration::MAX, |host| host.time_left());
         state.vm.meter().start(self.time_max.min(time_left), bytes_max);
         let outcome = state.vm.enter(host, |stack| {
@@ -136,8 +144,8 @@ impl Interpreter for LuaInterpreter {
 }
 
 impl State {
-    fn new(source: Option<Arc<dyn MemorySource>>) -> Self {
-        let mut vm = Vm::new(Meter::new(source));
+    fn new(meter: Meter) -> Self {
+        let mut vm = Vm::new(meter);
         let opened = vm.enter(None, |stack| {
             library::open(stack)?;
             sandbox::seal(stack)?;

@@ -29,4 +29,4 @@ mod vm;
 
 pub use self::interpreter::LuaInterpreter;
 pub use self::library::digest;
-pub use self::meter::MemorySource;
+pub use self::meter::{MemorySource, TimeSource};

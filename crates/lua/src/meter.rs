@@ -27,6 +27,12 @@ pub trait MemorySource: Debug + Send + Sync {
     fn grant(&self, bytes: usize) -> Option<usize>;
 }
 
+/// The time of an interpreter's runs, if another one counts it.
+pub trait TimeSource: Debug + Send + Sync {
+    /// How long the current run may go on before it asks again; zero to end it. It must not panic, because Lua's allocator calls it.
+    fn time_left(&self) -> Duration;
+}
+
 /// Why a run was stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stop {
@@ -58,6 +64,8 @@ pub(crate) struct Meter {
     /// The bytes in all [`Buffer`]s.
     buffered: Cell<usize>,
     source: Option<Arc<dyn MemorySource>>,
+    /// It may give more than `time_max`.
+    time_source: Option<Arc<dyn TimeSource>>,
     /// What Lua had when the run began. The source isn't asked for that.
     allocated_before: Cell<usize>,
     /// How much Lua and the buffers may have before the source is asked.
@@ -66,7 +74,7 @@ pub(crate) struct Meter {
 
 impl Meter {
     /// A meter without limits.
-    pub(crate) fn new(source: Option<Arc<dyn MemorySource>>) -> Self {
+    pub(crate) fn new(source: Option<Arc<dyn MemorySource>>, time_source: Option<Arc<dyn TimeSource>>) -> Self {
         Self {
             reason: Cell::new(None),
             started: Cell::new(Instant::now()),
@@ -80,6 +88,7 @@ impl Meter {
             collect_above: Cell::new(usize::MAX),
             buffered: Cell::new(0),
             source,
+            time_source,
             allocated_before: Cell::new(0),
             granted: Cell::new(usize::MAX),
         }
@@ -127,7 +136,12 @@ impl Meter {
     pub(crate) fn look_at_clock(&self) -> Result<(), Stopped> {
         self.check()?;
         self.steps_left.set(STEPS_PER_LOOK);
-        if self.elapsed() > self.time_max.get() { Err(self.stop(Stop::OutOfTime)) } else { Ok(()) }
+        let elapsed = self.elapsed();
+        if elapsed > self.time_max.get() {
+            let more = self.time_source.as_ref().map(|source| source.time_left()).filter(|left| !left.is_zero());
+            self.time_max.set(elapsed + more.ok_or_else(|| self.stop(Stop::OutOfTime))?);
+        }
+        Ok(())
     }
 
     /// Counts work that Lua doesn't see.

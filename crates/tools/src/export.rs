@@ -240,11 +240,21 @@ impl Exporter {
                 match reading {
                     Some(reading) => self.write_pages(reading).await?,
                     None if item.kind.is_some() => self.write_small(scope, item, listed_at_ms)?,
+                    None if item.json.value.is_none() => self.write_long_string(scope, item).await?,
                     None => self.write_string(scope, item, listed_at_ms)?,
                 }
             }
         }
         Ok(())
+    }
+
+    /// Writes a string that is too long for a listing, as it is now.
+    async fn write_long_string(&mut self, scope: Scope, item: &Listed) -> Result<(), Failure> {
+        let key = scope.key(item.name()).map_err(|error| Failure::Failed(error.to_string()))?;
+        let Some(value) = self.client.read_string(&key, item.json.size as usize).await? else { return Ok(()) };
+        let (size, expires_in_ms) = (value.bytes.len() as u64, value.expires_in_ms);
+        let json = ItemJson { size, expires_in_ms, value: Some(to_base64(&value.bytes)), ..item.json.clone() };
+        self.write_string(scope, &Listed { json, ..item.clone() }, unix_ms())
     }
 
     fn write_string(&mut self, scope: Scope, item: &Listed, listed_at_ms: u64) -> Result<(), Failure> {

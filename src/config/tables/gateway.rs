@@ -38,6 +38,10 @@ pub struct GatewayConfig {
     pub patience: RedisPatience,
     /// `[redis] reads_without_quorum`: whether a node without a quorum answers reads at the cluster port.
     pub reads_without_quorum: bool,
+    /// `[redis] script_time`: the processor time of a script.
+    pub script_time: Duration,
+    /// Whether `[limits] value` is set. Then it holds for Redis clients even if it has its default.
+    pub has_value_limit: bool,
 }
 
 impl Default for GatewayConfig {
@@ -53,6 +57,8 @@ impl Default for GatewayConfig {
             direct_neighbours: false,
             patience: RedisPatience::default(),
             reads_without_quorum: true,
+            script_time: Duration::from_secs(5),
+            has_value_limit: false,
             slow_request: Duration::from_secs(1),
             idle_timeout: Duration::from_secs(75),
         }
@@ -180,6 +186,12 @@ const REDIS_SETTINGS: &[Setting] = &[
         "off: a node without one refuses reads at the cluster port",
         |config, raw| set(&mut config.gateway.reads_without_quorum, values::choice(raw, &SWITCH)),
         |config| show::choice(config.gateway.reads_without_quorum, &SWITCH),
+    ),
+    Setting::new(
+        "script_time",
+        "the processor time of a script",
+        |config, raw| set(&mut config.gateway.script_time, values::script_time(raw)),
+        |config| show::duration(config.gateway.script_time),
     ),
 ];
 

@@ -4,7 +4,7 @@ use jumpgate_types::base::{EvictInDatabases, WhenFull, limits};
 
 use crate::config::read::Raw;
 use crate::config::setting::{DefaultSection, Section, Setting, set};
-use crate::config::{show, values};
+use crate::config::{Config, show, values};
 
 /// `[limits]`: limits of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +65,19 @@ impl LimitsConfig {
     }
 }
 
+impl Config {
+    /// `[limits] value`, if it is set.
+    fn value_limit(&self) -> Option<usize> {
+        Some(self.limits.value_bytes)
+            .filter(|bytes| self.gateway.has_value_limit || *bytes != limits::VALUE_BYTES_DEFAULT)
+    }
+
+    /// The longest string of a Redis client.
+    pub(crate) fn string_bytes(&self) -> usize {
+        self.value_limit().map_or(limits::STRING_BYTES_MAX, |bytes| bytes.min(limits::VALUE_BYTES_MAX))
+    }
+}
+
 impl Default for LimitsConfig {
     fn default() -> Self {
         Self {
@@ -107,10 +120,12 @@ const SETTINGS: &[Setting] = &[
     Setting::new(
         "value",
         "the largest value",
-        |config, raw| set(&mut config.limits.value_bytes, size_up_to(raw, limits::VALUE_BYTES_MAX)),
-        |config| show::size(config.limits.value_bytes as u64),
-    )
-    .always_printed(),
+        |config, raw| {
+            config.gateway.has_value_limit = true;
+            set(&mut config.limits.value_bytes, size_up_to(raw, limits::VALUE_BYTES_MAX))
+        },
+        |config| show::size(config.value_limit()? as u64),
+    ),
     Setting::new(
         "memory",
         "all keys and values of one node: auto | a size | a share such as 40%",

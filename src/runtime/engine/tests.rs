@@ -53,6 +53,8 @@ fn engine_with(transport: Arc<NoTransport>) -> Arc<Engine> {
         followers: FollowerMode::Relay,
         shards: 2,
         value_bytes_max: 1 << 20,
+        string_bytes_max: 1 << 20,
+        script_time_max: Duration::from_millis(5000),
         key_bytes_max: 1024,
         memory_bytes_max: 1 << 20,
         earlier_memory_bytes_max: Some(4 << 20),

@@ -8,17 +8,18 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use jumpgate_commands::run::{self, Outcome, TIME_MAX};
+use jumpgate_commands::run::{self, Outcome};
 use jumpgate_commands::script::{Host, Interpreter, ScriptCall, ScriptError};
 use jumpgate_commands::source::{Environment, Found, Halt, Query, Source};
-use jumpgate_core::node::{COMMAND_TIME_MAX, Turn};
+use jumpgate_core::node::Turn;
 use jumpgate_gateway::pool::{Charge, Pool, Purpose};
-use jumpgate_lua::LuaInterpreter;
+use jumpgate_lua::{LuaInterpreter, TimeSource as _};
 use jumpgate_types::api::{Error, Key};
 use jumpgate_types::base::limits;
 use jumpgate_types::redis::{Failure, Reply};
 
 use super::Engine;
+use super::turn_clock::TurnClock;
 use super::turn_memory::{Lack, STEP_BYTES, Seats, TurnMemory};
 use crate::runtime::sweeps;
 
@@ -32,12 +33,12 @@ const STACK_BYTES: usize = 8 << 20;
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// For so long after a large turn, other threads are expected to free its replies.
 const REPLIES_LAST: Duration = Duration::from_secs(1);
-/// The most that a script's interpreter gets, however large the pool.
-const SCRIPT_BYTES_MAX: usize = 64 << 20;
-/// Likewise for a script's draft.
-const SCRIPT_DRAFT_BYTES_MAX: usize = limits::RUN_CHANGES_BYTES_MAX;
-/// For commands. The longest reply fits, with what it was made of.
-const DRAFT_BYTES_MAX: usize = limits::READ_REPLY_BYTES_MAX + SCRIPT_DRAFT_BYTES_MAX;
+/// The most that a script's interpreter gets, however large the pool: a million keys, or the longest string in a few copies.
+const SCRIPT_BYTES_MAX: usize = 4 * limits::STRING_BYTES_MAX;
+/// Likewise for a draft. The longest reply fits, with what it was made of, and so do a million keys.
+const DRAFT_BYTES_MAX: usize = 2 * limits::READ_REPLY_BYTES_MAX;
+/// How long a turn waits for memory that others use.
+const MEMORY_WAIT_MAX: Duration = Duration::from_millis(600);
 /// So much of an idle interpreter isn't charged: Lua's libraries, a few scripts, and garbage.
 const IDLE_BYTES_FREE: usize = 512 << 10;
 /// No turn above this is small, however large the pool.
@@ -74,6 +75,7 @@ struct State {
 struct Executor {
     pool: Arc<Pool>,
     memory: Arc<TurnMemory>,
+    clock: Arc<TurnClock>,
     lua: LuaInterpreter,
     /// For the idle interpreter.
     kept: Charge,
@@ -165,9 +167,13 @@ impl Executor {
     fn new(pool: &Arc<Pool>, turns: &Turns) -> Self {
         let kept_bytes_max = pool.bytes_max() / 8 / turns.threads_max;
         let memory = TurnMemory::new(pool, Arc::clone(&turns.seats), kept_bytes_max.min(SMALL_BYTES_MAX));
+        let clock = TurnClock::new();
         Self {
             pool: Arc::clone(pool),
-            lua: LuaInterpreter::new().drawing_from(Arc::<TurnMemory>::clone(&memory)),
+            lua: LuaInterpreter::new()
+                .drawing_from(Arc::<TurnMemory>::clone(&memory))
+                .timed_by(Arc::<TurnClock>::clone(&clock)),
+            clock,
             memory,
             kept: pool.charge(Purpose::Request),
             kept_bytes_max,
@@ -183,7 +189,7 @@ impl Executor {
             let (result, lack) = self.attempt(engine, turn);
             let (Err(Halt::TooLarge), Some(lack)) = (&result, lack) else { return result };
             self.forget_scripts();
-            if !self.memory.wait_for(lack, *deadline.get_or_insert_with(|| Instant::now() + TIME_MAX)) {
+            if !self.memory.wait_for(lack, *deadline.get_or_insert_with(|| Instant::now() + MEMORY_WAIT_MAX)) {
                 return Err(Halt::Refused(Error::Busy("the memory for large commands is in use".to_owned())));
             }
             if is_over(engine, turn) {
@@ -196,12 +202,12 @@ impl Executor {
     fn attempt(&mut self, engine: &Engine, turn: &Turn) -> (Result<Outcome, Halt>, Option<Lack>) {
         let script_bytes_max = SCRIPT_BYTES_MAX.min(self.pool.charge_bytes_max(Purpose::Request));
         let environment = Environment { script_bytes_max, ..turn.environment };
-        let (time_max, bytes_max) =
-            if turn.is_of_script() { (TIME_MAX, SCRIPT_DRAFT_BYTES_MAX) } else { (COMMAND_TIME_MAX, DRAFT_BYTES_MAX) };
-        let size = DraftSize { memory: &self.memory, bytes: Cell::new(0), granted: Cell::new(STEP_BYTES), bytes_max };
-        let mut source = InTurn { engine, turn, begun: Instant::now(), time_max, work: 0, size: &size };
+        let size = DraftSize { memory: &self.memory, bytes: Cell::new(0), granted: Cell::new(STEP_BYTES) };
+        self.clock.set(Some(turn));
+        let mut source = InTurn { engine, turn, clock: &self.clock, work: 0, size: &size };
         let mut scripts = Scripts { lua: &mut self.lua, size: &size, result_bytes: 0 };
         let result = run::execute(&turn.run, environment, &mut source, Some(&mut scripts));
+        self.clock.set(None);
 
         let (peak_bytes, lack) = self.memory.end_run();
         match self.lua.idle_bytes().saturating_sub(IDLE_BYTES_FREE) {
@@ -247,14 +253,13 @@ struct DraftSize<'a> {
     bytes: Cell<usize>,
     /// Up to this size the pool needn't be asked.
     granted: Cell<usize>,
-    bytes_max: usize,
 }
 
 impl DraftSize<'_> {
     fn add(&self, more: usize) -> Result<(), Halt> {
         let bytes = self.bytes.get().saturating_add(more);
         if bytes > self.granted.get() {
-            let granted = (bytes <= self.bytes_max).then(|| self.memory.grant_draft(bytes));
+            let granted = (bytes <= DRAFT_BYTES_MAX).then(|| self.memory.grant_draft(bytes));
             self.granted.set(granted.flatten().ok_or(Halt::TooLarge)?);
         }
         self.bytes.set(bytes);
@@ -280,8 +285,7 @@ impl Interpreter for Scripts<'_> {
 struct InTurn<'a> {
     engine: &'a Engine,
     turn: &'a Turn,
-    begun: Instant,
-    time_max: Duration,
+    clock: &'a TurnClock,
     /// Since the last look at the clock.
     work: usize,
     size: &'a DraftSize<'a>,
@@ -294,6 +298,7 @@ impl Source for InTurn<'_> {
 
     fn ask(&mut self, query: Query) -> Result<Found, Halt> {
         self.spend(if let Query::Keys { .. } | Query::Count(_) = query { WORK_BETWEEN_LOOKS } else { 0 }, 0)?;
+        self.clock.note_key();
         let (id, shard) = (self.turn.id, self.engine.shard_with(self.turn.id.partition));
         self.engine.with_shard(shard, |state, _| state.shard.handle_turn_query(id, query))
     }
@@ -306,15 +311,15 @@ impl Source for InTurn<'_> {
         }
         self.work = 0;
         let is_too_long =
-            work / WORK_PER_MS > self.time_max.as_millis() as usize || self.begun.elapsed() > self.time_max;
+            work / WORK_PER_MS > self.clock.time_max().as_millis() as usize || self.clock.time_left().is_zero();
         if is_too_long { Err(Halt::TooLong) } else { Ok(()) }
     }
 
     fn should_yield(&mut self) -> bool {
-        self.begun.elapsed() >= YIELD_AFTER
+        self.clock.note_further_step() >= YIELD_AFTER
     }
 
     fn time_left(&self) -> Duration {
-        TIME_MAX.saturating_sub(self.begun.elapsed())
+        self.clock.time_left()
     }
 }

@@ -19,8 +19,8 @@ use super::{ClientError, Failure, GatewayUrl, Inner};
 /// Redirects that one attempt follows. The leader may change once or twice meanwhile; more are a loop.
 const REDIRECTS_MAX: usize = 3;
 
-/// The largest accepted answer: a page of values in base64 whose keys are all written in escapes.
-const BODY_BYTES_MAX: usize = 64 << 20;
+/// The largest accepted answer: the longest string. A page of values in base64 whose keys are all written in escapes is shorter.
+const BODY_BYTES_MAX: usize = limits::STRING_BYTES_MAX;
 
 const _: () = assert!((limits::PAGE_BYTES_MAX + limits::VALUE_BYTES_MAX) / 3 * 4 < BODY_BYTES_MAX);
 const _: () = assert!(limits::PAGE_BYTES_MAX * 6 < BODY_BYTES_MAX);

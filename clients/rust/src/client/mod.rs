@@ -64,6 +64,7 @@ mod long_keys;
 mod members;
 mod memory_limits;
 mod rounds;
+mod strings;
 mod tls;
 mod write_limits;
 

@@ -11,8 +11,10 @@ use super::{Call, Client, ClientError};
 pub struct WriteLimits {
     /// The longest key in the main key space.
     pub key_bytes: usize,
-    /// The largest value or member.
+    /// The largest value over HTTP.
     pub value_bytes: usize,
+    /// The longest string of a Redis client or an import. A member has no more than 28 MiB of that.
+    pub string_bytes: usize,
     /// Whether the token has the role `write`.
     pub may_write: bool,
     prefixes_base64: Vec<String>,

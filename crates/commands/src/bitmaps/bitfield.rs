@@ -74,7 +74,7 @@ fn parse(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Vec<Operation>, Failur
 }
 
 fn execute(operations: &[Operation], key: &Key, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
-    let length = draft.string(key)?.map_or(0, |record| record.value.len());
+    let length = draft.string_length(key)?.unwrap_or(0);
     let changes = draft.totals.changes;
     let writes = operations.iter().filter(|operation| operation.action != Action::Get);
     if let Some(end) = writes.map(|operation| operation.field.bytes().end).max() {
@@ -96,7 +96,7 @@ fn execute(operations: &[Operation], key: &Key, draft: &mut Draft<'_>) -> Result
 impl Operation {
     fn apply(&self, key: &Key, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
         let Self { field, action, overflow } = *self;
-        let window = field.window(draft.read(key)?.map_or(&[], |record| &record.value));
+        let window = Field::window(&draft.string_part(key, field.bytes())?);
         let old = field.wrap((window >> field.shift()).cast_signed());
         let wanted = match action {
             Action::Get => return Ok(Reply::number(old)),
@@ -141,10 +141,10 @@ impl Field {
         byte_of(self.offset)..byte_of(self.offset + self.bits as u64 + 7)
     }
 
-    /// These bytes of `value`, at the upper end of a number.
-    fn window(self, value: &[u8]) -> u128 {
+    /// Those of these bytes that a string has, at the upper end of a number.
+    fn window(bytes: &[u8]) -> u128 {
         let mut window = [0; 16];
-        window.iter_mut().zip(self.bytes()).for_each(|(byte, at)| *byte = value.get(at).copied().unwrap_or(0));
+        window[..bytes.len()].copy_from_slice(bytes);
         u128::from_be_bytes(window)
     }
 

@@ -27,7 +27,7 @@ fn bits_are_set_counted_found_and_combined() {
 #[test]
 fn a_write_beyond_the_largest_value_changes_nothing() {
     let mut store = Store::new();
-    store.environment.value_bytes_max = 4;
+    (store.environment.value_bytes_max, store.environment.string_bytes_max) = (4, 4);
     store.check(
         "set a abc -> OK
         setbit a 32 1 -> ERR the value would have 5 bytes

@@ -69,7 +69,8 @@ impl Settler {
                 self.lane.push(Queued { step, is_read: false, is_unproven: false });
                 self.deadline = now + CONFIRMED_WITHIN;
             }
-            let client = Client { access: &Access::ALL, protocol: Protocol::default(), patience: None };
+            let client =
+                Client { access: &Access::ALL, protocol: Protocol::default(), patience: None, is_there: false };
             if let Some(request) = self.lane.poll_request(now, client, numbering) {
                 let timeout_ms = request.timeout_ms.min(self.deadline.since(now).as_millis() as u32);
                 return Some(Request { timeout_ms, ..request });

@@ -203,7 +203,7 @@ impl Waiter {
             lane.give_up(Error::Busy("its client has left".to_owned()), numbering);
         }
         let has_place = self.has_waited() && now < self.deadline && !matches!(self.state, State::Done(_));
-        let client = Client { access: &Access::ALL, protocol: Protocol::default(), patience: None };
+        let client = Client { access: &Access::ALL, protocol: Protocol::default(), patience: None, is_there: false };
         let may_hold = self.held.is_some() || self.holds && self.is_in_doubt;
         let delivered = self.held.filter(|_| matches!(self.state, State::Done(None)));
         Ending {

@@ -1,6 +1,6 @@
 //! Collections in a draft. A command opens a clone, changes that, and saves it. If it fails before, nothing has changed.
 
-use jumpgate_collections::{Collection, Head, Typed, Written};
+use jumpgate_collections::{Collection, Head, LongString, Typed, Written};
 use jumpgate_types::api::Key;
 use jumpgate_types::base::Version;
 use jumpgate_types::redis::{ErrorCode, Failure};
@@ -43,8 +43,11 @@ impl Draft<'_> {
     /// Gives `key` a collection that was opened from any key, without writing its rows again. The expiry of `key` stays. If it
     /// came from another key, delete that one in the same step.
     pub(crate) fn adopt<T: Typed>(&mut self, key: &Key, collection: T) -> Result<(), Failure> {
+        self.adopt_any(key, collection.into_collection())
+    }
+
+    pub(super) fn adopt_any(&mut self, key: &Key, mut collection: Collection) -> Result<(), Failure> {
         let ttl = self.read(key)?.and_then(|record| record.ttl);
-        let mut collection = collection.into_collection();
         collection.take_changed();
         self.put_collection(key, collection, ttl)
     }
@@ -63,19 +66,27 @@ impl Draft<'_> {
 
     /// The collection of `key`; `None` for a missing key or a string.
     pub(crate) fn collection(&mut self, key: &Key) -> Result<Option<Collection>, Failure> {
-        let entry = self.load(key)?;
-        let unread = entry.state.record.as_ref().filter(|_| entry.collection.is_none());
-        let Some((kind, Record { value, content_type, .. })) = unread.and_then(|it| Some((it.kind()?, it.clone())))
+        if self.read(key)?.is_some_and(Record::is_long_string) { Ok(None) } else { self.members(key) }
+    }
+
+    /// The collection or the pieces that the head of a loaded key names; `None` if it has no head.
+    pub(super) fn members(&mut self, key: &Key) -> Result<Option<Collection>, Failure> {
+        let entry = if let Some(entry) = self.entries.get(key) { entry } else { self.load(key)? };
+        let Some(head) = entry.state.record.as_ref().filter(|it| it.is_head() && entry.collection.is_none()).cloned()
         else {
-            return Ok(entry.collection.clone());
+            return Ok(entry.collection.as_deref().cloned());
         };
-        let id = Head::rows_of(key.space(), content_type.as_ref(), &value).map(|(id, _)| id);
+        let id = Head::rows_of(key.space(), head.content_type.as_ref(), &head.value).map(|(id, _)| id);
         let found = id.map(|id| self.ask(Query::Rows(id))).transpose()?.flatten();
         let rows = if let Some(Found::Rows(rows)) = found { rows } else { None };
-        let collection = Collection::read(kind, &value, rows).ok_or_else(|| {
-            Failure::generic(format!("this {} has lost members; DEL removes what is left of it", kind.name()))
+        let (collection, parts) = match head.kind() {
+            Some(kind) => (Collection::read(kind, &head.value, rows), "members"),
+            None => (LongString::read(&head.value, rows).map(LongString::into_collection), "pieces"),
+        };
+        let collection = collection.ok_or_else(|| {
+            Failure::generic(format!("this {} has lost {parts}; DEL removes what is left of it", head.type_name()))
         })?;
-        self.entries.get_mut(key).expect("the key is loaded").collection = Some(collection.clone());
+        self.entries.get_mut(key).expect("the key is loaded").collection = Some(Box::new(collection.clone()));
         Ok(Some(collection))
     }
 
@@ -105,13 +116,13 @@ impl Draft<'_> {
         if self.environment.collection_number.is_none() {
             return Err(Failure::generic("collections need the upgrade of all nodes to be finished"));
         }
-        let before = self.entries.get(key).and_then(|entry| entry.collection.as_ref());
+        let before = self.entries.get(key).and_then(|entry| entry.collection.as_deref());
         let before = before.filter(|before| before.number() == collection.number()).map(Collection::written);
         self.spend_on_rows(collection.written(), before.unwrap_or_default())?;
-        let record = Record { value: collection.head(), content_type: Some(collection.kind().content_type()), ttl };
+        let record = Record { value: collection.head(), content_type: Some(collection.content_type()), ttl };
         self.replace(key, record.value.len(), |entry| {
             entry.state.put(Some(record));
-            entry.collection = Some(collection);
+            entry.collection = Some(Box::new(collection));
         })
     }
 }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use jumpgate_collections::{Collection, End, Head, List, RowHash, Rows, Stamp, Typed};
+use jumpgate_collections::{Collection, End, Head, List, LongString, RowHash, Rows, Stamp, Typed};
 use jumpgate_types::api::{CollectionId, CollectionKind, ContentType, Key};
 use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{Blob, Version};
@@ -43,8 +43,8 @@ pub struct Entries<'a> {
     is_wanted: &'a dyn Fn(&Key) -> bool,
     /// By their lists.
     holds: BTreeMap<Key, Vec<Hold>>,
-    /// The heads of large collections, which wait for their rows.
-    heads: BTreeMap<CollectionId, (Entry, Blob)>,
+    /// The heads of large collections and long strings, which wait for their rows.
+    heads: BTreeMap<CollectionId, (Entry, Option<CollectionKind>, Blob)>,
     /// The rows that are coming.
     rows: Option<(CollectionId, Rows)>,
 }
@@ -84,7 +84,7 @@ impl<'a> Entries<'a> {
         let rows = Head::rows_of(key.space(), content_type.as_ref(), &value);
         let entry = |contents| Entry { key, contents, ttl_ms: record.ttl_ms, read_at_ms };
         match (content_type.as_ref().and_then(ContentType::collection), rows) {
-            (_, Some((id, _))) => _ = self.heads.insert(id, (entry(PARTIAL), value)),
+            (kind, Some((id, _))) => _ = self.heads.insert(id, (entry(PARTIAL), kind, value)),
             (Some(kind), None) => self.pass(entry(collection(kind, &value, None)), take),
             (None, None) => self.pass(entry(Contents::String(value, content_type)), take),
         }
@@ -94,7 +94,7 @@ impl<'a> Entries<'a> {
     /// Passes on the last entries. A list that has only held jobs counts as read at `read_at_ms`.
     pub fn finish(mut self, read_at_ms: u64, take: &mut dyn FnMut(Entry)) {
         self.end_rows(take);
-        std::mem::take(&mut self.heads).into_values().for_each(|(entry, _)| self.pass(entry, take));
+        std::mem::take(&mut self.heads).into_values().for_each(|(entry, ..)| self.pass(entry, take));
         while let Some((key, holds)) = self.holds.first_key_value() {
             let last = holds.iter().max_by_key(|hold| hold.popped_at);
             let ttl_ms = last.and_then(|hold| hold.expires_at).map(|at_ms| at_ms.saturating_sub(read_at_ms));
@@ -105,8 +105,13 @@ impl<'a> Entries<'a> {
 
     fn end_rows(&mut self, take: &mut dyn FnMut(Entry)) {
         let Some((id, rows)) = self.rows.take() else { return };
-        let Some((entry, head)) = self.heads.remove(&id) else { return };
-        self.pass(Entry { contents: collection(id.kind, &head, Some(rows)), ..entry }, take);
+        let Some((entry, kind, head)) = self.heads.remove(&id) else { return };
+        let whole = |long: LongString| Contents::String(long.part(0..long.len()).into(), None);
+        let contents = match kind {
+            Some(kind) => collection(kind, &head, Some(rows)),
+            None => LongString::read(&head, Some(rows)).map_or(PARTIAL, whole),
+        };
+        self.pass(Entry { contents, ..entry }, take);
     }
 
     fn pass(&mut self, mut entry: Entry, take: &mut dyn FnMut(Entry)) {

@@ -10,6 +10,7 @@ struct Sender {
     runs: OpenRuns,
     now: Instant,
     patience: Option<Patience>,
+    has_left: bool,
 }
 
 impl Sender {
@@ -19,7 +20,13 @@ impl Sender {
             let step = Step::Call(line.split(' ').collect::<Words>().into());
             lane.push(Queued { step, is_read: line.starts_with("GET"), is_unproven });
         }
-        Self { lane, runs: OpenRuns::new(7), now: Instant::ZERO + Duration::from_secs(1), patience: None }
+        Self {
+            lane,
+            runs: OpenRuns::new(7),
+            now: Instant::ZERO + Duration::from_secs(1),
+            patience: None,
+            has_left: false,
+        }
     }
 
     fn patient(line: &str, seconds: u64) -> Self {
@@ -48,7 +55,12 @@ impl Sender {
     }
 
     fn next(&mut self) -> Option<(Attempt, Arc<Run>, Option<Idempotency>)> {
-        let client = Client { access: &Access::ALL, protocol: Protocol::Resp2, patience: self.patience };
+        let client = Client {
+            access: &Access::ALL,
+            protocol: Protocol::Resp2,
+            patience: self.patience,
+            is_there: !self.has_left,
+        };
         let request = self.lane.poll_request(self.now, client, &mut self.runs)?;
         let Operation::Run(attempt, run) = request.operation else { panic!("{request:?} is no run") };
         Some((attempt, run, request.once))
@@ -193,4 +205,51 @@ fn a_run_that_never_fits_into_its_turn_does_not_hold_its_partition_for_all_of_th
     let mut sender = Sender::patient("EVAL x 0", 60);
     let attempts = sender.fail_for(60, |_| Error::DeadlineBefore(retry::TURN_IS_OVER.to_owned())).len();
     assert_eq!((attempts, sender.codes()), (LOST_TURNS_MAX.into(), vec![Some(ErrorCode::Unavailable)]));
+}
+
+fn kept_busy(_: String) -> Error {
+    Error::DeadlineBefore(format!("{}p1 busy", retry::KEPT_BUSY))
+}
+
+impl Sender {
+    /// Lets the next attempt fail after so many milliseconds.
+    fn fail_after(&mut self, ms: u64, is_extended: bool, error: fn(String) -> Error) -> Option<Idempotency> {
+        let (.., once) = self.next().expect("another attempt");
+        self.now = self.now + Duration::from_millis(ms);
+        if is_extended {
+            self.lane.on_extended(&mut self.runs);
+        }
+        self.fail(error);
+        once
+    }
+}
+
+#[test]
+fn waiting_behind_a_script_uses_up_no_time_while_the_client_is_there_but_ends_after_a_minute() {
+    let mut sender = Sender::new(&["INCR a"], false);
+    (0..10).for_each(|_| _ = sender.fail_after(1500, false, kept_busy));
+    assert!(sender.next().is_some());
+    sender.reply(1);
+    assert_eq!(sender.lane.poll_reply(), Some(Reply::OK));
+
+    let mut sender = Sender::new(&["INCR a"], false);
+    sender.fail_after(1500, false, kept_busy);
+    sender.has_left = true;
+    assert!(sender.next().is_none() && sender.lane.is_done(), "the command of a client that has gone is dropped");
+
+    let mut sender = Sender::new(&["INCR a"], false);
+    (0..41).for_each(|_| _ = sender.fail_after(1500, false, kept_busy));
+    assert!(sender.lane.is_done());
+}
+
+#[test]
+fn a_long_run_whose_primary_dies_is_repeated_under_its_key_if_copies_remember_that_long() {
+    let mut sender = Sender::patient("INCR a", 0);
+    let once = sender.fail_after(4000, true, Error::OutcomeUnknown);
+    assert_eq!(sender.fail_after(1000, false, kept_busy), once);
+    assert_eq!(sender.next().map(|(attempt, _, once)| (attempt, once)), Some((Attempt::Repeat, once)));
+
+    let mut sender = Sender::new(&["INCR a"], false);
+    sender.fail_after(4000, true, Error::OutcomeUnknown);
+    assert!(matches!(sender.lane.poll_reply(), Some(Reply::Error(failure)) if failure.code == ErrorCode::Unknown));
 }

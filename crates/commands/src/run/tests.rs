@@ -26,7 +26,7 @@ impl Source for Map {
         Ok(match query {
             Query::Read(key) | Query::Size(key) if key.name() == b"panic" => panic!("as the test wants"),
             Query::Read(key) => Found::Record(self.records.get(&key).cloned()),
-            Query::Size(key) => Found::Size(self.records.get(&key).map(|record| record.value.len())),
+            Query::Size(key) => Found::Size(self.records.get(&key).map(|record| (record.value.len(), None))),
             other => panic!("{other:?} is not expected"),
         })
     }
@@ -55,6 +55,8 @@ impl Map {
             unix_micros: 1 << 50,
             random: 0,
             value_bytes_max: 16 << 20,
+            string_bytes_max: 16 << 20,
+            packing: None,
             key_bytes_max: 1024,
             run_bytes_max: limits::RUN_CHANGES_BYTES_MAX,
             reply_bytes_max: limits::STORED_REPLY_BYTES_MAX,

@@ -278,9 +278,7 @@ impl Replay {
         match entry {
             Entry::Effect { age_ms: waited_ms, effect } => {
                 let mut effect = Arc::unwrap_or_clone(effect);
-                if let Effect::Put { ttl_ms: Some(left), .. } = &mut effect {
-                    *left = left.saturating_sub(age_ms.saturating_add(waited_ms));
-                }
+                effect.age_by(age_ms.saturating_add(waited_ms));
                 if let Effect::Put { marked, .. } | Effect::Delete { marked, .. } = &mut effect {
                     // The gateways that would repeat their writes have ended.
                     marked.take_if(|marked| marked.once.gateway_and_number().is_some());

@@ -568,7 +568,8 @@ impl Journal {
                     self.ahead_bytes =
                         self.ahead_bytes.saturating_sub(REWRITTEN_PER_CHANGED_BYTE * effect.bytes() as u64);
                     // The others change no table. Nobody asks for stored replies after all nodes have died.
-                    if effect.key().is_some() || matches!(*effect, Effect::Rows { .. }) {
+                    let is_pack = matches!(&*effect, Effect::Packed { pack, .. } if pack.has_changes());
+                    if effect.key().is_some() || is_pack || matches!(*effect, Effect::Rows { .. }) {
                         self.add(
                             partition,
                             &Entry::Effect { age_ms: self.now.since(received).as_millis() as u64, effect },

@@ -2,7 +2,7 @@
 
 use bincode::{Decode, Encode};
 use jumpgate_types::api;
-use jumpgate_types::api::{Database, Error, FeedEvent, Item, KeyCounts, Request, Response};
+use jumpgate_types::api::{Database, Error, FeedEvent, Item, Key, KeyCounts, Request, Response};
 use jumpgate_types::base::{
     Blob, ClusterId, Epoch, InSyncChange, Level, LogIndex, NodeId, PartitionId, Priority, RequestId, Seq, SlotSet,
     SupportedLevels, Version,
@@ -122,6 +122,7 @@ impl PeerMessage {
             Self::Shard(_, ShardMessage::Forward(forward)) => forward.request.operation.level(),
             Self::Shard(_, ShardMessage::Asked { forward, .. }) => forward.request.operation.level().max(Level::SECOND),
             Self::Shard(_, ShardMessage::Evict(_)) => Level::THIRD,
+            Self::Shard(_, ShardMessage::Cursor { .. }) => Level::FOURTH,
             Self::EveryShard(message) => message.level(),
             Self::Answer(_, message) => message.level(),
         }
@@ -284,6 +285,13 @@ pub enum ShardMessage {
     },
     /// The receiving shard has offered the least recently used values, and is to evict some, of any of its partitions.
     Evict(EvictionOrder),
+    /// The primary has given a client this cursor of `SCAN`. Since level 4.
+    Cursor {
+        /// The cursor.
+        cursor: u64,
+        /// The key after which it continues.
+        after: Key,
+    },
 }
 
 /// A client's operation on its way to the partition's primary.

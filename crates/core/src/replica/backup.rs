@@ -234,7 +234,7 @@ impl Replica {
         }
         // Messages come by the hundred, and a slice for each would hold the worker until the whole commit is applied. Only a
         // copy that falls ever further behind works at once, which slows its primary down.
-        let may_wait = !is_due && self.tail.bytes() <= limits::RUN_CHANGES_BYTES_MAX + self.options.tail_bytes_max;
+        let may_wait = !is_due && self.tail.bytes() <= limits::PACKED_RUN_BYTES_MAX + self.options.tail_bytes_max;
         if let Some(unapplied) = self.unapplied.as_mut().filter(|_| may_wait) {
             unapplied.through = unapplied.through.max(point);
             return self.rest_nudge(now);

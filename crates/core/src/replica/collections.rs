@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use jumpgate_collections::{ChangedRows, Head, RowHash, Rows, Stamp};
+use jumpgate_collections::{ChangedRows, Head, RowChanges, RowHash, Rows, Stamp};
 use jumpgate_types::api::{CollectionId, Key};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{Instant, Seq, Version};
@@ -78,14 +78,30 @@ impl Replica {
         pending.filter(|_| is_enforced(Rule::DraftsSeePendingRows)).map(|pending| &pending.rows)
     }
 
+    /// The uncommitted changes of the rows of `id`, in their order.
+    pub(super) fn uncommitted_rows(&self, id: CollectionId) -> Vec<RowChanges> {
+        let of_id = |effect: &Effect| match effect {
+            Effect::Rows { id: of, changes, .. } if *of == id => Some(changes.clone()),
+            _ => None,
+        };
+        let (prefix, mut all) = (id.prefix(), Vec::new());
+        for (_, entry) in self.uncommitted_entries() {
+            all.extend(of_id(&entry.effect));
+            if let Effect::Packed { pack, .. } = &*entry.effect
+                && let Some([first, last]) = pack.bounds()
+                && (first.as_bytes() <= &prefix[..] || first.as_bytes().starts_with(&prefix))
+                && last.as_bytes() >= &prefix[..]
+            {
+                all.extend(entry.effect.unpacked().iter().filter_map(of_id));
+            }
+        }
+        all
+    }
+
     /// The committed rows of `id` with all uncommitted changes.
     pub(super) fn newest_rows(&self, id: CollectionId) -> Rows {
         let mut rows = self.table.rows(id).cloned().unwrap_or_else(|| Rows::new(id.kind));
-        let effects = self.uncommitted_entries().filter_map(|(_, entry)| match &*entry.effect {
-            Effect::Rows { id: of, changes, .. } if *of == id => Some(changes),
-            _ => None,
-        });
-        for (address, value) in effects.flat_map(|changes| changes.iter()) {
+        for (address, value) in self.uncommitted_rows(id).iter().flat_map(RowChanges::iter) {
             match value {
                 Some(value) => {
                     rows.put(address, value, Stamp { version: Version::ZERO, hash: RowHash::of(address, &value) })
@@ -150,7 +166,7 @@ impl Replica {
     }
 
     /// How far the effects through `point`, which are committed, can be applied in one step. If that isn't all of them, the
-    /// others are due soon. A slice ends before changes of rows, so all records of a run change together. Writes that have piled
+    /// others are due soon. A slice ends before changes of rows or a pack. Writes that have piled
     /// up at a backup meanwhile are sliced too, between one and the next.
     pub(super) fn slice_through(&mut self, now: Instant, point: Seq) -> Seq {
         let is_behind = self.unapplied.is_some() && self.primary.is_none();

@@ -39,6 +39,11 @@ impl Replica {
             && let Some(entry) = entries.next()
         {
             let before = changes.len();
+            let more_work = match &*entry.effect {
+                // One without keys has only publications.
+                Effect::Packed { pack, .. } => pack.bounds().map_or(0, |_| pack.work()),
+                effect => 1 + effect.row_count(),
+            };
             if let Some(reached) = cursor.reached.as_ref().filter(|_| is_enforced(Rule::ImagesFollowChanges)) {
                 self.write_changes(now, &entry.effect, reached, &mut changes)?;
             }
@@ -46,7 +51,7 @@ impl Replica {
                 changes.truncate(before);
                 break;
             }
-            (cursor.seq, work) = (entry.seq, work + 1 + entry.effect.row_count());
+            (cursor.seq, work) = (entry.seq, work + more_work);
         }
         let mut is_whole = false;
         if cursor.seq == self.applied.seq {
@@ -85,7 +90,9 @@ impl Replica {
             let mut rows = rows.filter(|(key, _)| key <= reached);
             return rows.try_for_each(|(key, is_delete)| self.write_change(now, &key, *version, is_delete, out));
         }
-        let Some(key) = effect.key() else { return Ok(()) };
+        let Some(key) = effect.key() else {
+            return effect.unpacked().iter().try_for_each(|change| self.write_changes(now, change, reached, out));
+        };
         let is_reached = |first: &[u8]| first <= reached.as_bytes();
         let removes = match (key.whole_database(), key.whole_collection()) {
             (Some(database), _) => is_reached(&database.prefix()),

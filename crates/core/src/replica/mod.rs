@@ -59,6 +59,7 @@
 //! |---|---|
 //! | `writes` | how a write becomes an effect: conditions, batches, idempotency keys, expiry, eviction |
 //! | `runs`, `watches` | what a draft reads, and how it becomes effects; what `WATCH` needs |
+//! | `packed_runs`, `long_strings` | runs with very many changes; strings that lie in pieces |
 //! | `primary` | taking over, sending, the commit, changes of the in-sync set |
 //! | `backup` | fencing, appending, following the commit point; how a learner is filled |
 //! | `reads` | reads on primaries, backups and survivors |
@@ -77,7 +78,9 @@ mod backup;
 mod collections;
 mod history;
 mod image;
+mod long_strings;
 mod message;
+mod packed_runs;
 mod peer_copies;
 mod primary;
 mod reads;
@@ -275,6 +278,8 @@ pub struct Replica {
     applied: Position,
     /// Set while it applies a large commit in slices. `applied` may be inside of a run then.
     unapplied: Option<Box<Unapplied>>,
+    /// The last effect of a packed run that it had committed as primary, and not applied when it stepped down.
+    committed_own: Position,
     /// The epochs before that of `applied`.
     history: History,
     /// The first epoch in which it was primary since it last followed another one.
@@ -317,6 +322,7 @@ impl Replica {
             role: ReplicaRole::None,
             table: Table::default(),
             unapplied: None,
+            committed_own: Position::ZERO,
             may_be_partial: false,
             applied: Position::ZERO,
             history: History::default(),
@@ -691,7 +697,7 @@ impl Replica {
     pub fn first_uncommitted(&self) -> Option<Version> {
         let primary = self.primary.as_ref()?;
         let first = primary.epoch_start.max(self.applied.seq.next());
-        self.tail.entry(first).map(|entry| entry.effect.version())
+        self.tail.entry(first).map(|entry| entry.effect.first_version())
     }
 
     /// The replica's state.
@@ -775,7 +781,7 @@ impl Replica {
         self.table.clear();
         self.verifying.clear();
         (self.applied, self.history, self.leads_since) = (Position::ZERO, History::default(), None);
-        (self.version_max, self.unapplied) = (Version::ZERO, None);
+        (self.version_max, self.unapplied, self.committed_own) = (Version::ZERO, None, Position::ZERO);
         self.tail.reset(Position::ZERO);
         self.ring.reset(Seq::ZERO, None);
         (self.following.filling, self.following.is_filled) = (None, false);

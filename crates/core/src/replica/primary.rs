@@ -77,6 +77,8 @@ pub(super) struct Primary {
     pub(super) deletes: Option<Box<Deletes>>,
     /// The last effect of the last long run, and the size of that run.
     pub(super) long_run: (Seq, usize),
+    /// The last effect of the last packed run.
+    pub(super) packed_through: Seq,
     /// Whether new effects wait for [`Replica::flush`].
     pub(super) has_unsent: bool,
     attach_last: AttachId,
@@ -281,6 +283,7 @@ impl Replica {
             pins: Pins::default(),
             deletes: None,
             long_run: (Seq::ZERO, 0),
+            packed_through: Seq::ZERO,
             has_unsent: false,
             attach_last: AttachId::default(),
             notice_at: Instant::FAR,
@@ -345,11 +348,15 @@ impl Replica {
 
     /// Stops being primary, if this replica was. The outcome of waiting writes is unknown.
     pub(super) fn step_down(&mut self, out: &mut Vec<Output>) {
-        // The reserve doesn't keep a primary's own effects, so its table must not end inside of a run.
+        // The reserve doesn't keep a primary's own effects, so its table must not end inside of a run. The rest of a packed one
+        // would take too long, so the reserve is told to keep that.
         if let Some(unapplied) = self.unapplied.take_if(|_| self.primary.is_some())
             && is_enforced(Rule::PrimariesEndTheirSlices)
         {
-            self.apply_and_answer(unapplied.through, out);
+            match self.has_packed_run() {
+                true => self.committed_own = self.tail.position(unapplied.through),
+                false => self.apply_and_answer(unapplied.through, out),
+            }
         }
         let Some(mut primary) = self.primary.take() else { return };
         self.table.discard(self.uncommitted(), self.tail.bytes(), std::mem::take(&mut primary.pending_rows));
@@ -589,6 +596,8 @@ impl Replica {
             Err(self.unavailable("this node is not its primary"))
         } else if forbids(Rule::WritesNeedMinCopies, copies < usize::from(copies_min)) {
             Err(Error::TooFewCopies { copies: copies as u8, copies_min })
+        } else if self.has_packed_run() {
+            Err(Error::Busy(format!("{} is applying a large change", self.partition)))
         } else if self.withholds_writes() {
             Err(self.unavailable("this node is giving it to another one"))
         } else if self.uncommitted() >= self.options.tail_effects_max

@@ -68,8 +68,7 @@ impl Replica {
 
     /// Whether an effect on `key` may be uncommitted.
     fn may_be_pending(&self, key: &Key) -> bool {
-        let mut pending = self.uncommitted_entries();
-        self.uncommitted() > PENDING_LOOKED_AT_MAX || pending.any(|(_, entry)| concerns(&entry.effect, key))
+        self.uncommitted() > PENDING_LOOKED_AT_MAX || self.last_uncommitted(key).is_some()
     }
 
     /// A committed value of `key`, marked as stale. It may have been replaced since.
@@ -100,11 +99,9 @@ impl Replica {
             return Err(NotServing);
         }
         let mut newest = Table::default();
-        let uncommitted = self.uncommitted_entries();
-        let of_key = uncommitted.filter(|(_, entry)| concerns(&entry.effect, key)).last();
-        let table = match of_key {
-            Some((_, entry)) => {
-                newest.apply(entry.received, &entry.effect);
+        let table = match self.last_uncommitted(key) {
+            Some((received, effect)) => {
+                newest.apply(received, &effect);
                 &newest
             }
             None if self.is_rotten(key) => return Err(NotServing),
@@ -120,12 +117,14 @@ impl Replica {
     pub fn uncommitted_records(&self, now: Instant) -> BTreeMap<Key, Option<Stored>> {
         let mut records = BTreeMap::new();
         for (_, entry) in self.uncommitted_entries() {
-            let Some(key) = entry.effect.key() else { continue };
-            if key.whole_database().is_some() {
-                records.retain(|earlier, _| !key.covers(earlier));
+            for effect in entry.effect.unpacked().iter().chain([&*entry.effect]) {
+                let Some(key) = effect.key() else { continue };
+                if key.whole_database().is_some() {
+                    records.retain(|earlier, _| !key.covers(earlier));
+                }
+                let stored = Record::of(entry.received, effect).map(|record| Stored::new(key, record));
+                records.insert(key.clone(), stored.filter(|stored| !stored.is_expired(now)));
             }
-            let stored = Record::of(entry.received, &entry.effect).map(|record| Stored::new(key, record));
-            records.insert(key.clone(), stored.filter(|stored| !stored.is_expired(now)));
         }
         records
     }
@@ -150,11 +149,6 @@ impl Replica {
         let record = self.table.read(key)?;
         (!record.is_expired(now)).then(|| record.to_value(now, stale))
     }
-}
-
-/// Whether `effect` changes `key`, or flushes its database.
-fn concerns(effect: &Effect, key: &Key) -> bool {
-    effect.key().is_some_and(|it| if is_enforced(Rule::PendingFlushesCount) { it.covers(key) } else { it == key })
 }
 
 // ---- prefetch -------------------------------------------------------------------------------------------------------

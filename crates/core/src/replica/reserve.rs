@@ -150,9 +150,13 @@ impl Replica {
         }
         // What it ordered itself was acknowledged, if at all, by a successor, and then the counting learners have it.
         let leads_since = self.leads_since.take();
-        let is_own = |entry: &Entry| leads_since.is_some_and(|epoch| entry.epoch >= epoch);
+        let is_own = |seq: Seq, entry: &Entry| {
+            let is_committed = entry.epoch <= self.committed_own.epoch && seq <= self.committed_own.seq;
+            leads_since.is_some_and(|epoch| entry.epoch >= epoch) && !is_committed
+        };
         let uncommitted = self.uncommitted_entries();
-        let uncommitted = uncommitted.filter(|(_, entry)| !forbids(Rule::ReserveKeepsOneHistory, is_own(entry)));
+        let uncommitted =
+            uncommitted.filter(|(seq, entry)| !forbids(Rule::ReserveKeepsOneHistory, is_own(*seq, entry)));
         let mut uncommitted: Vec<Uncommitted> = uncommitted.map(|(seq, entry)| Uncommitted::of(seq, entry)).collect();
         let history = self.newest_history();
         let has_only_leftovers = self.tail.last().epoch < self.following.attach.0
@@ -168,7 +172,8 @@ impl Replica {
         }
         if is_filled {
             // Its table is complete again. It may even have entered the in-sync set and left it, by records that it missed.
-            let before_tail = uncommitted.first().map(|it| Version(it.entry.effect.version().0.saturating_sub(1)));
+            let before_tail =
+                uncommitted.first().map(|it| Version(it.entry.effect.first_version().0.saturating_sub(1)));
             kept.through = before_tail.map_or(self.applied_version, |before| before.min(self.applied_version));
             kept.in_sync.clear();
             // Only other copies may still need these.
@@ -188,6 +193,7 @@ impl Replica {
         for uncommitted in kept.into_iter().flat_map(|kept| &mut kept.in_sync) {
             let key = match &*uncommitted.entry.effect {
                 Effect::Rows { id, changes, .. } => changes.iter().last().map(|(address, _)| Key::of_row(*id, address)),
+                Effect::Packed { pack, .. } => pack.bounds().map(|[_, last]| last.clone()),
                 effect => effect.key().cloned(),
             };
             uncommitted.is_refilled |= key.is_some_and(|key| !self.table.is_old(&key));
@@ -381,25 +387,17 @@ impl Replica {
             Effect::Rows { id, changes, .. } => {
                 changes.iter().any(|(address, _)| is_in_part(&Key::of_row(*id, address)))
             }
+            Effect::Packed { pack, .. } => pack.bounds().is_some_and(|[first, last]| {
+                let is_beside = Some(last) <= after.as_ref() || reached.as_ref().is_some_and(|reached| first > reached);
+                !is_beside || last.whole_collection().is_some()
+            }),
             effect => effect.key().is_none_or(|it| is_in_part(it) || !it.is_storable()),
         };
         entries.iter().filter(matters).for_each(|entry| pending.merge(entry.received, &entry.effect));
         let state = |stored: &Stored| (stored.key(), stored.version(), Some(ScannedRecord::of(now, stored)));
         // Stored replies sort after all records.
         let tables = [&self.table, &pending].into_iter().filter(|_| reached.is_none());
-        let mut replies = Vec::new();
-        for table in tables {
-            let mut bytes = 0;
-            for reply in table.stored_replies(after.as_ref()).filter(|it| it.version() > above).map(|it| state(&it)) {
-                // One more than fits, so that the message says where to go on.
-                let is_beyond = bytes >= self.options.scan_chunk_bytes;
-                bytes += reply.2.as_ref().map_or(0, size_of_record);
-                replies.push(reply);
-                if is_beyond {
-                    break;
-                }
-            }
-        }
+        let replies: Vec<_> = tables.flat_map(|table| self.newer_replies(now, table, above, after.as_ref())).collect();
         let written = pending.walk(after.as_ref()).map(|stored| state(&stored)).chain(replies);
         let deleted = pending.deleted(after.as_ref());
         let others = written.chain(deleted.map(|(key, version)| (key.clone(), version, None)));
@@ -431,6 +429,26 @@ impl Replica {
         let (recent, reached) =
             if reached.is_none() { self.marks(now, after.as_ref(), &entries) } else { (Vec::new(), reached) };
         Message::Newer { epoch: self.epoch, after: after.into(), records, deleted, reached: reached.into(), recent }
+    }
+
+    /// The next stored replies of `table` above a version. They are one more than fit, so that the message says where to go on.
+    fn newer_replies(
+        &self,
+        now: Instant,
+        table: &Table,
+        above: Version,
+        after: Option<&Key>,
+    ) -> Vec<(Key, Version, Option<ScannedRecord>)> {
+        let (mut replies, mut bytes) = (Vec::new(), 0);
+        for reply in table.stored_replies(after).filter(|it| it.version() > above) {
+            let (record, is_beyond) = (ScannedRecord::of(now, &reply), bytes >= self.options.scan_chunk_bytes);
+            bytes += size_of_record(&record);
+            replies.push((reply.key(), reply.version(), Some(record)));
+            if is_beyond {
+                break;
+            }
+        }
+        replies
     }
 
     /// The records and deletes above a version in the next part of the table, and that part's last key if more follows.

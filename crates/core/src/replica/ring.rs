@@ -45,10 +45,20 @@ impl RingEntry {
         ENTRY_BYTES + self.effect.bytes()
     }
 
-    /// What viewers of `partition` are shown; none where nothing changed.
+    /// What viewers of `partition` are shown of its effect, or of the changes in its pack.
+    pub fn events(&self, partition: PartitionId) -> impl Iterator<Item = FeedEvent> {
+        let packed = self.effect.unpacked().into_iter().filter_map(move |change| Self::event_of(&change, partition));
+        self.event(partition).into_iter().chain(packed)
+    }
+
+    /// The same without a pack; none where nothing changed.
     #[must_use]
     pub fn event(&self, partition: PartitionId) -> Option<FeedEvent> {
-        match &*self.effect {
+        Self::event_of(&self.effect, partition)
+    }
+
+    fn event_of(effect: &Effect, partition: PartitionId) -> Option<FeedEvent> {
+        match effect {
             effect if effect.is_drop() => None,
             Effect::Put { key, value, content_type, version, .. } => Some(FeedEvent {
                 kind: EventKind::Put,
@@ -74,7 +84,11 @@ impl RingEntry {
                 value: None,
                 content_type: None,
             }),
-            Effect::EpochStart { .. } | Effect::BatchStart { .. } | Effect::Run { .. } | Effect::Rows { .. } => None,
+            Effect::EpochStart { .. }
+            | Effect::BatchStart { .. }
+            | Effect::Run { .. }
+            | Effect::Rows { .. }
+            | Effect::Packed { .. } => None,
         }
     }
 }

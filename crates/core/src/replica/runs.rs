@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_commands::edit::{self, Ttl};
+use jumpgate_commands::retry::KEPT_BUSY;
 use jumpgate_commands::run::Outcome;
 use jumpgate_commands::source::{Found, Query};
 use jumpgate_types::api::{Database, Error, Idempotency, Key, KeySpace, Response};
@@ -48,7 +49,7 @@ pub struct RunClock {
 impl RunClock {
     /// The end of the current millisecond of the day, from which times to live count. So a key that is to expire at some
     /// millisecond always tells that one, and no change of its value moves it.
-    const fn base(self) -> Instant {
+    pub(super) const fn base(self) -> Instant {
         Instant((self.now.0 / 1000 + 999 - self.unix_micros % 1000) * 1000 + 999)
     }
 }
@@ -166,7 +167,8 @@ impl Replica {
                 Found::Rows(pending.or_else(|| self.table.rows(*id)).cloned())
             }
             Query::Size(key) => {
-                Found::Size(self.look_up(key, reads).map(|found| found.bytes.len() + found.row_bytes()))
+                let found = self.look_up(key, reads);
+                Found::size_of(key.space(), found.as_ref().map(|found| (&found.bytes[..], found.content_type.as_ref())))
             }
             Query::IdleMicros(key) => {
                 // To ask for the last use is no use.
@@ -186,7 +188,7 @@ impl Replica {
             }
             Query::Keys { prefix, after, count } => self.list(prefix, after.as_ref(), *count as usize, reads),
             Query::Count(database) => Found::Number(self.count(*database, reads)),
-            Query::OpenCursor(_) | Query::FindCursor(_) | Query::Receivers { .. } => Found::Cursor(None),
+            Query::OpenCursor { .. } | Query::FindCursor(_) | Query::Receivers { .. } => Found::Cursor(None),
         })
     }
 
@@ -199,12 +201,8 @@ impl Replica {
                 Ok(Found::Number(self.read_degraded(reads.clock.now, key)?.map_or(0, |value| value.version.0)))
             }
             Query::Rows(id) if !self.has_rotten_rows(*id) => {
-                let rows = self.uncommitted_entries().filter_map(|(_, entry)| match &*entry.effect {
-                    Effect::Rows { id: of, changes, .. } if of == id => Some(changes.count()),
-                    _ => None,
-                });
                 // Each read applies them again.
-                match rows.sum::<usize>() {
+                match self.uncommitted_rows(*id).iter().map(|changes| changes.count()).sum::<usize>() {
                     count if count <= DEGRADED_ROWS_MAX => Ok(Found::Rows(Some(self.newest_rows(*id)))),
                     _ => Err(NotServing),
                 }
@@ -324,7 +322,7 @@ impl Replica {
     /// their memory.
     pub fn pin(&mut self, reads: &Reads, fits: bool) {
         let Some(primary) = &mut self.primary else { return };
-        if reads.has_seen_all && fits {
+        if reads.has_seen_all && fits || reads.keys.len() > limits::RUN_KEYS_MAX {
             return primary.pins.add(None);
         }
         reads.keys.iter().for_each(|key| primary.pins.add(Some(key)));
@@ -398,7 +396,7 @@ impl Replica {
     /// expiry and eviction of other keys may have been ordered since the draft began.
     pub fn finish_run(&mut self, now: Instant, unix_micros: u64, finished: FinishedRun<'_>, out: &mut Vec<Output>) {
         let FinishedRun { request, attempt, once: idempotency, run, mut reads, outcome } = finished;
-        let Outcome { replies, is_flushed, changes, rows, published, hits, misses, .. } = outcome;
+        let Outcome { replies, is_flushed, changes, rows, published, pieces, hits, misses, .. } = outcome;
         let replies = RunReplies { replies: Arc::new(replies), hits, misses, ..RunReplies::default() };
         let has_met_too_many = reads.expired.len() > EXPIRED_MAX;
         for key in std::mem::take(&mut reads.expired) {
@@ -409,35 +407,35 @@ impl Replica {
         }
         if has_met_too_many {
             // The next attempt meets fewer.
-            let error = Error::Busy("too many of its keys have just expired".to_owned());
+            let error = Error::DeadlineBefore(format!("{KEPT_BUSY}{} busy: many keys have expired", self.partition));
             out.push(Output::Reply { request, result: Err(error) });
             return self.stream_soon(now, out);
         }
         // Otherwise an earlier attempt that is still on its way could change what this one has left as it was.
         let is_repeat = forbids(Rule::RepeatsAreRemembered, matches!(attempt, Attempt::Repeat | Attempt::LookUp));
         let flushed = run.key.space().database().filter(|_| is_flushed);
-        let effects = self.plan_run(now, reads.clock, flushed, Self::plan_rows(now, &rows), changes);
+        let is_packed = !pieces.is_empty();
+        let mut effects = self.plan_run(now, reads.clock, flushed, Self::plan_rows(now, &rows), changes);
+        effects.extend(Self::plan_pieces(reads.clock, pieces));
         let stored = idempotency.filter(|_| is_repeat || !effects.is_empty() || !published.is_empty());
         match stored.and_then(|idempotency| StoredRun::new(idempotency, run.settled, Arc::clone(&replies.replies))) {
             Some(run) => {
                 let (mut version, bytes_before) = (self.next_version(unix_micros), self.tail.bytes());
-                // A flush removes the rows of its database by itself.
-                let dropped = self.dropped_by(effects.iter().map(|it| &it.effect).filter(|_| flushed.is_none()));
+                // A flush removes the rows of its database by itself, and a packed run has its drops.
+                let finds_drops = flushed.is_none() && !is_packed;
+                let dropped = self.dropped_by(effects.iter().map(|it| &it.effect).filter(|_| finds_drops));
                 let before_rows =
                     Version(version.0 + effects.iter().take_while(|it| it.effect.row_count() == 0).count() as u64);
                 self.append_alone(now, Effect::Run { version, count: effects.len() as u16, run, published });
                 for Decided { mut effect, since } in effects {
-                    version = version.next();
-                    if let Effect::Put { version: own, .. }
-                    | Effect::Delete { version: own, .. }
-                    | Effect::Rows { version: own, .. } = &mut effect
-                    {
-                        *own = version;
-                    }
+                    version = effect.number_after(version);
                     self.append_alone(since, effect);
                 }
                 self.append_drops(now, dropped);
                 self.note_pending_rows(before_rows, rows);
+                if is_packed {
+                    self.note_packed_run();
+                }
                 let bytes = self.tail.bytes() - bytes_before;
                 if let Some(primary) = self.primary.as_mut().filter(|_| bytes > limits::LONG_BYTES) {
                     primary.long_run = (self.tail.last().seq, bytes);

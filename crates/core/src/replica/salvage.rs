@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use jumpgate_collections::{Collection, Head, Rows};
-use jumpgate_types::api::{CollectionId, Key};
+use jumpgate_types::api::{CollectionId, ContentType, Key};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{Instant, Level};
 
@@ -45,7 +45,7 @@ pub(super) struct Salvage {
 impl Salvage {
     /// Notes an ordered effect. It may rename a head to a key that was read already.
     pub(super) fn note(&mut self, effect: &Effect) {
-        let Some(id) = rows_named_by(effect) else { return };
+        let Some(id) = rows_named_by(effect) else { return effect.unpacked().iter().for_each(|it| self.note(it)) };
         self.headless.iter_mut().for_each(|headless| _ = headless.remove(&id));
         self.written.extend(effect.key().filter(|_| is_enforced(Rule::SalvageFollowsMovedHeads)).cloned());
     }
@@ -144,9 +144,14 @@ impl Replica {
         (rows.map(Rows::sum) != Some(named.sum)).then_some((head, id))
     }
 
-    /// Orders a head that fits the rows that are left, or the delete of its key if there are none.
+    /// Orders a head that fits the rows that are left, or the delete of its key if there are none. A string with holes is
+    /// deleted, too.
     fn mend(&mut self, now: Instant, unix_micros: u64, key: &Key, head: Current, id: CollectionId) {
         let (key, version) = (key.clone(), self.next_version(unix_micros));
+        if head.content_type.as_ref().is_some_and(ContentType::is_long_string) {
+            self.append(now, Effect::Delete { key, version, expired: false, marked: None });
+            return;
+        }
         let Decided { effect, since } = match self.table.rows(id) {
             Some(rows) => {
                 let bytes = Collection::of_rows(id.kind, id.number, rows.clone()).head();

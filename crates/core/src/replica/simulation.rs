@@ -393,6 +393,7 @@ impl World {
                         | Effect::BatchStart { .. }
                         | Effect::Evict { .. }
                         | Effect::Run { .. }
+                        | Effect::Packed { .. }
                         | Effect::Rows { .. } => false,
                     });
                 assert!(may_be_gone, "{key}: version {floor} is gone without a delete");

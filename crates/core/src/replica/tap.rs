@@ -137,8 +137,8 @@ impl Replica {
     /// Whether its table is the partition after a whole write, and its position says after which.
     fn is_at_point_of_history(&self) -> bool {
         let next = self.tail.entry(self.applied.seq.next());
-        let is_inside_a_write =
-            self.unapplied.is_some() || next.is_some_and(|it| matches!(*it.effect, Effect::Rows { .. }));
+        let is_inside_a_write = self.unapplied.is_some()
+            || next.is_some_and(|it| matches!(*it.effect, Effect::Rows { .. } | Effect::Packed { .. }));
         let has_caught_up = match self.role {
             ReplicaRole::Primary => self.is_serving(),
             _ => requires(Rule::ImagesAwaitTheFill, self.has_applied(self.following.filled_through)),

@@ -21,7 +21,7 @@ const BUCKETS: u64 = 1024;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Deletes {
     buckets: FxHashMap<u16, Bucket>,
-    /// No value that a flush has removed was newer.
+    /// No value that a flush or a packed run has removed was newer.
     flushed: Version,
 }
 
@@ -80,6 +80,11 @@ impl Replica {
         let version = self.held_version(key).unwrap_or(newest);
         let Some(deletes) = self.primary.as_mut().and_then(|primary| primary.deletes.as_mut()) else { return };
         if key.whole_database().is_some() { deletes.flushed = newest } else { deletes.note(key, version) }
+    }
+
+    /// Notes that any key may have been deleted. No value is newer than `newest`.
+    pub(super) fn note_any_deleted(&mut self, newest: Version) {
+        self.primary.iter_mut().flat_map(|primary| &mut primary.deletes).for_each(|deletes| deletes.flushed = newest);
     }
 
     /// Notes that a value of `key` came and went within one run.

@@ -5,10 +5,9 @@
 
 use std::time::Duration;
 
-use jumpgate_collections::Head;
 use jumpgate_types::api::{
     BatchPart, Change, ContentType, Database, Decimal, Done, Error, Idempotency, IdempotencyKey, Key, Operation,
-    PutMode, Response, Returns, Value,
+    PutMode, Response, Returns, Value, collection_length,
 };
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{Blob, EvictInDatabases, Instant, Level, RequestId, Version, limits};
@@ -19,6 +18,7 @@ use super::{Output, Replica};
 use crate::store::{Effect, IdempotentWrite, LastUse, Record, Remembered, Stored};
 
 /// The current value of a key, for a write.
+#[derive(Clone)]
 pub(super) struct Current {
     pub(super) bytes: Blob,
     pub(super) content_type: Option<ContentType>,
@@ -50,11 +50,6 @@ impl Current {
 
     pub(super) fn of_record(Record { value, content_type, version, expires_at }: Record) -> Self {
         Self { bytes: value, content_type, expires_at, version }
-    }
-
-    /// The size of the rows, if it is the head of a large collection.
-    pub(super) fn row_bytes(&self) -> usize {
-        Head::row_bytes(self.content_type.as_ref(), &self.bytes)
     }
 
     /// The whole milliseconds left, rounded up.
@@ -158,7 +153,7 @@ impl Replica {
         returns: Returns,
         idempotency: Option<Idempotency>,
     ) -> Result<(Decided, Done, Option<Value>), Error> {
-        let before = self.current(now, &key);
+        let before = self.current_for(now, &key, &change)?;
         let done = if before.is_some() { Done::Replaced } else { Done::Created };
         let (bytes, content_type, expires_at) = match &before {
             Some(before) => (before.bytes.clone(), before.content_type.clone(), before.expires_at),
@@ -205,16 +200,28 @@ impl Replica {
         };
         let marked = idempotency.map(|idempotency| IdempotentWrite { once: idempotency, done });
         let after = after.map(|(bytes, content_type, expires_at)| Current { bytes, content_type, expires_at, version });
+        let told = match returns {
+            Returns::Nothing => None,
+            Returns::Before => before,
+            Returns::After => after.clone(),
+        };
+        let told = told.and_then(|told| self.as_whole(&key, told));
         let decided = match &after {
             Some(after) => after.to_effect(now, key, marked),
             None => Decided { effect: Effect::Delete { key, version, expired: false, marked }, since: now },
         };
-        let told = match returns {
-            Returns::Nothing => None,
-            Returns::Before => before,
-            Returns::After => after,
-        };
         Ok((decided, done, told.map(|told| told.into_value(now))))
+    }
+
+    /// The value to which `change` applies: with all bytes of a long string, if it needs them.
+    fn current_for(&self, now: Instant, key: &Key, change: &Change) -> Result<Option<Current>, Error> {
+        match (self.current(now, key), change) {
+            (Some(head), Change::Add(_) | Change::AddWhole(_) | Change::Append(_)) => {
+                let (bytes, bytes_max) = (collection_length(&head.bytes), self.options.value_bytes_max as u64);
+                self.as_whole(key, head).map(Some).ok_or(Error::ValueTooLarge { bytes, bytes_max })
+            }
+            (current, _) => Ok(current),
+        }
     }
 
     /// The current version of `key` for a write, by the last effect on it, committed or not.
@@ -235,7 +242,8 @@ impl Replica {
             | Effect::EpochStart { .. }
             | Effect::BatchStart { .. }
             | Effect::Run { .. }
-            | Effect::Rows { .. } => (None, false),
+            | Effect::Rows { .. }
+            | Effect::Packed { .. } => (None, false),
         };
         Found { version, is_pending: true, has_run_out }
     }
@@ -608,6 +616,7 @@ impl Replica {
     #[must_use]
     pub fn has_pending_values(&self) -> bool {
         self.primary.as_ref().is_some_and(|primary| primary.pins.is_turn)
+            || self.has_packed_run()
             || self.uncommitted_entries().any(|(_, entry)| match &*entry.effect {
                 Effect::Put { key, ttl_ms, .. } => self.is_cached(key.as_bytes(), ttl_ms.is_some()),
                 effect if effect.is_drop() => false,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bincode::{Decode, Encode};
 use jumpgate_collections::RowChanges;
+use jumpgate_commands::packed::{Change, Pack};
 use jumpgate_types::api::{CollectionId, CollectionKind, ContentType, Done, Idempotency, IdempotencyKey, Key};
 use jumpgate_types::base::{Blob, Level, Version};
 use jumpgate_types::redis::Publication;
@@ -104,15 +105,68 @@ pub enum Effect {
         /// The rows.
         changes: RowChanges,
     },
+    /// Several changes of a [packed](jumpgate_commands::packed) run, or some of its publications. Since level 4.
+    Packed {
+        /// That of its last change. Each has its own.
+        version: Version,
+        /// The times to live of its changes are shorter by this.
+        age_ms: u64,
+        /// The changes.
+        pack: Pack,
+    },
 }
 
 impl Effect {
+    /// The effect of a change of a packed run.
+    #[must_use]
+    pub fn of_change(change: Change, version: Version, age_ms: u64) -> Self {
+        match change {
+            Change::Put { key, value, content_type, ttl_ms } => {
+                let ttl_ms = ttl_ms.map(|left| left.saturating_sub(age_ms));
+                Self::Put { key, value, content_type, version, ttl_ms, marked: None }
+            }
+            Change::Delete(key) => Self::Delete { key, version, expired: false, marked: None },
+            Change::Rows(id, changes) => Self::Rows { version, id, changes },
+        }
+    }
+
+    /// The changes in its pack, as effects. Any other effect has none.
+    #[must_use]
+    pub fn unpacked(&self) -> Vec<Self> {
+        let Self::Packed { age_ms, pack, .. } = self else { return Vec::new() };
+        let changes = pack.changes().into_iter().zip(self.first_version().0..);
+        changes.map(|(change, version)| Self::of_change(change, Version(version), *age_ms)).collect()
+    }
+
+    /// Gives a change of a run the versions after `last`. Returns the highest one.
+    pub(crate) fn number_after(&mut self, last: Version) -> Version {
+        match self {
+            Self::Packed { version, pack, .. } => *version = Version(last.0 + pack.versions()),
+            Self::Put { version, .. } | Self::Delete { version, .. } | Self::Rows { version, .. } => {
+                *version = last.next()
+            }
+            _ => {}
+        }
+        self.version()
+    }
+
+    /// The lowest of its versions.
+    #[must_use]
+    pub fn first_version(&self) -> Version {
+        let Self::Packed { version, pack, .. } = self else { return self.version() };
+        Version(version.0.saturating_sub(pack.versions() - 1))
+    }
+
     /// The key that it changes.
     #[must_use]
     pub const fn key(&self) -> Option<&Key> {
         match self {
             Self::Put { key, .. } | Self::Delete { key, .. } | Self::Evict { key, .. } => Some(key),
-            Self::EpochStart { .. } | Self::BatchStart { .. } | Self::Run { .. } | Self::Rows { .. } => None,
+            Self::EpochStart { .. }
+            | Self::BatchStart { .. }
+            | Self::Run { .. }
+            | Self::Rows { .. }
+            | Self::Packed { .. } => None,
         }
     }
 
@@ -132,6 +186,7 @@ impl Effect {
             | Self::BatchStart { version, .. }
             | Self::Run { version, .. }
             | Self::Rows { version, .. }
+            | Self::Packed { version, .. }
             | Self::Evict { version, .. } => *version,
         }
     }
@@ -145,7 +200,8 @@ impl Effect {
             | Self::BatchStart { .. }
             | Self::Evict { .. }
             | Self::Run { .. }
-            | Self::Rows { .. } => None,
+            | Self::Rows { .. }
+            | Self::Packed { .. } => None,
         }
     }
 
@@ -169,12 +225,17 @@ impl Effect {
         if let Self::Rows { changes, .. } = self { changes.count() } else { 0 }
     }
 
-    /// The work of applying its rows, in rows of a list.
+    /// The work of applying its rows or its pack, in rows of a list.
     pub(crate) fn row_work(&self) -> usize {
         /// A row of a sorted set is in two trees, and one of them changes at a place that no cache has.
         const SORTED_ROW_WORK: usize = 4;
         /// So many bytes are hashed and copied to new memory in the time of a row.
         const BYTES_PER_WORK: usize = 256;
+        /// A packed record is decoded, and found in the index.
+        const PACKED_WORK: usize = 2;
+        if let Self::Packed { pack, .. } = self {
+            return pack.work() * if pack.has_changes() { PACKED_WORK } else { 1 } + pack.bytes() / BYTES_PER_WORK;
+        }
         let Self::Rows { id, changes, .. } = self else { return 0 };
         let each = if id.kind == CollectionKind::SortedSet { SORTED_ROW_WORK } else { 1 };
         changes.count() * each + changes.bytes() / BYTES_PER_WORK
@@ -194,7 +255,9 @@ impl Effect {
     #[must_use]
     pub fn level(&self) -> Level {
         match self {
+            Self::Packed { .. } => Level::FOURTH,
             Self::Run { .. } | Self::Rows { .. } => Level::THIRD,
+            Self::Put { content_type: Some(kind), .. } if kind.is_long_string() => Level::FOURTH,
             Self::Put { content_type: Some(kind), .. } if kind.collection().is_some() => Level::THIRD,
             Self::Put { key, .. } | Self::Delete { key, .. } => key.level(),
             Self::Evict { key, .. } if !key.is_text() => key.level(),
@@ -217,6 +280,7 @@ impl Effect {
                 run.bytes as usize + published.iter().map(Publication::bytes).sum::<usize>()
             }
             Self::Rows { changes, .. } => changes.bytes(),
+            Self::Packed { pack, .. } => pack.bytes(),
         };
         content + size_of::<Self>()
     }
@@ -225,7 +289,9 @@ impl Effect {
     #[must_use]
     pub fn aged_shared(effect: &Arc<Self>, age: Duration) -> Arc<Self> {
         match &**effect {
-            Self::Put { ttl_ms: Some(_), .. } if age >= Duration::from_millis(1) => Arc::new(effect.aged(age)),
+            Self::Put { ttl_ms: Some(_), .. } | Self::Packed { .. } if age >= Duration::from_millis(1) => {
+                Arc::new(effect.aged(age))
+            }
             _ => Arc::clone(effect),
         }
     }
@@ -234,10 +300,17 @@ impl Effect {
     #[must_use]
     pub fn aged(&self, age: Duration) -> Self {
         let mut aged = self.clone();
-        if let Self::Put { ttl_ms: Some(left), .. } = &mut aged {
-            *left = left.saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
-        }
+        aged.age_by(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
         aged
+    }
+
+    /// Shortens its times to live.
+    pub(crate) const fn age_by(&mut self, ms: u64) {
+        match self {
+            Self::Put { ttl_ms: Some(left), .. } => *left = left.saturating_sub(ms),
+            Self::Packed { age_ms, .. } => *age_ms = age_ms.saturating_add(ms),
+            _ => {}
+        }
     }
 }
 

@@ -283,6 +283,7 @@ impl Table {
             }
             Effect::Delete { key, version, .. } | Effect::Evict { key, version } => self.delete(key, *version),
             Effect::Rows { version, id, changes } => self.apply_rows(*id, *version, changes),
+            Effect::Packed { .. } => effect.unpacked().iter().for_each(|change| self.apply(received, change)),
             Effect::Run { version, run, .. } => self.recent_mut().replies.remember(received, *version, run),
             Effect::EpochStart { .. } | Effect::BatchStart { .. } => {}
         }

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesOrdered;
-use jumpgate_types::api::{Consistency, Operation, Response};
+use jumpgate_types::api::{Consistency, ContentType, Operation, Response};
 
 use super::chunks::{Piece, pieces};
 use super::manifest::{Entry, Manifest};
@@ -51,7 +51,9 @@ impl<S: Store> Download<S> {
 async fn read<S: Store>(store: S, piece: Piece) -> Result<Bytes, FileError> {
     let (key, consistency) = (piece.upload.chunk_key(piece.index), Consistency::Linearizable);
     match store.ask(Operation::Get { key, consistency }, None).await? {
-        Response::Value(value) if value.collection().is_some() => Err(FileError::Changed),
+        Response::Value(value) if value.content_type.as_ref().is_some_and(ContentType::is_head) => {
+            Err(FileError::Changed)
+        }
         // A chunk of another size can't belong to this manifest.
         Response::Value(value) if value.bytes.len() as u64 == piece.chunk_bytes => Ok(value.bytes.0.slice(piece.part)),
         Response::Value(_) | Response::NotFound | Response::NotFoundDegraded => Err(FileError::Changed),

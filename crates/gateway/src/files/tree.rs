@@ -1,6 +1,6 @@
 //! Operations on names: status, delete, rename, and folders.
 
-use jumpgate_types::api::{Item, Key};
+use jumpgate_types::api::{ContentType, Item, Key};
 
 use super::FileError;
 use super::list::list;
@@ -246,7 +246,7 @@ async fn move_marker<S: Store>(
     item: &Item,
 ) -> Result<(), FileError> {
     let Some(value) = store_client.value(item.key.clone()).await? else { return Ok(()) };
-    if value.collection().is_some() {
+    if value.content_type.as_ref().is_some_and(ContentType::is_head) {
         return Err(FileError::Foreign(item.key.to_string()));
     }
     if let Some(kind) = value.content_type.clone() {

@@ -20,6 +20,10 @@ pub(crate) const HELD: &str = "/held";
 pub(crate) const RESTORE: &str = "/restore";
 /// Joins collections with those that are there.
 pub(crate) const MERGE: &str = "/merge";
+/// Reads a string of any length.
+pub(crate) const READ_STRING: &str = "/strings/read";
+/// Stores one.
+pub(crate) const RESTORE_STRING: &str = "/strings/restore";
 /// A part of a partition's image. Only `/v1` has it.
 pub(crate) const BACKUP_PART: &str = "/backup/part";
 /// Notes that a backup is complete. Only `/v1` has it.
@@ -35,13 +39,13 @@ pub(crate) fn route_of(path: &str) -> &str {
     Scope::split(path).map_or("", |(_, route)| route)
 }
 
-/// Whether a path is that of [`LIST`], [`MEMBERS`], [`SEARCH`] or a backup, which are for readers although their method is POST.
+/// Whether a path is that of [`LIST`], [`MEMBERS`], [`SEARCH`], [`READ_STRING`] or a backup, which are for readers although their method is POST.
 pub(crate) fn is_posted_listing(path: &str) -> bool {
     matches!(
         Scope::split(path),
         Some(
             (Scope::Binary | Scope::Database(_), LIST)
-                | (_, MEMBERS | SEARCH)
+                | (_, MEMBERS | SEARCH | READ_STRING)
                 | (Scope::Text, BACKUP_PART | BACKUP_DONE)
         )
     )

@@ -22,9 +22,14 @@ use super::answers::HandlerResult;
 use super::answers::compress;
 use super::connection::HttpConnection;
 use super::handlers::feed::{sse, websocket};
-use super::handlers::{admin, backup, batch, delete_prefix, files, held, kv, list, local, members, restore, search};
+use super::handlers::{
+    admin, backup, batch, delete_prefix, files, held, kv, list, local, members, restore, search, strings,
+};
 use super::headers::finalize;
-use super::paths::{BACKUP_DONE, BACKUP_PART, BATCH, EVENTS, FEED, HELD, LIST, MEMBERS, MERGE, RESTORE, SEARCH};
+use super::paths::{
+    BACKUP_DONE, BACKUP_PART, BATCH, EVENTS, FEED, HELD, LIST, MEMBERS, MERGE, READ_STRING, RESTORE, RESTORE_STRING,
+    SEARCH,
+};
 use super::problem::Problem;
 use super::request::body::Body;
 use super::request::call::{Call, call};
@@ -95,6 +100,14 @@ where
         MERGE => {
             require_level(shared, Level::FOURTH)?;
             restore::handle(shared, call, body, true).await
+        }
+        string @ (READ_STRING | RESTORE_STRING) => {
+            require_level(shared, Level::FOURTH)?;
+            if string == READ_STRING {
+                strings::read(shared, call, body).await
+            } else {
+                strings::restore(shared, call, body).await
+            }
         }
         _ if is_text && matches!(route, BACKUP_PART | BACKUP_DONE) => {
             require_level(shared, Level::FOURTH)?;

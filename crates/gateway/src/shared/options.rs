@@ -24,6 +24,8 @@ use crate::telemetry::traffic::Traffic;
 pub struct GatewayOptions {
     /// The largest value; at most [`limits::VALUE_BYTES_MAX`].
     pub value_bytes_max: usize,
+    /// The longest string of a Redis client or an import from level 4 on, if that is more.
+    pub string_bytes_max: Option<usize>,
     /// The largest key; at most [`limits::KEY_BYTES_MAX`].
     pub key_bytes_max: usize,
     /// What `/v1/limits` tells of the node's memory.
@@ -207,6 +209,7 @@ impl Default for GatewayOptions {
     fn default() -> Self {
         Self {
             value_bytes_max: 8 << 20,
+            string_bytes_max: None,
             key_bytes_max: limits::KEY_BYTES_MAX,
             memory: None,
             pool: None,

@@ -14,6 +14,8 @@ use crate::service::{Answer, Core};
 /// How long the gateway waits beyond the request's deadline. The core answers at the deadline itself, and its answer
 /// has more detail.
 pub(crate) const GRACE: Duration = Duration::from_millis(250);
+/// The longest turn gets no more. The core answers by itself once a primary stops asking for more time.
+const EXTENSIONS_MAX: u32 = 10;
 
 /// Limit for repeating a write: a busy partition may forget idempotency keys after 30 s.
 const AGAIN_FOR: Duration = Duration::from_secs(20);
@@ -148,16 +150,29 @@ pub(crate) async fn wait(
     ends: Instant,
     timeout: Duration,
 ) -> Result<api::Response, Error> {
+    wait_and_tell(core, answer, ends, timeout, || {}).await
+}
+
+/// Like [`wait`]. It calls `on_extended` if the run has got more time, by `ends` at the latest.
+pub(crate) async fn wait_and_tell(
+    core: &dyn Core,
+    answer: Answer,
+    ends: Instant,
+    timeout: Duration,
+    on_extended: impl FnOnce(),
+) -> Result<api::Response, Error> {
     let mut later = match answer {
         Answer::Now(result) => return result,
         Answer::Later(later) => later,
     };
-    if let Ok(result) = tokio::time::timeout_at(ends, &mut later).await {
-        return result;
+    let mut answered = tokio::time::timeout_at(ends, &mut later).await;
+    if later.is_extended() {
+        on_extended();
+        if answered.is_err() {
+            answered = tokio::time::timeout_at(ends + EXTENSIONS_MAX * EXTENSION, &mut later).await;
+        }
     }
-    if later.is_extended()
-        && let Ok(result) = tokio::time::timeout_at(ends + EXTENSION, &mut later).await
-    {
+    if let Ok(result) = answered {
         return result;
     }
     core.answer_overdue();

@@ -138,7 +138,7 @@ impl Route {
             "kv" if rest.len() == first.len() => Self::List,
             "kv" => Self::Kv,
             "members" | "held" | "search" | "backup" => Self::List,
-            "batch" | "restore" | "merge" => Self::Batch,
+            "batch" | "restore" | "merge" | "strings" => Self::Batch,
             "feed" => Self::Feed,
             "locate" => Self::Cluster,
             "list" if scope != Scope::Text => Self::List,

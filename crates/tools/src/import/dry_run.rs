@@ -50,7 +50,7 @@ struct Rules {
     level: Level,
     key_bytes: usize,
     /// `None` for the default.
-    value_bytes: Option<usize>,
+    string_bytes: Option<usize>,
     may_write: bool,
     /// Empty if the token reaches all keys.
     prefixes: Vec<Vec<u8>>,
@@ -85,7 +85,7 @@ impl DryRun {
         let rules = Rules {
             level: status.as_ref().map_or(Level::NEWEST, |status| Level(status.level)),
             key_bytes: told.as_ref().map_or(limits::KEY_BYTES_MAX, |told| told.key_bytes),
-            value_bytes: told.as_ref().map(|told| told.value_bytes),
+            string_bytes: told.as_ref().map(|told| told.string_bytes),
             may_write: told.as_ref().is_none_or(|told| told.may_write),
             prefixes: told.map(|told| told.prefixes()).unwrap_or_default(),
         };
@@ -192,7 +192,8 @@ impl DryRun {
 impl Rules {
     /// Refuses a write to `key` that needs this `level`, and whose value or largest member has so many `bytes`.
     fn check(&self, key: &Key, level: Level, ttl_ms: Option<u64>, bytes: usize) -> Result<(), String> {
-        let (name, value_bytes) = (key.name(), self.value_bytes.unwrap_or(limits::VALUE_BYTES_DEFAULT));
+        let default = if self.level >= Level::FOURTH { limits::STRING_BYTES_MAX } else { limits::VALUE_BYTES_DEFAULT };
+        let (name, value_bytes) = (key.name(), self.string_bytes.unwrap_or(default));
         Err(if level > self.level {
             format!(
                 "collections, databases and binary keys need level {level}, and the cluster has level {}: upgrade all nodes, \
@@ -205,10 +206,10 @@ impl Rules {
             "this token is limited to keys with other prefixes".to_owned()
         } else if ttl_ms.is_some_and(|ttl_ms| ttl_ms > limits::TTL_MS_MAX) {
             "its time to live is longer than 100 years".to_owned()
-        } else if bytes > limits::VALUE_BYTES_MAX {
+        } else if bytes > limits::STRING_BYTES_MAX {
             too_large(bytes)
         } else if bytes > value_bytes {
-            let which = if self.value_bytes.is_some() { "" } else { "the default of " };
+            let which = if self.string_bytes.is_some() { "" } else { "the default of " };
             format!("a value has {bytes} bytes, and needs more than {which}[limits] value, which is {value_bytes}")
         } else {
             return Ok(());

@@ -22,9 +22,9 @@ use super::{json, rdb};
 use crate::backup::folder::ENDING;
 use crate::{Failure, NewFileBackup, backup};
 
-/// The longest record: the largest field and value in base64, their key in escapes, and the rest.
-pub(crate) const LINE_BYTES_MAX: usize = 44 << 20;
-const _: () = assert!(2 * limits::VALUE_BYTES_MAX / 3 * 4 + limits::DATABASE_KEY_BYTES_MAX * 6 + 4096 < LINE_BYTES_MAX);
+/// The longest record: the longest string in base64, its key in escapes, and the rest.
+pub(crate) const LINE_BYTES_MAX: usize = 172 << 20;
+const _: () = assert!(limits::STRING_BYTES_MAX / 3 * 4 + limits::DATABASE_KEY_BYTES_MAX * 6 + 4096 < LINE_BYTES_MAX);
 /// Chunks that are read ahead; a full queue makes the reader wait.
 const CHUNKS_AHEAD: usize = 2;
 /// The size of a chunk, without its last line.

@@ -19,6 +19,7 @@ use jumpgate_types::api::{
     CollectionKind, Consistency, ContentType, Database, HeadersJson, Key, KeySpace, Match, Precondition, PutMode,
     Scope, UPLOADS,
 };
+use jumpgate_types::base::limits;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -26,6 +27,7 @@ use super::collections::Chunk;
 use super::{NotStored, Stored, is_kept};
 use crate::MergeUpload;
 use crate::backup::survey::may_be_manifest;
+use crate::export::is_unknown_scope;
 
 /// The most JSON that an operation needs beside its key, value and content type: names, quotes, a number, an
 /// idempotency key.
@@ -273,8 +275,17 @@ impl Record {
     }
 
     pub(super) async fn put(self, client: &Client) -> Result<Stored, NotStored> {
-        match client.put(&self.key, self.value, &self.options).await {
-            Ok(_) => Ok(Stored::Now),
+        let put = async || client.put(&self.key, self.value.clone(), &self.options).await.map(drop);
+        let is_long = self.value.len() > limits::VALUE_BYTES_DEFAULT && self.options.content_type.is_none();
+        let stored =
+            if is_long { client.restore_string(&self.key, &self.value, &self.options).await } else { put().await };
+        let stored = match stored {
+            // Below level 4, `[limits] value` may still allow it.
+            Err(error) if is_long && is_unknown_scope(&error) => put().await,
+            stored => stored,
+        };
+        match stored {
+            Ok(()) => Ok(Stored::Now),
             Err(ClientError::Refused { problem, .. }) if is_kept(self.options.mode, problem.status) => {
                 Ok(Stored::Before(None))
             }

@@ -112,7 +112,7 @@ impl<'a> RedisKeys<'a> {
             Found::Key(db, name) => self.open(db, &name),
             Found::End(_) | Found::Gone | Found::LeftOut(_) if self.is_skipping => self.is_skipping = false,
             _ if self.is_skipping => {}
-            Found::String(value) if value.len() > limits::VALUE_BYTES_MAX => self.skip(&too_large(value.len())),
+            Found::String(value) if value.len() > limits::STRING_BYTES_MAX => self.skip(&too_large(value.len())),
             Found::String(value) => {
                 if let Some(open) = &mut self.open {
                     open.value = Some(value.into());
@@ -237,7 +237,7 @@ pub(super) fn size_as_value(member: &Member) -> usize {
 /// Refuses a member that no cluster takes.
 pub(super) fn check_member(member: &Member) -> Result<(), String> {
     match (size_as_value(member), member.strings().map(|string| string.len()).sum::<usize>()) {
-        (bytes, _) if bytes > limits::VALUE_BYTES_MAX => Err(too_large(bytes)),
+        (bytes, _) if bytes > limits::MEMBER_STRING_BYTES_MAX => Err(too_large_member(bytes)),
         (_, sum) if sum > limits::MEMBER_BYTES_MAX => Err(format!(
             "a field and its value have {sum} bytes together, and jumpgate takes {} at most",
             limits::MEMBER_BYTES_MAX
@@ -246,9 +246,14 @@ pub(super) fn check_member(member: &Member) -> Result<(), String> {
     }
 }
 
-/// Why no cluster takes a value or a member of this size.
+/// Why no cluster takes a member of this size.
+pub(super) fn too_large_member(bytes: usize) -> String {
+    format!("a value has {bytes} bytes, and jumpgate takes {} at most in a collection", limits::MEMBER_STRING_BYTES_MAX)
+}
+
+/// Why no cluster takes a string of this size.
 pub(super) fn too_large(bytes: usize) -> String {
-    format!("a value has {bytes} bytes, and jumpgate takes {} at most", limits::VALUE_BYTES_MAX)
+    format!("a value has {bytes} bytes, and jumpgate takes {} at most", limits::STRING_BYTES_MAX)
 }
 
 #[cfg(test)]

@@ -44,6 +44,8 @@ pub struct CollectionId {
 
 /// The content types of heads, by kind.
 pub(super) const HEAD_TYPES: [&str; 5] = ["\0hash", "\0list", "\0set", "\0zset", "\0stream"];
+/// That of the head of a long string. Its pieces are rows, under the id of a list.
+pub(super) const LONG_STRING_TYPE: &str = "\0string";
 
 impl CollectionKind {
     /// All kinds.
@@ -63,6 +65,23 @@ impl CollectionKind {
 }
 
 impl ContentType {
+    /// That of the head of a long string. Since level 4.
+    pub const LONG_STRING: Self = Self(Blob::from_static(LONG_STRING_TYPE.as_bytes()));
+
+    /// Whether the value is only the head of a long string. Clients get the string, and no content type.
+    #[must_use]
+    #[inline]
+    pub fn is_long_string(&self) -> bool {
+        self.stored_bytes() == LONG_STRING_TYPE.as_bytes()
+    }
+
+    /// Whether the value is the head of a collection or of a long string.
+    #[must_use]
+    #[inline]
+    pub fn is_head(&self) -> bool {
+        self.collection().is_some() || self.is_long_string()
+    }
+
     /// The kind of collection, if this is the content type of a head. The value is no string then.
     #[must_use]
     #[inline]
@@ -81,6 +100,13 @@ impl Item {
 }
 
 impl Value {
+    /// The length of the string, if the bytes are only its head.
+    #[must_use]
+    #[inline]
+    pub fn long_string_bytes(&self) -> Option<usize> {
+        self.content_type.as_ref()?.is_long_string().then(|| collection_length(&self.bytes) as usize)
+    }
+
     /// The kind of collection, if the bytes are its head.
     #[must_use]
     #[inline]
@@ -97,7 +123,7 @@ impl FeedEvent {
     }
 }
 
-/// The number of members of the collection whose head has this value.
+/// The number of members of the collection whose head has this value, or the bytes of the long string.
 #[must_use]
 pub fn collection_length(head: &[u8]) -> u64 {
     head.first_chunk().map_or(0, |length| u32::from_le_bytes(*length).into())

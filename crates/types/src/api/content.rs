@@ -81,7 +81,7 @@ impl ContentType {
     /// The JSON form of what was kept with a value: its content type, and its headers. A collection has none.
     #[must_use]
     pub fn to_json(kept: Option<&Self>) -> (Option<String>, HeadersJson) {
-        let kept = kept.filter(|kept| kept.collection().is_none());
+        let kept = kept.filter(|kept| !kept.is_head());
         let owned = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
         let headers = kept.into_iter().flat_map(Self::headers).map(owned).collect();
         (kept.and_then(Self::media_type).map(str::to_owned), headers)

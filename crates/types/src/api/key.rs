@@ -11,7 +11,7 @@ use bincode::error::{DecodeError, EncodeError};
 use bincode::{BorrowDecode, Decode, Encode};
 use thiserror::Error;
 
-use super::collection::HEAD_TYPES;
+use super::collection::{HEAD_TYPES, LONG_STRING_TYPE};
 use crate::base::{Blob, borrow_decode_bytes, decode_bytes, encode_bytes, limits};
 
 /// A key: 1 to 1024 bytes of UTF-8, or [any bytes in a key space](Key::in_space). Clones are cheap. Keys order by their bytes.
@@ -213,7 +213,7 @@ impl<'de, Context> BorrowDecode<'de, Context> for Key {
 }
 
 /// Frequent types, which need no memory for each value.
-const WELL_KNOWN: [&str; 10] = [
+const WELL_KNOWN: [&str; 11] = [
     "application/octet-stream",
     "application/x-www-form-urlencoded",
     "application/json",
@@ -224,6 +224,7 @@ const WELL_KNOWN: [&str; 10] = [
     HEAD_TYPES[2],
     HEAD_TYPES[3],
     HEAD_TYPES[4],
+    LONG_STRING_TYPE,
 ];
 
 /// A content type: visible ASCII and spaces, at most 255 bytes. It may carry [other headers](Self::with_headers).

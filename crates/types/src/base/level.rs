@@ -48,6 +48,7 @@ impl Level {
                 "where `[limits] memory` isn't set, it follows from the node's container or machine, up to 2 GiB",
                 "nodes write a journal, if `[cluster] journal` names a folder",
                 "`jumpgate backup` saves each database at one moment; `export --format rdb`, DUMP and RESTORE have Redis' format",
+                "a million keys change together, scripts have 5 s, strings have up to 128 MiB, and SCAN outlasts a failover",
             ],
             _ => &[],
         }

@@ -19,6 +19,10 @@ pub const DATABASE_KEY_BYTES_MAX: usize = 64 << 10;
 pub const VALUE_BYTES_MAX: usize = 16 << 20;
 /// A value, unless the configuration sets another limit.
 pub const VALUE_BYTES_DEFAULT: usize = 8 << 20;
+/// A string of a Redis client, from level 4 on, unless the configuration sets a limit for values. It lies in pieces.
+pub const STRING_BYTES_MAX: usize = 128 << 20;
+/// Likewise one string of a member, such as the value of a field.
+pub const MEMBER_STRING_BYTES_MAX: usize = 28 << 20;
 /// All strings of one member together, such as a field and its value. A fill sends them in one frame, behind other records.
 pub const MEMBER_BYTES_MAX: usize = FRAME_BYTES_MAX - PAGE_BYTES_MAX;
 /// A time to live in milliseconds: 100 years. The sum with any clock can't overflow.
@@ -29,14 +33,17 @@ pub const CONTENT_TYPE_BYTES_MAX: usize = 255;
 pub const CONTENT_HEADERS_BYTES_MAX: usize = 1024;
 /// Operations in one batch.
 pub const BATCH_OPS_MAX: usize = 1000;
-/// The keys that one run changes. Copies apply them under one hold of a lock. Lua's `unpack` ends at 8000.
+/// The keys that one run changes with an effect for each. Copies apply them under one hold of a lock. From level 4 on, a run
+/// with more is *packed*.
 pub const RUN_KEYS_MAX: usize = 8192;
-/// The commands that a client sends as one, or between `MULTI` and `EXEC`: 64 MiB in a million arguments, with their lengths.
-pub const COMMAND_BYTES_MAX: usize = 80 << 20;
+/// The commands that a client sends as one, or between `MULTI` and `EXEC`: the longest string, or a million short commands.
+pub const COMMAND_BYTES_MAX: usize = 192 << 20;
 /// The commands of a run, with the places of their arguments.
-pub const RUN_BYTES_MAX: usize = 96 << 20;
+pub const RUN_BYTES_MAX: usize = 256 << 20;
 /// The changes of a run, with its stored replies: 64 MiB in a million records or members, with the overhead of each.
 pub const RUN_CHANGES_BYTES_MAX: usize = 128 << 20;
+/// The same for a packed run, with its key events: a million keys with values of 200 bytes.
+pub const PACKED_RUN_BYTES_MAX: usize = 448 << 20;
 /// The replies of a run that may write. They are stored, and a new copy gets them in one frame.
 pub const STORED_REPLY_BYTES_MAX: usize = FRAME_BYTES_MAX - (2 << 20);
 /// The replies of a run that only reads: a million members of 200 bytes, also with names or scores.
@@ -68,3 +75,4 @@ const _: () = assert!(
         <= FRAME_BYTES_MAX
 );
 const _: () = assert!(PAGE_BYTES_MAX + VALUE_BYTES_MAX + 4096 <= FRAME_BYTES_MAX);
+const _: () = assert!(MEMBER_STRING_BYTES_MAX < MEMBER_BYTES_MAX && PACKED_RUN_BYTES_MAX < LONG_MESSAGE_BYTES_MAX);

@@ -118,6 +118,10 @@ pub struct Options {
     pub shards: u16,
     /// The largest value that is accepted.
     pub value_bytes_max: usize,
+    /// The same for the strings of Redis clients, from level 4 on.
+    pub string_bytes_max: usize,
+    /// The processor time of a script, from level 4 on.
+    pub script_time_max: Duration,
     /// The largest key that is accepted.
     pub key_bytes_max: usize,
     /// The memory for keys, values and their overhead on this node. [`Self::memory_bytes_max_at`] is the limit in force.

@@ -154,6 +154,16 @@ rules! {
     SettledRunsAreRefused,
     /// The replies for patient clients are forgotten as soon as others.
     PatientRepliesStay,
+    /// Writes are judged while a packed run isn't applied yet, without its changes.
+    WritesAwaitPackedRuns,
+    /// A packed run leaves the rows of the collections that it has replaced.
+    PackedRunsDropRows,
+    /// Reads at backups and survivors don't look into packed changes.
+    ReadsSeePackedChanges,
+    /// A `WATCH` of a missing key misses that a packed run has created and deleted it.
+    WatchesSeePackedRuns,
+    /// Only the primary knows the cursors of `SCAN`, so a failover begins a listing again.
+    CopiesKnowCursors,
     /// A new copy doesn't get the stored replies.
     CopiesGetStoredReplies,
     /// A run is answered before the changes that it has read are committed.
@@ -694,6 +704,15 @@ mod switch {
 
         /// `crates/sim/tests/clusters/patience.rs` notices this. It needs a long outage.
         pub const OF_PATIENCE: [Self; 1] = [Self::PatientRepliesStay];
+
+        /// `crates/sim/tests/clusters/large_runs.rs` notices these.
+        pub const OF_LARGE_RUNS: [Self; 5] = [
+            Self::WritesAwaitPackedRuns,
+            Self::PackedRunsDropRows,
+            Self::ReadsSeePackedChanges,
+            Self::WatchesSeePackedRuns,
+            Self::CopiesKnowCursors,
+        ];
 
         /// `crates/sim/tests/clusters/backups.rs` notices these.
         pub const OF_BACKUPS: [Self; 4] =

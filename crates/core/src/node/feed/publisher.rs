@@ -161,7 +161,7 @@ fn span_of<'a>(
     let (partition, mut last, mut publications) = (replica.partition(), after, Vec::new());
     let (mut left_of_run, mut effects_bytes, mut bytes) = (replica.ring().left_of_run_after(after), 0, 0);
     for (seq, effect) in effects {
-        if left_of_run == 0 && bytes >= MESSAGE_BYTES_MAX {
+        if bytes >= MESSAGE_BYTES_MAX && (left_of_run == 0 || matches!(effect, Effect::Packed { .. })) {
             break;
         }
         let mut add = |publication: &Publication| {
@@ -174,6 +174,10 @@ fn span_of<'a>(
             Effect::Run { count, published, .. } => {
                 published.iter().for_each(add);
                 left_of_run = *count;
+            }
+            Effect::Packed { pack, .. } => {
+                pack.publications().iter().for_each(add);
+                left_of_run = left_of_run.saturating_sub(1);
             }
             _ if left_of_run > 0 => left_of_run -= 1,
             _ if coverage == Coverage::KeyEvents && !effect.is_drop() => {

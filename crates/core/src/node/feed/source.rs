@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use jumpgate_types::api::FeedEvent;
+use jumpgate_types::api::{ContentType, FeedEvent};
 use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{Instant, NodeId, RequestId, Seq, Version};
 
@@ -129,9 +129,10 @@ pub(crate) fn events_after(replica: &Replica, after: Option<Seq>, is_answer: boo
             break;
         }
         last = entry.seq;
-        let event = entry.event(replica.partition());
-        bytes += event.as_ref().map_or(0, bytes_of);
-        events.extend(event.map(|event| (entry.seq, event)));
+        for event in entry.events(replica.partition()).map(|event| replica.with_whole_string(event)) {
+            bytes += bytes_of(&event);
+            events.push((entry.seq, event));
+        }
     }
     PartitionEvents { partition: replica.partition(), after: from, last, is_answer, events }
 }
@@ -150,8 +151,13 @@ pub(crate) fn part_since<'a>(since: &Since, replicas: impl Iterator<Item = &'a R
             part.gap = true;
             return part;
         };
-        let events = entries.filter_map(|entry| entry.event(replica.partition()));
-        part.events.extend(events.inspect(|event| bytes += bytes_of(event)));
+        for mut event in entries.flat_map(|entry| entry.events(replica.partition())) {
+            // Long strings aren't in the rings, so their sum has no limit.
+            event.value.take_if(|_| bytes >= MESSAGE_BYTES_MAX && event.content_type == Some(ContentType::LONG_STRING));
+            let event = replica.with_whole_string(event);
+            bytes += bytes_of(&event);
+            part.events.push(event);
+        }
     }
     part
 }

@@ -164,7 +164,7 @@ impl ShardCore {
         let (path, epoch_min) = (super::Path::Direct, Epoch::ZERO);
         self.route(
             now,
-            Work { origin, request, deadline, is_extended: false, moved_bytes: 0, path, hops: 0, epoch_min },
+            Work { origin, request, deadline, extended_at: None, moved_bytes: 0, path, hops: 0, epoch_min },
         );
     }
 }

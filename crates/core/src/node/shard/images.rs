@@ -62,7 +62,7 @@ impl ShardCore {
         }
         let answer = image::encoded(&Answer { cluster: self.view.cluster, partitions: self.partitions(), progress });
         if answer.len() > limits::LONG_BYTES {
-            self.outputs.extend(work.extend(self.view.me));
+            self.outputs.extend(work.extend(now, self.view.me));
         }
         let replies = RunReplies { replies: Arc::new(vec![Reply::Text(answer.into())]), ..RunReplies::default() };
         self.reply(work.origin, Ok(Response::Run(replies)));

@@ -17,9 +17,10 @@ pub enum Path {
 pub(super) struct Work {
     pub(super) origin: Origin,
     pub(super) request: Request,
-    /// It isn't begun after this time. That holds even if it `is_extended`.
+    /// It isn't begun after this time. That holds even if it has got more time.
     pub(super) deadline: Instant,
-    pub(super) is_extended: bool,
+    /// When it last got [more time](super::long_runs).
+    pub(super) extended_at: Option<Instant>,
     /// The size of its last draft, if that was a write with a long reply which had to wait.
     pub(super) moved_bytes: u32,
     pub(super) path: Path,

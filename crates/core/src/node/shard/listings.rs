@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::time::Duration;
 
 use jumpgate_commands::level::REQUEST_ABOVE_LEVEL;
-use jumpgate_types::api::{Database, Error, Item, Key, KeySpace, Operation, Page, Request, Response};
+use jumpgate_types::api::{
+    Database, Error, Item, Key, KeySpace, Operation, Page, Request, Response, collection_length,
+};
 use jumpgate_types::base::rule::{Rule, requires};
 use jumpgate_types::base::{Instant, PartitionId, RequestId, SlotSet, Version, limits};
 
@@ -444,12 +446,7 @@ pub(super) fn first_keys_degraded<'a>(
     let uncommitted: Vec<BTreeMap<Key, Option<Stored>>> =
         replicas.iter().map(|replica| replica.uncommitted_records(now)).collect();
     let rows = committed(now, scan, replicas).zip(&uncommitted);
-    merge(
-        now,
-        scan,
-        bytes_max,
-        rows.map(|((partition, committed), above)| (partition, overlaid(committed, above, scan))),
-    )
+    merge(now, scan, bytes_max, rows.map(|((replica, committed), above)| (replica, overlaid(committed, above, scan))))
 }
 
 /// The committed records of each replica that match the scan.
@@ -457,10 +454,10 @@ fn committed<'a>(
     now: Instant,
     scan: &'a Scan,
     replicas: &[&'a Replica],
-) -> impl Iterator<Item = (PartitionId, impl Iterator<Item = &'a Stored> + 'a)> {
+) -> impl Iterator<Item = (&'a Replica, impl Iterator<Item = &'a Stored> + 'a)> {
     replicas.chunks(SEARCHED_AT_ONCE).flat_map(move |some| {
         let scans = Replica::scans(some, now, &scan.prefix, scan.after.as_ref());
-        some.iter().map(|replica| replica.partition()).zip(scans)
+        some.iter().copied().zip(scans)
     })
 }
 
@@ -495,7 +492,7 @@ fn merge<'a, K>(
     now: Instant,
     scan: &Scan,
     bytes_max: usize,
-    partitions: impl Iterator<Item = (PartitionId, K)>,
+    partitions: impl Iterator<Item = (&'a Replica, K)>,
 ) -> Scanned
 where
     K: Iterator<Item = &'a Stored>,
@@ -503,38 +500,36 @@ where
     let mut covered = PartitionSet::default();
     let mut rows = Vec::new();
     let mut heads = Vec::new();
-    for (partition, mut keys) in partitions {
-        covered.insert(partition);
+    for (replica, mut keys) in partitions {
+        covered.insert(replica.partition());
         if let Some(stored) = keys.next() {
             heads.push(Reverse((stored.key_bytes(), rows.len())));
-            rows.push((stored, keys));
+            rows.push((stored, keys, replica));
         }
     }
     let mut heads = BinaryHeap::from(heads);
     let mut items = Vec::new();
     let mut bytes = 0;
     while let Some(Reverse((_, row))) = heads.pop() {
-        let (stored, keys) = &mut rows[row];
-        let content_type = stored.content_type();
+        let (stored, keys, replica) = &mut rows[row];
+        let mut content_type = stored.content_type();
+        let is_long = content_type.take_if(|kind| kind.is_long_string()).is_some();
         let is_head = content_type.as_ref().is_some_and(|kind| kind.collection().is_some());
-        let value_bytes =
-            stored.value().len().min(if scan.values { usize::MAX } else { HEAD_BYTES_LISTED * usize::from(is_head) });
+        let length = if is_long { collection_length(stored.value()) as usize } else { stored.value().len() };
+        let value_bytes = length.min(if scan.values { usize::MAX } else { HEAD_BYTES_LISTED * usize::from(is_head) });
         let header_bytes = content_type.as_ref().map_or(0, |kind| kind.as_stored().len() - kind.as_str().len());
         bytes += Item::BYTES + stored.key_bytes().len() + header_bytes + value_bytes;
         if items.len() >= scan.limit as usize || (bytes > bytes_max && !items.is_empty()) {
             return Scanned { covered, items, more: true };
         }
-        let item = Item {
-            key: stored.key(),
-            version: stored.version(),
-            value_bytes: stored.value().len() as u64,
-            content_type,
-            expires_in_ms: stored.expires_at().map(|at| at.since(now).as_millis() as u64),
-            value: scan
-                .values
-                .then(|| stored.to_blob())
-                .or_else(|| is_head.then(|| stored.value()[..value_bytes].into())),
+        let value = match scan.values {
+            true if is_long => replica.whole_string(&stored.key(), &stored.to_blob()),
+            true => Some(stored.to_blob()),
+            false => is_head.then(|| stored.value()[..value_bytes].into()),
         };
+        let expires_in_ms = stored.expires_at().map(|at| at.since(now).as_millis() as u64);
+        let (key, version) = (stored.key(), stored.version());
+        let item = Item { key, version, value_bytes: length as u64, content_type, expires_in_ms, value };
         items.push(item);
         if let Some(next) = keys.next() {
             *stored = next;

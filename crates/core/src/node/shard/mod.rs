@@ -26,6 +26,7 @@
 //! | `degraded` | reads without a quorum |
 //! | `unsent` | answers that didn't fit into the queue to another node |
 //! | `runs`, `cursors` | Redis' commands at their primary, and the turns of scripts; where a `SCAN` continues |
+//! | `turn_time` | how long a turn may take |
 //! | `long_runs` | more time for the answers of large commands |
 //! | `waiters`, `holds` | clients with a blocking command; popped jobs that no gateway has settled |
 //! | `partitions` | the replicas: records, outputs, giving partitions back, kept copies, unresponsive nodes |
@@ -62,6 +63,7 @@ mod publications;
 mod requests;
 mod runs;
 mod scans;
+mod turn_time;
 mod unsent;
 mod validation;
 mod verify;
@@ -83,9 +85,10 @@ use jumpgate_types::redis::Delivery;
 use listings::Gather;
 use partitions::{KeptCopies, Unresponsive};
 use runs::Runs;
-pub use runs::{COMMAND_TIME_MAX, HOLD_WORK_MAX, Turn, TurnId};
+pub use runs::{HOLD_WORK_MAX, Turn, TurnId};
 use rustc_hash::FxHashMap;
 use scans::Scans;
+pub use turn_time::COMMAND_TIME_MAX;
 use verify::Verifier;
 
 use super::feed::{Audience, Follower, Listener, Publisher, Resume, Source};
@@ -355,7 +358,7 @@ impl ShardCore {
             return Submitted::Later(id);
         }
         let (origin, epoch_min) = (Origin::Client(id), Epoch::ZERO);
-        let work = Work { origin, request, deadline, is_extended: false, moved_bytes: 0, path, hops: 0, epoch_min };
+        let work = Work { origin, request, deadline, extended_at: None, moved_bytes: 0, path, hops: 0, epoch_min };
         self.route(now, work);
         // If the reply is there already, the caller needn't prepare to wait for it.
         match self.outputs.pop_back() {
@@ -384,6 +387,7 @@ impl ShardCore {
             }
             ShardMessage::Forward(forward) => self.on_forward(now, from, partition, *forward, None),
             ShardMessage::Asked { at, forward } => self.on_forward(now, from, partition, *forward, Some(Instant(at))),
+            ShardMessage::Cursor { cursor, after } => self.runs.cursors.learn(cursor, after),
             ShardMessage::Evict(order) => self.on_eviction_order(now, from, order),
         }
         self.go_on_scanning(now);
@@ -434,7 +438,7 @@ impl ShardCore {
                     self.discard(answer.replies);
                 }
             }
-            AnswerMessage::Extended => self.on_extended(from, id),
+            AnswerMessage::Extended => self.on_extended(now, from, id),
             AnswerMessage::Scanned(part) => {
                 if self.gathers.get_mut(&id).is_some_and(|gather| gather.handle_part(part)) {
                     self.finish_round(now, id);

@@ -195,7 +195,7 @@ impl ShardCore {
 #[inline]
 pub(super) fn moved_bytes(outcome: &Outcome) -> u32 {
     let has_long_reply = outcome.bytes > SHORT_REPLY_BYTES_MAX
-        && !outcome.changes.is_empty()
+        && !(outcome.changes.is_empty() && outcome.pieces.is_empty())
         && outcome.replies.iter().map(Reply::bytes).sum::<usize>() > SHORT_REPLY_BYTES_MAX;
     if has_long_reply { outcome.bytes.try_into().unwrap_or(u32::MAX) } else { 0 }
 }

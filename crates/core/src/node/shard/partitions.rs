@@ -364,7 +364,7 @@ impl ShardCore {
                     committing.push(replica);
                 }
                 ShardMessage::Replica(_) => {}
-                ShardMessage::Evict(_) => {}
+                ShardMessage::Evict(_) | ShardMessage::Cursor { .. } => {}
                 ShardMessage::Forward(forward) | ShardMessage::Asked { forward, .. } => {
                     places.extend(forward.request.operation.key().map(|key| (replica, key)));
                 }

@@ -15,6 +15,7 @@ use jumpgate_types::redis::Attempt;
 
 use super::in_flight::{InFlight, Origin, Path, Work};
 use super::memory::Admission;
+use super::runs::kept_busy;
 use super::validation::needs_upgrade;
 use super::waiters::is_wait;
 use super::{SWEEP_EVERY, ShardCore, ShardOutput};
@@ -41,7 +42,8 @@ impl ShardCore {
     /// Executes, forwards, delays or refuses `work`. Each way ends in [`Self::reply`], now or later.
     pub(super) fn route(&mut self, now: Instant, work: Work) {
         if now >= work.deadline {
-            let error = Error::DeadlineBefore(self.why_not_served(&work));
+            let error = self.busy_with_large_change(now, &work).map(kept_busy);
+            let error = error.unwrap_or_else(|| Error::DeadlineBefore(self.why_not_served(&work)));
             return self.reply(work.origin, Err(error));
         }
         let key = work.request.operation.key().expect("a listing is gathered, not routed");
@@ -334,7 +336,7 @@ impl ShardCore {
                 origin,
                 request,
                 deadline,
-                is_extended: false,
+                extended_at: None,
                 moved_bytes: 0,
                 path: Path::Configured,
                 hops,
@@ -360,6 +362,7 @@ impl ShardCore {
     /// Retries waiting requests: all of them if something has changed for all, or those for partitions that are served
     /// now. Thousands of requests may wait while hundreds of partitions begin to be served one by one.
     pub(super) fn maybe_retry(&mut self, now: Instant) {
+        self.maybe_stir_after_packed_runs(now);
         let served = std::mem::take(&mut self.retry_in);
         let due = if std::mem::take(&mut self.retry) {
             std::mem::take(&mut self.waiting)
@@ -415,6 +418,13 @@ impl ShardCore {
             self.sweep_at = now + SWEEP_EVERY;
         }
         self.in_flight.insert(id, in_flight);
+    }
+
+    /// The partition of `work`, if this node leads it and is busy with a large change.
+    fn busy_with_large_change(&self, now: Instant, work: &Work) -> Option<PartitionId> {
+        let partition = self.view.partition_of(work.request.operation.key()?.as_bytes())?;
+        (self.owns(partition) && now < self.lease_until && self.replicas[self.index(partition)].is_busy())
+            .then_some(partition)
     }
 
     fn why_not_served(&self, work: &Work) -> String {

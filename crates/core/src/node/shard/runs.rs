@@ -16,17 +16,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_commands::image;
-use jumpgate_commands::retry::TURN_IS_OVER;
+use jumpgate_commands::packed::Packing;
+use jumpgate_commands::retry::{KEPT_BUSY, TURN_IS_OVER};
 use jumpgate_commands::run::{self, Outcome};
 use jumpgate_commands::source::{Environment, Found, Halt, MemoryQuota, Query, Source};
 use jumpgate_types::api::{Error, Key, KeySpace, Operation, Response};
 use jumpgate_types::base::rule::{Rule, is_enforced, requires};
-use jumpgate_types::base::{Epoch, Instant, Options, PartitionId, RequestId, limits};
+use jumpgate_types::base::{Epoch, Instant, Level, Options, PartitionId, RequestId, limits};
 use jumpgate_types::redis::{Attempt, Failure, Run, RunReplies, Step};
 
 use super::cursors::Cursors;
 use super::memory::Admission;
 use super::pace::moved_bytes;
+use super::turn_time::{CLOCK_FACTOR, COMMAND_TIME_MAX, Overruns, SHORT_SCRIPT_TIME, with_keys};
 use super::{ShardCore, ShardOutput, Work};
 use crate::node::feed::Audience;
 use crate::placement::KeyPlaces;
@@ -41,12 +43,10 @@ const BYTES_PER_WORK: usize = 1024;
 const BEGUN_KEYS_MAX: usize = 2048;
 /// The pause before the next of them.
 const BEGUN_EVERY: Duration = Duration::from_millis(1);
-/// The time for a turn that begins with commands, not with a script: enough to sort or add a million members.
-pub const COMMAND_TIME_MAX: Duration = Duration::from_secs(5);
-/// Such a turn is [long](super::long_runs) after this time.
+/// A turn is [long](super::long_runs) after this time.
 const LONG_AFTER: Duration = Duration::from_millis(100);
-/// A turn that isn't long ends after this time at the latest. Its thread has shorter limits, so that only happens on a stalled machine.
-const TURN_MAX: Duration = Duration::from_millis(1200);
+/// A turn ends this much later than its thread should end it. That only happens on a stalled machine.
+const STALLED_AFTER: Duration = Duration::from_millis(1200);
 /// A script that has waited for its turn needs this much time for its commit.
 const COMMIT_TIME: Duration = Duration::from_millis(30);
 /// Smaller differences between the time of day and the node's clock are those of reading both.
@@ -74,6 +74,7 @@ pub struct Turn {
     /// Its surroundings, but for [`Environment::script_bytes_max`], which the caller chooses.
     pub environment: Environment,
     places: KeyPlaces,
+    time: Duration,
 }
 
 impl Turn {
@@ -83,6 +84,13 @@ impl Turn {
     /// If `key` is in another partition.
     pub fn check(&self, key: &Key) -> Result<(), Failure> {
         check_place(&self.places, self.id.partition, key)
+    }
+
+    /// The processor time for its first step once that has used so many `keys`, and its time by the clock.
+    #[must_use]
+    pub fn time_max(&self, keys: u32) -> (Duration, Duration) {
+        let time = with_keys(self.time, keys);
+        (time, time * CLOCK_FACTOR)
     }
 
     /// Whether it begins with a script. Otherwise it has [`COMMAND_TIME_MAX`].
@@ -105,7 +113,8 @@ pub(super) struct Runs {
     /// The most under an earlier hold.
     #[cfg(any(test, feature = "sim"))]
     hold_work_peak: usize,
-    cursors: Cursors,
+    pub(super) cursors: Cursors,
+    overruns: Overruns,
     /// The time of day when the node's clock was zero.
     unix_micros_at_zero: u64,
     /// Until then runs go through the leader, because one that went straight to its primary got no answer.
@@ -123,6 +132,9 @@ struct Held {
     queue: VecDeque<Work>,
     /// How long the longer ones took of the turns that it follows without a pause.
     lately: Duration,
+    /// The time that it began with, and the number of its questions.
+    time: Duration,
+    queries: u32,
 }
 
 impl Runs {
@@ -137,6 +149,7 @@ impl Runs {
             #[cfg(any(test, feature = "sim"))]
             hold_work_peak: 0,
             cursors,
+            overruns: Overruns::default(),
             unix_micros_at_zero,
             detour_until: Instant::ZERO,
         }
@@ -214,13 +227,16 @@ impl ShardCore {
             {
                 reads.keys.iter().for_each(|key| self.note_use(now, index, key));
                 if bytes > limits::LONG_BYTES {
-                    self.outputs.extend(work.extend(self.view.me));
+                    self.outputs.extend(work.extend(now, self.view.me));
                 }
                 let replies = RunReplies { replies: Arc::new(replies), hits, misses, ..RunReplies::default() };
                 return self.reply(work.origin, Ok(Response::Run(replies)));
             }
         }
         let Some(work) = self.runs.maybe_queue(partition, work) else { return };
+        if self.replicas[index].has_packed_run() {
+            return self.wait(work);
+        }
         if self.maybe_answer_repeat(now, partition, &run, &work) {
             return;
         }
@@ -241,12 +257,21 @@ impl ShardCore {
                 let (number, epoch) = (self.new_id(), self.replicas[index].status().epoch);
                 self.replicas[index].begin_turn();
                 let (reads, queue) = (Reads::new(clock, ReadView::Ordered), VecDeque::new());
-                self.runs
-                    .turns
-                    .insert(partition, Held { number, work, epoch, reads, is_full, queue, lately: Duration::ZERO });
-                let turn = Turn { id: TurnId { partition, number }, run, environment, places };
+                let (lately, time) = (Duration::ZERO, self.turn_time(now, partition, &run));
+                let held = Held { number, work, epoch, reads, is_full, queue, lately, time, queries: 0 };
+                self.runs.turns.insert(partition, held);
+                let turn = Turn { id: TurnId { partition, number }, run, environment, places, time };
                 self.outputs.push_back(ShardOutput::Turn(Box::new(turn)));
             }
+        }
+    }
+
+    fn turn_time(&self, now: Instant, partition: PartitionId, run: &Run) -> Duration {
+        match begins_with_script(run) {
+            // Only at level 4 do the writers behind it wait for as long.
+            true if self.view.level < Level::FOURTH => SHORT_SCRIPT_TIME,
+            true => self.runs.overruns.script_time(now, partition, self.options.script_time_max),
+            false => COMMAND_TIME_MAX,
         }
     }
 
@@ -256,7 +281,7 @@ impl ShardCore {
         let environment = self.environment(index, clock, Attempt::Read, false);
         let Outcome { replies, hits, misses, .. } =
             match self.draft(partition, run, environment, &mut Reads::new(clock, ReadView::Degraded)) {
-                Ok(outcome) if outcome.changes.is_empty() => outcome,
+                Ok(outcome) if !outcome.has_effects() => outcome,
                 Err(Halt::Refused(_)) => return None,
                 _ => Outcome::default(),
             };
@@ -272,7 +297,10 @@ impl ShardCore {
         let held = self.runs.turns.get_mut(&id.partition).filter(|held| held.number == id.number);
         let both = held.zip(self.replicas.get_mut(index)).filter(|(held, replica)| serves_in(replica, held.epoch));
         let (held, replica) = both.ok_or_else(|| refused(id.partition, "its turn is over"))?;
-        answer(replica, &mut self.runs.cursors, &self.audience, &mut held.reads, query)
+        held.queries = held.queries.saturating_add(1);
+        let found = answer(replica, &mut self.runs.cursors, &self.audience, &mut held.reads, query);
+        self.share_cursors(id.partition);
+        found
     }
 
     /// Whether a turn still holds its partition.
@@ -288,10 +316,12 @@ impl ShardCore {
             return self.discard(result);
         }
         self.catch_up(now, partition);
-        let Some(Held { work, epoch, reads, is_full, queue, lately, .. }) = self.runs.turns.remove(&partition) else {
+        let Some(Held { work, epoch, reads, is_full, queue, lately, time, queries, .. }) =
+            self.runs.turns.remove(&partition)
+        else {
             return;
         };
-        let lately = now.since(reads.clock.now).max(lately * 3 / 4).min(TURN_MAX / 2);
+        let lately = now.since(reads.clock.now).max(lately * 3 / 4).min(STALLED_AFTER / 2);
         let (index, serves) = (self.index(partition), serves_in(&self.replicas[self.index(partition)], epoch));
         self.replicas[index].unpin();
         match result {
@@ -302,6 +332,14 @@ impl ShardCore {
             }
             Ok(outcome) => self.finish_run(now, partition, work, reads, outcome, is_full),
             Err(Halt::Refused(error)) => self.reply(work.origin, Err(error)),
+            Err(Halt::TooLong) if is_of_script(&work) => {
+                self.runs.overruns.note(now, partition);
+                let detail =
+                    format!("Error running script: it took longer than {} ms", with_keys(time, queries).as_millis());
+                let is_transaction = matches!(&work.request.operation, Operation::Run(_, run) if matches!(run.steps[0], Step::Exec { .. }));
+                let failure = if is_transaction { run::beyond_limits(Halt::TooLong) } else { Failure::generic(detail) };
+                self.finish_run(now, partition, work, reads, Outcome::failed(failure), is_full);
+            }
             Err(halt) => {
                 self.finish_run(now, partition, work, reads, Outcome::failed(run::beyond_limits(halt)), is_full)
             }
@@ -354,12 +392,10 @@ impl ShardCore {
         for (partition, held) in &mut self.runs.turns {
             take_overdue(*partition, &mut held.queue);
             let begun = held.reads.clock.now;
-            let is_of_commands =
-                matches!(&held.work.request.operation, Operation::Run(_, run) if !begins_with_script(run));
-            if is_of_commands && (begun + LONG_AFTER..held.work.deadline).contains(&now) {
-                self.outputs.extend(held.work.extend(self.view.me));
+            if (begun + LONG_AFTER..held.work.answer_by()).contains(&now) {
+                self.outputs.extend(held.work.extend(now, self.view.me));
             }
-            let time_max = if held.work.is_extended { TURN_MAX + COMMAND_TIME_MAX } else { TURN_MAX };
+            let time_max = with_keys(held.time, held.queries) * CLOCK_FACTOR + STALLED_AFTER;
             if now >= (begun + time_max).min(held.work.answer_by()) {
                 stalled.push(TurnId { partition: *partition, number: held.number });
             }
@@ -397,19 +433,31 @@ impl ShardCore {
         attempt: Attempt,
         is_full: bool,
     ) -> Environment {
-        let is_read = attempt.is_read();
+        let (is_read, Options { value_bytes_max, string_bytes_max, .. }) = (attempt.is_read(), &*self.options);
+        let (value_bytes_max, string_bytes_max, packs) =
+            (*value_bytes_max, *string_bytes_max, self.view.level >= Level::FOURTH);
         Environment {
             level: self.view.level,
             unix_micros: clock.unix_micros,
             random: self.random_bits(),
-            value_bytes_max: self.options.value_bytes_max,
+            value_bytes_max,
+            string_bytes_max: if packs { string_bytes_max } else { value_bytes_max },
+            packing: packs.then(|| self.packing()),
             key_bytes_max: self.options.key_bytes_max,
-            run_bytes_max: limits::RUN_CHANGES_BYTES_MAX,
+            run_bytes_max: if packs { limits::PACKED_RUN_BYTES_MAX } else { limits::RUN_CHANGES_BYTES_MAX },
             reply_bytes_max: if is_read { limits::READ_REPLY_BYTES_MAX } else { limits::STORED_REPLY_BYTES_MAX },
             script_bytes_max: 0,
             collection_number: Some(self.replicas[index].next_collection_number()),
             room: if is_read { MemoryQuota::ANY } else { self.room(index, is_full) },
         }
+    }
+
+    const fn packing(&self) -> Packing {
+        #[cfg(any(test, feature = "sim"))]
+        if self.has_tiny_steps {
+            return Packing { unpacked_keys_max: 1, changes_max: 2 };
+        }
+        Packing::USUAL
     }
 
     /// Makes a draft under the lock, with the work that this hold has left.
@@ -426,12 +474,10 @@ impl ShardCore {
         if PREFETCHED_STEPS.start <= run.steps.len() {
             prefetch(replica, run);
         }
-        run::execute(
-            run,
-            environment,
-            &mut UnderLock { replica, cursors, audience: &self.audience, reads, places, hold_work },
-            None,
-        )
+        let mut source = UnderLock { replica, cursors, audience: &self.audience, reads, places, hold_work };
+        let outcome = run::execute(run, environment, &mut source, None);
+        self.share_cursors(partition);
+        outcome
     }
 
     /// Answers a run that was executed before, or can't write now. Returns whether it has.
@@ -463,16 +509,14 @@ impl ShardCore {
         is_full: bool,
     ) {
         work.moved_bytes = moved_bytes(&outcome);
-        let is_long = outcome.bytes > limits::LONG_BYTES;
+        let is_long = outcome.bytes > limits::LONG_BYTES || !outcome.pieces.is_empty();
         if is_long {
-            self.outputs.extend(work.extend(self.view.me));
+            self.outputs.extend(work.extend(now, self.view.me));
         }
         let Operation::Run(attempt, run) = &work.request.operation else { return };
         let index = self.index(partition);
         let is_withheld = self.replicas[index].withholds_writes() && (*attempt != Attempt::Read || !reads.is_settled());
-        if *attempt == Attempt::Read
-            && (outcome.is_flushed || !outcome.changes.is_empty() || !outcome.published.is_empty())
-        {
+        if *attempt == Attempt::Read && outcome.has_effects() {
             return self
                 .reply(work.origin, Err(Error::BadRequest("a run that should only read has written".to_owned())));
         }
@@ -496,7 +540,7 @@ impl ShardCore {
         self.spend_room_for_reply(now, index, &work);
         self.note_loans(index, &outcome);
         self.note_for_waiters(now, partition, run, &outcome);
-        self.runs.hold_work += outcome.changes.len();
+        self.runs.hold_work += outcome.changes.len() + outcome.pieces.len();
         let (request, unix_micros) = (self.begin_writing(now, &work), self.unix_micros(now));
         let finished = FinishedRun { request, attempt: *attempt, once: work.request.once, run, reads, outcome };
         self.with_replica(now, partition, |replica, out| replica.finish_run(now, unix_micros, finished, out));
@@ -526,6 +570,10 @@ pub(super) fn only_reads_keys(run: &Run) -> bool {
     run.steps.iter().all(|step| !step.has_script() && !needs_order(step))
 }
 
+fn is_of_script(work: &Work) -> bool {
+    matches!(&work.request.operation, Operation::Run(_, run) if begins_with_script(run))
+}
+
 fn begins_with_script(run: &Run) -> bool {
     run.steps.first().is_some_and(Step::has_script)
 }
@@ -543,8 +591,8 @@ fn serves_in(replica: &Replica, epoch: Epoch) -> bool {
     replica.is_serving() && replica.status().epoch == epoch
 }
 
-fn kept_busy(partition: PartitionId) -> Error {
-    Error::DeadlineBefore(format!("scripts or long commands have kept {partition} busy"))
+pub(super) fn kept_busy(partition: PartitionId) -> Error {
+    Error::DeadlineBefore(format!("{KEPT_BUSY}{partition} busy"))
 }
 
 fn refused(partition: PartitionId, detail: &str) -> Halt {
@@ -571,7 +619,7 @@ fn answer(
     query: Query,
 ) -> Result<Found, Halt> {
     match query {
-        Query::OpenCursor(key) => Ok(Found::Number(cursors.open(key))),
+        Query::OpenCursor { after, previous } => Ok(Found::Number(cursors.open(after, previous))),
         Query::FindCursor(cursor) => Ok(Found::Cursor(cursors.find(cursor))),
         Query::Receivers { is_sharded, channel, after } => {
             let (found, work) = audience.receivers(is_sharded, &channel, after.as_ref());

@@ -119,7 +119,7 @@ fn value_bytes(operation: &Operation) -> usize {
 
 /// Whether an operation would store the head of a collection. Two heads must never name the same rows.
 fn brings_head(operation: &Operation) -> bool {
-    let is_head = |kind: &Option<ContentType>| kind.as_ref().is_some_and(|kind| kind.collection().is_some());
+    let is_head = |kind: &Option<ContentType>| kind.as_ref().is_some_and(ContentType::is_head);
     let in_change = |change: &Change| match change {
         Change::Put { content_type, .. } | Change::Rewrite { content_type, .. } => is_head(content_type),
         _ => false,

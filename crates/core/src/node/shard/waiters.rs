@@ -25,7 +25,7 @@ use jumpgate_types::redis::{Attempt, BlockedClient, Blocking, Reply, Run, RunRep
 
 use super::{Origin, ShardCore, Work};
 use crate::node::View;
-use crate::replica::{ReadView, Reads};
+use crate::replica::{ReadView, Reads, Replica};
 
 /// How long a ticket stays without a wait: until its gateway has used its wake, or has sent the next wait.
 const ABSENT_FOR: Duration = Duration::from_millis(50);
@@ -45,6 +45,8 @@ pub(super) struct Waiters {
     /// Tries that have no older woken ticket before them any more.
     released: VecDeque<Work>,
     is_waking: bool,
+    /// The partitions with a packed run that may not be applied yet.
+    packed_in: BTreeSet<PartitionId>,
     /// Waits that another node has. They are many and long, so no sweep visits them.
     forwarded: BTreeMap<RequestId, Forwarded>,
     forwarded_deadlines: BTreeSet<(Instant, RequestId)>,
@@ -300,6 +302,9 @@ impl ShardCore {
                 self.keep_place(now, partition, run.key.space(), client, since);
             }
         }
+        if !outcome.pieces.is_empty() {
+            self.waiters.packed_in.insert(partition);
+        }
         let Waiters { queues, stirred, .. } = &mut self.waiters;
         if queues.is_empty() {
             return;
@@ -309,6 +314,24 @@ impl ShardCore {
         for (key, of_key) in changed.chain(flushed.into_iter().flatten()) {
             stirred.extend(of_key.keys().map(|demand| (key.clone(), demand.clone())));
         }
+    }
+
+    /// Looks at the keys of all waiting clients of partitions that have applied a packed run. Only then does it show.
+    #[inline]
+    pub(super) fn maybe_stir_after_packed_runs(&mut self, now: Instant) {
+        if self.waiters.packed_in.is_empty() {
+            return;
+        }
+        let is_open =
+            |partition: &PartitionId| self.replicas.get(self.index(*partition)).is_some_and(Replica::has_packed_run);
+        let applied: BTreeSet<PartitionId>;
+        (self.waiters.packed_in, applied) = self.waiters.packed_in.iter().copied().partition(is_open);
+        let Waiters { tickets, stirred, .. } = &mut self.waiters;
+        for waiter in tickets.values().take_while(|_| !applied.is_empty()).filter(|it| applied.contains(&it.partition))
+        {
+            stirred.extend(waiter.keys.iter().map(|key| (key.clone(), waiter.demand.clone())));
+        }
+        self.wake_waiters(now);
     }
 
     /// Wakes the clients whose keys have something for them, and executes the tries whose turn has come.

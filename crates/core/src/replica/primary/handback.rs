@@ -81,10 +81,10 @@ impl Replica {
         self.primary.as_ref().is_some_and(|primary| primary.handback.is_under_way())
     }
 
-    /// Whether writes must wait for the decision.
+    /// Whether writes must wait: for the decision, or for the end of a packed run.
     #[must_use]
     pub fn withholds_writes(&self) -> bool {
-        forbids(Rule::NoWritesWhileGivingBack, self.is_giving_back())
+        forbids(Rule::NoWritesWhileGivingBack, self.is_giving_back()) || self.has_packed_run()
     }
 
     /// When this primary may next give the partition back; `None` while other changes are open. `hurried` is for

@@ -62,6 +62,8 @@ impl Net {
             unix_micros: CLOCK,
             random: 0,
             value_bytes_max: limits::VALUE_BYTES_MAX,
+            string_bytes_max: limits::VALUE_BYTES_MAX,
+            packing: None,
             key_bytes_max: 1024,
             run_bytes_max: limits::RUN_BYTES_MAX,
             reply_bytes_max: usize::MAX,

@@ -55,7 +55,7 @@ pub(crate) async fn read(shared: &Shared, call: &Call) -> HandlerResult {
     let timeout = call.timeout(&shared.options)?;
     let condition = preconditions(&call.headers)?;
     call.redirect(shared)?;
-    let answer = shared.submit(Operation::Get { key, consistency }, timeout).await?;
+    let answer = shared.read(key, consistency, timeout).await?;
     call.confirm(shared)?;
     match answer {
         api::Response::Value(mut value) => {

@@ -104,6 +104,7 @@ fn limits(shared: &Shared, call: &Call) -> HandlerResult {
     json(&serde_json::json!({
         "key_bytes": shared.options.key_bytes_max,
         "value_bytes": shared.options.value_bytes_max,
+        "string_bytes": shared.string_bytes_max(),
         "may_write": access.may_write,
         "prefixes_base64": Vec::from_iter(access.prefixes.iter().map(|prefix| to_base64(prefix))),
         "memory": shared.options.memory.clone().map(|memory| memory.with_limit_in_force(in_force)),

@@ -35,3 +35,4 @@ mod patch;
 mod relay;
 pub(super) mod restore;
 pub(super) mod search;
+pub(super) mod strings;

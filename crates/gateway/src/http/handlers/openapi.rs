@@ -11,13 +11,15 @@ use warp::reply::Response;
 use crate::http::answers::compress;
 
 /// The routes that every scope has.
-const ROUTES: [&str; 12] = [
+const ROUTES: [&str; 14] = [
     "/kv",
     "/kv/{key}",
     "/members/{key}",
     "/members",
     "/restore",
     "/merge",
+    "/strings/read",
+    "/strings/restore",
     "/batch",
     "/feed",
     "/feed/sse",

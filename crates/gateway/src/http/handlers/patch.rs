@@ -72,8 +72,7 @@ fn refuse_other_types(headers: &HeaderMap) -> Result<(), Problem> {
 
 /// The value of `key`, if it still has this version. Primaries remember what a write did, but not the value.
 async fn unchanged(shared: &Shared, key: Key, version: Version, timeout: Duration) -> Option<Value> {
-    let read = Operation::Get { key, consistency: Consistency::Linearizable };
-    match shared.submit(read, timeout).await {
+    match shared.read(key, Consistency::Linearizable, timeout).await {
         Ok(api::Response::Value(value)) if value.version == version && !value.degraded => Some(value),
         _ => None,
     }

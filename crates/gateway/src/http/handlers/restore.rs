@@ -6,12 +6,13 @@
 //! A merge has a route of its own, because an earlier release would ignore a parameter and replace the key.
 
 use std::sync::{MutexGuard, PoisonError};
+use std::time::Duration;
 
 use bytes::Buf;
 use futures_util::{Stream, StreamExt as _, stream};
 use jumpgate_commands::internal::merge::{Keys, Merged, merge_step};
 use jumpgate_commands::internal::{self, End};
-use jumpgate_commands::lane::{self, Client, Lane, OpenRuns, Queued};
+use jumpgate_commands::lane::{Client, Lane, OpenRuns, Queued};
 use jumpgate_types::api::batch::BatchResultJson;
 use jumpgate_types::api::json::{from_base64, read_body};
 use jumpgate_types::api::members::{Part, PartResult, PartResultsJson, PartsJson, STAGING};
@@ -35,8 +36,8 @@ use crate::shared::{GRACE, Shared, wait};
 const PARTS_AT_ONCE: usize = 64;
 /// Their members. More would keep the workers of a primary and its backups for too long.
 const MEMBERS_AT_ONCE: usize = 40_000;
-/// The largest body, as a multiple of the largest value: a field and its value, and a third for base64.
-const BODY_VALUES: usize = 3;
+/// The largest body, in percent of the largest field with its value: base64 adds a third.
+const BODY_PERCENT: usize = 150;
 
 /// What the parts of one merge request share.
 struct Merge {
@@ -55,7 +56,8 @@ where
     refuse_forms_of_pages(call)?;
     call.redirect(shared)?;
     let merge = is_merge.then(|| Merge::of(call)).transpose()?;
-    let limit = BodyLimit::Batch(BODY_VALUES * shared.options.value_bytes_max + 2 * limits::BATCH_BYTES_MIN);
+    let member_bytes = (2 * shared.string_bytes_max()).min(limits::MEMBER_BYTES_MAX);
+    let limit = BodyLimit::Batch(member_bytes * BODY_PERCENT / 100 + 2 * limits::BATCH_BYTES_MIN);
     let (bytes, _charge) = body.read_json(limit, &shared.options, &shared.pool).await?;
     // A million members would keep the worker for too long.
     let parsed = spawn_blocking(move || read_body(&bytes)).await.map_err(|_| Problem::internal())?;
@@ -161,7 +163,7 @@ fn ledger_key(space: KeySpace, nth: usize) -> Key {
 }
 
 /// Has the primary of `key` execute `step` once, also across a failover.
-async fn execute(shared: &Shared, call: &Call, key: Key, step: Step) -> Option<Reply> {
+pub(super) async fn execute(shared: &Shared, call: &Call, key: Key, step: Step) -> Option<Reply> {
     let runs = || -> MutexGuard<'_, OpenRuns> { shared.restores.lock().unwrap_or_else(PoisonError::into_inner) };
     let access = Access { may_flush: false, ..Access::ALL };
     let mut lane = Lane::new(key);
@@ -172,12 +174,12 @@ async fn execute(shared: &Shared, call: &Call, key: Key, step: Step) -> Option<R
         }
         let request = lane.poll_request(
             now(),
-            Client { access: &access, protocol: Protocol::default(), patience: None },
+            Client { access: &access, protocol: Protocol::default(), patience: None, is_there: true },
             &mut *runs(),
         );
         let Some(request) = request else { break };
-        let ends = Instant::now() + lane::TIMEOUT + GRACE;
-        let answer = wait(&*shared.core, shared.core.submit(request), ends, lane::TIMEOUT).await;
+        let timeout = Duration::from_millis(request.timeout_ms.into());
+        let answer = wait(&*shared.core, shared.core.submit(request), Instant::now() + timeout + GRACE, timeout).await;
         let pause = lane.on_answer(now(), answer, &mut *runs());
         if !pause.is_zero() {
             tokio::time::sleep(pause).await;

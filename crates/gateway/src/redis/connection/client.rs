@@ -83,7 +83,7 @@ pub(super) struct Client {
     /// The memory reserved for a long `buffer`.
     reserved: Charge,
     /// Why the command that is arriving has no memory. Its bytes are dropped, and this is its answer.
-    skipping: Option<Refusal>,
+    skipping: Option<Failure>,
     /// The memory reserved for the commands of a transaction.
     queued: Charge,
     outgoing: Outgoing,
@@ -236,7 +236,10 @@ impl Client {
                 Ok(None) => break,
                 Err(error) => {
                     self.run_timed_group(&mut group, 0).await?;
-                    return Err(Disconnect::Protocol(error));
+                    if self.skip_oversized(error).map_err(Disconnect::Protocol)? {
+                        continue;
+                    }
+                    break;
                 }
             };
             self.begun = None;

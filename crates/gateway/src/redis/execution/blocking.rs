@@ -102,7 +102,8 @@ impl Executor {
 
     pub(crate) fn poll_waiter(&self, shared: &Shared, waiter: &mut Waiter) -> Action {
         let patience = self.patience.for_lane(shared, waiter.key(), waiter.is_repeating());
-        let client = Client { access: &self.access, protocol: self.protocol, patience };
+        let is_there = !waiter.is_repeating() || self.patience.is_awaited(shared);
+        let client = Client { access: &self.access, protocol: self.protocol, patience, is_there };
         let gateway = Gateway { client, node: shared.core.node(), waiters: self.server.blocked.count() };
         waiter.poll(now(), gateway, &mut &self.server.runs)
     }

@@ -189,7 +189,7 @@ fn settings(shared: &Shared, executor: &Executor) -> Vec<Setting> {
         bytes("maxmemory", shared.core.usage().memory_limit_bytes, "[limits] memory"),
         text("maxmemory-policy", &eviction_policy(options, port), Some(policy_source)),
         text(EVENTS, &executor.hub().flags(), None),
-        bytes("proto-max-bulk-len", options.value_bytes_max as u64, "[limits] value"),
+        bytes("proto-max-bulk-len", shared.string_bytes_max() as u64, "[limits] value"),
         text("save", &"", None),
         text("stop-writes-on-bgsave-error", &"no", None),
         text("timeout", &0, None),

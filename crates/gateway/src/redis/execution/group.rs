@@ -133,7 +133,7 @@ impl Group {
                 if !can_join || command.is_script() && !scripts.resolve_at_once(&mut command, &mut note.unproven) {
                     return Some(command);
                 }
-                self.pipeline.add(command, has_slots, note.unproven.is_some());
+                self.pipeline.add(command, has_slots, level, note.unproven.is_some());
             }
             _ => return Some(command),
         }

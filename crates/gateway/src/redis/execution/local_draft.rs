@@ -72,6 +72,8 @@ pub(super) async fn execute(
         unix_micros: micros_now(),
         random: executor.random.bits(),
         value_bytes_max: executor.value_bytes_max,
+        string_bytes_max: executor.value_bytes_max,
+        packing: None,
         key_bytes_max: shared.options.key_bytes_max,
         run_bytes_max: usize::MAX,
         reply_bytes_max: usize::MAX,
@@ -155,7 +157,7 @@ impl Source for Copies {
             return Err(Halt::TooLong);
         };
         Ok(match query {
-            Query::Size(_) => Found::Size(record.as_ref().map(|record| record.value.len())),
+            Query::Size(_) => Found::Size(record.as_ref().map(|record| (record.value.len(), None))),
             _ => Found::Record(record.clone()),
         })
     }

@@ -64,6 +64,13 @@ impl ClientPatience {
         (!is_repeat || self.is_awaited(shared)).then_some(Patience { until, place })
     }
 
+    /// The same for a write that may be long. Without a setting it has the usual time, but its outcome can still be found out
+    /// after that, as for a patient client.
+    pub(super) fn for_long_write(&self, shared: &Shared, key: &Key, is_repeat: bool) -> Option<Patience> {
+        let place = shared.core.place(key).filter(|_| shared.core.level() >= Level::FOURTH)?;
+        (!is_repeat || self.is_awaited(shared)).then_some(Patience { until: Instant::ZERO, place })
+    }
+
     /// Whether a write may go on although this node was paused: even if it has waited since the pause began, its client is still patient.
     pub(super) fn outlasts_pause(&self, shared: &Shared) -> bool {
         let is_within = |(time, until): (Duration, Instant)| now() < until && shared.core.since_pause_began() < time;
@@ -86,7 +93,7 @@ impl ClientPatience {
     }
 
     /// Whether the client still waits for an answer, and this node will stay to give it.
-    fn is_awaited(&self, shared: &Shared) -> bool {
+    pub(super) fn is_awaited(&self, shared: &Shared) -> bool {
         let is_there = |(socket, listed): &(RawFd, Arc<Listed>)| {
             !listed.is_killed() && TcpState::of_descriptor(*socket, || false).is_open
         };

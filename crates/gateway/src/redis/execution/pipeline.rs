@@ -14,7 +14,7 @@ use jumpgate_commands::command::{ANSWER_BYTES_MAX, DataCommand, Fold};
 use jumpgate_commands::flags::CommandFlags;
 use jumpgate_commands::lane::{Client, Lane, Queued};
 use jumpgate_types::api::{Database, Error, Key, KeySpace, Response};
-use jumpgate_types::base::{hash_slot, limits};
+use jumpgate_types::base::{Level, hash_slot, limits};
 use jumpgate_types::redis::{ErrorCode, Failure, Reply, Step};
 use rustc_hash::FxHashMap;
 use tokio::time::Instant;
@@ -27,7 +27,7 @@ use super::unread_replies::{UnreadReplies, own_reply_bytes};
 use crate::pool::{Pool, Purpose};
 use crate::service::{Answer, Core};
 use crate::shared::clock::now;
-use crate::shared::{GRACE, Shared, wait};
+use crate::shared::{GRACE, Shared, wait_and_tell};
 
 /// Requests under way at once.
 const LANES_AT_ONCE: usize = 250;
@@ -144,10 +144,11 @@ impl Pipeline {
     }
 
     /// Adds a command whose keys have one lane, or can be treated one by one.
-    pub(super) fn add(&mut self, command: DataCommand, has_slots: bool, is_unproven: bool) {
+    pub(super) fn add(&mut self, command: DataCommand, has_slots: bool, level: Level, is_unproven: bool) {
         let count = command.keys.len();
+        let is_packed = level >= Level::FOURTH && !command.is_read();
         if count > 1
-            && (count > limits::RUN_KEYS_MAX || !has_one_lane(&command, has_slots))
+            && (count > limits::RUN_KEYS_MAX && !is_packed || !has_one_lane(&command, has_slots))
             && let Some((fold, parts)) = command.split()
         {
             return self.add_parts(fold, parts, has_slots);
@@ -338,15 +339,20 @@ impl Pipeline {
             return Duration::ZERO;
         }
         let (client, numbering) = (
-            Client { access: &executor.access, protocol: executor.protocol, patience: None },
+            Client { access: &executor.access, protocol: executor.protocol, patience: None, is_there: true },
             &mut &executor.server.runs,
         );
         let (mut sent, mut requests) = (Vec::with_capacity(chosen.len()), Vec::with_capacity(chosen.len()));
         let (mut at, mut late, mut time_limit) = (now(), None, Duration::ZERO);
         for &place in chosen {
             let lane = &mut self.lanes[place].lane;
-            let patience = executor.patience.for_lane(shared, lane.key(), lane.is_repeating());
-            let Some(request) = lane.poll_request(at, Client { patience, ..client }, numbering) else { continue };
+            let (own, key, is_repeat) = (&executor.patience, lane.key(), lane.is_repeating());
+            let for_long_write = || lane.may_be_long().then(|| own.for_long_write(shared, key, is_repeat)).flatten();
+            let (patience, is_there) =
+                (own.for_lane(shared, key, is_repeat).or_else(for_long_write), !is_repeat || own.is_awaited(shared));
+            let Some(request) = lane.poll_request(at, Client { patience, is_there, ..client }, numbering) else {
+                continue;
+            };
             if request.operation.is_write()
                 && let Err(error) = late.get_or_insert_with(|| executor.check_arrival(shared))
             {
@@ -365,7 +371,8 @@ impl Pipeline {
             let answer = match answer.or_now() {
                 Answer::Now(answer) => answer,
                 later => {
-                    let answer = wait(core, later, ends, time_limit).await;
+                    let lane = &mut self.lanes[place].lane;
+                    let answer = wait_and_tell(core, later, ends, time_limit, || lane.on_extended(numbering)).await;
                     at = now();
                     answer
                 }

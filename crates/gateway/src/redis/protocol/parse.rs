@@ -14,8 +14,10 @@ use bytes::Bytes;
 use jumpgate_commands::args::Args;
 use thiserror::Error;
 
-/// The most arguments of a command.
-const ARGUMENTS_MAX: usize = 1 << 20;
+/// The most arguments of a command: a million keys with their values.
+pub(crate) const ARGUMENTS_MAX: usize = 1 << 21;
+/// A longer string isn't even skipped.
+const SKIPPED_BYTES_MAX: usize = 1 << 31;
 /// A connection keeps the memory for this many.
 const ARGUMENTS_KEPT: usize = 64;
 /// The longest inline command.
@@ -86,7 +88,8 @@ impl Parser {
     /// removes the command once it is complete.
     ///
     /// # Errors
-    /// If the stream is invalid.
+    /// If the stream is invalid, or the command is too large. One that [is within its array](Self::is_within_array) then can still
+    /// be skipped.
     pub(crate) fn next(&mut self, buffer: &[u8]) -> Result<Option<usize>, ProtocolError> {
         if std::mem::take(&mut self.is_complete) {
             (self.at, self.left, self.is_inline) = (0, None, false);
@@ -97,14 +100,15 @@ impl Parser {
             (None, None) => false,
             (None, Some(b'*')) => match self.number(buffer)? {
                 None => false,
-                Some(count) if count > ARGUMENTS_MAX as i64 => return Err(ProtocolError::Arguments),
                 Some(count) => {
-                    self.left = Some(usize::try_from(count).unwrap_or(0));
-                    self.read_strings(buffer)?
+                    if *self.left.insert(usize::try_from(count).unwrap_or(0)) > ARGUMENTS_MAX {
+                        return Err(ProtocolError::Arguments);
+                    }
+                    self.read_strings(buffer, self.command_bytes_max)?
                 }
             },
             (None, Some(_)) => self.read_inline(buffer)?,
-            (Some(_), _) => self.read_strings(buffer)?,
+            (Some(_), _) => self.read_strings(buffer, self.command_bytes_max)?,
         };
         Ok(self.is_complete.then_some(self.at))
     }
@@ -140,14 +144,14 @@ impl Parser {
     /// # Errors
     /// If the stream is invalid.
     pub(crate) fn skip(&mut self, buffer: &[u8]) -> Result<(usize, bool), ProtocolError> {
-        self.is_complete = self.read_strings(buffer)?;
+        self.is_complete = self.read_strings(buffer, SKIPPED_BYTES_MAX)?;
         self.arguments = Vec::new();
         let begun = self.length.map_or(0, |length| length.min(buffer.len() - self.at));
         self.length = self.length.map(|length| length - begun);
         Ok((std::mem::take(&mut self.at) + begun, self.is_complete))
     }
 
-    fn read_strings(&mut self, buffer: &[u8]) -> Result<bool, ProtocolError> {
+    fn read_strings(&mut self, buffer: &[u8], bytes_max: usize) -> Result<bool, ProtocolError> {
         while let Some(left) = self.left.filter(|left| *left > 0) {
             let length = match self.length {
                 Some(length) => length,
@@ -159,10 +163,14 @@ impl Parser {
                     }
                     let Some(length) = self.number(buffer)? else { return Ok(false) };
                     let length = usize::try_from(length).map_err(|_| ProtocolError::Length)?;
-                    if length.saturating_add(self.at + LINE_END.len()) > self.command_bytes_max {
+                    if length > SKIPPED_BYTES_MAX {
+                        self.left = None;
                         return Err(ProtocolError::TooLong);
                     }
-                    *self.length.insert(length)
+                    if *self.length.insert(length) + self.at + LINE_END.len() > bytes_max {
+                        return Err(ProtocolError::TooLong);
+                    }
+                    length
                 }
             };
             let end = self.at + length;
@@ -389,7 +397,7 @@ mod tests {
             ("*+1\r\n", ProtocolError::Length),
             ("*1\r\n$-1\r\n", ProtocolError::Length),
             ("*111111111111111111111111111111111", ProtocolError::Length),
-            ("*1048577\r\n", ProtocolError::Arguments),
+            ("*2097153\r\n", ProtocolError::Arguments),
             ("*1\r\n:1\r\n", ProtocolError::NoString),
             ("*1\r\n$1\r\nabc", ProtocolError::StringEnd),
             ("*1\r\n$1048577\r\n", ProtocolError::TooLong),

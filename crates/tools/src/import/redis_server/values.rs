@@ -91,7 +91,7 @@ impl DatabaseReader<'_, '_> {
         let (mut again, mut small, mut small_bytes) = (Vec::new(), Vec::new(), 0);
         for key in self.measure(names, &mut again)? {
             match (key.command(), key.kind) {
-                (_, None) if key.length > limits::VALUE_BYTES_MAX => self.leave_out(key.name, too_large(key.length)),
+                (_, None) if key.length > limits::STRING_BYTES_MAX => self.leave_out(key.name, too_large(key.length)),
                 (Some(command), _) => {
                     small_bytes += key.reply_bytes();
                     small.push((key, command));

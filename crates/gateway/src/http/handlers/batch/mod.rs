@@ -39,7 +39,7 @@ use crate::http::request::call::Call;
 use crate::pool::{Charge, Purpose};
 use crate::service::Answer;
 use crate::shared::unread::UNCOUNTED_BYTES_MAX;
-use crate::shared::{GRACE, SentWrite, Shared, wait};
+use crate::shared::{GRACE, SentWrite, Shared, long_strings, wait};
 
 /// Operations under way at once.
 const OPS_AT_ONCE: usize = 250;
@@ -172,10 +172,8 @@ async fn execute(
         while !rest.is_empty() {
             let part;
             (part, rest) = rest.split_at(fitting(&ops, rest, reads_at_once));
-            let left = timeout.saturating_sub(begun.elapsed());
-            let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
-            let mut begun_now = Vec::with_capacity(part.len());
-            let mut requests = Vec::with_capacity(part.len());
+            let timeout_ms = u32::try_from(timeout.saturating_sub(begun.elapsed()).as_millis()).unwrap_or(u32::MAX);
+            let (mut begun_now, mut requests) = (Vec::with_capacity(part.len()), Vec::with_capacity(part.len()));
             for &nth in part {
                 let op = &mut ops[nth];
                 if let Err(problem) = may(shared, call, op) {
@@ -202,7 +200,13 @@ async fn execute(
                     answer =
                         SentWrite::single(operation, idempotency, begun, timeout).repeat(&*shared.core, answer).await;
                 }
-                if let Ok(Response::Value(value)) = &answer
+                if let Some(bytes) = long_strings::head_in(&answer) {
+                    if bytes > bytes_left || values.resize(values.bytes + bytes).is_err() {
+                        results[op.index] = no_room_for_string(bytes).into_result(false);
+                        continue;
+                    }
+                    answer = long_strings::complete(&*shared.core, &shared.pool, &op.key, answer, timeout).await;
+                } else if let Ok(Response::Value(value)) = &answer
                     && value.bytes.len() > bytes_left
                 {
                     // It is left out, and a charge can always shrink.
@@ -261,6 +265,10 @@ fn after_unknown() -> Error {
 
 fn answer_full() -> Problem {
     Problem::batch_too_large("earlier values fill the answer; read this key in another batch")
+}
+
+fn no_room_for_string(bytes: usize) -> Problem {
+    Problem::batch_too_large(format!("the answer has no room for a string of {bytes} bytes; read it by /strings/read"))
 }
 
 /// The result of one operation. Values are included while they fit into `bytes_left`.

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::{Client, Goal};
 use crate::pool::{Purpose, Refusal};
 use crate::redis::execution::{CommandCharge, GROUP_PARTS_MAX};
-use crate::redis::protocol::ProtocolError;
+use crate::redis::protocol::{ARGUMENTS_MAX, ProtocolError};
 
 /// The buffer of an idle connection.
 const IDLE_BYTES: usize = 4 << 10;
@@ -78,7 +78,13 @@ impl Client {
         if let Err(refusal) = reserved
             && self.parser.is_within_array()
         {
-            self.skipping = Some(refusal);
+            self.skipping = Some(match refusal {
+                Refusal::TooLarge { bytes_max } => Failure::generic(format!(
+                    "this node has memory for commands of at most {} bytes; send less at once",
+                    bytes_max / COPIES
+                )),
+                Refusal::InUse { .. } => Failure::new(ErrorCode::Unavailable, "the memory for long commands is in use"),
+            });
             self.skip().map_err(io::Error::other)?;
             self.buffer = BytesMut::from(&self.buffer[..]);
             self.buffer.reserve(IDLE_BYTES);
@@ -109,18 +115,27 @@ impl Client {
         if self.session.is_authenticated() { self.reserved.resize(COPIES * bytes) } else { Ok(()) }
     }
 
+    /// Begins to skip a command that the parser has refused for its size. Returns whether all of it has arrived.
+    ///
+    /// # Errors
+    /// With any other `error`, and if the client hasn't logged in.
+    pub(super) fn skip_oversized(&mut self, error: ProtocolError) -> Result<bool, ProtocolError> {
+        let detail = match error {
+            _ if !self.parser.is_within_array() || !self.session.is_authenticated() => return Err(error),
+            ProtocolError::TooLong => format!("a command has at most {COMMAND_BYTES_MAX} bytes; send less at once"),
+            ProtocolError::Arguments => format!("a command has at most {ARGUMENTS_MAX} arguments; send fewer at once"),
+            _ => return Err(error),
+        };
+        self.skipping = Some(Failure::generic(detail));
+        self.skip()
+    }
+
     /// Drops what has arrived of a refused command. Once that is all of it, answers it and returns true.
     pub(super) fn skip(&mut self) -> Result<bool, ProtocolError> {
         let (bytes, is_complete) = self.parser.skip(&self.buffer)?;
         self.buffer.advance(bytes);
-        if let Some(refusal) = self.skipping.take_if(|_| is_complete) {
-            let reply = self.session.refuse(match refusal {
-                Refusal::TooLarge { bytes_max } => Failure::generic(format!(
-                    "this node has memory for commands of at most {} bytes; send less at once",
-                    bytes_max / COPIES
-                )),
-                Refusal::InUse { .. } => Failure::new(ErrorCode::Unavailable, "the memory for long commands is in use"),
-            });
+        if let Some(failure) = self.skipping.take_if(|_| is_complete) {
+            let reply = self.session.refuse(failure);
             self.write_item(&reply);
             self.begun = None;
         }

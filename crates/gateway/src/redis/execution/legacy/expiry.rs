@@ -94,7 +94,7 @@ impl WriteContext {
         if self.level >= Level::THIRD {
             return (Change::Rewrite { value: record.value, content_type: record.content_type, expiry_of }, false);
         }
-        let before = state.before.filter(|_| has_changes && expiry_of == *key);
+        let before = state.before.map(|before| *before).filter(|_| has_changes && expiry_of == *key);
         match before.and_then(|before| difference(&before, &record)) {
             Some(change) => (change, false),
             None => (put(record, Some(self.reads.estimate(left_ms, self.now, self.now_ms))), true),

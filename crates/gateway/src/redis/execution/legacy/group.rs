@@ -25,7 +25,7 @@ use crate::redis::execution::command_charge::{CommandCharge, Refusal};
 use crate::redis::execution::executor::Executor;
 use crate::redis::execution::not_tried;
 use crate::service::{Answer, Core};
-use crate::shared::{GRACE, Shared, wait};
+use crate::shared::{GRACE, Shared, long_strings, wait};
 
 /// Tasks under way at once.
 const TASKS_AT_ONCE: usize = 250;
@@ -283,7 +283,7 @@ fn read_at_once(core: &dyn Core, tasks: &mut [Task], env: &mut Environment<'_>) 
     }
     let keys: Vec<&Key> = reading.iter().map(|nth| tasks[*nth].key()).collect();
     for (nth, value) in reading.into_iter().zip(core.read_at_once(&keys)) {
-        if let Some(value) = value {
+        if let Some(value) = value.filter(|value| value.as_ref().is_none_or(|it| it.long_string_bytes().is_none())) {
             tasks[nth].on_read(value, env);
         }
     }
@@ -326,9 +326,10 @@ pub(super) async fn run(core: &dyn Core, tasks: &mut [Task], executor: &mut Exec
         };
         for (task, answer) in sent.into_iter().zip(answers) {
             let answer = match answer.or_now() {
-                Answer::Now(answer) => answer,
+                Answer::Now(answer) if long_strings::head_in(&answer).is_none() => answer,
                 later => {
                     let answer = wait(core, later, ends + GRACE, left).await;
+                    let answer = long_strings::complete(core, &executor.server.pool, task.key(), answer, left).await;
                     env = Environment::of(executor, core);
                     answer
                 }

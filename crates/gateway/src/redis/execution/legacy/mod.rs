@@ -151,7 +151,7 @@ async fn run_task(shared: &Shared, executor: &mut Executor, task: Task) -> Resul
 /// Copies the current value with its type and expiry. The keys may have different hash slots.
 async fn copy(shared: &Shared, executor: &mut Executor, transfer: Transfer) -> Result<Reply, Failure> {
     let Transfer { from, to, replaces } = transfer;
-    let value = match shared.submit(read(&from), TIMEOUT).await {
+    let value = match shared.read(from.clone(), Consistency::Linearizable, TIMEOUT).await {
         Ok(response) if is_degraded(&response) => return Err(no_quorum().into()),
         Ok(Response::Value(value)) => value,
         Ok(_) => return Ok(Reply::Number(0)),

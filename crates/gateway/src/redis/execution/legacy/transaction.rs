@@ -28,7 +28,7 @@ use crate::redis::execution::command_charge::{CommandCharge, Refusal, own_bytes}
 use crate::redis::execution::executor::Executor;
 use crate::redis::execution::local_draft::{self, Drafted};
 use crate::shared::clock::now;
-use crate::shared::{GRACE, Shared, is_degraded, no_quorum, wait};
+use crate::shared::{GRACE, Shared, is_degraded, long_strings, no_quorum, wait};
 
 /// What an effect takes in a frame at most, besides its key, value and content type.
 const EFFECT_OVERHEAD: usize = 64;
@@ -193,7 +193,8 @@ async fn read(
         let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX).max(1);
         let requests = keys.iter().map(|key| Request::new(get(key), timeout_ms)).collect();
         for (key, answer) in keys.iter().zip(shared.core.submit_batch(requests)) {
-            let found = match wait(&*shared.core, answer, ends + GRACE, left).await {
+            let answer = wait(&*shared.core, answer, ends + GRACE, left).await;
+            let found = match long_strings::complete(&*shared.core, &shared.pool, key, answer, left).await {
                 Ok(response) if is_degraded(&response) && !is_read => return Err(no_quorum().into()),
                 Ok(Response::Value(value)) => {
                     bytes += value.bytes.len();

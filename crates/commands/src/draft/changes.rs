@@ -1,0 +1,69 @@
+//! What a finished draft hands in: a state for each key, or [packs](crate::packed).
+
+use std::collections::BTreeSet;
+
+use jumpgate_collections::{ChangedRows, Head};
+use jumpgate_types::api::{CollectionId, Key};
+use jumpgate_types::base::rule::{Rule, is_enforced};
+
+use super::{Draft, Entry};
+use crate::edit::{Record, State, Ttl};
+use crate::packed::{Change, Packer, Packing, Piece};
+
+/// The changed rows of a collection.
+type RowsOf = (CollectionId, ChangedRows);
+
+impl Draft<'_> {
+    /// The changed keys, in the order of their last changes, and the changed rows of their collections.
+    pub(crate) fn into_changes(self) -> (Vec<(Key, State)>, Vec<RowsOf>) {
+        let (mut finish, mut rows) = (self.finisher(), Vec::new());
+        let mut changes: Vec<_> = self.entries.into_iter().filter(|(_, entry)| entry.state.is_changed).collect();
+        changes.sort_unstable_by_key(|(_, entry)| entry.changed_at);
+        let changes = changes.into_iter().map(|(key, mut entry)| {
+            rows.extend(finish(&key, &mut entry));
+            (key, entry.state)
+        });
+        (changes.collect(), rows)
+    }
+
+    /// All that it has changed and published, with the drops of the rows whose heads it has replaced.
+    pub(crate) fn into_pieces(self, packing: Packing) -> Vec<Piece> {
+        let (mut finish, mut packer) = (self.finisher(), Packer::new(packing));
+        let (mut dropped, mut kept) = (BTreeSet::new(), BTreeSet::new());
+        packer.publish(self.published);
+        for (key, mut entry) in self.entries.into_iter().filter(|(_, entry)| entry.state.is_changed) {
+            if let Some((id, changed)) = finish(&key, &mut entry) {
+                changed.changes.into_iter().for_each(|changes| packer.add(Change::Rows(id, changes)));
+            }
+            dropped.extend(entry.stored_rows.filter(|_| is_enforced(Rule::PackedRunsDropRows)));
+            match entry.state.record {
+                Some(Record { value, content_type, ttl }) => {
+                    kept.extend(Head::rows_of(key.space(), content_type.as_ref(), &value).map(|(id, _)| id));
+                    packer.add(Change::Put { key, value, content_type, ttl_ms: ttl.map(Ttl::ms) });
+                }
+                None if entry.is_stored => packer.add(Change::Delete(key)),
+                None => {}
+            }
+        }
+        dropped.difference(&kept).for_each(|id| packer.add(Change::Delete(Key::all_rows_of(*id))));
+        packer.finish()
+    }
+
+    /// Gives an entry its final record, and returns its changed rows.
+    fn finisher(&self) -> impl FnMut(&Key, &mut Entry) -> Option<RowsOf> + use<> {
+        let (first, record_bytes_max) = (self.environment.collection_number, self.context().value_bytes_max);
+        let cuts = first.is_some() && self.string_bytes_max() > record_bytes_max;
+        let mut numbers = first.unwrap_or(0)..;
+        move |key, entry| {
+            if cuts && !key.is_hold() {
+                entry.cut_above(record_bytes_max);
+            }
+            let (collection, record) = entry.collection.take().zip(entry.state.record.as_mut())?;
+            let (space, kind, changed);
+            (space, kind) = (key.space(), collection.kind());
+            (record.value, changed) = collection.finish(|| numbers.next().unwrap_or_default());
+            let changed = changed.filter(|changed| !changed.changes.is_empty())?;
+            Some((CollectionId { space, kind, number: changed.number }, changed))
+        }
+    }
+}
