@@ -164,8 +164,8 @@ def a_source_that_may_lack_writes_is_named(stage):
 
 def what_is_not_kept_is_named(stage):
     server = stage.redis()
-    ask, huge = server.client.ask, b"x" * (17 << 20)
-    server.client.pipeline([["SET", "fine", 1], ["SET", "huge", huge], ["RPUSH", "late", *range(2500), huge], ["SET", "k" * 70_000, 1]])
+    ask, huge = server.client.ask, b"x" * (29 << 20)
+    server.client.pipeline([["SET", "fine", 1], ["SETRANGE", "huge", 128 << 20, "x"], ["RPUSH", "late", *range(2500), huge], ["SET", "k" * 70_000, 1]])
     server.client.pipeline([["HSET", "few", "a", 1, "b", 2], ["HSET", "many", *range(2000)], ["XADD", "x", "1-1", "a", 1]])
     server.client.pipeline([["XGROUP", "CREATE", "x", "g", 0], ["XREADGROUP", "GROUP", "g", "c", "STREAMS", "x", ">"]])
     server.client.pipeline([["SET", "for ever", 1], ["EXPIREAT", "for ever", 253_402_300_799]])

@@ -19,7 +19,7 @@ use jumpgate_types::base::{Level, RequestId, Rng, ShardId, Slot};
 use jumpgate_types::codec;
 use jumpgate_types::redis::{Attempt, Hold};
 
-use super::checks::{collection, replica};
+use super::checks::{collection, long_string, replica};
 use super::world::{Event, World};
 
 const TICK: Duration = Duration::from_millis(1);
@@ -167,7 +167,9 @@ fn keys_of(table: &Table) -> Keys {
             holds.extend(codec::decode::<Hold>(stored.value()));
         } else if !key.space().database().is_some_and(Database::is_hidden) {
             let members = collection(table, stored).map(|it| it.members().collect());
-            keys.insert(key, members.unwrap_or_else(|| vec![Member::Plain(stored.to_blob())]));
+            let string =
+                || long_string(table, stored).map_or_else(|| stored.to_blob(), |it| it.part(0..it.len()).into());
+            keys.insert(key, members.unwrap_or_else(|| vec![Member::Plain(string())]));
         }
     }
     holds.sort_by_key(|hold| hold.popped_at);

@@ -129,8 +129,10 @@ impl Histories {
             (history.seq, history.left) = (entry.seq, entry.effect.left_after(history.left));
             history.version_max = history.version_max.max(version);
             repeated = repeated.or(Some(version).filter(|version| *version <= history.version_floor));
-            if let Effect::Put { ttl_ms: Some(left), .. } = *entry.effect {
-                self.deadlines.insert((partition, version), unix_ms + left);
+            for change in entry.effect.unpacked().iter().chain([&*entry.effect]) {
+                if let Effect::Put { ttl_ms: Some(left), version, .. } = change {
+                    self.deadlines.insert((partition, *version), unix_ms + left);
+                }
             }
             if history.left == 0 && entries.peek().is_none_or(|next| !next.effect.is_drop()) {
                 history.note_state((unix_ms, self.run_ms));

@@ -426,6 +426,8 @@ impl World {
             followers: FollowerMode::Relay,
             shards: self.options.shards,
             value_bytes_max: 1 << 20,
+            string_bytes_max: 1 << 20,
+            script_time_max: Duration::from_millis(200),
             key_bytes_max: 1024,
             memory_bytes_max: self.options.memory_bytes.unwrap_or(1 << 30),
             earlier_memory_bytes_max: None,

@@ -8,6 +8,7 @@ mod databases;
 mod export;
 mod import_dry_run;
 mod import_merge;
+mod long_strings;
 mod search;
 
 use std::sync::Arc;

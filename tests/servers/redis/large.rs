@@ -1,5 +1,7 @@
 //! Commands whose request, changes or reply are longer than a frame.
 
+use std::time::Duration;
+
 use jumpgate_testing::resp::Resp;
 use jumpgate_types::base::{Level, limits};
 
@@ -37,7 +39,7 @@ async fn a_command_that_is_longer_than_a_frame_is_applied_whole_and_read_back_th
     let answer = patiently(&mut client, &[&b"MSETNX"[..]].into_iter().chain(pairs).collect::<Vec<_>>()).await;
     assert!(answer.starts_with(':'), "{answer}");
 
-    let copies = limits::RUN_CHANGES_BYTES_MAX / VALUE_BYTES + 1;
+    let copies = limits::PACKED_RUN_BYTES_MAX / VALUE_BYTES + 1;
     let lines: String = (0..copies).map(|nth| format!("COPY {{t}}0 {{t}}copy{nth}\n")).collect();
     let mut answer = String::new();
     until(async || {
@@ -53,4 +55,51 @@ async fn a_command_that_is_longer_than_a_frame_is_applied_whole_and_read_back_th
     let mget: Vec<&[u8]> = [&b"MGET"[..]].into_iter().chain(keys.iter().map(String::as_bytes)).collect();
     let answer = patiently(&mut client, &mget).await;
     assert!(answer == format!("[\"{}\"]", values.join("\", \"")), "{answer:.100}");
+}
+
+#[tokio::test]
+async fn a_script_changes_more_keys_than_one_step_may_and_all_of_them_or_none() {
+    let served = Served::cluster(3, Level::NEWEST, |_| {}).await;
+    let mut client = served.connect_standalone(1).await;
+    let fill = "for i=1,30000 do redis.call('SET', i, i, 'EX', 9000) end";
+    let failed = patiently(&mut client, &[b"EVAL", format!("{fill} error('no')").as_bytes(), b"0"]).await;
+    assert!(failed.starts_with("!ERR ") && patiently(&mut client, &[b"DBSIZE"]).await == ":0", "{failed}");
+    assert_eq!(patiently(&mut client, &[b"EVAL", format!("{fill} return 1").as_bytes(), b"0"]).await, ":1");
+    assert_eq!(patiently(&mut client, &[b"DBSIZE"]).await, ":30000");
+    assert!(
+        patiently(&mut client, &[b"TTL", b"29999"]).await.starts_with(":8") || client.ask("TTL 1").await == ":9000"
+    );
+}
+
+#[tokio::test]
+async fn a_write_waits_for_a_script_that_takes_longer_than_its_patience() {
+    let served = Served::cluster(3, Level::NEWEST, |config| config.gateway.script_time = Duration::from_secs(2)).await;
+    let (mut slow, mut other) = (served.connect_standalone(0).await, served.connect_standalone(1).await);
+    slow.send_words(&[b"EVAL", b"redis.call('SET', 'a', 'never') while true do end", b"0"]).await;
+    let (ended, mut count) = (tokio::spawn(async move { slow.answer().await }), 0);
+    while !ended.is_finished() {
+        count += 1;
+        assert_eq!(other.ask("INCR a").await, format!(":{count}"));
+    }
+    assert!(ended.await.expect("it ends").contains("it took longer than 2000 ms"));
+    other.send_words(&[b"EVAL", b"while true do end", b"0"]).await;
+    assert!(other.answer().await.contains("it took longer than 500 ms"));
+}
+
+#[tokio::test]
+async fn a_string_beyond_the_limit_gets_an_error_and_its_connection_lives() {
+    let served = Served::new().await;
+    let mut client = served.connect_standalone(0).await;
+    let last = limits::STRING_BYTES_MAX - 1;
+    assert_eq!(client.ask(&format!("SETRANGE s {last} x")).await, format!(":{}", last + 1));
+    assert!(client.ask("APPEND s y").await.contains("at most 134217728"));
+    let bytes = limits::COMMAND_BYTES_MAX;
+    client.send_raw(format!("*3\r\n$3\r\nSET\r\n$1\r\ns\r\n${bytes}\r\n").as_bytes()).await;
+    let part = vec![b'v'; 1 << 20];
+    for _ in 0..bytes >> 20 {
+        client.send_raw(&part).await;
+    }
+    client.send_raw(b"\r\n").await;
+    assert!(client.answer().await.starts_with("!ERR a command has at most"));
+    assert_eq!(client.ask("GETRANGE s -1 -1").await, "\"x\"");
 }

@@ -69,9 +69,9 @@ async fn a_watch_notices_a_key_that_came_and_went() {
 async fn in_a_full_store_only_the_commands_that_add_are_refused() {
     let served = Served::cluster(1, Level::NEWEST, |config| config.limits.memory_bytes = 1 << 20).await;
     let mut client = served.connect().await;
-    talk(&mut client, &[("SET {t}a 1", "OK"), ("SET {t}b 1", "OK")]).await;
+    talk(&mut client, &[("SET {t}a 1", "OK"), ("SET {t}b 1", "OK"), ("SETRANGE {t}zeros 2000000 x", ":2000001")]).await;
     let set = format!("SET {{t}}large {}", "v".repeat(2 << 20));
-    let answers = pipeline(&mut client, "GET {t}a\nSETRANGE {t}large 2000000 x\nDEL {t}b\nGET {t}b\n").await;
+    let answers = pipeline(&mut client, "GET {t}a\nBITOP NOT {t}large {t}zeros\nDEL {t}b\nGET {t}b\n").await;
     assert!(answers[1].starts_with("!OOM "), "{answers:?}");
     assert_eq!([&answers[0], &answers[2], &answers[3]], ["\"1\"", ":1", "nil"]);
     assert!(client.ask(&set).await.starts_with("!OOM "));
@@ -92,7 +92,9 @@ async fn a_script_uses_keys_that_it_does_not_name_if_they_share_its_partition() 
 
 #[tokio::test]
 async fn a_script_that_fails_or_never_ends_writes_nothing() {
-    let served = three_nodes().await;
+    let served =
+        Served::cluster(3, Level::NEWEST, |config| config.gateway.script_time = std::time::Duration::from_millis(500))
+            .await;
     let mut client = served.connect().await;
     for end in [
         "error('no')",
@@ -107,7 +109,9 @@ async fn a_script_that_fails_or_never_ends_writes_nothing() {
 
 #[tokio::test]
 async fn the_scripts_of_a_transaction_share_one_time_limit() {
-    let served = Served::new().await;
+    let served =
+        Served::cluster(1, Level::NEWEST, |config| config.gateway.script_time = std::time::Duration::from_millis(500))
+            .await;
     for (mut client, keys) in [(served.connect_standalone(0).await, "1 k"), (served.connect().await, "0")] {
         let answer = transaction(&mut client, &format!("EVAL \"while true do end\" {keys}\n").repeat(5)).await;
         assert!(answer.starts_with("!ERR the command took too long"), "{answer}");

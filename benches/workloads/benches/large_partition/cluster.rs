@@ -330,6 +330,8 @@ fn options(slot: usize) -> Options {
         followers: FollowerMode::default(),
         shards: 1,
         value_bytes_max: limits::VALUE_BYTES_MAX,
+        string_bytes_max: limits::VALUE_BYTES_MAX,
+        script_time_max: Duration::from_millis(5000),
         key_bytes_max: limits::KEY_BYTES_MAX,
         memory_bytes_max: 1 << 40,
         earlier_memory_bytes_max: None,

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use jumpgate_collections::{Collection, Head};
+use jumpgate_collections::{Collection, Head, LongString};
 use jumpgate_core::replica::Replica;
 use jumpgate_core::store::{Stored, Table};
 use jumpgate_types::api::{CollectionId, Key};
@@ -27,12 +27,18 @@ pub(crate) fn collection(table: &Table, stored: &Stored) -> Option<Collection> {
     Collection::read(kind, &stored.to_blob(), rows_of(stored).and_then(|id| table.rows(id).cloned()))
 }
 
+/// The same for the head of a long string.
+pub(crate) fn long_string(table: &Table, stored: &Stored) -> Option<LongString> {
+    stored.content_type().filter(|it| it.is_long_string())?;
+    LongString::read(&stored.to_blob(), table.rows(rows_of(stored)?).cloned())
+}
+
 /// Checks that each head has its rows, and all rows have one head.
 fn check_rows(table: &Table) -> Result<(), String> {
     let mut headless: BTreeSet<CollectionId> = table.collection_ids().collect();
-    for stored in table.scan(&[], None).filter(|it| it.content_type().is_some_and(|it| it.collection().is_some())) {
+    for stored in table.scan(&[], None).filter(|it| it.content_type().is_some_and(|it| it.is_head())) {
         let key: Key = stored.key();
-        if collection(table, stored).is_none() {
+        if collection(table, stored).is_none() && long_string(table, stored).is_none() {
             return Err(format!("the head of {key:?} doesn't fit its rows, {:?}", rows_of(stored)));
         } else if rows_of(stored).is_some_and(|id| !headless.remove(&id)) {
             return Err(format!("{key:?} shares its rows with another head"));

@@ -14,7 +14,7 @@ mod data;
 mod readers;
 mod transactions;
 
-pub(super) use collections::{collection, rows_of};
+pub(super) use collections::{collection, long_string, rows_of};
 pub(super) use consensus::Consensus;
 pub(super) use data::{Data, may_hold, replica};
 pub(super) use readers::Readers;

@@ -17,7 +17,8 @@ use super::{JobQueue, Phase};
 use crate::redis::command;
 use crate::world::{Answer, World};
 
-pub(super) const CLIENT: Client<'static> = Client { access: &Access::ALL, protocol: Protocol::Resp2, patience: None };
+pub(super) const CLIENT: Client<'static> =
+    Client { access: &Access::ALL, protocol: Protocol::Resp2, patience: None, is_there: true };
 /// All name both lists, the same one first, so that a gateway needs one settler.
 const POPS: [&str; 4] = [
     "BLPOP {r}high {r}low 0",

@@ -181,7 +181,7 @@ impl RedisClients {
         let numbering = self.gateways.entry(connection.gateway).or_insert_with(|| OpenRuns::new(self.rng.bits()));
         let until = connection.patience.as_mut().map(|(time, since)| *since.get_or_insert(local) + *time);
         let patience = until.zip(place).map(|(until, place)| Patience { until, place });
-        let sender = lane::Client { access: &connection.access, protocol: Protocol::Resp2, patience };
+        let sender = lane::Client { access: &connection.access, protocol: Protocol::Resp2, patience, is_there: true };
         let request = match connection.is_plain {
             true => {
                 let operation = plain::operation(connection.lane.key().space(), &connection.steps[0]);
@@ -242,7 +242,7 @@ impl RedisClients {
             Ok(Response::Run(run)) if !run.replies.is_empty() && !run.degraded => {
                 self.take_replies(now, client, &run.replies)
             }
-            Ok(Response::Value(value)) if !value.degraded => {
+            Ok(Response::Value(value)) if !value.degraded && value.long_string_bytes().is_none() => {
                 let is_head = value.content_type.is_some_and(|it| it.collection().is_some());
                 let reply = if is_head { Failure::wrong_type().into() } else { Reply::Text(value.bytes) };
                 self.take_replies(now, client, &[reply])

@@ -87,7 +87,7 @@ pub(super) fn apply(versions: &mut Versions, effect: &Effect) {
     match effect.key().filter(|key| is_redis_key(key)) {
         Some(key) if effect.value().is_some() => drop(versions.insert(key.clone(), effect.version())),
         Some(key) => versions.retain(|other, _| !key.covers(other)),
-        None => {}
+        None => effect.unpacked().iter().for_each(|change| apply(versions, change)),
     }
 }
 

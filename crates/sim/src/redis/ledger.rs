@@ -25,7 +25,7 @@ use super::model::{Context, Entry, State, Value};
 use super::plain;
 use super::subscribers::Messages;
 use super::workload::{is_redis_key, keys};
-use crate::checks::collection;
+use crate::checks::{collection, long_string};
 
 /// All requests and states.
 #[derive(Debug, Default)]
@@ -208,7 +208,9 @@ impl Ledger {
                 rest.split_at_checked(1 + usize::from(first.left_after(0))).ok_or("half a run is committed")?;
             self.replay(now, batch)?;
         }
-        let is_changed = |key: &Key| effects.iter().any(|effect| effect.key() == Some(key));
+        let is_changed = |key: &Key| {
+            effects.iter().any(|effect| effect.key() == Some(key) || matches!(**effect, Effect::Packed { .. }))
+        };
         if effects.is_empty() || primary.committed() != primary.status().applied {
             Ok(())
         } else {
@@ -220,7 +222,16 @@ impl Ledger {
     fn replay(&mut self, now: Instant, batch: &[Arc<Effect>]) -> Result<(), String> {
         if let Effect::Run { run, published, .. } = &*batch[0] {
             let request = self.runs.get(&(run.gateway, run.number)).ok_or("no client has sent this run")?;
-            return self.commit(*request, &run.replies, &batch[1..], published);
+            let (mut changes, mut published) = (Vec::new(), published.clone());
+            for effect in &batch[1..] {
+                if let Effect::Packed { pack, .. } = &**effect {
+                    published.extend(pack.publications());
+                    changes.extend(effect.unpacked().into_iter().map(Arc::new));
+                } else {
+                    changes.push(Arc::clone(effect));
+                }
+            }
+            return self.commit(*request, &run.replies, &changes, &published);
         }
         let first = batch.iter().find_map(|effect| Some((effect, effect.key().filter(|key| is_redis_key(key))?)));
         let Some((effect, key)) = first else { return Ok(()) };
@@ -308,6 +319,9 @@ impl Ledger {
                 (Some(stored.version()), stored.expires_at().is_some()) == (entry.version, entry.ttl.is_some())
                     && match &entry.value {
                         Value::Collection(expected) if chosen(key) => members.as_ref() == Some(expected),
+                        Value::Text(expected) if chosen(key) && stored.rows().is_some() => {
+                            long_string(copy.table(), stored).is_some_and(|it| it.part(0..it.len())[..] == expected[..])
+                        }
                         value => is_record_of(value, stored.content_type().as_ref(), stored.value()),
                     }
             };
@@ -331,10 +345,13 @@ impl Space {
     }
 }
 
-/// Whether a record has this value. Of a collection it tells only type and length.
+/// Whether a record has this value. Of a collection or a long string it tells only type and length.
 fn is_record_of(value: &Value, content_type: Option<&ContentType>, bytes: &[u8]) -> bool {
     content_type.and_then(ContentType::collection) == value.kind()
         && match value {
+            Value::Text(text) if content_type.is_some_and(ContentType::is_long_string) => {
+                text.len() as u64 == collection_length(bytes)
+            }
             Value::Text(text) => text[..] == *bytes,
             Value::Collection(members) => members.all.len() as u64 == collection_length(bytes),
         }

@@ -51,6 +51,8 @@ fn options(slot: u8) -> Options {
         followers: FollowerMode::Relay,
         shards: 1,
         value_bytes_max: 1 << 20,
+        string_bytes_max: 1 << 20,
+        script_time_max: Duration::from_millis(5000),
         key_bytes_max: 1024,
         memory_bytes_max: 1 << 30,
         earlier_memory_bytes_max: None,

@@ -15,6 +15,7 @@ mod jobs;
 mod journal;
 mod keep;
 mod large_partitions;
+mod large_runs;
 mod locks;
 mod membership;
 mod memory;

@@ -23,7 +23,8 @@ fn follower_and_key(world: &World) -> (Slot, Key) {
 fn send(world: &mut World, slot: Slot, key: &Key, line: &str) -> (Reply, usize) {
     let (mut lane, mut numbering) = (Lane::new(key.clone()), OpenRuns::new(world.now.0));
     lane.push(Queued { step: Step::Call(command(line)), is_read: line.starts_with("GET"), is_unproven: false });
-    let (client, mut attempts) = (Client { access: &Access::ALL, protocol: Protocol::Resp2, patience: None }, 0);
+    let (client, mut attempts) =
+        (Client { access: &Access::ALL, protocol: Protocol::Resp2, patience: None, is_there: true }, 0);
     while let Some(request) = lane.poll_request(world.now, client, &mut numbering) {
         let answer = world.ask_by(slot, Path::Direct, request).expect("an answer");
         let pause = lane.on_answer(world.now, answer, &mut numbering);

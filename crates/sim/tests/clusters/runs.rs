@@ -16,15 +16,15 @@ use jumpgate_types::redis::{Access, Attempt, Call, ErrorCode, Protocol, Reply, R
 
 use crate::support::{PATIENCE, formed};
 
-fn key() -> Key {
+pub(crate) fn key() -> Key {
     Key::in_space(KeySpace::Database(Database::default()), b"a").expect("a key")
 }
 
-fn primary(world: &World) -> Slot {
+pub(crate) fn primary(world: &World) -> Slot {
     world.copies_of(&key()).expect("it has a primary").0
 }
 
-fn request(attempt: Attempt, number: u64, settled: u64, call: Call) -> Request {
+pub(crate) fn request(attempt: Attempt, number: u64, settled: u64, call: Call) -> Request {
     let (steps, access) = (vec![Step::Call(call)], Access::ALL);
     let run = Arc::new(Run { key: key(), steps, access, protocol: Protocol::Resp2, settled });
     Request {
@@ -35,7 +35,13 @@ fn request(attempt: Attempt, number: u64, settled: u64, call: Call) -> Request {
 }
 
 /// Sends one attempt of the run with this number to the primary. Its gateway has the answers below `settled`.
-fn attempt(world: &mut World, attempt: Attempt, number: u64, settled: u64, call: Call) -> Result<Reply, Error> {
+pub(crate) fn attempt(
+    world: &mut World,
+    attempt: Attempt,
+    number: u64,
+    settled: u64,
+    call: Call,
+) -> Result<Reply, Error> {
     let request = request(attempt, number, settled, call);
     match world.ask(primary(world), request).unwrap_or_else(|| Err(Error::Busy("a check has failed".to_owned())))? {
         Response::Run(answer) => Ok(answer.replies[0].clone()),
@@ -44,11 +50,13 @@ fn attempt(world: &mut World, attempt: Attempt, number: u64, settled: u64, call:
 }
 
 /// Sends a pipeline as a gateway does, and returns its replies.
-fn pipeline(world: &mut World, calls: impl IntoIterator<Item = Call>) -> Vec<Reply> {
+pub(crate) fn pipeline(world: &mut World, calls: impl IntoIterator<Item = Call>) -> Vec<Reply> {
     let (mut lane, mut numbering) = (Lane::new(key()), OpenRuns::new(world.now.0));
     calls.into_iter().for_each(|call| lane.push(Queued { step: Step::Call(call), is_read: false, is_unproven: false }));
-    let (gateway, client) =
-        (world.running()[0], Client { access: &Access::ALL, protocol: Protocol::Resp2, patience: None });
+    let (gateway, client) = (
+        world.running()[0],
+        Client { access: &Access::ALL, protocol: Protocol::Resp2, patience: None, is_there: true },
+    );
     while let Some(request) = lane.poll_request(world.now, client, &mut numbering) {
         let answer = world.ask(gateway, request).unwrap_or_else(|| panic!("{:?}", world.complaints()));
         let pause = lane.on_answer(world.now, answer, &mut numbering);
