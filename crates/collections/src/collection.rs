@@ -5,6 +5,7 @@ use std::ops::Range;
 use jumpgate_types::api::{CollectionKind, ContentType};
 use jumpgate_types::base::{Blob, Version};
 
+use crate::expiring_fields;
 use crate::head::{Head, RowsHead};
 use crate::leaf::Item;
 use crate::row_changes::RowChanges;
@@ -24,6 +25,8 @@ pub struct Collection {
     pub(crate) is_changed: bool,
     /// Whether its rows are the pieces of a [long string](crate::LongString).
     pub(crate) is_string: bool,
+    /// Whether some of its rows may be the deadlines of a hash's fields.
+    pub(crate) has_deadlines: bool,
 }
 
 /// A small collection becomes a large one when it outgrows its head, and stays one.
@@ -70,7 +73,7 @@ macro_rules! typed {
     ($(#[$doc:meta])+ $name:ident) => {
         $(#[$doc])+
         #[derive(Clone, Debug)]
-        pub struct $name($crate::Collection);
+        pub struct $name(pub(crate) $crate::Collection);
 
         impl Default for $name {
             fn default() -> Self {
@@ -113,7 +116,7 @@ impl Collection {
     #[must_use]
     pub fn new(kind: CollectionKind) -> Self {
         let (form, written) = (Form::Inline(Head::EMPTY), Written::default());
-        Self { kind, form, origin: None, written, is_changed: false, is_string: false }
+        Self { kind, form, origin: None, written, is_changed: false, is_string: false, has_deadlines: false }
     }
 
     /// The collection with this `head`, and the `rows` that it names. `None` if they don't fit together.
@@ -122,13 +125,19 @@ impl Collection {
         let Some(named) = Head(head).rows() else {
             return Head(head).is_inline().then(|| Self { form: Form::Inline(head.clone()), ..Self::new(kind) });
         };
-        rows.filter(|rows| rows.sum() == named.sum).map(|rows| Self::of_rows(kind, named.number, rows))
+        let has_deadlines = Head(head).earliest_deadline().is_some();
+        rows.filter(|rows| rows.sum() == named.sum).map(|rows| Self::with_rows(kind, named.number, rows, has_deadlines))
     }
 
     /// The large collection with these rows, whose id has this number.
     #[must_use]
     pub fn of_rows(kind: CollectionKind, number: u64, rows: Rows) -> Self {
-        Self { origin: Some((number, rows.clone())), form: Form::Rows(rows), ..Self::new(kind) }
+        let has_deadlines = kind == CollectionKind::Hash && expiring_fields::has_deadlines(&rows);
+        Self::with_rows(kind, number, rows, has_deadlines)
+    }
+
+    fn with_rows(kind: CollectionKind, number: u64, rows: Rows, has_deadlines: bool) -> Self {
+        Self { origin: Some((number, rows.clone())), form: Form::Rows(rows), has_deadlines, ..Self::new(kind) }
     }
 
     /// Its type.
@@ -150,6 +159,7 @@ impl Collection {
             Form::Inline(head) => Head(head).len(),
             Form::Rows(rows) if self.kind == CollectionKind::Stream => crate::stream::count_entries(rows),
             Form::Rows(rows) if self.is_string => crate::long_string::length_of(rows),
+            Form::Rows(rows) if self.has_deadlines => expiring_fields::count_fields(rows),
             Form::Rows(rows) => rows.len(),
         }
     }
@@ -159,6 +169,7 @@ impl Collection {
     pub fn is_empty(&self) -> bool {
         match &self.form {
             Form::Inline(head) => Head(head).len() == 0,
+            Form::Rows(rows) if self.has_deadlines => expiring_fields::count_fields(rows) == 0,
             Form::Rows(rows) => rows.is_empty(),
         }
     }
@@ -209,7 +220,8 @@ impl Collection {
     fn head_with(&self, number: u64) -> Blob {
         match &self.form {
             Form::Inline(head) => head.clone(),
-            Form::Rows(rows) => RowsHead { number, sum: rows.sum(), bytes: rows.bytes() as u64 }.encode(self.len()),
+            Form::Rows(rows) => RowsHead { number, sum: rows.sum(), bytes: rows.bytes() as u64 }
+                .encode(self.len(), self.earliest_deadline()),
         }
     }
 
@@ -217,6 +229,10 @@ impl Collection {
     pub(crate) fn values(&self, ranks: Range<usize>) -> impl DoubleEndedIterator<Item = Item<'_>> + Clone {
         let (inline, rows) = match &self.form {
             Form::Inline(head) => (Head(head).values().take(ranks.end).skip(ranks.start).collect(), None),
+            Form::Rows(rows) if self.has_deadlines => {
+                let fields = expiring_fields::count_fields(rows);
+                (Vec::new(), Some(rows.range(ranks.start.min(fields)..ranks.end.min(fields))))
+            }
             Form::Rows(rows) => (Vec::new(), Some(rows.range(ranks))),
         };
         inline.into_iter().chain(rows.into_iter().flatten().map(|row| row.value))

@@ -22,8 +22,14 @@ impl Hash {
         self.0.find(field).map(|row| split_field(row).1)
     }
 
-    /// Gives `field` a value. Returns whether it is new.
+    /// Gives `field` a value that doesn't expire. Returns whether it is new.
     pub fn insert(&mut self, field: &[u8], value: &[u8]) -> bool {
+        self.set_deadline(field, None);
+        self.update(field, value)
+    }
+
+    /// The same, but the field keeps its deadline.
+    pub fn update(&mut self, field: &[u8], value: &[u8]) -> bool {
         let mut row = Vec::with_capacity(if field.len() < LONG.into() { 1 } else { 5 } + field.len() + value.len());
         push_field(&mut row, field);
         row.extend_from_slice(value);
@@ -33,6 +39,7 @@ impl Hash {
 
     /// Returns whether `field` was there.
     pub fn remove(&mut self, field: &[u8]) -> bool {
+        self.set_deadline(field, None);
         self.0.remove_member(field)
     }
 

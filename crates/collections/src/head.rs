@@ -3,6 +3,7 @@
 //! ```text
 //! small   length, 4 bytes │ 0 │ for each member: its row's value, after 2 bytes for that one's length
 //! large   length, 4 bytes │ 1 │ the number of its id │ the sum of its rows' hashes │ their size, 8 bytes each
+//! a hash with fields that expire: the same with 2 for 1, and then the earliest deadline
 //! ```
 //!
 //! Numbers are little-endian. A small hash or set has its members in the order of their arrival, a sorted set by score.
@@ -17,6 +18,7 @@ use crate::sizes::sizes;
 
 const INLINE: u8 = 0;
 const ROWS: u8 = 1;
+const EXPIRING_ROWS: u8 = 2;
 /// The length and the form.
 const HEADER_BYTES: usize = 5;
 
@@ -38,6 +40,9 @@ pub struct RowsHead {
 impl<'a> Head<'a> {
     /// The head of a small collection without members.
     pub(crate) const EMPTY: Blob = Blob::from_static(&[0, 0, 0, 0, INLINE]);
+
+    /// The size of the head of a hash with fields that expire.
+    pub const EXPIRING_BYTES: usize = HEADER_BYTES + 4 * 8;
 
     /// The rows that a record in `space` names, if it is the head of a large collection or a long string.
     #[must_use]
@@ -64,10 +69,22 @@ impl<'a> Head<'a> {
     /// What it says of its rows; `None` if the members are inside.
     #[must_use]
     pub fn rows(self) -> Option<RowsHead> {
-        let [_, _, _, _, ROWS, numbers @ ..] = self.0 else { return None };
-        let (&[number, sum, bytes], []) = numbers.as_chunks() else { return None };
+        let [_, _, _, _, form @ (ROWS | EXPIRING_ROWS), numbers @ ..] = self.0 else { return None };
+        let ((ROWS, (&[number, sum, bytes], [])) | (EXPIRING_ROWS, (&[number, sum, bytes, _], []))) =
+            (*form, numbers.as_chunks())
+        else {
+            return None;
+        };
         let [number, sum, bytes] = [number, sum, bytes].map(u64::from_le_bytes);
         Some(RowsHead { number, sum, bytes })
+    }
+
+    /// When the first field expires, if it is the head of a hash with such fields.
+    #[must_use]
+    #[inline]
+    pub fn earliest_deadline(self) -> Option<u64> {
+        let is_expiring = self.0.len() == Self::EXPIRING_BYTES && self.0[HEADER_BYTES - 1] == EXPIRING_ROWS;
+        self.0.last_chunk().filter(|_| is_expiring).map(|bytes| u64::from_le_bytes(*bytes))
     }
 
     /// Whether it is a small collection with as many members as it says.
@@ -111,8 +128,10 @@ impl<'a> Head<'a> {
 
 impl RowsHead {
     /// The head of a collection with these rows and `length` members.
-    pub(crate) fn encode(self, length: usize) -> Blob {
+    pub(crate) fn encode(self, length: usize, earliest_deadline: Option<u64>) -> Blob {
+        let deadline = earliest_deadline.map(u64::to_le_bytes);
+        let (form, deadline) = deadline.as_ref().map_or((ROWS, &[][..]), |bytes| (EXPIRING_ROWS, bytes));
         let numbers = [self.number, self.sum, self.bytes].map(u64::to_le_bytes);
-        [&(length as u32).to_le_bytes()[..], &[ROWS], numbers.as_flattened()].concat().into()
+        [&(length as u32).to_le_bytes()[..], &[form], numbers.as_flattened(), deadline].concat().into()
     }
 }

@@ -13,6 +13,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `hash`, `list`, `set`, `sorted_set`, `stream` | the types that commands use |
+//! | `expiring_fields` | the deadlines of a hash's fields |
 //! | `long_string` | [`LongString`]: a string in pieces, which are rows too |
 //! | `members` | finds a member of a hash, set or sorted set |
 //! | `page` | [`Page`]: members from a cursor on, for HTTP |
@@ -27,6 +28,7 @@
 
 mod collection;
 mod diff;
+mod expiring_fields;
 mod hash;
 mod head;
 mod leaf;

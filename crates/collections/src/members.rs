@@ -65,12 +65,12 @@ impl Collection {
         let Form::Rows(rows) = &self.form else { return (0..self.len(), 0) };
         let rank_of = |cursor: u64| match cursor >> CURSOR_BITS {
             0 => rows.rank(&(cursor << (u64::BITS - CURSOR_BITS)).to_be_bytes()),
-            _ => rows.len(),
+            _ => self.len(),
         };
         let start = rank_of(cursor);
         let last = rows.nth(start.saturating_add(count.max(1) - 1)).and_then(|row| row.address.first_chunk());
         let next = last.map_or(u64::MAX, |address| (u64::from_be_bytes(*address) >> (u64::BITS - CURSOR_BITS)) + 1);
         let end = rank_of(next);
-        (start..end, if end < rows.len() { next } else { 0 })
+        (start..end, if end < self.len() { next } else { 0 })
     }
 }

@@ -83,7 +83,10 @@ impl Collection {
     /// The members in its `rows`, from the rank `start` on.
     fn members_from(&self, rows: &Rows, start: usize) -> impl ExactSizeIterator<Item = Member> {
         let stream = (self.kind() == CollectionKind::Stream).then(|| Stream::of(self.clone()));
-        let end = stream.as_ref().map_or(rows.len(), Stream::member_rows).max(start);
+        let end = stream
+            .as_ref()
+            .map_or(if self.has_deadlines { self.len() } else { rows.len() }, Stream::member_rows)
+            .max(start);
         rows.range(start..end).map(move |row| match &stream {
             Some(stream) => Member::Stream(stream.member(row).into()),
             None => self.member(row.value),

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | list | the position, with gaps | the member |
 //! | set | the member's hash | the member |
-//! | hash | the field's hash | the field's length, the field, its value |
+//! | hash | the field's hash | the field's length, the field, its value; see also the file `expiring_fields` |
 //! | sorted set | the member's hash | the score in 8 bytes that sort like it, the member |
 //! | stream | see the file `stream` | |
 

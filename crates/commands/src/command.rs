@@ -65,6 +65,9 @@ pub fn parse(spec: &'static Spec, args: Args<'_>) -> Result<Command, Failure> {
             ConnectionCommand::Local(command) => Command::Local(command),
             ConnectionCommand::Session(command) => Command::Session(command),
         }),
+        _ if spec.has(CommandFlags::STATS_OF_NODE) && args.count() == 2 && args.is(1, "stats") => {
+            Ok(Command::Local(LocalCommand::MemoryStats))
+        }
         _ => DataCommand::new(spec, args).map(Command::Data),
     }
 }

@@ -18,6 +18,8 @@ const REDIRECT: Handler = Handler::Connection(|_| session(SessionCommand::Redire
 /// The commands of this family.
 #[rustfmt::skip]
 pub(crate) static COMMANDS: &[Spec] = &[
+    row("acl", L4, -2, "noscript", NO_KEYS, "slow", "server", "6.0.0", "Describes the tokens as users",
+        Handler::Connection(|args| session(SessionCommand::Acl(texts(args))))).flagged(CommandFlags::SECRET_ARGUMENTS),
     row("asking", L1, 1, "fast", NO_KEYS, "fast connection", "cluster", "3.0.0", "Changes nothing: every node executes any command",
         REDIRECT),
     row("auth", L1, -2, ANYTIME, NO_KEYS, "fast connection", "connection", "1.0.0", "Authenticates by a token",
@@ -124,7 +126,9 @@ pub enum LocalCommand {
     /// `SCRIPT`
     Script(Vec<Blob>),
     /// `FUNCTION`
-    Function(Vec<String>),
+    Function(Vec<Blob>),
+    /// `MEMORY STATS`
+    MemoryStats,
     /// `PUBSUB`
     PubSub(PubSubQuery),
     /// A command of a transaction with a wrong argument. It fails when its turn comes.
@@ -171,6 +175,8 @@ pub enum SessionCommand {
     Redirect,
     /// `CLIENT`, with the arguments after its name.
     Client(Vec<Blob>),
+    /// `ACL`, with the arguments after its name.
+    Acl(Vec<String>),
     /// `MONITOR`
     Monitor,
     /// `MULTI`

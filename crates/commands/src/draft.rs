@@ -5,6 +5,7 @@
 
 mod changes;
 mod collections;
+mod field_expiry;
 mod publications;
 mod strings;
 #[cfg(test)]
@@ -16,7 +17,7 @@ use std::ops::Bound;
 use jumpgate_collections::{Collection, Head};
 use jumpgate_types::api::{self, CollectionId, Database, Key, KeySpace};
 use jumpgate_types::base::rule::{Rule, is_enforced, requires};
-use jumpgate_types::base::{Blob, limits};
+use jumpgate_types::base::{Blob, Level, limits};
 use jumpgate_types::redis::{ErrorCode, EventClass, Failure, Publication, Reply, Run, Seen, Watch};
 
 use crate::args::Args;
@@ -56,6 +57,11 @@ pub struct Draft<'a> {
     /// Whether a script calls the current command.
     pub(crate) is_in_script: bool,
     pub(crate) manner: Manner,
+    /// The client that causes the key events of this step, if it doesn't want to hear of them.
+    pub(crate) author: Option<u64>,
+    /// Whether it removes expired fields just now, which needs no permission.
+    is_expiring: bool,
+    pub(crate) expired_fields_max: usize,
 }
 
 #[derive(Clone)]
@@ -105,6 +111,8 @@ enum Undo {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Totals {
     pub changes: u32,
+    /// Those of them that only remove expired fields.
+    pub expiries: u32,
     /// The database is emptied before the other changes.
     pub is_flushed: bool,
     pub changed_keys: usize,
@@ -115,6 +123,13 @@ pub(crate) struct Totals {
     /// How many more keys and bytes the store will have.
     pub added_keys: i64,
     pub added_bytes: i64,
+}
+
+impl Totals {
+    /// The changes that commands have asked for.
+    pub(crate) const fn own_changes(&self) -> u32 {
+        self.changes - self.expiries
+    }
 }
 
 /// What is known of the current step.
@@ -358,7 +373,7 @@ impl<'a> Draft<'a> {
     }
 
     fn check_may_write(&self) -> Result<(), Failure> {
-        let may_write = self.run.access.may_write || self.is_hidden();
+        let may_write = self.run.access.may_write || self.is_hidden() || self.is_expiring;
         if may_write { Ok(()) } else { Err(denied("this needs a token with the role write")) }
     }
 
@@ -366,7 +381,11 @@ impl<'a> Draft<'a> {
         self.check(key)?;
         if !self.entries.contains_key(key) {
             let record = self.fetch(key)?;
+            let has_expired_fields = record.as_ref().is_some_and(|record| self.has_expired_fields(key, record));
             self.keep_read(key, record);
+            if has_expired_fields {
+                self.expire_fields(key)?;
+            }
         }
         Ok(&self.entries[key])
     }
@@ -389,8 +408,7 @@ impl<'a> Draft<'a> {
     fn read_once(&mut self, key: &Key, edit: &Edit) -> Result<Reply, Failure> {
         self.check(key)?;
         let mut state = State { record: self.fetch(key)?, ..State::default() };
-        if state.record.as_ref().is_some_and(Record::is_long_string) {
-            self.keep_read(key, state.record);
+        if state.record.as_ref().is_some_and(|it| it.is_long_string() || self.has_expired_fields(key, it)) {
             return self.edit(key, edit);
         }
         if edit.is_lookup() {
@@ -501,15 +519,25 @@ impl Draft<'_> {
 
     /// Removes all keys.
     pub(crate) fn flush(&mut self) -> Result<(), Failure> {
-        self.database()?;
+        let database = self.database()?;
         if !self.run.access.may_flush && !self.is_hidden() {
             return Err(denied("this needs a token with the role admin, and without prefixes"));
         }
         self.spend(1, size_of::<Undo>())?;
         self.undo.push(Undo::Flush(std::mem::take(&mut self.entries)));
-        let Totals { changes, published, published_bytes, .. } = self.totals;
-        self.totals =
-            Totals { changes: changes + 1, published, published_bytes, is_flushed: true, ..Totals::default() };
+        let Totals { changes, expiries, published, published_bytes, .. } = self.totals;
+        self.totals = Totals {
+            changes: changes + 1,
+            expiries,
+            published,
+            published_bytes,
+            is_flushed: true,
+            ..Totals::default()
+        };
+        if self.environment.level >= Level::FOURTH {
+            // For clients with caches. Subscribers don't get it.
+            self.notify(EventClass::Generic, "flushdb", &Key::all_of(database));
+        }
         Ok(())
     }
 
@@ -573,6 +601,9 @@ impl<'a> Draft<'a> {
             halt: None,
             is_in_script: false,
             manner: Manner::default(),
+            author: None,
+            is_expiring: false,
+            expired_fields_max: field_expiry::EXPIRED_FIELDS_MAX,
         }
     }
 
@@ -588,13 +619,13 @@ impl<'a> Draft<'a> {
     pub(crate) fn begin_step(&mut self, is_one_command: bool) {
         self.undo.clear();
         self.kept.clear();
-        self.kept_until = self.totals.changes;
+        (self.kept_until, self.author) = (self.totals.changes, None);
         self.step = StepState { before: self.totals, is_one_command, ..StepState::default() };
     }
 
     /// Whether the step has changed anything.
     pub(crate) const fn has_step_changes(&self) -> bool {
-        self.totals.changes > self.step.before.changes
+        self.totals.own_changes() > self.step.before.own_changes()
     }
 
     /// Undoes the step.

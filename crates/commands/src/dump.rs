@@ -9,7 +9,7 @@ use crate::args::Args;
 use crate::draft::Draft;
 use crate::edit::{Edit, ExpireCondition, Expiry};
 use crate::events::EventClass;
-use crate::internal::add_member;
+use crate::internal::{add_member, expire_member};
 use crate::rdb::{Flaw, Found, Receiver, Value, payload};
 use crate::table::{FILL, Handler, L4, ONE, Spec, row};
 
@@ -55,7 +55,8 @@ fn restore(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     let mut restoring = Restoring { draft, string: None, collection: None };
     payload::read(args.get(3), &mut restoring)?;
     let Restoring { draft, string, collection } = restoring;
-    let has_expired = expiry.ttl(None, draft.environment().unix_micros / 1000).is_err();
+    let has_expired =
+        expiry.ttl(None, draft.now_ms()).is_err() || collection.as_ref().is_some_and(Collection::is_empty);
     match (string, collection) {
         (None, None) => return Err(payload::bad_format()),
         _ if has_expired => {
@@ -127,6 +128,18 @@ impl Restoring<'_, '_> {
         let is_new = add_member(self.collection.get_or_insert_with(|| Collection::new(kind)), member);
         if is_new { Ok(()) } else { Err(payload::bad_format()) }
     }
+
+    fn add_expiring(&mut self, member: &Member, deadline: u64) -> Result<(), Failure> {
+        let is_alive = deadline > self.draft.now_ms();
+        if is_alive {
+            self.add(CollectionKind::Hash, member)?;
+        }
+        let hash = self.collection.get_or_insert_with(|| Collection::new(CollectionKind::Hash));
+        if is_alive {
+            expire_member(hash, member, deadline);
+        }
+        Ok(())
+    }
 }
 
 impl Receiver for Restoring<'_, '_> {
@@ -134,9 +147,7 @@ impl Receiver for Restoring<'_, '_> {
         Ok(match found {
             Found::String(string) => self.draft.check_string(string.len()).map(|()| self.string = Some(string)),
             Found::Member(kind, member) => self.add(kind, &member),
-            Found::ExpiringField(..) => Err(Failure::generic(
-                "this hash has fields that expire, which jumpgate lacks; HPERSIST them, or use `jumpgate import`",
-            )),
+            Found::ExpiringField(member, expiry) => self.add_expiring(&member, expiry.at_ms),
             _ => Ok(()),
         }?)
     }
@@ -189,6 +200,7 @@ mod tests {
             (vec![format!("rpush k {plain}")], "lrange _ 0 -1"),
             (vec![format!("sadd k {plain}")], "smembers _"),
             (vec![format!("hset k {pairs}")], "hgetall _"),
+            (vec![format!("hset k {pairs}"), "hexpire k 9 fields 1 7.5".to_owned()], "hpttl _ fields 2 7.5 8.5"),
             (vec![format!("zadd k -inf low {pairs}")], "zrange _ 0 -1 withscores"),
             (vec!["xgroup create k g 7 mkstream".to_owned()], "xinfo groups _"),
             (stream, "xinfo stream _ full count 0"),

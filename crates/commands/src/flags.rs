@@ -67,6 +67,10 @@ impl CommandFlags {
     pub const SECRET_OPTION: Self = Self::hidden(17);
     /// It takes names and values of settings, some of which are passwords.
     pub const SECRET_SETTINGS: Self = Self::hidden(18);
+    /// It names a function in place of a script.
+    pub const CALLS_FUNCTION: Self = Self::hidden(19);
+    /// Its subcommand `STATS` describes the client's own node.
+    pub const STATS_OF_NODE: Self = Self::hidden(20);
 
     /// A flag that `COMMAND INFO` doesn't show.
     const fn hidden(nth: usize) -> Self {

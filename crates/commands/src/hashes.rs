@@ -1,5 +1,7 @@
 //! Commands on hashes: their rows, their syntax and their effect.
 
+pub(crate) mod expiry;
+
 use jumpgate_collections::{Hash, Item};
 use jumpgate_types::redis::{Failure, Reply};
 
@@ -90,11 +92,17 @@ fn set(args: Args<'_>, draft: &mut Draft<'_>, name: &str) -> Result<usize, Failu
     members::save(draft, "hset", &key, hash).map(|()| added)
 }
 
-/// Returns whether `field` is new.
+/// Returns whether `field` is new. It loses its deadline.
 fn insert(draft: &mut Draft<'_>, hash: &mut Hash, field: &[u8], value: &[u8]) -> Result<bool, Failure> {
+    hash.set_deadline(field, None);
+    update(draft, hash, field, value)
+}
+
+/// The same, but it keeps its deadline.
+fn update(draft: &mut Draft<'_>, hash: &mut Hash, field: &[u8], value: &[u8]) -> Result<bool, Failure> {
     draft.check_member([field.len(), value.len()])?;
     members::spend_on_change(draft, field.len() + value.len())?;
-    Ok(hash.insert(field, value))
+    Ok(hash.update(field, value))
 }
 
 fn hsetnx(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
@@ -131,6 +139,6 @@ fn increment<T: ToString>(
     let (key, field) = (args.key(1)?, args.get(2));
     let mut hash: Hash = draft.open(&key)?;
     let sum = add(hash.get(field).map_or(b"0", Item::bytes))?;
-    insert(draft, &mut hash, field, sum.to_string().as_bytes())?;
+    update(draft, &mut hash, field, sum.to_string().as_bytes())?;
     members::save(draft, event, &key, hash).map(|()| sum)
 }

@@ -1,5 +1,5 @@
 //! The commands that gateways send for HTTP: they read a page of a collection, restore one in parts, or [`merge`] it. One
-//! reads a [`long_string`].
+//! reads a [`long_string`], one names the author of a step, and by one a primary removes expired fields.
 //!
 //! They aren't in the [table](crate::table), so neither Redis clients nor scripts can call them.
 //!
@@ -14,27 +14,33 @@ use std::time::Duration;
 
 pub use jumpgate_collections::End;
 use jumpgate_collections::{Collection, Hash, Head, List, Set, SortedSet, Stream, Typed};
-use jumpgate_types::api::members::{Member, MemberPage, PageAnswer, PageQuery, Part};
+use jumpgate_types::api::members::{ExpiringPart, Member, MemberPage, PageAnswer, PageQuery, Part};
 use jumpgate_types::api::{CollectionKind, Item, Key};
 use jumpgate_types::base::limits;
 use jumpgate_types::codec::{self, CodecError};
-use jumpgate_types::redis::{ErrorCode, Failure, Reply, Step, Words};
+use jumpgate_types::redis::{Call, ErrorCode, Failure, Reply, Step, Words};
 
 use crate::args::Args;
 use crate::draft::Draft;
 use crate::edit::{Edit, ExpireCondition, Expiry};
 use crate::events::EventClass;
-use crate::table::{FILL, Handler, L3, ONE, READ, Spec, TWO, row};
+use crate::table::{FILL, Handler, L3, L4, NO_KEYS, ONE, READ, Spec, TWO, WRITE, row};
 
 /// A staging key expires so long after its last part.
 pub const STAGING_TTL: Duration = Duration::from_secs(600);
 
 static PAGE: Spec = row("jumpgate.page", L3, 3, READ, ONE, "", "", "", "", Handler::Draft(page));
-static RESTORE: Spec = row("jumpgate.restore", L3, 4, FILL, TWO, "", "", "", "", Handler::Draft(restore));
+static RESTORE: Spec = row("jumpgate.restore", L3, -4, FILL, TWO, "", "", "", "", Handler::Draft(restore));
+static EXPIRE: Spec = row("jumpgate.expire", L4, 2, WRITE, ONE, "", "", "", "", Handler::Draft(expire_fields));
+static AUTHOR: Spec = row("jumpgate.author", L4, 2, READ, NO_KEYS, "", "", "", "", Handler::Draft(set_author));
+/// The primary's own step removes so many fields of a hash. Other writers wait for that.
+const EXPIRED_AT_ONCE: usize = 4096;
 
 /// The row of one of these commands.
 pub(crate) fn find(name: &[u8]) -> Option<&'static Spec> {
-    [&PAGE, &RESTORE, &merge::MERGE, &long_string::READ_STRING].into_iter().find(|spec| spec.name.as_bytes() == name)
+    [&PAGE, &RESTORE, &EXPIRE, &AUTHOR, &merge::MERGE, &long_string::READ_STRING]
+        .into_iter()
+        .find(|spec| spec.name.as_bytes() == name)
 }
 
 // ---- at the gateway -------------------------------------------------------------------------------------------------
@@ -54,9 +60,33 @@ pub fn page_step(key: &Key, query: &PageQuery) -> Result<Step, Failure> {
 pub fn page_answer(reply: &Reply) -> Result<PageAnswer, Failure> {
     match reply {
         Reply::Text(bytes) => codec::decode(bytes).map_err(unreadable),
+        Reply::List(parts) if !parts.is_empty() => page_answer(&parts[0]),
         Reply::Error(failure) => Err(failure.clone()),
         _ => Err(Failure::generic("the primary's reply is no page")),
     }
+}
+
+/// When each field on that page expires. Empty if none does.
+#[must_use]
+pub fn page_deadlines(reply: &Reply) -> Vec<Option<u64>> {
+    let Reply::List(parts) = reply else { return Vec::new() };
+    parts
+        .iter()
+        .skip(1)
+        .map(|it| if let Reply::Number(at_ms) = it { Some(at_ms.cast_unsigned()) } else { None })
+        .collect()
+}
+
+/// The step that removes expired fields of `key`.
+#[must_use]
+pub fn expire_step(key: &Key) -> Step {
+    step(&[EXPIRE.name.as_bytes(), key.name()])
+}
+
+/// The first call of a transaction whose key events are to name `author`. It needs level 4.
+#[must_use]
+pub fn author_call(author: u64) -> Call {
+    [AUTHOR.name.as_bytes(), &author.to_le_bytes()].iter().collect::<Words>().into()
 }
 
 /// The step that adds `part` to the collection under `staging`, which is `key` itself if there is only one part. It replies 0
@@ -64,8 +94,23 @@ pub fn page_answer(reply: &Reply) -> Result<PageAnswer, Failure> {
 ///
 /// # Errors
 /// If the part doesn't fit into a message.
-pub fn restore_step(key: &Key, staging: &Key, part: &Part) -> Result<Step, Failure> {
-    Ok(step(&[RESTORE.name.as_bytes(), key.name(), staging.name(), &encoded(|out| codec::encode_into(part, out))?]))
+pub fn restore_step(key: &Key, staging: &Key, part: &ExpiringPart) -> Result<Step, Failure> {
+    let bytes = encoded(|out| codec::encode_into(&part.part, out))?;
+    step_with_deadlines(&[RESTORE.name.as_bytes(), key.name(), staging.name(), &bytes], part)
+}
+
+/// The deadlines are a last word, which only level 4 has.
+fn step_with_deadlines(words: &[&[u8]], part: &ExpiringPart) -> Result<Step, Failure> {
+    if part.fields_expire_at_ms.is_empty() {
+        return Ok(step(words));
+    }
+    Ok(step(&[words, &[&encoded(|out| codec::encode_into(&part.fields_expire_at_ms, out))?]].concat()))
+}
+
+/// The part in the `nth` argument, and its deadlines if there are more arguments than `count`.
+fn part_in(args: Args<'_>, nth: usize, count: usize) -> Result<ExpiringPart, Failure> {
+    let deadlines = (args.count() > count).then(|| codec::decode(args.get(count))).transpose().map_err(unreadable)?;
+    Ok(ExpiringPart::new(codec::decode(args.get(nth)).map_err(unreadable)?, deadlines.unwrap_or_default()))
 }
 
 /// The members of a collection in a listing with values, if they lie inside its head.
@@ -97,8 +142,29 @@ fn unreadable(error: CodecError) -> Failure {
 // ---- at the primary -------------------------------------------------------------------------------------------------
 
 fn page(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
-    let answer = read_page(draft, &args.key(1)?, codec::decode(args.get(2)).map_err(unreadable)?)?;
-    Ok(Reply::Text(encoded(|out| codec::encode_into(&answer, out))?.into()))
+    let key = args.key(1)?;
+    let answer = read_page(draft, &key, codec::decode(args.get(2)).map_err(unreadable)?)?;
+    let reply = Reply::Text(encoded(|out| codec::encode_into(&answer, out))?.into());
+    let deadlines = match (&answer, draft.collection(&key)?) {
+        (PageAnswer::Page(page), Some(collection)) => collection.deadlines_of(&page.members),
+        _ => Vec::new(),
+    };
+    if deadlines.is_empty() {
+        return Ok(reply);
+    }
+    Ok(Reply::List(
+        [reply].into_iter().chain(deadlines.into_iter().map(|it| it.map_or(Reply::Null, Reply::number))).collect(),
+    ))
+}
+
+fn expire_fields(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
+    draft.expired_fields_max = EXPIRED_AT_ONCE;
+    draft.read(&args.key(1)?).map(|_| Reply::OK)
+}
+
+fn set_author(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
+    draft.author = Some(u64::from_le_bytes(args.get(1).try_into().map_err(|_| Failure::syntax())?));
+    Ok(Reply::OK)
 }
 
 fn read_page(draft: &mut Draft<'_>, key: &Key, query: PageQuery) -> Result<PageAnswer, Failure> {
@@ -126,7 +192,8 @@ fn read_page(draft: &mut Draft<'_>, key: &Key, query: PageQuery) -> Result<PageA
 
 fn restore(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     let (key, staging) = (args.key(1)?, args.key(2)?);
-    let part: Part = codec::decode(args.get(3)).map_err(unreadable)?;
+    let expiring = part_in(args, 3, 4)?;
+    let part = &expiring.part;
     let is_kept = part.create && draft.has(&key)?;
     if is_kept || part.offset == 0 && part.members.is_empty() {
         if staging != key {
@@ -136,9 +203,9 @@ fn restore(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     }
     let staged = if staging == key { 0 } else { draft.collection(&staging)?.map_or(0, count_staged) };
     if staged == part.offset {
-        add_members(draft, &staging, &part)?;
+        add_members(draft, &staging, &expiring)?;
     } else if staged != part.offset.saturating_add(part.members.len() as u64) {
-        return Err(missing_part(staged, &part));
+        return Err(missing_part(staged, part));
     }
     if part.more {
         return expire(draft, &staging, Some(STAGING_TTL.as_millis() as u64));
@@ -171,14 +238,15 @@ fn missing_part(staged: u64, part: &Part) -> Failure {
     ))
 }
 
-fn add_members(draft: &mut Draft<'_>, key: &Key, part: &Part) -> Result<(), Failure> {
+fn add_members(draft: &mut Draft<'_>, key: &Key, expiring: &ExpiringPart) -> Result<(), Failure> {
+    let part = &expiring.part;
     match part.kind {
-        CollectionKind::Hash => extend::<Hash>(draft, key, part),
-        CollectionKind::List => extend::<List>(draft, key, part),
-        CollectionKind::Set => extend::<Set>(draft, key, part),
-        CollectionKind::SortedSet => extend::<SortedSet>(draft, key, part),
+        CollectionKind::Hash => extend::<Hash>(draft, key, expiring),
+        CollectionKind::List => extend::<List>(draft, key, expiring),
+        CollectionKind::Set => extend::<Set>(draft, key, expiring),
+        CollectionKind::SortedSet => extend::<SortedSet>(draft, key, expiring),
         CollectionKind::Stream => {
-            extend::<Stream>(draft, key, part)?;
+            extend::<Stream>(draft, key, expiring)?;
             let mut stream: Stream = draft.open(key)?;
             stream.set_restored(part.more.then(|| part.offset + part.members.len() as u64));
             draft.save(key, stream)
@@ -186,16 +254,18 @@ fn add_members(draft: &mut Draft<'_>, key: &Key, part: &Part) -> Result<(), Fail
     }
 }
 
-/// Adds the members of `part`. The first part replaces what `key` holds.
-fn extend<T: Restorable>(draft: &mut Draft<'_>, key: &Key, part: &Part) -> Result<(), Failure> {
-    let mut collection = if part.offset == 0 { T::default() } else { draft.open(key)? };
-    add_all(draft, &mut collection, part)?;
-    if part.offset == 0 { draft.store(key, collection) } else { draft.save(key, collection) }
+/// Adds the members of a part. The first one replaces what `key` holds.
+fn extend<T: Restorable>(draft: &mut Draft<'_>, key: &Key, expiring: &ExpiringPart) -> Result<(), Failure> {
+    let is_first = expiring.part.offset == 0;
+    let mut collection = if is_first { T::default() } else { draft.open(key)? };
+    add_all(draft, &mut collection, expiring)?;
+    if is_first { draft.store(key, collection) } else { draft.save(key, collection) }
 }
 
-fn add_all<T: Restorable>(draft: &mut Draft<'_>, collection: &mut T, part: &Part) -> Result<(), Failure> {
+fn add_all<T: Restorable>(draft: &mut Draft<'_>, collection: &mut T, expiring: &ExpiringPart) -> Result<(), Failure> {
+    let ExpiringPart { part, fields_expire_at_ms: deadlines, .. } = expiring;
     part.members.iter().try_for_each(|member| draft.check_member(member.strings().map(|string| string.len())))?;
-    draft.spend(part.members.len(), part.members.iter().map(Member::bytes).sum())?;
+    draft.spend(part.members.len() + 2 * deadlines.len(), part.members.iter().map(Member::bytes).sum())?;
     for (member, number) in part.members.iter().zip(part.offset + 1..) {
         if !member.fits(T::KIND) {
             return Err(Failure::generic(format!("member {number} doesn't have the fields of a {}'s", T::KIND.name())));
@@ -204,7 +274,15 @@ fn add_all<T: Restorable>(draft: &mut Draft<'_>, collection: &mut T, part: &Part
             return Err(Failure::generic(format!("member {number} is in the {} twice", T::KIND.name())));
         }
     }
+    part.members.iter().zip(deadlines).for_each(|(member, deadline)| collection.expire(member, *deadline));
     Ok(())
+}
+
+/// Gives a field that was added to a hash its deadline.
+pub(crate) fn expire_member(collection: &mut Collection, member: &Member, deadline: u64) {
+    let mut hash = Hash::of(std::mem::replace(collection, Collection::new(CollectionKind::Hash)));
+    hash.expire(member, Some(deadline));
+    *collection = hash.into_collection();
 }
 
 /// Adds a member that fits to a collection of any type. Returns whether it is new.
@@ -228,11 +306,20 @@ pub(crate) fn add_member(collection: &mut Collection, member: &Member) -> bool {
 trait Restorable: Typed {
     /// Adds a member that fits. Returns whether it is new.
     fn add(&mut self, member: &Member) -> bool;
+
+    /// Gives a member that was added its deadline. Only fields have any.
+    fn expire(&mut self, _: &Member, _deadline: Option<u64>) {}
 }
 
 impl Restorable for Hash {
     fn add(&mut self, member: &Member) -> bool {
         matches!(member, Member::Field(field, value) if self.insert(field, value))
+    }
+
+    fn expire(&mut self, member: &Member, deadline: Option<u64>) {
+        if let Member::Field(field, _) = member {
+            self.set_deadline(field, deadline.map(|it| it.min(crate::hashes::expiry::DEADLINE_MAX)));
+        }
     }
 }
 

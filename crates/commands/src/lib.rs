@@ -15,12 +15,15 @@
 //! | [`bitmaps`], [`hyperloglog`], [`lcs`] | further families on strings |
 //! | [`hashes`], [`lists`], [`sets`], [`sorted_sets`], [`sort`] | the families on collections |
 //! | `members`, `indices`, `multi_pop` | what several of these share |
+//! | `geo` | places in sorted sets |
 //! | `object` | `OBJECT` and `MEMORY` |
 //! | `dump`, [`rdb`] | `DUMP` and `RESTORE`; Redis' format for values and files |
 //! | [`edit`], [`events`] | the effect of a command on one key, and its name in notifications |
 //! | [`run`], [`draft`], [`source`] | the steps of a run, their changes, and the data under these |
 //! | [`packed`] | the changes of a run with very many of them |
 //! | [`script`], [`loaded_scripts`] | what an interpreter has to do, and what `SCRIPT LOAD` has loaded |
+//! | [`functions`] | the libraries of `FUNCTION LOAD` |
+//! | [`tracking`] | which clients have cached which keys |
 //! | [`pubsub`], [`topics`] | the commands of publish and subscribe; which channels and patterns a message is for |
 //! | [`blocking`] | commands that wait, and the jobs that they hold |
 //! | [`internal`] | the commands that only gateways send: pages of collections, and restoring or merging one |
@@ -44,6 +47,8 @@ mod dump;
 pub mod edit;
 pub mod events;
 pub mod flags;
+pub mod functions;
+mod geo;
 pub mod glob;
 pub mod hashes;
 pub mod hyperloglog;
@@ -76,6 +81,7 @@ pub mod streams;
 pub mod strings;
 pub mod table;
 pub mod topics;
+pub mod tracking;
 
 #[cfg(test)]
 mod testing;

@@ -9,14 +9,17 @@
 //! | shelf `o` number | the digest of the script that was loaded as this one |
 //! | shelf `f`, `n`, `b` | the number of the oldest script, that of the next one, and the bytes of all |
 //! | `g` | the generation, which rises with each `SCRIPT FLUSH`. It tells gateways to drop their copies |
+//! | `l` | the [libraries of functions](crate::functions). `SCRIPT FLUSH` leaves them |
 
 use jumpgate_types::api::{Database, Key, KeySpace};
 use jumpgate_types::base::{Blob, limits};
+use jumpgate_types::codec;
 use jumpgate_types::redis::{Digest, Failure, Reply, Step, Words};
 
 use crate::args::Args;
 use crate::draft::Draft;
 use crate::edit::{Condition, Edit, Record};
+use crate::functions::Change;
 use crate::number;
 
 /// The longest script.
@@ -24,6 +27,7 @@ pub const SCRIPT_BYTES_MAX: usize = limits::VALUE_BYTES_MAX;
 const OF_WRITERS: Shelf = Shelf { name: b'w', count_max: 10_000, bytes_max: SCRIPT_BYTES_MAX };
 const OF_READERS: Shelf = Shelf { name: b'r', count_max: 1000, bytes_max: 1 << 20 };
 const GENERATION: &[u8] = b"g";
+const LIBRARIES: &[u8] = b"l";
 
 #[derive(Clone, Copy)]
 struct Shelf {
@@ -44,6 +48,10 @@ pub enum Request<'a> {
     Exists(&'a [Digest]),
     /// Removes all scripts.
     Flush,
+    /// Returns the version of the libraries' record, and its value unless the version is this one. Since level 4.
+    Libraries(u64),
+    /// Makes an [encoded](Change::encode) change of them. Since level 4.
+    ChangeLibraries(&'a [u8]),
 }
 
 impl Request<'_> {
@@ -53,10 +61,16 @@ impl Request<'_> {
         key(&[GENERATION])
     }
 
+    /// The key of the libraries' record.
+    #[must_use]
+    pub fn libraries_key() -> Key {
+        key(&[LIBRARIES])
+    }
+
     /// Whether it changes nothing.
     #[must_use]
     pub const fn is_read(self) -> bool {
-        matches!(self, Self::Find(_) | Self::Exists(_))
+        matches!(self, Self::Find(_) | Self::Exists(_) | Self::Libraries(_))
     }
 
     /// Its step.
@@ -67,6 +81,8 @@ impl Request<'_> {
             Self::Find(digest) => [b"find", &digest[..]].into_iter().collect(),
             Self::Exists(digests) => [&b"exists"[..]].into_iter().chain(digests.iter().map(|it| &it[..])).collect(),
             Self::Flush => [b"flush"].into_iter().collect(),
+            Self::Libraries(version) => [&b"libraries"[..], &version.to_le_bytes()].into_iter().collect(),
+            Self::ChangeLibraries(change) => [b"change", change].into_iter().collect(),
         };
         Step::Call(words.into())
     }
@@ -88,13 +104,31 @@ pub(crate) fn execute(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Fa
             }
         }
         b"flush" => {
+            let libraries = read(draft, &Request::libraries_key())?;
             draft.flush()?;
+            libraries.into_iter().try_for_each(|value| write(draft, &Request::libraries_key(), value))?;
             write_number(draft, &Request::key(), generation + 1)?;
             replies[0] = Reply::Number(generation + 1);
         }
+        b"libraries" => {
+            let version = draft.stored_version(&Request::libraries_key())?.0;
+            replies.push(Reply::number(version));
+            if args.get(1) != version.to_le_bytes() {
+                replies.push(Reply::Text(read(draft, &Request::libraries_key())?.unwrap_or_default()));
+            }
+        }
+        b"change" => change_libraries(draft, codec::decode(args.get(1)).map_err(|_| Failure::syntax())?)?,
         _ => return Err(Failure::syntax()),
     }
     Ok(Reply::List(replies))
+}
+
+fn change_libraries(draft: &mut Draft<'_>, change: Change) -> Result<(), Failure> {
+    let (key, before) = (Request::libraries_key(), read(draft, &Request::libraries_key())?.unwrap_or_default());
+    draft.spend(before.len() / 256, before.len())?;
+    draft.deny_oom();
+    let after = change.apply(&before)?;
+    if after.is_empty() { take(draft, &key).map(drop) } else { write(draft, &key, after.into()) }
 }
 
 impl Shelf {

@@ -8,8 +8,9 @@ use jumpgate_types::redis::{Failure, Reply};
 
 use crate::args::Args;
 use crate::draft::{Draft, RECORD_BYTES};
+use crate::flags::CommandFlags;
 use crate::number;
-use crate::table::{Handler, L3, MoreKeys, NO_KEYS, Spec, row};
+use crate::table::{Handler, L3, L4, MoreKeys, NO_KEYS, Spec, row};
 
 /// Redis keeps a string up to this size in one allocation with its header.
 const EMBEDDED_BYTES_MAX: usize = 44;
@@ -21,6 +22,7 @@ const OBJECT_HELP: &[&str] = &[
 ];
 const MEMORY_HELP: &[&str] = &[
     "MEMORY <subcommand>. Subcommands are:",
+    "STATS: the memory of this node.",
     "USAGE <key> [SAMPLES <count>]: the bytes that a key takes in each copy.",
 ];
 
@@ -28,7 +30,7 @@ const MEMORY_HELP: &[&str] = &[
 #[rustfmt::skip]
 pub(crate) static COMMANDS: &[Spec] = &[
     row("memory", L3, -2, "readonly movablekeys", NO_KEYS, "read slow", "server", "4.0.0", "Tells how much memory a key takes",
-        Handler::Draft(memory)).with(MoreKeys::Found(key_position)),
+        Handler::Draft(memory)).with(MoreKeys::Found(key_position)).flagged(CommandFlags::STATS_OF_NODE),
     row("object", L3, -2, "readonly movablekeys", NO_KEYS, "keyspace read slow", "generic", "2.2.3", "Tells how a value is stored",
         Handler::Draft(object)).with(MoreKeys::Found(key_position)),
 ];
@@ -86,15 +88,16 @@ fn encoding(draft: &mut Draft<'_>, key: &Key) -> Result<&'static str, Failure> {
 }
 
 fn memory(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
+    const ELSEWHERE: &str = "`jumpgate status` and /metrics have the nodes' memory";
+    let is_level_4 = draft.environment().level >= L4;
     match (args.upper(1).as_slice(), args.count()) {
         (b"HELP", 2) => return Ok(help(MEMORY_HELP)),
         (b"USAGE", 2) => return Err(Failure::wrong_arity("memory|usage")),
         (b"USAGE", _) => {}
-        (b"DOCTOR" | b"STATS" | b"MALLOC-STATS" | b"PURGE", _) => {
-            return Err(Failure::generic(
-                "MEMORY has only USAGE; `jumpgate status` and /metrics have the nodes' memory",
-            ));
-        }
+        // Nodes give memory back by themselves.
+        (b"PURGE", 2) if is_level_4 => return Ok(Reply::OK),
+        (b"DOCTOR" | b"MALLOC-STATS", 2) if is_level_4 => return Ok(Reply::fixed(ELSEWHERE)),
+        (b"DOCTOR" | b"STATS" | b"MALLOC-STATS" | b"PURGE", _) => return Err(Failure::generic(ELSEWHERE)),
         _ => return Err(unknown_subcommand(args, "MEMORY")),
     }
     // The size is known without samples.

@@ -38,8 +38,6 @@ pub use writer::{FileWriter, Value};
 pub const RELEASED: &str = "entries that XNACK has released now belong to a consumer with an empty name";
 /// The remark on a stream that remembers its producers.
 pub const PRODUCERS: &str = "the IDs by which XADD IDMP knows repetitions are left out";
-/// What is said of a library of `FUNCTION LOAD`.
-pub const FUNCTIONS: &str = "a library of functions is left out";
 
 /// What a reader has found.
 #[derive(Debug, PartialEq)]
@@ -50,8 +48,10 @@ pub enum Found {
     String(Vec<u8>),
     /// One of its members.
     Member(CollectionKind, Member),
-    /// A field of a hash that ends at this time, in milliseconds since 1970.
-    ExpiringField(Member, u64),
+    /// A field of a hash that ends.
+    ExpiringField(Member, Expiry),
+    /// The code of a library of functions. It belongs to no key.
+    Library(Vec<u8>),
     /// The key is complete.
     End(Option<Expiry>),
     /// The key was deleted while it was read.
@@ -64,7 +64,7 @@ pub enum Found {
     Remark(String),
 }
 
-/// When a key ends, and when that was read, in milliseconds since 1970.
+/// When a key or a field ends, and when that was read, in milliseconds since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Expiry {
     /// Its end.

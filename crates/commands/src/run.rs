@@ -15,10 +15,11 @@ use jumpgate_types::redis::{Call, ErrorCode, Failure, Publication, Reply, Run, S
 use crate::args::Args;
 use crate::draft::Draft;
 use crate::edit::State;
+use crate::flags::CommandFlags;
 use crate::packed::Piece;
 use crate::script::Interpreter;
 use crate::source::{Environment, Halt, Source};
-use crate::table::{self, Handler};
+use crate::table::{self, Handler, Spec};
 use crate::{internal, loaded_scripts, scripting};
 
 /// The time for all scripts of a run that a gateway executes. Each has a shorter one of its own.
@@ -47,6 +48,8 @@ pub struct Outcome {
     pub published: Vec<Publication>,
     /// In a packed run, these stand for `changes`, `rows` and `published`.
     pub pieces: Vec<Piece>,
+    /// Whether all its changes only remove expired fields. A run that should only read may have those.
+    pub only_expires: bool,
     /// The size of the changes, the publications and the replies.
     pub bytes: usize,
     /// How many more bytes the store needs, if a full node would refuse a step.
@@ -81,9 +84,12 @@ pub fn beyond_limits(halt: Halt) -> Failure {
     }
 }
 
-/// The reply to `EVALSHA` with an unknown digest. Libraries send the text then.
+/// The reply to a command whose script or function is unknown. After `EVALSHA`, libraries send the text then.
 #[must_use]
-pub fn no_script() -> Failure {
+pub fn no_script(spec: &Spec) -> Failure {
+    if spec.has(CommandFlags::CALLS_FUNCTION) {
+        return Failure::generic("Function not found");
+    }
     Failure::new(ErrorCode::NoScript, "No matching script. Please use EVAL.")
 }
 
@@ -144,8 +150,17 @@ fn execute_steps(
     let (totals, hits, misses) = (draft.totals, draft.hits, draft.misses);
     let added_bytes = sizes.added_bytes.min(totals.added_bytes.max(0).unsigned_abs());
     let bytes = totals.changed_bytes + totals.published_bytes + sizes.replies;
-    let outcome =
-        Outcome { replies, bytes, is_flushed: totals.is_flushed, added_bytes, hits, misses, ..Outcome::default() };
+    let only_expires = totals.own_changes() == 0;
+    let outcome = Outcome {
+        replies,
+        bytes,
+        only_expires,
+        is_flushed: totals.is_flushed,
+        added_bytes,
+        hits,
+        misses,
+        ..Outcome::default()
+    };
     if let Some(packing) = draft.environment().packing.filter(|_| sizes.is_packed) {
         let pieces = draft.into_pieces(packing);
         let too_many =
@@ -264,7 +279,7 @@ fn execute_call(
     match (spec.handler, &call.script, interpreter) {
         (Handler::Script, Some(script), Some(interpreter)) => scripting::eval(spec, args, script, draft, interpreter),
         (Handler::Script, Some(_), None) => Err(draft.halt(Halt::TooLong)),
-        (Handler::Script, None, _) => spec.key_positions(args).and(Err(no_script())),
+        (Handler::Script, None, _) => spec.key_positions(args).and(Err(no_script(spec))),
         _ => draft.call(spec, args),
     }
 }

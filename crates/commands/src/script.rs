@@ -45,6 +45,8 @@ pub struct ScriptCall<'a> {
     pub text: &'a [u8],
     /// Identifies the text, so that it is compiled once.
     pub digest: &'a Digest,
+    /// If the script is a library, the function to call. It gets the keys and the arguments.
+    pub function: Option<&'a [u8]>,
     /// `KEYS`
     pub keys: &'a [&'a [u8]],
     /// `ARGV`

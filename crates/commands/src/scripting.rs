@@ -1,4 +1,4 @@
-//! `EVAL` and its variants: what a script may call, and what becomes of its failure.
+//! `EVAL`, `FCALL` and their variants: what a script may call, and what becomes of its failure.
 
 use std::time::Duration;
 
@@ -7,13 +7,13 @@ use jumpgate_types::base::Blob;
 use jumpgate_types::redis::{Failure, Reply, Script, Words};
 
 use crate::args::Args;
-use crate::connection::{ConnectionCommand, LocalCommand, SessionCommand, local, texts};
+use crate::connection::{ConnectionCommand, LocalCommand, SessionCommand, local};
 use crate::draft::Draft;
 use crate::flags::CommandFlags;
 use crate::keys::crosses_databases;
 use crate::script::{Flags, Halted, Host, Interpreter, ScriptCall, ScriptError};
 use crate::source::Halt;
-use crate::table::{self, Handler, L1, NO_KEYS, Spec, row};
+use crate::table::{self, Handler, L1, L4, NO_KEYS, Spec, row};
 
 const SCRIPT: &str = "write noscript movablekeys";
 const SCRIPT_READ: &str = "readonly noscript movablekeys";
@@ -30,25 +30,15 @@ pub(crate) static COMMANDS: &[Spec] = &[
         Handler::Script).flagged(CommandFlags::BY_DIGEST),
     row("evalsha_ro", L1, -3, SCRIPT_READ, NO_KEYS, SCRIPTING, "scripting", "7.0.0", "Runs a known Lua script that only reads",
         Handler::Script).flagged(CommandFlags::BY_DIGEST),
-    row("function", L1, -2, "noscript", NO_KEYS, SCRIPTING, "scripting", "7.0.0", "Answers as a server without functions",
-        Handler::Connection(|args| local(LocalCommand::Function(texts(args))))),
+    row("fcall", L4, -3, SCRIPT, NO_KEYS, SCRIPTING, "scripting", "7.0.0", "Calls a function",
+        Handler::Script).flagged(CommandFlags::CALLS_FUNCTION),
+    row("fcall_ro", L4, -3, SCRIPT_READ, NO_KEYS, SCRIPTING, "scripting", "7.0.0", "Calls a function that only reads",
+        Handler::Script).flagged(CommandFlags::CALLS_FUNCTION),
+    row("function", L1, -2, "noscript", NO_KEYS, SCRIPTING, "scripting", "7.0.0", "Loads and lists libraries of functions",
+        Handler::Connection(|args| local(LocalCommand::Function(args.iter_from(1).map(Blob::from).collect())))),
     row("script", L1, -2, "noscript", NO_KEYS, SCRIPTING, "scripting", "2.6.0", "Loads and finds Lua scripts",
         Handler::Connection(|args| local(LocalCommand::Script(args.iter_from(1).map(Blob::from).collect())))),
 ];
-
-/// The reply to `FUNCTION`, with the arguments after its name.
-///
-/// # Errors
-/// For anything that would need a function.
-pub fn function(args: &[String]) -> Result<Reply, Failure> {
-    let upper: Vec<String> = args.iter().take(3).map(|word| word.to_ascii_uppercase()).collect();
-    match upper.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        ["FLUSH"] | ["FLUSH", "SYNC" | "ASYNC"] => Ok(Reply::OK),
-        ["LIST", ..] => Ok(Reply::List(Vec::new())),
-        ["DELETE", _] => Err(Failure::generic("Library not found")),
-        _ => Err(Failure::generic("there are no stored functions; EVAL runs a script")),
-    }
-}
 
 /// The reply to `TIME`.
 #[must_use]
@@ -72,14 +62,16 @@ pub(crate) fn eval(
         return Err(Failure::generic("Can not execute a script with write flag using *_ro command."));
     }
     let (count, words) = (spec.key_positions(args)?.count(), args.iter_from(3).collect::<Vec<_>>());
+    let function = spec.has(CommandFlags::CALLS_FUNCTION).then(|| args.get(1));
     let call = ScriptCall {
+        function,
         text: &script.text,
         digest: &script.digest,
         keys: &words[..count],
         arguments: &words[count..],
         protocol: draft.run().protocol,
         // Scripts for earlier releases may use global variables, and none of them ran in a database.
-        has_strict_globals: args.space != KeySpace::Main,
+        has_strict_globals: args.space != KeySpace::Main || function.is_some(),
         memory_bytes_max: draft.environment().script_bytes_max,
     };
     if flags.allow_oom {

@@ -129,8 +129,11 @@ impl Spec {
     /// If the arguments don't have the keys that they should.
     pub fn key_positions(&self, args: Args<'_>) -> Result<impl Iterator<Item = usize> + use<>, Failure> {
         if let Handler::Script = self.handler {
-            let count =
-                usize::try_from(args.integer(2)?).map_err(|_| Failure::generic("Number of keys can't be negative"))?;
+            let is_function = self.has(CommandFlags::CALLS_FUNCTION);
+            let count = args
+                .integer(2)
+                .map_err(|it| if is_function { Failure::generic("Bad number of keys provided") } else { it })?;
+            let count = usize::try_from(count).map_err(|_| Failure::generic("Number of keys can't be negative"))?;
             if count > args.count().saturating_sub(3) {
                 return Err(Failure::generic("Number of keys can't be greater than number of args"));
             }
@@ -162,7 +165,9 @@ static FAMILIES: &[&[Spec]] = &[
     crate::blocking::COMMANDS,
     crate::connection::COMMANDS,
     crate::dump::COMMANDS,
+    crate::geo::COMMANDS,
     crate::hashes::COMMANDS,
+    crate::hashes::expiry::COMMANDS,
     crate::hyperloglog::COMMANDS,
     crate::keys::COMMANDS,
     crate::keyspace::COMMANDS,
@@ -207,8 +212,11 @@ pub fn find(name: &[u8]) -> Option<&'static Spec> {
 
 /// The position of a command in [`all`].
 pub fn position(name: &[u8]) -> Option<usize> {
-    let is_whole = |position: &usize| ALL[*position].name.as_bytes().eq_ignore_ascii_case(name);
-    NAMES.binary_search(&sort_key(name)).ok().filter(is_whole)
+    let is_whole =
+        |position: &usize| ALL.get(*position).is_some_and(|it| it.name.as_bytes().eq_ignore_ascii_case(name));
+    let found = NAMES.binary_search(&sort_key(name)).ok()?;
+    // Two long names may begin alike.
+    [found, found + 1, found.wrapping_sub(1)].into_iter().find(is_whole)
 }
 
 #[allow(clippy::too_many_arguments, reason = "one row for each command is a table")]
@@ -255,15 +263,13 @@ pub(crate) const WRITE: &str = "write fast";
 pub(crate) const GROW: &str = "write denyoom fast";
 pub(crate) const FILL: &str = "write denyoom";
 
-/// Alternatives to commands of Redis that don't exist here.
+/// Alternatives to commands of Redis that don't exist here. A name that ends with a dot stands for those of a module.
 #[rustfmt::skip]
 const ALTERNATIVES: &[(&str, &str)] = &[
-    ("hexpire hexpireat hexpiretime hpersist hpexpire hpexpireat hpexpiretime hpttl httl hgetex hsetex",
-     "single fields don't expire; EXPIRE the whole hash, or store the field under a key of its own"),
-    ("hgetdel", "send HMGET and HDEL between MULTI and EXEC"),
-    ("fcall fcall_ro", "there are no stored functions; EVAL runs a script"),
-    ("geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore",
-     "there are no geo commands; use geohashes as the scores of a sorted set, and ZRANGE with BYSCORE"),
+    ("json.", "there are no modules; store JSON as a string, and change it with cjson in a script"),
+    ("ft.", "there are no modules; sets and sorted sets can be indices"),
+    ("bf. cf. cms. topk. tdigest.", "there are no modules; sets, sorted sets, bit commands and HyperLogLog count, too"),
+    ("ts.", "there are no modules; a stream or a sorted set can hold a series"),
     ("digest", "SET with IFEQ and DELIFEQ compare whole values"),
     ("migrate", "nodes connect to no other servers; DUMP and RESTORE copy a key, and `jumpgate export` all of them"),
     ("save",
@@ -273,14 +279,15 @@ const ALTERNATIVES: &[(&str, &str)] = &[
     ("failover replicaof slaveof",
      "nodes replicate by themselves; `jumpgate status` shows how"),
     ("move swapdb", "nothing crosses databases, because they lie on different nodes; read the key, and write it in the other one"),
-    ("debug module acl shutdown lolwut",
+    ("debug module shutdown lolwut",
      "`jumpgate status`, /metrics and the tokens file are for operators"),
 ];
 
 /// The alternative to a missing command of Redis.
 pub fn alternative(name: &[u8]) -> Option<&'static str> {
     let name = std::str::from_utf8(name).ok()?.to_ascii_lowercase();
-    ALTERNATIVES.iter().find(|(names, _)| names.split(' ').any(|known| known == name)).map(|(_, instead)| *instead)
+    let is_named = |known: &str| known == name || known.ends_with('.') && name.starts_with(known);
+    ALTERNATIVES.iter().find(|(names, _)| names.split(' ').any(is_named)).map(|(_, instead)| *instead)
 }
 
 #[cfg(test)]
@@ -292,7 +299,6 @@ mod tests {
 
     #[test]
     fn commands_are_found_in_whatever_case_and_have_keys_where_they_say() {
-        assert!(NAMES.is_sorted_by(|left, right| left < right), "two names begin alike");
         for spec in all() {
             assert_eq!(find(spec.name.to_uppercase().as_bytes()).map(|found| found.name), Some(spec.name));
             assert!(alternative(spec.name.as_bytes()).is_none(), "{} is there", spec.name);

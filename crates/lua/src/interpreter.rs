@@ -4,11 +4,13 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
+use jumpgate_commands::functions::{Function, Library};
 use jumpgate_commands::script::{self, Digest, Flags, Host, Interpreter, ScriptCall, ScriptError};
+use jumpgate_types::base::Blob;
 use jumpgate_types::redis::{Failure, Reply};
 
 use crate::meter::{MemorySource, Meter, Stop, TimeSource};
-use crate::run::Run;
+use crate::run::{Loading, Run};
 use crate::vm::{self, Error, Return, Slot, Stack, Value, Vm};
 use crate::{library, reply, sandbox};
 
@@ -90,12 +92,43 @@ impl LuaInterpreter {
     /// If its flags or its syntax are invalid.
     pub fn compile(&mut self, text: &[u8], digest: &Digest) -> Result<(), Failure> {
         let compiled = self.limited(COMPILE_BYTES_MAX, None, |stack, cached_bytes| {
-            push_script(stack, text, digest, cached_bytes).map(|compiled| compiled.map(|()| Reply::OK))
+            push_script(stack, text, digest, false, cached_bytes).map(|compiled| compiled.map(|()| Reply::OK))
         });
         match compiled {
             Ok(_) => Ok(()),
             Err(ScriptError::Failed(failure)) => Err(failure),
             Err(ScriptError::OutOfMemory | ScriptError::Halted) => Err(compile_failure(b"not enough memory")),
+        }
+    }
+
+    /// Runs the `code` of a library, to see which functions it registers.
+    ///
+    /// # Errors
+    /// If it is invalid, fails or registers none.
+    pub fn load_library(&mut self, code: Blob) -> Result<Library, Failure> {
+        let (name, text, mut functions) = (Library::name_in(&code)?, Library::script(&code, 0), Vec::<Function>::new());
+        let loaded = self.limited(COMPILE_BYTES_MAX, None, |stack, cached_bytes| {
+            *stack.run() = Run { is_strict: true, loading: Some(Loading::default()), ..Run::default() };
+            if let Err(failure) = push_script(stack, &text, &library::digest(&text), true, cached_bytes)? {
+                return Ok(Err(failure));
+            }
+            let ended = call_script(stack);
+            functions = stack.run().loading.take().unwrap_or_default().functions;
+            match ended {
+                Err(Error::Thrown) => {
+                    stack.run().failed_at = None;
+                    Ok(Err(Failure::generic(format!("Error registering functions: {}", pop_line(stack)?))))
+                }
+                ended => ended.map(|()| Ok(Reply::OK)),
+            }
+        });
+        match loaded {
+            Ok(_) if functions.is_empty() => Err(Failure::generic("No functions registered")),
+            Ok(_) => Ok(Library { name, code, functions }),
+            Err(ScriptError::Failed(failure)) => Err(failure),
+            Err(ScriptError::OutOfMemory | ScriptError::Halted) => {
+                Err(Failure::generic("the library needs too much memory"))
+            }
         }
     }
 
@@ -135,7 +168,7 @@ impl Interpreter for LuaInterpreter {
         let run = Run { is_strict: call.has_strict_globals, random: self.seeds.hash_one(self.runs), ..Run::default() };
         self.limited(call.memory_bytes_max, Some(host), |stack, cached_bytes| {
             *stack.run() = run;
-            match push_script(stack, call.text, call.digest, cached_bytes)? {
+            match push_script(stack, call.text, call.digest, call.function.is_some(), cached_bytes)? {
                 Ok(()) => execute(stack, call),
                 Err(failure) => Ok(Err(failure)),
             }
@@ -187,6 +220,7 @@ fn push_script(
     stack: &mut Stack<'_>,
     text: &[u8],
     digest: &Digest,
+    is_library: bool,
     cached_bytes: &mut usize,
 ) -> vm::Result<Result<(), Failure>> {
     stack.load(Slot::Scripts)?;
@@ -199,7 +233,10 @@ fn push_script(
     // The end of the line of flags stays, so that the lines keep their numbers.
     let start = if text.starts_with(b"#!") { memchr::memchr(b'\n', text) } else { None };
     let before = stack.meter().allocated();
-    match stack.compile(&text[start.unwrap_or(0)..], b"@user_script") {
+    match stack.compile(&text[start.unwrap_or(0)..], if is_library { b"@user_function" } else { b"@user_script" }) {
+        Err(Error::Thrown) if is_library => {
+            return Ok(Err(Failure::generic(format!("Error compiling function: {}", reply::line_of(message(stack))))));
+        }
         Err(Error::Thrown) => return Ok(Err(compile_failure(message(stack)))),
         compiled => compiled?,
     }
@@ -220,18 +257,29 @@ fn push_script(
     Ok(Ok(()))
 }
 
-/// Runs the function at the top.
+/// Runs the script at the top.
 fn execute(stack: &mut Stack<'_>, call: &ScriptCall<'_>) -> vm::Result<Result<Reply, Failure>> {
-    let script = stack.top();
-    stack.load(Slot::Globals)?;
-    for (name, words) in [("KEYS", call.keys), ("ARGV", call.arguments)] {
-        stack.push_table(words.len())?;
-        for (number, word) in (1..).zip(words) {
-            stack.push_string(word)?;
-            stack.set_item(-2, number)?;
+    let ended = if let Some(name) = call.function {
+        call_function(stack, call, name)
+    } else {
+        stack.load(Slot::Globals)?;
+        for (name, words) in [("KEYS", call.keys), ("ARGV", call.arguments)] {
+            push_words(stack, words)?;
+            stack.set_field(-2, name)?;
         }
-        stack.set_field(-2, name)?;
+        stack.pop(1);
+        call_script(stack)
+    };
+    match ended {
+        Ok(()) => reply::pop_result(stack).map(Ok),
+        Err(Error::Thrown) => pop_failure(stack, call).map(Err),
+        Err(Error::Stopped) => Err(Error::Stopped),
     }
+}
+
+/// Calls the script at the top, and pushes its result or its error.
+fn call_script(stack: &mut Stack<'_>) -> vm::Result<()> {
+    let script = stack.top();
     stack.load(Slot::GlobalsView)?;
     stack.push_copy(-1)?;
     stack.set_thread_environment();
@@ -242,11 +290,31 @@ fn execute(stack: &mut Stack<'_>, call: &ScriptCall<'_>) -> vm::Result<Result<Re
     // The cache must not keep the script's own environment alive.
     stack.push_table(0)?;
     stack.set_environment(script);
-    match ended {
-        Ok(()) => reply::pop_result(stack).map(Ok),
-        Err(Error::Thrown) => pop_failure(stack, call.digest).map(Err),
-        Err(Error::Stopped) => Err(Error::Stopped),
+    ended
+}
+
+/// The same for the function `name` of the library at the top.
+fn call_function(stack: &mut Stack<'_>, call: &ScriptCall<'_>, name: &[u8]) -> vm::Result<()> {
+    stack.run().loading = Some(Loading { wanted: Some(name.to_vec()), ..Loading::default() });
+    let loaded = call_script(stack);
+    stack.run().loading = None;
+    stack.load(Slot::ErrorHandler)?;
+    stack.load(Slot::Callback)?;
+    stack.push_nil()?;
+    stack.store(Slot::Callback);
+    loaded.inspect_err(|_| stack.pop(2))?;
+    push_words(stack, call.keys)?;
+    push_words(stack, call.arguments)?;
+    stack.call(2, Some(-4))
+}
+
+fn push_words(stack: &mut Stack<'_>, words: &[&[u8]]) -> vm::Result<()> {
+    stack.push_table(words.len())?;
+    for (number, word) in (1..).zip(words) {
+        stack.push_string(word)?;
+        stack.set_item(-2, number)?;
     }
+    Ok(())
 }
 
 /// Handles the error that ends a script, while the functions that have raised it are still known.
@@ -257,23 +325,29 @@ fn note_failed_line(stack: &mut Stack<'_>) -> vm::Result<Return> {
 }
 
 /// The client's answer for the error value at the top.
-fn pop_failure(stack: &mut Stack<'_>, digest: &Digest) -> vm::Result<Failure> {
+fn pop_failure(stack: &mut Stack<'_>, call: &ScriptCall<'_>) -> vm::Result<Failure> {
+    let mut line = pop_line(stack)?;
+    if let Some(place) = stack.run().failed_at.take() {
+        let name = call.function.map_or_else(|| library::hexadecimal(call.digest), reply::line_of);
+        line += &format!(" script: {name}, on {}.", reply::line_of(place.as_bytes()));
+    }
+    Ok(reply::failure_of(line))
+}
+
+/// Its code and text.
+fn pop_line(stack: &mut Stack<'_>) -> vm::Result<String> {
     let is_table = stack.get(-1) == Value::Table;
     if is_table {
         stack.get_field(-1, "err")?;
     }
     stack.coerce_to_string(-1);
-    let mut line = match stack.get(-1) {
+    Ok(match stack.get(-1) {
         Value::String(text) if is_table => reply::line_of(text),
         _ if is_table => "ERR unknown error".to_owned(),
         Value::String(text) => format!("ERR {}", reply::line_of(text)),
         Value::Boolean(is_true) => format!("ERR {is_true}"),
         other => format!("ERR {}", other.type_name()),
-    };
-    if let Some(place) = stack.run().failed_at.take() {
-        line += &format!(" script: {}, on {}.", library::hexadecimal(digest), reply::line_of(place.as_bytes()));
-    }
-    Ok(reply::failure_of(line))
+    })
 }
 
 fn compile_failure(message: &[u8]) -> Failure {

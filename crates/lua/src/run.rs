@@ -1,5 +1,6 @@
 //! What a script can set outside of Lua's values. Each run begins with the defaults.
 
+use jumpgate_commands::functions::Function;
 use jumpgate_types::redis::Protocol;
 
 /// The settings of a run.
@@ -17,6 +18,16 @@ pub(crate) struct Run {
     pub(crate) has_touched_views: bool,
     /// The source and the line of the error that has ended the script.
     pub(crate) failed_at: Option<String>,
+    /// Set while a library registers its functions.
+    pub(crate) loading: Option<Loading>,
+}
+
+/// What a library has registered so far.
+#[derive(Debug, Default)]
+pub(crate) struct Loading {
+    /// The function that is to be called. Only without one are the others noted.
+    pub(crate) wanted: Option<Vec<u8>>,
+    pub(crate) functions: Vec<Function>,
 }
 
 /// The settings of `cjson`. A switch is 0 for `off` and 1 for `on`.

@@ -75,7 +75,7 @@ fn parse(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Vec<Operation>, Failur
 
 fn execute(operations: &[Operation], key: &Key, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     let length = draft.string_length(key)?.unwrap_or(0);
-    let changes = draft.totals.changes;
+    let changes = draft.totals.own_changes();
     let writes = operations.iter().filter(|operation| operation.action != Action::Get);
     if let Some(end) = writes.map(|operation| operation.field.bytes().end).max() {
         if operations.len() > 1 || end > length {
@@ -87,7 +87,7 @@ fn execute(operations: &[Operation], key: &Key, draft: &mut Draft<'_>) -> Result
         }
     }
     let replies = operations.iter().map(|operation| operation.apply(key, draft)).collect::<Result<_, _>>()?;
-    if draft.totals.changes > changes {
+    if draft.totals.own_changes() > changes {
         draft.notify(EventClass::String, "setbit", key);
     }
     Ok(Reply::List(replies))

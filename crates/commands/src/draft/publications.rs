@@ -13,13 +13,16 @@ use crate::topics::{matches, work_to_match};
 impl Draft<'_> {
     /// Notes what a command has done to `key`, under Redis' name for it in keyspace notifications.
     pub(crate) fn notify(&mut self, class: EventClass, name: &'static str, key: &Key) {
-        self.add_publication(Publication::of_key(class, name, key));
+        self.add_publication(match (Publication::of_key(class, name, key), self.author) {
+            (Publication::KeyEvent(event), Some(author)) => Publication::KeyEvent(event.by(author)),
+            (publication, _) => publication,
+        });
     }
 
     /// Like [`Self::edit`], with the events of the command that this edit stands for.
     pub(crate) fn edit_and_notify(&mut self, key: &Key, edit: &Edit) -> Result<Reply, Failure> {
-        let (changes, reply) = (self.totals.changes, self.edit(key, edit)?);
-        if self.totals.changes > changes {
+        let (changes, reply) = (self.totals.own_changes(), self.edit(key, edit)?);
+        if self.totals.own_changes() > changes {
             for (class, name) in events::of_edit(edit, self.entries[key].state.record.as_ref()) {
                 self.notify(*class, name, key);
             }

@@ -11,12 +11,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jumpgate_collections::{Collection, Hash, Item, List, Set, SortedSet};
-use jumpgate_types::api::members::Part;
+use jumpgate_types::api::members::ExpiringPart;
 use jumpgate_types::api::{CollectionKind, Key};
 use jumpgate_types::codec;
 use jumpgate_types::redis::{Failure, Reply, Step};
 
-use super::{End, Restorable, add_all, encoded, expire, missing_part, restore_step, step, unreadable};
+use super::{End, Restorable, add_all, encoded, expire, missing_part, part_in, restore_step, step_with_deadlines};
 use crate::args::Args;
 use crate::draft::Draft;
 use crate::edit::{Edit, Record};
@@ -32,7 +32,7 @@ const FORGOTTEN_AT_ONCE: usize = 2;
 /// About what a member takes in the map that counts a list's equal members.
 const COUNT_BYTES: usize = 48;
 
-pub(super) static MERGE: Spec = row("jumpgate.merge", L4, 6, FILL, [1, 3, 1], "", "", "", "", Handler::Draft(merge));
+pub(super) static MERGE: Spec = row("jumpgate.merge", L4, -6, FILL, [1, 3, 1], "", "", "", "", Handler::Draft(merge));
 
 /// What has become of a part. The first two numbers are those of [`restore_step`], too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,21 +71,27 @@ pub struct Keys<'a> {
 ///
 /// # Errors
 /// If the part doesn't fit into a message.
-pub fn merge_step(Keys { key, staging, ledger }: Keys<'_>, part: Part, end: End) -> Result<Step, Failure> {
+pub fn merge_step(
+    Keys { key, staging, ledger }: Keys<'_>,
+    mut expiring: ExpiringPart,
+    end: End,
+) -> Result<Step, Failure> {
+    let part = &mut expiring.part;
     // Entries of two streams may have the same ids, and their groups can't have read both.
     let is_stream = part.kind == CollectionKind::Stream;
     if is_stream || part.more || part.offset == 0 && part.members.is_empty() {
-        return restore_step(key, staging, &Part { create: is_stream, ..part });
+        part.create = is_stream;
+        return restore_step(key, staging, &expiring);
     }
-    let (part, end) = (encoded(|out| codec::encode_into(&part, out))?, if end == End::Left { b"l" } else { b"r" });
-    Ok(step(&[MERGE.name.as_bytes(), key.name(), staging.name(), ledger.name(), &part, end]))
+    let (part, end) = (encoded(|out| codec::encode_into(&*part, out))?, if end == End::Left { b"l" } else { b"r" });
+    step_with_deadlines(&[MERGE.name.as_bytes(), key.name(), staging.name(), ledger.name(), &part, end], &expiring)
 }
 
 fn merge(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     let keys = Keys { key: &args.key(1)?, staging: &args.key(2)?, ledger: &args.key(3)? };
-    let part: Part = codec::decode(args.get(4)).map_err(unreadable)?;
+    let part = part_in(args, 4, 6)?;
     let end = if args.get(5) == b"l" { End::Left } else { End::Right };
-    let merged = match part.kind {
+    let merged = match part.part.kind {
         CollectionKind::Hash => merge_with(draft, keys, &part, join_hashes),
         CollectionKind::List => merge_with(draft, keys, &part, |draft, own, old| join_lists(draft, own, old, end)),
         CollectionKind::Set => merge_with(draft, keys, &part, join_sets),
@@ -102,15 +108,16 @@ fn merge(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
 fn merge_with<T: Restorable + Clone>(
     draft: &mut Draft<'_>,
     Keys { key, staging, ledger }: Keys<'_>,
-    part: &Part,
+    expiring: &ExpiringPart,
     join: impl FnOnce(&mut Draft<'_>, T, T) -> Result<Option<T>, Failure>,
 ) -> Result<Merged, Failure> {
+    let part = &expiring.part;
     let mut restored: T = if part.offset == 0 { T::default() } else { draft.open(staging)? };
     let staged = restored.clone().into_collection().len() as u64;
     if staged != part.offset {
         return Err(missing_part(staged, part));
     }
-    add_all(draft, &mut restored, part)?;
+    add_all(draft, &mut restored, expiring)?;
     let id = fingerprint(key, restored.clone().into_collection());
     if remembers(draft, ledger, &id)? {
         return Ok(Merged::Repeated);
@@ -186,9 +193,13 @@ fn join_hashes(draft: &mut Draft<'_>, present: Hash, restored: Hash) -> Result<O
     let (length, small_wins) = (present.len(), present.len() < restored.len());
     let (mut large, small) = if small_wins { (restored, present) } else { (present, restored) };
     for (field, value) in small.range(0..small.len()) {
-        let is_wanted = large.get(&field).is_none_or(|known| small_wins && *known != *value);
+        let deadline = small.deadline(&field);
+        let is_wanted = large
+            .get(&field)
+            .is_none_or(|known| small_wins && (*known != *value || large.deadline(&field) != deadline));
         if visit(draft, field.len() + value.len(), is_wanted)? {
-            large.insert(&field, &value);
+            large.update(&field, &value);
+            large.set_deadline(&field, deadline);
         }
     }
     Ok((large.len() > length).then_some(large))

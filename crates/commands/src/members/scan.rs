@@ -1,5 +1,7 @@
 //! `HSCAN`, `SSCAN` and `ZSCAN`. Their cursors need no memory, and hold on any copy.
 
+use jumpgate_types::api::CollectionKind;
+use jumpgate_types::base::Level;
 use jumpgate_types::redis::{Failure, Reply};
 
 use super::{Member, Members, READ_PER_WORK, Value, spend_on_items, text};
@@ -21,7 +23,8 @@ pub(crate) fn scan<T: Members>(args: Args<'_>, draft: &mut Draft<'_>) -> Result<
     if members.count() == 0 {
         return Ok(page(0, Vec::new()));
     }
-    let (pattern, count) = parse_options(args)?;
+    let takes_novalues = T::KIND == CollectionKind::Hash && draft.environment().level >= Level::FOURTH;
+    let (pattern, count, has_values) = parse_options(args, takes_novalues)?;
     let work = count.min(members.count()) / READ_PER_WORK;
     draft.spend(work + pattern.len() / 64, pattern.len() * PATTERN_BYTES_PER_BYTE)?;
     let pattern = Pattern::for_keys_of(usize::MAX, pattern);
@@ -35,6 +38,7 @@ pub(crate) fn scan<T: Members>(args: Args<'_>, draft: &mut Draft<'_>) -> Result<
             items.push(text(draft, name)?);
             match value {
                 Value::None => {}
+                _ if !has_values => {}
                 Value::Text(value) => items.push(text(draft, value)?),
                 Value::Score(score) => items.push(Reply::text(double::shortest(score))),
             }
@@ -45,15 +49,17 @@ pub(crate) fn scan<T: Members>(args: Args<'_>, draft: &mut Draft<'_>) -> Result<
     Ok(page(next, items))
 }
 
-/// The options `MATCH` and `COUNT`.
-fn parse_options(args: Args<'_>) -> Result<(&[u8], usize), Failure> {
-    let (mut pattern, mut count) = (&b"*"[..], SCANNED);
-    for nth in (4..=args.count()).step_by(2) {
+/// The options `MATCH` and `COUNT`, and whether `NOVALUES` is missing.
+fn parse_options(args: Args<'_>, takes_novalues: bool) -> Result<(&[u8], usize, bool), Failure> {
+    let (mut pattern, mut count, mut has_values, mut nth) = (&b"*"[..], SCANNED, true, 4);
+    while nth <= args.count() {
         match args.upper(nth - 1).as_slice() {
             b"MATCH" if nth < args.count() => pattern = args.get(nth),
             b"COUNT" if nth < args.count() && args.integer(nth)? > 0 => count = args.integer(nth)? as usize,
+            b"NOVALUES" if takes_novalues => (has_values, nth) = (false, nth - 1),
             _ => return Err(Failure::syntax()),
         }
+        nth += 2;
     }
-    Ok((pattern, count))
+    Ok((pattern, count, has_values))
 }

@@ -3,7 +3,7 @@
 use std::io::BufRead;
 
 use super::scanner::{Flaw, Scanner};
-use super::{Expiry, FUNCTIONS, Found, packed};
+use super::{Expiry, Found, packed};
 
 /// The name and the version together.
 const HEADER_BYTES: usize = 9;
@@ -16,7 +16,7 @@ const CHECKSUM_SINCE: u32 = 5;
 /// Redis' metadata of a key, which modules attach; in Valkey, slots that the node is just taking over.
 const KEY_METADATA: u8 = 243;
 const SLOT_INFO: u8 = 244;
-const FUNCTION: u8 = 245;
+pub(super) const FUNCTION: u8 = 245;
 const MODULE_DATA: u8 = 247;
 const IDLE_TIME: u8 = 248;
 const FREQUENCY: u8 = 249;
@@ -45,8 +45,13 @@ fn format_of(header: &[u8; HEADER_BYTES]) -> Option<(bool, u32)> {
 /// # Errors
 /// What is wrong with the file, and where.
 pub fn read(source: &mut dyn BufRead, mut tell: &mut dyn FnMut(Found)) -> Result<bool, String> {
-    let mut file =
-        RdbFile { scanner: Scanner::new(source, &mut tell), version: 0, is_valkey: false, is_cluster: false };
+    let mut file = RdbFile {
+        scanner: Scanner::new(source, &mut tell),
+        version: 0,
+        is_valkey: false,
+        is_cluster: false,
+        saved_at_ms: None,
+    };
     let flaw = match file.read_all() {
         Ok(()) => return Ok(file.is_cluster),
         Err(flaw) => flaw,
@@ -73,6 +78,7 @@ pub(super) struct RdbFile<'a> {
     /// Since they parted, Redis and Valkey give the same numbers to different things.
     pub(super) is_valkey: bool,
     pub(super) is_cluster: bool,
+    pub(super) saved_at_ms: Option<u64>,
 }
 
 impl RdbFile<'_> {
@@ -112,7 +118,7 @@ impl RdbFile<'_> {
     }
 
     fn read_keys(&mut self) -> Result<(), Flaw> {
-        let (mut db, mut expires_at_ms, mut saved_at_ms, mut has_metadata) = (0, None, None, false);
+        let (mut db, mut expires_at_ms, mut has_metadata) = (0, None, false);
         loop {
             match self.scanner.byte()? {
                 END => return Ok(()),
@@ -124,7 +130,7 @@ impl RdbFile<'_> {
                 IDLE_TIME => self.scanner.skip_lengths(1)?,
                 FIELD => match (&self.scanner.string()?[..], self.scanner.string()?) {
                     (b"ctime", seconds) => {
-                        saved_at_ms = packed::number::<u32>(&seconds).ok().map(|it| u64::from(it) * 1000)
+                        self.saved_at_ms = packed::number::<u32>(&seconds).ok().map(|it| u64::from(it) * 1000)
                     }
                     (b"aof-base" | b"aof-preamble", flag) if flag == b"1" => {
                         let text = "it is the beginning of an append-only file, whose later writes would be missing";
@@ -142,8 +148,8 @@ impl RdbFile<'_> {
                     self.tell(Found::Remark(format!("what the module of {name} keeps beside keys is left out")))?;
                 }
                 FUNCTION => {
-                    self.scanner.string()?;
-                    self.tell(Found::Lost(FUNCTIONS.to_owned()))?;
+                    let code = self.scanner.string()?;
+                    self.tell(Found::Library(code))?;
                 }
                 KEY_METADATA if self.is_valkey => {
                     return Err(Flaw::Unknown("it was saved while slots were moving to its node".to_owned()));
@@ -158,7 +164,8 @@ impl RdbFile<'_> {
                     if std::mem::take(&mut has_metadata) {
                         self.tell(Found::Lost("stored without what a module has attached to it".to_owned()))?;
                     }
-                    let expiry = |at_ms: i64| Expiry { at_ms: at_ms.max(0).unsigned_abs(), read_at_ms: saved_at_ms };
+                    let expiry =
+                        |at_ms: i64| Expiry { at_ms: at_ms.max(0).unsigned_abs(), read_at_ms: self.saved_at_ms };
                     let expiry = expires_at_ms.take().map(expiry);
                     let last = self.read_value(kind)?.map_or(Found::End(expiry), Found::LeftOut);
                     self.tell(last)?;

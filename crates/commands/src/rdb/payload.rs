@@ -1,37 +1,84 @@
-//! The payloads of `DUMP` and `RESTORE`: one value, then the version of the format and a checksum.
+//! The payloads of `DUMP` and `RESTORE`, and of `FUNCTION`: a value or libraries, then the version of the format and a checksum.
 
 use jumpgate_types::redis::Failure;
 
-use super::file::{REDIS_VERSION_MAX, RdbFile, VALKEY_VERSION_MAX};
+use super::Found;
+use super::file::{FUNCTION, REDIS_VERSION_MAX, RdbFile, VALKEY_VERSION_MAX};
 use super::scanner::{CRC, Flaw, Receiver, Scanner};
-use super::writer::Value;
+use super::writer::{self, Value};
 
 /// The payload of `value`.
 pub(crate) fn write(value: Value<'_>) -> Vec<u8> {
     let mut payload = vec![value.encoding()];
     value.write(&mut payload);
-    payload.extend(value.version().to_le_bytes());
+    sealed(payload, value.version())
+}
+
+/// The payload of the libraries with these codes.
+pub(crate) fn write_libraries<'a>(codes: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+    let mut payload = Vec::new();
+    codes.for_each(|code| writer::library(code, &mut payload));
+    sealed(payload, writer::VERSION)
+}
+
+fn sealed(mut payload: Vec<u8>, version: u16) -> Vec<u8> {
+    payload.extend(version.to_le_bytes());
     let checksum = CRC.checksum(&payload);
     payload.extend(checksum.to_le_bytes());
     payload
 }
 
-/// Tells `receiver` the string or the members in `payload`. The errors are Redis' own where it has one.
-pub(crate) fn read(payload: &[u8], receiver: &mut dyn Receiver) -> Result<(), Failure> {
+/// The contents and the version of a payload.
+fn unsealed(payload: &[u8]) -> Result<(&[u8], u32), Failure> {
     let wrong = || Failure::generic("DUMP payload version or checksum are wrong");
     let (checked, checksum) = payload.split_last_chunk().ok_or_else(wrong)?;
-    let (mut body, version) = checked.split_last_chunk().ok_or_else(wrong)?;
+    let (body, version) = checked.split_last_chunk().ok_or_else(wrong)?;
     let version = u32::from(u16::from_le_bytes(*version));
-    let is_valkey = version == VALKEY_VERSION_MAX;
-    if version > REDIS_VERSION_MAX && !is_valkey || CRC.checksum(checked) != u64::from_le_bytes(*checksum) {
+    if version > REDIS_VERSION_MAX && version != VALKEY_VERSION_MAX
+        || CRC.checksum(checked) != u64::from_le_bytes(*checksum)
+    {
         return Err(wrong());
     }
-    let mut file = RdbFile { scanner: Scanner::new(&mut body, receiver), version, is_valkey, is_cluster: false };
+    Ok((body, version))
+}
+
+/// Tells `receiver` the string or the members in `payload`. The errors are Redis' own where it has one.
+pub(crate) fn read(payload: &[u8], receiver: &mut dyn Receiver) -> Result<(), Failure> {
+    let (mut body, version) = unsealed(payload)?;
+    let (scanner, is_valkey) = (Scanner::new(&mut body, receiver), version == VALKEY_VERSION_MAX);
+    let mut file = RdbFile { scanner, version, is_valkey, is_cluster: false, saved_at_ms: None };
     match file.scanner.byte().and_then(|encoding| file.read_value(encoding)) {
         Ok(None) if matches!(file.scanner.is_at_end(), Ok(true)) => Ok(()),
         Ok(Some(lack)) => Err(Failure::generic(format!("Bad data format: {lack}"))),
         Err(Flaw::Refused(failure)) => Err(failure),
         _ => Err(bad_format()),
+    }
+}
+
+/// The codes of the libraries in `payload`. No more than `bytes_max` are unpacked.
+pub(crate) fn read_libraries(payload: &[u8], bytes_max: usize) -> Result<Vec<Vec<u8>>, Failure> {
+    let ((mut body, _), mut room, mut codes) = (unsealed(payload)?, Room(bytes_max), Vec::new());
+    let mut scanner = Scanner::new(&mut body, &mut room);
+    while !scanner.is_at_end().map_err(|_| bad_format())? {
+        if !matches!(scanner.byte(), Ok(FUNCTION)) {
+            return Err(Failure::generic("given type is not a function"));
+        }
+        codes.push(scanner.string().map_err(|_| bad_format())?);
+    }
+    Ok(codes)
+}
+
+/// The bytes that may still be unpacked.
+struct Room(usize);
+
+impl Receiver for Room {
+    fn take(&mut self, _: Found) -> Result<(), Flaw> {
+        Ok(())
+    }
+
+    fn make_room(&mut self, bytes: usize) -> Result<(), Flaw> {
+        self.0 = self.0.checked_sub(bytes).ok_or(Flaw::Damaged("too much code"))?;
+        Ok(())
     }
 }
 

@@ -77,7 +77,10 @@ fn a_value_of_a_module_is_named_and_the_next_key_is_read() {
 fn redis_and_valkey_each_have_their_form_of_fields_that_expire() {
     let of_redis = b"\x18\x01h\x05\0\0\0\0\0\0\0\x02\x03\x01a\x01x\x00\x01b\x01y";
     let of_valkey = b"\x16\x01h\x02\x01a\x01x\x07\0\0\0\0\0\0\0\x01b\x01y\xff\xff\xff\xff\xff\xff\xff\xff";
-    let (expiring, lasting) = (Found::ExpiringField(field("a", "x"), 7), Found::Member(Hash, field("b", "y")));
+    let (expiring, lasting) = (
+        Found::ExpiringField(field("a", "x"), Expiry { at_ms: 7, read_at_ms: None }),
+        Found::Member(Hash, field("b", "y")),
+    );
     let expected = Ok(vec![key(0, "h"), expiring, lasting, Found::End(None)]);
     assert_eq!(found(&file("REDIS0012", of_redis)), expected);
     assert_eq!(found(&file("VALKEY080", of_valkey)), expected);

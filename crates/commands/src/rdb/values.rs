@@ -3,10 +3,10 @@
 use jumpgate_types::api::CollectionKind::{self, Hash, List, Set, SortedSet};
 use jumpgate_types::api::members::Member;
 
-use super::Found;
 use super::file::RdbFile;
 use super::packed::{self, Items};
 use super::scanner::Flaw;
+use super::{Expiry, Found};
 
 pub(super) const STRING: u8 = 0;
 pub(super) const LIST: u8 = 1;
@@ -30,7 +30,7 @@ const SET_LISTPACK: u8 = 20;
 const STREAM_3: u8 = 21;
 /// Only Valkey has this one, and only Redis those after it.
 const VALKEY_EXPIRING_HASH: u8 = 22;
-const EXPIRING_HASH: u8 = 24;
+pub(super) const EXPIRING_HASH: u8 = 24;
 const EXPIRING_HASH_LISTPACK: u8 = 25;
 const STREAM_4: u8 = 26;
 const STREAM_5: u8 = 27;
@@ -180,7 +180,7 @@ impl RdbFile<'_> {
 
     fn tell_field(&mut self, field: Member, expires_at_ms: Option<u64>) -> Result<(), Flaw> {
         self.tell(match expires_at_ms {
-            Some(at_ms) => Found::ExpiringField(field, at_ms),
+            Some(at_ms) => Found::ExpiringField(field, Expiry { at_ms, read_at_ms: self.saved_at_ms }),
             None => Found::Member(Hash, field),
         })
     }

@@ -9,15 +9,17 @@ use jumpgate_types::api::stream_members::{ConsumerMember, GroupMember, PendingMe
 use jumpgate_types::api::{CollectionKind, StreamId};
 use jumpgate_types::base::Blob;
 
-use super::file::{DATABASE, END, EXPIRY_MS, FIELD};
+use super::file::{DATABASE, END, EXPIRY_MS, FIELD, FUNCTION};
 use super::scanner::CRC;
 use super::streams::HAS_FIELDS_OF_BLOCK;
 use super::{packed, values};
 
 /// The format of Redis 7.0, the first whose streams have their counters. A server refuses formats after its own.
-const VERSION: u16 = 10;
+pub(super) const VERSION: u16 = 10;
 /// That of Redis 5 and 6, which has all other types.
 const VERSION_WITHOUT_STREAMS: u16 = 9;
+/// That of Redis 7.4, the first whose fields expire.
+const VERSION_WITH_EXPIRING_FIELDS: u16 = 12;
 /// A block of a stream ends after so many entries or bytes, as by Redis' defaults.
 const BLOCK_ENTRIES: usize = 100;
 const BLOCK_BYTES: usize = 4096;
@@ -70,6 +72,13 @@ impl FileWriter {
         self.checksum.update(&out[start..]);
     }
 
+    /// Adds a library of functions.
+    pub fn add_library(&mut self, code: &[u8], out: &mut Vec<u8>) {
+        let start = out.len();
+        library(code, out);
+        self.checksum.update(&out[start..]);
+    }
+
     /// Ends the file.
     pub fn end(mut self, out: &mut Vec<u8>) {
         self.checksum.update(&[END]);
@@ -79,15 +88,22 @@ impl FileWriter {
 }
 
 impl Value<'_> {
-    pub(super) const fn encoding(self) -> u8 {
+    pub(super) fn encoding(self) -> u8 {
         let Self::Collection(collection) = self else { return values::STRING };
         match collection.kind() {
+            CollectionKind::Hash if self.has_expiring_fields() => values::EXPIRING_HASH,
             CollectionKind::Hash => values::HASH,
             CollectionKind::List => values::LIST,
             CollectionKind::Set => values::SET,
             CollectionKind::SortedSet => values::SORTED_SET,
             CollectionKind::Stream => values::STREAM_2,
         }
+    }
+
+    /// Whether it is a hash that only Redis 7.4 and later read.
+    #[must_use]
+    pub fn has_expiring_fields(self) -> bool {
+        matches!(self, Self::Collection(it) if it.earliest_deadline().is_some())
     }
 
     /// Whether it is a stream that Redis 7.0 would misread.
@@ -101,6 +117,7 @@ impl Value<'_> {
     pub(super) fn version(self) -> u16 {
         match self.encoding() {
             values::STREAM_2 => VERSION + u16::from(self.is_misread_by_redis_7()),
+            values::EXPIRING_HASH => VERSION_WITH_EXPIRING_FIELDS,
             _ => VERSION_WITHOUT_STREAMS,
         }
     }
@@ -118,8 +135,14 @@ impl Value<'_> {
                 writer.finish(out);
             }
             Self::Collection(collection) => {
+                let earliest = collection.earliest_deadline();
+                out.extend(earliest.into_iter().flat_map(u64::to_le_bytes));
                 length(collection.len() as u64, out);
                 for member in collection.members() {
+                    if let Some(earliest) = earliest {
+                        let deadline = collection.deadlines_of(std::slice::from_ref(&member)).pop().flatten();
+                        length(deadline.map_or(0, |deadline| deadline.saturating_sub(earliest) + 1), out);
+                    }
                     member.strings().for_each(|bytes| string(bytes, out));
                     if let Member::Scored(_, score) = member {
                         out.extend(score.to_le_bytes());
@@ -128,6 +151,11 @@ impl Value<'_> {
             }
         }
     }
+}
+
+pub(super) fn library(code: &[u8], out: &mut Vec<u8>) {
+    out.push(FUNCTION);
+    string(code, out);
 }
 
 fn length(number: u64, out: &mut Vec<u8>) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jumpgate_collections::{Group, Pending, Stream, StreamId};
 use jumpgate_types::api::Key;
-use jumpgate_types::base::limits;
+use jumpgate_types::base::{Level, limits};
 use jumpgate_types::redis::{Failure, Reply, Words};
 
 use super::groups::{self, Visit};
@@ -200,7 +200,9 @@ pub(super) fn read(args: Args<'_>, draft: &mut Draft<'_>, has_group: bool) -> Re
     let (read, mut starts) = (Read::parse(args, has_group, now_ms(draft))?, Vec::new());
     for nth in read.keys.clone() {
         let key = args.key(nth)?;
-        starts.push((read.start(&draft.view(&key)?, &key, args.get(nth + read.keys.len()))?, key));
+        let (stream, id) = (draft.view(&key)?, args.get(nth + read.keys.len()));
+        let is_last = id == b"+" && !has_group && draft.environment().level >= Level::FOURTH;
+        starts.push((if is_last { Some(before_last(&stream)) } else { read.start(&stream, &key, id)? }, key));
     }
     let entries_per_stream = if read.count == 0 { usize::MAX } else { read.count };
     let mut room = Room { entries_per_stream, bytes: reply_bytes_enough(draft) };
@@ -214,6 +216,12 @@ pub(super) fn read(args: Args<'_>, draft: &mut Draft<'_>, has_group: bool) -> Re
         Ok(())
     })?;
     Ok(if pairs.is_empty() { Reply::NullList } else { Reply::ByKey(pairs) })
+}
+
+/// The ID after which only the last entry follows, for `+`.
+fn before_last(stream: &Stream) -> StreamId {
+    let last = stream.entries(StreamId::MIN.later()).next_back();
+    last.map_or(stream.state().last_id, |entry| StreamId(entry.id.0 - 1))
 }
 
 /// A reply with entries ends after this size. With one more entry it can still be stored.
@@ -234,11 +242,14 @@ pub(super) fn wants(args: Args<'_>, has_group: bool) -> Option<Wants> {
     Some(Wants { resolve: Some(resolve), ..Wants::new(Duration::from_millis(read.block_ms?), demand) })
 }
 
-/// The same command with an ID for each `$`, so that it finds what comes from now on.
+/// The same command with an ID for each `$`, and each `+` of an empty stream, so that it finds what comes from now on.
 fn with_last_ids<const HAS_GROUP: bool>(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Option<Words>, Failure> {
     let (keys, mut words) = (keys(args, HAS_GROUP), args.iter_from(0).map(Cow::Borrowed).collect::<Vec<_>>());
-    for (key, id) in keys.clone().zip(keys.end..).filter(|(_, id)| args.is(*id, "$")) {
-        if let Reply::Text(last) = id_reply(draft.open::<Stream>(&args.key(key)?)?.state().last_id) {
+    for (key, id) in keys.clone().zip(keys.end..).filter(|(_, id)| args.is(*id, "$") || args.is(*id, "+")) {
+        let stream: Stream = draft.open(&args.key(key)?)?;
+        if let Reply::Text(last) = id_reply(stream.state().last_id)
+            && (args.is(id, "$") || stream.is_empty())
+        {
             words[id] = Cow::Owned(last.to_vec());
         }
     }

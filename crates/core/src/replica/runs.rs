@@ -418,7 +418,12 @@ impl Replica {
         let mut effects = self.plan_run(now, reads.clock, flushed, Self::plan_rows(now, &rows), changes);
         effects.extend(Self::plan_pieces(reads.clock, pieces));
         let stored = idempotency.filter(|_| is_repeat || !effects.is_empty() || !published.is_empty());
-        match stored.and_then(|idempotency| StoredRun::new(idempotency, run.settled, Arc::clone(&replies.replies))) {
+        let stored_run = |once: Idempotency| match attempt {
+            // It has removed expired fields, under a key of the primary's. Nobody will repeat that.
+            Attempt::Read => StoredRun::new(once, once.gateway_and_number()?.1, Arc::default()),
+            _ => StoredRun::new(once, run.settled, Arc::clone(&replies.replies)),
+        };
+        match stored.and_then(stored_run) {
             Some(run) => {
                 let (mut version, bytes_before) = (self.next_version(unix_micros), self.tail.bytes());
                 // A flush removes the rows of its database by itself, and a packed run has its drops.
@@ -500,7 +505,7 @@ pub struct FinishedRun<'a> {
     pub request: RequestId,
     /// Which attempt it is.
     pub attempt: Attempt,
-    /// Its idempotency key, unless it only reads.
+    /// Its idempotency key. One that only reads has none, or one of the primary's.
     pub once: Option<Idempotency>,
     /// The run.
     pub run: &'a Run,

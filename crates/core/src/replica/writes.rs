@@ -514,7 +514,7 @@ impl Replica {
 
     /// Whether this primary may report an expiry by its clock, before the delete is committed. It may if no other copy
     /// can become primary, or if too few copies are left to commit a delete, so that reads go on.
-    pub(super) fn tells_by_clock(&self) -> bool {
+    pub(crate) fn tells_by_clock(&self) -> bool {
         if !is_enforced(Rule::ExpiryIsCommitted) {
             return !self.is_giving_back();
         }
@@ -524,6 +524,11 @@ impl Replica {
     /// The same for a read of `key`. A script that has seen the key alive may still give it more time.
     pub(super) fn tells_of(&self, key: &Key) -> bool {
         self.tells_by_clock() && self.primary.as_ref().is_none_or(|primary| !primary.pins.has(key.as_bytes()))
+    }
+
+    /// Whether it accepts writes now.
+    pub(crate) fn may_order(&self) -> bool {
+        self.check_writable().is_ok()
     }
 
     /// Whether it can order the deletes of expired records now.

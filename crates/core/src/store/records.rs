@@ -1,7 +1,10 @@
 //! The records of one key space in one table, with their sums, deadlines and size.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use jumpgate_collections::Head;
+use jumpgate_types::api::members::STAGING;
 use jumpgate_types::api::{Key, KeySpace, RESERVED};
 use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{Instant, Version};
@@ -45,6 +48,9 @@ pub(super) struct Records {
     pub index: Index,
     pub sums: Sums,
     pub expiry: Expiry,
+    /// The hashes with fields that expire, by their earliest deadlines. `None` if it never had any.
+    #[allow(clippy::box_collection, reason = "most tables have none, and there are thousands")]
+    pub expiring_hashes: Option<Box<BTreeSet<(u64, Key)>>>,
     pub bytes: usize,
     /// The rows of its collections, with sums of their own. `None` if it never had any.
     pub collections: Option<Box<Collections>>,
@@ -89,7 +95,8 @@ impl Records {
         if stored.version() >= parts.version {
             return false;
         }
-        if let Some(replaced) = stored.overwrite(parts, hash) {
+        let may_have_deadline = parts.content_type.is_some() && parts.value.len() == Head::EXPIRING_BYTES;
+        if !may_have_deadline && let Some(replaced) = stored.overwrite(parts, hash) {
             self.sums.replace(key.as_bytes(), replaced, hash);
             return true;
         }
@@ -169,6 +176,12 @@ impl Records {
         );
         let expiring = self.index.iter().filter(|stored| stored.expires_at().is_some()).count();
         assert_eq!(self.expiry.len(), expiring, "the index of deadlines differs from the records");
+        let is_current =
+            |(at, key): &(u64, Key)| self.index.find(key.as_bytes()).and_then(Stored::field_deadline) == Some(*at);
+        assert!(
+            self.expiring_hashes.iter().all(|all| all.iter().all(is_current)),
+            "the index of expiring fields differs from the records"
+        );
         let reserved = self.index.iter().filter(|stored| is_reserved(stored.key_bytes())).count();
         assert_eq!(self.reserved().keys, reserved as u64, "reserved keys were miscounted");
     }
@@ -187,6 +200,9 @@ impl Records {
         if let Some(deadline) = share.deadline {
             self.expiry.insert(deadline, key.clone());
         }
+        if let Some(deadline) = share.field_deadline.filter(|_| !key.name().starts_with(STAGING.as_bytes())) {
+            self.expiring_hashes.get_or_insert_default().insert((deadline, key.clone()));
+        }
         if is_reserved(key.as_bytes()) {
             let reserved = self.reserved.get_or_insert_default();
             reserved.keys += 1;
@@ -202,6 +218,9 @@ impl Records {
         self.sums.remove(key.as_bytes(), share.hash);
         if let Some(deadline) = share.deadline {
             self.expiry.remove(deadline, key);
+        }
+        if let Some(deadline) = share.field_deadline {
+            self.expiring_hashes.get_or_insert_default().remove(&(deadline, key.clone()));
         }
         if is_reserved(key.as_bytes()) {
             // Damaged memory may have changed the record since it was counted.
@@ -225,10 +244,16 @@ struct Share {
     /// The stored hash. The sums must not follow bits that have flipped since.
     hash: RecordHash,
     deadline: Option<Instant>,
+    field_deadline: Option<u64>,
 }
 
 impl Share {
     fn of(stored: &Stored) -> Self {
-        Self { bytes: stored.bytes(), hash: stored.hash(), deadline: stored.expires_at() }
+        Self {
+            bytes: stored.bytes(),
+            hash: stored.hash(),
+            deadline: stored.expires_at(),
+            field_deadline: stored.field_deadline(),
+        }
     }
 }

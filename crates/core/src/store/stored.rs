@@ -251,6 +251,13 @@ impl Stored {
         Head(self.value()).rows().and_then(|_| Head::rows_of(space, self.content_type().as_ref(), self.value()))
     }
 
+    /// The time of day at which its first field expires, if it is the head of a hash with such fields.
+    #[must_use]
+    #[inline]
+    pub fn field_deadline(&self) -> Option<u64> {
+        Head(self.value()).earliest_deadline().filter(|_| self.rows().is_some())
+    }
+
     /// The accounted size of these rows; 0 without.
     #[must_use]
     pub fn row_bytes(&self) -> usize {

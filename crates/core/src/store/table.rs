@@ -1,6 +1,7 @@
 //! The table of one partition.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::panic::RefUnwindSafe;
 use std::time::Duration;
@@ -437,6 +438,12 @@ impl Table {
     pub fn next_deadline(&self) -> Instant {
         let deadlines = self.databases.iter().map(|records| records.expiry.next_deadline());
         deadlines.fold(self.main.expiry.next_deadline(), Instant::min)
+    }
+
+    /// For each key space, the hashes with fields that expire, by their earliest deadlines.
+    #[inline]
+    pub fn expiring_hashes(&self) -> impl Iterator<Item = &BTreeSet<(u64, Key)>> {
+        self.spaces().filter_map(|records| records.expiring_hashes.as_deref()).filter(|hashes| !hashes.is_empty())
     }
 
     /// At most `count_max` expired records, each once. Only a primary may order their deletes.

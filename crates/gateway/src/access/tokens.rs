@@ -122,6 +122,12 @@ impl Access {
         self.tokens.iter().flatten().any(|token| token.name == name)
     }
 
+    /// The permissions of each token, or those of open access.
+    pub(crate) fn grants(&self) -> impl Iterator<Item = Grant> {
+        let of_tokens = self.tokens.iter().flatten().map(|token| Permissions::Token(Arc::clone(token)));
+        of_tokens.chain(self.is_open().then_some(Permissions::Everything)).map(Grant)
+    }
+
     /// The number of tokens, with the passwords.
     #[must_use]
     pub fn tokens(&self) -> usize {

@@ -23,12 +23,12 @@ use super::answers::compress;
 use super::connection::HttpConnection;
 use super::handlers::feed::{sse, websocket};
 use super::handlers::{
-    admin, backup, batch, delete_prefix, files, held, kv, list, local, members, restore, search, strings,
+    admin, backup, batch, delete_prefix, files, functions, held, kv, list, local, members, restore, search, strings,
 };
 use super::headers::finalize;
 use super::paths::{
-    BACKUP_DONE, BACKUP_PART, BATCH, EVENTS, FEED, HELD, LIST, MEMBERS, MERGE, READ_STRING, RESTORE, RESTORE_STRING,
-    SEARCH,
+    BACKUP_DONE, BACKUP_PART, BATCH, EVENTS, FEED, FUNCTIONS, HELD, LIST, MEMBERS, MERGE, READ_STRING, RESTORE,
+    RESTORE_STRING, SEARCH,
 };
 use super::problem::Problem;
 use super::request::body::Body;
@@ -112,6 +112,10 @@ where
         _ if is_text && matches!(route, BACKUP_PART | BACKUP_DONE) => {
             require_level(shared, Level::FOURTH)?;
             backup::handle(shared, call, body, route).await
+        }
+        FUNCTIONS if is_text => {
+            require_level(shared, Level::FOURTH)?;
+            functions::handle(shared, call, body).await
         }
         _ if route == SEARCH => search::handle(shared, call, body).await,
         _ if route == MEMBERS => members::handle_posted(shared, call, body).await,

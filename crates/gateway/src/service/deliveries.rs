@@ -59,6 +59,11 @@ impl Deliveries {
         }
     }
 
+    /// Whether no publication of these kinds is missed just now.
+    pub(crate) fn is_live(&self, coverage: Coverage) -> bool {
+        *self.live.borrow() >= coverage
+    }
+
     /// Takes the core's next output.
     pub fn send(&self, delivery: Delivery) {
         let next = match delivery {

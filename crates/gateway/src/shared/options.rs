@@ -67,6 +67,8 @@ pub struct GatewayOptions {
     pub redis_replica: ReplicaPort,
     /// How long the commands of Redis clients wait for the cluster.
     pub redis_patience: RedisPatience,
+    /// The processor time of a script, for `CONFIG GET`. Primaries enforce it.
+    pub script_time: Duration,
     /// Whether a node without a quorum answers reads, and tells the map of hash slots, at the cluster port.
     pub redis_reads_without_quorum: bool,
     /// Time for a request's headers, from their first byte, or from the start of a new connection.
@@ -230,6 +232,7 @@ impl Default for GatewayOptions {
             redis_standalone_port: None,
             redis_replica: ReplicaPort::default(),
             redis_patience: RedisPatience::default(),
+            script_time: Duration::from_secs(5),
             redis_reads_without_quorum: true,
             header_timeout: Duration::from_secs(5),
             idle_timeout: Duration::from_secs(75),

@@ -65,13 +65,15 @@ struct CommandCounters {
 struct Shard {
     hits: AtomicU64,
     misses: AtomicU64,
+    /// Received and sent.
+    bytes: [AtomicU64; 2],
     commands: Box<[CommandCounters]>,
 }
 
 impl Default for Shard {
     fn default() -> Self {
         let commands = (0..COMMANDS_MAX).map(|_| CommandCounters::default()).collect();
-        Self { hits: AtomicU64::new(0), misses: AtomicU64::new(0), commands }
+        Self { hits: AtomicU64::new(0), misses: AtomicU64::new(0), bytes: Default::default(), commands }
     }
 }
 
@@ -122,6 +124,20 @@ impl RedisTraffic {
                 counter.fetch_add(count, Ordering::Relaxed);
             }
         }
+    }
+
+    /// Counts the bytes that came from clients, and those that went to them.
+    #[inline]
+    pub fn on_bytes(&self, received: usize, sent: usize) {
+        for (nth, count) in [received, sent].into_iter().enumerate().filter(|(_, count)| *count > 0) {
+            self.shards[shard_of_thread()].bytes[nth].fetch_add(count as u64, Ordering::Relaxed);
+        }
+    }
+
+    /// The sums of [`Self::on_bytes`].
+    #[must_use]
+    pub fn bytes(&self) -> [u64; 2] {
+        [0, 1].map(|nth| self.shards.iter().map(|shard| shard.bytes[nth].load(Ordering::Relaxed)).sum())
     }
 
     /// Counts a command. `index` is its number in the table of commands, below [`COMMANDS_MAX`].

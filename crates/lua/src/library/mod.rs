@@ -8,6 +8,7 @@ mod bit;
 mod cjson;
 mod cmsgpack;
 mod coroutine;
+mod functions;
 mod math;
 mod os;
 mod redis;

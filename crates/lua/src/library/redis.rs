@@ -43,6 +43,7 @@ pub(super) fn open(stack: &mut Stack<'_>) -> Result<()> {
             ("error_reply", error_reply),
             ("log", log),
             ("pcall", |stack| execute(stack).map(|_| Return::Values(1))),
+            ("register_function", super::functions::register),
             ("set_repl", set_repl),
             ("setresp", setresp),
             ("sha1hex", sha1hex),
@@ -70,7 +71,7 @@ pub(crate) fn hexadecimal(digest: &Digest) -> String {
 }
 
 /// Pushes an error table with the code `ERR`.
-fn refuse(stack: &mut Stack<'_>, detail: &str) -> Error {
+pub(super) fn refuse(stack: &mut Stack<'_>, detail: &str) -> Error {
     reply::push_error(stack, format!("ERR {detail}").as_bytes()).err().unwrap_or(Error::Thrown)
 }
 
@@ -90,7 +91,9 @@ fn execute(stack: &mut Stack<'_>) -> Result<bool> {
 
 /// The command in the arguments. It is measured first, because it may name one string many times.
 fn command(stack: &mut Stack<'_>) -> Result<Words> {
-    if stack.arguments() == 0 {
+    if stack.run().loading.is_some() {
+        return Err(refuse(stack, "a library can call commands only in its functions"));
+    } else if stack.arguments() == 0 {
         return Err(refuse(stack, "Please specify at least one argument for this redis lib call"));
     }
     let mut size = 0;

@@ -72,6 +72,7 @@ impl Runner {
         let call = ScriptCall {
             text: text.as_bytes(),
             digest: &digest(text.as_bytes()),
+            function: None,
             keys: &[b"k"],
             arguments: &[b"5"],
             protocol: Protocol::Resp3,

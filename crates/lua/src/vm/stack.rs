@@ -72,6 +72,8 @@ pub(crate) enum Slot {
     Views,
     /// The view of the metatable of strings.
     StringMetatableView,
+    /// The function of a library that is about to be called.
+    Callback,
 }
 
 /// A function that is running.

@@ -164,6 +164,97 @@ pub struct PartsJson {
     pub parts: Vec<Part>,
 }
 
+/// A [`Part`] of a hash whose fields may expire. A cluster needs level 4 if any does.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(try_from = "ExpiringPartJson")]
+#[non_exhaustive]
+pub struct ExpiringPart {
+    /// The part.
+    #[serde(flatten)]
+    pub part: Part,
+    /// When each member expires, in milliseconds since 1970. Empty if none does.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub fields_expire_at_ms: Vec<Option<u64>>,
+}
+
+/// Serde can't refuse unknown fields beside flattened ones.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ExpiringPartJson {
+    key_base64: String,
+    #[serde(rename = "type")]
+    kind: CollectionKind,
+    #[serde(default)]
+    offset: u64,
+    members: Vec<Member>,
+    #[serde(default)]
+    more: bool,
+    upload: Option<String>,
+    ttl_ms: Option<u64>,
+    #[serde(default)]
+    create: bool,
+    #[serde(default)]
+    fields_expire_at_ms: Vec<Option<u64>>,
+}
+
+impl ExpiringPart {
+    /// `part` with the deadlines of its members.
+    #[must_use]
+    pub const fn new(part: Part, fields_expire_at_ms: Vec<Option<u64>>) -> Self {
+        Self { part, fields_expire_at_ms }
+    }
+}
+
+impl From<Part> for ExpiringPart {
+    fn from(part: Part) -> Self {
+        Self::new(part, Vec::new())
+    }
+}
+
+impl TryFrom<ExpiringPartJson> for ExpiringPart {
+    type Error = &'static str;
+
+    fn try_from(json: ExpiringPartJson) -> Result<Self, Self::Error> {
+        let ExpiringPartJson { key_base64, kind, offset, members, more, upload, ttl_ms, create, fields_expire_at_ms } =
+            json;
+        check_deadlines(kind, &members, &fields_expire_at_ms)?;
+        Ok(Self::new(Part { key_base64, kind, offset, members, more, upload, ttl_ms, create }, fields_expire_at_ms))
+    }
+}
+
+/// Checks [`ExpiringPart::fields_expire_at_ms`].
+///
+/// # Errors
+/// If they don't fit these members.
+pub fn check_deadlines(
+    kind: CollectionKind,
+    members: &[Member],
+    deadlines: &[Option<u64>],
+) -> Result<(), &'static str> {
+    let fit = deadlines.is_empty() || kind == CollectionKind::Hash && deadlines.len() == members.len();
+    if fit { Ok(()) } else { Err("fields_expire_at_ms is for a hash, and has a time or null for each member") }
+}
+
+/// A [`MemberPage`] with the deadlines of its fields.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ExpiringPage {
+    /// The page.
+    #[serde(flatten)]
+    pub page: MemberPage,
+    /// As in [`ExpiringPart`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub fields_expire_at_ms: Vec<Option<u64>>,
+}
+
+impl ExpiringPage {
+    /// `page` with the deadlines of its members.
+    #[must_use]
+    pub const fn new(page: MemberPage, fields_expire_at_ms: Vec<Option<u64>>) -> Self {
+        Self { page, fields_expire_at_ms }
+    }
+}
+
 /// The answer to [`PartsJson`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PartResultsJson {

@@ -154,6 +154,8 @@ rules! {
     SettledRunsAreRefused,
     /// The replies for patient clients are forgotten as soon as others.
     PatientRepliesStay,
+    /// A read hides the expired fields of a hash by the primary's clock, before their deletes are committed.
+    ExpiredFieldsAreCommitted,
     /// Writes are judged while a packed run isn't applied yet, without its changes.
     WritesAwaitPackedRuns,
     /// A packed run leaves the rows of the collections that it has replaced.
@@ -713,6 +715,9 @@ mod switch {
             Self::WatchesSeePackedRuns,
             Self::CopiesKnowCursors,
         ];
+
+        /// `crates/sim/tests/clusters/expiring_fields.rs` notices this. It needs clocks that differ.
+        pub const OF_FIELDS: [Self; 1] = [Self::ExpiredFieldsAreCommitted];
 
         /// `crates/sim/tests/clusters/backups.rs` notices these.
         pub const OF_BACKUPS: [Self; 4] =

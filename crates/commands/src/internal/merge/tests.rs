@@ -1,7 +1,7 @@
 //! Merges into a database in a map, in one part and in several, and in both forms of a collection.
 
 use jumpgate_collections::with_tiny_trees;
-use jumpgate_types::api::members::Member;
+use jumpgate_types::api::members::{Member, Part};
 use jumpgate_types::api::{Database, KeySpace};
 use proptest::prelude::*;
 
@@ -43,7 +43,7 @@ impl Backup {
             let Self { kind, ttl_ms, .. } = *self;
             let (key_base64, offset) = (String::new(), offset as u64);
             let part = Part { key_base64, kind, offset, members, more, upload: None, ttl_ms, create: false };
-            merge_step(keys, part, self.end).expect("it is small")
+            merge_step(keys, part.into(), self.end).expect("it is small")
         };
         self.members.chunks(self.part_members).enumerate().map(step).collect()
     }

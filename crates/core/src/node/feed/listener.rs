@@ -56,7 +56,7 @@ impl Listener {
 
     /// Whether it has had subscribers lately.
     pub(crate) fn is_wanted(&self, now: Instant) -> bool {
-        !self.topics.is_empty() || now < self.wanted_until
+        !self.topics.is_empty() || self.wants_key_events || now < self.wanted_until
     }
 
     /// Whether its subscribers have waited too long for some shard.

@@ -213,5 +213,7 @@ fn is_wanted(publication: &Publication, coverage: Coverage) -> bool {
 
 fn is_of_client(key: &Key) -> bool {
     let is_hidden = key.space().database().is_some_and(Database::is_hidden);
-    key.is_storable() && !is_hidden && !key.as_bytes().starts_with(RESERVED.as_bytes())
+    (key.is_storable() || key.whole_database().is_some())
+        && !is_hidden
+        && !key.as_bytes().starts_with(RESERVED.as_bytes())
 }

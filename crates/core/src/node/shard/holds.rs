@@ -153,11 +153,16 @@ impl ShardCore {
         }
     }
 
-    /// Executes a settlement as if a gateway had sent it. Nobody waits for the answer.
     fn put_back(&mut self, now: Instant, key: Key, settlements: Vec<Settlement>) {
         let steps = vec![Step::Blocking(Box::new(Blocking::Settle(settlements)))];
         let run = Run { key, steps, access: Access::ALL, protocol: Protocol::default(), settled: 0 };
-        let (once, deadline) = (Some(Idempotency::of_gateway(self.random_bits(), 0)), now + PUT_BACK_WITHIN);
+        let once = Idempotency::of_gateway(self.random_bits(), 0);
+        self.execute_own(now, run, once);
+    }
+
+    /// Executes a run of the primary's own, as if a gateway had sent it. Nobody waits for the answer.
+    pub(super) fn execute_own(&mut self, now: Instant, run: Run, once: Idempotency) {
+        let (once, deadline) = (Some(once), now + PUT_BACK_WITHIN);
         let operation = Operation::Run(Attempt::First, Arc::new(run));
         let request = Request { operation, once, timeout_ms: PUT_BACK_WITHIN.as_millis() as u32 };
         let origin = Origin::Peer { node: self.view.me, id: self.new_id(), until: deadline };

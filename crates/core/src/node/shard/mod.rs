@@ -28,6 +28,7 @@
 //! | `runs`, `cursors` | Redis' commands at their primary, and the turns of scripts; where a `SCAN` continues |
 //! | `turn_time` | how long a turn may take |
 //! | `long_runs` | more time for the answers of large commands |
+//! | `field_expiry` | removes the expired fields of hashes |
 //! | `waiters`, `holds` | clients with a blocking command; popped jobs that no gateway has settled |
 //! | `partitions` | the replicas: records, outputs, giving partitions back, kept copies, unresponsive nodes |
 //! | `journal` | the changes that the journal hasn't taken yet |
@@ -49,6 +50,7 @@ mod cursors;
 mod degraded;
 mod eviction;
 mod feed_events;
+mod field_expiry;
 mod holds;
 mod images;
 mod in_flight;
@@ -221,6 +223,7 @@ pub struct ShardCore {
     runs: Runs,
     waiters: waiters::Waiters,
     holds: holds::Holds,
+    field_expiry: field_expiry::FieldExpiry,
     gathers: BTreeMap<RequestId, Gather>,
     censuses: BTreeMap<RequestId, census::Round>,
     source: Source,
@@ -291,6 +294,7 @@ impl ShardCore {
             waiting: Vec::new(),
             waiters: waiters::Waiters::default(),
             holds: holds::Holds::default(),
+            field_expiry: field_expiry::FieldExpiry::default(),
             gathers: BTreeMap::new(),
             censuses: BTreeMap::new(),
             source: Source::default(),
@@ -536,6 +540,9 @@ impl ShardCore {
         if now >= self.holds.look_at {
             self.look_at_holds(now);
         }
+        if now >= self.field_expiry.look_at {
+            self.look_at_fields(now);
+        }
         if now >= self.verifier.step_at {
             self.verify(now);
         }
@@ -567,7 +574,7 @@ impl ShardCore {
         let sweep_at = if is_busy { self.sweep_at } else { Instant::FAR };
         let rounds = self.give_back_at.min(self.verifier.step_at).min(self.tell_at).min(self.evictor.due_at());
         let ask_at = self.follower.ask_at.min(self.listener.follower.ask_at);
-        let blocking = self.waiters.due_at().min(self.holds.look_at);
+        let blocking = self.waiters.due_at().min(self.holds.look_at).min(self.field_expiry.look_at);
         timer.min(blocking).min(sweep_at).min(ask_at).min(rounds).min(self.scans.go_on_at()).min(self.pace.due_at())
     }
 

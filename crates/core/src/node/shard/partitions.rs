@@ -101,6 +101,7 @@ impl ShardCore {
         self.candidates.note_change(index);
         if changes.applied > 0 || changes.serves_more {
             self.note_holds(now, index);
+            self.note_expiring_fields(now, index);
         }
         if self.replicas[index].has_gathered() {
             self.unflushed.push(index);

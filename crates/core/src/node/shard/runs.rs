@@ -21,7 +21,7 @@ use jumpgate_commands::retry::{KEPT_BUSY, TURN_IS_OVER};
 use jumpgate_commands::run::{self, Outcome};
 use jumpgate_commands::source::{Environment, Found, Halt, MemoryQuota, Query, Source};
 use jumpgate_types::api::{Error, Key, KeySpace, Operation, Response};
-use jumpgate_types::base::rule::{Rule, is_enforced, requires};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{Epoch, Instant, Level, Options, PartitionId, RequestId, limits};
 use jumpgate_types::redis::{Attempt, Failure, Run, RunReplies, Step};
 
@@ -171,6 +171,11 @@ impl Runs {
         !self.turns.is_empty() || !self.backlogs.is_empty()
     }
 
+    /// Whether a run has the turn of `partition`.
+    pub(super) fn is_held(&self, partition: PartitionId) -> bool {
+        self.turns.contains_key(&partition)
+    }
+
     /// Lets `work` wait if another run has the turn of `partition`, or behind its backlog. Otherwise returns it.
     pub(super) fn maybe_queue(&mut self, partition: PartitionId, work: Work) -> Option<Work> {
         let is_run = matches!(work.request.operation, Operation::Run(..));
@@ -221,10 +226,11 @@ impl ShardCore {
         let has_script = has_script(&work);
         if attempt == Attempt::Read && only_reads_keys(&run) {
             let mut reads = Reads::new(clock, ReadView::Committed);
-            if let Ok(Outcome { replies, bytes, hits, misses, .. }) =
-                self.draft(partition, &run, environment, &mut reads)
+            if let Ok(outcome) = self.draft(partition, &run, environment, &mut reads)
                 && reads.is_settled()
+                && !forbids(Rule::ExpiredFieldsAreCommitted, outcome.has_effects())
             {
+                let Outcome { replies, bytes, hits, misses, .. } = outcome;
                 reads.keys.iter().for_each(|key| self.note_use(now, index, key));
                 if bytes > limits::LONG_BYTES {
                     self.outputs.extend(work.extend(now, self.view.me));
@@ -281,7 +287,7 @@ impl ShardCore {
         let environment = self.environment(index, clock, Attempt::Read, false);
         let Outcome { replies, hits, misses, .. } =
             match self.draft(partition, run, environment, &mut Reads::new(clock, ReadView::Degraded)) {
-                Ok(outcome) if !outcome.has_effects() => outcome,
+                Ok(outcome) if outcome.only_expires || !outcome.has_effects() => outcome,
                 Err(Halt::Refused(_)) => return None,
                 _ => Outcome::default(),
             };
@@ -505,7 +511,7 @@ impl ShardCore {
         partition: PartitionId,
         mut work: Work,
         reads: Reads,
-        outcome: Outcome,
+        mut outcome: Outcome,
         is_full: bool,
     ) {
         work.moved_bytes = moved_bytes(&outcome);
@@ -516,9 +522,24 @@ impl ShardCore {
         let Operation::Run(attempt, run) = &work.request.operation else { return };
         let index = self.index(partition);
         let is_withheld = self.replicas[index].withholds_writes() && (*attempt != Attempt::Read || !reads.is_settled());
+        let mut once = work.request.once;
         if *attempt == Attempt::Read && outcome.has_effects() {
-            return self
-                .reply(work.origin, Err(Error::BadRequest("a run that should only read has written".to_owned())));
+            let replica = &self.replicas[index];
+            if !outcome.only_expires {
+                let error = Error::BadRequest("a run that should only read has written".to_owned());
+                return self.reply(work.origin, Err(error));
+            } else if replica.may_order() {
+                once = Some(self.next_expiry_run().0);
+            } else if replica.tells_by_clock() {
+                outcome = Outcome {
+                    replies: outcome.replies,
+                    hits: outcome.hits,
+                    misses: outcome.misses,
+                    ..Outcome::default()
+                };
+            } else {
+                return self.wait(work);
+            }
         }
         reads.keys.iter().for_each(|key| self.note_use(now, index, key));
         let is_held_back = !is_withheld
@@ -542,7 +563,7 @@ impl ShardCore {
         self.note_for_waiters(now, partition, run, &outcome);
         self.runs.hold_work += outcome.changes.len() + outcome.pieces.len();
         let (request, unix_micros) = (self.begin_writing(now, &work), self.unix_micros(now));
-        let finished = FinishedRun { request, attempt: *attempt, once: work.request.once, run, reads, outcome };
+        let finished = FinishedRun { request, attempt: *attempt, once, run, reads, outcome };
         self.with_replica(now, partition, |replica, out| replica.finish_run(now, unix_micros, finished, out));
         #[cfg(feature = "sim")]
         self.on_run_ordered(index);

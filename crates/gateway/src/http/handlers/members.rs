@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Buf;
 use futures_util::Stream;
 use jumpgate_commands::internal;
-use jumpgate_types::api::members::{Cursor, Order, PageAnswer, PageQuery};
+use jumpgate_types::api::members::{Cursor, ExpiringPage, Order, PageAnswer, PageQuery};
 use jumpgate_types::api::{self, Error, Key, Operation};
 use jumpgate_types::redis::{Attempt, Protocol, Run};
 use tokio::time::Instant;
@@ -70,7 +70,8 @@ async fn page(shared: &Shared, call: &Call, key: Key, query: Query<'_>) -> Handl
         PageAnswer::String => return Err(Problem::holds_string(&key)),
         PageAnswer::Replaced => return Err(Problem::replaced()),
     };
-    let body = serde_json::to_vec(&page).expect("strings and numbers are always JSON");
+    let body = serde_json::to_vec(&ExpiringPage::new(page, internal::page_deadlines(reply)))
+        .expect("strings and numbers are always JSON");
     shared.pages.settle(&mut charge, true, body.len())?;
     let mut response = compress::page("application/json", body, charge);
     response.headers_mut().extend(replies.degraded.then_some((DEGRADED, TRUE)));

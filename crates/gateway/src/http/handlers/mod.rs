@@ -25,6 +25,7 @@ mod dashboard;
 pub(super) mod delete_prefix;
 pub(super) mod feed;
 pub(super) mod files;
+pub(super) mod functions;
 pub(super) mod held;
 pub(super) mod kv;
 pub(super) mod list;

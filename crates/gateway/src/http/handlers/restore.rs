@@ -15,9 +15,9 @@ use jumpgate_commands::internal::{self, End};
 use jumpgate_commands::lane::{Client, Lane, OpenRuns, Queued};
 use jumpgate_types::api::batch::BatchResultJson;
 use jumpgate_types::api::json::{from_base64, read_body};
-use jumpgate_types::api::members::{Part, PartResult, PartResultsJson, PartsJson, STAGING};
+use jumpgate_types::api::members::{ExpiringPart, PartResult, PartResultsJson, STAGING};
 use jumpgate_types::api::{Key, KeySpace};
-use jumpgate_types::base::limits;
+use jumpgate_types::base::{Level, limits};
 use jumpgate_types::redis::{Access, Protocol, Reply, Step};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
@@ -38,6 +38,13 @@ const PARTS_AT_ONCE: usize = 64;
 const MEMBERS_AT_ONCE: usize = 40_000;
 /// The largest body, in percent of the largest field with its value: base64 adds a third.
 const BODY_PERCENT: usize = 150;
+
+/// The body of a request.
+#[derive(serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PartsJson {
+    parts: Vec<ExpiringPart>,
+}
 
 /// What the parts of one merge request share.
 struct Merge {
@@ -65,7 +72,7 @@ where
     if parts.len() > limits::BATCH_OPS_MAX {
         return Err(Problem::batch_too_large(format!("at most {} parts are allowed", limits::BATCH_OPS_MAX)));
     }
-    let members_max = parts.iter().map(|part| part.members.len()).fold(1, usize::max);
+    let members_max = parts.iter().map(|it| it.part.members.len()).fold(1, usize::max);
     let at_once = (MEMBERS_AT_ONCE / members_max).clamp(1, PARTS_AT_ONCE);
     let results = stream::iter(parts).map(|part| async {
         let failed = |problem: Problem| PartResult { result: problem.into_result(true), upload: None };
@@ -74,7 +81,16 @@ where
     json(&PartResultsJson { results: results.buffered(at_once).collect().await })
 }
 
-async fn restore(shared: &Shared, call: &Call, part: Part, merge: Option<&Merge>) -> Result<PartResult, Problem> {
+async fn restore(
+    shared: &Shared,
+    call: &Call,
+    expiring: ExpiringPart,
+    merge: Option<&Merge>,
+) -> Result<PartResult, Problem> {
+    let part = &expiring.part;
+    if !expiring.fields_expire_at_ms.is_empty() && shared.core.level() < Level::FOURTH {
+        return Err(Problem::level_too_low(Level::FOURTH));
+    }
     let name = from_base64(&part.key_base64).map_err(|why| Problem::bad_request(format!("key_base64 is {why}")))?;
     let key = key_named(call.scope(), &name, shared.options.key_bytes_max)?;
     call.may_key(shared, Role::Write, key.name())?;
@@ -100,9 +116,9 @@ async fn restore(shared: &Shared, call: &Call, part: Part, merge: Option<&Merge>
     let step = match merge {
         Some(merge) => {
             let ledger = merge.ledger_of(shared, &key).await?;
-            merge_step(Keys { key: &key, staging: &staging, ledger: &ledger }, part, merge.end)?
+            merge_step(Keys { key: &key, staging: &staging, ledger: &ledger }, expiring, merge.end)?
         }
-        None => internal::restore_step(&key, &staging, &part)?,
+        None => internal::restore_step(&key, &staging, &expiring)?,
     };
     let merged = match execute(shared, call, key, step).await {
         Some(Reply::Number(number)) => Merged::of(number),

@@ -17,6 +17,7 @@
 //! | `wait_aof` | the command that waits for disks |
 //! | `blocked` | a blocking command |
 //! | `subscribed` | a subscriber |
+//! | `tracking` | a client that caches keys |
 //! | `replies` | writes replies |
 //! | `metrics` | counts commands |
 //! | `inspected` | `SLOWLOG` and `MONITOR` |
@@ -31,6 +32,7 @@ mod metrics;
 mod replies;
 mod socket;
 mod subscribed;
+mod tracking;
 mod transaction;
 mod wait_aof;
 
@@ -55,10 +57,12 @@ use super::outgoing::Outgoing;
 use super::receipts::Receipts;
 use super::session::{Admission, ReplyMode, Session, no_token};
 use crate::pool::{Charge, Purpose};
-use crate::redis::execution::{Executor, Group, Refusal, ServerState, TimeSlice, no_quorum, not_tried};
+use crate::redis::execution::{
+    Executor, Group, Refusal, ServerState, TimeSlice, can_name_author, no_quorum, not_tried,
+};
 use crate::redis::inspection::{Batch, Listed, Monitor};
 use crate::redis::protocol::{Parser, ProtocolError};
-use crate::redis::pubsub::Subscriber;
+use crate::redis::pubsub::{Subscriber, Tracker};
 use crate::redis::{Port, Role};
 use crate::shared::Shared;
 use crate::shared::connection::Connection;
@@ -103,6 +107,7 @@ pub(super) struct Client {
     is_refused: bool,
     time_slice: TimeSlice,
     subscriber: Option<Box<Subscriber>>,
+    tracker: Option<Box<Tracker>>,
     receipts: Option<Box<Receipts>>,
     monitor: Option<Monitor>,
     /// The commands under way, and those of a transaction, for `SLOWLOG`.
@@ -157,6 +162,7 @@ impl Client {
             is_refused: false,
             time_slice: TimeSlice::begin(),
             subscriber: None,
+            tracker: None,
             receipts: None,
             monitor: None,
             untimed: Batch::default(),
@@ -228,7 +234,7 @@ impl Client {
         let mut group = std::mem::take(&mut self.group);
         // Commands that have waited behind those of a patient client have used up their patience, too.
         self.executor.gave_up &= self.executor.patience.is_set();
-        self.time_slice = TimeSlice::begin();
+        (self.time_slice, self.executor.libraries) = (TimeSlice::begin(), None);
         let read_at = Instant::from_std(self.time_slice.begun());
         loop {
             let length = match self.parser.next(&self.buffer) {
@@ -273,6 +279,7 @@ impl Client {
         }
         // Once the answers have left, the client's next command couldn't be told from the rest of this pipeline.
         self.is_idle |= self.executor.gave_up && self.has_read_all();
+        self.write_invalidations()?;
         self.wait(Goal::Room).await?;
         if self.burst_bytes >= PACKET_BYTES {
             self.may_go_on_until = Some(read_at + PIPELINE_PAUSE_MAX);
@@ -296,6 +303,7 @@ impl Client {
     /// Adds a command of `length` bytes to `group`. Returns it if it must be executed by itself.
     fn join(&mut self, group: &mut Group, admission: Admission, length: usize) -> Option<(&'static Spec, Command)> {
         self.executor.gave_up |= self.is_refused && admission.may_write();
+        self.track(&admission);
         let reply = match admission {
             Admission::Queued(_, parts) => self.reserve_queued(length + parts * PART_BYTES),
             Admission::Reply(spec, reply) => {
@@ -318,6 +326,9 @@ impl Client {
                     .flatten()
                 {
                     Some(moved) => moved.into(),
+                    None if self.executor.author.is_some() && !command.is_read() && can_name_author(&command) => {
+                        return Some((spec, Command::Data(command)));
+                    }
                     None => {
                         return group
                             .add(&*self.shared.core, &self.executor, command)

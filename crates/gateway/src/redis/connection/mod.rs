@@ -7,6 +7,7 @@
 //! | `session` | the client's token, names, watched keys and queued commands |
 //! | `outgoing` | answers that wait until the client reads them |
 
+mod acl;
 mod client;
 mod outgoing;
 mod receipts;

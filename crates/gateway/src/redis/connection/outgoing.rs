@@ -40,6 +40,8 @@ pub(super) struct Outgoing {
     /// Whether other clients use the memory that it needs.
     is_short: bool,
     waits: Option<Waits>,
+    /// What the socket has taken, and nobody has counted yet.
+    pub(super) sent_bytes: usize,
 }
 
 /// A period in which the client's socket is full.
@@ -70,6 +72,7 @@ impl Outgoing {
             burst_bytes: BURST_BYTES_MAX.min(pool.bytes_max() / BURST_PART_MAX),
             is_short: false,
             waits: None,
+            sent_bytes: 0,
         }
     }
 
@@ -123,6 +126,7 @@ impl Outgoing {
 
     fn on_accepted(&mut self, count: usize) {
         self.leaving.advance(count);
+        self.sent_bytes += count;
         self.is_held_back = true;
         if let Some(waits) = &mut self.waits {
             waits.accepted += count;

@@ -25,6 +25,7 @@ use jumpgate_types::api::{Database, Key, KeySpace};
 use jumpgate_types::base::{Blob, limits};
 use jumpgate_types::redis::{Access, ErrorCode, Failure, Protocol, Reply, TopicKind, Watch};
 
+use super::acl;
 use crate::access::{Denied, Grant, Role};
 use crate::redis::execution::{REDIS_VERSION, disabled};
 use crate::redis::inspection::{Activity, Description, Listed};
@@ -261,6 +262,13 @@ impl Session {
             Command::Session(SessionCommand::Client(args)) if args[0].eq_ignore_ascii_case(b"reply") => {
                 return Err(Failure::generic("CLIENT REPLY inside MULTI is not allowed"));
             }
+            // The keys would be read before it.
+            Command::Session(SessionCommand::Client(args))
+                if args[0].eq_ignore_ascii_case(b"tracking")
+                    && args.get(1).is_some_and(|it| it.eq_ignore_ascii_case(b"on")) =>
+            {
+                return Err(Failure::generic("CLIENT TRACKING ON inside MULTI is not allowed"));
+            }
             Command::Session(SessionCommand::Select(space)) if *space != self.space => {
                 return Err(crosses_databases("SELECT inside a transaction"));
             }
@@ -363,6 +371,7 @@ impl Session {
                 Ok(self.hello())
             }
             SessionCommand::Client(args) => self.client(&args),
+            SessionCommand::Acl(args) => acl::answer(&self.guard.access(), &self.grant(), &args),
             SessionCommand::Redirect if self.port == Port::Standalone => Err(disabled()),
             SessionCommand::Select(space) => {
                 (self.space, self.has_other_database) = (space, false);
@@ -491,12 +500,11 @@ impl Session {
             ("INFO", 1) => Ok(Reply::text(self.listed.line())),
             // These features don't exist, so there is nothing to switch.
             ("NO-EVICT" | "NO-TOUCH", 2) => Ok(Reply::OK),
-            ("TRACKING", _) if text(1).eq_ignore_ascii_case("off") => Ok(Reply::OK),
-            ("TRACKING", _) => {
-                Err(Failure::generic("there is no tracking; keyspace notifications tell which keys change"))
-            }
+            ("PAUSE" | "UNPAUSE", _) => Err(Failure::generic(
+                "unknown subcommand: no client can pause a cluster; `jumpgate drain` moves a node's work to the others",
+            )),
             _ => Err(Failure::generic(
-                "unknown subcommand or wrong number of arguments; there are GETNAME, ID, INFO, KILL, LIST, REPLY, SETINFO, SETNAME and UNBLOCK",
+                "unknown subcommand or wrong number of arguments; there are CACHING, GETNAME, GETREDIR, ID, INFO, KILL, LIST, REPLY, SETINFO, SETNAME, TRACKING, TRACKINGINFO and UNBLOCK",
             )),
         }
     }

@@ -32,6 +32,24 @@ const NAME_CHARACTERS_MAX: usize = 64;
 /// The setting of keyspace notifications.
 const EVENTS: &str = "notify-keyspace-events";
 
+/// Sizes that no setting changes. Libraries read them to size their collections.
+const FIXED: [(&str, i64); 14] = [
+    ("hash-max-listpack-entries", 128),
+    ("hash-max-listpack-value", 64),
+    ("hash-max-ziplist-entries", 128),
+    ("hash-max-ziplist-value", 64),
+    ("list-max-listpack-size", 128),
+    ("list-max-ziplist-size", 128),
+    ("set-max-intset-entries", 512),
+    ("set-max-listpack-entries", 128),
+    ("set-max-listpack-value", 64),
+    ("stream-node-max-entries", 100),
+    ("zset-max-listpack-entries", 128),
+    ("zset-max-listpack-value", 64),
+    ("zset-max-ziplist-entries", 128),
+    ("zset-max-ziplist-value", 64),
+];
+
 /// One of Redis' settings.
 struct Setting {
     name: &'static str,
@@ -194,6 +212,11 @@ fn settings(shared: &Shared, executor: &Executor) -> Vec<Setting> {
         text("stop-writes-on-bgsave-error", &"no", None),
         text("timeout", &0, None),
     ];
+    settings.extend(FIXED.map(|(name, value)| text(name, &value, None)));
+    let script_ms = options.script_time.as_millis();
+    settings.extend(
+        ["busy-reply-threshold", "lua-time-limit"].map(|name| text(name, &script_ms, Some("[redis] script_time"))),
+    );
     settings.extend(SlowLogSetting::ALL.map(|it| text(it.name(), &executor.slow_log().setting(it), None)));
     settings.extend(is_cluster.map(|is| text("cluster-enabled", &if is { "yes" } else { "no" }, None)));
     settings.extend(listening_port(options, executor).map(|number| text("port", &number, Some(port_source))));

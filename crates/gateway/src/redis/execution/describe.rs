@@ -11,6 +11,48 @@ use jumpgate_types::redis::{Failure, Reply};
 /// The most names or patterns that `COMMAND` and `CONFIG GET` take. Each adds much more to the work than to the command.
 const NAMES_MAX: usize = 1000;
 
+/// Redis' flags for the keys of commands, where they aren't `RO access` for a read or `RW access update` for a write. Those after `|` are
+/// for all keys but the first.
+#[rustfmt::skip]
+const KEY_FLAGS: &[(&str, &str)] = &[
+    ("RO", "exists hexists hlen hstrlen llen scard sismember strlen touch type watch xlen zcard"),
+    ("RW update", "expire expireat geoadd hexpire hexpireat hmset hpersist hpexpire hpexpireat hset hsetex lset persist pexpire pexpireat \
+        setrange xack xadd xclaim xsetid zadd"),
+    ("RW insert", "append hsetnx linsert lpush lpushx pfadd rpush rpushx sadd"),
+    ("RW delete", "hdel lrem ltrim srem xautoclaim xdel xtrim zrem zremrangebylex zremrangebyrank zremrangebyscore"),
+    ("RW access delete", "blmpop blpop brpop bzmpop bzpopmax bzpopmin getdel hgetdel lmpop lpop rpop spop zmpop zpopmax zpopmin"),
+    ("OW update", "mset psetex restore restore-asking set setex"),
+    ("OW insert", "msetnx setnx"),
+    ("RM delete", "del unlink"),
+    ("OW update|RO access", "bitop geosearchstore sdiffstore sinterstore sunionstore zdiffstore zinterstore zrangestore zunionstore"),
+    ("RO access|OW update", "copy georadius georadiusbymember sort"),
+    ("RW access delete|RW insert", "blmove brpoplpush lmove rpoplpush smove"),
+    ("RW access delete|OW update", "rename"),
+    ("RW access delete|OW insert", "renamenx"),
+    ("RW access insert|RO access", "pfmerge"),
+];
+
+/// Redis' tips. No command is for all shards, because each node answers for the whole cluster.
+#[rustfmt::skip]
+const TIPS: &[(&str, &str)] = &[
+    ("nondeterministic_output", "dump hpttl hrandfield hscan httl info lastsave pttl randomkey scan spop srandmember sscan time ttl xadd \
+        xautoclaim xclaim xpending xtrim zrandmember zscan"),
+    ("nondeterministic_output_order", "command hgetall hkeys hvals keys sdiff sinter smembers sunion"),
+    ("request_policy:multi_shard", "mget"),
+    ("request_policy:multi_shard response_policy:agg_sum", "del exists touch unlink"),
+    ("request_policy:multi_shard response_policy:all_succeeded", "mset"),
+];
+
+fn entry_in(table: &[(&'static str, &'static str)], spec: &Spec) -> Option<&'static str> {
+    table.iter().find(|(_, names)| words(names).any(|name| name == spec.name)).map(|(entry, _)| *entry)
+}
+
+fn key_flags(spec: &Spec, is_first: bool) -> Reply {
+    let all = entry_in(KEY_FLAGS, spec).unwrap_or(if spec.is_write() { "RW access update" } else { "RO access" });
+    let (first, others) = all.split_once('|').unwrap_or((all, all));
+    Reply::Set(words(if is_first { first } else { others }).map(Reply::status).collect())
+}
+
 pub(super) fn check_count(names: usize) -> Result<(), Failure> {
     if names > NAMES_MAX { Err(Failure::generic(format!("ask for at most {NAMES_MAX} names at once"))) } else { Ok(()) }
 }
@@ -28,29 +70,36 @@ pub(super) fn describe(words: &[Vec<u8>]) -> Result<Reply, Failure> {
         b"info" => Ok(Reply::List(found()?.map(|spec| spec.map_or(Reply::NullList, details)).collect())),
         b"docs" if names.is_empty() => Ok(Reply::Map(table::all().iter().copied().map(documentation).collect())),
         b"docs" => Ok(Reply::Map(found()?.flatten().map(documentation).collect())),
-        b"getkeys" => {
-            let spec = names.first().and_then(|name| table::find(name));
-            let spec = spec.ok_or_else(|| Failure::generic("invalid command specified"))?;
-            if !spec.takes(names.len()) {
-                return Err(Failure::generic("invalid number of arguments specified for command"));
-            }
-            if let Handler::Script = spec.handler {
-                let count = number::integer(&names[2]).and_then(|count| usize::try_from(count).ok());
-                // As in Redis, a wrong number means no keys.
-                let keys = count.and_then(|count| names[3..].get(..count)).unwrap_or_default();
-                return Ok(Reply::List(keys.iter().map(|key| Reply::Text(key.as_slice().into())).collect()));
-            }
-            let words: Words = names.iter().collect();
-            let keys = spec.key_positions(Args::of(&words, KeySpace::Main))?.filter_map(|place| names.get(place));
-            let keys: Vec<Reply> = keys.map(|key| Reply::Text(key.as_slice().into())).collect();
-            if keys.is_empty() {
-                Err(Failure::generic("the command has no key arguments"))
-            } else {
-                Ok(Reply::List(keys))
-            }
+        b"getkeys" => Ok(Reply::List(keys_of(names)?.1)),
+        b"getkeysandflags" => {
+            let (spec, keys) = keys_of(names)?;
+            let flagged =
+                keys.into_iter().enumerate().map(|(nth, key)| Reply::List(vec![key, key_flags(spec, nth == 0)]));
+            Ok(Reply::List(flagged.collect()))
         }
-        _ => Err(Failure::generic("unknown subcommand; there are COUNT, DOCS, GETKEYS, INFO and LIST")),
+        _ => {
+            Err(Failure::generic("unknown subcommand; there are COUNT, DOCS, GETKEYS, GETKEYSANDFLAGS, INFO and LIST"))
+        }
     }
+}
+
+/// The row and the keys of the command with these words.
+fn keys_of(words: &[Vec<u8>]) -> Result<(&'static Spec, Vec<Reply>), Failure> {
+    let spec = words.first().and_then(|name| table::find(name));
+    let spec = spec.ok_or_else(|| Failure::generic("invalid command specified"))?;
+    if !spec.takes(words.len()) {
+        return Err(Failure::generic("invalid number of arguments specified for command"));
+    }
+    if let Handler::Script = spec.handler {
+        let count = number::integer(&words[2]).and_then(|count| usize::try_from(count).ok());
+        // As in Redis, a wrong number means no keys.
+        let keys = count.and_then(|count| words[3..].get(..count)).unwrap_or_default();
+        return Ok((spec, keys.iter().map(|key| Reply::Text(key.as_slice().into())).collect()));
+    }
+    let all: Words = words.iter().collect();
+    let keys = spec.key_positions(Args::of(&all, KeySpace::Main))?.filter_map(|place| words.get(place));
+    let keys: Vec<Reply> = keys.map(|key| Reply::Text(key.as_slice().into())).collect();
+    if keys.is_empty() { Err(Failure::generic("the command has no key arguments")) } else { Ok((spec, keys)) }
 }
 
 /// `COMMAND LIST`, with the words after it.
@@ -91,7 +140,7 @@ fn details(spec: &Spec) -> Reply {
         last,
         step,
         Reply::Set(categories.collect()),
-        Reply::List(Vec::new()),
+        Reply::List(words(entry_in(TIPS, spec).unwrap_or_default()).map(Reply::fixed).collect()),
         Reply::List(key_specifications(spec)),
         Reply::List(Vec::new()),
     ])

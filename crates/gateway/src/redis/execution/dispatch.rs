@@ -9,7 +9,7 @@ use jumpgate_commands::keyspace::KeyspaceCommand;
 use jumpgate_commands::lane::{Queued, TIMEOUT};
 use jumpgate_commands::level::needs_upgrade;
 use jumpgate_commands::table::Spec;
-use jumpgate_commands::{run, scripting};
+use jumpgate_commands::{internal, run, scripting};
 use jumpgate_types::api::{ClusterStatus, Database, Key, KeySpace};
 use jumpgate_types::base::Level;
 use jumpgate_types::redis::{Failure, Reply, Step, Words};
@@ -37,14 +37,27 @@ impl Executor {
         let resolved = if command.is_script() { self.resolve(shared, &mut command).await } else { Ok(None) };
         let unproven = match resolved {
             // The client sends the script's text then, which may still read an old copy.
-            Err(_) if command.space == KeySpace::Main && cluster::is_cut_off(&*shared.core) => None,
+            Err(_)
+                if command.spec.has(CommandFlags::BY_DIGEST)
+                    && command.space == KeySpace::Main
+                    && cluster::is_cut_off(&*shared.core) =>
+            {
+                None
+            }
             resolved => resolved?,
         };
         if command.is_script() && command.call.script.is_none() {
-            return Err(run::no_script());
+            return Err(run::no_script(command.spec));
         }
         let (key, is_read) = (command.keys.first().cloned(), command.is_read());
-        let queued = Queued { step: Step::Call(command.call), is_read, is_unproven: unproven.is_some() };
+        let author = self.author.filter(|_| !is_read && can_name_author(&command));
+        let step = match author {
+            Some(author) => {
+                Step::Exec { watches: Vec::new(), calls: vec![internal::author_call(author), command.call] }
+            }
+            None => Step::Call(command.call),
+        };
+        let queued = Queued { step, is_read, is_unproven: unproven.is_some() };
         if command.keys.len() > 1 {
             match check_slots(self.require_cluster(shared).await?, &command.keys) {
                 Err(_) if command.spec.has(CommandFlags::COPIES) => {
@@ -53,7 +66,10 @@ impl Executor {
                 checked => checked?,
             }
         }
-        let reply = self.execute_step(shared, command.space, key, queued).await?;
+        let reply = match self.execute_step(shared, command.space, key, queued).await? {
+            Reply::List(mut replies) if author.is_some() => replies.pop().unwrap_or(Reply::Null),
+            reply => reply,
+        };
         self.server.scripts.on_reply(unproven.as_slice(), &reply);
         Ok(reply)
     }
@@ -126,7 +142,8 @@ impl Executor {
             LocalCommand::Ping(None) => Ok(Reply::status("PONG")),
             LocalCommand::Ping(Some(text)) | LocalCommand::Echo(text) => Ok(Reply::Text(text)),
             LocalCommand::Script(args) => self.script(shared, &args).await,
-            LocalCommand::Function(args) => scripting::function(&args),
+            LocalCommand::Function(args) => Box::pin(self.function(shared, &args)).await,
+            LocalCommand::MemoryStats => Box::pin(info::memory_stats(shared, self)).await,
             LocalCommand::Invalid(failure) => Err(failure),
             LocalCommand::Role if self.role == Role::Replica => {
                 let Master { host, port, is_known } = Master::for_client(shared, self.peer);
@@ -161,6 +178,11 @@ impl Executor {
             LocalCommand::Cluster(args) => cluster::answer(&*shared.core, &shared.options, self.peer, &args),
         }
     }
+}
+
+/// Whether `command` is surely one step, so that its key events can name their author.
+pub(crate) fn can_name_author(command: &DataCommand) -> bool {
+    command.keys.len() == 1 || command.keys.len() > 1 && command.space != KeySpace::Main
 }
 
 async fn status(shared: &Shared) -> ClusterStatus {

@@ -16,6 +16,7 @@ use super::blocking::BlockedClients;
 use super::cluster::{self, Redirects};
 use super::command_charge::CommandCharge;
 use super::cursors::Cursors;
+use super::functions::{KnownLibraries, Libraries};
 use super::legacy::IdempotencyKeys;
 use super::long_work::LongWork;
 use super::patience::ClientPatience;
@@ -35,6 +36,7 @@ pub(crate) struct ServerState {
     pub(super) pool: Arc<Pool>,
     pub(super) cursors: Cursors,
     pub(super) scripts: Scripts,
+    pub(super) libraries: KnownLibraries,
     pub(super) statistics: Statistics,
     redirects: Redirects,
     pub(super) idempotency_keys: IdempotencyKeys,
@@ -57,6 +59,7 @@ impl ServerState {
             pool: Arc::clone(pool),
             cursors: Cursors::default(),
             scripts: Scripts::default(),
+            libraries: KnownLibraries::default(),
             statistics: Statistics::default(),
             redirects: Redirects::default(),
             idempotency_keys: IdempotencyKeys::new(rand::random()),
@@ -64,7 +67,8 @@ impl ServerState {
             hub: Arc::default(),
             blocked: BlockedClients::new(rand::random()),
             holds: SharedHolds::new(),
-            last_client: AtomicU64::new(0),
+            // Behind a balancer, `CLIENT TRACKING … REDIRECT` may name a client of another node. That must not be one of this.
+            last_client: AtomicU64::new(rand::random::<u64>() >> 34),
             clients: ClientList::default(),
             slow_log: SlowLog::default(),
             monitors: Arc::default(),
@@ -142,6 +146,10 @@ pub(crate) struct Executor {
     /// The number of nodes that have the client's last write, for `WAIT`.
     pub(super) copies: Option<u8>,
     pub(crate) long_work: LongWork,
+    /// The libraries of functions, if they were looked up since the current commands have arrived.
+    pub(crate) libraries: Option<Arc<Libraries>>,
+    /// The number that the key events of its writes carry, if it tracks keys with `NOLOOP`.
+    pub(crate) author: Option<u64>,
 }
 
 impl Executor {
@@ -164,6 +172,8 @@ impl Executor {
             protocol: Protocol::default(),
             copies: None,
             long_work: LongWork::default(),
+            libraries: None,
+            author: None,
             port,
             role,
             patience: ClientPatience::default(),
@@ -172,9 +182,9 @@ impl Executor {
         }
     }
 
-    /// Forgets the client's last write, for `RESET`.
+    /// Forgets the client's last write and its tracking, for `RESET`.
     pub(crate) const fn reset(&mut self) {
-        self.copies = None;
+        (self.copies, self.author) = (None, None);
     }
 
     /// The subscriptions of the node's clients.

@@ -129,8 +129,7 @@ impl Group {
                     Handler::Keyspace(_) if command.on_keyspace() == Some(Ok(KeyspaceCommand::FlushAll)) => false,
                     _ => has_one_lane(&command, has_slots) && command.wants().is_none(),
                 };
-                let scripts = &executor.server.scripts;
-                if !can_join || command.is_script() && !scripts.resolve_at_once(&mut command, &mut note.unproven) {
+                if !can_join || command.is_script() && !executor.resolve_at_once(&mut command, &mut note.unproven) {
                     return Some(command);
                 }
                 self.pipeline.add(command, has_slots, level, note.unproven.is_some());

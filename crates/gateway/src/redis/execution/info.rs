@@ -4,8 +4,11 @@
 use std::fmt::{Display, Write as _};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use jumpgate_commands::double;
+use jumpgate_commands::level::needs_upgrade;
 use jumpgate_types::api::{CensusScope, ClusterStatus, KeyCounts, Role};
-use jumpgate_types::redis::Reply;
+use jumpgate_types::base::Level;
+use jumpgate_types::redis::{Failure, Reply};
 use tokio::time::timeout;
 
 use super::config::{eviction_policy, listening_port};
@@ -89,6 +92,7 @@ pub(super) async fn answer(shared: &Shared, executor: &mut Executor, sections: &
         info.add("connected_clients", shared.options.traffic.connections.value());
         info.add("maxclients", shared.options.connections_max);
         info.add("pubsub_clients", shared.options.traffic.redis.pubsub.subscribers.value());
+        info.add("tracking_clients", executor.hub().tracking_clients());
         info.add("blocked_clients", executor.server.blocked.count());
         let [keys, keys_of_groups] = executor.server.blocked.count_keys();
         info.add("total_blocking_keys", keys);
@@ -161,8 +165,40 @@ fn memory(info: &mut Info, shared: &Shared, port: Port) {
         info.add_bytes("used_memory_rss", bytes);
     }
     info.add_bytes("used_memory_peak", usage.memory_peak_bytes);
+    info.add("used_memory_peak_perc", format_args!("{:.2}%", percent(usage.memory_bytes, usage.memory_peak_bytes)));
+    info.add("used_memory_dataset", usage.memory_bytes);
     info.add_bytes("maxmemory", usage.memory_limit_bytes);
     info.add("maxmemory_policy", eviction_policy(&shared.options, port));
+}
+
+/// `MEMORY STATS`. The keys are those of the whole cluster, as in `INFO`.
+pub(super) async fn memory_stats(shared: &Shared, executor: &Executor) -> Result<Reply, Failure> {
+    if shared.core.level() < Level::FOURTH {
+        return Err(needs_upgrade("MEMORY STATS works"));
+    }
+    let (usage, clients) = (shared.core.usage(), shared.pool.used_bytes() as u64);
+    let (data, named) = (usage.memory_bytes, |name, value| (Reply::fixed(name), value));
+    let mut facts = vec![
+        named("peak.allocated", Reply::number(usage.memory_peak_bytes + clients)),
+        named("total.allocated", Reply::number(data + clients)),
+        named("clients.normal", Reply::number(clients)),
+        named("overhead.total", Reply::number(clients)),
+        named("dataset.bytes", Reply::number(data)),
+        named("dataset.percentage", double::reply(percent(data, data + clients))),
+        named("peak.percentage", double::reply(percent(data, usage.memory_peak_bytes))),
+    ];
+    let keys = match executor.port {
+        Port::Cluster => shared.census(CensusScope::Main).await.and_then(|census| Some(census.main?.keys)),
+        Port::Standalone => {
+            shared.census(CensusScope::Databases).await.map(|it| it.databases.iter().map(|it| it.counts().keys).sum())
+        }
+    };
+    facts.extend(keys.map(|keys| named("keys.count", Reply::number(keys))));
+    Ok(Reply::Map(facts))
+}
+
+fn percent(part: u64, whole: u64) -> f64 {
+    if whole == 0 { 100.0 } else { 100.0 * part as f64 / whole as f64 }
 }
 
 /// The backups that a key should have, as far as there are running nodes for them.

@@ -17,6 +17,7 @@
 //! | `settlements` | confirms held jobs, or puts them back |
 //! | `multi` | `WATCH`, and whether and how `EXEC` is atomic |
 //! | `scripts`, `local_draft` | known scripts and `SCRIPT`; steps that the gateway executes itself |
+//! | `functions` | `FUNCTION`, and the libraries for `FCALL` |
 //! | `listing`, `cursors` | commands on all keys of the main key space, and where their listings continue |
 //! | `persistence` | the commands about the journal |
 //! | `info`, `config`, `describe` | `INFO`, `CONFIG` and `COMMAND` |
@@ -35,6 +36,7 @@ mod cursors;
 mod describe;
 mod dispatch;
 mod executor;
+mod functions;
 mod group;
 mod info;
 mod legacy;
@@ -54,6 +56,7 @@ mod unread_replies;
 pub(super) use blocking::{Registration, submit};
 pub(super) use cluster::{disabled, id as node_id, is_cut_off, loading};
 pub(super) use command_charge::{CommandCharge, Refusal};
+pub(super) use dispatch::can_name_author;
 pub(super) use executor::Executor;
 pub(crate) use executor::ServerState;
 pub(super) use group::{Answered, GROUP_PARTS_MAX, Group};

@@ -5,6 +5,7 @@
 
 use jumpgate_commands::command::{Command, DataCommand, check_slots};
 use jumpgate_commands::connection::LocalCommand;
+use jumpgate_commands::internal;
 use jumpgate_commands::keys::crosses_databases;
 use jumpgate_commands::lane::Queued;
 use jumpgate_types::api::{Key, KeySpace};
@@ -104,12 +105,15 @@ impl Executor {
         data().try_for_each(|command| command.spec.check_level(level))?;
         let key =
             watches.iter().map(|watch| &watch.key).chain(data().flat_map(|command| &command.keys)).next().cloned();
-        let step = Step::Exec { watches, calls: data().map(|command| command.call.clone()).collect() };
-        let queued = Queued { step, is_read: data().all(DataCommand::is_read), is_unproven: !unproven.is_empty() };
+        let is_read = data().all(DataCommand::is_read);
+        let author = self.author.filter(|_| !is_read && key.is_some()).map(internal::author_call);
+        let own_calls = usize::from(author.is_some());
+        let step = Step::Exec { watches, calls: author.into_iter().chain(data().map(|it| it.call.clone())).collect() };
+        let queued = Queued { step, is_read, is_unproven: !unproven.is_empty() };
         let reply = self.execute_step(shared, space, key, queued).await?;
         self.server.scripts.on_reply(&unproven, &reply);
         match reply {
-            Reply::List(replies) => Ok(Some(replies)),
+            Reply::List(replies) => Ok(Some(replies.into_iter().skip(own_calls).collect())),
             Reply::Error(failure) => Err(failure),
             _ => Ok(None),
         }

@@ -119,12 +119,6 @@ impl Scripts {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Gives a command its script, unless the hidden database must be asked first. `unproven` gets the digest if no call of it
-    /// has ever ended.
-    pub(super) fn resolve_at_once(&self, command: &mut DataCommand, unproven: &mut Option<Digest>) -> bool {
-        self.resolve(command, unproven, true)
-    }
-
     fn resolve(&self, command: &mut DataCommand, unproven: &mut Option<Digest>, needs_check: bool) -> bool {
         let args = command.args();
         let found = if command.spec.has(CommandFlags::BY_DIGEST) {
@@ -135,10 +129,7 @@ impl Scripts {
             let found = self.known().shelves[Origin::Evaluated as usize].by_digest.get(&digest).cloned();
             found.or_else(|| Some(self.known().add(digest, args.value(1), Origin::Evaluated)))
         };
-        let Some((script, is_proven)) = found else { return false };
-        *unproven = (!is_proven).then_some(script.digest);
-        command.call.script = Some(script);
-        true
+        attach(command, found, unproven)
     }
 
     /// Notes the reply to a command with these scripts. Unless the cluster has failed, they have ended.
@@ -185,7 +176,25 @@ impl Scripts {
     }
 }
 
+fn attach(command: &mut DataCommand, found: Option<(Arc<Script>, bool)>, unproven: &mut Option<Digest>) -> bool {
+    let Some((script, is_proven)) = found else { return false };
+    *unproven = (!is_proven).then_some(script.digest);
+    command.call.script = Some(script);
+    true
+}
+
 impl Executor {
+    /// Gives a command its script, unless the hidden database must be asked first. `unproven` gets the digest if no call of it
+    /// has ever ended.
+    pub(super) fn resolve_at_once(&self, command: &mut DataCommand, unproven: &mut Option<Digest>) -> bool {
+        let scripts = &self.server.scripts;
+        if !command.spec.has(CommandFlags::CALLS_FUNCTION) {
+            return scripts.resolve(command, unproven, true);
+        }
+        let script = self.libraries.as_ref().and_then(|libraries| libraries.script(command.args().get(1)));
+        attach(command, script.map(|it| scripts.known().add(it.digest, it.text.clone(), Origin::Evaluated)), unproven)
+    }
+
     /// Gives a command its script, if that is known anywhere. Returns the digest if no call of it has ever ended.
     ///
     /// It fails if the hidden database can't be asked. With `NOSCRIPT`, a transaction would go on without its script.
@@ -195,7 +204,11 @@ impl Executor {
         command: &mut DataCommand,
     ) -> Result<Option<Digest>, Failure> {
         let (server, mut unproven) = (Arc::clone(&self.server), None);
-        if server.scripts.resolve_at_once(command, &mut unproven) {
+        let is_function = command.spec.has(CommandFlags::CALLS_FUNCTION);
+        if is_function {
+            self.current_libraries(shared).await?;
+        }
+        if self.resolve_at_once(command, &mut unproven) || is_function {
             return Ok(unproven);
         }
         let Some(digest) = parse_digest(command.args().get(1)) else { return Ok(None) };
@@ -276,7 +289,7 @@ impl Executor {
     }
 
     /// The replies of the hidden database; none below level 3. It forgets the known scripts if they were flushed.
-    async fn ask_hidden(&mut self, shared: &Shared, request: Request<'_>) -> Result<Vec<Reply>, Failure> {
+    pub(super) async fn ask_hidden(&mut self, shared: &Shared, request: Request<'_>) -> Result<Vec<Reply>, Failure> {
         if shared.core.level() < Level::THIRD || request.is_read() && shared.core.is_degraded() {
             self.server.scripts.known().checked_at = Some(Instant::now());
             return Ok(Vec::new());

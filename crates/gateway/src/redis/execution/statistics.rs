@@ -43,6 +43,8 @@ impl Counts {
         let stats = vec![
             ("total_connections_received", traffic.connections_accepted.value()),
             ("total_commands_processed", answered(Route::Redis) + answered(Route::RedisOther)),
+            ("total_net_input_bytes", traffic.redis.bytes()[0]),
+            ("total_net_output_bytes", traffic.redis.bytes()[1]),
             ("rejected_connections", traffic.connections_refused.value()),
             ("expired_keys", usage.expired_keys),
             ("evicted_keys", usage.evicted_keys),

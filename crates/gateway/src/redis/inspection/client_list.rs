@@ -16,6 +16,7 @@ use jumpgate_types::base::Blob;
 use jumpgate_types::redis::{Failure, Protocol, Reply};
 
 use crate::access::{Grant, Role};
+use crate::redis::pubsub::Invalidations;
 
 /// The connections by their numbers.
 #[derive(Default)]
@@ -32,6 +33,7 @@ pub(crate) struct Listed {
     waker: Waker,
     is_killed: AtomicBool,
     description: Mutex<Description>,
+    pub(crate) invalidations: Invalidations,
 }
 
 /// What changes of a connection.
@@ -43,6 +45,7 @@ pub(crate) struct Description {
     pub(crate) grant: Option<Grant>,
     pub(crate) is_blocked: bool,
     pub(crate) is_monitor: bool,
+    pub(crate) is_tracking: bool,
     pub(crate) activity: Activity,
 }
 
@@ -86,6 +89,12 @@ impl ClientList {
 
     pub(crate) fn remove(&self, client: &Listed) {
         lock(&self.0).remove(&client.number);
+        client.is_killed.store(true, Ordering::Release);
+    }
+
+    /// The connection with this id, if `caller` may see it.
+    pub(crate) fn by_id(&self, id: u64, caller: &Grant) -> Option<Arc<Listed>> {
+        lock(&self.0).get(&id).cloned().filter(|client| client.is_visible_to(caller))
     }
 
     /// `CLIENT LIST`, with the arguments after these words. Names may tell of keys, so only an admin sees other tokens' clients.
@@ -99,10 +108,7 @@ impl ClientList {
             }
             _ => return Err(Failure::syntax()),
         };
-        let is_visible = |client: &&Arc<Listed>| {
-            caller.may(Role::Admin).is_ok()
-                || client.description().grant.as_ref().is_some_and(|it| it.has_token_of(caller))
-        };
+        let is_visible = |client: &&Arc<Listed>| client.is_visible_to(caller);
         Ok(Reply::text(self.find(filter.as_slice()).iter().filter(is_visible).map(|it| it.line()).collect::<String>()))
     }
 
@@ -134,25 +140,29 @@ impl ClientList {
 
 impl Listed {
     pub(crate) fn new(number: u64, peer: SocketAddr, local: SocketAddr, waker: Waker) -> Self {
-        let (is_killed, description) = Default::default();
-        Self { number, peer, local, begun: Instant::now(), waker, is_killed, description }
+        let (is_killed, description, invalidations) = Default::default();
+        Self { number, peer, local, begun: Instant::now(), waker, is_killed, description, invalidations }
     }
 
     pub(crate) fn description(&self) -> MutexGuard<'_, Description> {
         lock(&self.description)
     }
 
-    /// Whether the connection is to close at once.
+    fn is_visible_to(&self, caller: &Grant) -> bool {
+        caller.may(Role::Admin).is_ok() || self.description().grant.as_ref().is_some_and(|it| it.has_token_of(caller))
+    }
+
+    /// Whether the connection is to close at once, or has.
     pub(crate) fn is_killed(&self) -> bool {
         self.is_killed.load(Ordering::Acquire)
     }
 
-    pub(super) fn kill(&self) {
+    pub(crate) fn kill(&self) {
         self.is_killed.store(true, Ordering::Release);
         self.wake();
     }
 
-    pub(super) fn wake(&self) {
+    pub(crate) fn wake(&self) {
         self.waker.wake_by_ref();
     }
 
@@ -188,7 +198,13 @@ impl Description {
 
     fn flags(&self) -> String {
         let is_in_multi = self.activity.queued.is_some();
-        let all = [('O', self.is_monitor), ('P', self.subscribes()), ('x', is_in_multi), ('b', self.is_blocked)];
+        let all = [
+            ('O', self.is_monitor),
+            ('P', self.subscribes()),
+            ('x', is_in_multi),
+            ('b', self.is_blocked),
+            ('t', self.is_tracking),
+        ];
         let flags: String = all.into_iter().filter_map(|(flag, is_set)| is_set.then_some(flag)).collect();
         if flags.is_empty() { "N".to_owned() } else { flags }
     }

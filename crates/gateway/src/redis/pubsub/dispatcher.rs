@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_commands::topics::{Candidates, matches, work_to_match};
-use jumpgate_types::redis::{Publication, TopicKind};
+use jumpgate_types::redis::{KeyEvent, Publication, TopicKind};
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
@@ -63,13 +63,19 @@ impl Dispatcher<'_> {
                 let message = Posted::new(number, (it.channel, it.payload), None, &self.backlog);
                 self.post_message(it.is_sharded, message).await?;
             }
-            Some(Publication::KeyEvent(event)) => {
-                for message in self.hub.flags().messages(&event).collect::<Vec<_>>() {
-                    let message = Posted::new(number, message, Some(event.key.clone()), &self.backlog);
-                    self.post_message(false, message).await?;
-                }
-            }
+            Some(Publication::KeyEvent(event)) => self.post_event(number, event).await?,
             None => self.hub.cut_at_gap(number),
+        }
+        Some(())
+    }
+
+    async fn post_event(&mut self, number: u64, mut event: KeyEvent) -> Option<()> {
+        let author = event.take_author();
+        self.hub.trackers.on_event(number, &event, author);
+        // Redis has no notification for a flush.
+        let flags = self.hub.flags_for_subscribers().filter(|_| event.key.whole_database().is_none());
+        for message in flags.into_iter().flat_map(|flags| flags.messages(&event)).collect::<Vec<_>>() {
+            self.post_message(false, Posted::new(number, message, Some(event.key.clone()), &self.backlog)).await?;
         }
         Some(())
     }

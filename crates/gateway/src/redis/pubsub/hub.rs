@@ -17,6 +17,7 @@ use tokio::sync::oneshot;
 use super::dispatcher;
 use super::key_events::{EventFlags, covers_key_events, names_key_events};
 use super::mailbox::{Cut, Letter, Mailbox, Posted};
+use super::trackers::Trackers;
 use crate::redis::Port;
 use crate::redis::backlog::Backlog;
 use crate::service::{Core, Deliveries};
@@ -28,6 +29,7 @@ pub(crate) struct Hub {
     state: Mutex<State>,
     dispatcher: Once,
     numbers: AtomicU64,
+    pub(super) trackers: Trackers,
 }
 
 /// Mailboxes by the numbers of their subscribers.
@@ -55,6 +57,8 @@ struct State {
     /// The subscriptions that may get key events, and those of them that are meant for these.
     covering: usize,
     naming: usize,
+    /// The clients that track keys. They need all key events.
+    tracking: usize,
     /// Whether the last publication that was taken isn't in all its mailboxes yet.
     is_posting: bool,
     /// Clients that wait until the publication with this number is posted, in the order of the numbers.
@@ -63,7 +67,12 @@ struct State {
 
 impl Default for Hub {
     fn default() -> Self {
-        Self { state: Mutex::default(), dispatcher: Once::new(), numbers: AtomicU64::new(0) }
+        Self {
+            state: Mutex::default(),
+            dispatcher: Once::new(),
+            numbers: AtomicU64::new(0),
+            trackers: Trackers::default(),
+        }
     }
 }
 
@@ -96,7 +105,7 @@ impl Hub {
         kind: TopicKind,
         names: &[Blob],
     ) -> Coverage {
-        self.dispatcher.call_once(|| drop(tokio::spawn(dispatcher::drive(Arc::clone(self), Arc::clone(shared)))));
+        self.start_dispatcher(shared);
         let mut state = self.lock();
         let after = shared.core.deliveries().map_or(0, Deliveries::arrived);
         let recipient = Recipient { mailbox: Arc::clone(mailbox), after };
@@ -105,6 +114,29 @@ impl Hub {
         let counts = names.iter().map(|name| state.change(shared, subscriber, Some(&recipient), kind, name)).collect();
         state.tell(&*shared.core, counts);
         if state.covering > covering && state.wants_key_events() { Coverage::KeyEvents } else { Coverage::Messages }
+    }
+
+    fn start_dispatcher(self: &Arc<Self>, shared: &Arc<Shared>) {
+        self.dispatcher.call_once(|| drop(tokio::spawn(dispatcher::drive(Arc::clone(self), Arc::clone(shared)))));
+    }
+
+    /// Notes that a client begins to track keys, or stops.
+    pub(super) fn count_tracker(self: &Arc<Self>, shared: &Arc<Shared>, begins: bool) {
+        self.start_dispatcher(shared);
+        let mut state = self.lock();
+        state.tracking = if begins { state.tracking + 1 } else { state.tracking - 1 };
+        state.tell(&*shared.core, Vec::new());
+    }
+
+    /// The number of clients that track keys.
+    pub(crate) fn tracking_clients(&self) -> usize {
+        self.lock().tracking
+    }
+
+    /// The value of `notify-keyspace-events`, if any subscriber may get key events.
+    pub(super) fn flags_for_subscribers(&self) -> Option<EventFlags> {
+        let state = self.lock();
+        (state.covering > 0).then(|| state.flags.unwrap_or_default())
     }
 
     /// Removes subscriptions that `subscriber` has. If `is_last`, it has no others.
@@ -154,6 +186,7 @@ impl Hub {
     /// Disconnects the subscribers that may have missed publications at this number.
     pub(super) fn cut_at_gap(&self, number: u64) {
         recipients(&self.lock().mailboxes, number).for_each(|mailbox| mailbox.close(Cut::Gap));
+        self.trackers.cut_at_gap(number);
     }
 
     /// The next patterns that may match `channel`.
@@ -227,7 +260,7 @@ impl State {
     }
 
     fn wants_key_events(&self) -> bool {
-        self.flags.map_or(self.naming > 0, |flags| flags.is_on() && self.covering > 0)
+        self.tracking > 0 || self.flags.map_or(self.naming > 0, |flags| flags.is_on() && self.covering > 0)
     }
 
     /// The caller holds the lock, so the core gets the counts in their order.

@@ -16,6 +16,7 @@
 //! | `mailbox` | what waits for one subscriber, up to a limit |
 //! | `subscriber` | the channels and patterns of one client |
 //! | `key_events` | the channels of keyspace notifications, and `notify-keyspace-events` |
+//! | `trackers` | the clients that cache keys, and their invalidations |
 //! | `query` | `PUBSUB` |
 //!
 //! Invariant: a subscriber gets every publication that the core delivers while it subscribes, or its connection ends.
@@ -27,8 +28,10 @@ mod mailbox;
 mod matching;
 mod query;
 mod subscriber;
+mod trackers;
 
 pub(super) use hub::Hub;
 pub(super) use key_events::{EventFlags, names_key_events};
 pub(super) use query::answer;
 pub(super) use subscriber::Subscriber;
+pub(super) use trackers::{Invalidations, Tracker, Tracking};

@@ -9,7 +9,7 @@ use jumpgate_commands::pubsub::SubscriptionChange;
 use jumpgate_commands::topics::Topics;
 use jumpgate_types::api::KeySpace;
 use jumpgate_types::base::Blob;
-use jumpgate_types::redis::{ErrorCode, Failure, Reply, TopicKind};
+use jumpgate_types::redis::{Coverage, ErrorCode, Failure, Reply, TopicKind};
 use tokio::time::{sleep, timeout};
 
 use super::hub::Hub;
@@ -21,8 +21,8 @@ use crate::shared::client_tasks;
 use crate::shared::waiting_clients::Counted;
 
 /// Subscriptions change in steps of so many, with a pause between them. Each step holds a worker of every node.
-const STEP_NAMES: usize = 1000;
-const STEP_PAUSE: Duration = Duration::from_millis(1);
+pub(super) const STEP_NAMES: usize = 1000;
+pub(super) const STEP_PAUSE: Duration = Duration::from_millis(1);
 /// What a subscription takes besides its name: here, in the hub, and in the core.
 const SUBSCRIPTION_BYTES: usize = 640;
 
@@ -141,11 +141,7 @@ impl Subscriber {
         }
         let coverage = self.hub.add(&self.shared, (self.number, &self.mailbox), kind, &names);
         added.append(&mut names);
-        let live = self.shared.core.deliveries().map(|it| timeout(time, it.until_live(coverage)));
-        match OptionFuture::from(live.map(|live| self.shared.shutdown.run_until_cancelled(live))).await {
-            Some(Some(Ok(_))) => Ok(()),
-            _ => Err(Failure::new(ErrorCode::Unavailable, "not every node has confirmed that it sends its messages")),
-        }
+        until_live(&self.shared, coverage, time).await
     }
 
     /// Removes subscriptions from the hub.
@@ -218,6 +214,15 @@ impl Drop for Subscriber {
                 });
             }
         }
+    }
+}
+
+/// Waits for at most `time` until no publication of these kinds is missed.
+pub(super) async fn until_live(shared: &Shared, coverage: Coverage, time: Duration) -> Result<(), Failure> {
+    let live = shared.core.deliveries().map(|it| timeout(time, it.until_live(coverage)));
+    match OptionFuture::from(live.map(|live| shared.shutdown.run_until_cancelled(live))).await {
+        Some(Some(Ok(_))) => Ok(()),
+        _ => Err(Failure::new(ErrorCode::Unavailable, "not every node has confirmed that it sends its messages")),
     }
 }
 

@@ -30,7 +30,7 @@ pub struct Message {
 pub struct KeyEvent {
     /// By this, `notify-keyspace-events` selects it.
     pub class: EventClass,
-    /// Redis' name for it, such as `lpush`.
+    /// Redis' name for it, such as `lpush`. From level 4 on, a zero byte and the number of its [author](Self::by) may follow.
     pub name: Blob,
     /// The key.
     pub key: Key,
@@ -96,6 +96,22 @@ impl Publication {
                 Self::Message(message) => message.channel.len() + message.payload.len(),
                 Self::KeyEvent(event) => event.name.len() + event.key.as_bytes().len(),
             }
+    }
+}
+
+impl KeyEvent {
+    /// The same with the number of the client that has caused it, for `CLIENT TRACKING … NOLOOP`.
+    #[must_use]
+    pub fn by(self, author: u64) -> Self {
+        Self { name: [&self.name[..], &[0], &author.to_le_bytes()].concat().into(), ..self }
+    }
+
+    /// Takes that number out of its name.
+    pub fn take_author(&mut self) -> Option<u64> {
+        let ([name @ .., 0], author) = self.name.split_last_chunk()? else { return None };
+        let author = u64::from_le_bytes(*author);
+        self.name = name.into();
+        Some(author)
     }
 }
 

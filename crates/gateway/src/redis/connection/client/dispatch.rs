@@ -11,6 +11,7 @@ use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 use tokio::time::Instant;
 
 use super::metrics::{Tally, http_status};
+use super::tracking::is_about_tracking;
 use super::{Client, KeepOpen};
 use crate::redis::execution::{Answered, Group, loading, not_tried};
 use crate::redis::inspection::Killed;
@@ -146,9 +147,12 @@ impl Client {
             SessionCommand::Client(args) if args[0].eq_ignore_ascii_case(b"kill") => {
                 return self.kill(&args[1..]).into();
             }
+            SessionCommand::Client(args) if is_about_tracking(&args) => {
+                return Box::pin(self.tracking(&args)).await.into();
+            }
             SessionCommand::Monitor => return Failure::generic("MONITOR inside MULTI is not allowed").into(),
             SessionCommand::Reset => {
-                (self.subscriber, self.monitor) = (None, None);
+                (self.subscriber, self.monitor, self.tracker) = (None, None, None);
                 self.executor.reset();
             }
             _ => {}

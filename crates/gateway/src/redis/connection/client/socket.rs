@@ -66,6 +66,7 @@ impl Client {
             count += more.and_then(Result::ok).unwrap_or(0);
         }
         self.outgoing.on_received(count);
+        self.shared.options.traffic.redis.on_bytes(count, 0);
         self.burst_bytes += count;
         Ok(count)
     }
@@ -107,11 +108,13 @@ impl Client {
         let mut slice = None;
         let is_sent = loop {
             let has_more = self.poll_messages(context, is_between_answers)?
+                || is_between_answers && self.write_invalidations()?
                 || is_between_answers && self.monitor.is_some() && self.write_monitored()?;
             if let Some(receipts) = self.receipts.as_mut().filter(|_| self.outgoing.len() > 0) {
                 receipts.before_sending(&self.socket);
             }
             let is_sent = self.outgoing.poll_send(&mut self.socket, context)?.is_ready();
+            self.shared.options.traffic.redis.on_bytes(0, std::mem::take(&mut self.outgoing.sent_bytes));
             if !(has_more && is_sent) {
                 break is_sent;
             }
@@ -144,7 +147,9 @@ impl Client {
 
     pub(super) fn check_killed(&self) -> io::Result<()> {
         if self.session.listed.is_killed() {
-            return Err(io::Error::other("CLIENT KILL has named it, or it is a monitor that reads too slowly"));
+            return Err(io::Error::other(
+                "CLIENT KILL has named it, it is a monitor that reads too slowly, or its cache may be stale",
+            ));
         }
         Ok(())
     }

@@ -35,6 +35,7 @@ impl Client {
             Err(failure) => return self.write_counted(spec, failure.into(), Verb::Other, begun.elapsed()).await,
         };
         self.executor.long_work.begin_for(commands.iter().map(parts_of).sum()).await;
+        self.track_transaction(&commands);
         let watches = std::mem::take(&mut self.session.watched);
         let is_read = |command: &Command| !matches!(command, Command::Data(command) if !command.is_read());
         if self.executor.refuses_reads(&self.shared) && commands.iter().all(is_read) {

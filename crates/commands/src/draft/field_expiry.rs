@@ -1,0 +1,57 @@
+//! A draft that meets a hash with expired fields removes them first, as a change of its own. So no client misses a field before its
+//! delete is committed, and a later primary with a slower clock can't bring it back.
+
+use jumpgate_collections::{Hash, Head};
+use jumpgate_types::api::members::STAGING;
+use jumpgate_types::api::{CollectionKind, Key};
+use jumpgate_types::redis::{EventClass, Failure};
+
+use super::{Draft, Undo};
+use crate::edit::Record;
+
+/// A command removes at most so many fields of a hash that has others, too. The primary's own runs remove the rest.
+pub(super) const EXPIRED_FIELDS_MAX: usize = 1 << 17;
+
+impl Draft<'_> {
+    /// The time of day in milliseconds.
+    pub(crate) const fn now_ms(&self) -> u64 {
+        self.environment.unix_micros / 1000
+    }
+
+    /// The parts of a restore count their members, so those stay until the last one.
+    #[inline]
+    pub(super) fn has_expired_fields(&self, key: &Key, record: &Record) -> bool {
+        Head(&record.value).earliest_deadline().is_some_and(|deadline| deadline <= self.now_ms())
+            && record.kind() == Some(CollectionKind::Hash)
+            && !key.name().starts_with(STAGING.as_bytes())
+    }
+
+    /// Removes the expired fields of a hash that has just been loaded.
+    #[cold]
+    pub(super) fn expire_fields(&mut self, key: &Key) -> Result<(), Failure> {
+        // A later step has to load it again, and then finds them again.
+        self.undo.push(Undo::Unread(key.clone()));
+        let (changes, author) = (self.totals.changes, self.author.take());
+        self.is_expiring = true;
+        let removed = self.remove_expired(key);
+        (self.is_expiring, self.author) = (false, author);
+        self.totals.expiries += self.totals.changes - changes;
+        // A hash that has lost rows can still be renamed or described.
+        if self.is_halted() { removed } else { Ok(()) }
+    }
+
+    fn remove_expired(&mut self, key: &Key) -> Result<(), Failure> {
+        let mut hash: Hash = self.open(key)?;
+        match hash.count_expired(self.now_ms()) {
+            all if all >= hash.len() => hash = Hash::default(),
+            some => {
+                for _ in 0..some.min(self.expired_fields_max) {
+                    self.spend(4, 0)?;
+                    hash.remove_earliest();
+                }
+            }
+        }
+        self.notify(EventClass::Hash, "hexpired", key);
+        self.save(key, hash)
+    }
+}

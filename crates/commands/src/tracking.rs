@@ -1,0 +1,155 @@
+//! `CLIENT TRACKING`: its options, and which clients of a node have to hear that a key has changed.
+//!
+//! As in Redis, only a key's name counts, whichever database it is in.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jumpgate_types::base::Blob;
+use jumpgate_types::redis::Failure;
+
+use crate::number;
+
+/// The most prefixes of one client. Each new one is compared with all others.
+const PREFIXES_MAX: usize = 1000;
+
+/// The options of `CLIENT TRACKING ON`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Options {
+    /// The id of the client that gets the invalidations.
+    pub redirect: Option<u64>,
+    /// With `BCAST`, the prefixes of the keys that it hears of. Otherwise it hears once of each key that it has read.
+    pub prefixes: Option<Vec<Blob>>,
+    /// `OPTIN`
+    pub opt_in: bool,
+    /// `OPTOUT`
+    pub opt_out: bool,
+    /// `NOLOOP`
+    pub no_loop: bool,
+}
+
+impl Options {
+    /// Parses the arguments after `CLIENT TRACKING`, for a client that may track with the `present` options. `None` for `OFF`.
+    ///
+    /// # Errors
+    /// If they are invalid, or don't fit those.
+    pub fn parse(args: &[Blob], present: Option<&Self>) -> Result<Option<Self>, Failure> {
+        let (switch, mut rest) = args.split_first().ok_or_else(|| Failure::wrong_arity("client|tracking"))?;
+        let (mut new, mut prefixes) = (Self::default(), Vec::new());
+        while let [word, after @ ..] = rest {
+            rest = after;
+            match (word.to_ascii_uppercase().as_slice(), after) {
+                (b"BCAST", _) => new.prefixes = Some(Vec::new()),
+                (b"OPTIN", _) => new.opt_in = true,
+                (b"OPTOUT", _) => new.opt_out = true,
+                (b"NOLOOP", _) => new.no_loop = true,
+                (b"PREFIX", [prefix, after @ ..]) => {
+                    prefixes.push(prefix.clone());
+                    rest = after;
+                }
+                (b"REDIRECT", [_, ..]) if new.redirect.is_some() => {
+                    return Err(Failure::generic("A client can only redirect to a single other client"));
+                }
+                (b"REDIRECT", [id, after @ ..]) => {
+                    (new.redirect, rest) =
+                        (Some(number::integer(id).ok_or_else(number::no_integer)?.cast_unsigned()), after);
+                }
+                _ => return Err(Failure::syntax()),
+            }
+        }
+        match switch.to_ascii_uppercase().as_slice() {
+            b"OFF" => Ok(None),
+            b"ON" => new.check(present, !prefixes.is_empty()).and_then(|()| new.with(present, prefixes)).map(Some),
+            _ => Err(Failure::syntax()),
+        }
+    }
+
+    fn check(&self, present: Option<&Self>, has_prefixes: bool) -> Result<(), Failure> {
+        const FIRST: &str = "before disabling tracking for this client, and then re-enabling it with a different mode.";
+        let is_broadcast = self.prefixes.is_some();
+        Err(Failure::generic(if has_prefixes && !is_broadcast {
+            "PREFIX option requires BCAST mode to be enabled".to_owned()
+        } else if present.is_some_and(|it| it.prefixes.is_some() != is_broadcast) {
+            format!("You can't switch BCAST mode on/off {FIRST}")
+        } else if is_broadcast && (self.opt_in || self.opt_out) {
+            "OPTIN and OPTOUT are not compatible with BCAST".to_owned()
+        } else if self.opt_in && self.opt_out {
+            "You can't use OPTIN and OPTOUT at the same time".to_owned()
+        } else if present.is_some_and(|it| it.opt_in && self.opt_out || it.opt_out && self.opt_in) {
+            format!("You can't switch OPTIN/OPTOUT mode {FIRST}")
+        } else {
+            return Ok(());
+        }))
+    }
+
+    /// With the prefixes that the client has, and the `new` ones. Without any, that is the empty one.
+    fn with(mut self, present: Option<&Self>, mut new: Vec<Blob>) -> Result<Self, Failure> {
+        let Some(all) = &mut self.prefixes else { return Ok(self) };
+        *all = present.and_then(|it| it.prefixes.clone()).unwrap_or_default();
+        if all.len() + new.len() > PREFIXES_MAX {
+            return Err(Failure::generic(format!("a client has at most {PREFIXES_MAX} prefixes")));
+        } else if new.is_empty() {
+            all.clear();
+            new.push(Blob::default());
+        }
+        for prefix in new {
+            if let Some(other) = all.iter().find(|other| other.starts_with(&prefix) || prefix.starts_with(other)) {
+                let [prefix, other] = [&prefix, other].map(|it| String::from_utf8_lossy(it));
+                return Err(Failure::generic(format!(
+                    "Prefix '{prefix:.64}' overlaps with an existing prefix '{other:.64}'. Prefixes for a single client must not overlap."
+                )));
+            }
+            all.push(prefix);
+        }
+        Ok(self)
+    }
+}
+
+/// The keys that clients have read, and the prefixes that they follow. Clients are numbers, and keys are hashes of their names.
+#[derive(Debug, Default)]
+pub struct TrackingTable {
+    by_key: BTreeSet<(u64, u64)>,
+    by_client: BTreeSet<(u64, u64)>,
+    prefixes: BTreeMap<Blob, BTreeSet<u64>>,
+}
+
+impl TrackingTable {
+    /// About the memory for one key of one client.
+    pub const KEY_BYTES: usize = 64;
+
+    /// Notes that `client` is about to read `key`. Returns whether that is new.
+    pub fn add(&mut self, client: u64, key: u64) -> bool {
+        self.by_key.insert((key, client)) && self.by_client.insert((client, key))
+    }
+
+    /// Returns whether `client` had read `key`.
+    pub fn remove(&mut self, client: u64, key: u64) -> bool {
+        self.by_key.remove(&(key, client)) && self.by_client.remove(&(client, key))
+    }
+
+    /// Removes up to `count` keys of `client`. Returns whether it may have more.
+    pub fn remove_some(&mut self, client: u64, count: usize) -> bool {
+        let keys: Vec<u64> =
+            self.by_client.range((client, 0)..=(client, u64::MAX)).take(count).map(|it| it.1).collect();
+        keys.iter().for_each(|key| _ = self.remove(client, *key));
+        keys.len() == count
+    }
+
+    /// Lets `client` follow these prefixes, or no longer.
+    pub fn follow(&mut self, client: u64, prefixes: &[Blob], follows: bool) {
+        for prefix in prefixes {
+            let clients = self.prefixes.entry(prefix.clone()).or_default();
+            _ = if follows { clients.insert(client) } else { clients.remove(&client) };
+            if clients.is_empty() {
+                self.prefixes.remove(prefix);
+            }
+        }
+    }
+
+    /// The clients that have read `key`, or follow a prefix of its `name`.
+    #[must_use]
+    pub fn concerned(&self, key: u64, name: &[u8]) -> Vec<u64> {
+        let readers = self.by_key.range((key, 0)..=(key, u64::MAX)).map(|it| it.1);
+        let followers = self.prefixes.iter().filter(|(prefix, _)| name.starts_with(prefix)).flat_map(|it| it.1);
+        readers.chain(followers.copied()).collect()
+    }
+}

@@ -1,0 +1,171 @@
+//! A connection whose client caches keys, or that gets the invalidations of another. They are written between answers.
+
+use std::io;
+use std::sync::Arc;
+
+use jumpgate_commands::command::Command;
+use jumpgate_commands::connection::SessionCommand;
+use jumpgate_commands::level::needs_upgrade;
+use jumpgate_commands::tracking::Options;
+use jumpgate_types::base::{Blob, Level};
+use jumpgate_types::redis::{Failure, Protocol, Reply};
+
+use super::Client;
+use crate::redis::connection::session::Admission;
+use crate::redis::pubsub::{Tracker, Tracking};
+
+/// In RESP2, invalidations are messages on this channel.
+const CHANNEL: &str = "__redis__:invalidate";
+
+/// Whether these arguments of `CLIENT` are about tracking.
+pub(super) fn is_about_tracking(args: &[Blob]) -> bool {
+    ["tracking", "caching", "getredir", "trackinginfo"].iter().any(|word| args[0].eq_ignore_ascii_case(word.as_bytes()))
+}
+
+impl Client {
+    /// Notes the keys of a command before it is executed.
+    pub(super) fn track(&mut self, admission: &Admission) {
+        let Some(tracker) = &mut self.tracker else { return };
+        match admission {
+            Admission::Execute(_, Command::Data(command)) => tracker.on_command(command),
+            // `CLIENT CACHING` holds for a whole transaction.
+            Admission::Queued(..)
+            | Admission::Execute(
+                _,
+                Command::Session(SessionCommand::Multi | SessionCommand::Exec | SessionCommand::Client(_)),
+            ) => return,
+            _ => {}
+        }
+        tracker.has_opted = false;
+    }
+
+    /// The same for a transaction.
+    pub(super) fn track_transaction(&mut self, commands: &[Command]) {
+        let Some(tracker) = &mut self.tracker else { return };
+        for command in commands {
+            match command {
+                Command::Data(command) => tracker.on_command(command),
+                Command::Session(SessionCommand::Client(args)) if args[0].eq_ignore_ascii_case(b"caching") => {
+                    tracker.has_opted |= tracker.options.opt_in;
+                }
+                _ => {}
+            }
+        }
+        tracker.has_opted = false;
+    }
+
+    /// Writes waiting invalidations until the output is full. Returns whether it is.
+    ///
+    /// # Errors
+    /// If the client's token isn't valid any more.
+    pub(super) fn write_invalidations(&mut self) -> io::Result<bool> {
+        while self.session.listed.invalidations.has_any() {
+            if self.outgoing.is_due() {
+                return Ok(true);
+            }
+            let Some(name) = self.session.listed.invalidations.take() else { break };
+            let is_reached = self.session.may_receive(name.as_deref().unwrap_or_default());
+            let is_reached = is_reached.map_err(|it| io::Error::other(it.to_string()))?;
+            let names = name.filter(|_| is_reached).map_or(Reply::Null, |name| Reply::List(vec![Reply::Text(name)]));
+            let message = match self.session.protocol {
+                Protocol::Resp3 => vec![Reply::fixed("invalidate"), names],
+                _ if self.session.is_in_subscribed_mode() => {
+                    vec![Reply::fixed("message"), Reply::fixed(CHANNEL), names]
+                }
+                // It couldn't tell them from answers.
+                _ => continue,
+            };
+            self.outgoing.output.write(self.session.protocol, &Reply::Push(message));
+        }
+        Ok(false)
+    }
+
+    /// The subcommands of `CLIENT` that are [about tracking](is_about_tracking).
+    pub(super) async fn tracking(&mut self, args: &[Blob]) -> Result<Reply, Failure> {
+        let options = self.tracker.as_ref().map(|tracker| &tracker.options);
+        let redirect = options.map_or(Reply::Number(-1), |it| Reply::number(it.redirect.unwrap_or(0)));
+        match (args[0].to_ascii_lowercase().as_slice(), &args[1..]) {
+            (b"tracking", args) => self.switch_tracking(Options::parse(args, options)?).await.map(|()| Reply::OK),
+            (b"caching", [word]) => self.opt(word).map(|()| Reply::OK),
+            (b"getredir", []) => Ok(redirect),
+            (b"trackinginfo", []) => {
+                let prefixes =
+                    options.into_iter().flat_map(|it| it.prefixes.iter().flatten().cloned().map(Reply::Text));
+                Ok(Reply::Map(vec![
+                    (
+                        Reply::fixed("flags"),
+                        Reply::Set(self.tracker.as_deref().map_or_else(|| vec![Reply::fixed("off")], flags)),
+                    ),
+                    (Reply::fixed("redirect"), redirect),
+                    (Reply::fixed("prefixes"), Reply::List(prefixes.collect())),
+                ]))
+            }
+            (word, _) => Err(Failure::wrong_arity(&format!("client|{}", word.escape_ascii()))),
+        }
+    }
+
+    async fn switch_tracking(&mut self, options: Option<Options>) -> Result<(), Failure> {
+        let Some(options) = options else {
+            (self.tracker, self.executor.author, self.session.listed.description().is_tracking) = (None, None, false);
+            return Ok(());
+        };
+        self.executor.require_cluster(&self.shared).await?;
+        if self.shared.core.level() < Level::FOURTH {
+            return Err(needs_upgrade("tracking works"));
+        }
+        let owner = Arc::clone(&self.session.listed);
+        let target = options
+            .redirect
+            .map_or(Some(Arc::clone(&owner)), |id| self.executor.clients().by_id(id, &self.session.grant()));
+        let target = target.ok_or_else(|| {
+            Failure::generic("The client ID you want redirect to does not exist; both connections need the same node")
+        })?;
+        let mut new = None;
+        let tracker = if let Some(tracker) = &mut self.tracker {
+            tracker
+        } else {
+            let (shared, hub) = (Arc::clone(&self.shared), Arc::clone(self.executor.hub()));
+            new.insert(Box::new(Tracker::begin(shared, hub, self.executor.patience.time()).await?))
+        };
+        let author = options.no_loop.then(|| self.executor.author.unwrap_or_else(rand::random));
+        tracker.set(
+            options,
+            Tracking { owner, target, port: self.executor.port, access: self.session.access(), author },
+        )?;
+        (self.tracker, self.executor.author) = (new.or(self.tracker.take()), author);
+        self.session.listed.description().is_tracking = true;
+        Ok(())
+    }
+
+    /// `CLIENT CACHING`
+    fn opt(&mut self, word: &[u8]) -> Result<(), Failure> {
+        let tracker = self.tracker.as_mut().ok_or_else(|| {
+            Failure::generic("CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled")
+        })?;
+        let (is_valid, word, mode) = match word.to_ascii_uppercase().as_slice() {
+            b"YES" => (tracker.options.opt_in, "YES", "OPTIN"),
+            b"NO" => (tracker.options.opt_out, "NO", "OPTOUT"),
+            _ => return Err(Failure::syntax()),
+        };
+        if !is_valid {
+            return Err(Failure::generic(format!(
+                "CLIENT CACHING {word} is only valid when tracking is enabled in {mode} mode."
+            )));
+        }
+        tracker.has_opted = true;
+        Ok(())
+    }
+}
+
+fn flags(Tracker { options, has_opted, .. }: &Tracker) -> Vec<Reply> {
+    let all = [
+        ("on", true),
+        ("bcast", options.prefixes.is_some()),
+        ("optin", options.opt_in),
+        ("caching-yes", options.opt_in && *has_opted),
+        ("optout", options.opt_out),
+        ("caching-no", options.opt_out && *has_opted),
+        ("noloop", options.no_loop),
+    ];
+    all.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| Reply::fixed(name)).collect()
+}

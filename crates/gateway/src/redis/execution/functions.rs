@@ -1,0 +1,200 @@
+//! `FUNCTION`, and the libraries for `FCALL`.
+//!
+//! A library that is loaded or replaced counts at once at every node: before the calls that have arrived together, a client's node asks
+//! the [hidden database](jumpgate_commands::functions) whether its copy is current.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use jumpgate_commands::functions::{self, Change, LIBRARIES_BYTES_MAX, Library};
+use jumpgate_commands::glob::Pattern;
+use jumpgate_commands::lane::TIMEOUT;
+use jumpgate_commands::level::needs_upgrade;
+use jumpgate_commands::loaded_scripts::Request;
+use jumpgate_lua::{LuaInterpreter, digest};
+use jumpgate_types::base::{Blob, Level};
+use jumpgate_types::redis::{ErrorCode, Failure, Reply, Script};
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
+
+use super::executor::Executor;
+use super::no_quorum;
+use crate::redis::Port;
+use crate::shared::Shared;
+
+/// The longest pattern for the names of libraries.
+const PATTERN_BYTES_MAX: usize = 1024;
+
+/// One version of the libraries.
+#[derive(Default)]
+pub(crate) struct Libraries {
+    version: u64,
+    all: Vec<Library>,
+    /// By the names of the functions, in lower case.
+    scripts: HashMap<Vec<u8>, Arc<Script>>,
+}
+
+/// The version that a node has seen last.
+#[derive(Default)]
+pub(super) struct KnownLibraries(Mutex<Arc<Libraries>>);
+
+impl Libraries {
+    fn new(version: u64, record: &[u8]) -> Result<Self, Failure> {
+        let (all, mut scripts) = (functions::libraries_in(record)?, HashMap::new());
+        for library in &all {
+            let mut by_flags = HashMap::new();
+            for function in &library.functions {
+                let script = by_flags.entry(function.flags).or_insert_with(|| {
+                    let text = Library::script(&library.code, function.flags);
+                    Arc::new(Script { digest: digest(&text), text })
+                });
+                scripts.insert(function.name.to_ascii_lowercase().into_bytes(), Arc::clone(script));
+            }
+        }
+        Ok(Self { version, all, scripts })
+    }
+
+    /// The script that has the function `name`.
+    pub(super) fn script(&self, name: &[u8]) -> Option<&Script> {
+        self.scripts.get(&name.to_ascii_lowercase()).map(|script| &**script)
+    }
+
+    /// `FUNCTION LIST`, with the arguments after these words.
+    fn list(&self, mut args: &[Blob]) -> Result<Reply, Failure> {
+        let (mut with_code, mut pattern) = (false, None);
+        while let [word, rest @ ..] = args {
+            args = match (word.to_ascii_uppercase().as_slice(), rest) {
+                (b"WITHCODE", _) if !with_code => {
+                    with_code = true;
+                    rest
+                }
+                (b"LIBRARYNAME", [text, rest @ ..]) if pattern.is_none() && text.len() <= PATTERN_BYTES_MAX => {
+                    pattern = Some(Pattern::new(&text.to_ascii_lowercase()));
+                    rest
+                }
+                _ => return Err(Failure::generic(format!("Unknown argument {:.64}", String::from_utf8_lossy(word)))),
+            };
+        }
+        let is_listed = |it: &&Library| {
+            pattern.as_ref().is_none_or(|pattern| pattern.matches(it.name.to_ascii_lowercase().as_bytes()))
+        };
+        Ok(Reply::List(self.all.iter().filter(is_listed).map(|library| library.describe(with_code)).collect()))
+    }
+
+    fn stats(&self) -> Reply {
+        let map = |pairs: Vec<(&'static str, Reply)>| {
+            Reply::Map(pairs.into_iter().map(|(name, it)| (Reply::fixed(name), it)).collect())
+        };
+        let counts = vec![
+            ("libraries_count", Reply::number(self.all.len())),
+            ("functions_count", Reply::number(self.scripts.len())),
+        ];
+        map(vec![("running_script", Reply::Null), ("engines", map(vec![("LUA", map(counts))]))])
+    }
+}
+
+impl Executor {
+    /// The libraries as they have been since the client's commands have arrived. Without a quorum, the cluster port has those that
+    /// this node has seen last.
+    pub(super) async fn current_libraries(&mut self, shared: &Shared) -> Result<Arc<Libraries>, Failure> {
+        if let Some(libraries) = &self.libraries {
+            return Ok(Arc::clone(libraries));
+        }
+        self.require_cluster(shared).await?;
+        if shared.core.level() < Level::FOURTH {
+            return Ok(Arc::default());
+        }
+        self.await_quorum(shared).await;
+        let server = Arc::clone(&self.server);
+        let known = || server.libraries.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut libraries = Arc::clone(&known());
+        match &self.ask_hidden(shared, Request::Libraries(libraries.version)).await?[..] {
+            [Reply::Number(version), Reply::Text(record)] => {
+                let (version, record) = (version.cast_unsigned(), record.clone());
+                let read = spawn_blocking(move || Libraries::new(version, &record)).await;
+                libraries = Arc::new(read.map_err(|_| Failure::generic("internal error; see the node's log"))??);
+                *known() = Arc::clone(&libraries);
+            }
+            [] if self.port == Port::Standalone || libraries.version == 0 => return Err(no_quorum()),
+            _ => {}
+        }
+        Ok(Arc::clone(self.libraries.insert(libraries)))
+    }
+
+    /// The answer to `FUNCTION`, with the arguments after its name.
+    pub(super) async fn function(&mut self, shared: &Shared, args: &[Blob]) -> Result<Reply, Failure> {
+        let upper =
+            |nth: usize| args.get(nth).filter(|it| it.len() < 16).map(|it| it.to_ascii_uppercase()).unwrap_or_default();
+        let (change, reply) = match (upper(0).as_slice(), &args[1..]) {
+            (b"LIST", options) => return self.current_libraries(shared).await?.list(options),
+            (b"STATS", []) => return Ok(self.current_libraries(shared).await?.stats()),
+            (b"DUMP", []) => return Ok(Reply::Text(functions::dump(&self.current_libraries(shared).await?.all))),
+            (b"KILL", []) => return Err(Failure::new(ErrorCode::NotBusy, "No scripts in execution right now.")),
+            (b"FLUSH", mode)
+                if mode.is_empty() || mode.len() == 1 && matches!(upper(1).as_slice(), b"SYNC" | b"ASYNC") =>
+            {
+                // Test suites send it whatever their token is.
+                if self.current_libraries(shared).await.is_ok_and(|libraries| libraries.all.is_empty()) {
+                    return Ok(Reply::OK);
+                }
+                (Change::Flush(Vec::new()), Reply::OK)
+            }
+            (b"DELETE", [_]) if self.current_libraries(shared).await?.all.is_empty() => {
+                return Err(Failure::generic("Library not found"));
+            }
+            (b"DELETE", [name]) => (Change::Delete(String::from_utf8_lossy(name).into_owned()), Reply::OK),
+            (b"LOAD", [options @ .., code]) if options.is_empty() || options.len() == 1 && upper(1) == b"REPLACE" => {
+                let loaded = self.load_libraries(shared, vec![code.clone()]).await?;
+                let name = Reply::text(loaded[0].name.clone());
+                (if options.is_empty() { Change::Append(loaded) } else { Change::Replace(loaded) }, name)
+            }
+            (b"RESTORE", [payload] | [payload, _]) => {
+                let change = match (args.len(), upper(2).as_slice()) {
+                    (2, _) | (_, b"APPEND") => Change::Append,
+                    (_, b"REPLACE") => Change::Replace,
+                    (_, b"FLUSH") => Change::Flush,
+                    _ => {
+                        return Err(Failure::generic(
+                            "Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
+                        ));
+                    }
+                };
+                (change(self.load_libraries(shared, functions::codes_in(payload)?).await?), Reply::OK)
+            }
+            _ => {
+                return Err(Failure::generic(
+                    "unknown subcommand or wrong number of arguments; there are DELETE, DUMP, FLUSH, LIST, LOAD, RESTORE and STATS",
+                ));
+            }
+        };
+        self.check_may_change()?;
+        self.libraries = None;
+        let has_written = std::mem::replace(&mut self.has_written, true);
+        let changed = self.ask_hidden(shared, Request::ChangeLibraries(&change.encode()?)).await;
+        self.has_written = has_written || changed.is_ok();
+        changed.map(|_| reply)
+    }
+
+    /// Functions run with the permissions of whoever calls them.
+    fn check_may_change(&self) -> Result<(), Failure> {
+        let may = self.access.may_write && self.access.reaches(b"");
+        if may {
+            Ok(())
+        } else {
+            Err(Failure::new(ErrorCode::NoPerm, "this needs a token with the role write, and without prefixes"))
+        }
+    }
+
+    async fn load_libraries(&mut self, shared: &Shared, codes: Vec<Blob>) -> Result<Vec<Library>, Failure> {
+        self.require_cluster(shared).await?;
+        if shared.core.level() < Level::FOURTH {
+            return Err(needs_upgrade("functions work"));
+        }
+        self.check_may_change()?;
+        if codes.iter().map(|code| code.len()).sum::<usize>() > LIBRARIES_BYTES_MAX {
+            return Err(Failure::generic(format!("all libraries may have {} MiB together", LIBRARIES_BYTES_MAX >> 20)));
+        }
+        let load = move |lua: &mut LuaInterpreter| codes.into_iter().map(|code| lua.load_library(code)).collect();
+        self.server.scripts.with_interpreter(Instant::now() + TIMEOUT, load).await?
+    }
+}

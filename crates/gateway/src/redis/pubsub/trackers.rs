@@ -1,0 +1,277 @@
+//! The clients of a node that cache keys. Key events tell them what to drop.
+//!
+//! ```text
+//! a read ─▶ Tracker::on_command ─▶ TrackingTable ◀─ key events
+//!                                        └─▶ the Invalidations of its connection, or of the one that it redirects to
+//! ```
+//!
+//! Invariant: a key is in the table before it is read, and invalidations are written between answers. So a client that has read a value
+//! hears of its next change afterwards, or its connection ends. When memory is short, it is told to drop everything.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use jumpgate_commands::command::DataCommand;
+use jumpgate_commands::tracking::{Options, TrackingTable};
+use jumpgate_types::api::{Key, KeySpace};
+use jumpgate_types::base::Blob;
+use jumpgate_types::redis::{Access, Coverage, ErrorCode, EventClass, Failure, KeyEvent};
+use tokio::time::sleep;
+
+use super::hub::Hub;
+use super::subscriber::{STEP_NAMES, STEP_PAUSE, until_live};
+use crate::pool::{Charge, Purpose};
+use crate::redis::Port;
+use crate::redis::inspection::Listed;
+use crate::shared::{Shared, client_tasks};
+
+/// The most keys of one client. It is Redis' default for a whole server.
+const KEYS_MAX: usize = 1_000_000;
+/// With more waiting for one connection, it is told to drop everything.
+const WAITING_BYTES_MAX: usize = 512 << 10;
+
+/// What waits for one connection.
+#[derive(Default)]
+pub(crate) struct Invalidations {
+    has_any: AtomicBool,
+    /// The names of keys, `None` for all, and their size.
+    waiting: Mutex<(VecDeque<Option<Blob>>, usize)>,
+}
+
+impl Invalidations {
+    pub(crate) fn has_any(&self) -> bool {
+        self.has_any.load(Ordering::Acquire)
+    }
+
+    /// The next one.
+    pub(crate) fn take(&self) -> Option<Option<Blob>> {
+        let mut waiting = lock(&self.waiting);
+        let next = waiting.0.pop_front();
+        if waiting.0.is_empty() {
+            *waiting = Default::default();
+            self.has_any.store(false, Ordering::Release);
+        }
+        next
+    }
+
+    /// Returns whether it is the first.
+    fn add(&self, name: Option<&Blob>) -> bool {
+        let (names, bytes) = &mut *lock(&self.waiting);
+        // One that is still waiting covers later changes, too.
+        if names.back().is_some_and(|last| last.is_none() || last.as_ref() == name) {
+            return false;
+        }
+        *bytes += size_of::<Blob>() + name.map_or(0, |name| name.len());
+        let name = name.filter(|_| *bytes <= WAITING_BYTES_MAX);
+        if name.is_none() {
+            names.clear();
+        }
+        names.push_back(name.cloned());
+        !self.has_any.swap(true, Ordering::AcqRel)
+    }
+}
+
+/// All of them, at both ports.
+#[derive(Default)]
+pub(super) struct Trackers {
+    state: Mutex<State>,
+    hasher: RandomState,
+}
+
+#[derive(Default)]
+struct State {
+    table: TrackingTable,
+    entries: BTreeMap<u64, Entry>,
+}
+
+struct Entry {
+    owner: Arc<Listed>,
+    target: Arc<Listed>,
+    port: Port,
+    access: Access,
+    author: Option<u64>,
+    /// The number of the last publication that is too old for it.
+    after: u64,
+    /// For its keys, and that for its prefixes.
+    keys: Charge,
+    _prefixes: Charge,
+}
+
+impl Entry {
+    fn invalidate(&self, name: Option<&Blob>) {
+        if self.target.is_killed() {
+            // Nobody would tell its cache.
+            self.owner.kill();
+        } else if self.target.invalidations.add(name) {
+            self.target.wake();
+        }
+    }
+
+    fn release_key(&mut self) {
+        self.keys.set(self.keys.bytes().saturating_sub(TrackingTable::KEY_BYTES));
+    }
+}
+
+impl Trackers {
+    /// Tells the clients that may have cached the key of the publication with this `number`.
+    pub(super) fn on_event(&self, number: u64, event: &KeyEvent, author: Option<u64>) {
+        let State { table, entries } = &mut *lock(&self.state);
+        if entries.is_empty() || event.class == EventClass::New {
+            return;
+        }
+        let is_flush = event.key.whole_database().is_some();
+        let port = if event.key.space() == KeySpace::Main && !is_flush { Port::Cluster } else { Port::Standalone };
+        let is_concerned = |entry: &Entry| entry.port == port && entry.after < number;
+        if is_flush {
+            return entries.values().filter(|it| is_concerned(it)).for_each(|entry| entry.invalidate(None));
+        }
+        let (hash, mut name) = (self.hash(&event.key), None);
+        for client in table.concerned(hash, event.key.name()) {
+            let is_own = |entry: &Entry| author.is_some() && entry.author == author;
+            let Some(entry) = entries.get_mut(&client).filter(|it| is_concerned(it) && !is_own(it)) else { continue };
+            if table.remove(client, hash) {
+                entry.release_key();
+            } else if !entry.access.reaches(event.key.name()) {
+                continue;
+            }
+            entry.invalidate(Some(name.get_or_insert_with(|| event.key.name().into())));
+        }
+    }
+
+    /// Disconnects the clients that may have missed events at this number.
+    pub(super) fn cut_at_gap(&self, number: u64) {
+        for entry in lock(&self.state).entries.values().filter(|entry| entry.after < number) {
+            entry.owner.kill();
+            entry.target.kill();
+        }
+    }
+
+    fn hash(&self, key: &Key) -> u64 {
+        self.hasher.hash_one((key.space() == KeySpace::Main, key.name()))
+    }
+}
+
+/// A client that tracks keys, until this is dropped.
+pub(crate) struct Tracker {
+    shared: Arc<Shared>,
+    hub: Arc<Hub>,
+    /// Its number in the table. It gets a new one when it drops all keys, because those are removed in steps.
+    number: u64,
+    pub(crate) options: Options,
+    /// Whether `CLIENT CACHING` has come just before the current command.
+    pub(crate) has_opted: bool,
+}
+
+/// A client that begins to track keys, or changes how.
+pub(crate) struct Tracking {
+    pub(crate) owner: Arc<Listed>,
+    pub(crate) target: Arc<Listed>,
+    pub(crate) port: Port,
+    pub(crate) access: Access,
+    pub(crate) author: Option<u64>,
+}
+
+impl Tracker {
+    /// Returns once this node gets all key events. The other nodes have `time` to confirm that.
+    pub(crate) async fn begin(shared: Arc<Shared>, hub: Arc<Hub>, time: Duration) -> Result<Self, Failure> {
+        hub.count_tracker(&shared, true);
+        let tracker = Self { number: hub.next_number(), shared, hub, options: Options::default(), has_opted: false };
+        until_live(&tracker.shared, Coverage::KeyEvents, time).await.map(|()| tracker)
+    }
+
+    /// Sets its options. The keys that it has read stay.
+    pub(crate) fn set(&mut self, options: Options, tracking: Tracking) -> Result<(), Failure> {
+        let (Tracking { owner, target, port, access, author }, pool) = (tracking, &self.shared.pool);
+        let (prefixes, mut _prefixes) =
+            (options.prefixes.as_deref().unwrap_or_default(), pool.charge(Purpose::Connection));
+        let no_room = |_| Failure::generic("this node has as many subscriptions as it can; use another");
+        _prefixes.add(prefixes.iter().map(|it| 4 * TrackingTable::KEY_BYTES + it.len()).sum()).map_err(no_room)?;
+        let State { table, entries } = &mut *lock(&self.hub.trackers.state);
+        let (after, keys) = match (entries.remove(&self.number), self.shared.core.deliveries()) {
+            (Some(known), _) => (known.after, known.keys),
+            (None, deliveries) => {
+                // A gap before this number has ended what was live.
+                let live = deliveries.map(|it| (it.arrived(), it)).filter(|(_, it)| it.is_live(Coverage::KeyEvents));
+                let (after, _) =
+                    live.ok_or_else(|| Failure::new(ErrorCode::Unavailable, "this node may miss changes just now"))?;
+                (after, pool.charge(Purpose::Connection))
+            }
+        };
+        table.follow(self.number, self.options.prefixes.as_deref().unwrap_or_default(), false);
+        table.follow(self.number, prefixes, true);
+        entries.insert(self.number, Entry { owner, target, port, access, author, after, keys, _prefixes });
+        self.options = options;
+        Ok(())
+    }
+
+    /// Notes a command that is about to be executed.
+    pub(crate) fn on_command(&mut self, command: &DataCommand) {
+        let Options { prefixes, opt_in, opt_out, no_loop, redirect } = &self.options;
+        let (trackers, number) = (&self.hub.trackers, self.number);
+        let mut state = lock(&trackers.state);
+        let State { table, entries } = &mut *state;
+        let Some(entry) = entries.get_mut(&number) else { return };
+        // The event of its own write would come a moment after the reply.
+        for key in command.keys.iter().filter(|_| !command.is_read() && !command.is_script() && !no_loop) {
+            let was_read = table.remove(number, trackers.hash(key));
+            if was_read {
+                entry.release_key();
+            }
+            if was_read || redirect.is_none() && prefixes.iter().flatten().any(|it| key.name().starts_with(it)) {
+                entry.invalidate(Some(&key.name().into()));
+            }
+        }
+        let is_cached = prefixes.is_none() && if self.has_opted { !opt_out } else { !opt_in };
+        let mut read = command.keys.iter().filter(|_| is_cached && (command.is_read() || command.is_script()));
+        let fits = read.all(|key| {
+            !table.add(number, trackers.hash(key))
+                || entry.keys.bytes() < KEYS_MAX * TrackingTable::KEY_BYTES
+                    && entry.keys.add(TrackingTable::KEY_BYTES).is_ok()
+        });
+        if !fits && let Some(mut entry) = entries.remove(&number) {
+            // With a redirection, that could overtake the reply to this command.
+            if redirect.is_some() {
+                entry.owner.kill()
+            } else {
+                entry.invalidate(None)
+            }
+            let keys = std::mem::replace(&mut entry.keys, self.shared.pool.charge(Purpose::Connection));
+            self.number = self.hub.next_number();
+            entries.insert(self.number, entry);
+            drop(state);
+            self.forget(number, keys);
+        }
+    }
+
+    /// Removes the keys of this `number` in steps.
+    fn forget(&self, number: u64, keys: Charge) {
+        let hub = Arc::clone(&self.hub);
+        let step = move || lock(&hub.trackers.state).table.remove_some(number, STEP_NAMES);
+        if step() {
+            client_tasks::spawn(async move {
+                while step() {
+                    sleep(STEP_PAUSE).await;
+                }
+                drop(keys);
+            });
+        }
+    }
+}
+
+impl Drop for Tracker {
+    fn drop(&mut self) {
+        let mut state = lock(&self.hub.trackers.state);
+        state.table.follow(self.number, self.options.prefixes.as_deref().unwrap_or_default(), false);
+        let entry = state.entries.remove(&self.number);
+        drop(state);
+        entry.into_iter().for_each(|entry| self.forget(self.number, entry.keys));
+        self.hub.count_tracker(&self.shared, false);
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
