@@ -51,8 +51,8 @@ pub mod api {
     /// Pages of a collection's members, and the parts that restore one.
     pub mod members {
         pub use jumpgate_types::api::members::{
-            Cursor, Member, MemberJson, MemberPage, Order, PAGE_BYTES_MAX, PageAnswer, PageQuery, Part, PartResult,
-            PartResultsJson, PartsJson, STAGING, score_text, take_page,
+            Cursor, ExpiringPart, Member, MemberJson, MemberPage, Order, PAGE_BYTES_MAX, PageAnswer, PageQuery, Part,
+            PartResult, PartResultsJson, PartsJson, STAGING, score_text, take_page,
         };
     }
 

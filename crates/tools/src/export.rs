@@ -52,6 +52,7 @@ The main key space's text keys come first, then its binary keys, then the databa
 key_base64 instead of key, and a key of a database has db. Releases 0.1.0 and 0.2.0 can't import those lines.
 
 A collection or a stream has type and members, in lines of up to 1000 members. Releases 0.1.0 and 0.2.0 can't import those.
+Fields that expire add fields_expire_at_ms, and libraries of functions come last; both need release 0.4.0.
 
 An export is no snapshot; `jumpgate backup` is. A string that changes meanwhile is in it as it was before or after. A collection has every member that
 stays, once and in its order; those that come or go may be missing. If a file changes, or a collection is replaced again and again,
@@ -201,6 +202,9 @@ impl Export {
             // Not later: commands for Redis can't select the main key space's database again.
             exporter.write_held_lists()?;
         }
+        if self.db.is_none() && self.prefix.is_empty() {
+            exporter.write_libraries().await?;
+        }
         exporter.finish(&*files)
     }
 }
@@ -243,6 +247,16 @@ impl Exporter {
                     None if item.json.value.is_none() => self.write_long_string(scope, item).await?,
                     None => self.write_string(scope, item, listed_at_ms)?,
                 }
+            }
+        }
+        Ok(())
+    }
+
+    async fn write_libraries(&mut self) -> Result<(), Failure> {
+        for (name, code) in libraries(&self.client).await? {
+            match &mut self.commands {
+                Some(commands) => commands.write_library(&mut self.sink, &code)?,
+                None => self.sink.line(&serde_json::json!({"library": name, "value": to_base64(&code)}).to_string())?,
             }
         }
         Ok(())
@@ -335,6 +349,14 @@ impl Exporter {
                 if more.is_empty() { String::new() } else { format!(", and so are {} other files", more.len()) }
             ))),
         }
+    }
+}
+
+/// The libraries of functions. Clusters below level 4 have none.
+async fn libraries(client: &Client) -> Result<Vec<(String, bytes::Bytes)>, Failure> {
+    match client.libraries().await {
+        Err(error) if is_unknown_scope(&error) => Ok(Vec::new()),
+        listed => Ok(listed?),
     }
 }
 

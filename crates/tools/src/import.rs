@@ -55,6 +55,7 @@ use dry_run::DryRun;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt as _, stream};
 use jumpgate_client::client::{BatchOptions, Client, ClientError, ListEnd};
+use jumpgate_commands::functions::Library;
 use jumpgate_types::api::batch::BatchResultJson;
 use jumpgate_types::api::{CollectionKind, Database, Key, KeySpace, PutMode, Scope};
 use jumpgate_types::base::limits;
@@ -545,7 +546,11 @@ impl Importer {
     }
 
     async fn take_record(&mut self, number: u64, mut record: Record) {
+        if record.is_library() {
+            return self.take_library(number, record).await;
+        }
         record.options.mode = self.mode;
+        record.chunk.iter_mut().filter(|_| self.relative_ttl).for_each(|chunk| chunk.count_from(unix_ms()));
         if self.relative_ttl && record.options.ttl.is_some() {
             record.expires_at_ms = None;
         }
@@ -565,6 +570,27 @@ impl Importer {
             self.send_gathered().await;
         }
         self.gathered.add(number, record);
+    }
+
+    async fn take_library(&mut self, number: u64, Record { value: code, .. }: Record) {
+        let name = match Library::name_in(&code) {
+            Ok(name) => name,
+            Err(failure) => return self.fail(number, &format!("a library is not stored: {}", failure.detail)),
+        };
+        if self.dry_run.is_some() {
+            return self.report.tell(number, &format!("it has the library {name}"));
+        }
+        match self.client.store_library(code, self.mode == PutMode::Upsert).await {
+            Ok(true) => self.report.tell(number, &format!("the library {name} is stored")),
+            Ok(false) => {
+                self.report.tell(number, &format!("the library {name} is left out: the cluster has one of that name"))
+            }
+            // The keys are stored all the same.
+            Err(error) => {
+                let content = lines::Content::Lost(format!("the library {name} is left out: {}", explain(&error)));
+                self.report.take(Line { number, content, progress: 0 });
+            }
+        }
     }
 
     async fn send_gathered(&mut self) {

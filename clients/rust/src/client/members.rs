@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use hyper::StatusCode;
 use jumpgate_types::api::held::{HeldJson, HeldPageJson};
-use jumpgate_types::api::members::{MemberPage, Order, Part, PartResult, PartResultsJson};
+use jumpgate_types::api::members::{ExpiringPage, ExpiringPart, MemberPage, Order, Part, PartResult, PartResultsJson};
 use jumpgate_types::api::{Key, KeySpace, Outcome, Scope};
 use serde::Serialize;
 use tokio::time::Instant;
@@ -22,6 +22,7 @@ pub struct MemberPages {
     cursor: Option<String>,
     ended: bool,
     degraded: bool,
+    deadlines: Vec<Option<u64>>,
 }
 
 /// The jobs that are on their way to workers.
@@ -47,8 +48,8 @@ pub enum ListEnd {
 
 /// The body of a request to restore.
 #[derive(Serialize)]
-struct Body<'a> {
-    parts: Vec<&'a Part>,
+struct Body<'a, P> {
+    parts: Vec<&'a P>,
 }
 
 impl Client {
@@ -63,6 +64,7 @@ impl Client {
             cursor: None,
             ended: false,
             degraded: false,
+            deadlines: Vec::new(),
         }
     }
 
@@ -102,7 +104,7 @@ impl Client {
     /// # Errors
     /// If the whole request was refused, did not happen in time, or may have happened.
     pub async fn restore(&self, scope: Scope, parts: &[Part]) -> Result<Vec<PartResult>, ClientError> {
-        self.send_parts(&format!("{}/restore", scope.root()), parts).await
+        self.send_parts(&parts_target(scope, None), parts).await
     }
 
     /// Like [`Self::restore`], but a key that has the same type gets the members that it lacks. A cluster needs level 4 for that.
@@ -117,11 +119,23 @@ impl Client {
     /// # Errors
     /// If the whole request was refused, did not happen in time, or may have happened.
     pub async fn merge(&self, scope: Scope, parts: &[Part], end: ListEnd) -> Result<Vec<PartResult>, ClientError> {
-        let end = if end == ListEnd::Left { "left" } else { "right" };
-        self.send_parts(&format!("{}/merge?end={end}", scope.root()), parts).await
+        self.send_parts(&parts_target(scope, Some(end)), parts).await
     }
 
-    async fn send_parts(&self, target: &str, parts: &[Part]) -> Result<Vec<PartResult>, ClientError> {
+    /// [`Self::restore`], or with an `end` [`Self::merge`], for hashes whose fields may expire.
+    ///
+    /// # Errors
+    /// As for these.
+    pub async fn restore_expiring(
+        &self,
+        scope: Scope,
+        parts: &[ExpiringPart],
+        end: Option<ListEnd>,
+    ) -> Result<Vec<PartResult>, ClientError> {
+        self.send_parts(&parts_target(scope, end), parts).await
+    }
+
+    async fn send_parts<P: Serialize + Sync>(&self, target: &str, parts: &[P]) -> Result<Vec<PartResult>, ClientError> {
         let (ends, mut pause) = (Instant::now() + self.timeout, PAUSE_FIRST);
         let mut results = self.ask_restore(target, parts.iter().collect(), ends).await?;
         loop {
@@ -149,10 +163,10 @@ impl Client {
         }
     }
 
-    async fn ask_restore(
+    async fn ask_restore<P: Serialize + Sync>(
         &self,
         target: &str,
-        parts: Vec<&Part>,
+        parts: Vec<&P>,
         ends: Instant,
     ) -> Result<Vec<PartResult>, ClientError> {
         let count = parts.len();
@@ -169,6 +183,16 @@ impl Client {
     }
 }
 
+/// The route that restores, or that merges at this `end`.
+fn parts_target(scope: Scope, end: Option<ListEnd>) -> String {
+    let route = match end {
+        None => "restore",
+        Some(ListEnd::Left) => "merge?end=left",
+        Some(ListEnd::Right) => "merge?end=right",
+    };
+    format!("{}/{route}", scope.root())
+}
+
 /// Another attempt may have happened, so this refusal doesn't prove that it did not.
 fn mark_unknown(PartResult { result, .. }: &mut PartResult) {
     if !result.is_done() {
@@ -181,6 +205,12 @@ impl MemberPages {
     #[must_use]
     pub const fn is_degraded(&self) -> bool {
         self.degraded
+    }
+
+    /// When each member of the last page expires, in milliseconds since 1970. Empty unless it has fields that do.
+    #[must_use]
+    pub fn fields_expire_at_ms(&self) -> &[Option<u64>] {
+        &self.deadlines
     }
 
     /// The next page; `None` after the last.
@@ -202,10 +232,12 @@ impl MemberPages {
                 Call::read_form(format!("{}/members", Scope::of(&self.key).root()), form)
             }
         };
-        let (page, is_degraded): (MemberPage, bool) = self.client.read_json(&call).await.map_err(|error| {
-            if error.is_problem("not-found") { ClientError::NotFound { key: self.key.to_string() } } else { error }
-        })?;
+        let (ExpiringPage { page, fields_expire_at_ms, .. }, is_degraded) =
+            self.client.read_json(&call).await.map_err(|error| {
+                if error.is_problem("not-found") { ClientError::NotFound { key: self.key.to_string() } } else { error }
+            })?;
         self.degraded |= is_degraded;
+        self.deadlines = fields_expire_at_ms;
         self.ended = page.cursor.is_none();
         self.cursor.clone_from(&page.cursor);
         Ok(Some(page))

@@ -60,6 +60,7 @@ mod change;
 mod error;
 mod exchange;
 mod feed;
+mod functions;
 mod long_keys;
 mod members;
 mod memory_limits;

@@ -40,7 +40,7 @@ impl Client {
     }
 }
 
-fn post(target: String, body: Vec<u8>, safety: Safety) -> Call {
+pub(super) fn post(target: String, body: Vec<u8>, safety: Safety) -> Call {
     let headers = vec![(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"))];
     Call { method: Method::POST, target, headers, body: Bytes::from(body), safety }
 }

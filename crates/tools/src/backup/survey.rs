@@ -5,7 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Seek};
 
+use jumpgate_commands::functions::{Library, libraries_in};
 use jumpgate_commands::image::Record;
+use jumpgate_commands::loaded_scripts::Request;
 use jumpgate_types::api::members::STAGING;
 use jumpgate_types::api::{ContentType, Database, FILES, Key, KeySpace, LAST_BACKUP, UPLOADS};
 use jumpgate_types::codec;
@@ -30,6 +32,8 @@ pub(crate) struct Survey {
     bytes: u64,
     /// A list that has only such jobs has no record.
     has_held_jobs: bool,
+    /// The libraries of functions.
+    pub(crate) libraries: Vec<Library>,
     /// What may be manifests.
     manifests: Vec<(Key, Image, Vec<u8>, Option<ContentType>)>,
     /// The main key space's reserved keys with their images and sizes, and with their values if they are records of uploads.
@@ -83,6 +87,8 @@ impl Survey {
                 let content_type = record.content_type.and_then(ContentType::from_stored_bytes);
                 self.manifests.push((key, image, record.value.to_vec(), content_type));
             }
+        } else if key.space() == KeySpace::Database(Database::SCRIPTS) && key == Request::libraries_key() {
+            self.libraries = libraries_in(record.value).unwrap_or_default();
         } else if key.is_hold() {
             self.has_held_jobs |= codec::decode::<Hold>(record.value).is_ok_and(|hold| selection.has(&hold.list));
         } else if !key.is_storable() {
@@ -105,6 +111,7 @@ impl Survey {
     pub(crate) fn add(&mut self, other: Self) {
         other.keys.into_iter().for_each(|(space, keys)| *self.keys.entry(space).or_default() += keys);
         self.bytes += other.bytes;
+        self.libraries.extend(other.libraries);
         self.manifests.extend(other.manifests);
         self.reserved.extend(other.reserved);
     }

@@ -37,6 +37,8 @@ pub(super) struct Chunk<'a> {
     pub(super) offset: u64,
     pub(super) more: bool,
     pub(super) members: &'a [Member],
+    /// When each member expires; empty if none does.
+    pub(super) deadlines: &'a [Option<u64>],
     pub(super) expires_in_ms: Option<u64>,
     pub(super) read_at_ms: u64,
 }
@@ -59,6 +61,11 @@ struct LineJson<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_at_ms: Option<u64>,
     members: Vec<MemberJson>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    fields_expire_at_ms: &'a [Option<u64>],
+    /// For `import --relative-ttl`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    read_at_ms: Option<u64>,
 }
 
 impl Reading {
@@ -82,7 +89,10 @@ impl Exporter {
         };
         self.keys += 1;
         let expires_in_ms = item.json.expires_in_ms;
-        self.write_chunk(&key, &Chunk { kind, offset: 0, more: false, members, expires_in_ms, read_at_ms })
+        self.write_chunk(
+            &key,
+            &Chunk { kind, offset: 0, more: false, members, deadlines: &[], expires_in_ms, read_at_ms },
+        )
     }
 
     /// Writes a larger collection, or whatever has replaced it since the listing.
@@ -121,7 +131,18 @@ impl Exporter {
                 Err(error) => return Err(error.into()),
             };
             let more = cursor.is_some();
-            self.write_chunk(&key, &Chunk { kind, offset, more, members: &members, expires_in_ms, read_at_ms })?;
+            self.write_chunk(
+                &key,
+                &Chunk {
+                    kind,
+                    offset,
+                    more,
+                    members: &members,
+                    deadlines: pages.fields_expire_at_ms(),
+                    expires_in_ms,
+                    read_at_ms,
+                },
+            )?;
             self.on_progress(pages.is_degraded())?;
             (offset, begun) = (offset + members.len() as u64, Some(kind));
             (page, read_at_ms) = (pages.next().await, unix_ms());
@@ -129,7 +150,7 @@ impl Exporter {
         if let Some(kind) = begun {
             self.write_chunk(
                 &key,
-                &Chunk { kind, offset: 0, more: false, members: &[], expires_in_ms: None, read_at_ms },
+                &Chunk { kind, offset: 0, more: false, members: &[], deadlines: &[], expires_in_ms: None, read_at_ms },
             )?;
         }
         Ok(Some(error))
@@ -163,6 +184,8 @@ fn line(key: &Key, chunk: &Chunk<'_>, as_text: bool) -> String {
         ttl_ms,
         expires_at_ms,
         members: chunk.members.iter().map(|member| MemberJson::of(member, as_text)).collect(),
+        fields_expire_at_ms: chunk.deadlines,
+        read_at_ms: (!chunk.deadlines.is_empty()).then_some(chunk.read_at_ms),
     };
     serde_json::to_string(&line).expect("a line has a JSON form")
 }

@@ -83,7 +83,8 @@ impl Exporter {
             let (kind, read_at_ms) = (CollectionKind::List, unix_ms());
             if exported_as.is_none() {
                 let expires_in_ms = expires_at_ms.map(|at| at.saturating_sub(read_at_ms));
-                let chunk = Chunk { kind, offset: 0, more: false, members: &[], expires_in_ms, read_at_ms };
+                let chunk =
+                    Chunk { kind, offset: 0, more: false, members: &[], deadlines: &[], expires_in_ms, read_at_ms };
                 self.write_parts(&key, left.chunks(1).chain(right.chunks(1)).collect(), chunk)?;
                 self.keys += 1;
             } else if exported_as != Some(Some(kind)) {

@@ -10,7 +10,7 @@ use jumpgate_commands::rdb::{FileWriter, Value};
 use jumpgate_types::api::{ContentType, Database, Key, KeySpace};
 
 use super::redis_commands::SharedNames;
-use super::{Export, note_kept, unix_ms};
+use super::{Export, libraries, note_kept, unix_ms};
 use crate::Failure;
 use crate::backup::fetch::{Fetcher, unreadable};
 use crate::backup::file::{BackupFile, Head};
@@ -38,6 +38,7 @@ struct RdbExport {
     /// What is said of the keys that are missing.
     missing: Vec<String>,
     misread: Vec<Key>,
+    has_expiring_fields: bool,
 }
 
 pub(super) async fn export(export: Export) -> Result<(), Failure> {
@@ -52,6 +53,9 @@ pub(super) async fn export(export: Export) -> Result<(), Failure> {
         None => None,
     };
     let (mut rdb, mut fetcher) = (RdbExport::new(sink, only.is_none()), Fetcher::new(&client, &folder));
+    if only.is_none() && selection.prefix.is_empty() {
+        libraries(&client).await?.iter().for_each(|(_, code)| rdb.writer.add_library(code, &mut rdb.unwritten));
+    }
     let mut next = Some(only.unwrap_or(0));
     while let Some(partition) = next {
         let whole =
@@ -86,6 +90,7 @@ impl RdbExport {
             files: 0,
             missing: Vec::new(),
             misread: Vec::new(),
+            has_expiring_fields: false,
         }
     }
 
@@ -108,6 +113,7 @@ impl RdbExport {
             };
             return self.missing.push(format!("{key} of {missing} is left out, because {kept} has it too"));
         }
+        self.has_expiring_fields |= value.has_expiring_fields();
         self.misread.extend(value.is_misread_by_redis_7().then(|| key.clone()));
         let (database, expires_at_ms) =
             (key.space().database(), ttl_ms.map(|ttl_ms| read_at_ms.saturating_add(ttl_ms)));
@@ -128,6 +134,11 @@ impl RdbExport {
         note_kept(kept);
         if self.files > 0 {
             note(&format!("{} files and folders are left out, because Redis has none", self.files));
+        }
+        if self.has_expiring_fields {
+            note(
+                "warning: some fields of hashes expire, so only Redis 7.4 and later load the file; for Valkey use --format redis",
+            );
         }
         for key in &self.misread {
             note(&one_line(&format!(

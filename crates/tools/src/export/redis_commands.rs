@@ -61,6 +61,10 @@ impl Commands {
         self.end(sink, key, expires_at_ms)
     }
 
+    pub(super) fn write_library(&mut self, sink: &mut Sink, code: &[u8]) -> Result<(), Failure> {
+        sink.bytes(&cmd("FUNCTION").arg("LOAD").arg("REPLACE").arg(code).get_packed_command())
+    }
+
     /// A chunk that voids the earlier ones deletes them.
     pub(super) fn write_chunk(&mut self, sink: &mut Sink, key: &Key, chunk: &Chunk<'_>) -> Result<(), Failure> {
         if chunk.offset == 0 {
@@ -90,6 +94,10 @@ impl Commands {
             CollectionKind::Stream => self.end_stream(key.name()),
             _ if chunk.members.is_empty() => {}
             _ => self.add(&command),
+        }
+        let names = chunk.members.iter().filter_map(|member| member.strings().next());
+        for (field, at_ms) in names.zip(chunk.deadlines).filter_map(|(field, at_ms)| Some((field, (*at_ms)?))) {
+            self.add(cmd("HPEXPIREAT").arg(key.name()).arg(at_ms).arg("FIELDS").arg(1).arg(&field[..]));
         }
         self.end(sink, key, expiry(chunk.expires_in_ms.filter(|_| !chunk.more), chunk.read_at_ms).1)
     }

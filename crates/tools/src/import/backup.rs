@@ -107,6 +107,9 @@ impl Restore {
             outlet.tell(Content::Note(format!("{keys} keys of {}{into}", space_name(*space))));
         }
         files.missing.iter().for_each(|key| outlet.tell(Content::Lost(survey::lacks(key))));
+        if self.selection.space.is_none() && self.selection.prefix.is_empty() {
+            survey.libraries.into_iter().for_each(|library| outlet.push_library(library.code.0));
+        }
         outlet.flush();
         Ok((wanted, files))
     }
@@ -167,7 +170,9 @@ impl Restore {
                 while left.peek().is_some() && outlet.is_wanted {
                     let members = take_page(&mut left, PAGE_MEMBERS as usize);
                     let (count, more) = (members.len() as u64, left.peek().is_some());
-                    outlet.push_key(Record { chunk: Some(Chunk { kind, offset, more, members }), ..record.clone() });
+                    let (deadlines, read_at_ms) = (collection.deadlines_of(&members), Some(read_at_ms));
+                    let chunk = Chunk { deadlines, read_at_ms, ..Chunk::new(kind, offset, more, members) };
+                    outlet.push_key(Record { chunk: Some(chunk), ..record.clone() });
                     offset += count;
                 }
             }

@@ -6,7 +6,7 @@
 
 use jumpgate_client::client::{Client, ClientError, ListEnd};
 use jumpgate_types::api::json::to_base64;
-use jumpgate_types::api::members::{Member, PAGE_BYTES_MAX, Part, PartResult, take_page};
+use jumpgate_types::api::members::{ExpiringPart, Member, PAGE_BYTES_MAX, Part, PartResult, take_page};
 use jumpgate_types::api::{CollectionKind, Key, PutMode, Scope};
 
 use super::record::Record;
@@ -27,6 +27,23 @@ pub(super) struct Chunk {
     /// Whether another line follows.
     pub(super) more: bool,
     pub(super) members: Vec<Member>,
+    /// When each member expires; empty if none does.
+    pub(super) deadlines: Vec<Option<u64>>,
+    /// When those were read, if that is known.
+    pub(super) read_at_ms: Option<u64>,
+}
+
+impl Chunk {
+    /// One whose members don't expire.
+    pub(super) const fn new(kind: CollectionKind, offset: u64, more: bool, members: Vec<Member>) -> Self {
+        Self { kind, offset, more, members, deadlines: Vec::new(), read_at_ms: None }
+    }
+
+    /// Gives its fields the time that they had left when they were read.
+    pub(super) fn count_from(&mut self, now_ms: u64) {
+        let later_ms = self.read_at_ms.map_or(0, |read_at_ms| now_ms.saturating_sub(read_at_ms));
+        self.deadlines.iter_mut().flatten().for_each(|deadline| *deadline = deadline.saturating_add(later_ms));
+    }
 }
 
 /// A collection whose last line hasn't come yet.
@@ -59,9 +76,9 @@ pub(super) async fn store(
 ) -> Vec<Result<Stored, NotStored>> {
     let Some(scope) = records.first().map(|record| Scope::of(&record.key)) else { return Vec::new() };
     let whole = |mut record: Record| record.chunk.take().map(|chunk| part(&record, chunk, merge));
-    let parts: Vec<Part> = records.into_iter().filter_map(whole).collect();
-    match send(client, scope, &parts, merge).await {
-        Ok(results) => results.into_iter().zip(&parts).map(|(result, part)| classify(result, part.kind)).collect(),
+    let parts: Vec<ExpiringPart> = records.into_iter().filter_map(whole).collect();
+    match client.restore_expiring(scope, &parts, merge).await {
+        Ok(results) => results.into_iter().zip(&parts).map(|(result, part)| classify(result, part.part.kind)).collect(),
         Err(error) => parts.iter().map(|_| Err(NotStored::of(&error))).collect(),
     }
 }
@@ -81,22 +98,12 @@ pub(super) async fn check_merges(client: &Client) -> Result<(), Failure> {
     }
 }
 
-async fn send(
-    client: &Client,
-    scope: Scope,
-    parts: &[Part],
-    merge: Option<ListEnd>,
-) -> Result<Vec<PartResult>, ClientError> {
-    match merge {
-        Some(end) => client.merge(scope, parts, end).await,
-        None => client.restore(scope, parts).await,
-    }
-}
-
-pub(super) fn part(record: &Record, Chunk { kind, offset, more, members }: Chunk, merge: Option<ListEnd>) -> Part {
+pub(super) fn part(record: &Record, chunk: Chunk, merge: Option<ListEnd>) -> ExpiringPart {
+    let Chunk { kind, offset, more, members, deadlines, .. } = chunk;
     let ttl_ms = record.options.ttl.map(milliseconds);
     let create = record.options.mode == PutMode::Create && merge.is_none();
-    Part { key_base64: to_base64(record.key.name()), kind, offset, members, more, upload: None, ttl_ms, create }
+    let key_base64 = to_base64(record.key.name());
+    ExpiringPart::new(Part { key_base64, kind, offset, members, more, upload: None, ttl_ms, create }, deadlines)
 }
 
 fn classify(PartResult { result, .. }: PartResult, kind: CollectionKind) -> Result<Stored, NotStored> {
@@ -167,11 +174,13 @@ impl Importer {
     }
 
     async fn send_chunk(&mut self, line: u64, upload: &mut Upload, record: &Record, chunk: Chunk) {
-        let mut left = chunk.members.into_iter().peekable();
+        let (mut left, mut deadlines) = (chunk.members.into_iter().peekable(), chunk.deadlines.into_iter());
         loop {
             let members = take_page(&mut left, PAGE_MEMBERS as usize);
             let (count, more) = (members.len() as u64, chunk.more || left.peek().is_some());
-            let part = part(record, Chunk { kind: chunk.kind, offset: upload.offset, more, members }, self.merge);
+            let deadlines = deadlines.by_ref().take(members.len()).collect();
+            let part =
+                part(record, Chunk { deadlines, ..Chunk::new(chunk.kind, upload.offset, more, members) }, self.merge);
             match self.send_part(upload, part).await {
                 Ok(Stored::Now) if more => upload.offset += count,
                 Ok(stored) => {
@@ -194,12 +203,12 @@ impl Importer {
         }
     }
 
-    async fn send_part(&mut self, upload: &mut Upload, part: Part) -> Result<Stored, NotStored> {
+    async fn send_part(&mut self, upload: &mut Upload, mut part: ExpiringPart) -> Result<Stored, NotStored> {
         if let Some(dry_run) = &mut self.dry_run {
-            return dry_run.take_part(&upload.key, &part).map(|()| Stored::Now);
+            return dry_run.take_part(&upload.key, &part.part).map(|()| Stored::Now);
         }
-        let parts = [Part { upload: upload.id.clone(), ..part }];
-        let results = send(&self.client, Scope::of(&upload.key), &parts, self.merge).await;
+        part.part.upload.clone_from(&upload.id);
+        let results = self.client.restore_expiring(Scope::of(&upload.key), &[part], self.merge).await;
         let result = results.map_err(|error| NotStored::of(&error))?.swap_remove(0);
         upload.id = result.upload.clone().or(upload.id.take());
         classify(result, upload.kind)
@@ -212,7 +221,7 @@ impl Importer {
             let part =
                 Part { key_base64, kind, offset: 0, members, more: false, upload: None, ttl_ms: None, create: false };
             // If this fails, the members expire.
-            _ = self.send_part(upload, part).await;
+            _ = self.send_part(upload, part.into()).await;
         }
         (upload.id, upload.is_skipped) = (None, true);
     }

@@ -99,7 +99,7 @@ impl DryRun {
     /// Takes a string, or a collection that is one part.
     pub(super) fn take_record(&mut self, mut record: Record) -> Result<(), NotStored> {
         if let Some(chunk) = record.chunk.take() {
-            return self.take_part(&record.key, &part(&record, chunk, None));
+            return self.take_part(&record.key, &part(&record, chunk, None).part);
         }
         let (ttl_ms, bytes) = (record.options.ttl.map(milliseconds), record.value.len());
         self.rules.check(&record.key, record.key.level(), ttl_ms, bytes).map_err(refusal)?;

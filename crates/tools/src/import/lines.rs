@@ -123,6 +123,11 @@ impl Outlet {
         self.push(Line { number: 0, content: Content::Record(Box::new(record)), progress: u64::from(is_last) }, bytes);
     }
 
+    /// Adds the code of a library of functions.
+    pub(super) fn push_library(&mut self, code: impl Into<bytes::Bytes>) {
+        self.tell(Content::Record(Box::new(Record::of_library(code.into()))));
+    }
+
     /// Adds what belongs to no line.
     pub(super) fn tell(&mut self, content: Content) {
         self.push(Line { number: 0, content, progress: 0 }, 0);

@@ -7,14 +7,16 @@
 //! | the same with `key_base64` instead of `key`, or with `db` | a record with a binary key, or of a database |
 //! | the same with `version`, `size`, `expires_in_ms` | a record as listings show it |
 //! | `{"key":…,"type":…,"members":[…]}`, with `offset` and `more` if it has several lines | a collection |
+//! | `{"library":…,"value":…}` | a library of functions |
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use jumpgate_client::client::{Client, ClientError, PutOptions};
+use jumpgate_commands::loaded_scripts::Request;
 use jumpgate_types::api::batch::BatchOpJson;
 use jumpgate_types::api::json::{Keyed, from_base64, is_doubtful, whole_number};
-use jumpgate_types::api::members::Member;
+use jumpgate_types::api::members::{Member, check_deadlines};
 use jumpgate_types::api::{
     CollectionKind, Consistency, ContentType, Database, HeadersJson, Key, KeySpace, Match, Precondition, PutMode,
     Scope, UPLOADS,
@@ -82,6 +84,10 @@ pub(super) struct Fields {
     #[serde(default, deserialize_with = "whole_number")]
     offset: Option<u64>,
     more: Option<bool>,
+    #[serde(default)]
+    fields_expire_at_ms: Vec<Option<u64>>,
+    read_at_ms: Option<u64>,
+    library: Option<String>,
     #[serde(default, rename = "length")]
     _length: IgnoredAny,
     #[serde(default, rename = "version")]
@@ -131,7 +137,13 @@ impl Fields {
             };
             return Err(format!("a member of {key} doesn't fit a {name}: {rule}"));
         }
-        Ok(Some(Chunk { kind, offset: self.offset.unwrap_or(0), more: self.more.unwrap_or(false), members }))
+        let (deadlines, read_at_ms) = (std::mem::take(&mut self.fields_expire_at_ms), self.read_at_ms);
+        check_deadlines(kind, &members, &deadlines).map_err(|rule| format!("of {key}, {rule}"))?;
+        Ok(Some(Chunk {
+            deadlines,
+            read_at_ms,
+            ..Chunk::new(kind, self.offset.unwrap_or(0), self.more.unwrap_or(false), members)
+        }))
     }
 }
 
@@ -163,7 +175,7 @@ fn not_a_record(object: &[u8], error: &serde_json::Error) -> String {
 
 impl Record {
     pub(super) fn of(mut line: Fields, database: Option<Database>) -> Result<Self, String> {
-        let key = line.key(database)?;
+        let key = if line.library.is_some() { Request::libraries_key() } else { line.key(database)? };
         let chunk = line.take_chunk(&key)?;
         let (value, written) = match (line.value, line.text) {
             _ if chunk.is_some() => (Vec::new(), Written::Text),
@@ -201,6 +213,17 @@ impl Record {
         }
         let options = PutOptions { content_type, ttl: ttl_ms.map(Duration::from_millis), ..PutOptions::default() };
         Ok(Self { key, value: value.into(), options, expires_at_ms: line.expires_at_ms, written, chunk })
+    }
+
+    /// The library of functions with this code.
+    pub(super) fn of_library(code: Bytes) -> Self {
+        let (key, options) = (Request::libraries_key(), PutOptions::default());
+        Self { key, value: code, options, expires_at_ms: None, written: Written::Text, chunk: None }
+    }
+
+    /// Whether its value is the code of a library.
+    pub(super) fn is_library(&self) -> bool {
+        self.key.space() == KeySpace::Database(Database::SCRIPTS)
     }
 
     /// When it was exported, by the clock of that machine.

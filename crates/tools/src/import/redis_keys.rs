@@ -28,7 +28,7 @@ const NAME_BYTES_SHOWN: usize = 100;
 pub(super) struct Choice {
     pub(super) from: Option<u64>,
     pub(super) into: Option<KeySpace>,
-    /// Fields of hashes that have ended are kept like those that will: `--relative-ttl`.
+    /// Fields of hashes that have ended are passed on, too: `--relative-ttl`.
     pub(super) revives_fields: bool,
 }
 
@@ -78,7 +78,6 @@ struct OpenKey {
     /// The members that aren't passed on yet, and their size.
     chunk: Option<Chunk>,
     bytes: usize,
-    expiring_fields: u64,
     has_ended_fields: bool,
 }
 
@@ -110,6 +109,7 @@ impl<'a> RedisKeys<'a> {
     pub(super) fn take(&mut self, found: Found) {
         match found {
             Found::Key(db, name) => self.open(db, &name),
+            Found::Library(code) => self.outlet.push_library(code),
             Found::End(_) | Found::Gone | Found::LeftOut(_) if self.is_skipping => self.is_skipping = false,
             _ if self.is_skipping => {}
             Found::String(value) if value.len() > limits::STRING_BYTES_MAX => self.skip(&too_large(value.len())),
@@ -118,14 +118,11 @@ impl<'a> RedisKeys<'a> {
                     open.value = Some(value.into());
                 }
             }
-            Found::Member(kind, member) => self.add(kind, member),
-            Found::ExpiringField(_, at_ms) if at_ms <= unix_ms() && !self.revives_fields => {
+            Found::Member(kind, member) => self.add(kind, member, None),
+            Found::ExpiringField(_, Expiry { at_ms, .. }) if at_ms <= unix_ms() && !self.revives_fields => {
                 self.open.iter_mut().for_each(|open| open.has_ended_fields = true);
             }
-            Found::ExpiringField(member, _) => {
-                self.open.iter_mut().for_each(|open| open.expiring_fields += 1);
-                self.add(CollectionKind::Hash, member);
-            }
+            Found::ExpiringField(member, expiry) => self.add(CollectionKind::Hash, member, Some(expiry)),
             Found::End(expiry) => self.close(expiry),
             Found::Gone => self.void(),
             Found::LeftOut(reason) => {
@@ -149,15 +146,7 @@ impl<'a> RedisKeys<'a> {
                 "keys that begin with U+10FFFF are jumpgate's own".to_owned()
             }
             Ok(key) => {
-                self.open = Some(OpenKey {
-                    key,
-                    db,
-                    value: None,
-                    chunk: None,
-                    bytes: 0,
-                    expiring_fields: 0,
-                    has_ended_fields: false,
-                });
+                self.open = Some(OpenKey { key, db, value: None, chunk: None, bytes: 0, has_ended_fields: false });
                 return self.is_skipping = false;
             }
             Err(error) => error.to_string(),
@@ -177,33 +166,34 @@ impl<'a> RedisKeys<'a> {
     /// Takes back the lines that were passed on, as an export does.
     fn void(&mut self) {
         if let Some(OpenKey { key, chunk: Some(Chunk { kind, offset: 1.., .. }), .. }) = self.open.take() {
-            let chunk = Chunk { kind, offset: 0, more: false, members: Vec::new() };
+            let chunk = Chunk::new(kind, 0, false, Vec::new());
             self.outlet.push_key(record(key, Bytes::new(), Some(chunk)));
         }
     }
 
-    fn add(&mut self, kind: CollectionKind, member: Member) {
+    fn add(&mut self, kind: CollectionKind, member: Member, expiry: Option<Expiry>) {
         if let Err(reason) = check_member(&member) {
             return self.skip(&reason);
         }
         let Some(open) = &mut self.open else { return };
-        let chunk = open.chunk.get_or_insert(Chunk { kind, offset: 0, more: false, members: Vec::new() });
+        let chunk = open.chunk.get_or_insert(Chunk::new(kind, 0, false, Vec::new()));
         let (count, bytes) = (chunk.members.len(), member.bytes());
-        if count == 0 || count < PAGE_MEMBERS as usize && open.bytes + bytes <= PAGE_BYTES_MAX {
-            open.bytes += bytes;
-            return chunk.members.push(member);
+        if count > 0 && (count >= PAGE_MEMBERS as usize || open.bytes + bytes > PAGE_BYTES_MAX) {
+            let next = Chunk::new(kind, chunk.offset + count as u64, false, Vec::new());
+            let full = Chunk { more: true, ..std::mem::replace(chunk, next) };
+            self.outlet.push_key(record(open.key.clone(), Bytes::new(), Some(full)));
+            open.bytes = 0;
         }
-        let next = Chunk { kind, offset: chunk.offset + count as u64, more: false, members: vec![member] };
-        let full = Chunk { more: true, ..std::mem::replace(chunk, next) };
-        open.bytes = bytes;
-        let record = record(open.key.clone(), Bytes::new(), Some(full));
-        self.outlet.push_key(record);
+        open.bytes += bytes;
+        if expiry.is_some() || !chunk.deadlines.is_empty() {
+            chunk.deadlines.resize(chunk.members.len(), None);
+            chunk.deadlines.push(expiry.map(|it| it.at_ms));
+            chunk.read_at_ms = chunk.read_at_ms.or(expiry.and_then(|it| it.read_at_ms));
+        }
+        chunk.members.push(member);
     }
 
     fn close(&mut self, expiry: Option<Expiry>) {
-        if let Some(fields) = self.open.as_ref().map(|open| open.expiring_fields).filter(|fields| *fields > 0) {
-            self.take(Found::Lost(format!("stored without the expiry that {fields} of its fields have")));
-        }
         let Some(OpenKey { key, value, chunk, has_ended_fields, .. }) = self.open.take() else { return };
         if value.is_none() && chunk.is_none() {
             if has_ended_fields {

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use connection::{Connection, Stop, array, number, text};
 pub(super) use connection::{Server, TlsOptions, is_url};
-use jumpgate_commands::rdb::{FUNCTIONS, Found};
+use jumpgate_commands::rdb::Found;
 use redis::{Value, cmd};
 use values::DatabaseReader;
 
@@ -61,8 +61,11 @@ pub(super) fn import(server: &Server, outlet: &mut Outlet, choice: Choice) -> Re
         ));
     }
     // Before Redis 7 there are no functions, and a user may lack the right to list them.
-    if let Ok(Value::Array(libraries)) = first.ask(cmd("FUNCTION").arg("LIST")) {
-        libraries.iter().for_each(|_| keys.take(Found::Lost(FUNCTIONS.to_owned())));
+    if let Ok(Value::Array(libraries)) = first.ask(cmd("FUNCTION").arg("LIST").arg("WITHCODE")) {
+        for library in libraries {
+            // The code is the last of its facts.
+            keys.take(Found::Library(connection::bytes(array(library)?.pop().ok_or_else(connection::unexpected)?)?));
+        }
     }
     // Connections are opened when they are needed, because servers close idle ones.
     drop(first);

@@ -268,7 +268,7 @@ impl DatabaseReader<'_, '_> {
     ) {
         for (index, member) in members.into_iter().enumerate().filter(|(_, member)| is_new(member)) {
             self.keys.take(match ends.get(index).and_then(|at_ms| u64::try_from(*at_ms).ok()) {
-                Some(at_ms) => Found::ExpiringField(member, at_ms),
+                Some(at_ms) => Found::ExpiringField(member, Expiry { at_ms, read_at_ms: None }),
                 None => Found::Member(kind, member),
             });
         }
