@@ -5,6 +5,7 @@
 #
 # It installs redis-py, Django, Celery and others from PyPI into a temporary folder. It also needs redis-cli, redis-benchmark and
 # redis-server 7.0 (Debian package redis-tools), Laravel (php-cli, php-redis, php-laravel-framework) and Sidekiq (ruby-sidekiq).
+# REDIS_8 may name a redis-server 8 (conda-forge has one), for the newer commands.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -17,6 +18,11 @@ python3 tests/redis_clients/compare.py "$jumpgate"
 python3 tests/redis_clients/compare_pubsub.py "$jumpgate"
 python3 tests/redis_clients/compare_blocking.py "$jumpgate"
 python3 tests/redis_clients/compare_sentinel.py "$jumpgate"
+if [ -x "${REDIS_8:-}" ]; then
+    python3 tests/redis_clients/compare_newer.py "$jumpgate" "$REDIS_8"
+else
+    echo "REDIS_8 names no redis-server of release 8, so compare_newer.py is left out"
+fi
 python3 tests/redis_clients/held_jobs.py "$jumpgate"
 python3 tests/redis_clients/lagging_subscriber.py "$jumpgate"
 python3 tests/redis_clients/round_trip.py "$jumpgate" --keys 2000

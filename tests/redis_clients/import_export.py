@@ -171,9 +171,6 @@ def what_is_not_kept_is_named(stage):
     server.client.pipeline([["SET", "for ever", 1], ["EXPIREAT", "for ever", 253_402_300_799]])
     named = ["huge (db 0): left out", "late (db 0): left out", "kkk… (db 0): left out", "imported 5 keys"]
     for command, words in [
-        (["FUNCTION", "LOAD", "#!lua name=l\nredis.register_function('f', function() end)"], "functions is left out"),
-        (["HEXPIRE", "few", 9000, "FIELDS", 1, "a"], "few (db 0): stored without the expiry that 1 of"),
-        (["HEXPIRE", "many", 9000, "FIELDS", 2, 0, 2], "many (db 0): stored without the expiry that 2 of"),
         (["VADD", "vectors", "VALUES", 2, 1, 2, "v"], "vectors (db 0): left out: jumpgate lacks the type vectorset"),
         (["ARSET", "array", 7, "a", 12, 1.5, "long" * 9], "array (db 0): left out: jumpgate lacks the type array"),
         (["XADD", "x", "IDMP", "p", "i", "*", "a", 1], "x (db 0): the IDs by which"),

@@ -4,6 +4,7 @@ mod blocking;
 mod budget;
 mod cluster;
 mod collections;
+mod functions;
 mod info;
 mod inspection;
 mod large;
@@ -16,6 +17,7 @@ mod runs;
 mod secured;
 mod small_pool;
 mod standalone;
+mod tracking;
 mod writes;
 
 use jumpgate_testing::resp::Resp;

@@ -281,6 +281,9 @@ impl Ledger {
             return Err(wrong(&format!("the model publishes {:?}, and the run {published:?}", after.published)));
         }
         let partition = self.partition_of(sent.space);
+        for key in changes.iter().filter_map(|effect| effect.key()).filter(|key| key.is_storable()) {
+            self.messages.change(partition, key);
+        }
         after.published.drain(..).for_each(|payload| self.messages.commit(partition, payload));
         after.date_back(before, self.last(sent.space) + 1, sent.since);
         // A run that has counted an expired key commits its delete before its own changes, unless it has none.
@@ -307,6 +310,7 @@ impl Ledger {
         }
         state.just_expired += i64::from(matches!(effect, Effect::Delete { .. }));
         space.states.push(state);
+        self.messages.change(space.partition, key);
         Ok(())
     }
 

@@ -1,18 +1,24 @@
 //! What commands do to the members of one collection, written a second time. Every type is one vector here.
 
-use jumpgate_collections::{Collection, Hash, Item, List, Set, SortedSet, Typed};
+use std::collections::BTreeSet;
+
+use jumpgate_collections::{Collection, Hash, Item, List, Set, SortedSet, Stream, StreamId, Typed};
 use jumpgate_types::api::CollectionKind;
 use jumpgate_types::base::Blob;
 use jumpgate_types::redis::Reply;
 
 use super::model::{Expected, FAILS, OK, integer};
 
-/// A collection. A list has its members in order, a sorted set by score, the others by name.
+/// A collection. A list has its members in order, a sorted set by score, a stream by ID, the others by name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Members {
     pub(super) kind: CollectionKind,
-    /// Each with its score or its field's value, which is a whole number; 0 in lists and sets.
+    /// Each with its score, its field's value or its ID, which is a whole number; 0 in lists and sets.
     pub(super) all: Vec<(Blob, i64)>,
+    /// The fields that have a deadline. It is never reached.
+    pub(super) expiring: BTreeSet<Blob>,
+    /// The last ID of a stream.
+    pub(super) last_id: i64,
     /// Whether a command has written a member, even if with what it was.
     pub(super) is_written: bool,
 }
@@ -22,6 +28,7 @@ pub(super) fn kind_of(command: &[u8]) -> Option<CollectionKind> {
     match command {
         [b'L', ..] | b"RPUSH" | b"RPOP" => Some(CollectionKind::List),
         [b'H', ..] => Some(CollectionKind::Hash),
+        [b'X', ..] => Some(CollectionKind::Stream),
         [b'Z', ..] => Some(CollectionKind::SortedSet),
         b"SADD" | b"SREM" | b"SMOVE" | b"SUNIONSTORE" | b"SMEMBERS" => Some(CollectionKind::Set),
         _ => None,
@@ -38,7 +45,7 @@ fn text(number: i64) -> Reply {
 
 impl Members {
     pub(super) const fn new(kind: CollectionKind) -> Self {
-        Self { kind, all: Vec::new(), is_written: false }
+        Self { kind, all: Vec::new(), expiring: BTreeSet::new(), last_id: 0, is_written: false }
     }
 
     /// The members of a real collection.
@@ -47,17 +54,28 @@ impl Members {
         let alone = |member: Item<'_>| (member.to_blob(), 0);
         let field = |(name, value): (Item<'_>, Item<'_>)| (name.to_blob(), integer(&value).unwrap_or(i64::MIN));
         let scored = |(member, score): (Item<'_>, f64)| (member.to_blob(), score as i64);
+        let (mut expiring, mut last_id, id) = (BTreeSet::new(), 0, |id: StreamId| (id.0 >> 64) as i64);
         let mut all: Vec<(Blob, i64)> = match kind {
             CollectionKind::List => List::of(collection).range(ranks).map(alone).collect(),
             CollectionKind::Set => Set::of(collection).range(ranks).map(alone).collect(),
-            CollectionKind::Hash => Hash::of(collection).range(ranks).map(field).collect(),
+            CollectionKind::Hash => {
+                let hash = Hash::of(collection);
+                expiring.extend(
+                    hash.range(ranks.clone()).map(|it| it.0.to_blob()).filter(|it| hash.deadline(it).is_some()),
+                );
+                hash.range(ranks).map(field).collect()
+            }
             CollectionKind::SortedSet => SortedSet::of(collection).range(ranks).map(scored).collect(),
-            CollectionKind::Stream => Vec::new(),
+            CollectionKind::Stream => {
+                let stream = Stream::of(collection);
+                last_id = id(stream.state().last_id);
+                stream.entries(StreamId::MIN.later()).map(|entry| (Blob::default(), id(entry.id))).collect()
+            }
         };
         if matches!(kind, CollectionKind::Set | CollectionKind::Hash) {
             all.sort_unstable();
         }
-        Self { all, ..Self::new(kind) }
+        Self { all, expiring, last_id, ..Self::new(kind) }
     }
 
     /// Executes a command on one key. `words` are those after the key.
@@ -65,14 +83,52 @@ impl Members {
         let names = || self.all.iter().map(|(name, _)| Reply::Text(name.clone())).collect();
         let place = words.first().and_then(|member| self.place(member));
         match name {
-            b"LLEN" | b"HLEN" => Expected::number(self.all.len()),
+            b"LLEN" | b"HLEN" | b"XLEN" => Expected::number(self.all.len()),
             b"LRANGE" | b"ZRANGE" => Expected::Exactly(Reply::List(names())),
             b"SMEMBERS" | b"HKEYS" => Expected::InAnyOrder(names()),
             b"HGET" => Expected::Exactly(place.map_or(Reply::Null, |place| text(self.all[place].1))),
             b"ZRANK" => place.map_or(Expected::Exactly(Reply::Null), Expected::number),
             _ if self.kind == CollectionKind::List => self.change_list(name, words),
+            _ if self.kind == CollectionKind::Stream => self.on_stream(name, words),
+            b"HEXPIRE" | b"HPERSIST" => self.change_deadline(words[words.len() - 1], name == b"HEXPIRE"),
             _ => self.change(name, words),
         }
+    }
+
+    fn on_stream(&mut self, name: &[u8], words: &[&[u8]]) -> Expected {
+        let id = |number: i64| Reply::text(format!("{number}-0"));
+        let entry = |(_, number): &(Blob, i64)| {
+            Reply::List(vec![id(*number), Reply::List(vec![Reply::fixed("f"), Reply::fixed("v")])])
+        };
+        match (name, words) {
+            (b"XRANGE", _) => Expected::Exactly(Reply::List(self.all.iter().map(entry).collect())),
+            (b"XADD", [new, ..]) if number(new) <= self.last_id => FAILS,
+            (b"XADD", [new, ..]) => {
+                (self.last_id, self.is_written) = (number(new), true);
+                self.all.push((Blob::default(), self.last_id));
+                Expected::Exactly(id(self.last_id))
+            }
+            (b"XTRIM", [_, most]) => {
+                let first = self.all.len() as i64 - number(most);
+                Expected::number(self.keep(|rank, _| rank >= first))
+            }
+            _ => unreachable!("the model knows every command that is drawn"),
+        }
+    }
+
+    /// `HEXPIRE … NX` or `HPERSIST` of one field.
+    fn change_deadline(&mut self, field: &[u8], expires: bool) -> Expected {
+        let exists = self.place(field).is_some();
+        self.is_written = exists
+            && if expires { self.expiring.insert(field.into()) } else { self.expiring.remove(&Blob::from(field)) };
+        let unchanged = if expires { 0 } else { -1 };
+        Expected::List(vec![Expected::number(if self.is_written {
+            1
+        } else if exists {
+            unchanged
+        } else {
+            -2
+        })])
     }
 
     fn change_list(&mut self, name: &[u8], words: &[&[u8]]) -> Expected {
@@ -111,6 +167,7 @@ impl Members {
 
     fn change(&mut self, name: &[u8], words: &[&[u8]]) -> Expected {
         let length = self.all.len();
+        self.expiring.retain(|field| name == b"HINCRBY" || !words.contains(&&field[..]));
         match (name, words) {
             (b"SADD", _) => words.iter().for_each(|member| self.put(member, 0)),
             (b"HSET", _) => words.chunks(2).for_each(|pair| self.put(pair[0], number(pair[1]))),

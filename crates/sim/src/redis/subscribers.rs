@@ -5,10 +5,12 @@
 //! | a message follows its commit | the ledger has replayed its run before any node delivers it |
 //! | once, and in order | each message is the next of its partition |
 //! | all that follow the subscription, or a cut | none is passed over at first, and none is missing in the end |
+//! | no cache stays stale | a node that gets key events has heard of each key after its last change, or was cut |
 //! | only the kinds that are wanted | a node that never asked for key events gets none |
 
 use std::collections::BTreeMap;
 
+use jumpgate_types::api::Key;
 use jumpgate_types::base::{Blob, ClusterId, Level, PartitionId, Slot};
 use jumpgate_types::redis::{Coverage, Delivery, Publication, TopicCount, TopicKind};
 
@@ -20,6 +22,9 @@ pub(super) struct Messages {
     /// The partition of each, and its number there.
     places: BTreeMap<Blob, (PartitionId, usize)>,
     counts: BTreeMap<PartitionId, usize>,
+    /// The number of changes of keys, and for each key that of its last one.
+    changes: u64,
+    changed: BTreeMap<Key, (PartitionId, u64)>,
 }
 
 impl Messages {
@@ -27,6 +32,12 @@ impl Messages {
         let count = self.counts.entry(partition).or_default();
         self.places.insert(payload, (partition, *count));
         *count += 1;
+    }
+
+    /// Notes a committed change of `key`.
+    pub(super) fn change(&mut self, partition: PartitionId, key: &Key) {
+        self.changes += 1;
+        self.changed.insert(key.clone(), (partition, self.changes));
     }
 }
 
@@ -38,6 +49,8 @@ pub(super) struct Subscriber {
     live_from: Option<BTreeMap<PartitionId, usize>>,
     /// The number of the next message, once one has come.
     next: BTreeMap<PartitionId, usize>,
+    /// Its clients cache all keys: the number of changes when they began, and when they last dropped each key.
+    cache: Option<(u64, BTreeMap<Key, u64>)>,
 }
 
 impl Subscriber {
@@ -65,7 +78,8 @@ impl World {
         let Some(process) = self.nodes.get_mut(drawn).filter(|it| it.paused_until <= self.now) else { return };
         let (slot, local) = (Slot(drawn as u8), process.clock.show(self.now));
         let Some(node) = process.node.as_mut().filter(|node| node.view().level >= Level::THIRD) else { return };
-        let wants_key_events = redis.rng.below(4) == 0;
+        // Those of one node keep their caches.
+        let wants_key_events = redis.rng.below(4) == 0 || drawn == 1;
         redis.subscribers.entry(slot).or_default().has_wanted_key_events |= wants_key_events;
         let all = TopicCount { kind: TopicKind::Pattern, name: Blob::from_static(b"*"), subscribers: 1 };
         node.handle_subscriptions(local, vec![all], wants_key_events);
@@ -79,17 +93,25 @@ impl World {
         let (Some(subscriber), messages) = (redis.subscribers.get_mut(&slot), &redis.ledger.messages) else { return };
         let checked = match delivery {
             Delivery::Live(Coverage::Nothing) => Err("the feed ends although it has subscribers".to_owned()),
-            Delivery::Live(_) => {
+            Delivery::Live(coverage) => {
+                let cache = subscriber.cache.take().unwrap_or((messages.changes, BTreeMap::new()));
+                subscriber.cache = Some(cache).filter(|_| coverage == Coverage::KeyEvents);
                 subscriber.live_from.get_or_insert_with(|| messages.counts.clone());
                 Ok(())
             }
             // A node that has left its cluster refuses the clients that connect again.
             Delivery::Cut if !takes_subscribers => return drop(redis.subscribers.remove(&slot)),
             Delivery::Cut => {
-                (subscriber.live_from, subscriber.next) = Default::default();
+                (subscriber.live_from, subscriber.next, subscriber.cache) = Default::default();
                 return self.count("subscribers disconnected");
             }
-            Delivery::Publication(Publication::KeyEvent(_)) if subscriber.has_wanted_key_events => Ok(()),
+            Delivery::Publication(Publication::KeyEvent(event)) if subscriber.has_wanted_key_events => {
+                subscriber
+                    .cache
+                    .iter_mut()
+                    .for_each(|(_, dropped)| _ = dropped.insert(event.key.clone(), messages.changes));
+                Ok(())
+            }
             Delivery::Publication(Publication::KeyEvent(event)) => Err(format!("no client wants {event:?}")),
             Delivery::Publication(Publication::Message(message)) => {
                 let checked = match messages.places.get(&message.payload) {
@@ -120,7 +142,14 @@ impl World {
                 missing => missing.map(|(partition, _)| format!("subscribers at {slot} lack messages of {partition}")),
             }
         };
-        if let Some(words) = redis.subscribers.iter().find_map(lack) {
+        let stale = |(slot, subscriber): (&Slot, &Subscriber)| {
+            let (since, dropped) = subscriber.cache.as_ref()?;
+            let mut changed =
+                redis.ledger.messages.changed.iter().filter(|(_, (partition, _))| !self.clients.is_void(*partition));
+            let (key, _) = changed.find(|(key, (_, last))| last > dropped.get(*key).unwrap_or(since))?;
+            Some(format!("caches at {slot} never hear that {key:?} has changed"))
+        };
+        if let Some(words) = redis.subscribers.iter().find_map(|it| lack(it).or_else(|| stale(it))) {
             self.complain(words);
         }
     }

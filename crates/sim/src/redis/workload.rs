@@ -206,7 +206,7 @@ impl Workload<'_> {
         let is_text = |state: &State, key: &Key| state.entries.contains_key(key) && state.kind(key).is_none();
         let keys = [(); 3].map(|()| self.key_among(NAMES.len()));
         let key = keys.iter().find(|key| !is_text(self.state, key)).unwrap_or(&keys[0]);
-        let any = CollectionKind::ALL[[0, 1, 1, 2, 3][self.rng.below(5) as usize]];
+        let any = CollectionKind::ALL[[0, 1, 1, 2, 3, 4][self.rng.below(6) as usize]];
         let kind = self.state.kind(key).filter(|_| self.rng.below(16) > 0).unwrap_or(any);
         let other = self.key_among(NAMES.len());
         let pattern = self.pattern(kind, is_read);
@@ -247,14 +247,22 @@ impl Workload<'_> {
             CollectionKind::Hash => (
                 &["HKEYS key", "HGET key member", "HLEN key"],
                 &["HSET key | member value"],
-                &["HDEL key | member", "HINCRBY key member small"],
+                &[
+                    "HDEL key | member",
+                    "HINCRBY key member small",
+                    "HEXPIRE key 900000 NX FIELDS 1 member",
+                    "HPERSIST key FIELDS 1 member",
+                ],
             ),
+            CollectionKind::Stream => {
+                (&["XRANGE key - +", "XLEN key"], &["XADD key value f v"], &["XTRIM key MAXLEN small"])
+            }
             CollectionKind::Set => (
                 &["SMEMBERS key"],
                 &["SADD key | member"],
                 &["SREM key | member", "SMOVE key other member", "SUNIONSTORE other key other"],
             ),
-            _ => (
+            CollectionKind::SortedSet => (
                 &["ZRANGE key 0 -1", "ZRANK key member"],
                 &["ZADD key | small member"],
                 &["ZREM key | member", "ZPOPMIN key", "ZREMRANGEBYRANK key 1 small", "ZREMRANGEBYRANK key small -2"],

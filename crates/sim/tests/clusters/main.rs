@@ -7,6 +7,7 @@ mod backups;
 mod databases;
 mod deadlines;
 mod eviction;
+mod expiring_fields;
 mod expiry;
 mod feed;
 mod half_down;

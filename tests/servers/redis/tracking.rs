@@ -1,0 +1,66 @@
+//! Clients with caches hear of every change, or are disconnected. `tests/redis_clients/compare_newer.py` compares the modes with Redis'.
+
+use jumpgate_testing::resp::Resp;
+use jumpgate_types::base::Level;
+
+use super::nodes::until;
+use super::{Served, talk};
+
+const DROP_K: &str = ">[\"invalidate\", [\"k\"]]";
+
+async fn tracking(served: &Served, node: usize, options: &str) -> Resp {
+    let mut client = served.connect_standalone(node).await;
+    client.ask("HELLO 3").await;
+    until(async || client.ask(format!("CLIENT TRACKING ON {options}").trim_end()).await == "OK").await;
+    client
+}
+
+#[tokio::test]
+async fn a_cache_hears_of_a_change_whichever_node_fails() {
+    let mut served = Served::cluster(3, Level::NEWEST, |_| {}).await;
+    for failing in 0..3 {
+        let mut reader = tracking(&served, (failing + 1) % 3, "").await;
+        assert!(!reader.ask("GET k").await.starts_with('!'));
+        served.stop_node(failing).await;
+        until(async || served.connect_standalone((failing + 2) % 3).await.ask("INCR k").await.starts_with(':')).await;
+        assert!([DROP_K, "closed"].contains(&reader.answer().await.as_str()));
+        served.start_node(failing);
+        served.until_ready().await;
+    }
+}
+
+#[tokio::test]
+async fn a_cache_at_a_node_that_is_left_alone_is_disconnected() {
+    let mut served = Served::cluster(3, Level::NEWEST, |_| {}).await;
+    let mut reader = tracking(&served, 0, "").await;
+    served.stop_node(1).await;
+    served.stop_node(2).await;
+    assert_eq!(reader.answer().await, "closed");
+}
+
+#[tokio::test]
+async fn too_many_changes_for_a_client_that_doesnt_read_become_one_for_all_keys() {
+    let served = Served::new().await;
+    let (mut reader, mut writer) = (tracking(&served, 0, "BCAST").await, served.connect_standalone(0).await);
+    let fill = "for i = 1, 20000 do redis.call('SET', string.rep('k', 1000) .. i, 1) end";
+    writer.send_words(&[b"EVAL", fill.as_bytes(), b"0"]).await;
+    assert_eq!(writer.answer().await, "nil");
+    let (mut count, mut last) = (0, String::new());
+    while count < 20_000 && last != ">[\"invalidate\", nil]" {
+        (count, last) = (count + 1, reader.answer().await);
+        assert!(last.starts_with(">[\"invalidate\""), "{last}");
+    }
+    assert!(count < 20_000);
+}
+
+#[tokio::test]
+async fn a_client_hears_of_its_own_write_with_the_reply_unless_it_has_noloop() {
+    let served = Served::new().await;
+    let (mut own, mut quiet) = (tracking(&served, 0, "").await, tracking(&served, 0, "NOLOOP").await);
+    talk(&mut own, &[("GET k", "nil"), ("SET k 1", "OK")]).await;
+    own.send("PING").await;
+    assert_eq!([own.answer().await, own.answer().await], [DROP_K, "PONG"]);
+    talk(&mut quiet, &[("MGET a b", "[nil, nil]"), ("SET a 1", "OK"), ("SETNX b 1", ":1")]).await;
+    talk(&mut own, &[("SET b 2", "OK")]).await;
+    assert_eq!(quiet.answer().await, ">[\"invalidate\", [\"b\"]]");
+}
