@@ -19,9 +19,10 @@ Five nodes run under light load. A headless Chromium opens the page of one of th
     gossip    a follower that was last heard of through others is healthy, unlike a silent leader
     leader    the leader is killed: the page names the new one
     moved     the page's own node is killed: the page moves to another node and keeps its list of events
+    advice    three of five nodes restart: the page says what `jumpgate status` says, and no partition counts as whole
 
-With --pictures it writes dashboard-light.png, -dark.png and -phone.png to that folder. Pillow makes them smaller, if it is
-installed.
+With --pictures it writes dashboard-light.png, -dark.png, -phone.png and -advice.png to that folder. Pillow makes them smaller, if
+it is installed.
 """
 
 import argparse
@@ -62,12 +63,15 @@ class Cluster:
         timing = b'\n[timing]\nheartbeat = "50ms"\nelection = "800ms"\nlease = "600ms"\ndown = "700ms"\n'
         config = self.folder / "cluster.toml"
         config.write_bytes(printed.stdout + timing)
-        self.processes = {}
+        self.program, self.processes = program, {}
         for nth in range(1, NODES + 1):
-            log = open(self.folder / f"n{nth}.log", "wb")
-            command = [program, "serve", "--config", str(config), "--node", f"n{nth}"]
-            self.processes[f"n{nth}"] = subprocess.Popen(command, stdout=log, stderr=log)
+            self.start(f"n{nth}")
         self.until("all nodes are ready", lambda: all(self.ask(name, "GET", "/readyz")[0] == 200 for name in self.processes))
+
+    def start(self, name):
+        with open(self.folder / f"{name}.log", "ab") as log:
+            command = [self.program, "serve", "--config", str(self.folder / "cluster.toml"), "--node", name]
+            self.processes[name] = subprocess.Popen(command, stdout=log, stderr=log)
 
     def url(self, name):
         return f"http://127.0.0.1:{self.port + int(name[1:])}"
@@ -496,6 +500,37 @@ def own_node_dies(browser, cluster, home):
     check(browser.run("location.hash") == "", "the story is not left in the address")
 
 
+def advice(browser, cluster):
+    for name in cluster.processes.keys() - cluster.alive():
+        cluster.start(name)
+    cluster.until("all have their copies", lambda: all(cluster.ask(name, "GET", "/readyz/copies")[0] == 200 for name in cluster.processes))
+
+    def holders():
+        place = json.loads(cluster.ask("n1", "GET", "/v1/db/3/locate/key")[1])
+        voters = [node for node in cluster.status("n1")["nodes"] if node["voter"]]
+        return len(voters) == NODES and not place["learners"] and sorted(place["in_sync"]) == sorted(place["owners"]) and place["owners"]
+
+    restarted = cluster.until("database 3 is at its owners", holders)
+    survivor = next(name for name in cluster.processes if name not in restarted)
+    browser.open(cluster.url(survivor))
+    browser.until("the cluster needs no advice", "cluster.status?.quorum && document.getElementById('advice').hidden")
+    for name in restarted:
+        cluster.processes[name].kill()
+    for name in restarted:
+        cluster.processes[name].wait()
+        cluster.start(name)
+    browser.until("restarted nodes don't count", "document.getElementById('facts').textContent.includes('Nodes2 of 5, 3 restarted')")
+    browser.until("it names the cure", "/^jumpgate unsafe-recover --url http/.test(document.querySelector('#advice code')?.textContent)")
+    browser.until("it names the database", "/no complete copy.*database[^:]*\\b3\\b/.test(document.querySelector('#advice p').textContent)")
+    browser.until("nothing is whole", "/^0 whole.* [1-9]\\d* without a copy$/.test(document.getElementById('map-summary').innerText.replace(/\\s+/g, ' '))")
+
+    def says_the_same():
+        said = subprocess.run([cluster.program, "status", "--url", cluster.url(survivor)], capture_output=True, text=True).stdout
+        return set(browser.run("[...document.querySelectorAll('#advice p')].map((line) => line.textContent)")) <= set(said.splitlines())
+
+    cluster.until("`jumpgate status` has the page's lines", says_the_same)
+
+
 # ------------------------------------------------------------------------------------------------------------------ the whole run
 
 
@@ -567,6 +602,10 @@ def main():
             take(browser, arguments.pictures, "dashboard-dark.png", width=1280, height=1000, dark=True)
         own_node_dies(browser, cluster, home)
         print("  ok: moved", flush=True)
+        advice(browser, cluster)
+        print("  ok: advice", flush=True)
+        if arguments.pictures:
+            take(browser, arguments.pictures, "dashboard-advice.png", width=1280, height=800)
         foreign = browser.hosts - {f"127.0.0.1:{cluster.port + nth}" for nth in range(1, NODES + 1)}
         check(not foreign, f"the page sent requests to {foreign}")
         check(browser.complaints == [], f"the page logged errors: {browser.complaints}")

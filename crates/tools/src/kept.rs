@@ -38,6 +38,5 @@ pub(super) fn lines(FullStatus { status, kept, .. }: &FullStatus) -> Vec<String>
             BinaryBytes(*bytes)
         )
     };
-    let lines = kept.waiting.iter().map(|why| format!("waiting: {why}")).chain(kept.set_aside.iter().map(set_aside));
-    lines.map(|line| printable(&line).to_string()).collect()
+    kept.set_aside.iter().map(|files| printable(&set_aside(files)).to_string()).collect()
 }

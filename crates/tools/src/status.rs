@@ -2,8 +2,6 @@
 
 mod databases;
 mod journals;
-mod no_quorum;
-mod short_copies;
 
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
@@ -12,7 +10,7 @@ use clap::Args;
 use comfy_table::{CellAlignment, Table, presets};
 use indicatif::BinaryBytes;
 use jumpgate_types::api::{
-    ClusterStatus, HealingStatus, LastBackup, NodeStatus, PartitionCounts, UpgradeStatus, VerificationStatus,
+    ClusterStatus, HealingStatus, LastBackup, NodeStatus, PartitionCounts, UpgradeStatus, VerificationStatus, advice,
 };
 
 use super::backup::folder::{age_text, time_text};
@@ -111,7 +109,7 @@ impl Status {
             if self.json {
                 output.line(as_json(&answer, self.watch))?;
             } else {
-                output.line(as_table(&answer.status, journals::are_healthy(&answer.journal), for_people))?;
+                output.line(as_table(&answer.status, &advice::lines(&answer), for_people))?;
                 if let Some(databases) = databases::table(&answer, for_people) {
                     output.line(format!("\n{databases}"))?;
                 }
@@ -145,7 +143,7 @@ fn as_json(status: &impl serde::Serialize, one_line: bool) -> String {
     text.expect("a status has a JSON form")
 }
 
-fn as_table(status: &ClusterStatus, has_healthy_journals: bool, for_people: bool) -> String {
+fn as_table(status: &ClusterStatus, advice: &[String], for_people: bool) -> String {
     let mut table = Table::new();
     table.load_style(if for_people { presets::UTF8_FULL_CONDENSED } else { presets::NOTHING });
     table.set_header(HEADER);
@@ -159,13 +157,10 @@ fn as_table(status: &ClusterStatus, has_healthy_journals: bool, for_people: bool
     }
     let rows: Vec<String> = table.lines().map(|line| line.trim_end().to_owned()).collect();
     let mut text = summary(status);
-    if let Some(advice) = no_quorum::advice(status, has_healthy_journals) {
-        text += &format!("\n{advice}");
-    }
+    text.extend(advice.iter().map(|line| format!("\n{}", printable(line))));
     if let Some(healing) = &status.healing {
         text += &format!("\n{}", filling(healing));
     }
-    text.extend(short_copies::explain(status).map(|why| format!("\n{why}")));
     if let Some(upgrade) = &status.upgrade {
         text += &format!("\n{}", upgrading(upgrade));
     }
@@ -181,7 +176,7 @@ fn as_table(status: &ClusterStatus, has_healthy_journals: bool, for_people: bool
 
 fn row(node: &NodeStatus, status: &ClusterStatus) -> [String; 11] {
     let evicts = status.nodes.iter().any(|node| node.evicted_keys.is_some());
-    let has_restarted = no_quorum::has_restarted(node);
+    let has_restarted = advice::has_restarted(node);
     let mut role = if node.voter && !has_restarted { node.role.to_string() } else { format!("({})", node.role) };
     if has_restarted {
         role += ", restarted and empty";
@@ -314,7 +309,7 @@ Asks the node of the first URL. The exit code is 0 if it is ready to serve.
 
 Examples:
   jumpgate health --url http://127.0.0.1:7501
-  HEALTHCHECK CMD [\"jumpgate\", \"health\", \"--url\", \"http://127.0.0.1:7501\"]     in a Dockerfile")]
+  HEALTHCHECK CMD [\"jumpgate\", \"health\", \"--url\", \"local\"]     in a Dockerfile")]
 pub struct Health {
     /// The cluster.
     #[command(flatten)]
@@ -374,7 +369,7 @@ mod tests {
 
     #[test]
     fn in_a_pipe_each_node_is_one_plain_line() {
-        let text = as_table(&cluster(), false, false);
+        let text = as_table(&cluster(), &[], false);
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines.len(), 4, "{text}");
         assert_eq!(
@@ -407,12 +402,12 @@ mod tests {
         status.partitions = PartitionCounts { total: 4096, lost: 3, full: 4093, ..PartitionCounts::default() };
         status.lost = vec![1, 2, 9];
         assert!(
-            as_table(&status, false, false).contains("4093 full, 3 LOST (p1-p2, p9); "),
+            as_table(&status, &[], false).contains("4093 full, 3 LOST (p1-p2, p9); "),
             "{}",
-            as_table(&status, false, false)
+            as_table(&status, &[], false)
         );
         status.lost = (0..4096).filter(|number| number % 3 > 0).collect();
-        let text = as_table(&status, false, false);
+        let text = as_table(&status, &[], false);
         assert!(
             text.contains("(p1-p2, p4-p5, p7-p8, p10-p11, p13-p14, p16-p17, p19-p20, p22-p23 and others; "),
             "{text}"
@@ -437,7 +432,7 @@ mod tests {
         status.timing = Some(TimingStatus { heartbeat_ms: 20.0, ..TimingStatus::default() });
         let hears = PeerStatus { name: "n2".to_owned(), last_heard_ms: Some(7), ..PeerStatus::default() };
         status.nodes[0].peers = vec![hears];
-        let text = as_table(&status, false, false);
+        let text = as_table(&status, &[], false);
         assert!(text.contains("(dead), draining, stalled for 1.5 s"), "{text}");
         let filling = "filling 96 partitions: 3.00 MiB copied, 10.00 MiB left, 4.00 MiB/s, about 3 s";
         assert_eq!(text.lines().nth(1), Some(filling));

@@ -11,11 +11,6 @@ use crate::pairs::milliseconds;
 /// The last moment that has a year of four digits.
 const UNIX_MS_MAX: u64 = 253_402_300_799_999;
 
-/// Whether there are journals, and all of them work.
-pub(super) fn are_healthy(journal: &JournalStatus) -> bool {
-    !journal.nodes.is_empty() && journal.nodes.iter().all(|node| node.trouble.is_none())
-}
-
 /// The lines below the tables; none without a journal.
 pub(super) fn lines(FullStatus { status, journal, .. }: &FullStatus) -> Vec<String> {
     let JournalStatus { nodes, behind_ms, loss_at_start, .. } = journal;
@@ -28,14 +23,6 @@ pub(super) fn lines(FullStatus { status, journal, .. }: &FullStatus) -> Vec<Stri
             format!("{} {}{}", it.node, BinaryBytes(it.bytes), if it.is_rewriting { " (rewriting)" } else { "" })
         };
         lines.push(format!("journal: {reach}; {}", nodes.iter().map(size).collect::<Vec<_>>().join(", ")));
-    }
-    for NodeJournal { node, trouble, lost_partitions, .. } in nodes {
-        lines.extend(trouble.iter().map(|why| format!("warning: the journal of {node} falls behind: {why}")));
-        if *lost_partitions > 0 {
-            lines.push(format!(
-                "the journal of {node} has {lost_partitions} lost partitions: to get them back, stop all nodes and start them again"
-            ));
-        }
     }
     lines.extend(loss_at_start.map(|loss| match loss.complete_until_ms {
         Some(unix_ms) => format!(

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct KeptStatus {
-    /// Why the cluster isn't founded, and what an operator can do; `None` unless it waits for kept data.
+    /// Why the cluster isn't founded, and what an operator can do; `None` unless it waits for nodes or their data.
     pub waiting: Option<String>,
     /// The nodes that it waits for.
     pub waits_for: Vec<String>,

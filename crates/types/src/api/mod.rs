@@ -20,6 +20,7 @@
 //! | `error` | [`Error`], with its [`Outcome`] and [`Retry`] class |
 //! | `feed`, `cursor` | [`FeedEvent`], [`FeedCursor`] |
 //! | `status` | [`ClusterStatus`]: `/v1/cluster` and `jumpgate status` |
+//! | `advice` | what is wrong with a cluster, and the command that mends it |
 //! | `journal` | [`JournalStatus`]: how far the disks are behind |
 //! | `backup` | [`LastBackup`]: when the last backup was taken |
 //! | `memory_limits` | [`MemoryLimits`]: how much memory a node may use |
@@ -30,6 +31,7 @@
 //! | `batch`, `change` | the JSON forms of a batch and of a change |
 
 mod admin;
+pub mod advice;
 mod backup;
 pub mod batch;
 mod census;

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::advice::Damage;
 use super::{DatabaseStatus, JournalStatus, KeptStatus, LastBackup};
 
 /// The answer of `/v1/cluster`.
@@ -23,13 +24,16 @@ pub struct FullStatus {
     /// Left out if the cluster knows of none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<LastBackup>,
+    /// Left out if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damage: Option<Damage>,
 }
 
 impl FullStatus {
     /// The answer with these parts.
     #[must_use]
     pub const fn new(status: ClusterStatus, kept: KeptStatus, databases: Vec<DatabaseStatus>) -> Self {
-        Self { status, kept, databases, journal: JournalStatus::EMPTY, backup: None }
+        Self { status, kept, databases, journal: JournalStatus::EMPTY, backup: None, damage: None }
     }
 
     /// The same with the state of the journals.

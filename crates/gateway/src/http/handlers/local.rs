@@ -1,8 +1,10 @@
 //! What every node answers itself, leader or not: the dashboard, the cluster's state, metrics, health checks, and 404
 //! for unknown paths.
 
+use jumpgate_types::api::advice::{self, Damage};
 use jumpgate_types::api::json::{Keyed, to_base64};
 use jumpgate_types::api::{CensusScope, ClusterStatus, Database, FullStatus, Key, KeySpace, Location, TrafficStatus};
+use jumpgate_types::base::Level;
 use serde::Serialize;
 use warp::http::Method;
 use warp::http::header::{ALLOW, HeaderValue};
@@ -45,6 +47,8 @@ struct ClusterJson {
     status: FullStatus,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     redis_clients: Vec<RedisClientsJson>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    advice: Vec<String>,
 }
 
 /// This node's Redis clients that wait in one key space.
@@ -115,15 +119,23 @@ async fn cluster(shared: &Shared) -> HandlerResult {
     // First, so that the status isn't older than it has to be.
     let (census, backup) = tokio::join!(shared.census(CensusScope::DatabasesAtAnyCopy), shared.last_backup());
     let census = census.unwrap_or_default();
-    match tokio::time::timeout(STATUS_TIMEOUT, shared.core.status()).await {
-        Ok(status) => json(&ClusterJson {
-            status: FullStatus::new(with_traffic(shared, status), shared.core.kept(), census.databases)
-                .with_journal(shared.core.journal())
-                .with_backup(backup),
-            redis_clients: redis_clients(shared),
-        }),
-        Err(_) => Err(Problem::not_ready("this node's state was not available in time")),
+    let status = tokio::time::timeout(STATUS_TIMEOUT, shared.core.status()).await;
+    let status = status.map_err(|_| Problem::not_ready("this node's state was not available in time"))?;
+    let mut status = FullStatus::new(with_traffic(shared, status), shared.core.kept(), census.databases)
+        .with_journal(shared.core.journal())
+        .with_backup(backup);
+    status.damage = damage(shared, &status.status);
+    json(&ClusterJson { advice: advice::lines(&status), status, redis_clients: redis_clients(shared) })
+}
+
+fn damage(shared: &Shared, status: &ClusterStatus) -> Option<Damage> {
+    // The map is long, and the dashboard asks every second.
+    if status.quorum && status.partitions.lost == 0 {
+        return None;
     }
+    let locate = |database: Database| Some((database.number(), shared.core.locate(&Key::all_of(database))?));
+    let databases = Database::all().filter(|_| Level(status.level) >= Level::THIRD).filter_map(locate);
+    Damage::of(status, &shared.core.partition_map(), databases)
 }
 
 fn redis_clients(shared: &Shared) -> Vec<RedisClientsJson> {

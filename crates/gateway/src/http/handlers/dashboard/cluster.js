@@ -37,6 +37,7 @@ async function pollCluster() {
     for (const hear of onStatus) hear(status);
   }
   showVerdict();
+  showAdvice();
   showBanner();
   const isHasty = Date.now() < cluster.hastyUntil || cluster.failedSince !== null;
   setTimeout(pollCluster, document.hidden ? POLL_HIDDEN_MS : isHasty ? POLL_HASTY_MS : POLL_MS);
@@ -95,6 +96,11 @@ function tell(kind, text, at = Date.now()) {
 // waits until the cluster has removed the node's copies or the silence goes on.
 function isDead(node) {
   return node.role === 'dead' && (node.in_sync === 0 || (node.last_heard_ms ?? Infinity) > DEAD_MS);
+}
+
+// Whether an empty process waits in the place of a voter. The node's partitions are still those of the process before it.
+function hasRestarted(node) {
+  return node.voter && node.role === 'starting' && node.last_heard_ms != null;
 }
 
 // Whether a node has missed heartbeats. Followers exchange none: they hear of each other by gossip, which is often a second old.
@@ -180,9 +186,10 @@ function verdict() {
   if (failedSince !== null && cluster.from === '') return ['bad', 'No node answers'];
   if (status.kept?.waiting) {
     const names = status.kept.waits_for;
-    return ['bad', `Waiting for ${names.length > 0 ? `the kept data of ${list(names)}` : 'an operator'}: see jumpgate status`];
+    return ['bad', `Waiting for ${names.length > 0 ? list(names) : 'an operator'}`];
   }
-  if (!status.cluster_id) return ['warn', 'Not founded yet: not all nodes are up'];
+  if (!status.cluster_id) return ['warn', status.advice ? 'This node has no cluster' : 'Not founded yet: not all nodes are up'];
+  if (!status.quorum && status.damage) return ['bad', `No quorum; the survivors lack ${count(status.damage.partitions)} partitions`];
   if (!status.quorum || !status.leader) return ['bad', status.leader ? 'No quorum' : 'No leader'];
   const { lost, unavailable, reduced } = status.partitions;
   if (lost > 0) return ['bad', `${count(lost)} partitions lost`];
@@ -195,7 +202,7 @@ function verdict() {
   }
   if (dead.length > 0) return ['warn', `${list(dead)} down, no copy missing`];
   const behind = status.journal?.nodes.filter((journal) => journal.trouble).map((journal) => journal.node) ?? [];
-  if (behind.length > 0) return ['warn', `The journal of ${list(behind)} falls behind: see jumpgate status`];
+  if (behind.length > 0) return ['warn', `The journal of ${list(behind)} falls behind`];
   const aside = status.kept?.set_aside.map((files) => files.node) ?? [];
   if (aside.length > 0) return ['warn', `Kept files are set aside on ${list(aside)}`];
   const isReady = status.upgrade && status.upgrade.behind.length === 0;
@@ -220,11 +227,13 @@ function showVerdict() {
   if (!status) return;
   say($('cluster-name'), status.name);
   document.title = `${kind === 'good' || kind === '' ? '' : '● '}${status.name} · jumpgate`;
-  const alive = status.nodes.filter((node) => !isDead(node)).length;
+  const members = status.nodes.filter((node) => !node.outside);
+  const alive = members.filter((node) => !isDead(node) && node.role !== 'starting').length;
+  const restarted = members.filter(hasRestarted).length;
   const facts = [
     ['Leader', status.leader ?? 'none'],
     ['Term', count(status.term)],
-    ['Nodes', `${alive} of ${status.nodes.length}`],
+    ['Nodes', `${alive} of ${members.length}${restarted > 0 ? `, ${restarted} restarted` : ''}`],
     ['Copies', `${status.replicas}, at least ${status.min_copies}`],
     ...journalFacts(status.journal),
     ...(status.backup ? [['Last backup', status.backup.age_ms < 60e3 ? 'just now' : `${age(status.backup.age_ms)} ago`]] : []),
@@ -232,6 +241,17 @@ function showVerdict() {
   const shown = facts.map(([name, value]) => el('div', {}, el('dt', {}, name), el('dd', {}, value)));
   if ($('facts').textContent !== facts.flat().join('')) $('facts').replaceChildren(...shown);
   say($('source'), cluster.failedSince === null ? `as ${status.node} sees it` : `as ${status.node} saw it last; ${cluster.own} is gone`);
+}
+
+// The lines of `jumpgate status`. A command at the end of one is selected by a click.
+function showAdvice() {
+  const lines = cluster.status?.advice ?? [];
+  $('advice').hidden = lines.length === 0;
+  if ($('advice').textContent === lines.join('')) return;
+  $('advice').replaceChildren(...lines.map((line) => {
+    const at = line.lastIndexOf(': jumpgate ');
+    return at < 0 ? el('p', {}, line) : el('p', {}, line.slice(0, at + 2), el('code', {}, line.slice(at + 2)));
+  }));
 }
 
 // -------------------------------------------------------------------------------------------------------- this node is gone

@@ -38,13 +38,15 @@ function showDatabases() {
     if (!spaces.has(db)) { row.remove(); databaseRows.delete(db); }
   }
   const clients = (number) => (load.samples.length === 0 ? '–' : `${load.unread.length > 0 ? '≥ ' : ''}${count(number)}`);
+  const empty = cluster.status.nodes.filter(hasRestarted).map((node) => node.name);
+  const holders = (names) => list(names.filter((name) => name && !empty.includes(name)));
   [...spaces].forEach(([db, space], nth) => {
     if (!databaseRows.has(db)) {
       databaseRows.set(db, makeDatabaseRow(db));
       $('databases').insertBefore(databaseRows.get(db), $('databases').children[nth] ?? null);
     }
     const filling = space.learners?.length > 0 ? `; filling ${list(space.learners)}` : '';
-    const nodes = db === MAIN ? ['many', `${cluster.status.replicas} of each key`] : [space.primary ?? '–', list(space.in_sync ?? []) + filling];
+    const nodes = db === MAIN ? ['many', `${cluster.status.replicas} of each key`] : [holders([space.primary]), holders(space.in_sync ?? []) + filling];
     const texts = [count(space.keys), count(space.expiring), bytes(space.bytes), clients(space.blocked), clients(space.subscribers), ...nodes];
     texts.forEach((words, column) => say(databaseRows.get(db).cells[column + 1], words));
   });

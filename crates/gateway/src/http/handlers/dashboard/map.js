@@ -18,7 +18,9 @@ function stateOf(partition) {
 
 // Requests the table after a change.
 async function pollMap(status) {
-  const version = `${cluster.from} ${status.generation} ${status.table_index}`;
+  // Without a quorum the table stays as it was, with copies that are gone.
+  const gone = status.nodes.flatMap((node, slot) => (!status.quorum && ['dead', 'starting'].includes(node.role) ? [slot] : []));
+  const version = `${cluster.from} ${status.generation} ${status.table_index} ${status.quorum} ${gone}`;
   if (version === map.asked || !status.cluster_id) return;
   map.asked = version;
   try {
@@ -26,6 +28,7 @@ async function pollMap(status) {
     if (version !== map.asked) return;
     if (answer.status !== 200) throw new Error('no map');
     map.table = json(answer);
+    map.table.states = map.table.states.map((state) => without(gone, state));
   } catch {
     if (version === map.asked) map.asked = '';
     return;
@@ -35,6 +38,22 @@ async function pollMap(status) {
   if (map.order.length !== map.table.partitions.length || isWhole || !map.isHomed) orderMap(isWhole);
   drawMap();
   showLegend(status);
+}
+
+// The state of a partition without the copies of the nodes in these slots.
+function without(gone, state) {
+  if (!state.in_sync.some((slot) => gone.includes(slot))) return state;
+  const [in_sync, learners] = [state.in_sync, state.learners].map((slots) => slots.filter((slot) => !gone.includes(slot)));
+  return { primary: gone.includes(state.primary) ? null : state.primary, in_sync, learners, lost: in_sync.length === 0 };
+}
+
+// The number of partitions in each state of the map.
+function countsOfMap(replicas) {
+  const counts = { full: 0, reduced: 0, unavailable: 0, lost: 0 };
+  for (const { lost, primary, in_sync } of map.table.partitions.map((state) => map.table.states[state])) {
+    counts[lost ? 'lost' : primary === null ? 'unavailable' : in_sync.length < replicas ? 'reduced' : 'full'] += 1;
+  }
+  return counts;
 }
 
 function orderMap(isWhole = map.isHomed) {
@@ -136,10 +155,10 @@ function showLegend(status) {
     button.setAttribute('aria-pressed', String(map.shown === slot));
     button.firstChild.style.background = colourOf(slot);
   });
-  const { full, reduced, unavailable, lost } = status.partitions;
+  const { full, reduced, unavailable, lost } = countsOfMap(status.replicas);
   const filling = map.table.partitions.filter((state) => map.table.states[state].learners.length > 0).length;
   const parts = [['', full, 'whole'], ['warn', reduced, 'short of copies'], ['', filling, 'being filled'],
-    ['bad', unavailable, 'without a primary'], ['bad', lost, 'lost']];
+    ['bad', unavailable, 'without a primary'], ['bad', lost, status.quorum ? 'lost' : 'without a copy']];
   const shown = parts.filter(([, number], nth) => number > 0 || nth === 0);
   const summary = shown.map(([kind, number, words]) => el('span', { class: number > 0 ? kind : '' }, el('b', {}, count(number)), ` ${words}`));
   if ($('map-summary').textContent !== summary.map((part) => part.textContent).join('')) $('map-summary').replaceChildren(...summary);

@@ -51,10 +51,10 @@ function fillRow(row, node, slot, status) {
   const [health, words] = healthOf(node, status);
   row.dot.className = `dot ${health}`;
   const role = node.voter || isDead(node) ? roleOf(node, status) : `${roleOf(node, status)}, no vote`;
-  say(row.role, node.draining ? `${role}, drained` : role);
+  say(row.role, hasRestarted(node) ? 'restarted, empty' : node.draining ? `${role}, drained` : role);
   cells.role.title = words;
-  say(cells.leads, count(node.primaries));
-  say(cells.sync, count(node.in_sync));
+  say(cells.leads, count(hasRestarted(node) ? 0 : node.primaries));
+  say(cells.sync, count(hasRestarted(node) ? 0 : node.in_sync));
   say(cells.filling, node.learning > 0 ? count(node.learning) : '–');
   say(cells.keys, isDead(node) ? '–' : short(node.keys));
   fillMemory(row, node);

@@ -1,6 +1,6 @@
 //! Why partitions stay short of copies.
 
-use jumpgate_types::api::ClusterStatus;
+use crate::api::ClusterStatus;
 
 /// A line for a cluster whose copies wait for memory.
 pub(super) fn explain(status: &ClusterStatus) -> Option<String> {
@@ -19,9 +19,8 @@ pub(super) fn explain(status: &ClusterStatus) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use jumpgate_types::api::NodeStatus;
-
     use super::*;
+    use crate::api::NodeStatus;
 
     #[test]
     fn nodes_without_memory_are_named_only_while_copies_are_missing() {

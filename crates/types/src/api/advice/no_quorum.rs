@@ -1,22 +1,21 @@
 //! Why a cluster has no quorum, and the cheapest cure.
 
-use jumpgate_types::api::{ClusterStatus, NodeStatus, Role};
-
-use crate::output::printable;
+use crate::api::{ClusterStatus, NodeStatus, Role};
 
 /// Whether a new process waits in the place of a voter.
-pub(super) fn has_restarted(node: &NodeStatus) -> bool {
+#[must_use]
+pub fn has_restarted(node: &NodeStatus) -> bool {
     node.voter && node.role == Role::Starting && node.last_heard_ms.is_some()
 }
 
-/// The lines below the summary; `None` if there is a quorum, or no cluster yet.
+/// Its lines; `None` if there is a quorum, or no cluster yet.
 pub(super) fn advice(status: &ClusterStatus, has_healthy_journals: bool) -> Option<String> {
     if status.quorum {
         return None;
     }
     if status.partitions.total == 0 {
         let member = status.nodes.iter().find(|node| node.role == Role::Follower && status.cluster_id.is_empty())?;
-        let [me, name, url] = [&status.node, &member.name, &member.url].map(|text| printable(text));
+        let (me, name, url) = (&status.node, &member.name, &member.url);
         return Some(format!(
             "{me} has no cluster, and waits for the leader of the cluster that {name} belongs to. If this lasts, see why: jumpgate \
              status --url {url}"
@@ -56,21 +55,20 @@ pub(super) fn advice(status: &ClusterStatus, has_healthy_journals: bool) -> Opti
         lines.push("the survivors can't know whether the others acknowledged writes without them".to_owned());
         "waiting doesn't help"
     };
-    let survivor = printable(&alive.first()?.url);
+    let survivor = &alive.first()?.url;
     lines.push(format!("{if_not}. This shows what going on costs, and asks: jumpgate unsafe-recover --url {survivor}"));
     Some(lines.join("\n"))
 }
 
 fn names(nodes: &[&NodeStatus]) -> String {
-    nodes.iter().map(|node| printable(&node.name)).collect::<Vec<_>>().join(", ")
+    nodes.iter().map(|node| node.name.as_str()).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]
 mod tests {
-    use jumpgate_types::api::PartitionCounts;
-    use jumpgate_types::api::Role::{Candidate, Dead, Follower, Starting};
-
     use super::*;
+    use crate::api::PartitionCounts;
+    use crate::api::Role::{Candidate, Dead, Follower, Starting};
 
     fn seen_by_n1(roles: &[Role]) -> ClusterStatus {
         let node = |(nth, role): (usize, &Role)| NodeStatus {
