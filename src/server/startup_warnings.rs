@@ -30,6 +30,9 @@ pub(super) async fn warn_until_ready(server: &Server, node: &NodeConfig) {
             "{name} can't serve yet. A new cluster is founded once every configured node is up; an \
              existing one accepts {name} once a majority of it is up. `jumpgate status` says what it waits for"
         );
+        if let Some(why) = server.engine.kept().waiting {
+            warn!("{why}");
+        }
         let asked = pulse.clone();
         // Looking up a name blocks.
         if let Ok(Some(at)) = tokio::task::spawn_blocking(move || listen::elsewhere(&asked)).await {

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `access` | HTTPS and tokens from files, with `jumpgate cert` and `jumpgate token`, up to a revoked token |
 //! | `start` | starting, and refusing to start |
+//! | `advice` | what nodes and commands say when nodes or data are missing |
 //! | `bench` | `jumpgate bench` reports what it did |
 //! | `service` | a healthy cluster: relayed requests, listings, the feed, expiry |
 //! | `failures` | the data after processes were killed and have returned |
@@ -26,6 +27,7 @@
 //! No test asserts how long something takes. Each waits until it has happened.
 
 mod access;
+mod advice;
 mod bench;
 mod failures;
 mod faults;

@@ -97,6 +97,7 @@ pub struct Bootstrap {
     has_founded: bool,
     /// See [`Bootstrap::hold`].
     is_held: bool,
+    began_at: Instant,
     announce_at: Instant,
     /// A process with a new incarnation accepts nothing before this time, so that all peers hear of it first. Otherwise
     /// one new incarnation would cause the next, as fast as datagrams travel.
@@ -130,6 +131,7 @@ impl Bootstrap {
             without: SlotSet::EMPTY,
             has_founded: false,
             is_held: false,
+            began_at: now,
             announce_at: now,
             rests_until: now,
             outputs: Vec::new(),
@@ -164,6 +166,11 @@ impl Bootstrap {
     pub fn silent(&self, now: Instant) -> SlotSet {
         let all_slots = SlotSet::first(self.heard.len());
         all_slots.iter().filter(|&slot| slot != self.me.slot && !self.is_heard(now, slot)).collect()
+    }
+
+    /// How long this process has looked for a cluster.
+    pub(crate) fn waited(&self, now: Instant) -> Duration {
+        now.since(self.began_at)
     }
 
     /// Founds without the slots in `without`. An operator knows that they are gone for good.

@@ -43,6 +43,8 @@ const NOTED_FOR: Duration = Duration::from_secs(5);
 const OUTSIDERS_AWAITED_FOR: Duration = Duration::from_millis(300);
 /// How long a process with a file waits for others before it logs that.
 const WAIT_LOGGED_AFTER: Duration = Duration::from_secs(3);
+/// For so long, silent nodes are taken to be starting, and an operator isn't told how to go on without them.
+const START_AWAITED_FOR: Duration = Duration::from_secs(30);
 /// How often a node tries to start over if its file has no room.
 const STARTS_OVER_EVERY: Duration = Duration::from_secs(10);
 
@@ -271,7 +273,8 @@ impl ControlCore {
         let name = |slot: Slot| self.options.name(slot).to_owned();
         let told = self.member().and_then(|member| member.founding_waits(&self.options));
         let own = || self.obstacle(now).or_else(|| self.awaited_nodes(now));
-        let waits = told.or_else(|| own().map(|event| (event.awaited(), event.describe(&self.options))));
+        let own = || own().map(|event| (event.awaited(), event.describe(&self.options)));
+        let waits = told.or_else(own).or_else(|| self.silent_founders(now));
         let configured = SlotSet::first(self.options.slots);
         let set_aside = |slot: Slot| {
             let told = || self.keeper.note_of(now, slot).map(|note| note.set_aside);
@@ -361,13 +364,27 @@ impl ControlCore {
             .find(|event| !event.awaited().is_empty())
     }
 
-    /// The nodes that a process without a file, or a member without a leader, waits for.
+    /// The nodes that a process without a file or a cluster waits for, and what to do about them.
+    fn silent_founders(&self, now: Instant) -> Option<(SlotSet, String)> {
+        let Phase::Bootstrapping(bootstrap) = &self.phase else { return None };
+        let (silent, has_members) = (bootstrap.silent(now), self.keeper.announced(now).any(|it| it.is_member));
+        if silent.is_empty() || has_members || self.keeper.report.data != KeptData::Nothing {
+            return None;
+        }
+        let names = silent.iter().map(|slot| self.options.name(slot)).collect::<Vec<_>>().join(",");
+        let mut why = format!("the cluster isn't founded yet: it waits for {names} to start");
+        if bootstrap.waited(now) >= START_AWAITED_FOR {
+            why += &format!(
+                ". If they run, check their ports, secret and cluster.toml. If they were removed or are gone for good, go \
+                 on without them and any data of theirs: jumpgate init --force --without {names}"
+            );
+        }
+        Some((silent, why))
+    }
+
+    /// The nodes that a member without a leader waits for.
     fn awaited_nodes(&self, now: Instant) -> Option<KeptEvent> {
-        let has_members = self.keeper.announced(now).any(|announced| announced.is_member);
         let event = match &self.phase {
-            Phase::Bootstrapping(bootstrap) if self.keeper.report.data == KeptData::Nothing && !has_members => {
-                KeptEvent::Unheard(bootstrap.silent(now))
-            }
             Phase::Member(member) if self.view.is_degraded(now) => {
                 let loaded = |slot: &Slot| self.keeper.note_of(now, *slot).and_then(|note| note.loaded);
                 let has_other_file = |slot: &Slot| loaded(slot).is_some_and(|(cluster, _)| cluster != member.cluster());

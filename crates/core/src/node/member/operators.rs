@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use jumpgate_types::api::{AdminAction, AdminReport, AdminRequest, Database, Error};
 use jumpgate_types::base::{
-    Generation, Instant, Level, LogIndex, NodeId, Options, Slot, SlotSet, SupportedLevels, Term,
+    Generation, Instant, Level, LogIndex, NodeId, Options, PartitionId, Slot, SlotSet, SupportedLevels, Term,
 };
 
 use super::Member;
@@ -245,15 +245,14 @@ impl Member {
         Ok((report(steps), (!dry_run).then_some(Awaited::Successor)))
     }
 
-    /// Names the databases in lost partitions. Each is a small part of the partitions, but may be most of the data.
-    fn lost_databases(&self) -> Option<String> {
-        let table = self.state.table();
+    /// Names the databases in partitions that are `concerned`. Each is a small part of the partitions, but may be most of
+    /// the data.
+    pub(super) fn databases_in(&self, concerned: impl Fn(PartitionId) -> bool) -> Option<String> {
         // The place of a database doesn't depend on the hash.
-        let places = KeyPlaces::Xxh3(table.len() as u16);
-        let is_lost = |database: &Database| table[places.partition_of(&database.prefix()).index()].is_lost();
-        let lost: Vec<String> = Database::all().filter(is_lost).map(|database| database.number().to_string()).collect();
-        (self.state.level() >= Level::THIRD && !lost.is_empty())
-            .then(|| format!("all keys of these databases are lost with them: {}", lost.join(", ")))
+        let places = KeyPlaces::Xxh3(self.state.table().len() as u16);
+        let found = Database::all().filter(|database| concerned(places.partition_of(&database.prefix())));
+        let found: Vec<String> = found.map(|database| database.number().to_string()).collect();
+        (self.state.level() >= Level::THIRD && !found.is_empty()).then(|| found.join(", "))
     }
 
     fn begin_accept_loss(&mut self, now: Instant, options: &Options, dry_run: bool) -> Begun {
@@ -265,7 +264,9 @@ impl Member {
         let summary = format!(
             "{lost} partitions have lost every copy. They start over empty, and their keys can be written again"
         );
-        let report = report([summary].into_iter().chain(self.lost_databases()));
+        let databases = self.databases_in(|partition| self.state.table()[partition.index()].is_lost());
+        let databases = databases.map(|them| format!("all keys of these databases are lost with them: {them}"));
+        let report = report([summary].into_iter().chain(databases));
         if dry_run {
             return Ok((report, None));
         }

@@ -147,6 +147,7 @@ impl Member {
                 .to_owned(),
             "if the other nodes return, they start over empty".to_owned(),
         ]);
+        steps.extend(after.recovery().into_iter().flat_map(|found| self.name_databases(found)));
         steps.extend(self.warn_of_journals(now, &alive, options));
         let mut report = report(steps);
         if dry_run {
@@ -155,6 +156,14 @@ impl Member {
         }
         self.listen_before_recovery(now);
         Ok((report, Some(Awaited::Recovery(self.generation))))
+    }
+
+    fn name_databases(&self, found: &Recovery) -> impl Iterator<Item = String> + use<> {
+        let name = |partitions: &[PartitionId], state: &str| {
+            let databases = self.databases_in(|partition| partitions.contains(&partition))?;
+            Some(format!("these databases are {state}: {databases}"))
+        };
+        [name(&found.lost, "LOST, with all their keys"), name(&found.lossy, "LOSSY")].into_iter().flatten()
     }
 
     /// A recovery uses only memory. So it is the wrong cure where restarted nodes have loaded their journals.
