@@ -4,6 +4,7 @@
 //! # name  role   hash of the token      prefixes of keys, if it is limited to some
 //! app     write  blake3:5f2b…e1         app/  shared/app%20one/
 //! watcher read   blake3:09ac…77
+//! chart   write  sha256:9f86…08
 //! legacy  write  $argon2id$v=19$m=19456,t=2,p=1$c2Fs…$9sTb…
 //! ```
 //!
@@ -15,6 +16,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use jumpgate_types::base::text;
+use ring::digest::{SHA256, digest};
 use thiserror::Error;
 
 use super::grant::{Grant, Permissions, Role, Token};
@@ -24,6 +26,8 @@ use super::password::{self, PasswordHash};
 pub const FILE_BYTES_MAX: u64 = 16 << 20;
 /// The prefix of a hash.
 const HASH: &str = "blake3:";
+/// The prefix of a hash by tools that lack BLAKE3, such as Helm's templates.
+const SHA256_HASH: &str = "sha256:";
 /// The prefix of tokens. People and secret scanners recognize it.
 const TOKEN: &str = "jgt_";
 /// The longest name.
@@ -145,6 +149,7 @@ impl Access {
             return Err(Refusal::Unknown);
         }
         find(tokens, &blake3::hash(token))
+            .or_else(|| find(tokens, &of_sha256(digest(&SHA256, token).as_ref())))
             .map(|found| Grant(Permissions::Token(Arc::clone(found))))
             .ok_or(Refusal::Unknown)
     }
@@ -200,6 +205,11 @@ fn find<'a>(tokens: &'a [Arc<Token>], hash: &blake3::Hash) -> Option<&'a Arc<Tok
     tokens[from..].iter().take_while(|token| start(&token.hash) == wanted).find(|token| token.hash == *hash)
 }
 
+/// The hash under which a token with this SHA-256 is found. It is derived, so that no line of the other kind matches it.
+fn of_sha256(digest: &[u8]) -> blake3::Hash {
+    blake3::derive_key("jumpgate: the SHA-256 of a token", digest).into()
+}
+
 fn parse_line(line: &str) -> Result<(Token, Option<PasswordHash>), String> {
     const FORM: &str = "write `name role blake3:… prefix …`, as `jumpgate token` prints it";
     let mut words = line.split_ascii_whitespace();
@@ -215,7 +225,10 @@ fn parse_line(line: &str) -> Result<(Token, Option<PasswordHash>), String> {
     let hash = match password {
         // With a plain hash, the word in the file would be a valid token.
         Some(_) => Some(blake3::derive_key("jumpgate: the line of a password", hash.as_bytes()).into()),
-        None => hash.strip_prefix(HASH).and_then(|digits| blake3::Hash::from_hex(digits).ok()),
+        None => {
+            let after = |prefix| blake3::Hash::from_hex(hash.strip_prefix(prefix)?).ok();
+            after(HASH).or_else(|| Some(of_sha256(after(SHA256_HASH)?.as_bytes())))
+        }
     };
     let hash = hash.ok_or_else(|| format!("its third word has to be {HASH} and 64 hexadecimal digits; {FORM}"))?;
     let words: Vec<&str> = words.collect();
@@ -415,6 +428,18 @@ mod tests {
         assert_eq!(app.may_key(Role::Admin, b"app/x"), denied);
         let everywhere = access.authenticate(Some(tokens[0].as_bytes())).expect("it is in the file");
         assert_eq!(everywhere.may_below(Role::Read, b""), Ok(()));
+    }
+
+    #[test]
+    fn a_line_may_have_the_sha_256_of_its_token() {
+        // That of "test", by sha256sum.
+        let digits = "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08";
+        let takes = |kind: &str, token: &str| {
+            let access = Access::parse(format!("a write {kind}{digits}").as_bytes()).expect("a good file");
+            access.authenticate(Some(token.as_bytes())).is_ok_and(|grant| access.confirms(&grant))
+        };
+        assert!(takes(SHA256_HASH, "test"));
+        assert!(!takes(SHA256_HASH, "tests") && !takes(SHA256_HASH, digits) && !takes(HASH, "test"));
     }
 
     #[test]
