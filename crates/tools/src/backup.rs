@@ -116,6 +116,10 @@ impl Backup {
         let (folder, every) = (Folder::new(&self.folder, &cluster), self.every.unwrap_or_default());
         let cannot_list = |error: io::Error| Failure::Failed(format!("cannot read {}: {error}", self.folder.display()));
         let mut earlier = folder.delete_abandoned().and_then(|()| folder.backups()).map_err(cannot_list)?;
+        if self.every.is_some() {
+            // In a container without a shell, the log is the only listing of the folder.
+            earlier.iter().for_each(|it| note(&format!("an earlier backup: {}", it.path.display())));
+        }
         // So a container that restarts again and again doesn't replace all generations.
         let age = earlier.iter().rev().filter(|it| it.totals.is_ok()).find_map(|it| it.began_at.elapsed().ok());
         if let Some(left) = age.and_then(|age| every.checked_sub(age)) {
