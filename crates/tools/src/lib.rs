@@ -14,6 +14,7 @@
 //! | `admin` | `node`, `transfer`, `init`, `unsafe-recover`, `accept-loss` |
 //! | `kept` | `delete-set-aside` |
 //! | `upgrade` | `upgrade` |
+//! | `kubernetes` | `kubernetes`: scales a StatefulSet, for the Helm chart |
 //! | `backup` | `backup`: all keys in a dated file, each partition at one moment |
 //! | `export`, `import` | all values as lines of JSON, or in Redis' formats; `import` also restores a backup |
 //! | `bench` | `bench`: measures throughput and latency of a running cluster |
@@ -47,6 +48,7 @@ pub mod harness;
 mod import;
 mod kept;
 mod key_options;
+mod kubernetes;
 mod list;
 mod locate;
 mod members;
@@ -77,6 +79,7 @@ pub use files::{FileBackup, MergeUpload, NewFileBackup};
 pub use import::{Import, run_import};
 pub use kept::DeleteSetAside;
 pub use key_options::KeyOptions;
+pub use kubernetes::Kubernetes;
 pub use list::List;
 pub use locate::Locate;
 pub use members::Members;

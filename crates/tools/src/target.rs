@@ -26,7 +26,8 @@ const TOKEN_FILE: &str = "JUMPGATE_TOKEN_FILE";
 /// The cluster, and the client's credentials.
 #[derive(Clone, Debug, Args)]
 pub struct Target {
-    /// Gateways of the cluster, separated by commas; the next one is tried if one doesn't answer
+    /// Gateways of the cluster, separated by commas; the next one is tried if one doesn't answer. `local` is the node on
+    /// this machine, or in this container
     #[arg(
         long = "url",
         value_name = "URL",

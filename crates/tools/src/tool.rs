@@ -3,8 +3,8 @@
 use futures_util::future::LocalBoxFuture;
 
 use crate::{
-    AcceptLoss, Add, Append, Bench, Delete, DeleteSetAside, Failure, Get, Health, Init, List, Locate, Members, Node,
-    Put, Status, Touch, Transfer, UnsafeRecover, Upgrade, Watch,
+    AcceptLoss, Add, Append, Bench, Delete, DeleteSetAside, Failure, Get, Health, Init, Kubernetes, List, Locate,
+    Members, Node, Put, Status, Touch, Transfer, UnsafeRecover, Upgrade, Watch,
 };
 
 /// The arguments of a command that needs nothing else to run.
@@ -27,4 +27,4 @@ macro_rules! tools {
 }
 
 tools!(Get, Put, Delete, Touch, Add, Append, List, Members, Locate, Watch);
-tools!(Status, Health, Node, Transfer, Init, UnsafeRecover, AcceptLoss, DeleteSetAside, Upgrade, Bench);
+tools!(Status, Health, Node, Transfer, Init, UnsafeRecover, AcceptLoss, DeleteSetAside, Upgrade, Bench, Kubernetes);

@@ -1,0 +1,160 @@
+//! `jumpgate kubernetes`: the two jobs with which the Helm chart changes the number of nodes.
+//!
+//! ```text
+//! shrink: end the last `grow` ─▶ remove nodes ─▶ Helm changes cluster.toml and the pods ─▶ grow: restart old pods ─▶ add nodes
+//! ```
+//!
+//! Both look at the pods and the cluster, take one step, and look again. They remember nothing, so either may be killed and
+//! run again. Neither founds a cluster, nor gives data up.
+//!
+//! | file | has |
+//! |---|---|
+//! | `api` | the requests to Kubernetes |
+//! | `steps` | the next step for what was seen |
+
+mod api;
+mod steps;
+
+use std::time::{Duration, Instant};
+
+use clap::{Args, Subcommand};
+use futures_util::future::join_all;
+use jumpgate_client::client::Client;
+use jumpgate_types::api::{AdminAction, AdminRequest};
+
+use self::api::Api;
+use self::steps::{Pod, Step};
+use super::output::{note, one_line};
+use super::{Failure, Target};
+
+/// The pause between two looks.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// A pod that doesn't answer within this time is asked again at the next look.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
+/// The leader answers within this time, whether or not it has decided.
+const DECIDES_WITHIN: Duration = Duration::from_secs(15);
+
+/// The arguments of `kubernetes`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+It runs in a pod, with that pod's service account. The chart starts it, so `helm upgrade --set nodes=5` is all that you type.
+
+Examples:
+  jumpgate kubernetes shrink jumpgate --nodes 3 --url http://jumpgate-nodes:7501
+  jumpgate kubernetes grow jumpgate --nodes 5 --url http://jumpgate-nodes:7501")]
+pub struct Kubernetes {
+    #[command(subcommand)]
+    job: Job,
+}
+
+#[derive(Debug, Subcommand)]
+enum Job {
+    /// Before a change: move the copies off the pods that will go, and remove their nodes
+    #[command(after_help = "\
+It first deletes the job NAME-grow, which may still add nodes. It fails if the cluster has no leader for --timeout.
+
+Examples:
+  jumpgate kubernetes shrink jumpgate --nodes 3 --url http://jumpgate-nodes:7501")]
+    Shrink(Wanted),
+    /// After a change: restart the pods that lack a node or a volume, one by one, and add the new nodes
+    #[command(after_help = "\
+It waits as long as that takes, and says for what.
+
+Examples:
+  jumpgate kubernetes grow jumpgate --nodes 5 --url http://jumpgate-nodes:7501")]
+    Grow(Wanted),
+}
+
+#[derive(Debug, Args)]
+struct Wanted {
+    /// The StatefulSet. --url is its headless service
+    name: String,
+    /// The number of nodes afterwards
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(3..=64))]
+    nodes: u8,
+    #[command(flatten)]
+    target: Target,
+}
+
+impl Kubernetes {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let api = Api::of_this_pod()?;
+        match self.job {
+            Job::Shrink(wanted) => wanted.shrink(&api).await,
+            Job::Grow(wanted) => wanted.follow(&api, steps::grow, Duration::MAX).await,
+        }
+    }
+}
+
+impl Wanted {
+    async fn shrink(&self, api: &Api) -> Result<(), Failure> {
+        while api.delete_job(&format!("{}-grow", self.name)).await? {
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        // Any other change has to work without the cluster: it may be the one that mends it.
+        let (nodes, seen) = (usize::from(self.nodes), api.stateful_set(&self.name).await?);
+        if seen.replicas <= nodes && seen.pods.iter().all(|pod| pod.ordinal < nodes) {
+            note("no pod goes");
+            return Ok(());
+        }
+        self.follow(api, steps::shrink, self.target.timeout).await
+    }
+
+    /// Takes the steps that `next` names. Fails once none could be taken for `patience`.
+    async fn follow(&self, api: &Api, next: fn(usize, &[Pod]) -> Step, patience: Duration) -> Result<(), Failure> {
+        let client = self.target.client()?;
+        let (mut told, mut stepped_at) = (String::new(), Instant::now());
+        loop {
+            let text = match self.take_step(api, &client, next).await {
+                Ok(Step::Done) => break,
+                Ok(step) => {
+                    stepped_at = Instant::now();
+                    step.to_string()
+                }
+                Err(Failure::Failed(why)) if stepped_at.elapsed() >= patience => {
+                    return Err(Failure::Failed(format!("the pods stay, because their copies can't be moved: {why}")));
+                }
+                Err(Failure::Failed(why)) => format!("waiting: {why}"),
+                Err(failure) => return Err(failure),
+            };
+            if text != told {
+                note(&one_line(&text));
+                told = text;
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        note(&Step::Done.to_string());
+        Ok(())
+    }
+
+    /// Returns the step that it has taken, or why it could take none.
+    async fn take_step(&self, api: &Api, client: &Client, next: fn(usize, &[Pod]) -> Step) -> Result<Step, Failure> {
+        let mut pods = api.stateful_set(&self.name).await?.pods;
+        let ask = async |pod: &mut Pod| {
+            let client = client_of(client, &pod.name)?.with_timeout(ANSWERS_WITHIN);
+            pod.status = client.status().await.map_err(|error| error.to_string());
+            Ok::<_, Failure>(())
+        };
+        join_all(pods.iter_mut().filter(|pod| pod.is_running).map(ask)).await.into_iter().collect::<Result<(), _>>()?;
+        let step = next(self.nodes.into(), &pods);
+        let (leader, action) = match &step {
+            Step::Done => return Ok(step),
+            Step::Wait(why) => return Err(Failure::Failed(why.clone())),
+            Step::Restart { name, uid } => return api.delete_pod(name, uid).await.map(|()| step.clone()),
+            Step::Add { leader, node } => (leader, AdminAction::AddNode { node: node.clone() }),
+            Step::Remove { leader, node, .. } => (leader, AdminAction::RemoveNode { node: node.clone() }),
+        };
+        client_of(client, leader)?
+            .with_timeout(DECIDES_WITHIN)
+            .admin(&AdminRequest { action, dry_run: false })
+            .await
+            .map_err(|error| Failure::Failed(error.to_string()))?;
+        Ok(step)
+    }
+}
+
+/// A client of one pod behind the headless service of `client`.
+fn client_of(client: &Client, pod: &str) -> Result<Client, Failure> {
+    let url = client.last_url().replacen("://", &format!("://{pod}."), 1);
+    client.of_gateway(&url).ok_or_else(|| Failure::Usage(format!("{url} is no URL; --url names the headless service")))
+}

@@ -1,0 +1,180 @@
+//! The few requests to Kubernetes that scaling needs, with the service account of this pod.
+
+use std::error::Error;
+use std::fs;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
+use hyper::{Method, Request, StatusCode};
+use hyper_util::rt::TokioIo;
+use jumpgate_types::base::pem;
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, RootCertStore};
+use serde_json::{Value, json};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+use super::steps::Pod;
+use crate::Failure;
+
+/// Where Kubernetes mounts a pod's credentials.
+const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+/// A request that takes longer has failed.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(30);
+/// Many times the list of 64 pods.
+const ANSWER_BYTES_MAX: usize = 16 << 20;
+
+/// The API server of the cluster in which this process runs.
+pub(super) struct Api {
+    host: String,
+    port: u16,
+    namespace: String,
+    tls: TlsConnector,
+}
+
+/// What Kubernetes knows of a StatefulSet. One that doesn't exist has no replicas, but may have left pods.
+pub(super) struct StatefulSet {
+    pub(super) replicas: usize,
+    /// In the order of their ordinals.
+    pub(super) pods: Vec<Pod>,
+}
+
+impl Api {
+    pub(super) fn of_this_pod() -> Result<Self, Failure> {
+        let find = || -> Result<Self, Box<dyn Error>> {
+            let variable = |name| std::env::var(name).map_err(|_| format!("{name} isn't set"));
+            let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?.parse()?);
+            let mut roots = RootCertStore::empty();
+            roots.add_parsable_certificates(pem::certificates(account_file("ca.crt")?.as_bytes())?);
+            let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+                .with_safe_default_protocol_versions()?
+                .with_root_certificates(roots)
+                .with_no_client_auth();
+            Ok(Self { host, port, namespace: account_file("namespace")?, tls: Arc::new(config).into() })
+        };
+        find().map_err(|error| {
+            Failure::Usage(format!(
+                "this runs only in a pod with a service account, as the Helm chart starts it: {error}"
+            ))
+        })
+    }
+
+    pub(super) async fn stateful_set(&self, name: &str) -> Result<StatefulSet, Failure> {
+        let set = self.ask(Method::GET, "apis/apps/v1", &format!("statefulsets/{name}"), None).await?;
+        let selector = format!("pods?labelSelector=app.kubernetes.io%2Fname%3D{name}");
+        let pods = self.ask(Method::GET, "api/v1", &selector, None).await?;
+        Ok(StatefulSet::read(name, &set.unwrap_or_default(), &pods.unwrap_or_default()))
+    }
+
+    /// Deletes the pod, unless another one has its name by now.
+    pub(super) async fn delete_pod(&self, name: &str, uid: &str) -> Result<(), Failure> {
+        let options = json!({"preconditions": {"uid": uid}});
+        self.ask(Method::DELETE, "api/v1", &format!("pods/{name}"), Some(options)).await.map(drop)
+    }
+
+    /// Begins to delete the job. Returns whether it was still there, which it is until its pods have ended.
+    pub(super) async fn delete_job(&self, name: &str) -> Result<bool, Failure> {
+        let options = json!({"propagationPolicy": "Foreground"});
+        Ok(self.ask(Method::DELETE, "apis/batch/v1", &format!("jobs/{name}"), Some(options)).await?.is_some())
+    }
+
+    /// The answer about `resource` of this namespace; `None` if there is no such thing.
+    async fn ask(
+        &self,
+        method: Method,
+        group: &str,
+        resource: &str,
+        body: Option<Value>,
+    ) -> Result<Option<Value>, Failure> {
+        let path = format!("/{group}/namespaces/{}/{resource}", self.namespace);
+        let why = match tokio::time::timeout(ANSWERS_WITHIN, self.exchange(&method, &path, body)).await {
+            Ok(Ok((status, answer))) if status.is_success() => return Ok(Some(answer)),
+            Ok(Ok((StatusCode::NOT_FOUND, _))) => return Ok(None),
+            Ok(Ok((status, answer))) => format!("{status}: {}", answer["message"].as_str().unwrap_or_default()),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "no answer in time".to_owned(),
+        };
+        Err(Failure::Failed(format!("Kubernetes didn't do {method} {path}: {why}")))
+    }
+
+    async fn exchange(
+        &self,
+        method: &Method,
+        path: &str,
+        body: Option<Value>,
+    ) -> Result<(StatusCode, Value), Box<dyn Error + Send + Sync>> {
+        let request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header(HOST, "kubernetes.default.svc")
+            // Kubernetes replaces the token while the pod runs.
+            .header(AUTHORIZATION, format!("Bearer {}", account_file("token")?))
+            .header(CONTENT_TYPE, "application/json")
+            .body(Full::new(body.map_or_else(Bytes::new, |body| body.to_string().into())))?;
+        let stream = TcpStream::connect((self.host.as_str(), self.port)).await?;
+        let stream = self.tls.connect(ServerName::try_from(self.host.clone())?, stream).await?;
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+        tokio::spawn(connection);
+        let (head, body) = sender.send_request(request).await?.into_parts();
+        let bytes = Limited::new(body, ANSWER_BYTES_MAX).collect().await?.to_bytes();
+        Ok((head.status, serde_json::from_slice(&bytes)?))
+    }
+}
+
+impl StatefulSet {
+    fn read(name: &str, set: &Value, pods: &Value) -> Self {
+        let pod = |pod: &Value| {
+            let (metadata, status) = (&pod["metadata"], &pod["status"]);
+            let own_name = metadata["name"].as_str()?;
+            let has_volume =
+                |claim: &Value| items(&pod["spec"]["volumes"]).any(|it| it["name"] == claim["metadata"]["name"]);
+            let is_running = status["phase"] == "Running" && metadata["deletionTimestamp"].is_null();
+            Some(Pod {
+                ordinal: own_name.strip_prefix(name)?.strip_prefix('-')?.parse().ok()?,
+                name: own_name.to_owned(),
+                uid: metadata["uid"].as_str()?.to_owned(),
+                is_running,
+                is_ready: is_running
+                    && items(&status["conditions"]).any(|it| it["type"] == "Ready" && it["status"] == "True"),
+                has_volumes: items(&set["spec"]["volumeClaimTemplates"]).all(has_volume),
+                status: Err("it doesn't run; `kubectl describe pod` says why".to_owned()),
+            })
+        };
+        let mut pods: Vec<Pod> = items(&pods["items"]).filter_map(pod).collect();
+        pods.sort_by_key(|pod| pod.ordinal);
+        Self { replicas: set["spec"]["replicas"].as_u64().unwrap_or_default() as usize, pods }
+    }
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+fn account_file(name: &str) -> Result<String, String> {
+    let text = fs::read_to_string(format!("{ACCOUNT}/{name}"));
+    text.map(|text| text.trim().to_owned()).map_err(|error| format!("cannot read {ACCOUNT}/{name}: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pod_that_is_being_deleted_is_not_ready_and_pods_of_others_do_not_count() {
+        let pod = |name: &str, deleted: Option<&str>, volume: &str| {
+            json!({
+                "metadata": {"name": name, "uid": "1", "deletionTimestamp": deleted},
+                "spec": {"volumes": [{"name": volume}]},
+                "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]},
+            })
+        };
+        let pods = [pod("a-10", Some("now"), "journal"), pod("a-2", None, "config"), pod("a-b-0", None, "journal")];
+        let set = json!({"spec": {"replicas": 3, "volumeClaimTemplates": [{"metadata": {"name": "journal"}}]}});
+        let StatefulSet { replicas, pods } = StatefulSet::read("a", &set, &json!({"items": pods}));
+        let seen = Vec::from_iter(pods.iter().map(|pod| (pod.ordinal, pod.is_ready, pod.has_volumes)));
+        assert_eq!((replicas, seen), (3, vec![(2, true, false), (10, false, true)]));
+    }
+}
