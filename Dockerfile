@@ -23,13 +23,14 @@ LABEL org.opencontainers.image.title="jumpgate" \
       org.opencontainers.image.description="A distributed in-memory key-value datastore" \
       org.opencontainers.image.licenses="Apache-2.0 OR MIT"
 COPY --from=build /image /
-ENV PATH=/usr/local/bin
+# Commands that are run in a container ask its own node.
+ENV PATH=/usr/local/bin JUMPGATE_URL=local
 USER 65532:65532
 # HTTP; pulse is UDP; stream is TCP.
 EXPOSE 7501/tcp 8501/udp 9501/tcp
 # A node answers nothing while it reads its journal, which may have some GB. The first answer ends the start period.
 HEALTHCHECK --interval=2s --timeout=3s --start-period=5m --retries=3 \
-    CMD ["/usr/local/bin/jumpgate", "health", "--url", "http://127.0.0.1:7501", "--timeout", "2s"]
+    CMD ["/usr/local/bin/jumpgate", "health", "--url", "local", "--timeout", "2s"]
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["/usr/local/bin/jumpgate"]
 CMD ["serve", "--config", "/etc/jumpgate/cluster.toml"]

@@ -4,7 +4,7 @@ use clap::{Args, CommandFactory as _};
 use clap_complete::Shell;
 use jumpgate_tools::Output;
 
-use super::{Arguments, Failure};
+use super::{CommandLine, Failure};
 
 /// The arguments of `completions`.
 #[derive(Debug, Args)]
@@ -26,7 +26,7 @@ impl Completions {
     /// If stdout can't be written.
     pub fn run(self) -> Result<(), Failure> {
         let mut script = Vec::new();
-        clap_complete::generate(self.shell, &mut Arguments::command(), "jumpgate", &mut script);
+        clap_complete::generate(self.shell, &mut CommandLine::command(), "jumpgate", &mut script);
         let mut output = Output::new();
         output.bytes(&script)?;
         output.flush()

@@ -4,7 +4,7 @@ use clap::Args;
 use jumpgate_tools::Output;
 
 use super::Failure;
-use super::serve::parse;
+use super::serve::{environment, parse};
 use crate::config::{Config, Ports};
 use crate::server::{self, LogFormat, ServerError};
 
@@ -20,12 +20,15 @@ const STREAM_ABOVE: u16 = 2000;
 #[command(after_help = "\
 Node i's gateway is at http://127.0.0.1:PORT+i. By default n1 is at 7401, where the other commands look for it. Redis
 clients find one Redis server at PORT+60+i, a Sentinel at PORT+80+i and a Redis Cluster at PORT+40+i, unless such a
-port is taken. Ctrl-C ends the cluster and deletes its data. JUMPGATE_<TABLE>_<KEY> changes a setting.
+port is taken. Ctrl-C ends the cluster and deletes its data. JUMPGATE_<TABLE>_<KEY> changes a setting. It listens only on
+loopback; `jumpgate single` runs one node that other machines and containers may reach.
 
 Examples:
   jumpgate dev
   jumpgate dev --nodes 5 --port 9000
   JUMPGATE_LIMITS_VALUE=1MiB jumpgate dev
+  JUMPGATE_REDIS_STANDALONE=6379 jumpgate dev    one Redis server at 6379, 6380 and 6381
+  JUMPGATE_CLUSTER_KEEP=data jumpgate dev        the next start continues with its data
   jumpgate dev --print-config > cluster.toml     the same cluster for `jumpgate serve`, with a process for each node")]
 pub struct Dev {
     /// Number of nodes
@@ -55,22 +58,34 @@ impl Dev {
         if highest > u32::from(u16::MAX) {
             return Err(Failure::Usage(format!("--port {} leaves no room for the ports of the nodes", self.port)));
         }
-        // Variables of the environment work as for `serve`.
-        let with_variables = |config: &Config| {
-            parse("the defaults", &config.to_toml()).map_err(|error| ServerError::Refused(error.to_string()))
-        };
         if self.print_config {
-            let config = with_variables(&configuration(self.nodes, self.port, self.ftp))?;
+            let config = with_variables(configuration(self.nodes, self.port, self.ftp))?;
             let mut output = Output::new();
             output.bytes(config.to_toml().as_bytes())?;
             return output.flush();
         }
         let change = |config: &mut Config| {
-            *config = with_variables(config)?;
+            *config = with_variables(config.clone())?;
             Ok(())
         };
         server::dev(self.nodes, self.port, self.ftp, self.log_format, change).map_err(Failure::from)
     }
+}
+
+/// `config` as the variables of the environment change it.
+pub(super) fn with_variables(mut config: Config) -> Result<Config, ServerError> {
+    // A node's own address counts more than `[redis]`, so the default one has to give way.
+    for (name, _) in environment().filter(|(_, value)| !value.is_empty()) {
+        for node in &mut config.nodes {
+            match name.as_str() {
+                "JUMPGATE_REDIS_CLUSTER" => node.redis = None,
+                "JUMPGATE_REDIS_STANDALONE" => node.redis_standalone = None,
+                "JUMPGATE_REDIS_SENTINEL" => node.redis_sentinel = None,
+                _ => {}
+            }
+        }
+    }
+    parse("the defaults", &config.to_toml()).map_err(|error| ServerError::Refused(error.to_string()))
 }
 
 /// The configuration of a cluster on loopback. `dev` itself uses any free ports for pulse and stream. A configuration

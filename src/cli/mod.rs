@@ -10,7 +10,8 @@
 //!
 //! | file | commands |
 //! |---|---|
-//! | `serve`, `dev` | the server: one node, or a whole cluster on loopback |
+//! | `serve`, `dev`, `single` | the server: one node of a cluster, a whole cluster on loopback, or one node alone |
+//! | `local` | `--url local` |
 //! | `check` | `check`: what is wrong with a configuration and its files |
 //! | `secret` | `secret`: a new secret for a cluster |
 //! | `token` | `token`: a token for a client |
@@ -26,31 +27,36 @@ mod completions;
 mod dev;
 mod drill;
 mod files;
+mod local;
 mod plan;
 mod secret;
 mod serve;
+mod single;
 mod token;
 
 pub use cert::Cert;
 pub use check::Check;
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 pub use completions::Completions;
 pub use dev::Dev;
 use futures_util::future::LocalBoxFuture;
 use jumpgate_gateway::files::imported_record;
 pub use jumpgate_tools::{
     AcceptLoss, Add, Append, Backup, Bench, Delete, DeleteSetAside, Drill, Export, Failure, Get, Health, Import, Init,
-    KeyOptions, List, Locate, Members, Node, NodeCommand, Operating, Put, Status, Target, Touch, Transfer,
+    KeyOptions, Kubernetes, List, Locate, Members, Node, NodeCommand, Operating, Put, Status, Target, Touch, Transfer,
     UnsafeRecover, Upgrade, Watch,
 };
 use jumpgate_tools::{Tool as _, run_backup, run_drill, run_export, run_import, without_passwords};
 pub use plan::Plan;
 pub use secret::Secret;
 pub use serve::Serve;
+pub use single::Single;
 pub use token::Token;
 
 /// The whole command line.
 #[derive(Debug, Parser)]
+#[non_exhaustive]
+#[allow(clippy::large_enum_variant, reason = "there is one for each process")]
 #[command(
     name = "jumpgate",
     version,
@@ -58,6 +64,7 @@ pub use token::Token;
     after_help = "\
 Examples:
   jumpgate dev                         a cluster of three nodes on this machine, nothing to configure
+  jumpgate single                      one node at port 6379, in the place of a Redis for development and tests
   jumpgate put greeting hello          store a value
   jumpgate get greeting                read it back
   jumpgate list --db 0                 the keys of a Redis application in database 0
@@ -71,6 +78,39 @@ path unless it is told --path-as-is.
 Exit codes: 0 done, 1 failed, 2 wrong usage or configuration, 3 no such key, 4 a write with a condition failed for another reason.
 `jumpgate help COMMAND` shows a command's options and examples."
 )]
+pub enum CommandLine {
+    /// Run one node at port 6379, for development and tests
+    Single(Single),
+    /// A command of the released enum, which gets no more variants.
+    #[command(flatten)]
+    Command(Command),
+    /// Add or remove the nodes of a StatefulSet; the jobs of the Helm chart run this
+    Kubernetes(Kubernetes),
+}
+
+impl CommandLine {
+    /// That of this process. It ends if that is wrong, or asks for help.
+    #[must_use]
+    pub fn of_process() -> Self {
+        parse_or_exit()
+    }
+
+    /// Runs the command, outside of any runtime.
+    ///
+    /// # Errors
+    /// The message for the user, with the exit code.
+    pub fn run(self) -> Result<(), Failure> {
+        match self {
+            Self::Single(single) => single.run(),
+            Self::Command(command) => run(command),
+            Self::Kubernetes(kubernetes) => run_client(kubernetes.execute()),
+        }
+    }
+}
+
+/// A command line with one of the commands in [`Command`]. [`CommandLine`] has all.
+#[derive(Debug, Parser)]
+#[command(name = "jumpgate", version)]
 pub struct Arguments {
     /// The command.
     #[command(subcommand)]
@@ -81,14 +121,19 @@ impl Arguments {
     /// Those of this process. It ends if they are wrong, or ask for help.
     #[must_use]
     pub fn of_process() -> Self {
-        Self::try_parse().unwrap_or_else(|error| {
-            let text = error.to_string();
-            match without_passwords(&text) {
-                masked if masked == text => error.exit(),
-                masked => clap::Error::raw(error.kind(), masked.trim_start_matches("error: ")).exit(),
-            }
-        })
+        parse_or_exit()
     }
+}
+
+fn parse_or_exit<T: CommandFactory + FromArgMatches>() -> T {
+    let matches = local::accept_in(T::command()).try_get_matches();
+    matches.and_then(|mut matches| T::from_arg_matches_mut(&mut matches)).unwrap_or_else(|error| {
+        let text = error.to_string();
+        match without_passwords(&text) {
+            masked if masked == text => error.exit(),
+            masked => clap::Error::raw(error.kind(), masked.trim_start_matches("error: ")).exit(),
+        }
+    })
 }
 
 /// The commands.
@@ -209,20 +254,42 @@ impl ClientCommand {
     }
 }
 
+fn run(command: Command) -> Result<(), Failure> {
+    match command {
+        // The server's commands have a runtime of their own, which fits the machine.
+        Command::Serve(serve) => serve.run(),
+        Command::Dev(dev) => dev.run(),
+        Command::Check(check) => check.run(),
+        Command::Secret(secret) => secret.run(),
+        Command::Token(token) => token.run(),
+        Command::Cert(cert) => cert.run(),
+        Command::Completions(completions) => completions.run(),
+        Command::Client(command) => run_client(command.run()),
+    }
+}
+
+/// A client spends its time waiting: two threads let it encode while it sends.
+fn run_client(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+    let runtime = runtime.map_err(|error| Failure::Failed(format!("cannot start the runtime: {error}")))?;
+    let result = runtime.block_on(command);
+    // Don't wait for threads: one may still wait many seconds for a name server, and its answer isn't needed.
+    runtime.shutdown_background();
+    result
+}
+
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory as _;
-
     use super::*;
 
     #[test]
     fn the_definition_of_the_command_line_is_sound() {
-        Arguments::command().debug_assert();
+        CommandLine::command().debug_assert();
     }
 
     #[test]
     fn every_command_teaches_with_examples() {
-        teaches("jumpgate", &Arguments::command());
+        teaches("jumpgate", &CommandLine::command());
     }
 
     /// Each command below `command` has an example of itself.

@@ -43,7 +43,13 @@ impl Serve {
     /// # Errors
     /// If the configuration is wrong, or the node can't start.
     pub fn run(self) -> Result<(), Failure> {
-        let config = read(&self.config)?;
+        let config = read(&self.config).map_err(|failure| match failure {
+            Failure::Usage(why) if matches!(self.config.try_exists(), Ok(false)) => Failure::Usage(format!(
+                "{why}. For development and tests, one node needs none: `jumpgate single`, or `docker run -p \
+                 127.0.0.1:6379:6379 jumpgate single --listen 0.0.0.0`"
+            )),
+            other => other,
+        })?;
         let node = self.node.filter(|node| !node.is_empty()).ok_or_else(|| {
             let known: Vec<&str> = config.nodes.iter().map(|node| node.id.as_str()).collect();
             let known = known.join(", ");

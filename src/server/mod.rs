@@ -14,6 +14,7 @@ mod access_notice;
 mod certificates;
 mod check;
 mod credential_files;
+mod dev;
 mod ftp;
 mod gateway_tls;
 mod hand_over;
@@ -45,6 +46,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use certificates::Source;
 pub(crate) use check::obstacles;
+pub use dev::{add_ftp, add_redis, add_redis_standalone, dev};
+pub(crate) use dev::{add_redis_sentinel, single};
 use jumpgate_core::node::{ControlCore, Ending};
 use jumpgate_gateway::pool::Pool;
 use jumpgate_gateway::service::Core;
@@ -58,7 +61,7 @@ use keep::Keeper;
 use memory_plan::MemoryPlan;
 use metrics::Numbers;
 pub use sockets::Sockets;
-use stdout::{LeaderLines, introduction};
+use stdout::LeaderLines;
 use streams::{PeerStreams, Plane, StreamSocket, Trust};
 use thiserror::Error;
 use tokio::sync::{mpsc, watch};
@@ -66,7 +69,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{Level, info, warn};
 
-use crate::config::{Address, Config, NodeConfig, Ports, Replicas, Transport};
+use crate::config::{Address, Config, NodeConfig, Replicas, Transport};
 pub use crate::logging::LogFormat;
 use crate::logging::{self, Lines};
 use crate::net::listen::BindError;
@@ -90,8 +93,6 @@ const FILLING_BYTES_MAX: u64 = 1 << 20;
 const MOVING_BYTES_PER_SECOND: u64 = 64 << 20;
 /// Repeated signals within this time count as one. Terminals and `timeout` signal both a process and its group.
 const SIGNALLED_ONCE_WITHIN: Duration = Duration::from_millis(250);
-/// The name of a `dev` cluster.
-const DEV_NAME: &str = "dev";
 
 /// Why a node could not start, or had to stop.
 #[derive(Debug, Error)]
@@ -374,109 +375,6 @@ pub fn serve(config: Config, slot: Slot, insecure: bool, format: LogFormat) -> R
     })
 }
 
-/// The distance between the ports of a `dev` node's gateway and its FTP server.
-const DEV_FTP_ABOVE: u16 = 20;
-
-/// Adds FTP to a loopback cluster whose gateways are above `port`.
-pub fn add_ftp(config: &mut Config, port: u16) {
-    config.gateway.ftp = Some(loopback(port + DEV_FTP_ABOVE + 1));
-}
-
-/// How far the ports for Redis clients are above the gateways of such a cluster.
-const DEV_REDIS_ABOVE: u16 = 40;
-
-/// Lets a loopback cluster whose gateways are above `port` serve Redis clients.
-pub fn add_redis(config: &mut Config, port: u16) {
-    (1..).zip(&mut config.nodes).for_each(|(nth, node)| node.redis = Some(loopback(port + DEV_REDIS_ABOVE + nth)));
-}
-
-/// How far the standalone ports are above the gateways of such a cluster.
-const DEV_REDIS_STANDALONE_ABOVE: u16 = 60;
-
-/// Lets a loopback cluster whose gateways are above `port` be one Redis server with databases.
-pub fn add_redis_standalone(config: &mut Config, port: u16) {
-    for (nth, node) in (1..).zip(&mut config.nodes) {
-        node.redis_standalone = Some(loopback(port + DEV_REDIS_STANDALONE_ABOVE + nth));
-    }
-}
-
-/// How far the Sentinel ports are above the gateways of such a cluster.
-const DEV_REDIS_SENTINEL_ABOVE: u16 = 80;
-
-/// Lets the nodes of a loopback cluster whose gateways are above `port` answer as Sentinels.
-pub(crate) fn add_redis_sentinel(config: &mut Config, port: u16) {
-    for (nth, node) in (1..).zip(&mut config.nodes) {
-        node.redis_sentinel = Some(loopback(port + DEV_REDIS_SENTINEL_ABOVE + nth));
-    }
-}
-
-fn loopback(port: u16) -> Address {
-    Address { host: "127.0.0.1".to_owned(), port }
-}
-
-/// Runs a cluster on loopback until SIGINT or SIGTERM. Node i has its gateway at `port` + i, its optional FTP server 20
-/// ports above, and its ports for Redis clients 40, 60 and 80 above if those are free. `change` may alter the
-/// default settings.
-///
-/// # Errors
-/// If it can't start.
-pub fn dev(
-    nodes: u16,
-    port: u16,
-    ftp: bool,
-    format: LogFormat,
-    change: impl FnOnce(&mut Config) -> Result<(), ServerError>,
-) -> Result<(), ServerError> {
-    // All nodes share this process, so their messages about each other would only hide the introduction.
-    let _log = logging::start_logging(format, Level::WARN);
-    open_files::raise();
-    let (out, _printed) = Lines::to_stdout();
-    let bind = |node| {
-        let gateway = port + node;
-        let sockets = Sockets::bind_loopback(gateway)?.with_redis_if_free(
-            gateway + DEV_REDIS_ABOVE,
-            gateway + DEV_REDIS_STANDALONE_ABOVE,
-            gateway + DEV_REDIS_SENTINEL_ABOVE,
-        );
-        if ftp { sockets.with_ftp(port + DEV_FTP_ABOVE + node) } else { Ok(sockets) }
-    };
-    let sockets = (1..=nodes).map(bind).collect::<Result<Vec<Sockets>, BindError>>()?;
-    let ports = sockets.iter().map(Sockets::ports).collect::<Result<Vec<Ports>, ServerError>>()?;
-    let mut config = Config::loopback(DEV_NAME, &ports);
-    if ftp {
-        add_ftp(&mut config, port);
-    }
-    for (node, sockets) in config.nodes.iter_mut().zip(&sockets) {
-        node.redis = sockets.redis_port().map(loopback);
-        node.redis_standalone = sockets.redis_standalone_port().map(loopback);
-        node.redis_sentinel = sockets.redis_sentinel_port().map(loopback);
-    }
-    change(&mut config)?;
-    let memory = MemoryPlan::find(&config.limits, nodes);
-    memory.log("each node");
-    workers::run(workers::count(&config, nodes.into()), async move {
-        let signal = stop_signal().map_err(ServerError::system("waiting for signals"))?;
-        let leaders = Arc::new(LeaderLines::to(out.clone(), format));
-        let mut servers = Vec::new();
-        for (slot, sockets) in sockets.into_iter().enumerate() {
-            let leaders = Arc::clone(&leaders);
-            let events: EventSink = Arc::new(move |event, options| leaders.tell(event, options));
-            let options = options(&config, Slot(slot as u8), &memory);
-            servers.push(Server::start_with(options, &config, &memory, sockets, events)?);
-        }
-        let told = async {
-            until_ready(&servers).await;
-            out.print(&format.printed(&introduction(&config)));
-        };
-        until_signalled_beside(signal, told).await;
-        // Otherwise the next start would take this end for a crash.
-        let leaving = servers.iter().zip(&config.nodes).filter(|_| config.cluster.journal.is_some());
-        let left = futures_util::future::join_all(leaving.map(|(server, node)| server.leave(&node.id))).await;
-        futures_util::future::join_all(servers.into_iter().map(Server::stop)).await;
-        left.into_iter().collect()
-    })
-}
-
 /// The streams between the node in `slot` and its peers.
 fn plane(
     config: &Config,
@@ -676,14 +574,6 @@ async fn until_signalled_beside(signal: impl Future<Output = ()>, beside: impl F
     tokio::select! {
         () = &mut signal => {}
         () = beside => signal.await,
-    }
-}
-
-/// Waits until every node is ready and one leads.
-async fn until_ready(servers: &[Server]) {
-    let health = |server: &Server| server.engine.health();
-    while !servers.iter().all(|server| health(server).ready) || !servers.iter().any(|server| health(server).leader) {
-        tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 

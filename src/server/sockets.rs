@@ -7,7 +7,7 @@ use jumpgate_types::base::Slot;
 
 use super::streams::StreamSocket;
 use super::{ServerError, ftp};
-use crate::config::{Address, Config, Ports, Transport};
+use crate::config::{Address, Config, NodeConfig, Ports, Transport};
 use crate::net::listen::{self, BindError};
 
 /// The bound sockets of one node.
@@ -30,19 +30,34 @@ impl Sockets {
     /// If an address is in use or invalid. The error names it and its setting.
     pub fn bind(config: &Config, slot: Slot) -> Result<Self, BindError> {
         let node = &config.nodes[slot.index()];
-        let what = |plane: &str| format!("{plane} of node {}, setting [[node]] {plane}", node.id);
+        let sockets = Self {
+            pulse: listen::udp(&purpose("pulse", node), &node.bind_pulse.to_string())?,
+            stream: StreamSocket::bind(
+                config.stream.transport,
+                &purpose("stream", node),
+                &node.bind_stream.to_string(),
+            )?,
+            gateway: listen::tcp(&purpose("gateway", node), &node.bind_gateway.to_string())?,
+            ftp: ftp::bind(config, slot)?,
+            redis: None,
+            redis_standalone: None,
+            redis_sentinel: None,
+            redis_replica: None,
+        };
+        sockets.with_redis_of(node)
+    }
+
+    /// Adds the ports of `node` for Redis clients.
+    pub(super) fn with_redis_of(self, node: &NodeConfig) -> Result<Self, BindError> {
         let optional = |plane: &str, address: Option<&Address>| {
-            address.map(|address| listen::tcp(&what(plane), &address.to_string())).transpose()
+            address.map(|address| listen::tcp(&purpose(plane, node), &address.to_string())).transpose()
         };
         Ok(Self {
-            pulse: listen::udp(&what("pulse"), &node.bind_pulse.to_string())?,
-            stream: StreamSocket::bind(config.stream.transport, &what("stream"), &node.bind_stream.to_string())?,
-            gateway: listen::tcp(&what("gateway"), &node.bind_gateway.to_string())?,
-            ftp: ftp::bind(config, slot)?,
             redis: optional("redis", node.redis.as_ref())?,
             redis_standalone: optional("redis_standalone", node.redis_standalone.as_ref())?,
             redis_sentinel: optional("redis_sentinel", node.redis_sentinel.as_ref())?,
             redis_replica: optional("redis_replica", node.redis_replica.as_ref())?,
+            ..self
         })
     }
 
@@ -135,4 +150,9 @@ impl Sockets {
         };
         read().map_err(ServerError::system("reading a socket's address"))
     }
+}
+
+/// What a socket is for, in an error.
+fn purpose(plane: &str, node: &NodeConfig) -> String {
+    format!("{plane} of node {}, setting [[node]] {plane}", node.id)
 }

@@ -1,4 +1,4 @@
-//! What a node prints on stdout: each new leader, and for `jumpgate dev` the addresses and what to try.
+//! What a node prints on stdout: each new leader, and for `jumpgate dev` and `single` the addresses and what to try.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -22,23 +22,27 @@ pub(super) fn introduction(config: &Config) -> String {
     }
     let last = config.nodes.last().map_or("", |node| node.advertise.as_str());
     text += &format!("{}\n", guarantee(config));
-    text += "every user of this machine has full access; other machines have none\n";
+    text += match (&config.security.tokens_file, config.nodes[0].bind_gateway.is_loopback()) {
+        (Some(_), _) => "clients need a token\n",
+        (None, true) => "every user of this machine has full access; other machines have none\n",
+        (None, false) => "EVERY CLIENT that reaches these ports has full access\n",
+    };
     text += &format!("try  curl -X PUT --data-binary 'hello' {}/v1/kv/greeting\n", config.nodes[0].advertise);
     text += &format!("     curl {last}/v1/kv/greeting\n");
     if let Some(redis) = &config.nodes[0].redis {
         text += &format!("     redis-cli -p {} set greeting hello\n", redis.port);
     }
-    if let Some(address) = &config.nodes[0].redis_standalone {
+    if let Some(address) = config.nodes[0].redis_standalone_address() {
         text += &format!("applications that expect one Redis server, with databases 0 to 15, use redis://{address}\n");
     }
     if let Some(address) = &config.nodes[0].redis_sentinel {
         text +=
             &format!("those that expect a Sentinel ask {address} for {}\n", config.gateway.sentinel_names.join(" or "));
     }
-    let data = if config.cluster.journal.is_some() {
-        "; its data stays in the journal's folder"
-    } else {
-        " and everything in it"
+    let data = match (&config.cluster.journal, &config.cluster.keep) {
+        (Some(_), _) => "; its data stays in the journal's folder",
+        (None, Some(_)) => "; its data stays in the folder of [cluster] keep",
+        (None, None) => " and everything in it",
     };
     text + "Ctrl-C ends the cluster" + data
 }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `access` | HTTPS and tokens from files, with `jumpgate cert` and `jumpgate token`, up to a revoked token |
 //! | `start` | starting, and refusing to start |
+//! | `in_one_process` | `single`, the variables of `dev`, and `--url local` |
 //! | `advice` | what nodes and commands say when nodes or data are missing |
 //! | `bench` | `jumpgate bench` reports what it did |
 //! | `service` | a healthy cluster: relayed requests, listings, the feed, expiry |
@@ -33,6 +34,7 @@ mod failures;
 mod faults;
 mod held_jobs;
 mod hostile;
+mod in_one_process;
 mod journal;
 mod keep;
 mod keep_expiry;
