@@ -6,7 +6,8 @@
 # |---|---|---|
 # | the scripts | shellcheck | Debian's package |
 # | docker-compose.yml | docker compose and docker-compose, as far as installed | Debian's packages |
-# | kubernetes.yaml | kubernetes-validate, with the schemas of Kubernetes | PyPI |
+# | the Helm chart, and that kubernetes.yaml is generated from it | helm | conda-forge's package kubernetes-helm |
+# | kubernetes.yaml, and what the chart renders | kubernetes-validate, with the schemas of Kubernetes | PyPI |
 # | the cluster.toml in it | jumpgate on the path, or JUMPGATE=path | cargo build |
 # | alerts.yaml | promtool, which also runs alerts.test.yaml | Debian's package prometheus |
 # | the example in docs/operating/proxies.md | nginx -t | Debian's package nginx |
@@ -75,7 +76,7 @@ scripts() { shellcheck --severity=warning --external-sources --source-path=deplo
 if command -v shellcheck >/dev/null; then
     copy=$(broken deploy/base-images.sh 's/^tag=/tug=/')
     refuses "a script" scripts "$copy"
-    good "scripts, by shellcheck" scripts deploy/*.sh .ci/* tests/*.sh
+    good "scripts, by shellcheck" scripts deploy/*.sh .ci/* tests/*.sh tests/kubernetes/*.sh
 else
     missing "scripts, because shellcheck isn't there"
 fi
@@ -91,12 +92,38 @@ for compose in "docker compose" docker-compose; do
 done
 [ -n "${has_compose:-}" ] || missing "docker-compose.yml, because Compose isn't there"
 
+chart() { helm template store deploy/helm --namespace shop --kube-version 1.34.0 "$@"; }
+is_generated() { bash deploy/manifest.sh | diff "$1" -; }
+renders() { chart --set "$2" >"$work/rendered.yaml" && grep -F -- "$1" "$work/rendered.yaml"; }
+all_on=tls.enabled=true,journal.enabled=true,backup.enabled=true,metrics.dashboard=true,spread.machines=required,spread.zones=required
+all_on+=',imagePullSecrets={registry},nodeSelector.disk=fast,tolerations[0].operator=Exists,podAnnotations.team=shop'
+# kubernetes-validate doesn't know the kinds of the Prometheus Operator.
+operator=metrics.podMonitor=true,metrics.alerts=true
+if command -v helm >/dev/null; then
+    for wrong in nodes=2 node=5 memory=1GB journal.enable=true spread.machines=always; do
+        refuses "values of the chart ($wrong)" chart --set "$wrong"
+    done
+    good "the chart, by helm lint" helm lint --strict deploy/helm --kube-version 1.34.0
+    good "the chart with all parts, by helm lint" helm lint --strict deploy/helm --kube-version 1.34.0 --set "$all_on,$operator"
+    good "the chart gives data 40 % of a large container" renders '{name: JUMPGATE_LIMITS_MEMORY, value: "3257MiB"}' memory=8Gi
+    good "the chart's alerts name the job of its PodMonitor" renders 'up{job="shop/store"} == 0' "$operator"
+    copy=$(broken deploy/kubernetes.yaml 's/replicas: 5/replicas: 3/')
+    refuses "the chart's manifest" is_generated "$copy"
+    good "kubernetes.yaml is what deploy/manifest.sh prints" is_generated deploy/kubernetes.yaml
+else
+    missing "the chart, because helm isn't there"
+fi
+
+valid_chart() { chart "$@" >"$work/rendered.yaml" && kubernetes-validate --strict "$work/rendered.yaml"; }
 if command -v kubernetes-validate >/dev/null; then
     copy=$(broken deploy/kubernetes.yaml 's/replicas: 5/replicas: five/')
     refuses "manifests" kubernetes-validate --strict "$copy"
     copy=$(broken deploy/kubernetes.yaml 's/readinessProbe:/readyProbe:/')
     refuses "manifests" kubernetes-validate --strict "$copy"
     good "kubernetes.yaml, by kubernetes-validate" kubernetes-validate --strict deploy/kubernetes.yaml
+    good "the chart, by kubernetes-validate" valid_chart
+    good "the chart with all parts, by kubernetes-validate" valid_chart --set "$all_on"
+    good "the chart without tokens, by kubernetes-validate" valid_chart --set auth.enabled=false,backup.enabled=true
 else
     missing "kubernetes.yaml, because kubernetes-validate isn't there (--install gets it)"
 fi

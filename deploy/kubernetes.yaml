@@ -1,19 +1,53 @@
-# Five nodes on Kubernetes: `kubectl apply -f deploy/kubernetes.yaml`. Two things have to exist first:
+# Five nodes on Kubernetes: `kubectl apply -f deploy/kubernetes.yaml`. deploy/manifest.sh generates this file from the Helm
+# chart, which also scales by itself (docs/operating/kubernetes.md). Two things have to exist first:
 #
 #   the image     push it to your registry and write its name below
 #   the secret    jumpgate secret secret && kubectl create secret generic jumpgate-secret --from-file=secret
 #
 # In another namespace than `default`, replace that name in `hosts`. Each pod needs its own machine. With fewer than
-# five machines some pods stay pending, and the cluster is never founded; then use three [[node]] and `replicas: 3`.
+# five machines some pods stay pending, and the cluster is never founded.
 #
 # Nodes have the names of their pods. A deleted or moved pod returns empty under its old name, and the others fill it.
 # If all pods stop at once, all data is lost. `kubectl rollout restart statefulset jumpgate` restarts one by one, and
-# waits until each has its copies. To add a node, append a [[node]], restart the pods this way, then raise `replicas` and
-# run `jumpgate node add jumpgate-5`.
+# waits until each has its copies.
 #
 # Redis clients find one Redis server at jumpgate:6380, a Sentinel at jumpgate:26379 and a Redis Cluster at jumpgate:6379.
 # The last two send them on to jumpgate-N.jumpgate-nodes, which resolves only in this namespace. For clients in others,
 # give each [[node]] an `advertise` with its full name.
+# Only nodes reach each other's planes; clients reach only the gateway and the Redis ports. Requires a network plugin
+# that supports policies.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: jumpgate
+  labels: {app.kubernetes.io/name: jumpgate}
+spec:
+  podSelector:
+    matchLabels: {app.kubernetes.io/name: jumpgate}
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels: {app.kubernetes.io/name: jumpgate}
+      ports:
+        - {port: stream, protocol: TCP}
+        - {port: pulse, protocol: UDP}
+    - ports:
+        - {port: gateway, protocol: TCP}
+        - {port: redis, protocol: TCP}
+        - {port: redis-sentinel, protocol: TCP}
+        - {port: redis-cluster, protocol: TCP}
+---
+# Drained machines stop one pod at a time. A pod counts as available when it has its copies.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: jumpgate
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: jumpgate}
+---
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -26,8 +60,13 @@ data:
 
     [gateway]
     hosts = [
-        "jumpgate", "jumpgate.default", "jumpgate.default.svc", "jumpgate.default.svc.cluster.local",
-        "jumpgate-reads", "jumpgate-reads.default", "jumpgate-reads.default.svc",
+        "jumpgate",
+        "jumpgate.default",
+        "jumpgate.default.svc",
+        "jumpgate.default.svc.cluster.local",
+        "jumpgate-reads",
+        "jumpgate-reads.default",
+        "jumpgate-reads.default.svc",
         "jumpgate-reads.default.svc.cluster.local",
     ]
 
@@ -110,7 +149,7 @@ spec:
 ---
 # For reads that must work without a quorum: no node is ready then, though the survivors answer reads. Kubernetes keeps
 # one readiness for each pod, so this service also has pods that are down. Clients have to try again, or go through a
-# proxy that checks /servez on each jumpgate-N.jumpgate-nodes (docs/operating/proxies.md).
+# proxy that checks /servez on each pod (docs/operating/proxies.md).
 apiVersion: v1
 kind: Service
 metadata:
@@ -122,40 +161,6 @@ spec:
   ports:
     - {name: gateway, port: 7501, protocol: TCP}
 ---
-# Only nodes reach each other's planes; clients reach only the gateway and the Redis ports. Requires a network plugin
-# that supports policies.
-apiVersion: networking.k8s.io/v1
-kind: NetworkPolicy
-metadata:
-  name: jumpgate
-  labels: {app.kubernetes.io/name: jumpgate}
-spec:
-  podSelector:
-    matchLabels: {app.kubernetes.io/name: jumpgate}
-  policyTypes: [Ingress]
-  ingress:
-    - from:
-        - podSelector:
-            matchLabels: {app.kubernetes.io/name: jumpgate}
-      ports:
-        - {port: stream, protocol: TCP}
-        - {port: pulse, protocol: UDP}
-    - ports:
-        - {port: gateway, protocol: TCP}
-        - {port: redis, protocol: TCP}
-        - {port: redis-sentinel, protocol: TCP}
-        - {port: redis-cluster, protocol: TCP}
----
-# Drained machines stop one pod at a time. A pod counts as available when it has its copies.
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: jumpgate
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: {app.kubernetes.io/name: jumpgate}
----
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -166,18 +171,22 @@ spec:
   replicas: 5
   # All nodes have to be up to found the cluster, so none may wait for another.
   podManagementPolicy: Parallel
-  updateStrategy: {type: RollingUpdate}
+  # With `partition`, a deleted pod always returns with the newest template, and needs no second restart.
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: 0}}
   selector:
     matchLabels: {app.kubernetes.io/name: jumpgate}
   template:
     metadata:
       labels: {app.kubernetes.io/name: jumpgate}
+      annotations:
+        # Nodes read cluster.toml only when they start.
+        checksum/configuration: "a29263c335ff4288"
     spec:
       automountServiceAccountToken: false
-      enableServiceLinks: false # its JUMPGATE_… variables would be taken for settings
       # A stopping node ends within seconds, unless it has the last copy of some data. Then it waits until others have
       # copies: ten minutes suffice for 4 GiB at 100 Mbit/s.
       terminationGracePeriodSeconds: 600
+      enableServiceLinks: false # its JUMPGATE_… variables would be taken for settings
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -185,7 +194,6 @@ spec:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
-      # One node for each machine, spread over zones.
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -205,13 +213,10 @@ spec:
             - name: JUMPGATE_NODE
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
-            # Not in cluster.toml, because releases before 0.3.0 would refuse that file. Of variables they only warn.
-            - {name: JUMPGATE_REDIS_STANDALONE, value: "6380"}
-            - {name: JUMPGATE_REDIS_SENTINEL, value: "26379"}
             - {name: JUMPGATE_REDIS_CLUSTER, value: "6379"}
-            # To keep the data when all pods are stopped: this, the volume mount and the claim at the end. (An emptyDir dies with its pod.)
-            # A StatefulSet that exists takes no new claim: kubectl delete statefulset jumpgate --cascade=orphan, then apply.
-            # - {name: JUMPGATE_CLUSTER_KEEP, value: /kept/data}
+            - {name: JUMPGATE_REDIS_SENTINEL, value: "26379"}
+            - {name: JUMPGATE_REDIS_STANDALONE, value: "6380"}
+            - {name: JUMPGATE_URL, value: "http://127.0.0.1:7501"}
           ports:
             - {name: gateway, containerPort: 7501, protocol: TCP}
             - {name: redis, containerPort: 6380, protocol: TCP}
@@ -237,8 +242,7 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 3
             failureThreshold: 6
-          # A node takes about 40 % of its limit for data: 2 GiB. For less data lower both numbers; for more, also set
-          # [limits] memory = "40%".
+          # A node takes about 40 % of its limit for data; more than 2 GiB only with JUMPGATE_LIMITS_MEMORY.
           resources:
             requests: {cpu: "1", memory: 5200Mi}
             limits: {memory: 5200Mi}
@@ -249,7 +253,6 @@ spec:
           volumeMounts:
             - {name: config, mountPath: /etc/jumpgate, readOnly: true}
             - {name: secret, mountPath: /run/jumpgate, readOnly: true}
-            # - {name: kept, mountPath: /kept}
       volumes:
         - name: config
           configMap: {name: jumpgate}
@@ -257,8 +260,3 @@ spec:
           secret:
             secretName: jumpgate-secret
             defaultMode: 0440 # with fsGroup: readable only by the program's group
-  # volumeClaimTemplates:
-  #   - metadata: {name: kept}
-  #     spec:
-  #       accessModes: [ReadWriteOnce]
-  #       resources: {requests: {storage: 4Gi}} # the 2 GiB of data, and as much again for copies of dead nodes

@@ -1,0 +1,63 @@
+{{/* cluster.toml. It has only what every release knows: they refuse unknown settings, but only warn of unknown variables. */}}
+{{- define "jumpgate.configuration" -}}
+[cluster]
+name = "store"
+
+[gateway]
+hosts = [
+{{- range include "jumpgate.hosts" . | splitList " " }}
+    {{ quote . }},
+{{- end }}
+]
+
+[security]
+secret_file = "/run/jumpgate/secret"
+{{- range until (int .Values.nodes) }}
+{{- $id := print $.Release.Name "-" . }}
+{{- $host := print $id "." (include "jumpgate.nodes" $) }}
+
+[[node]]
+id = "{{ $id }}"
+pulse = "{{ $host }}:8501"
+stream = "{{ $host }}:9501"
+gateway = "{{ $host }}:7501"
+bind_pulse = "0.0.0.0:8501"
+bind_stream = "0.0.0.0:9501"
+bind_gateway = "0.0.0.0:7501"
+{{- end }}
+{{- end }}
+
+{{/* The variables of a node. `settings` of the values count more. */}}
+{{- define "jumpgate.variables" -}}
+{{- $all := dict "JUMPGATE_REDIS_STANDALONE" 6380 "JUMPGATE_REDIS_SENTINEL" 26379 "JUMPGATE_REDIS_CLUSTER" 6379 }}
+{{- /* For `kubectl exec`. */}}
+{{- $_ := set $all "JUMPGATE_URL" "http://127.0.0.1:7501" }}
+{{- $mebibytes := mul (regexFind "[0-9]+" .Values.memory) (ternary 1024 1 (hasSuffix "Gi" .Values.memory)) }}
+{{- /* By itself a node takes 2 GiB at most. This is "40%", which earlier releases can't read. */}}
+{{- if gt $mebibytes 5200 }}
+{{- $_ := set $all "JUMPGATE_LIMITS_MEMORY" (print (div (mul (sub $mebibytes 48) 40) 100) "MiB") }}
+{{- end }}
+{{- if .Values.journal.enabled }}
+{{- $_ := set $all "JUMPGATE_CLUSTER_JOURNAL" "/var/lib/jumpgate/journal" }}
+{{- end }}
+{{- if .Values.auth.enabled }}
+{{- $_ := set $all "JUMPGATE_SECURITY_TOKENS_FILE" "/run/auth/tokens" }}
+{{- $_ := set $all "JUMPGATE_TOKEN_FILE" "/run/auth/admin-token" }}
+{{- end }}
+{{- if .Values.tls.enabled }}
+{{- $_ := set $all "JUMPGATE_SECURITY_TLS_CERT" "/run/tls/tls.crt" }}
+{{- $_ := set $all "JUMPGATE_SECURITY_TLS_KEY" "/run/tls/tls.key" }}
+{{- $_ := set $all "JUMPGATE_SECURITY_TLS_AUTHORITY" "/run/tls/ca.crt" }}
+{{- $_ := set $all "JUMPGATE_CACERT" "/run/tls/ca.crt" }}
+{{- $_ := set $all "JUMPGATE_URL" (print "https://$(JUMPGATE_NODE)." (include "jumpgate.nodes" .) ":7501") }}
+{{- end }}
+{{- range $name, $value := .Values.settings }}
+{{- $_ := set $all $name (ternary $value (int64 $value) (kindIs "string" $value)) }}
+{{- end -}}
+- name: JUMPGATE_NODE
+  valueFrom:
+    fieldRef: {fieldPath: metadata.name}
+{{- range $name, $value := $all }}
+- {name: {{ $name }}, value: {{ quote $value }}}
+{{- end }}
+{{- end }}

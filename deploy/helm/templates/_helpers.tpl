@@ -1,0 +1,118 @@
+{{/* The label of the nodes' pods, and of all that belongs to them. It is the selector, which can never change. */}}
+{{- define "jumpgate.labels" -}}
+{app.kubernetes.io/name: {{ .Release.Name }}}
+{{- end }}
+
+{{/* The headless service. Redis clients are sent to the names below it, so these must resolve in other namespaces. */}}
+{{- define "jumpgate.nodes" -}}
+{{ .Release.Name }}-nodes{{ if or .Values.tls.enabled (not .Values.plainManifest) }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}{{ end }}
+{{- end }}
+
+{{/* The names by which clients reach the services, with spaces between them. */}}
+{{- define "jumpgate.hosts" -}}
+{{- $hosts := list }}
+{{- range $service := list .Release.Name (print .Release.Name "-reads") }}
+{{- $inside := print $service "." $.Release.Namespace }}
+{{- $hosts = concat $hosts (list $service $inside (print $inside ".svc") (print $inside ".svc." $.Values.clusterDomain)) }}
+{{- end }}
+{{- concat $hosts .Values.hosts | join " " }}
+{{- end }}
+
+{{- define "jumpgate.scheme" -}}
+{{ ternary "https" "http" .Values.tls.enabled }}
+{{- end }}
+
+{{- define "jumpgate.authSecret" -}}
+{{ .Values.auth.existingSecret | default (print .Release.Name "-auth") }}
+{{- end }}
+
+{{- define "jumpgate.tlsSecret" -}}
+{{ .Values.tls.existingSecret | default (print .Release.Name "-tls") }}
+{{- end }}
+
+{{/* What the specs of all pods have. */}}
+{{- define "jumpgate.pod" -}}
+enableServiceLinks: false # its JUMPGATE_… variables would be taken for settings
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+{{- with .Values.imagePullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ quote . }}
+  {{- end }}
+{{- end }}
+{{- with .Values.nodeSelector }}
+nodeSelector: {{ toJson . }}
+{{- end }}
+{{- with .Values.tolerations }}
+tolerations: {{ toJson . }}
+{{- end }}
+{{- end }}
+
+{{/* What all containers have. */}}
+{{- define "jumpgate.container" -}}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+{{- with .Values.imagePullPolicy }}
+imagePullPolicy: {{ . }}
+{{- end }}
+{{- end }}
+
+{{/* The variables of a pod that is a client of the nodes. Takes the root, the host to ask, and the key of its token. */}}
+{{- define "jumpgate.clientVariables" -}}
+{{- $root := index . 0 -}}
+- {name: JUMPGATE_URL, value: "{{ include "jumpgate.scheme" $root }}://{{ index . 1 }}:7501"}
+{{- if $root.Values.auth.enabled }}
+- {name: JUMPGATE_TOKEN_FILE, value: /run/client/{{ index . 2 }}}
+{{- end }}
+{{- if $root.Values.tls.enabled }}
+- {name: JUMPGATE_CACERT, value: /run/client/ca.crt}
+{{- end }}
+{{- end }}
+
+{{/*
+The volume for /run/client. Takes the root and the keys of the tokens. The secrets are optional, because a hook runs before the
+upgrade that makes them.
+*/}}
+{{- define "jumpgate.clientVolume" -}}
+{{- $root := first . -}}
+- name: client
+  {{- if or $root.Values.auth.enabled $root.Values.tls.enabled }}
+  projected:
+    defaultMode: 0440
+    sources:
+      {{- if $root.Values.auth.enabled }}
+      - secret:
+          name: {{ include "jumpgate.authSecret" $root }}
+          optional: true
+          items:
+            {{- range rest . }}
+            - {key: {{ . }}, path: {{ . }}}
+            {{- end }}
+      {{- end }}
+      {{- if $root.Values.tls.enabled }}
+      - secret:
+          name: {{ include "jumpgate.tlsSecret" $root }}
+          optional: true
+          items: [{key: ca.crt, path: ca.crt}]
+      {{- end }}
+  {{- else }}
+  emptyDir: {}
+  {{- end }}
+{{- end }}
+
+{{/* The spec of a volume claim. Takes `journal` or `backup` of the values. */}}
+{{- define "jumpgate.claim" -}}
+accessModes: [ReadWriteOnce]
+resources: {requests: {storage: {{ .size }}}}
+{{- with .storageClass }}
+storageClassName: {{ quote . }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,50 @@
+{{- if .Values.backup.enabled }}
+{{- $name := print .Release.Name "-backup" }}
+{{- if not .Values.backup.existingClaim }}
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: {{ $name }}
+  labels: {{ include "jumpgate.labels" . }}
+  annotations: {helm.sh/resource-policy: keep}
+spec:
+  {{- include "jumpgate.claim" .Values.backup | nindent 2 }}
+{{- end }}
+---
+# Unlike that of a CronJob, this pod is always there, so a restore is one `kubectl exec`.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ $name }}
+  labels: {{ include "jumpgate.labels" . }}
+spec:
+  replicas: 1
+  strategy: {type: Recreate}
+  selector:
+    matchLabels: {app.kubernetes.io/name: {{ $name }}}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: {{ $name }}}
+    spec:
+      automountServiceAccountToken: false
+      {{- include "jumpgate.pod" . | nindent 6 }}
+      containers:
+        - name: backup
+          image: {{ .Values.toolsImage | default .Values.image }}
+          args: [backup, /backups, --every, {{ .Values.backup.every }}, --retain, {{ quote .Values.backup.retain }}]
+          env:
+            {{- /* A restore has to write. */}}
+            {{- include "jumpgate.clientVariables" (list . .Release.Name "password") | nindent 12 }}
+            - {name: TMPDIR, value: /backups}
+          resources:
+            requests: {cpu: 10m, memory: 64Mi}
+            limits: {memory: {{ .Values.memory }}}
+          {{- include "jumpgate.container" . | nindent 10 }}
+          volumeMounts:
+            - {name: backups, mountPath: /backups}
+            - {name: client, mountPath: /run/client, readOnly: true}
+      volumes:
+        - name: backups
+          persistentVolumeClaim: {claimName: {{ .Values.backup.existingClaim | default $name }}}
+        {{- include "jumpgate.clientVolume" (list . "password") | nindent 8 }}
+{{- end }}

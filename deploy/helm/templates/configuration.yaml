@@ -1,0 +1,8 @@
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{ include "jumpgate.labels" . }}
+data:
+  cluster.toml: |
+    {{- include "jumpgate.configuration" . | nindent 4 }}

@@ -1,0 +1,135 @@
+{{- $name := .Release.Name }}
+{{- if not (regexMatch "^[a-z][a-z0-9-]{0,44}$" $name) }}
+{{- fail "the release's name is that of its services: begin it with a letter, and use at most 45 letters, digits and hyphens" }}
+{{- end }}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- if eq (empty .spec.volumeClaimTemplates) $.Values.journal.enabled }}
+{{- fail (printf "journal.enabled changes the volume claims, which a StatefulSet can't. Delete it without its pods, and upgrade again: kubectl delete statefulset %s --namespace %s --cascade=orphan" $name $.Release.Namespace) }}
+{{- end }}
+{{- end }}
+{{- $scheme := ternary ", scheme: HTTPS" "" .Values.tls.enabled }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  labels: {{ include "jumpgate.labels" . }}
+spec:
+  serviceName: {{ $name }}-nodes
+  replicas: {{ .Values.nodes }}
+  # All nodes have to be up to found the cluster, so none may wait for another.
+  podManagementPolicy: Parallel
+  # With `partition`, a deleted pod always returns with the newest template, and needs no second restart.
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: 0}}
+  selector:
+    matchLabels: {{ include "jumpgate.labels" . }}
+  template:
+    metadata:
+      labels: {{ include "jumpgate.labels" . }}
+      annotations:
+        # Nodes read cluster.toml only when they start.
+        checksum/configuration: {{ include "jumpgate.configuration" . | sha256sum | trunc 16 | quote }}
+        {{- with .Values.podAnnotations }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+    spec:
+      automountServiceAccountToken: false
+      # A stopping node ends within seconds, unless it has the last copy of some data. Then it waits until others have
+      # copies: ten minutes suffice for 4 GiB at 100 Mbit/s.
+      terminationGracePeriodSeconds: 600
+      {{- include "jumpgate.pod" . | nindent 6 }}
+      {{- if ne .Values.spread.machines "none" }}
+      affinity:
+        podAntiAffinity:
+          {{- if eq .Values.spread.machines "required" }}
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {{ include "jumpgate.labels" . }}
+          {{- else }}
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: {{ include "jumpgate.labels" . }}
+          {{- end }}
+      {{- end }}
+      {{- if ne .Values.spread.zones "none" }}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" (eq .Values.spread.zones "required") }}
+          labelSelector:
+            matchLabels: {{ include "jumpgate.labels" . }}
+      {{- end }}
+      containers:
+        - name: jumpgate
+          image: {{ .Values.image }}
+          env:
+            {{- include "jumpgate.variables" . | nindent 12 }}
+          ports:
+            - {name: gateway, containerPort: 7501, protocol: TCP}
+            - {name: redis, containerPort: 6380, protocol: TCP}
+            - {name: redis-sentinel, containerPort: 26379, protocol: TCP}
+            - {name: redis-cluster, containerPort: 6379, protocol: TCP}
+            - {name: stream, containerPort: 9501, protocol: TCP}
+            - {name: pulse, containerPort: 8501, protocol: UDP}
+          startupProbe:
+            httpGet: {path: /healthz, port: gateway{{ $scheme }}}
+            periodSeconds: 1
+            {{- /* A node answers nothing while it reads its journal. A restart would only begin that again. */}}
+            failureThreshold: {{ ternary 3600 60 .Values.journal.enabled }}
+          # Ready once the pod has had all its copies; only then the next one is restarted. /readyz doesn't wait for
+          # them.
+          readinessProbe:
+            httpGet: {path: /readyz/copies, port: gateway{{ $scheme }}}
+            periodSeconds: 2
+            timeoutSeconds: 2
+          # Gives services time to remove the pod before it stops. Remove this line on Kubernetes before 1.30.
+          lifecycle: {preStop: {sleep: {seconds: 5}}}
+          # Checks only the node's own threads: a node that waits for others must not be restarted.
+          livenessProbe:
+            httpGet: {path: /healthz, port: gateway{{ $scheme }}}
+            periodSeconds: 5
+            timeoutSeconds: 3
+            failureThreshold: 6
+          # A node takes about 40 % of its limit for data; more than 2 GiB only with JUMPGATE_LIMITS_MEMORY.
+          resources:
+            requests: {cpu: {{ quote .Values.cpu }}, memory: {{ .Values.memory }}}
+            limits: {memory: {{ .Values.memory }}}
+          {{- include "jumpgate.container" . | nindent 10 }}
+          volumeMounts:
+            - {name: config, mountPath: /etc/jumpgate, readOnly: true}
+            - {name: secret, mountPath: /run/jumpgate, readOnly: true}
+            {{- if .Values.auth.enabled }}
+            - {name: auth, mountPath: /run/auth, readOnly: true}
+            {{- end }}
+            {{- if .Values.tls.enabled }}
+            - {name: tls, mountPath: /run/tls, readOnly: true}
+            {{- end }}
+            {{- if .Values.journal.enabled }}
+            - {name: journal, mountPath: /var/lib/jumpgate}
+            {{- end }}
+      volumes:
+        - name: config
+          configMap: {name: {{ $name }}}
+        - name: secret
+          secret:
+            secretName: {{ .Values.existingSecret | default (print $name "-secret") }}
+            defaultMode: 0440 # with fsGroup: readable only by the program's group
+        {{- if .Values.auth.enabled }}
+        - name: auth
+          secret: {secretName: {{ include "jumpgate.authSecret" . }}, defaultMode: 0440}
+        {{- end }}
+        {{- if .Values.tls.enabled }}
+        - name: tls
+          secret: {secretName: {{ include "jumpgate.tlsSecret" . }}, defaultMode: 0440}
+        {{- end }}
+  {{- if .Values.journal.enabled }}
+  volumeClaimTemplates:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata: {name: journal}
+      spec:
+        {{- include "jumpgate.claim" .Values.journal | nindent 8 }}
+  {{- end }}

@@ -1,0 +1,42 @@
+# Names of all nodes, ready or not: they have to find each other to become ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}-nodes
+  labels: {{ include "jumpgate.labels" . }}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {{ include "jumpgate.labels" . }}
+  ports:
+    - {name: gateway, port: 7501, protocol: TCP}
+    - {name: stream, port: 9501, protocol: TCP}
+    - {name: pulse, port: 8501, protocol: UDP}
+---
+# For clients: every ready node.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{ include "jumpgate.labels" . }}
+spec:
+  selector: {{ include "jumpgate.labels" . }}
+  ports:
+    - {name: gateway, port: 7501, protocol: TCP}
+    - {name: redis, port: 6380, protocol: TCP}
+    - {name: redis-sentinel, port: 26379, protocol: TCP}
+    - {name: redis-cluster, port: 6379, protocol: TCP}
+---
+# For reads that must work without a quorum: no node is ready then, though the survivors answer reads. Kubernetes keeps
+# one readiness for each pod, so this service also has pods that are down. Clients have to try again, or go through a
+# proxy that checks /servez on each pod (docs/operating/proxies.md).
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}-reads
+  labels: {{ include "jumpgate.labels" . }}
+spec:
+  publishNotReadyAddresses: true
+  selector: {{ include "jumpgate.labels" . }}
+  ports:
+    - {name: gateway, port: 7501, protocol: TCP}

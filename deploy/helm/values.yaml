@@ -1,0 +1,80 @@
+# docs/operating/kubernetes.md is the manual of this chart.
+
+# The number of nodes, at least 3. `helm upgrade --set nodes=5` is all that a change needs.
+nodes: 3
+
+# Your registry's name of the image, with its tag.
+image: jumpgate
+# The image of the jobs and of backups, if `image` is a release before 0.4.0.
+toolsImage: ""
+imagePullPolicy: IfNotPresent
+imagePullSecrets: [] # names
+
+# The limit of each node's container, in Mi or Gi. A node takes about 40 % of it for data.
+memory: 1Gi
+# The processor time that is reserved for each node. Give it 1 in production.
+cpu: 250m
+
+# Variables of the nodes (docs/reference/configuration.md), such as JUMPGATE_LIMITS_WHEN_FULL: evict
+settings: {}
+# Further names by which HTTP clients reach the nodes, such as that of an ingress.
+hosts: []
+clusterDomain: cluster.local
+
+# A Secret with the nodes' shared secret in the key `secret`. Without it the chart makes one.
+existingSecret: ""
+
+auth:
+  # Without it, every client has full access.
+  enabled: true
+  # The password of applications, with the role write. Without it the chart makes one.
+  password: ""
+  # Further lines of the tokens file, as `jumpgate token` prints them.
+  tokens: []
+  # A Secret in the place of the chart's: a tokens file in the key `tokens`, and three of its tokens in `password`,
+  # `admin-token` and `read-token`.
+  existingSecret: ""
+
+# TLS at the ports for HTTP and Redis clients.
+tls:
+  enabled: false
+  # A Secret with `tls.crt`, `tls.key` and `ca.crt`. Without it the chart makes an authority and a certificate.
+  existingSecret: ""
+
+# With the journal, the data outlasts the death of all pods. Each node gets a volume.
+journal:
+  enabled: false
+  size: 4Gi # four times the data, or twice `memory`
+  storageClass: ""
+
+backup:
+  enabled: false
+  every: 24h
+  retain: 14
+  size: 10Gi
+  storageClass: ""
+  # A claim of your own for the files.
+  existingClaim: ""
+
+# Each is preferred, required or none. Only with `machines: required` does the death of a machine cost one node at most.
+spread:
+  machines: preferred
+  zones: preferred
+nodeSelector: {}
+tolerations: []
+podAnnotations: {}
+
+# Only nodes reach each other's planes. It needs a network plugin with policies.
+networkPolicy: true
+
+metrics:
+  # A PodMonitor and a PrometheusRule, for the Prometheus Operator.
+  podMonitor: false
+  alerts: false
+  # A ConfigMap with the board, for Grafana's sidecar.
+  dashboard: false
+  # Labels by which Prometheus and Grafana select these three.
+  labels: {}
+
+# For `kubectl apply`: leaves out the jobs that scale, and names nodes without their namespace.
+plainManifest: false
