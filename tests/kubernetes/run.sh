@@ -1,0 +1,19 @@
+#!/usr/bin/env bash
+# Takes the Helm chart and deploy/kubernetes.yaml through their life on a real Kubernetes of two machines:
+# `tests/kubernetes/run.sh PROGRAM RELEASED [PART...]`. RELEASED is the program of a19e15f; drill.py lists the parts. It needs
+# helm, Docker to make the images, and what cluster.sh needs.
+set -euo pipefail
+if [ $# -lt 2 ]; then
+    sed -n '2,/^set/{/^set/d;s/^# \{0,1\}//p}' "${BASH_SOURCE[0]}"
+    exit 2
+fi
+here=$(dirname "${BASH_SOURCE[0]}")
+images=$(mktemp)
+trap 'rm -f "$images"; bash "$here/cluster.sh" down' EXIT
+
+bash "$here/../../deploy/quick-image.sh" "$1" jumpgate-drill:new
+bash "$here/../../deploy/quick-image.sh" "$2" jumpgate-drill:released
+docker save jumpgate-drill:new jumpgate-drill:released >"$images"
+docker rmi jumpgate-drill:new jumpgate-drill:released >/dev/null
+bash "$here/cluster.sh" up 2 "$images"
+bash "$here/cluster.sh" in python3 -B "$here/drill.py" "$2" "${@:3}"
