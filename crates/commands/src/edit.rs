@@ -342,6 +342,8 @@ impl Edit {
                 let Some(record) = record else { return Reply::Number(0) };
                 let ttl = expiry.ttl(record.ttl, context.now_ms);
                 let (new, old) = (ttl.as_ref().map_or(Some(0), ms), ms(&record.ttl));
+                // A time beyond the longest is later than any that a key has.
+                let new = new.map(|ms| ms + u64::from(ms == TTL_MS_MAX));
                 if !condition.holds(old, new) {
                     return Reply::Number(0);
                 }

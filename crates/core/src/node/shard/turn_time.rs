@@ -25,9 +25,10 @@ const KEYS_MAX: u32 = 1 << 20;
 /// By the clock a turn may take this many times its processor time.
 pub(super) const CLOCK_FACTOR: u32 = 3;
 
-/// The time of a turn that began with `time`, and has used so many `keys`.
+/// The time of a turn that began with `time`, and has used so many `keys`. A short time grows less, or an endless script could
+/// earn more than it spends.
 pub(super) fn with_keys(time: Duration, keys: u32) -> Duration {
-    time + TIME_PER_KEY * keys.min(KEYS_MAX)
+    time + (TIME_PER_KEY * keys.min(KEYS_MAX)).mul_f64(time.div_duration_f64(COMMAND_TIME_MAX).min(1.0))
 }
 
 /// The partitions whose scripts get less time: until when, and how much.
@@ -51,6 +52,12 @@ impl Overruns {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn keys_at_most_triple_the_time_of_a_turn() {
+        let most = |ms| with_keys(Duration::from_millis(ms), u32::MAX).as_millis();
+        assert_eq!([50, 5000, 30_000].map(most), [154, 15_485, 40_485]);
+    }
 
     #[test]
     fn endless_scripts_get_ever_less_time_in_their_partition_for_one_minute() {

@@ -7,6 +7,7 @@ use jumpgate_types::redis::{Failure, Reply};
 
 use crate::access::{Access, Grant, Role};
 
+const SUBCOMMANDS: &str = "CAT, GENPASS, GETUSER, LIST, USERS and WHOAMI";
 /// The bits of `ACL GENPASS` by default, and at most.
 const PASSWORD_BITS: i64 = 256;
 const PASSWORD_BITS_MAX: i64 = 4096;
@@ -37,6 +38,7 @@ pub(super) fn answer(access: &Access, caller: &Grant, args: &[String]) -> Result
         }
         ("GENPASS", []) => password(Some(PASSWORD_BITS))?,
         ("GENPASS", [bits]) => password(number::integer(bits.as_bytes()))?,
+        ("HELP", []) => Reply::List(["ACL <subcommand>. Subcommands are:", SUBCOMMANDS].map(Reply::status).into()),
         ("LOG", [word]) if word.eq_ignore_ascii_case("reset") => Reply::OK,
         // Refusals are in the node's metrics.
         ("LOG", [] | [_]) => Reply::List(Vec::new()),
@@ -46,9 +48,9 @@ pub(super) fn answer(access: &Access, caller: &Grant, args: &[String]) -> Result
             ));
         }
         _ => {
-            return Err(Failure::generic(
-                "unknown subcommand or wrong number of arguments; there are CAT, GENPASS, GETUSER, LIST, USERS and WHOAMI",
-            ));
+            return Err(Failure::generic(format!(
+                "unknown subcommand or wrong number of arguments; there are {SUBCOMMANDS}"
+            )));
         }
     })
 }
