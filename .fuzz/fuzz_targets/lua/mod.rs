@@ -23,6 +23,7 @@ pub fn check(script: &str, input: &[u8]) {
     let Some((cut, rest)) = input.split_first() else { return };
     let (first, second) = rest.split_at(rest.len().min(usize::from(*cut)));
     let call = ScriptCall {
+        function: None,
         text: script.as_bytes(),
         digest: &digest(script.as_bytes()),
         keys: &[],
