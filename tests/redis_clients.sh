@@ -34,6 +34,7 @@ python3 -m venv "$work/venv"
 "$work/venv/bin/pip" install -q --disable-pip-version-check -r tests/redis_clients/requirements.txt
 "$work/venv/bin/python" tests/redis_clients/clients.py "$jumpgate" "$work"
 "$work/venv/bin/python" tests/redis_clients/replica_port.py "$jumpgate"
+"$work/venv/bin/python" tests/redis_clients/caches.py "$jumpgate"
 "$work/venv/bin/python" tests/redis_clients/applications/scenarios.py "$jumpgate"
 "$work/venv/bin/python" tests/redis_clients/applications/sentinel_failover.py "$jumpgate"
 "$work/venv/bin/python" tests/redis_clients/applications/large_calls.py "$jumpgate" --entries 12000

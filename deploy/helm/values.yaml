@@ -1,6 +1,6 @@
 # docs/operating/kubernetes.md is the manual of this chart.
 
-# The number of nodes, at least 3. `helm upgrade --set nodes=5` is all that a change needs.
+# The number of nodes, at least 3. `helm upgrade --reuse-values --set nodes=5` is all that a change needs.
 nodes: 3
 
 # Your registry's name of the image, with its tag.

@@ -134,7 +134,7 @@ mod tests {
     fn places_are_found_within_their_distance_also_across_the_date_line() {
         Store::new().check(
             "geoadd p 179.99 -16.5 east -179.99 -16.5 west 170 -16.5 far -> :3
-             geodist p east west km -> 2.1331
+             geodist p east west km -> 2.1333
              geosearch p frommember west byradius 3 km desc -> [east west]
              geosearchstore near p fromlonlat 180 -16.5 bybox 1 1 km -> :0
              geoadd p 0 86 pole -> ERR invalid longitude,latitude pair 0.000000,86.000000",

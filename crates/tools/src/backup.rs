@@ -93,7 +93,9 @@ impl Backup {
         let backups = async {
             let Some(every) = self.every else { return self.take_if_due(&client, files).await.map(drop) };
             loop {
-                let pause = self.take_if_due(&client, files).await.unwrap_or_else(|failure| {
+                // The token's file may have changed.
+                let round = async { self.take_if_due(&self.target.client()?, files).await };
+                let pause = round.await.unwrap_or_else(|failure| {
                     _ = failure.report();
                     every.min(AGAIN_AFTER)
                 });

@@ -37,7 +37,7 @@ const DECIDES_WITHIN: Duration = Duration::from_secs(15);
 /// The arguments of `kubernetes`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-It runs in a pod, with that pod's service account. The chart starts it, so `helm upgrade --set nodes=5` is all that you type.
+It runs in a pod, with that pod's service account. The chart starts it, so `helm upgrade --reuse-values --set nodes=5` is all that you type.
 
 Examples:
   jumpgate kubernetes shrink jumpgate --nodes 3 --url http://jumpgate-nodes:7501

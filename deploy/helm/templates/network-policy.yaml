@@ -22,4 +22,7 @@ spec:
         - {port: redis, protocol: TCP}
         - {port: redis-sentinel, protocol: TCP}
         - {port: redis-cluster, protocol: TCP}
+        {{- with .Values.settings.JUMPGATE_REDIS_REPLICA }}
+        - {port: {{ int . }}, protocol: TCP}
+        {{- end }}
 {{- end }}

@@ -40,6 +40,8 @@ pub struct GatewayConfig {
     pub reads_without_quorum: bool,
     /// `[redis] script_time`: the processor time of a script.
     pub script_time: Duration,
+    /// `[redis] server_name`: what `HELLO` calls the server.
+    pub server_name: &'static str,
     /// Whether `[limits] value` is set. Then it holds for Redis clients even if it has its default.
     pub has_value_limit: bool,
 }
@@ -58,6 +60,7 @@ impl Default for GatewayConfig {
             patience: RedisPatience::default(),
             reads_without_quorum: true,
             script_time: Duration::from_secs(5),
+            server_name: "jumpgate",
             has_value_limit: false,
             slow_request: Duration::from_secs(1),
             idle_timeout: Duration::from_secs(75),
@@ -193,7 +196,15 @@ const REDIS_SETTINGS: &[Setting] = &[
         |config, raw| set(&mut config.gateway.script_time, values::script_time(raw)),
         |config| show::duration(config.gateway.script_time),
     ),
+    Setting::new(
+        "server_name",
+        "in the reply to HELLO; redis-py's cache needs \"redis\"",
+        |config, raw| set(&mut config.gateway.server_name, values::choice(raw, &SERVER_NAMES)),
+        |config| show::choice(config.gateway.server_name, &SERVER_NAMES),
+    ),
 ];
+
+const SERVER_NAMES: [(&str, &str); 2] = [("jumpgate", "jumpgate"), ("redis", "redis")];
 
 /// A port of all nodes. `redis_ports` gives it to them, and it is printed with each.
 const fn port(key: &'static str) -> Setting {

@@ -144,10 +144,14 @@ fn create_names_the_keys_that_it_leaves_out() {
 #[test]
 fn relative_ttl_revives_a_hash_whose_fields_have_ended() {
     let cluster = Cluster::new();
-    let file = b"REDIS0012\xfe\x00\x18\x01h\x05\0\0\0\0\0\0\0\x01\x03\x01a\x01x\xff\0\0\0\0\0\0\0\0";
+    // It was saved in the first second of 1970, and the field had until the thousandth.
+    let file =
+        b"REDIS0012\xfa\x05ctime\x011\xfe\x00\x18\x01h\x40\x42\x0f\0\0\0\0\0\x01\x03\x01a\x01x\xff\0\0\0\0\0\0\0\0";
     let (code, text) = cluster.import(&["--relative-ttl"], file);
-    assert!(code == 1 && text.contains("h (db 0): stored without the expiry that 1 of its fields"), "{code}, {text}");
+    assert_eq!(code, 0, "{text}");
     assert_eq!(cluster.redis(DATABASE, "HGET h a"), r#""x""#);
+    let left: u64 = cluster.redis(DATABASE, "HTTL h FIELDS 1 a").trim_matches(['[', ':', ']']).parse().expect("a time");
+    assert!((1..=1000).contains(&left), "{left}");
 }
 
 #[test]

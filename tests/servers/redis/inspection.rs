@@ -34,6 +34,12 @@ async fn named(served: &Served, name: &str) -> Resp {
     client
 }
 
+/// The ids of this client and of the three that connect next.
+async fn ids(client: &mut Resp) -> [u64; 4] {
+    let first: u64 = client.ask("CLIENT ID").await[1..].parse().expect("a number");
+    [0, 1, 2, 3].map(|nth| first + nth)
+}
+
 async fn until_info_has(client: &mut Resp, line: &str) {
     until(async || client.ask("INFO").await.contains(&format!("\\n{line}\\r"))).await;
 }
@@ -66,18 +72,19 @@ async fn clients_are_listed_with_what_they_do() {
     talk(&mut writer, &[("MULTI", "OK"), ("SET a 1", "QUEUED")]).await;
     until_info_has(&mut operator, "total_blocking_keys:2").await;
     assert_eq!(
-        columns(&mut operator, "", &["id", "name", "flags", "db", "sub", "multi", "cmd"]).await,
-        ["1 operator N 0 0 -1 client", "2 worker b 3 0 -1 blpop", "3 listener P 0 2 -1 subscribe", "4  x 0 0 1 set"]
+        columns(&mut operator, "", &["name", "flags", "db", "sub", "multi", "cmd"]).await,
+        ["operator N 0 0 -1 client", "worker b 3 0 -1 blpop", "listener P 0 2 -1 subscribe", " x 0 0 1 set"]
     );
-    assert_eq!(columns(&mut operator, "TYPE pubsub", &["id"]).await, ["3"]);
-    assert_eq!(columns(&mut operator, "type NORMAL", &["id"]).await, ["1", "2", "4"]);
-    assert_eq!(columns(&mut operator, "ID 4 99", &["laddr"]).await, [served.redis.to_string()]);
+    let [first, second, third, fourth] = ids(&mut operator).await.map(|id| id.to_string());
+    assert_eq!(columns(&mut operator, "TYPE pubsub", &["id"]).await, [third]);
+    assert_eq!(columns(&mut operator, "type NORMAL", &["id"]).await, [&*first, &*second, &*fourth]);
+    assert_eq!(columns(&mut operator, &format!("ID {fourth} 99"), &["laddr"]).await, [served.redis.to_string()]);
     let lines = [
         ("CLIENT LIST TYPE replica", "\"\""),
         ("CLIENT LIST TYPE foo", "!ERR Unknown client type 'foo'"),
         ("CLIENT LIST ID x", "!ERR Invalid client ID"),
         ("CLIENT LIST ID", "!ERR syntax error"),
-        ("CLIENT UNBLOCK 2", ":1"),
+        (&format!("CLIENT UNBLOCK {second}"), ":1"),
     ];
     talk(&mut operator, &lines).await;
     assert_eq!(worker.answer().await, "nil");
@@ -95,14 +102,15 @@ async fn a_killed_client_is_gone_and_takes_no_job() {
     listener.ask("SUBSCRIBE x").await;
     worker.send("BLPOP jobs 0").await;
     until_info_has(&mut operator, "blocked_clients:1").await;
-    let by_address = format!("CLIENT KILL {}", list(&mut operator, "ID 3").await[0]["addr"]);
+    let [first, second, third, _] = ids(&mut operator).await;
+    let by_address = format!("CLIENT KILL {}", list(&mut operator, &format!("ID {third}")).await[0]["addr"]);
     let lines = [
-        ("CLIENT KILL ID 2 TYPE pubsub", ":0"),
         ("CLIENT KILL MAXAGE 100000", ":0"),
+        (&format!("CLIENT KILL ID {second} TYPE pubsub"), ":0"),
         ("CLIENT KILL USER nobody", ":0"),
         ("CLIENT KILL ID 0", "!ERR client-id should be greater than 0"),
         ("CLIENT KILL ID 2 SKIPME", "!ERR syntax error"),
-        ("CLIENT KILL ID 2", ":1"),
+        (&format!("CLIENT KILL ID {second}"), ":1"),
         ("RPUSH jobs one", ":1"),
         (&by_address, "OK"),
         (&by_address, "!ERR No such client"),
@@ -113,7 +121,7 @@ async fn a_killed_client_is_gone_and_takes_no_job() {
         assert_eq!(client.answer().await, "closed");
     }
     assert_eq!(operator.ask("LLEN jobs").await, ":1");
-    operator.send_raw(b"CLIENT KILL ID 1 SKIPME no\r\nPING\r\n").await;
+    operator.send_raw(format!("CLIENT KILL ID {first} SKIPME no\r\nPING\r\n").as_bytes()).await;
     assert_eq!([operator.answer().await, operator.answer().await], [":1", "closed"]);
 }
 
@@ -183,7 +191,7 @@ async fn a_monitor_sees_both_ports_and_no_password() {
         assert_eq!(shown(&mut monitor).await, expected);
     }
     assert_eq!(monitor.ask("RESET").await, "RESET");
-    assert_eq!(columns(&mut client, "ID 1", &["flags"]).await, ["N"]);
+    assert_eq!(columns(&mut client, "", &["name", "flags"]).await[0], "monitor N");
     assert_eq!(monitor.ask("PING").await, "PONG");
 }
 

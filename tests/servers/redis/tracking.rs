@@ -1,5 +1,9 @@
 //! Clients with caches hear of every change, or are disconnected. `tests/redis_clients/compare_newer.py` compares the modes with Redis'.
 
+use std::sync::Arc;
+
+use jumpgate_gateway::access::{self, Access, Role};
+use jumpgate_gateway::{GatewayOptions, Guard};
 use jumpgate_testing::resp::Resp;
 use jumpgate_types::base::Level;
 
@@ -63,4 +67,21 @@ async fn a_client_hears_of_its_own_write_with_the_reply_unless_it_has_noloop() {
     talk(&mut quiet, &[("MGET a b", "[nil, nil]"), ("SET a 1", "OK"), ("SETNX b 1", ":1")]).await;
     talk(&mut own, &[("SET b 2", "OK")]).await;
     assert_eq!(quiet.answer().await, ">[\"invalidate\", [\"b\"]]");
+}
+
+#[tokio::test]
+async fn a_cache_hears_of_the_keys_of_its_latest_token() {
+    let tokens = [1, 2].map(|seed| access::token_of([seed; 32]));
+    let line = |nth: usize, prefix: &str| access::line(prefix, Role::Write, &[prefix.to_owned()], &tokens[nth]);
+    let lines = [line(0, "a"), line(1, "k")].map(|line| line.expect("it can be written")).join("\n");
+    let guard = Arc::new(Guard::new(Access::parse(lines.as_bytes()).expect("a good file")));
+    let served = Served::start(GatewayOptions { guard, ..Default::default() }).await;
+    let (mut reader, mut writer) = (served.connect().await, served.connect().await);
+    reader.ask(&format!("HELLO 3 AUTH default {}", tokens[0])).await;
+    until(async || reader.ask("CLIENT TRACKING ON BCAST").await == "OK").await;
+    for client in [&mut reader, &mut writer] {
+        assert_eq!(client.ask(&format!("AUTH {}", tokens[1])).await, "OK");
+    }
+    talk(&mut writer, &[("SET k 1", "OK")]).await;
+    assert_eq!(reader.answer().await, DROP_K);
 }

@@ -246,6 +246,10 @@ fn hgetex(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     let (changing, fields) = (Changing::open(args, draft)?, Fields::parse(args, 2, 1, 2)?);
     let Options { deadline, is_timeless, .. } = fields.options(b"PERSIST", false, draft.now_ms())?;
     let change = (is_timeless || deadline.is_some()).then_some(deadline);
+    if deadline.is_some() {
+        // A field's first deadline takes memory.
+        draft.deny_oom();
+    }
     changing.each(draft, &fields, |changing, draft, field| get_and(changing, draft, field, change))
 }
 

@@ -290,6 +290,8 @@ fn a_full_node_lets_members_go_and_a_member_is_no_larger_than_a_value() {
         zunionstore out 1 z -> OOM
         smove s other m1 -> :1
         zpopmin z -> [m0 ,0]
+        hgetex h ex 100 fields 1 m0 -> OOM
+        hgetex h persist fields 1 none -> [nil]
         hdel h m0 -> :1
         hset h a 12345 -> ERR
         zadd z 1 12345 -> ERR

@@ -108,7 +108,7 @@ impl RedisClients {
     }
 
     /// Draws what `client` does next.
-    fn connect(&mut self, client: usize, gateway: (Slot, u64), poison: &mut Poison) {
+    fn connect(&mut self, client: usize, gateway: (Slot, u64), fields_expire: bool, poison: &mut Poison) {
         let next = std::mem::take(&mut self.clients[client].next);
         let space = match &next {
             Next::Exec(watches, _) => watches[0].key.space(),
@@ -118,8 +118,8 @@ impl RedisClients {
         };
         let is_limited = matches!(next, Next::Anything) && self.rng.below(6) == 0;
         let (collection_share, state) = (self.collection_share, self.ledger.state(space));
-        let mut workload =
-            Workload { space, is_limited, collection_share, state, values: &mut self.values, rng: &mut self.rng };
+        let (values, rng) = (&mut self.values, &mut self.rng);
+        let mut workload = Workload { space, is_limited, fields_expire, collection_share, state, values, rng };
         let (key, drawn, mut watched_in, mut is_plain) = (workload.key(), workload.rng.below(16), 0, false);
         let page = |cursor: &[u8]| {
             vec![queued(Step::Call([b"SCAN", cursor, b"COUNT", b"1"].into_iter().collect::<Words>().into()))]
@@ -372,7 +372,9 @@ impl World {
             {
                 return self.redis_next(client, Duration::ZERO);
             }
-            redis.connect(client, (slot, process.lives), &mut self.turns.poison);
+            let mut nodes = self.nodes.iter().filter_map(|process| process.node.as_ref());
+            let fields_expire = nodes.all(|node| node.view().level >= Level::FOURTH);
+            redis.connect(client, (slot, process.lives), fields_expire, &mut self.turns.poison);
         }
         let Some(connection) = &redis.clients[client].connection else { return };
         let (slot, space) = (connection.gateway.0, connection.lane.key().space());

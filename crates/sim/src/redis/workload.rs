@@ -49,6 +49,8 @@ pub(super) struct Workload<'a> {
     pub(super) space: KeySpace,
     /// Whether the client's token reaches only some keys.
     pub(super) is_limited: bool,
+    /// Whether all nodes know of level 4, which has deadlines for fields.
+    pub(super) fields_expire: bool,
     /// Of eight commands, how many are for collections.
     pub(super) collection_share: u64,
     /// The last committed state, by which most commands fit the types of their keys.
@@ -252,7 +254,7 @@ impl Workload<'_> {
                     "HINCRBY key member small",
                     "HEXPIRE key 900000 NX FIELDS 1 member",
                     "HPERSIST key FIELDS 1 member",
-                ],
+                ][..if self.fields_expire { 4 } else { 2 }],
             ),
             CollectionKind::Stream => {
                 (&["XRANGE key - +", "XLEN key"], &["XADD key value f v"], &["XTRIM key MAXLEN small"])

@@ -3,13 +3,16 @@
 use std::time::Duration;
 
 use jumpgate_core::node::Submitted;
-use jumpgate_sim::{World, WorldOptions, is_whole};
+use jumpgate_sim::{World, WorldOptions, command, is_whole, script};
 use jumpgate_types::api::{
     BatchPart, Change, Consistency, Database, Error, Key, KeySpace, Operation, Precondition, PutMode, RESERVED,
     Request, Response,
 };
 use jumpgate_types::base::rule::{Rule, with_broken};
 use jumpgate_types::base::{Blob, EvictInDatabases, Level, Rng, Slot};
+use jumpgate_types::redis::Reply;
+
+use crate::runs::pipeline;
 
 const MEMORY: u64 = 2 << 20;
 const VALUE_BYTES: usize = 1000;
@@ -359,6 +362,17 @@ fn a_cache_evicts_no_queue_in_a_database() {
     for (cache, ttl_ms) in [("1", Some(3_600_000)), ("0", Some(3_600_000)), ("binary", None)] {
         assert_eq!(jobs_beside(cache, ttl_ms, EvictInDatabases::Expiring), JOBS, "the cache is in {cache}");
     }
+}
+
+#[test]
+fn a_slow_script_is_not_executed_again_before_there_is_room_for_it() {
+    let mut world = cache_with(WorldOptions { evict_in_databases: EvictInDatabases::All, ..WorldOptions::default() });
+    for round in 0..100 {
+        pipeline(&mut world, (0..100).map(|nth| command(&format!("SET {round}/{nth} {}", "v".repeat(100)))));
+    }
+    let replies = pipeline(&mut world, [script(&format!("sleep 150; SET a {}", "v".repeat(900_000)))]);
+    assert_eq!(replies, [Reply::List(vec![Reply::OK])]);
+    assert!(world.counts["turn"] <= 3, "{} turns", world.counts["turn"]);
 }
 
 #[test]

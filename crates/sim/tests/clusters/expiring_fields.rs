@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jumpgate_collections::with_tiny_trees;
-use jumpgate_sim::{World, command, is_whole};
+use jumpgate_sim::{World, command, is_whole, script};
 use jumpgate_types::api::{Request, Response};
 use jumpgate_types::base::Rng;
 use jumpgate_types::base::rule::{Rule, with_broken};
@@ -59,6 +59,24 @@ fn a_field_that_a_read_has_missed_stays_away_at_a_primary_whose_clock_is_behind(
     assert!(with_broken(Rule::OF_FIELDS[0], || (0..8).any(a_field_comes_back)));
 }
 
+fn has_expiring_fields(world: &World) -> bool {
+    let shards = world.running().into_iter().flat_map(|slot| world.node(slot).expect("it runs").shards());
+    let partitions = || (0..world.options.partitions).map(jumpgate_types::base::PartitionId);
+    let mut tables = shards.flat_map(|shard| partitions().filter_map(|it| shard.replica(it))).map(|it| it.table());
+    tables.any(|table| table.expiring_hashes().next().is_some())
+}
+
+#[test]
+fn fields_are_removed_between_scripts_that_follow_each_other() {
+    let mut world = formed(3, 1);
+    write(&mut world, "HSETEX a PX 100 FIELDS 1 brief v");
+    for number in 0..20 {
+        world.submit(primary(&world), request(Attempt::First, number, 0, script("sleep 50")));
+    }
+    world.run(Duration::from_millis(400));
+    assert!(!has_expiring_fields(&world));
+}
+
 #[test]
 fn fields_that_nobody_reads_are_removed_in_steps() {
     let mut world = formed(3, 1);
@@ -67,10 +85,7 @@ fn fields_that_nobody_reads_are_removed_in_steps() {
     write(&mut world, &format!("HSETEX a PX 500 FIELDS 10000{names}"));
     write(&mut world, "HSETEX b PX 500 FIELDS 1 only v");
     world.run(Duration::from_secs(2));
-    let shards = world.running().into_iter().flat_map(|slot| world.node(slot).expect("it runs").shards());
-    let partitions = || (0..world.options.partitions).map(jumpgate_types::base::PartitionId);
-    let mut tables = shards.flat_map(|shard| partitions().filter_map(|it| shard.replica(it))).map(|it| it.table());
-    assert!(tables.all(|table| table.expiring_hashes().next().is_none()));
+    assert!(!has_expiring_fields(&world));
     assert_eq!([read(&mut world, "HLEN a"), read(&mut world, "DBSIZE")], [Reply::Number(1), Reply::Number(1)]);
 }
 

@@ -170,6 +170,16 @@ fn a_queue_of_slow_scripts_that_is_always_too_long_keeps_its_partition_working()
 }
 
 #[test]
+fn a_script_keeps_its_place_behind_a_slow_one() {
+    for slow_ms in [1000, 1200, 1400] {
+        let mut world = formed(3, 1);
+        world.submit(primary(&world), request(Attempt::First, 0, 0, script(&format!("sleep {slow_ms}"))));
+        let reply = attempt(&mut world, Attempt::First, 1, 0, script("sleep 150; INCR a"));
+        assert_eq!(reply, Ok(Reply::List(vec![Reply::Number(1)])), "behind {slow_ms} ms");
+    }
+}
+
+#[test]
 fn no_key_expires_while_a_script_runs() {
     let mut world = formed(3, 1);
     pipeline(&mut world, [command("SET a 1 PX 100"), command("SET b 1 PX 200")]);

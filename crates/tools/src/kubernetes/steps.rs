@@ -61,6 +61,10 @@ impl fmt::Display for Step {
 /// The next step towards a cluster without the nodes after the first `nodes`.
 pub(super) fn shrink(nodes: usize, pods: &[Pod]) -> Step {
     let Some(status) = of_leader(pods) else { return no_leader(pods) };
+    // The journals of the nodes that go may have the only copies.
+    if let Some(wait) = await_lost(status) {
+        return wait;
+    }
     let holds = |node: &NodeStatus| node.in_sync + node.learning;
     let going = status.nodes.iter().skip(nodes).filter(|node| !node.outside || node.voter || holds(node) > 0);
     // All begin to leave at once, or copies would move to a node that goes next. After that the fullest is asked again,
@@ -95,7 +99,9 @@ pub(super) fn grow(nodes: usize, pods: &[Pod]) -> Step {
     let missing = status.nodes.iter().take(nodes).find(|node| node.outside || node.draining);
     match (stale, missing, unready) {
         (None, Some(node), _) => Step::Add { leader: status.node.clone(), node: node.name.clone() },
-        (_, _, Some(name)) => Step::Wait(format!("{name} doesn't have its copies and its vote yet")),
+        (_, _, Some(name)) => {
+            await_lost(status).unwrap_or_else(|| Step::Wait(format!("{name} doesn't have its copies and its vote yet")))
+        }
         (None, None, None) => Step::Done,
         (Some(_), _, None) if status.partitions.full < status.partitions.total => {
             Step::Wait("some partitions lack copies; `jumpgate status` says why".to_owned())
@@ -108,6 +114,11 @@ pub(super) fn grow(nodes: usize, pods: &[Pod]) -> Step {
 fn of_leader(pods: &[Pod]) -> Option<&ClusterStatus> {
     let leads = |it: &&ClusterStatus| it.quorum && it.partitions.total > 0 && it.leader.as_ref() == Some(&it.node);
     pods.iter().filter_map(|pod| pod.status.as_ref().ok()).filter(leads).max_by_key(|status| status.term)
+}
+
+fn await_lost(status: &ClusterStatus) -> Option<Step> {
+    let lost = status.partitions.lost;
+    (lost > 0).then(|| Step::Wait(format!("{lost} partitions are lost; `jumpgate status` says how to get them back")))
 }
 
 fn no_leader(pods: &[Pod]) -> Step {
@@ -190,6 +201,13 @@ mod tests {
             fault(&mut pods);
             assert!(matches!(grow(5, &pods), Step::Wait(_)), "fault {nth}");
         }
+    }
+
+    #[test]
+    fn no_node_leaves_while_partitions_are_lost() {
+        let mut five = pods(5, &[5; 5]);
+        leader(&mut five).partitions.lost = 2;
+        assert!(shrink(3, &five).to_string().starts_with("2 partitions are lost"));
     }
 
     #[test]

@@ -110,6 +110,14 @@ impl Evictor {
         if self.balance < 0 || self.awaited > 0 { self.due_at } else { Instant::FAR }
     }
 
+    /// Lets waiting writes try again only when there is room, or at `until`. Nothing is evicted from a partition during a
+    /// turn, so a slow script that is tried again at once would never get its room.
+    pub(super) fn put_off_retry(&mut self, until: Instant) {
+        if self.awaited > 0 {
+            self.retry_at = self.retry_at.max(until);
+        }
+    }
+
     /// The offered values: for how long each is unused, and its shard.
     fn offered(&self, now: Instant) -> impl Iterator<Item = (Duration, (Slot, u16))> {
         self.offers.iter().filter_map(move |(shard, Offered { offer, at })| {

@@ -50,25 +50,30 @@ impl ShardCore {
 
     /// Begins a run for each key space that has expired fields.
     pub(super) fn look_at_fields(&mut self, now: Instant) {
-        let now_ms = self.runs.clock(now).unix_micros / 1000;
         self.field_expiry.look_at = Instant::FAR;
         for index in std::mem::take(&mut self.field_expiry.partitions) {
             self.note_expiring_fields(now, index);
-            // Otherwise runs would pile up.
-            let is_free = now < self.lease_until && !self.runs.is_held(self.partition(index));
-            let Some(replica) = self.replicas.get(index).filter(|it| is_free && it.may_order()) else { continue };
-            let due = |hashes: &BTreeSet<(u64, Key)>| -> Vec<Key> {
-                hashes.iter().take_while(|(at, _)| *at <= now_ms).take(HASHES_MAX).map(|(_, key)| key.clone()).collect()
-            };
-            for keys in replica.table().expiring_hashes().map(due).collect::<Vec<_>>() {
-                let Some(key) = keys.first().cloned() else { continue };
-                let ((once, settled), steps) = (self.next_expiry_run(), keys.iter().map(expire_step).collect());
-                self.execute_own(
-                    now,
-                    Run { key, steps, access: Access::ALL, protocol: Protocol::default(), settled },
-                    once,
-                );
-            }
+            self.remove_expired_fields(now, index);
+        }
+    }
+
+    /// Does that for the replica at `index`.
+    pub(super) fn remove_expired_fields(&mut self, now: Instant, index: usize) {
+        let now_ms = self.runs.clock(now).unix_micros / 1000;
+        // Otherwise runs would pile up.
+        let is_free = now < self.lease_until && !self.runs.is_held(self.partition(index));
+        let Some(replica) = self.replicas.get(index).filter(|it| is_free && it.may_order()) else { return };
+        let due = |hashes: &BTreeSet<(u64, Key)>| -> Vec<Key> {
+            hashes.iter().take_while(|(at, _)| *at <= now_ms).take(HASHES_MAX).map(|(_, key)| key.clone()).collect()
+        };
+        for keys in replica.table().expiring_hashes().map(due).collect::<Vec<_>>() {
+            let Some(key) = keys.first().cloned() else { continue };
+            let ((once, settled), steps) = (self.next_expiry_run(), keys.iter().map(expire_step).collect());
+            self.execute_own(
+                now,
+                Run { key, steps, access: Access::ALL, protocol: Protocol::default(), settled },
+                once,
+            );
         }
     }
 

@@ -47,8 +47,8 @@ const BEGUN_EVERY: Duration = Duration::from_millis(1);
 const LONG_AFTER: Duration = Duration::from_millis(100);
 /// A turn ends this much later than its thread should end it. That only happens on a stalled machine.
 const STALLED_AFTER: Duration = Duration::from_millis(1200);
-/// A script that has waited for its turn needs this much time for its commit.
-const COMMIT_TIME: Duration = Duration::from_millis(30);
+/// A script that has waited for its turn needs this much time, so that its gateway hears that it has begun.
+const NOTICE_TIME: Duration = Duration::from_millis(30);
 /// Smaller differences between the time of day and the node's clock are those of reading both.
 const CLOCK_STEP_MICROS_MIN: u64 = 5000;
 /// Fewer steps gain nothing from fetching their records together, and the records of more would leave the cache again.
@@ -130,8 +130,6 @@ struct Held {
     reads: Reads,
     is_full: bool,
     queue: VecDeque<Work>,
-    /// How long the longer ones took of the turns that it follows without a pause.
-    lately: Duration,
     /// The time that it began with, and the number of its questions.
     time: Duration,
     queries: u32,
@@ -263,8 +261,8 @@ impl ShardCore {
                 let (number, epoch) = (self.new_id(), self.replicas[index].status().epoch);
                 self.replicas[index].begin_turn();
                 let (reads, queue) = (Reads::new(clock, ReadView::Ordered), VecDeque::new());
-                let (lately, time) = (Duration::ZERO, self.turn_time(now, partition, &run));
-                let held = Held { number, work, epoch, reads, is_full, queue, lately, time, queries: 0 };
+                let time = self.turn_time(now, partition, &run);
+                let held = Held { number, work, epoch, reads, is_full, queue, time, queries: 0 };
                 self.runs.turns.insert(partition, held);
                 let turn = Turn { id: TurnId { partition, number }, run, environment, places, time };
                 self.outputs.push_back(ShardOutput::Turn(Box::new(turn)));
@@ -322,13 +320,12 @@ impl ShardCore {
             return self.discard(result);
         }
         self.catch_up(now, partition);
-        let Some(Held { work, epoch, reads, is_full, queue, lately, time, queries, .. }) =
-            self.runs.turns.remove(&partition)
+        let Some(Held { work, epoch, reads, is_full, queue, time, queries, .. }) = self.runs.turns.remove(&partition)
         else {
             return;
         };
-        let lately = now.since(reads.clock.now).max(lately * 3 / 4).min(STALLED_AFTER / 2);
         let (index, serves) = (self.index(partition), serves_in(&self.replicas[self.index(partition)], epoch));
+        let was_script = has_script(&work);
         self.replicas[index].unpin();
         match result {
             // Nothing has changed, so the next primary may execute it.
@@ -350,12 +347,15 @@ impl ShardCore {
                 self.finish_run(now, partition, work, reads, Outcome::failed(run::beyond_limits(halt)), is_full)
             }
         }
-        self.after_turn(now, partition, queue, lately);
+        // Otherwise scripts that follow each other could keep a field for ever, and caches wouldn't hear of its end.
+        if was_script {
+            self.remove_expired_fields(now, index);
+        }
+        self.after_turn(now, partition, queue);
     }
 
-    /// Lets expiry and the waiting requests go on, until one of them takes the next turn. A script that has less time left
-    /// than turns have taken `lately` is refused. Otherwise each in a long queue would be begun just too late.
-    fn after_turn(&mut self, now: Instant, partition: PartitionId, mut queue: VecDeque<Work>, lately: Duration) {
+    /// Lets expiry and the waiting requests go on, until one of them takes the next turn.
+    fn after_turn(&mut self, now: Instant, partition: PartitionId, mut queue: VecDeque<Work>) {
         // Otherwise turns that follow each other could keep an expired key for ever.
         if self.replicas[self.index(partition)].table().next_deadline() <= now {
             let unix_micros = self.unix_micros(now);
@@ -364,19 +364,24 @@ impl ShardCore {
         let mut keys = 0;
         while !self.runs.turns.contains_key(&partition)
             && requires(Rule::HoldsAreBounded, keys < BEGUN_KEYS_MAX)
-            && let Some(work) = queue.pop_front()
+            && let Some(mut work) = queue.pop_front()
         {
             self.runs.queued -= 1;
             keys += if let Operation::Batch(parts) = &work.request.operation { parts.len() } else { 1 };
-            match has_script(&work) && work.deadline < now + lately + COMMIT_TIME {
-                true => self.reply(work.origin, Err(kept_busy(partition))),
-                false => self.route(now, work),
+            if has_script(&work) && work.deadline < now + NOTICE_TIME {
+                self.reply(work.origin, Err(kept_busy(partition)));
+                continue;
             }
+            // Otherwise each script in a long queue would be begun just too late.
+            if has_script(&work) && work.deadline < now + 2 * LONG_AFTER {
+                self.outputs.extend(work.extend(now, self.view.me));
+            }
+            self.route(now, work);
         }
         if let Some(held) = self.runs.turns.get_mut(&partition) {
             // Tries of woken clients may have come meanwhile.
             queue.append(&mut held.queue);
-            (held.queue, held.lately) = (queue, lately);
+            held.queue = queue;
         } else if !queue.is_empty() {
             self.runs.backlogs.push_back((partition, queue));
             self.sweep_at = self.sweep_at.min(now + BEGUN_EVERY);
@@ -415,7 +420,7 @@ impl ShardCore {
             self.handle_turn_end(now, id, Err(Halt::Refused(error)));
         }
         if let Some((partition, queue)) = self.runs.backlogs.pop_front() {
-            self.after_turn(now, partition, queue, Duration::ZERO);
+            self.after_turn(now, partition, queue);
         }
     }
 
@@ -552,6 +557,7 @@ impl ShardCore {
             if is_long {
                 self.discard(outcome);
             }
+            self.evictor.put_off_retry(now + 2 * now.since(reads.clock.now));
             return match admission {
                 Admission::Never if !is_full && now < self.lease_until => self.execute_run(now, partition, work, true),
                 _ if is_held_back => self.wait_or_refuse(now, work),

@@ -142,7 +142,13 @@ impl Client {
         let listed = Arc::new(Listed::new(executor.client, peer, local, waker));
         executor.clients().add(&listed);
         executor.patience.watch(&socket, &listed);
-        let session = Session::new(Arc::clone(&options.guard), listed, (port, role), COMMAND_BYTES_MAX);
+        let session = Session::new(
+            Arc::clone(&options.guard),
+            listed,
+            (port, role),
+            COMMAND_BYTES_MAX,
+            options.redis_server_name,
+        );
         Self {
             socket,
             session,

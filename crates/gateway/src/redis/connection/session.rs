@@ -59,6 +59,8 @@ pub(super) struct Session {
     pub(super) understands_redirects: bool,
     /// Whether keys have hash slots, as of its last `HELLO` or `WATCH`.
     pub(super) has_hash_slots: bool,
+    /// What `HELLO` calls the server.
+    server_name: &'static str,
     /// The number of its subscriptions, by [`TopicKind`].
     pub(super) subscriptions: [usize; 3],
     pub(super) replies: ReplyMode,
@@ -115,6 +117,7 @@ impl Session {
         listed: Arc<Listed>,
         (port, role): (Port, redis::Role),
         multi_bytes_max: usize,
+        server_name: &'static str,
     ) -> Self {
         // Without a tokens file, every client has full access.
         let grant = guard.access().authenticate(None).ok();
@@ -134,6 +137,7 @@ impl Session {
             watched: Vec::new(),
             understands_redirects: false,
             has_hash_slots: false,
+            server_name,
             subscriptions: [0; 3],
             replies: ReplyMode::On,
         }
@@ -396,6 +400,7 @@ impl Session {
                     Arc::clone(&self.listed),
                     (self.port, self.role),
                     self.multi_bytes_max,
+                    self.server_name,
                 );
                 Ok(Reply::status("RESET"))
             }
@@ -450,7 +455,7 @@ impl Session {
     fn hello(&self) -> Reply {
         let version = if self.protocol == Protocol::Resp3 { 3 } else { 2 };
         let facts = [
-            ("server", Reply::fixed("jumpgate")),
+            ("server", Reply::fixed(self.server_name)),
             ("version", Reply::fixed(REDIS_VERSION)),
             ("proto", Reply::Number(version)),
             ("id", Reply::number(self.listed.number)),

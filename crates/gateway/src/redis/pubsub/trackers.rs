@@ -207,6 +207,13 @@ impl Tracker {
         Ok(())
     }
 
+    /// Tells it of the keys that another token reaches, from now on.
+    pub(crate) fn set_access(&self, access: Access) {
+        if let Some(entry) = lock(&self.hub.trackers.state).entries.get_mut(&self.number) {
+            entry.access = access;
+        }
+    }
+
     /// Notes a command that is about to be executed.
     pub(crate) fn on_command(&mut self, command: &DataCommand) {
         let Options { prefixes, opt_in, opt_out, no_loop, redirect } = &self.options;

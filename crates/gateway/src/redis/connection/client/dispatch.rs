@@ -157,10 +157,13 @@ impl Client {
             }
             _ => {}
         }
-        if let SessionCommand::Auth(token) | SessionCommand::Hello { token: Some(token), .. } = &command
-            && let Err(failure) = Box::pin(self.session.log_in(token)).await
-        {
-            return failure.into();
+        if let SessionCommand::Auth(token) | SessionCommand::Hello { token: Some(token), .. } = &command {
+            if let Err(failure) = Box::pin(self.session.log_in(token)).await {
+                return failure.into();
+            }
+            if let Some(tracker) = &self.tracker {
+                tracker.set_access(self.session.access());
+            }
         }
         self.session.change(command).into()
     }
