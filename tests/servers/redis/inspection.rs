@@ -191,7 +191,7 @@ async fn a_monitor_sees_both_ports_and_no_password() {
         assert_eq!(shown(&mut monitor).await, expected);
     }
     assert_eq!(monitor.ask("RESET").await, "RESET");
-    assert_eq!(columns(&mut client, "", &["name", "flags"]).await[0], "monitor N");
+    assert_eq!(columns(&mut client, "", &["flags"]).await, ["N", "N"]);
     assert_eq!(monitor.ask("PING").await, "PONG");
 }
 
