@@ -154,8 +154,12 @@ def told(reader, writer):
     """The keys that `reader` was told to drop, up to a marker. None stands for all."""
     writer.ask("PUBLISH", "marker", "")
     names = set()
-    while (message := reader.read()).value[0].value != b"message":
-        names |= {it.value for it in message.value[1].value} if message.value[1].value else {None}
+    while (message := reader.read()).kind == ">":
+        if message.value[0].value == b"message":
+            # Invalidations that have waited together with the marker may follow it.
+            reader.send([["PING"]])
+        else:
+            names |= {it.value for it in message.value[1].value} if message.value[1].value else {None}
     return names
 
 
