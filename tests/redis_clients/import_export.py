@@ -210,9 +210,9 @@ def a_dry_run_foretells_the_memory(stage):
     until("the count of the keys", lambda: [it["keys"] for it in databases()] == [4000, 4000, 1, 1, 1, 1, 1, 500])
     ratios = [round(size / it["bytes"], 2) for size, it in zip(foretold, databases(), strict=True)]
     assert all(0.85 < ratio < 1.15 for ratio in ratios), ratios
-    server.client.ask("SET", "large", b"x" * (9 << 20))
-    stage.run(1, "import", server.url, "--dry-run", says=["large in database 7: a value has 9437184 bytes"])
-    stage.run(1, "import", f"{server.url}/7", says=["large in database 7: ", "--continue-on-error skips bad keys"])
+    server.client.ask("RPUSH", "large", b"x" * (29 << 20))
+    for options in (["--dry-run"], []):
+        stage.run(1, "import", f"{server.url}/7", *options, says=["large (db 7): left out: a value has 30408704 bytes"])
     server.client.pipeline([["DEL", "large"], *(["SETRANGE", n, 7 << 20, "x"] for n in range(10))])
     stage.run(1, "import", server.url, "--dry-run", says=["may not fit into [limits] memory"])
 
