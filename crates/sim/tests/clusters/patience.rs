@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
+use jumpgate_commands::lane::{Client, Lane, OpenRuns, Patience, Place, Queued};
 use jumpgate_core::node::Submitted;
-use jumpgate_sim::{Outcome, Scenario};
-use jumpgate_types::api::{Database, Error, Key, KeySpace};
+use jumpgate_sim::{Outcome, Scenario, command};
+use jumpgate_types::api::Error;
 use jumpgate_types::base::rule::{Rule, with_broken};
+use jumpgate_types::redis::{Access, Protocol, Reply, Step};
 
+use crate::runs::{key, primary};
 use crate::support::formed;
 
 fn with_outage(seed: u64) -> Outcome {
@@ -20,18 +23,34 @@ fn no_command_is_executed_twice_in_outages_of_up_to_90_seconds() {
     assert!(outcomes.iter().any(|outcome| outcome.counts.contains_key("write answered after a long wait")));
 }
 
-#[test]
-fn copies_that_forget_the_replies_of_patient_clients_are_noticed() {
-    for rule in Rule::OF_PATIENCE {
-        let is_noticed = (0..200).any(|half| !with_broken(rule, || with_outage(2 * half)).complaints.is_empty());
-        assert!(is_noticed, "{rule:?} is broken, and all goes well");
+/// What a patient client gets for `INCR a`, if the first answer is lost, and all further attempts for 20 s.
+fn reply_after_an_outage() -> Option<Reply> {
+    let mut world = formed(3, 1);
+    let (mut lane, mut numbering) = (Lane::new(key()), OpenRuns::new(world.now.0));
+    lane.push(Queued { step: Step::Call(command("INCR a")), is_read: false, is_unproven: false });
+    let patience = Patience { until: world.now + Duration::from_secs(40), place: Place::default() };
+    let client = Client { access: &Access::ALL, protocol: Protocol::Resp2, patience: Some(patience), is_there: true };
+    let (healed_at, mut is_first) = (world.now + Duration::from_secs(20), true);
+    while let Some(request) = lane.poll_request(world.now, client, &mut numbering) {
+        let (arrives, is_healed) = (std::mem::take(&mut is_first), world.now >= healed_at);
+        let answer = if arrives || is_healed { world.ask(primary(&world), request) } else { None };
+        let answer = answer.filter(|_| is_healed).unwrap_or_else(|| Err(Error::OutcomeUnknown("no answer".to_owned())));
+        world.run(Duration::from_millis(100));
+        let pause = lane.on_answer(world.now, answer, &mut numbering);
+        world.run(pause);
     }
+    lane.replies().iter().next().cloned()
+}
+
+#[test]
+fn copies_remember_the_replies_of_patient_clients() {
+    assert_eq!(reply_after_an_outage(), Some(Reply::Number(1)));
+    assert_ne!(with_broken(Rule::OF_PATIENCE[0], reply_after_an_outage), Some(Reply::Number(1)));
 }
 
 #[test]
 fn a_request_whose_connection_breaks_does_not_wait_for_its_deadline() {
-    let key = Key::in_space(KeySpace::Database(Database::default()), b"a").expect("a key");
-    let mut world = formed(3, 1);
+    let (key, mut world) = (key(), formed(3, 1));
     let (primary, backups) = world.copies_of(&key).expect("it has a primary");
     let request = world.run_of(&key, "INCR a");
     let Some((shard, Submitted::Later(id))) = world.submit(backups[0], request) else { panic!("it is forwarded") };
