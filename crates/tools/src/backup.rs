@@ -87,15 +87,19 @@ pub fn run_backup(backup: Backup, files: NewFileBackup) -> LocalBoxFuture<'stati
 
 impl Backup {
     async fn run(self, files: NewFileBackup) -> Result<(), Failure> {
-        let (client, mut signals) = (self.target.client()?, Signals::new()?);
+        let (mut client, mut signals) = (self.target.client()?, Signals::new()?);
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&self.folder);
         made.map_err(|error| cannot_write(&self.folder, &error))?;
         let backups = async {
             let Some(every) = self.every else { return self.take_if_due(&client, files).await.map(drop) };
             loop {
-                // The token's file may have changed.
-                let round = async { self.take_if_due(&self.target.client()?, files).await };
-                let pause = round.await.unwrap_or_else(|failure| {
+                // The token in a file may have changed. A pipe can't be read again.
+                if self.target.token_file.as_ref().is_some_and(|path| path.is_file())
+                    && let Ok(renewed) = self.target.client()
+                {
+                    client = renewed;
+                }
+                let pause = self.take_if_due(&client, files).await.unwrap_or_else(|failure| {
                     _ = failure.report();
                     every.min(AGAIN_AFTER)
                 });

@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jumpgate_commands::internal::expire_step;
-use jumpgate_types::api::{Idempotency, Key};
+use jumpgate_types::api::{Idempotency, Key, Operation};
 use jumpgate_types::base::Instant;
 use jumpgate_types::redis::{Access, Protocol, Run};
 
-use super::ShardCore;
+use super::{ShardCore, Work};
 
 /// The least time between two looks. The most is for a time of day that is set meanwhile.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
@@ -84,4 +84,9 @@ impl ShardCore {
         self.field_expiry.last_run = Some((id, number + 1));
         (Idempotency::of_gateway(id, number + 1), number + 1)
     }
+}
+
+/// Whether `work` is one of the primary's own runs that remove fields.
+pub(super) fn removes_fields(work: &Work) -> bool {
+    matches!(&work.request.operation, Operation::Run(_, run) if run.steps.first() == Some(&expire_step(&run.key)))
 }

@@ -26,6 +26,7 @@ use jumpgate_types::base::{Epoch, Instant, Level, Options, PartitionId, RequestI
 use jumpgate_types::redis::{Attempt, Failure, Run, RunReplies, Step};
 
 use super::cursors::Cursors;
+use super::field_expiry::removes_fields;
 use super::memory::Admission;
 use super::pace::moved_bytes;
 use super::turn_time::{CLOCK_FACTOR, COMMAND_TIME_MAX, Overruns, SHORT_SCRIPT_TIME, with_keys};
@@ -325,7 +326,7 @@ impl ShardCore {
             return;
         };
         let (index, serves) = (self.index(partition), serves_in(&self.replicas[self.index(partition)], epoch));
-        let was_script = has_script(&work);
+        let was_of_client = !removes_fields(&work);
         self.replicas[index].unpin();
         match result {
             // Nothing has changed, so the next primary may execute it.
@@ -347,8 +348,8 @@ impl ShardCore {
                 self.finish_run(now, partition, work, reads, Outcome::failed(run::beyond_limits(halt)), is_full)
             }
         }
-        // Otherwise scripts that follow each other could keep a field for ever, and caches wouldn't hear of its end.
-        if was_script {
+        // Otherwise turns that follow each other could keep a field for ever, and caches wouldn't hear of its end.
+        if was_of_client {
             self.remove_expired_fields(now, index);
         }
         self.after_turn(now, partition, queue);
