@@ -1,6 +1,6 @@
-//! Long strings for those who get values without a run: listings, the feed, and changes over HTTP.
+//! Joins the pieces of a long string for listings, the feed, and changes over HTTP, which read values without a run.
 //!
-//! They get a copy of the whole string, if it is within their limit for values.
+//! The replica gives them a copy of the whole string, if it is within their limit for values.
 
 use jumpgate_collections::{Head, LongString};
 use jumpgate_types::api::{ContentType, FeedEvent, Key, collection_length};

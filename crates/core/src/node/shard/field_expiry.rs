@@ -48,7 +48,7 @@ impl ShardCore {
         }
     }
 
-    /// Begins a run for each key space that has expired fields.
+    /// Removes the expired fields of all partitions that this shard leads, and sets the time of the next look.
     pub(super) fn look_at_fields(&mut self, now: Instant) {
         self.field_expiry.look_at = Instant::FAR;
         for index in std::mem::take(&mut self.field_expiry.partitions) {
@@ -57,7 +57,7 @@ impl ShardCore {
         }
     }
 
-    /// Does that for the replica at `index`.
+    /// Begins a run for each key space of the replica at `index` that has expired fields.
     pub(super) fn remove_expired_fields(&mut self, now: Instant, index: usize) {
         let now_ms = self.runs.clock(now).unix_micros / 1000;
         // Otherwise runs would pile up.

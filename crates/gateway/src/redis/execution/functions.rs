@@ -175,7 +175,7 @@ impl Executor {
         changed.map(|_| reply)
     }
 
-    /// Functions run with the permissions of whoever calls them.
+    /// Only a client that may write every key may change libraries, because a function runs with its caller's token.
     fn check_may_change(&self) -> Result<(), Failure> {
         let may = self.access.may_write && self.access.reaches(b"");
         if may {
