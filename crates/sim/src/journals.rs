@@ -193,3 +193,33 @@ impl Storage for Copies {
         self.0.clear();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use jumpgate_types::api::{Operation, Precondition, PutMode, Request};
+
+    use super::*;
+    use crate::{WorldOptions, is_whole};
+
+    const VALUE_BYTES: usize = 2000;
+
+    #[test]
+    fn a_file_that_has_grown_during_its_rewrite_is_rewritten_again() {
+        let options = WorldOptions { nodes: 1, partitions: 1, shards: 1, journals: true, ..WorldOptions::default() };
+        let mut world = World::new(options, 1);
+        let report = |world: &World| world.nodes[0].journal.journal.as_ref().expect("it runs").report().clone();
+        assert!(world.run_until(Duration::from_secs(10), is_whole));
+        world.run(Duration::from_secs(3));
+        world.nodes[0].journal.journal.iter_mut().for_each(Journal::handle_rewrite);
+        assert!(world.run_until(Duration::from_secs(1), |world| report(world).is_rewriting));
+        for _ in 0..30 {
+            let (key, value) = ("hot".parse().expect("a key"), vec![7; VALUE_BYTES].into());
+            let (mode, precondition) = (PutMode::Upsert, Precondition::NONE);
+            let put = Operation::Put { key, value, content_type: None, ttl_ms: None, mode, precondition };
+            assert!(matches!(world.ask(Slot(0), Request::new(put, 1000)), Some(Ok(_))));
+        }
+        assert!(report(&world).is_rewriting);
+        world.run(Duration::from_secs(10));
+        assert!(report(&world).bytes < 10 * VALUE_BYTES as u64, "{} bytes", report(&world).bytes);
+    }
+}

@@ -117,7 +117,7 @@ pub struct Journal {
     retry: Option<(Instant, Duration)>,
     /// The size of each shard's tables at the last look.
     table_bytes: Vec<u64>,
-    /// The size of the newest file and of the tables when its images were complete.
+    /// The size of the newest file without its changes, and that of the tables, when its images were complete.
     rewritten: Option<(u64, u64)>,
     wants_rewrite: bool,
     /// The time of the present step.
@@ -138,6 +138,8 @@ struct File {
     live: BTreeMap<PartitionId, ImageState>,
     /// The partitions whose marked images have no successor yet.
     needed: PartitionSet,
+    /// How much of it is changes, which a rewrite leaves out.
+    change_bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -364,7 +366,7 @@ impl Journal {
         };
         [head, Entry::Life(life)].iter().for_each(|entry| _ = blocks.add(self.unix_ms, NO_PARTITION, entry));
         let (live, needed) = Default::default();
-        self.files.push(File { number, blocks, is_open: true, life, state: None, live, needed });
+        self.files.push(File { number, blocks, is_open: true, life, state: None, live, needed, change_bytes: 0 });
         (self.rewritten, self.wants_rewrite, self.wants_sync) = (None, false, true);
         (self.lacking, self.looks_at, self.report.is_rewriting) = (Vec::new(), self.now, false);
         Ok(())
@@ -556,7 +558,7 @@ impl Journal {
     fn add(&mut self, partition: PartitionId, entry: &Entry) {
         let unix_ms = self.unix_ms;
         let files = self.open_files().filter(|file| file.live.contains_key(&partition));
-        files.for_each(|file| _ = file.blocks.add(unix_ms, partition, entry));
+        files.for_each(|file| file.change_bytes += file.blocks.add(unix_ms, partition, entry) as u64);
     }
 
     fn add_changes(&mut self, changes: &mut Vec<(PartitionId, Change)>) {
@@ -602,7 +604,8 @@ impl Journal {
         let Some(newest) = self.files.last().filter(|_| self.lacking.is_empty() && self.scan.is_none()) else { return };
         if self.report.is_rewriting || briefing.held.is_empty() {
             // Even if some copy can't have an image now. Otherwise the file could grow for ever.
-            self.rewritten.get_or_insert((newest.blocks.written(), self.table_bytes.iter().sum()));
+            let image_bytes = newest.blocks.written().saturating_sub(newest.change_bytes);
+            self.rewritten.get_or_insert((image_bytes, self.table_bytes.iter().sum()));
         }
         self.lacking
             .extend(briefing.held.iter().filter(|partition| newest.live.get(partition) != Some(&ImageState::Whole)));
