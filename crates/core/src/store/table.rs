@@ -409,7 +409,7 @@ impl Table {
         let start = start_of(prefix, after);
         let (first, others) = self.spaces_from(start);
         let records = first.index.range(start).chain(all_of(others));
-        records.take_while(move |stored| stored.key_bytes().starts_with(prefix))
+        records.take_while(move |stored| has_prefix(stored, prefix))
     }
 
     /// The result of [`Table::scan`] for each of about 12 to 24 tables. This is faster than one scan after the other.
@@ -422,7 +422,7 @@ impl Table {
         let indices: Vec<&'a Index> = tables.iter().map(|table| &table.spaces_from(start).0.index).collect();
         let ranges = Index::ranges(&indices, start).into_iter().zip(tables);
         let ranges = ranges.map(|(first, table)| first.chain(all_of(table.spaces_from(start).1)));
-        ranges.map(|records| records.take_while(|stored| stored.key_bytes().starts_with(prefix))).collect()
+        ranges.map(|records| records.take_while(|stored| has_prefix(stored, prefix))).collect()
     }
 
     /// Notes that the record of `key` is used `now`, and returns its last use before that.
@@ -698,6 +698,11 @@ impl Table {
 /// All records of these key spaces, in order.
 fn all_of(spaces: &[Records]) -> impl Iterator<Item = &Stored> {
     spaces.iter().flat_map(|records| records.index.iter())
+}
+
+/// An empty slice may point nowhere, and with AVX-512 glibc's `memcmp` then takes longer than hashing a record.
+fn has_prefix(stored: &Stored, prefix: &[u8]) -> bool {
+    prefix.is_empty() || stored.key_bytes().starts_with(prefix)
 }
 
 /// The first position after `after` that may begin with `prefix`.
