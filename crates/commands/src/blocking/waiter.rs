@@ -29,6 +29,8 @@ use crate::retry::{self, PAUSE};
 const RENEWED_EVERY: Duration = Duration::from_secs(1);
 /// With many waiters it is renewed less often: all of them together, once in this time.
 const RENEWAL_SHARE: Duration = Duration::from_millis(3);
+/// Renewals fall on multiples of this time. Waking a node costs more than a renewal, so many share that.
+const RENEWAL_TICK: Duration = Duration::from_millis(100);
 /// After an error, it is sent again so many times as often.
 const RETRIES_PER_RENEWAL: u32 = 50;
 /// The time for a wait's way to the primary and back.
@@ -249,7 +251,8 @@ impl Waiter {
         let left = self.deadline.since(now);
         // A renewal just before the end isn't worth it.
         let is_last = left <= self.renewal + TRAVEL;
-        let time = if is_last { left } else { self.renewal };
+        let after_tick = Duration::from_nanos((now + self.renewal).0 % RENEWAL_TICK.as_nanos() as u64);
+        let time = if is_last { left } else { self.renewal - after_tick };
         let step = Blocking::Wait { client: self.client(gateway.node), ms: time.as_millis() as u32 + 1, is_last };
         self.request(step, gateway.client, time + TRAVEL)
     }
