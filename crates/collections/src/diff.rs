@@ -1,53 +1,63 @@
 //! The difference between a tree and a changed clone of it. It reads no node that both share.
 
 use std::cmp::Ordering;
+use std::ops::Range;
 use std::sync::Arc;
 
 use crate::leaf::{Entry, Item, Leaf};
-use crate::tree::{Child, Node, Tree};
+use crate::tree::{Child, Node, Prefix, Tree};
 
-/// A part of a tree that isn't compared yet.
-#[derive(Clone, Copy)]
+/// Room for the parts along a changed path.
+const PARTS_USUAL: usize = 16;
+
+/// A part of a tree that isn't compared yet. None is empty.
 enum Part<'a> {
     Node(&'a Child),
-    /// The entries of a leaf from this one on.
-    Rest(&'a Leaf, usize),
+    Entries(&'a Leaf, Range<usize>),
 }
 
 /// The parts of a tree that aren't compared yet, the first one last.
 struct Walk<'a>(Vec<Part<'a>>);
 
-impl<'a> Part<'a> {
-    fn first(self) -> Entry<'a> {
+impl Part<'_> {
+    /// The prefix of its first key, and its height.
+    fn place(&self) -> (Prefix, u8) {
         match self {
-            Self::Node(child) => child.first(),
-            Self::Rest(leaf, index) => leaf.get(index),
+            Self::Node(child) => (child.prefix, child.height + 1),
+            Self::Entries(leaf, indices) => (Prefix::of(leaf.get(indices.start).key), 0),
         }
-    }
-
-    const fn height(self) -> u8 {
-        if let Self::Node(child) = self { child.height + 1 } else { 0 }
     }
 }
 
 impl<'a> Walk<'a> {
     fn of(tree: &'a Tree) -> Self {
-        Self(tree.root.iter().map(Part::Node).collect())
+        let mut parts = Vec::with_capacity(PARTS_USUAL);
+        parts.extend(tree.root.iter().map(Part::Node));
+        Self(parts)
     }
 
     /// Takes the next entry, or opens the next node.
     fn step(&mut self) -> Option<Entry<'a>> {
         match self.0.pop()? {
-            Part::Rest(leaf, index) => {
-                self.0.extend((index + 1 < leaf.len()).then_some(Part::Rest(leaf, index + 1)));
-                return Some(leaf.get(index));
+            Part::Entries(leaf, indices) => {
+                self.push_entries(leaf, indices.start + 1..indices.end);
+                return Some(leaf.get(indices.start));
             }
-            Part::Node(child) => match &*child.node {
-                Node::Leaf(leaf) => self.0.push(Part::Rest(leaf, 0)),
-                Node::Inner(children) => self.0.extend(children.iter().rev().map(Part::Node)),
-            },
+            Part::Node(child) => self.open(&child.node, (0, 0)),
         }
         None
+    }
+
+    /// Adds the children or entries of `node`, but for so many at its start and its end.
+    fn open(&mut self, node: &'a Node, (first, last): (usize, usize)) {
+        match node {
+            Node::Leaf(leaf) => self.push_entries(leaf, first..leaf.len() - last),
+            Node::Inner(children) => self.0.extend(children[first..children.len() - last].iter().rev().map(Part::Node)),
+        }
+    }
+
+    fn push_entries(&mut self, leaf: &'a Leaf, indices: Range<usize>) {
+        self.0.extend((!indices.is_empty()).then_some(Part::Entries(leaf, indices)));
     }
 }
 
@@ -63,8 +73,25 @@ pub(crate) fn diff<'a>(old: &'a Tree, new: &'a Tree, mut differs: impl FnMut(&'a
                 _ = (old.0.pop(), new.0.pop());
                 continue;
             }
-            // With the same first key, the lower part may be inside the higher one.
-            (Some(one), Some(other)) => one.first().key.cmp(other.first().key).then(other.height().cmp(&one.height())),
+            // Mostly one is a changed copy of the other.
+            (Some(&Part::Node(one)), Some(&Part::Node(other))) if one.height == other.height => {
+                let shared = shared_ends(&one.node, &other.node);
+                if shared != (0, 0) {
+                    _ = (old.0.pop(), new.0.pop());
+                    old.open(&one.node, shared);
+                    new.open(&other.node, shared);
+                    continue;
+                }
+                one.prefix.cmp(&other.prefix)
+            }
+            (Some(Part::Entries(one, these)), Some(Part::Entries(other, those))) => {
+                one.get(these.start).key.cmp(other.get(those.start).key)
+            }
+            // With the same prefix, the lower part may be inside the higher one. Opening a node too early only costs time.
+            (Some(one), Some(other)) => {
+                let ((prefix, height), (other_prefix, other_height)) = (one.place(), other.place());
+                prefix.cmp(&other_prefix).then(other_height.cmp(&height))
+            }
         };
         match (order.is_le().then(|| old.step()).flatten(), order.is_ge().then(|| new.step()).flatten()) {
             (Some(old), Some(new)) if old.value.equals(new.value) => {}
@@ -73,4 +100,22 @@ pub(crate) fn diff<'a>(old: &'a Tree, new: &'a Tree, mut differs: impl FnMut(&'a
             (None, None) => {}
         }
     }
+}
+
+/// How many children or entries both nodes have in common at their starts, and how many more at their ends.
+fn shared_ends(one: &Node, other: &Node) -> (usize, usize) {
+    match (one, other) {
+        (Node::Leaf(one), Node::Leaf(other)) => {
+            count_ends([one.len(), other.len()], |this, that| one.has_same(this, other, that))
+        }
+        (Node::Inner(one), Node::Inner(other)) => {
+            count_ends([one.len(), other.len()], |this, that| Arc::ptr_eq(&one[this].node, &other[that].node))
+        }
+        _ => (0, 0),
+    }
+}
+
+fn count_ends([one, other]: [usize; 2], is_same: impl Fn(usize, usize) -> bool) -> (usize, usize) {
+    let first = (0..one.min(other)).take_while(|index| is_same(*index, *index)).count();
+    (first, (1..=one.min(other) - first).take_while(|back| is_same(one - back, other - back)).count())
 }

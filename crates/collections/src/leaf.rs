@@ -4,6 +4,7 @@
 //! an entry   key length │ note length │ key │ note │ value, unless it is large
 //! ```
 
+use std::hint::black_box;
 use std::ops::{Deref, Range};
 
 use jumpgate_types::base::Blob;
@@ -123,6 +124,35 @@ impl Leaf {
         Entry { key, note, value: self.large_place(index).map_or(value.into(), |place| (&self.large[place]).into()) }
     }
 
+    /// The indices of the entries whose keys have the same [`first_word`] as `key`. A binary search would wait for one entry
+    /// after the other to come from memory, so this reads all.
+    pub(crate) fn candidates(&self, key: &[u8]) -> Range<usize> {
+        let wanted = first_word(key, key.len());
+        self.starts[..self.len()].iter().fold(0..0, |found, start| {
+            let packed = &self.bytes[usize::from(*start)..];
+            let word = first_word(&packed[2..], packed[0].into());
+            found.start + usize::from(word < wanted)..found.end + usize::from(word <= wanted)
+        })
+    }
+
+    /// Whether its entry at `index` is a copy of the one that `other` has at `other_index`.
+    pub(crate) fn has_same(&self, index: usize, other: &Self, other_index: usize) -> bool {
+        let large =
+            |leaf: &Self, index| leaf.large_place(index).map(|place| std::ptr::from_ref(&leaf.large[place][..]));
+        self.bytes[self.span(index)] == other.bytes[other.span(other_index)]
+            && large(self, index) == large(other, other_index)
+    }
+
+    /// Fetches from memory where its entries are.
+    pub(crate) fn touch(&self) -> usize {
+        self.len() + self.bytes.len() + self.large.len() + usize::from(self.starts[LEAF_ITEMS_MAX / 2])
+    }
+
+    /// Fetches the start of each entry.
+    pub(crate) fn touch_entries(&self) {
+        black_box(self.starts[..self.len()].iter().fold(0, |sum, start| sum ^ self.bytes[usize::from(*start)]));
+    }
+
     pub(crate) fn insert(&mut self, index: usize, Entry { key, note, value }: Entry<'_>) {
         let is_large = value.len() > sizes().packed_bytes_max;
         if is_large {
@@ -197,4 +227,13 @@ impl Leaf {
 /// The bits of the entries before `index`.
 const fn below(index: usize) -> u64 {
     (1 << index) - 1
+}
+
+/// The first 8 bytes of the key of this `length` with which `bytes` begin, with zeros after a shorter one.
+#[inline]
+fn first_word(bytes: &[u8], length: usize) -> u64 {
+    match bytes.first_chunk().filter(|_| length >= 8) {
+        Some(word) => u64::from_be_bytes(*word),
+        None => bytes[..length].iter().zip((0..8).rev()).map(|(byte, place)| u64::from(*byte) << (8 * place)).sum(),
+    }
 }

@@ -163,7 +163,22 @@ impl Rows {
     /// The row at `address`.
     #[must_use]
     pub fn get(&self, address: &[u8]) -> Option<Row<'_>> {
-        self.find(address).1
+        find(&self.tree, address).1
+    }
+
+    /// Fetches from memory what these changes of rows will need. Together that takes about as long as for two of them.
+    pub fn prefetch(&self, changes: &[(&[u8], Option<Item<'_>>)]) {
+        if !self.tree.is_large() {
+            return;
+        }
+        self.tree.prefetch(changes.iter().map(|(address, _)| *address));
+        if let Some(order) = &self.order {
+            let old = changes
+                .iter()
+                .filter_map(|(address, _)| Some(self.get(address)?.value.split_at(SCORE_BYTES).0.bytes()));
+            let new = changes.iter().filter_map(|(_, value)| Some(value.as_ref()?.split_at(SCORE_BYTES).0.bytes()));
+            order.prefetch(old.chain(new));
+        }
     }
 
     /// The rows with these ranks, as far as there are any.
@@ -209,21 +224,14 @@ impl Rows {
         }
     }
 
-    fn find(&self, address: &[u8]) -> (usize, Option<Row<'_>>) {
-        let rank = self.rank(address);
-        (rank, self.nth(rank).filter(|row| row.address == address))
-    }
-
     /// Takes the row at `address` out of the sums and the order. Returns its rank, and its stamp if there is one.
     fn forget(&mut self, address: &[u8]) -> (usize, Option<Stamp>) {
-        let rank = self.rank(address);
-        let Some(row) = self.tree.get(rank).map(Row::of).filter(|row| row.address == address) else {
-            return (rank, None);
-        };
+        let (rank, row) = find(&self.tree, address);
+        let Some(row) = row else { return (rank, None) };
         if let Some(order) = &mut self.order {
             let Entry { key, note, value } = row.in_order();
-            let expected =
-                Some(order.rank(key, &value)).filter(|rank| order.get(*rank).is_some_and(|it| it.note == note));
+            let (rank, found) = order.seek(key, &value);
+            let expected = found.is_some_and(|it| it.note == note).then_some(rank);
             // It is elsewhere only if memory is damaged.
             if let Some(rank) = expected.or_else(|| order.range(0..order.len()).position(|it| it.note == note)) {
                 order.remove(rank);
@@ -234,4 +242,10 @@ impl Rows {
         self.value_bytes = self.value_bytes.saturating_sub(row.value.len());
         (rank, Some(row.stamp()))
     }
+}
+
+/// The rank of `address` among the rows in `tree`, and its row.
+fn find<'a>(tree: &'a Tree, address: &[u8]) -> (usize, Option<Row<'a>>) {
+    let (rank, entry) = tree.seek(address, &[]);
+    (rank, entry.filter(|entry| entry.key == address).map(Row::of))
 }

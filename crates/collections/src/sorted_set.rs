@@ -10,6 +10,8 @@ use crate::leaf::Item;
 use crate::rows::SCORE_BYTES;
 
 const SIGN: u64 = 1 << 63;
+/// Hashing a longer member once more takes longer than waiting for its row.
+const PREFETCHED_BYTES_MAX: usize = 256;
 
 typed! {
     /// Distinct members, ranked by their scores and then by their bytes. No score is NaN, and -0 is 0.
@@ -39,6 +41,12 @@ impl SortedSet {
     #[must_use]
     pub fn count_through(&self, score: f64) -> usize {
         self.count_below_key(encode(score) + 1, &[])
+    }
+
+    /// Fetches from memory what [`Self::insert`] will need for these scores and members. Long members are left out.
+    pub fn prefetch(&self, members: &[(f64, &[u8])]) {
+        let short = members.iter().filter(|(_, member)| member.len() <= PREFETCHED_BYTES_MAX);
+        self.0.prefetch(short.map(|(score, member)| (*member, encode(*score).to_be_bytes())));
     }
 
     /// Gives `member` a score, and returns the one that it had. If that is the same, nothing is written.

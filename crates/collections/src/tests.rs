@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use jumpgate_types::api::CollectionKind;
 use jumpgate_types::base::{Rng, Version};
 use jumpgate_types::codec;
 
@@ -181,4 +182,37 @@ fn rows_that_are_missing_or_outdated_do_not_fit_their_head() {
     let (head, new) = hash.into_collection().finish(|| 1);
     let fits = |rows: Option<ChangedRows>| Collection::read(Hash::KIND, &head, rows.map(|it| it.rows)).is_some();
     assert_eq!([fits(new), fits(old), fits(None)], [true, false, false]);
+}
+
+/// Searches compare the first 8 and 16 bytes as numbers, with zeros after shorter addresses.
+#[test]
+fn rows_are_found_and_compared_however_alike_their_addresses_begin() {
+    let run = |seed| {
+        let (mut rng, mut rows, mut model) = (Rng::new(seed), Rows::new(CollectionKind::List), BTreeMap::new());
+        for _ in 0..60 {
+            let (rows_before, model_before) = (rows.clone(), model.clone());
+            for _ in 0..1 + rng.below(40) {
+                let mut address = vec![0; [1, 6, 14][rng.below(3) as usize]];
+                address.extend((0..rng.below(6)).map(|_| rng.below(3) as u8));
+                let value = vec![rng.below(2) as u8; if rng.below(8) == 0 { 300 } else { 3 }];
+                rows.prefetch(&[(&address, None)]);
+                assert_eq!(rows.rank(&address), model.range::<Vec<u8>, _>(..&address).count());
+                assert_eq!(rows.get(&address).map(|row| row.value.to_vec()).as_ref(), model.get(&address));
+                let stamp = Stamp { version: Version::ZERO, hash: RowHash(0) };
+                _ = match rng.below(4) {
+                    0 => (rows.remove(&address), model.remove(&address)),
+                    _ => (rows.put(&address, value[..].into(), stamp), model.insert(address, value)),
+                };
+            }
+            let addresses: BTreeSet<_> = model.keys().chain(model_before.keys()).collect();
+            let differing = addresses.into_iter().filter(|it| model.get(*it) != model_before.get(*it));
+            let expected: Vec<_> = differing.map(|it| (&it[..], model.get(it).map(Vec::as_slice))).collect();
+            let parts = RowChanges::between(&rows_before, &rows);
+            let found =
+                parts.iter().flat_map(RowChanges::iter).map(|(address, value)| (address, value.map(Item::bytes)));
+            assert_eq!(found.collect::<Vec<_>>(), expected);
+        }
+    };
+    (0..4).for_each(|seed| with_tiny_trees(|| run(seed)));
+    (4..8).for_each(run);
 }

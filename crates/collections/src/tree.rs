@@ -2,15 +2,21 @@
 //!
 //! A clone shares all nodes. A change copies those on its path that are shared, and no others.
 //!
+//! In a large tree most time is spent waiting for memory. So loads that don't depend on each other are made together.
+//!
 //! Invariants ([`Tree::check_invariants`]): entries rise; no node is empty; all leaves have the same depth; each child has the
 //! count and the first key of its node.
 
 use std::cmp::Ordering;
+use std::hint::black_box;
 use std::ops::Range;
 use std::sync::Arc;
 
 use crate::leaf::{Entry, Leaf};
 use crate::sizes::sizes;
+
+/// A lower tree has a few thousand entries, which stay in the processor's cache.
+const PREFETCHED_HEIGHT_MIN: u8 = 3;
 
 /// Entries in order.
 #[derive(Clone, Debug, Default)]
@@ -25,7 +31,7 @@ pub(crate) struct Child {
     count: u32,
     /// 0 for a leaf.
     pub height: u8,
-    prefix: Prefix,
+    pub prefix: Prefix,
 }
 
 #[derive(Clone, Debug)]
@@ -36,7 +42,7 @@ pub(crate) enum Node {
 
 /// The first 16 bytes of a key, with zeros after a shorter one. Most comparisons need no more.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Prefix(u128);
+pub(crate) struct Prefix(u128);
 
 /// Where a full node is split. At an end of the tree, where queues grow, the full part stays full.
 #[derive(Clone, Copy)]
@@ -47,10 +53,37 @@ enum Split {
 }
 
 impl Prefix {
-    fn of(key: &[u8]) -> Self {
-        let (mut bytes, length) = ([0; 16], key.len().min(16));
-        bytes[..length].copy_from_slice(&key[..length]);
-        Self(u128::from_be_bytes(bytes))
+    pub(crate) fn of(key: &[u8]) -> Self {
+        if let Ok(score) = key.try_into() {
+            return Self(u128::from(u64::from_be_bytes(score)) << 64);
+        }
+        Self(u128::from_be_bytes(key.first_chunk().copied().unwrap_or_else(|| {
+            let mut bytes = [0; 16];
+            bytes[..key.len()].copy_from_slice(key);
+            bytes
+        })))
+    }
+
+    /// The places of the `children` that may have a key with this prefix. The last one is the end of the range.
+    fn candidates(self, children: &[Child]) -> Range<usize> {
+        children[1..].iter().fold(0..0, |found, child| {
+            found.start + usize::from(child.prefix < self)..found.end + usize::from(child.prefix <= self)
+        })
+    }
+}
+
+impl Node {
+    /// Fetches the counts of its children's references. An atomic change of one would wait for it alone.
+    fn touch_children(&self) {
+        if let Self::Inner(children) = self {
+            black_box(children.iter().fold(0, |sum, child| sum ^ Arc::strong_count(&child.node)));
+        }
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.touch_children();
     }
 }
 
@@ -71,20 +104,38 @@ impl Tree {
 
     /// The number of entries below this key and value.
     pub(crate) fn rank(&self, key: &[u8], value: &[u8]) -> usize {
-        let is_below = |entry: Entry<'_>| (entry.key, entry.value.bytes()) < (key, value);
-        let (prefix, mut rank) = (Prefix::of(key), 0);
-        let Some(mut child) = self.root.as_ref() else { return 0 };
-        loop {
-            match &*child.node {
-                Node::Leaf(leaf) => return rank + partition_point(leaf.len(), |index| is_below(leaf.get(index))),
-                Node::Inner(children) => {
-                    let place = children[1..].partition_point(|child| match child.prefix.cmp(&prefix) {
-                        Ordering::Equal => is_below(child.first()),
-                        order => order.is_lt(),
-                    });
-                    rank += children[..place].iter().map(Child::len).sum::<usize>();
-                    child = &children[place];
+        self.search(key, value).map_or(0, |(before, _, index)| before + index)
+    }
+
+    /// The same, and the entry with that rank.
+    pub(crate) fn seek(&self, key: &[u8], value: &[u8]) -> (usize, Option<Entry<'_>>) {
+        let Some((before, leaf, index)) = self.search(key, value) else { return (0, None) };
+        (before + index, if index < leaf.len() { Some(leaf.get(index)) } else { self.get(before + index) })
+    }
+
+    /// Whether [`Self::prefetch`] is worth its time.
+    pub(crate) fn is_large(&self) -> bool {
+        self.root.as_ref().is_some_and(|root| root.height >= PREFETCHED_HEIGHT_MIN)
+    }
+
+    /// Fetches the paths to a few keys from memory, level by level.
+    pub(crate) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
+        let Some(root) = &self.root else { return };
+        let mut paths: Vec<(&Node, Prefix)> = keys.map(|key| (&*root.node, Prefix::of(key))).collect();
+        for _ in 0..root.height {
+            for (node, prefix) in &mut paths {
+                if let Node::Inner(children) = node {
+                    *node = &children[prefix.candidates(children).end].node;
                 }
+            }
+            black_box(paths.iter().fold(0, |sum, (node, _)| match node {
+                Node::Leaf(leaf) => sum ^ leaf.touch(),
+                Node::Inner(children) => sum ^ children[0].len() ^ children[children.len() / 2].len(),
+            }));
+        }
+        for (node, _) in paths {
+            if let Node::Leaf(leaf) = node {
+                leaf.touch_entries();
             }
         }
     }
@@ -131,6 +182,35 @@ impl Tree {
         self.root.iter().for_each(Child::check_invariants);
     }
 
+    /// The last leaf that begins below this key and value, the number of entries before it, and that of its entries below.
+    fn search(&self, key: &[u8], value: &[u8]) -> Option<(usize, &Leaf, usize)> {
+        let is_below = |entry: Entry<'_>| {
+            entry
+                .key
+                .cmp(key)
+                .then_with(|| if value.is_empty() { Ordering::Equal } else { entry.value.bytes().cmp(value) })
+                .is_lt()
+        };
+        let (prefix, mut child, mut before) = (Prefix::of(key), self.root.as_ref()?, 0);
+        loop {
+            match &*child.node {
+                Node::Leaf(leaf) => {
+                    return Some((
+                        before,
+                        leaf,
+                        partition_point(leaf.candidates(key), |index| is_below(leaf.get(index))),
+                    ));
+                }
+                Node::Inner(children) => {
+                    let place =
+                        partition_point(prefix.candidates(children), |place| is_below(children[place + 1].first()));
+                    before += children[..place].iter().map(Child::len).sum::<usize>();
+                    child = &children[place];
+                }
+            }
+        }
+    }
+
     fn change(&mut self, rank: usize, split: Split, change: &mut dyn FnMut(&mut Leaf, usize)) {
         let mut root = self.root.take().unwrap_or_else(|| Child::of(Node::Leaf(Leaf::default())));
         if let Some(upper) = root.change(rank, split, change) {
@@ -167,7 +247,7 @@ impl Child {
         self.count as usize
     }
 
-    pub(crate) fn first(&self) -> Entry<'_> {
+    fn first(&self) -> Entry<'_> {
         match &*self.node {
             Node::Leaf(leaf) => leaf.get(0),
             Node::Inner(children) => children[0].first(),
@@ -187,6 +267,9 @@ impl Child {
 
     /// Changes the leaf that has `rank`. Returns the upper part if this node had to be split.
     fn change(&mut self, mut rank: usize, split: Split, change: &mut dyn FnMut(&mut Leaf, usize)) -> Option<Self> {
+        if Arc::strong_count(&self.node) > 1 {
+            self.node.touch_children();
+        }
         let upper = match Arc::make_mut(&mut self.node) {
             Node::Leaf(leaf) => {
                 change(leaf, rank);
@@ -255,9 +338,9 @@ fn maybe_join(children: &mut Vec<Child>, place: usize) {
     children[lower].describe();
 }
 
-/// The first index below `length` for which `is_below` is false.
-fn partition_point(length: usize, is_below: impl Fn(usize) -> bool) -> usize {
-    let (mut low, mut high) = (0, length);
+/// The first of these `indices` for which `is_below` is false, or their end.
+fn partition_point(indices: Range<usize>, is_below: impl Fn(usize) -> bool) -> usize {
+    let (mut low, mut high) = (indices.start, indices.end);
     while low < high {
         let middle = low.midpoint(high);
         if is_below(middle) { low = middle + 1 } else { high = middle }

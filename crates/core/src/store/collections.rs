@@ -13,6 +13,7 @@ use jumpgate_types::api::{CollectionId, Key};
 use jumpgate_types::base::Version;
 
 use super::digest::{BUCKETS, Buckets, RecordHash, bucket_of};
+use super::walk::FETCHED_AT_ONCE;
 use super::{Record, Stored, Table};
 
 /// What a collection takes besides its rows: its place in the map, and a leaf that may be nearly empty.
@@ -82,7 +83,11 @@ impl Collections {
     /// Applies an effect.
     pub(super) fn apply(&mut self, id: CollectionId, version: Version, changes: &RowChanges) {
         self.change(id, version, |held| {
-            for (address, value) in changes.iter() {
+            let mut ahead = changes.iter();
+            for (nth, (address, value)) in changes.iter().enumerate() {
+                if nth % FETCHED_AT_ONCE == 0 && changes.count() - nth > 1 {
+                    held.rows.prefetch(&ahead.by_ref().take(FETCHED_AT_ONCE).collect::<Vec<_>>());
+                }
                 held.write(id, address, version, value.map(|value| (value, RowHash::of(address, &value))));
             }
         });
