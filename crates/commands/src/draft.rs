@@ -326,6 +326,11 @@ impl<'a> Draft<'a> {
         self.source.spend(work, bytes).map_err(|halt| self.halt(halt))
     }
 
+    /// Halts now if so much `work` would halt it later, when all that it has done is in vain.
+    pub(crate) fn foresee(&mut self, work: usize) -> Result<(), Failure> {
+        if work > self.source.work_left() { Err(self.halt(Halt::TooLong)) } else { Ok(()) }
+    }
+
     /// Ends the step. The error only unwinds its command, and no client gets it.
     pub(crate) fn halt(&mut self, halt: Halt) -> Failure {
         self.halt.get_or_insert(halt);

@@ -86,6 +86,7 @@ fn set(args: Args<'_>, draft: &mut Draft<'_>, name: &str) -> Result<usize, Failu
     }
     let key = args.key(1)?;
     let (mut hash, mut added): (Hash, usize) = (draft.open(&key)?, 0);
+    members::foresee_changes(draft, args.count() / 2 - 1)?;
     for nth in (2..args.count()).step_by(2) {
         added += usize::from(insert(draft, &mut hash, args.get(nth), args.get(nth + 1))?);
     }

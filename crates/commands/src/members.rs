@@ -194,6 +194,11 @@ pub(crate) fn spend_on_change(draft: &mut Draft<'_>, bytes: usize) -> Result<(),
     draft.spend(CHANGE_WORK + 2 * bytes / HASHED_PER_WORK, 0)
 }
 
+/// [Foresees](Draft::foresee) that `count` short members are found, changed and saved.
+pub(crate) fn foresee_changes(draft: &mut Draft<'_>, count: usize) -> Result<(), Failure> {
+    draft.foresee(count * (1 + CHANGE_WORK + 1))
+}
+
 /// Spends what it takes to copy a member of `bytes` into a new collection.
 pub(crate) fn spend_on_copy(draft: &mut Draft<'_>, bytes: usize) -> Result<(), Failure> {
     draft.spend(CHANGE_WORK + bytes / HASHED_PER_WORK, bytes)
@@ -283,6 +288,7 @@ pub(crate) fn count<T: Members>(args: Args<'_>, draft: &mut Draft<'_>) -> Result
 pub(crate) fn remove<T: Members>(args: Args<'_>, draft: &mut Draft<'_>, event: &'static str) -> Result<Reply, Failure> {
     let key = args.key(1)?;
     let (mut members, mut removed): (T, usize) = (draft.open(&key)?, 0);
+    foresee_changes(draft, members.count().min(args.count() - 2))?;
     for name in args.iter_from(2) {
         spend_on_change(draft, name.len())?;
         removed += usize::from(members.delete(name));

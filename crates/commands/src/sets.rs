@@ -70,6 +70,7 @@ fn insert(draft: &mut Draft<'_>, set: &mut Set, member: &[u8]) -> Result<bool, F
 fn sadd(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     let key = args.key(1)?;
     let (mut set, mut added): (Set, usize) = (draft.open(&key)?, 0);
+    members::foresee_changes(draft, args.count() - 2)?;
     for member in args.iter_from(2) {
         draft.check_size(member.len())?;
         added += usize::from(insert(draft, &mut set, member)?);

@@ -24,6 +24,8 @@ const FAST_WRITE: &str = "write sortedset fast";
 const SLOW_WRITE: &str = "write sortedset slow";
 const READ_MANY: &str = "readonly movablekeys";
 const FILL_FROM_MANY: &str = "write denyoom movablekeys";
+/// How many members of a `ZADD` are fetched from memory together.
+const FETCHED_AT_ONCE: usize = 16;
 
 /// The commands of this family.
 #[rustfmt::skip]
@@ -156,7 +158,11 @@ fn add(args: Args<'_>, draft: &mut Draft<'_>, mut options: AddOptions) -> Result
     let given: Vec<(f64, &[u8])> = (first..args.count()).step_by(2).map(parse).collect::<Result<_, Failure>>()?;
     let mut set: SortedSet = draft.open(&key)?;
     let (length, mut changed, mut last_score) = (set.len(), 0_usize, None);
-    for (score, member) in given {
+    members::foresee_changes(draft, given.len())?;
+    for (nth, &(score, member)) in given.iter().enumerate() {
+        if nth % FETCHED_AT_ONCE == 0 && given.len() - nth > 1 {
+            set.prefetch(&given[nth..given.len().min(nth + FETCHED_AT_ONCE)]);
+        }
         draft.check_size(member.len())?;
         members::spend_on_search(draft, member)?;
         let before = set.score(member);

@@ -39,6 +39,11 @@ pub trait Source {
     /// If that is too much.
     fn spend(&mut self, work: usize, bytes: usize) -> Result<(), Halt>;
 
+    /// The most work that it still grants. The default is for sources that go by time.
+    fn work_left(&self) -> usize {
+        usize::MAX
+    }
+
     /// Whether others have waited long enough, so that the run should begin no further step.
     fn should_yield(&mut self) -> bool;
 

@@ -21,7 +21,8 @@ pub(crate) struct Store {
     pub environment: Environment,
     /// The most work and memory that a run gets.
     pub budget: (usize, usize),
-    spent: (usize, usize),
+    /// What the last run has spent of them.
+    pub spent: (usize, usize),
 }
 
 impl Outcome {
@@ -58,6 +59,10 @@ impl Source for Store {
             (work, _) if work > self.budget.0 => Err(Halt::TooLong),
             _ => Ok(()),
         }
+    }
+
+    fn work_left(&self) -> usize {
+        self.budget.0.saturating_sub(self.spent.0)
     }
 
     fn should_yield(&mut self) -> bool {

@@ -7,7 +7,7 @@ use jumpgate_types::base::limits;
 use jumpgate_types::redis::{Reply, Step, Words};
 
 use crate::run::Outcome;
-use crate::source::MemoryQuota;
+use crate::source::{Halt, MemoryQuota};
 use crate::testing::{Store, show};
 
 fn check(transcript: &str) {
@@ -337,4 +337,19 @@ fn a_field_and_its_value_fit_one_frame() {
 #[test]
 fn incrbyfloat_checks_the_type_before_its_argument() {
     check("sadd s a -> :1\nincrbyfloat s x -> WRONGTYPE\nincrbyfloat missing x -> ERR\nexists missing -> :0");
+}
+
+#[test]
+fn a_change_of_too_many_members_halts_before_it_has_begun() {
+    let mut store = Store::new();
+    let words = |head: &str, before: &str| {
+        let members: String = (0..1000).map(|nth| format!(" {before}{nth}")).collect();
+        vec![Step::Call(format!("{head}{members}").split(' ').collect::<Words>().into())]
+    };
+    store.execute(words("sadd full", "")).expect("it fits");
+    store.budget.0 = 3200;
+    for (head, before) in [("zadd z", "1 "), ("hset h", "field "), ("sadd s", ""), ("srem full", "")] {
+        assert!(matches!(store.execute(words(head, before)), Err(Halt::TooLong)), "{head}");
+        assert!(store.spent.0 < 600, "{head} has spent {}", store.spent.0);
+    }
 }

@@ -688,6 +688,10 @@ impl Source for UnderLock<'_> {
         Ok(())
     }
 
+    fn work_left(&self) -> usize {
+        if is_enforced(Rule::HoldsAreBounded) { HOLD_WORK_MAX.saturating_sub(*self.hold_work) } else { usize::MAX }
+    }
+
     fn should_yield(&mut self) -> bool {
         false
     }
