@@ -48,7 +48,7 @@ class Launcher(contextlib.ExitStack):
 
     def jumpgate(self, program: str, **settings: object) -> Jumpgate:
         """Three nodes with all their copies. A setting is named like its variable: `limits_memory`."""
-        require(program, "build it with `cargo build --profile dist`, or name another with --jumpgate")
+        require(program, "build it with `cargo build --release`, or name another with --jumpgate")
         variables = {f"JUMPGATE_{name.upper()}": str(value) for name, value in settings.items()}
         try:
             cluster = Cluster(program, self.folder(), variables=variables)

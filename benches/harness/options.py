@@ -16,7 +16,7 @@ MEANINGS = {
 
 def add_common(parser: ArgumentParser, several_programs: bool = False, **defaults: float) -> None:
     """--jumpgate, and those of `MEANINGS` that are given a default."""
-    program, meaning = str(ROOT / "target/dist/jumpgate"), "the program to measure (default: target/dist/jumpgate)"
+    program, meaning = str(ROOT / "target/release/jumpgate"), "the program to measure (default: target/release/jumpgate)"
     count, chosen = ("+", [program]) if several_programs else (None, program)
     parser.add_argument("--jumpgate", nargs=count, default=chosen, metavar="PROGRAM", help=meaning)
     for name, default in defaults.items():

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 from statistics import median
+from typing import Any
 
 
 class Table:
@@ -11,6 +12,7 @@ class Table:
 
     def __init__(self, *columns: str | tuple[str, str], caption: str = "") -> None:
         titles, self.formats = zip(*((it, "") if isinstance(it, str) else it for it in columns))
+        self.rows: list[tuple[Any, ...]] = []
         if not Table.is_first:
             print()
         Table.is_first = False
@@ -20,6 +22,7 @@ class Table:
         print("|" + "".join("--:|" if it else "---|" for it in self.formats), flush=True)
 
     def row(self, *cells: object) -> None:
+        self.rows.append(cells)
         texts = ("-" if cell is None else format(cell, it) for cell, it in zip(cells, self.formats, strict=True))
         print("|", " | ".join(texts), "|", flush=True)
 

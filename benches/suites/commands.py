@@ -20,6 +20,7 @@ DEPTHS = (1, 64)
 PIPELINED_CALLS = 8
 SUBSCRIBERS = 10
 JOBS, PUBLISH = "LPUSH with BRPOP", f"PUBLISH to {SUBSCRIBERS}"
+SPREAD, PRIMARY, ELSEWHERE = "cluster client", "at the database's primary", "at another node"
 READ_SHARES = {"GET": 1, "SET": 0}
 # These are sent to the primary alone.
 COMMANDS = {
@@ -85,16 +86,16 @@ def start(launcher: Launcher, options: Namespace, peers: list[str]) -> list[tupl
     for target in (at_primary, spread, *singles, *clusters):
         execute(*bench(options, target, 1, 1))
     return [
-        ("cluster client", [spread, *clusters]),
-        ("at the database's primary", [at_primary, *singles]),
+        (SPREAD, [spread, *clusters]),
+        (PRIMARY, [at_primary, *singles]),
         # The leader reads its own backup.
-        ("at another node", [at(nodes, ports.standalone_port(min(set(NODES) - {primary, leader}))), *singles]),
+        (ELSEWHERE, [at(nodes, ports.standalone_port(min(set(NODES) - {primary, leader}))), *singles]),
         ("plain client at a follower's cluster port", [at(nodes, ports.redis_port(leader % 3 + 1)), *singles]),
         ("HTTP", [Target(nodes, 0, ["--url", jumpgate.url()]), *clusters]),
     ]
 
 
-def run(options: Namespace) -> None:
+def run(options: Namespace) -> Table:
     require("redis-cli")
     peers = ["redis-server", *filter(shutil.which, ["valkey-server"])]
     with Launcher() as launcher:
@@ -111,3 +112,4 @@ def run(options: Namespace) -> None:
             for client, targets in rows:
                 ours, *theirs = ([costs[id(it)] for costs in rounds] for it in targets)
                 table.row(load, depth, client, median(ours), *(x for it in theirs for x in (median(it), median_ratio(ours, it))))
+    return table

@@ -5,6 +5,7 @@ keys     a PUT and a GET among ten thousand keys and among ten million; takes 6 
 pages    a page of a hundred keys with a common prefix, among ten thousand keys and a million
 import   import, export and memory for each key, with 100,000 keys and a million
 load     times of PUTs at half of the highest throughput
+rest     a node without clients: empty, with 100,000 keys in the cluster, and with a million
 spread   the cost on each node, if clients ask one node or all, with relay and with route
 """
 
@@ -16,6 +17,7 @@ from subprocess import DEVNULL, PIPE
 
 from harness import NODES, Failure, Jumpgate, Launcher, Meter, Table, add_common, add_number, execute, resident_bytes, running
 from harness.copies import cost_of_copies
+from harness.usage import sleeps
 
 KEYS, OPERATIONS = 10_000, 100_000
 
@@ -126,6 +128,20 @@ def by_load(options: Namespace) -> None:
             table.row(number, most, int(most / 2), half["p50_us"], half["p99_us"])
 
 
+def at_rest(options: Namespace) -> None:
+    with Launcher() as launcher:
+        jumpgate = launcher.jumpgate(options.jumpgate)
+        table = Table(("keys", "d"), ("percent_of_core", ".2f"), ("wakes_per_second", ".0f"))
+        for keys in (0, scaled(options, 100_000), scaled(options, 1_000_000)):
+            if keys:
+                jumpgate.fill(keys)
+            time.sleep(10 * options.scale)
+            before = sleeps(jumpgate.servers)
+            with Meter(jumpgate.servers) as meter:
+                time.sleep(10 * options.scale)
+            table.row(keys, meter.percent_of_core(), (sleeps(jumpgate.servers) - before) / meter.seconds / len(NODES))
+
+
 def by_spread(options: Namespace) -> None:
     keys, count = scaled(options, KEYS), scaled(options, OPERATIONS)
     table = Table("followers", "asked", "operation", *((f"us_of_n{node}", ".1f") for node in NODES))
@@ -142,4 +158,12 @@ def by_spread(options: Namespace) -> None:
                     table.row(followers, asked, operation, *(it.cost(count) for it in meters))
 
 
-CURVES = {"size": by_size, "keys": by_keys, "pages": by_pages, "import": by_import, "load": by_load, "spread": by_spread}
+CURVES = {
+    "size": by_size,
+    "keys": by_keys,
+    "pages": by_pages,
+    "import": by_import,
+    "load": by_load,
+    "rest": at_rest,
+    "spread": by_spread,
+}

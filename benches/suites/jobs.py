@@ -19,7 +19,7 @@ def add_options(parser: ArgumentParser) -> None:
     add_number(parser, "--jobs", 5000, "of one application in one round")
 
 
-def run(options: Namespace) -> None:
+def run(options: Namespace) -> Table:
     require("sidekiq")
     if not all(map(importlib.util.find_spec, ("celery", "redis"))):
         raise Failure("Celery is missing: pip install -r tests/redis_clients/requirements.txt", exit_code=2)
@@ -31,6 +31,7 @@ def run(options: Namespace) -> None:
             rounds = [[measure(application, *store, options.jobs) for store in stores] for _ in range(options.rounds)]
             ours, theirs = map(medians, zip(*rounds))
             table.row(application, ours[0], theirs[0], ours[1], theirs[1])
+    return table
 
 
 def times(file: pathlib.Path) -> list[float]:

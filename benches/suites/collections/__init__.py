@@ -3,6 +3,8 @@
 costs    One command among a thousand members and among N (ten million, which needs about 10 GiB), from 32 connections at
          the primary. Bytes are those between a store's servers. Costs and bytes are medians of the rounds, less what the
          store uses at rest in the same time. Then RENAME and DEL of the large collection.
+fill     Members a second in the first and the last tenth of a sorted set of N (ten million), with random scores. One ZADD of
+         a thousand is in flight.
 memory   Resident memory for each copy of N (a million) small hashes, or members of one collection, on new servers.
 suite    The default tests of redis-benchmark, at the primary.
 waiters  The time from a push to the reply to a client in BRPOP, and the cost at rest, with one waiter and with N (10,000).
@@ -16,10 +18,10 @@ from argparse import ArgumentParser, Namespace
 
 from harness import add_common, add_number
 
-from .costs import costs, memory, suite
+from .costs import costs, fill, memory, suite
 from .times import largest, latency, waiters
 
-LOADS = {it.__name__: it for it in (costs, memory, suite, waiters, latency, largest)}
+LOADS = {it.__name__: it for it in (costs, fill, memory, suite, waiters, latency, largest)}
 
 
 def add_options(parser: ArgumentParser) -> None:

@@ -1,5 +1,6 @@
 """Processor time, memory and throughput."""
 
+import functools
 import time
 from argparse import Namespace
 from collections.abc import Callable
@@ -8,7 +9,7 @@ from statistics import mean, median
 
 from harness import Table, command, execute, medians, require, resident_bytes
 
-from .stores import Store, both_stores, filling, job, member, score
+from .stores import MEMBERS_PER_COMMAND, Store, both_stores, filling, job, member, score
 
 SMALL = 1000
 CONNECTIONS = 32
@@ -77,6 +78,22 @@ def costs(options: Namespace) -> None:
     table = Table(f"{large:,} members", "store", ("RENAME in ms", ".1f"), ("DEL in ms", ".1f"))
     for row in whole:
         table.row(*row)
+
+
+def fill(options: Namespace) -> None:
+    count = options.members or 10_000_000
+    commands = list(filling(b"ZADD", b"zset", count, lambda _: b"%d" % getrandbits(40), member))
+    tenth = max(1, len(commands) // 10)
+    columns = [("members a second at first", ",.0f"), ("at the end", ",.0f"), ("µs for one at the end", ".1f")]
+    table = Table("store", *columns)
+    with both_stores(options) as stores:
+        for store in stores:
+            first, _, last = (
+                store.usage(functools.partial(store.send, part))
+                for part in (commands[:tenth], commands[tenth:-tenth], commands[tenth:][-tenth:])
+            )
+            members = tenth * MEMBERS_PER_COMMAND
+            table.row(store.name, members / first[0], members / last[0], last[1] / members * 1e6)
 
 
 def small_hash(nth: int) -> bytes:
