@@ -47,7 +47,9 @@ while True:
         pass
 PYTHON
 )
-"$jumpgate" dev --nodes 3 --port "$port" >"$work/dev.log" 2>&1 &
+# With the usual times a busy machine moves the leadership, and the former leader's /leaderz answers 503.
+JUMPGATE_TIMING_HEARTBEAT=100ms JUMPGATE_TIMING_ELECTION=2s JUMPGATE_TIMING_LEASE=1800ms JUMPGATE_TIMING_DOWN=30s \
+    "$jumpgate" dev --nodes 3 --port "$port" >"$work/dev.log" 2>&1 &
 server=$!
 leader=""
 for _ in $(seq 300); do
@@ -83,6 +85,6 @@ draw() {
         --exclude-checks unsupported_method,positive_data_acceptance,negative_data_rejection,missing_required_header "$@"
 }
 draw --exclude-path-regex '^/v1/admin|/feed'
-# Some of these move the leadership, and then there is none for a moment.
-printf '[checks.not_a_server_error]\nexpected-statuses = ["2xx", "3xx", "4xx", "503"]\n' >schemathesis.toml
+# Some of these move the leadership, and then there is none for a moment. That may take longer than their `timeout`.
+printf '[checks.not_a_server_error]\nexpected-statuses = ["2xx", "3xx", "4xx", "503", "504"]\n' >schemathesis.toml
 draw --include-path-regex '^/v1/admin|/feed$'
