@@ -6,6 +6,7 @@ import json
 import resource
 import select
 import signal
+import socket
 import time
 from argparse import Namespace
 from collections.abc import Callable
@@ -27,7 +28,7 @@ def waiters(options: Namespace) -> None:
 
 
 def measure_waiters(store: Store, count: int, options: Namespace) -> list[float]:
-    pop, rounds = command(b"BRPOP", b"queue", b"0"), []
+    pop, expected, rounds = command(b"BRPOP", b"queue", b"0"), command(b"queue", job(0)), []
     with contextlib.ExitStack() as stack:
         pusher, poll, clients = stack.enter_context(store.connect()), stack.enter_context(select.epoll()), {}
         for client in (stack.enter_context(store.connect()) for _ in range(count)):
@@ -43,8 +44,10 @@ def measure_waiters(store: Store, count: int, options: Namespace) -> list[float]
             pushed = time.monotonic()
             pusher.sendall(command(b"LPUSH", b"queue", job(0)))
             ready = poll.poll(10)
+            # The reply's head may come apart.
+            reply = clients[ready[0][0]].recv(len(expected), socket.MSG_WAITALL) if len(ready) == 1 else None
             rounds.append((pushed - began, time.monotonic() - pushed))
-            if len(ready) != 1 or job(0) not in clients[ready[0][0]].recv(4096) or pusher.recv(4096)[:1] != b":":
+            if reply != expected or pusher.recv(4096)[:1] != b":":
                 raise Failure(f"{store.name}: a waiter hasn't got its job")
             clients[ready[0][0]].sendall(pop)
             time.sleep(0.002)
