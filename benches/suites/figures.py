@@ -1,4 +1,4 @@
-"""All figures of docs/reference/performance.md, and README's chart.
+"""The figures of docs/reference/performance.md that whole servers give, and README's chart.
 
 It runs the other suites with the options that the manual's figures have, and prints their tables. That takes about half an
 hour on two cores, and nothing else should run meanwhile. The chart is drawn after `commands` and `jobs`. Needs 8 GiB, and
