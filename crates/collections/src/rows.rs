@@ -166,7 +166,7 @@ impl Rows {
         find(&self.tree, address).1
     }
 
-    /// Fetches from memory what these changes of rows will need. Together that takes about as long as for two of them.
+    /// Fetches from memory what these changes of rows will need. That is quicker than one after the other.
     pub fn prefetch(&self, changes: &[(&[u8], Option<Item<'_>>)]) {
         if !self.tree.is_large() {
             return;
