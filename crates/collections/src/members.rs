@@ -35,18 +35,6 @@ impl Collection {
         }
     }
 
-    /// Fetches from memory what a change of these members will need. For a sorted set each comes with its new score.
-    pub(crate) fn prefetch<'a>(&self, members: impl Iterator<Item = (&'a [u8], [u8; SCORE_BYTES])>) {
-        if let Form::Rows(rows) = &self.form
-            && rows.tree.is_large()
-        {
-            let rows_of: Vec<_> = members.map(|(member, score)| (address_of(member), score)).collect();
-            rows.prefetch(
-                &rows_of.iter().map(|(address, score)| (&address[..], Some(score[..].into()))).collect::<Vec<_>>(),
-            );
-        }
-    }
-
     /// The rank of `member` in the head.
     pub(crate) fn inline_rank(&self, member: &[u8]) -> Option<usize> {
         let Form::Inline(head) = &self.form else { return None };

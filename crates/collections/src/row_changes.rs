@@ -74,7 +74,7 @@ impl RowChanges {
     }
 
     /// The address of each row, with its value unless it is deleted.
-    pub fn iter(&self) -> impl Iterator<Item = (&[u8], Option<Item<'_>>)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&[u8], Option<Item<'_>>)> + Clone {
         let mut rest = Item::from(&self.bytes);
         std::iter::from_fn(move || take_change(&mut rest))
     }

@@ -167,10 +167,11 @@ impl Rows {
     }
 
     /// Fetches from memory what these changes of rows will need. That is quicker than one after the other.
-    pub fn prefetch(&self, changes: &[(&[u8], Option<Item<'_>>)]) {
+    pub fn prefetch<'a>(&self, changes: impl Iterator<Item = (&'a [u8], Option<Item<'a>>)>) {
         if !self.tree.is_large() {
             return;
         }
+        let changes: Vec<_> = changes.collect();
         self.tree.prefetch(changes.iter().map(|(address, _)| *address));
         if let Some(order) = &self.order {
             let old = changes

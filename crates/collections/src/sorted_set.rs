@@ -7,6 +7,7 @@ use jumpgate_types::base::Blob;
 use crate::collection::{Form, typed};
 use crate::head::Head;
 use crate::leaf::Item;
+use crate::members::address_of;
 use crate::rows::SCORE_BYTES;
 
 const SIGN: u64 = 1 << 63;
@@ -45,8 +46,13 @@ impl SortedSet {
 
     /// Fetches from memory what [`Self::insert`] will need for these scores and members. Long members are left out.
     pub fn prefetch(&self, members: &[(f64, &[u8])]) {
-        let short = members.iter().filter(|(_, member)| member.len() <= PREFETCHED_BYTES_MAX);
-        self.0.prefetch(short.map(|(score, member)| (*member, encode(*score).to_be_bytes())));
+        if let Form::Rows(rows) = &self.0.form
+            && rows.tree.is_large()
+        {
+            let short = members.iter().filter(|(_, member)| member.len() <= PREFETCHED_BYTES_MAX);
+            let own: Vec<_> = short.map(|(score, member)| (address_of(member), encode(*score).to_be_bytes())).collect();
+            rows.prefetch(own.iter().map(|(address, score)| (&address[..], Some(score[..].into()))));
+        }
     }
 
     /// Gives `member` a score, and returns the one that it had. If that is the same, nothing is written.

@@ -195,7 +195,7 @@ fn rows_are_found_and_compared_however_alike_their_addresses_begin() {
                 let mut address = vec![0; [1, 6, 14][rng.below(3) as usize]];
                 address.extend((0..rng.below(6)).map(|_| rng.below(3) as u8));
                 let value = vec![rng.below(2) as u8; if rng.below(8) == 0 { 300 } else { 3 }];
-                rows.prefetch(&[(&address, None)]);
+                rows.prefetch([(&address[..], None)].into_iter());
                 assert_eq!(rows.rank(&address), model.range::<Vec<u8>, _>(..&address).count());
                 assert_eq!(rows.get(&address).map(|row| row.value.to_vec()).as_ref(), model.get(&address));
                 let stamp = Stamp { version: Version::ZERO, hash: RowHash(0) };

@@ -54,6 +54,7 @@ enum Split {
 
 impl Prefix {
     pub(crate) fn of(key: &[u8]) -> Self {
+        // Scores are the only short keys that are common, and need no copy of a variable length.
         if let Ok(score) = key.try_into() {
             return Self(u128::from(u64::from_be_bytes(score)) << 64);
         }
@@ -184,6 +185,7 @@ impl Tree {
 
     /// The last leaf that begins below this key and value, the number of entries before it, and that of its entries below.
     fn search(&self, key: &[u8], value: &[u8]) -> Option<(usize, &Leaf, usize)> {
+        // No value is below the empty one, so a search by key alone needn't fetch any.
         let is_below = |entry: Entry<'_>| {
             entry
                 .key

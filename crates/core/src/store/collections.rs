@@ -83,11 +83,12 @@ impl Collections {
     /// Applies an effect.
     pub(super) fn apply(&mut self, id: CollectionId, version: Version, changes: &RowChanges) {
         self.change(id, version, |held| {
-            let mut ahead = changes.iter();
-            for (nth, (address, value)) in changes.iter().enumerate() {
-                if nth % FETCHED_AT_ONCE == 0 && changes.count() - nth > 1 {
-                    held.rows.prefetch(&ahead.by_ref().take(FETCHED_AT_ONCE).collect::<Vec<_>>());
+            let mut rest = changes.iter();
+            for nth in 0.. {
+                if nth % FETCHED_AT_ONCE == 0 && changes.count() > nth + 1 {
+                    held.rows.prefetch(rest.clone().take(FETCHED_AT_ONCE));
                 }
+                let Some((address, value)) = rest.next() else { break };
                 held.write(id, address, version, value.map(|value| (value, RowHash::of(address, &value))));
             }
         });
