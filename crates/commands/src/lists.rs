@@ -94,6 +94,8 @@ fn push_if_exists(args: Args<'_>, draft: &mut Draft<'_>, end: End) -> Result<Rep
 
 fn push_command(args: Args<'_>, draft: &mut Draft<'_>, end: End) -> Result<Reply, Failure> {
     args.iter_from(2).try_for_each(|member| draft.check_size(member.len()))?;
+    // Each member is added, and its row saved.
+    draft.foresee(2 * (args.count() - 2))?;
     push(draft, &args.key(1)?, end, args.iter_from(2)).map(count)
 }
 

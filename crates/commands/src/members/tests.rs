@@ -347,8 +347,9 @@ fn a_change_of_too_many_members_halts_before_it_has_begun() {
         vec![Step::Call(format!("{head}{members}").split(' ').collect::<Words>().into())]
     };
     store.execute(words("sadd full", "")).expect("it fits");
-    store.budget.0 = 3200;
-    for (head, before) in [("zadd z", "1 "), ("hset h", "field "), ("sadd s", ""), ("srem full", "")] {
+    let commands = [("zadd z", "1 "), ("hset h", "field "), ("sadd s", ""), ("srem full", ""), ("rpush l", "")];
+    for (head, before) in commands {
+        store.budget.0 = if head == "rpush l" { 1900 } else { 3200 };
         assert!(matches!(store.execute(words(head, before)), Err(Halt::TooLong)), "{head}");
         assert!(store.spent.0 < 600, "{head} has spent {}", store.spent.0);
     }
