@@ -274,3 +274,26 @@ impl Waiter {
         Request::new(Operation::Run(Attempt::Read, Arc::new(run)), time.as_millis() as u32)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use jumpgate_types::api::KeySpace;
+    use jumpgate_types::redis::Words;
+
+    use super::*;
+
+    #[test]
+    fn waits_that_begin_within_one_tick_are_renewed_together() {
+        let call = Call::from(["brpop", "jobs", "0"].into_iter().collect::<Words>());
+        let command = DataCommand::of_call(&call, KeySpace::Main).expect("a command");
+        let wants = command.wants().expect("it blocks");
+        let client = Client { access: &Access::ALL, protocol: Protocol::default(), patience: None, is_there: true };
+        let renewed_at = |ms: u32| {
+            let (now, id) = (Instant::ZERO + Duration::from_millis(ms.into()), TicketId { gateway: 1, number: 1 });
+            let mut waiter = Waiter::new(now, &command, &wants, id, true).expect("it has a key");
+            let request = waiter.wait(now, Gateway { client, node: NodeId::default(), waiters: 1 });
+            ms + request.timeout_ms - TRAVEL.as_millis() as u32
+        };
+        assert_eq!([200, 237, 299, 300].map(renewed_at), [1200, 1200, 1200, 1300]);
+    }
+}
