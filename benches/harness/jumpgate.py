@@ -54,6 +54,10 @@ class Jumpgate:
         wait_until(lambda: (it := self.get_json(path))["primary"] == it["owners"][0], "the primary")
         return int(self.get_json(path)["primary"][1:])
 
+    def bystander(self) -> int:
+        """A node that is neither the database's primary nor the leader, which would read its own backup."""
+        return min(set(NODES) - {self.primary(), self.leader})
+
     def bench(self, *words: object, client: str | None = None) -> Any:
         """Runs `jumpgate bench` at the leader. Its report of all operations."""
         return json.loads(execute(client or self.program, "bench", "--url", self.url(), "--json", *words).stdout)["all"]

@@ -11,7 +11,7 @@ from argparse import ArgumentParser, Namespace
 from statistics import median
 from typing import NamedTuple
 
-from harness import NODES, Failure, Launcher, Meter, Processes, Table, add_common, median_ratio
+from harness import Failure, Launcher, Meter, Processes, Table, add_common, median_ratio
 from harness.redis import LIMITER_CALL, LIMITER_SCRIPT, ask
 from harness.tools import execute, require, running, wait_until
 
@@ -88,8 +88,7 @@ def start(launcher: Launcher, options: Namespace, peers: list[str]) -> list[tupl
     return [
         (SPREAD, [spread, *clusters]),
         (PRIMARY, [at_primary, *singles]),
-        # The leader reads its own backup.
-        (ELSEWHERE, [at(nodes, ports.standalone_port(min(set(NODES) - {primary, leader}))), *singles]),
+        (ELSEWHERE, [at(nodes, ports.standalone_port(jumpgate.bystander())), *singles]),
         ("plain client at a follower's cluster port", [at(nodes, ports.redis_port(leader % 3 + 1)), *singles]),
         ("HTTP", [Target(nodes, 0, ["--url", jumpgate.url()]), *clusters]),
     ]

@@ -1,17 +1,18 @@
 """The figures of docs/reference/performance.md that whole servers give, and README's chart.
 
-It runs the other suites with the options that the manual's figures have, and prints their tables. That takes about half an
-hour on two cores, and nothing else should run meanwhile. The chart is drawn after `commands` and `jobs`. Needs 8 GiB, and
-the tools of those suites.
+It runs the other suites with the options that the manual's figures have, and prints their tables. Two scenarios of `faults`
+follow. That takes about 45 minutes on two cores, and nothing else should run meanwhile. The chart is drawn after `commands`
+and `jobs`. Needs 8 GiB, the tools of those suites, and `cargo build --release --example faults`.
 """
 
 import importlib
 import pathlib
+import subprocess
 import time
 from argparse import ArgumentParser, Namespace
 from typing import Any
 
-from harness import ROOT, Table, add_common
+from harness import ROOT, Failure, Table, add_common, require
 from harness.chart import bar_chart
 
 from .commands import ELSEWHERE, JOBS, PRIMARY, SPREAD
@@ -29,6 +30,9 @@ OTHERS = [
     "journal",
     "backup --rounds 1",
 ]
+SCENARIOS = ["failover --trials 200", "large-database --rounds 1"]
+# The exit code of `faults` if nothing was lost, but a time was longer than it should be. That is a figure, too.
+TOO_SLOW = 3
 # The load and the client of each row in the chart.
 BARS = {
     "GET": ("GET", PRIMARY),
@@ -48,21 +52,36 @@ def add_options(parser: ArgumentParser) -> None:
     add_common(parser)
     chart = ROOT / "docs/images/costs.svg"
     parser.add_argument("--chart", type=pathlib.Path, default=chart, metavar="FILE", help="(default: docs/images/costs.svg)")
+    faults = str(ROOT / "target/release/examples/faults")
+    parser.add_argument("--faults", default=faults, metavar="PROGRAM", help="(default: target/release/examples/faults)")
     parser.add_argument("--chart-only", action="store_true", help="measure only what the chart shows")
 
 
 def run(options: Namespace) -> None:
+    if not options.chart_only:
+        require(options.faults, "build it with `cargo build --release --example faults`, or name another with --faults")
     commands, jobs = (run_suite(line, options.jumpgate) for line in CHARTED)
     options.chart.write_text(chart_of(commands, jobs))
-    for line in [] if options.chart_only else OTHERS:
+    if options.chart_only:
+        return
+    for line in OTHERS:
         run_suite(line, options.jumpgate)
+    for line in SCENARIOS:
+        announce(f"faults {line}")
+        code = subprocess.run([options.faults, "--binary", options.jumpgate, *line.split()]).returncode
+        if code not in (0, TOO_SLOW):
+            raise Failure(f"`faults {line}` ended with {code}")
+
+
+def announce(line: str) -> None:
+    print(f"\n## {line} (begun at {time.strftime('%H:%M')})", flush=True)
 
 
 def run_suite(line: str, program: str) -> Any:
     name, *words = line.split()
     suite, parser = importlib.import_module(f"suites.{name.replace('-', '_')}"), ArgumentParser()
     suite.add_options(parser)
-    print(f"\n## {line} (begun at {time.strftime('%H:%M')})", flush=True)
+    announce(line)
     return suite.run(parser.parse_args([*words, "--jumpgate", program]))
 
 
@@ -72,6 +91,6 @@ def chart_of(commands: Table, jobs: Table) -> str:
         name: [ratio for load, _, client, _, _, ratio, *_ in commands.rows if (load, client) == wanted]
         for name, wanted in BARS.items()
     }
-    rows |= {f"a job of {application}": [ours / theirs] for application, _, _, ours, theirs in jobs.rows}
+    rows |= {f"a job of {name}": [ours / theirs] for name, client, *_, ours, theirs in jobs.rows if client == PRIMARY}
     series = ["one command in flight", "pipelines of 64"]
     return bar_chart("Processor time of all servers, as a multiple of Redis'", series, rows, "Redis")

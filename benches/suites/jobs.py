@@ -1,7 +1,8 @@
 """Jobs a second of Celery and Sidekiq, beside Redis with a replica.
 
 One producer enqueues empty jobs as fast as it can, while a worker does them: Celery's with two processes, Sidekiq's with
-ten threads. They use the database's primary. Neither sends `WAIT`. The table has medians of the rounds.
+ten threads. They use the database's primary, and then a node that is neither primary nor leader. Neither sends `WAIT`.
+The table has medians of the rounds.
 Needs redis-server, sidekiq, and the packages of tests/redis_clients/requirements.txt.
 """
 
@@ -12,6 +13,8 @@ from argparse import ArgumentParser, Namespace
 import programs
 
 from harness import Failure, Launcher, Meter, Processes, Table, add_common, add_number, ask, medians, require, wait_until
+
+from .commands import ELSEWHERE, PRIMARY
 
 
 def add_options(parser: ArgumentParser) -> None:
@@ -25,12 +28,15 @@ def run(options: Namespace) -> Table:
         raise Failure("Celery is missing: pip install -r tests/redis_clients/requirements.txt", exit_code=2)
     with Launcher() as launcher:
         redis, jumpgate = launcher.redis_with_replica(), launcher.jumpgate(options.jumpgate)
-        stores = [(jumpgate.servers, jumpgate.cluster.standalone_port(jumpgate.primary())), redis]
-        table = Table("application", *((it, ",.0f") for it in ("jobs a second", "with Redis", "µs a job", "with Redis")))
+        nodes = {PRIMARY: jumpgate.primary(), ELSEWHERE: jumpgate.bystander()}
+        stores = [*((jumpgate.servers, jumpgate.cluster.standalone_port(it)) for it in nodes.values()), redis]
+        figures = ((it, ",.0f") for it in ("jobs a second", "with Redis", "µs a job", "with Redis"))
+        table = Table("application", "client", *figures)
         for application in ("Celery", "Sidekiq"):
             rounds = [[measure(application, *store, options.jobs) for store in stores] for _ in range(options.rounds)]
-            ours, theirs = map(medians, zip(*rounds))
-            table.row(application, ours[0], theirs[0], ours[1], theirs[1])
+            *of_nodes, theirs = map(medians, zip(*rounds))
+            for client, ours in zip(nodes, of_nodes):
+                table.row(application, client, ours[0], theirs[0], ours[1], theirs[1])
     return table
 
 
