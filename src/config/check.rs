@@ -80,6 +80,9 @@ fn nodes(settings: &Settings<'_>, transport: Transport, scheme: &str) -> Result<
 fn doubts(config: &Config) -> Vec<Warning> {
     let mut warnings = Vec::new();
     match config.nodes.len() {
+        1 if config.cluster.journal.is_some() || config.cluster.keep.is_some() => {
+            warnings.push("a cluster of 1 node serves nothing while that node is down; 3 survive the loss of one");
+        }
         1 => warnings.push("a cluster of 1 node loses everything when that node stops; 3 survive the loss of one"),
         2 => warnings.push("a cluster of 2 nodes refuses writes when either stops; 3 survive the loss of one"),
         _ if config.replicas() == 1 => {

@@ -497,6 +497,13 @@ fn the_number_of_nodes_is_bounded_and_small_clusters_are_warned_about() {
         assert_eq!(warnings, [Warning(warning.to_owned())]);
         assert_eq!(config.cluster.min_copies, u8::min(2, nodes as u8), "never more than there are copies");
     }
+    for setting in ["journal", "keep"] {
+        let one = Config::loopback("store", &ports(1)).to_toml();
+        let (_, warnings) =
+            parse(&one.replace("[cluster]\n", &format!("[cluster]\n{setting} = \"data\"\n"))).expect(setting);
+        let warning = "a cluster of 1 node serves nothing while that node is down; 3 survive the loss of one";
+        assert_eq!(warnings, [Warning(warning.to_owned())]);
+    }
     assert_eq!(of(64).expect("64 nodes").1, []);
     let (_, warnings) = parse(&format!("[cluster]\nreplicas = 1\n{NODES}")).expect("one copy");
     let warning = "replicas = 1 keeps one copy of each value: the loss of any node loses what it held";
