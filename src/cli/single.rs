@@ -6,6 +6,7 @@ use clap::{Args, value_parser};
 
 use super::Failure;
 use super::dev::with_variables;
+use super::serve::environment;
 use crate::config::{Address, Config, Ports};
 use crate::server::{self, LogFormat};
 
@@ -47,7 +48,9 @@ impl Single {
     /// If a variable is wrong, or the node can't start.
     pub fn run(self) -> Result<(), Failure> {
         let at = |port| Address { host: self.listen.to_string(), port };
-        if self.redis_port.unwrap_or(REDIS_PORT) == self.http_port {
+        // The variable's port is checked with the other settings.
+        let has_variable = environment().any(|(name, value)| name == "JUMPGATE_REDIS_STANDALONE" && !value.is_empty());
+        if self.redis_port.or((!has_variable).then_some(REDIS_PORT)) == Some(self.http_port) {
             return Err(Failure::Usage(format!("--redis-port and --http-port are both {}", self.http_port)));
         }
         // A configuration needs ports for the planes. The node replaces them with free ones.

@@ -46,6 +46,18 @@ fn one_node_listens_beyond_loopback_only_with_a_flag() {
 }
 
 #[test]
+fn one_node_may_serve_http_at_redis_usual_port_if_the_variable_names_another() {
+    let refusal = |variable: &str| {
+        // The wrong setting ends it before it listens.
+        let mut command = program(&["single", "--http-port", "6379"]);
+        command.env("JUMPGATE_REDIS_STANDALONE", variable).env("JUMPGATE_LIMITS_MEMORY", "much");
+        String::from_utf8_lossy(&command.output().expect("it starts").stderr).into_owned()
+    };
+    assert!(refusal("").contains("are both 6379"), "{}", refusal(""));
+    assert!(refusal("6400").contains("JUMPGATE_LIMITS_MEMORY"), "{}", refusal("6400"));
+}
+
+#[test]
 fn dev_obeys_the_variables_of_the_redis_ports_and_of_keep() {
     for nodes in [1, 3] {
         let (ports, scratch) = (PortBlock::claim(), Scratch::new());
