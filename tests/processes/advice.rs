@@ -44,7 +44,10 @@ fn lost_databases_and_the_cure_are_named_before_and_after_a_recovery() {
         until(&finding, || Some(said(&cluster, &["status"])).filter(|it| it.contains(&finding) && it.contains(cure)));
     };
     says("have no complete copy on a survivor", "jumpgate unsafe-recover");
-    let plan = said(&cluster, &["unsafe-recover", "--yes"]);
+    // A voter counts as a survivor for a second after it was last heard.
+    let plan = until("the killed voters are forgotten", || {
+        Some(said(&cluster, &["unsafe-recover", "--yes"])).filter(|it| !it.contains("a majority is alive"))
+    });
     assert!(plan.contains(&format!("these databases are LOST, with all their keys: {lost}\n")), "{plan}");
     says("are lost", "jumpgate accept-loss");
 }
