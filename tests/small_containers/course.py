@@ -121,8 +121,8 @@ class Course:
     def flush(self):
         """Memory has to come back: the nodes hold little, and take large writes again."""
         trial, bytes_max = self.trial, int(LATEST_WRITES_SHARE * self.cluster.limit) + EMPTY_BYTES
-        # The main key space is flushed key by key.
-        patience = PATIENCE * max(1, self.cluster.size * self.cluster.limit // (512 * MIB))
+        # The main key space is flushed key by key. That takes about as long as writing them, on any machine.
+        patience = PATIENCE + 2 * self.phases["load"]
         ports, http = [Redis(trial, "flush", 0, is_main, patience) for is_main in (False, True)], Http(trial, "flush")
         for redis in ports:
             redis.insist("FLUSHALL")
