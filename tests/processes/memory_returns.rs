@@ -131,3 +131,59 @@ async fn large_scripts_of_many_clients_share_the_pool() {
     let answer = insist(&mut client, &[b"EVAL", script(40).as_bytes(), b"1", b"k"]).await;
     assert_eq!(answer, "!ERR the command needs too much memory, and nothing was done");
 }
+
+#[tokio::test]
+async fn long_commands_that_fill_the_pool_are_executed() {
+    let cluster = node(248, |_| {});
+    let job = vec![b'j'; 5 << 20];
+    let command = [format!("*3\r\n$5\r\nRPUSH\r\n$1\r\nq\r\n${}\r\n", job.len()).as_bytes(), &job].concat();
+    let mut clients = Vec::new();
+    for _ in 0..3 {
+        let mut client = connect(&cluster).await;
+        client.send_raw(&command).await;
+        clients.push(client);
+    }
+    // Each counts twice, and the pool has 32 MiB for them. The others still wait for their last bytes.
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    for (nth, client) in clients.iter_mut().enumerate() {
+        client.send_raw(b"\r\n").await;
+        assert_eq!(client.answer().await, format!(":{}", nth + 1));
+    }
+}
+
+#[tokio::test]
+async fn large_scripts_are_refused_while_a_client_holds_the_pool_and_their_database_goes_on() {
+    let cluster = node(248, |_| {});
+    let connect = || Resp::connect((Ipv4Addr::LOCALHOST, cluster.redis_standalone_port(0)).into());
+    let script = "local all = {} for i = 1, 20 do all[i] = ('x'):rep(1024):rep(1024 - i) end return #all";
+    let (mut slow, mut small, words) = (connect().await, connect().await, [b"EVAL", script.as_bytes(), b"0"]);
+    // A command counts twice while it arrives. This one keeps arriving.
+    slow.send_raw(format!("*2\r\n$4\r\nECHO\r\n${}\r\n", 13 << 20).as_bytes()).await;
+    slow.send_raw(&vec![b'x'; 12 << 20]).await;
+    let trickle = async {
+        loop {
+            slow.send_raw(&[b'x'; 1024]).await;
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    // Half of them share the database of the counter.
+    let scripts = [0, 0, 0, 0, 1, 2, 3, 4].map(|database| async move {
+        let mut client = connect().await;
+        assert_eq!(client.ask(&format!("SELECT {database}")).await, "OK");
+        client.send_words(&words).await;
+        let answer = client.answer().await;
+        assert!(answer.starts_with("!UNAVAILABLE"), "{answer}");
+    });
+    let counting = async {
+        for count in 1..=20 {
+            assert_eq!(small.ask("INCR small").await, format!(":{count}"));
+        }
+    };
+    tokio::select! {
+        _ = async { tokio::join!(futures_util::future::join_all(scripts), counting) } => {}
+        () = trickle => {}
+        () = tokio::time::sleep(Duration::from_secs(45)) => panic!("the scripts hang"),
+    }
+    drop(slow);
+    assert_eq!(insist(&mut small, &words).await, ":20");
+}

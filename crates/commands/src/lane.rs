@@ -16,7 +16,8 @@
 //! then, because an open run makes its partition store the replies of all later ones.
 //!
 //! An attempt is *excused* if its primary was at work: on the run itself, or on a script or a large change before it. Its time
-//! doesn't count, up to [`PATIENCE_MAX`] in all. Otherwise one slow script would end every worker.
+//! doesn't count, up to [`PATIENCE_MAX`] in all. Otherwise one slow script would end every worker. So is one that has found no
+//! memory. But clients may hold that for long, so nothing is excused once a request has been refused for ten seconds.
 
 mod numbering;
 
@@ -52,8 +53,13 @@ const HUGE_BYTES: usize = limits::FRAME_BYTES_MAX;
 pub const PATIENCE_MAX: Duration = Duration::from_secs(60);
 /// The pause between attempts after [`TIMEOUT`]. Thousands of clients may be waiting by then.
 const LONG_PAUSE: Duration = Duration::from_millis(100);
+/// The pause after an attempt that has found no memory. Each one works until it has filled what is free.
+const MEMORY_PAUSE: Duration = Duration::from_millis(250);
 /// A request isn't repeated after it has used up so many turns. It may never fit into one, and other writers wait meanwhile.
 const LOST_TURNS_MAX: u8 = 3;
+/// A request that is refused this long after its first refusal is excused no more. That counts attempts which have found no
+/// memory, or which a primary has worked on in vain.
+const REFUSED_FOR_MAX: Duration = Duration::from_secs(10);
 /// A request takes further steps up to this size, and this number.
 const BYTES_ENOUGH: usize = 1 << 20;
 const STEPS_MAX: usize = 1024;
@@ -148,10 +154,19 @@ struct Sent {
     /// The first error with an unknown outcome, or else the last one.
     error: Option<Box<Error>>,
     patient: Option<Box<Patient>>,
-    lost_turns: u8,
+    setbacks: Setbacks,
     /// When the last attempt was sent, and whether it is excused.
     sent_at: Instant,
     is_excused: bool,
+}
+
+/// What has gone wrong with a request, apart from waiting for others.
+#[derive(Clone, Copy, Debug, Default)]
+struct Setbacks {
+    lost_turns: u8,
+    first_refused_at: Option<Instant>,
+    /// From the first refusal to the last one.
+    refused_for: Duration,
 }
 
 /// The attempts of a patient client's request.
@@ -171,15 +186,40 @@ impl Sent {
         self.idempotency.is_some() && self.error.as_ref().is_some_and(|error| error.outcome() == Outcome::Unknown)
     }
 
-    /// The pause before another attempt; `None` if there is no time for one.
-    fn pause(&self, now: Instant) -> Option<Duration> {
+    /// The pause between `error` and another attempt; `None` if there is no time for one.
+    fn pause(&self, now: Instant, error: &Error) -> Option<Duration> {
         let (pause, until) = match self.patient.as_deref() {
             Some(Patient { since, until, .. }) if now.since(*since) >= TIMEOUT => (LONG_PAUSE, *until),
             Some(Patient { until, .. }) => (PAUSE, *until),
             None => (PAUSE, self.deadline),
         };
+        if lacks_memory(error) {
+            // A later attempt would run out of time, and its error would hide the cause.
+            return (now + 2 * MEMORY_PAUSE < until).then_some(MEMORY_PAUSE);
+        }
         (now + pause < until).then_some(pause)
     }
+}
+
+impl Setbacks {
+    /// Notes the error of an attempt, and whether its primary `was_at_work` on it. Returns whether it may be excused.
+    fn note(&mut self, now: Instant, error: &Error, was_at_work: bool) -> bool {
+        if error.outcome() == Outcome::Unknown {
+            return was_at_work;
+        }
+        let why = if let Error::DeadlineBefore(why) = error { why.as_str() } else { "" };
+        let is_kept_busy = why.starts_with(retry::KEPT_BUSY);
+        self.lost_turns += u8::from(why == retry::TURN_IS_OVER);
+        let is_refused = !is_kept_busy && (was_at_work || lacks_memory(error));
+        if is_refused {
+            self.refused_for = now.since(*self.first_refused_at.get_or_insert(now));
+        }
+        (is_kept_busy || is_refused) && self.refused_for < REFUSED_FOR_MAX
+    }
+}
+
+fn lacks_memory(error: &Error) -> bool {
+    matches!(error, Error::Busy(why) if why == retry::MEMORY_IN_USE)
 }
 
 impl Lane {
@@ -300,9 +340,8 @@ impl Lane {
     ) -> Option<Request> {
         let is_excused = self.sent.as_mut().is_some_and(|sent| std::mem::take(&mut sent.is_excused));
         if is_excused && client.is_there && self.sent.as_ref().is_some_and(|sent| !sent.is_in_doubt()) {
-            let (lost_turns, error) =
-                self.close(numbering).map(|sent| (sent.lost_turns, sent.error)).unwrap_or_default();
-            self.sent = self.begin_anew(now, client, numbering).map(|sent| Sent { error, lost_turns, ..sent });
+            let (setbacks, error) = self.close(numbering).map(|sent| (sent.setbacks, sent.error)).unwrap_or_default();
+            self.sent = self.begin_anew(now, client, numbering).map(|sent| Sent { error, setbacks, ..sent });
         } else if self.is_repeating() {
             self.maybe_wait_longer(now, client, numbering);
         }
@@ -427,9 +466,9 @@ impl Lane {
                 sent.deadline = if is_remembered { deadline } else { now };
             }
             (Some(patience), None) => {
-                let (lost_turns, error) = (sent.lost_turns, self.close(numbering).and_then(|sent| sent.error));
+                let (setbacks, error) = (sent.setbacks, self.close(numbering).and_then(|sent| sent.error));
                 let client = Client { patience: Some(Patience { until, ..patience }), ..client };
-                self.sent = self.begin(now, since, client, numbering).map(|sent| Sent { error, lost_turns, ..sent });
+                self.sent = self.begin(now, since, client, numbering).map(|sent| Sent { error, setbacks, ..sent });
             }
         }
     }
@@ -463,7 +502,7 @@ impl Lane {
             is_sent_once: is_huge && idempotency.is_some() && patient.is_none(),
             error: None,
             patient,
-            lost_turns: 0,
+            setbacks: Setbacks::default(),
             sent_at: now,
             is_excused: false,
         };
@@ -563,18 +602,18 @@ impl Lane {
         if !was_unknown {
             sent.error = Some(Box::new(error.clone()));
         }
-        sent.lost_turns += u8::from(matches!(&error, Error::DeadlineBefore(why) if why == retry::TURN_IS_OVER));
+        sent.is_excused = sent.setbacks.note(now, &error, sent.is_excused);
         let may_repeat =
-            (!sent.is_sent_once || error.outcome() != Outcome::Unknown) && sent.lost_turns < LOST_TURNS_MAX;
-        sent.is_excused |= matches!(&error, Error::DeadlineBefore(why) if why.starts_with(retry::KEPT_BUSY));
+            (!sent.is_sent_once || error.outcome() != Outcome::Unknown) && sent.setbacks.lost_turns < LOST_TURNS_MAX;
         sent.is_excused &= self.excused < PATIENCE_MAX && (sent.patient.is_some() || !sent.is_in_doubt());
         if sent.is_excused && retry::is_transient(&error) && may_repeat {
-            let waited = now.since(sent.sent_at) + PAUSE;
+            let pause = if lacks_memory(&error) { MEMORY_PAUSE } else { PAUSE };
+            let waited = now.since(sent.sent_at) + pause;
             self.excused += waited;
             sent.patient.iter_mut().for_each(|it| it.until = (it.until + waited).min(it.since + PATIENCE_MAX));
-            return PAUSE;
+            return pause;
         }
-        if let Some(pause) = sent.pause(now).filter(|_| retry::is_transient(&error) && may_repeat) {
+        if let Some(pause) = sent.pause(now, &error).filter(|_| retry::is_transient(&error) && may_repeat) {
             return pause;
         }
         self.tally.has_timed_out = retry::is_transient(&error);

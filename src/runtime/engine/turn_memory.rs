@@ -9,9 +9,15 @@
 //! The first [`STEP_BYTES`] of a script and of a draft are free, so locks and rate limits never ask the pool.
 //!
 //! Large turns that grow side by side would all run out of time or of memory. So each needs one of a few [`Seats`], and
-//! one that the pool has refused takes all of them when it begins again.
+//! one that the pool has refused takes all of them when it begins again. If it waits in vain even then, clients hold that memory.
+//! The next turns don't wait for it, because each keeps the other writers of its partition waiting.
+//!
+//! A long command holds memory of a pool while it waits for its turn. Enough of them would leave none to execute any. So a turn that is
+//! alone may take more than is free, in proportion to its command. That overdraft isn't charged, or it would take the room of small
+//! commands and connections.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
@@ -23,6 +29,12 @@ use jumpgate_lua::MemorySource;
 pub(super) const STEP_BYTES: usize = 64 << 10;
 /// The pause between looks for a seat and for free memory.
 const PAUSE: Duration = Duration::from_millis(1);
+/// For so long after a turn has found no room although it was alone, clients are taken to hold the memory.
+const HELD_FOR: Duration = Duration::from_secs(1);
+/// If clients hold more than this part of the pool, they are the obstacle of a turn that lacks memory, even beside other turns.
+const HELD_PART: usize = 3;
+/// A turn that is alone may overdraw while it has at most this multiple of its commands: a short key takes 500 bytes.
+const OVERDRAFT_FACTOR: usize = 32;
 
 /// The places for large turns. They are given in the order in which turns have asked.
 #[derive(Debug)]
@@ -31,12 +43,16 @@ pub(super) struct Seats {
     /// The most turns that wait. Each holds a thread.
     waiting_max: usize,
     line: Mutex<Line>,
+    /// The sum of all turns' charges.
+    charged_bytes: AtomicUsize,
 }
 
 #[derive(Debug, Default)]
 struct Line {
     taken: usize,
     waiting: VecDeque<ThreadId>,
+    /// When a turn last gave up on memory that no other turn used.
+    held_at: Option<Instant>,
 }
 
 /// What a run didn't get, but may get later.
@@ -45,6 +61,15 @@ pub(super) enum Lack {
     Seat,
     /// A charge of this size.
     Bytes(usize),
+}
+
+/// Why a turn has waited in vain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Obstacle {
+    /// Other large turns are at work.
+    Turns,
+    /// Clients hold the memory.
+    Clients,
 }
 
 /// The charge of the turn that a thread executes. Its draft and its interpreter share it.
@@ -62,16 +87,42 @@ struct Account {
     small_bytes: usize,
     seats: Arc<Seats>,
     seats_held: usize,
+    /// Up to this size the charge needs no room, because the turn is alone.
+    overdraft_bytes: usize,
     lack: Option<Lack>,
 }
 
 impl Seats {
     pub(super) fn new(count: usize, waiting_max: usize) -> Arc<Self> {
-        Arc::new(Self { count, waiting_max, line: Mutex::default() })
+        Arc::new(Self { count, waiting_max, line: Mutex::default(), charged_bytes: AtomicUsize::new(0) })
     }
 
     fn line(&self) -> MutexGuard<'_, Line> {
         self.line.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether clients are known to hold the memory that large turns need.
+    fn is_held(&self) -> bool {
+        self.line().held_at.is_some_and(|at| at.elapsed() < HELD_FOR)
+    }
+
+    /// Lets this thread wait in line, unless too many do.
+    fn join(&self, lack: Lack) -> bool {
+        let (me, waiting) = (thread::current().id(), &mut self.line().waiting);
+        match lack {
+            _ if waiting.len() >= self.waiting_max => return false,
+            Lack::Seat => waiting.push_back(me),
+            // It has had a seat, so it doesn't begin at the end again.
+            Lack::Bytes(_) => waiting.push_front(me),
+        }
+        true
+    }
+
+    /// Ends this thread's wait. If it `lacked_room` although it could have had all seats, clients hold the memory.
+    fn leave(&self, lacked_room: bool) {
+        let mut line = self.line();
+        line.waiting.retain(|other| *other != thread::current().id());
+        line.held_at = lacked_room.then(Instant::now).or(line.held_at);
     }
 
     /// Takes `count` seats if they are free, no other thread is ahead, and `is_ready` agrees.
@@ -88,8 +139,16 @@ impl TurnMemory {
     /// Turns beyond `small_bytes` need one of `seats`.
     pub(super) fn new(pool: &Arc<Pool>, seats: Arc<Seats>, small_bytes: usize) -> Arc<Self> {
         let charge = pool.charge(Purpose::Request);
-        let account =
-            Account { charge, script_bytes: 0, draft_bytes: 0, small_bytes, seats, seats_held: 0, lack: None };
+        let account = Account {
+            charge,
+            script_bytes: 0,
+            draft_bytes: 0,
+            small_bytes,
+            seats,
+            seats_held: 0,
+            overdraft_bytes: 0,
+            lack: None,
+        };
         Arc::new(Self(Mutex::new(account)))
     }
 
@@ -110,35 +169,48 @@ impl TurnMemory {
     /// Gives back the seats, and all memory but `bytes`.
     pub(super) fn shrink_to(&self, bytes: usize) {
         let account = &mut *self.lock();
-        account.charge.set(account.charge.bytes().min(bytes));
+        if let Some(excess @ 1..) = account.charge.bytes().checked_sub(bytes) {
+            account.charge.set(bytes);
+            account.seats.charged_bytes.fetch_sub(excess, Ordering::Relaxed);
+        }
         if account.seats_held > 0 {
+            account.overdraft_bytes = 0;
             account.seats.line().taken -= std::mem::take(&mut account.seats_held);
         }
     }
 
-    /// Waits until `deadline` for what the last run has lacked, and takes it. The turn must hold nothing.
-    pub(super) fn wait_for(&self, lack: Lack, deadline: Instant) -> bool {
-        let Account { charge, seats, seats_held, .. } = &mut *self.lock();
-        let (count, bytes) = if let Lack::Bytes(bytes) = lack { (seats.count, bytes) } else { (1, 0) };
-        let (me, mut line) = (thread::current().id(), seats.line());
-        if line.waiting.len() >= seats.waiting_max {
-            return false;
-        }
-        // It has had a seat, so it doesn't begin at the end again.
-        if lack == Lack::Seat {
-            line.waiting.push_back(me)
-        } else {
-            line.waiting.push_front(me)
-        }
-        drop(line);
-        while Instant::now() < deadline && *seats_held == 0 {
+    /// Waits until `deadline` for what the last run has lacked, and takes it. The turn must hold nothing. Its commands have
+    /// `command_bytes`.
+    pub(super) fn wait_for(&self, lack: Lack, command_bytes: usize, deadline: Instant) -> Result<(), Obstacle> {
+        let account = &mut *self.lock();
+        let (seats, pool) = (Arc::clone(&account.seats), Arc::clone(account.charge.pool()));
+        let (count, bytes, overdraft_bytes) = match lack {
+            Lack::Seat => (1, 0, 0),
+            Lack::Bytes(bytes) => (seats.count, bytes, command_bytes * OVERDRAFT_FACTOR),
+        };
+        let mut is_waiting = seats.join(lack);
+        while is_waiting {
             thread::sleep(PAUSE);
-            if seats.take(count, || charge.pool().has_room(Purpose::Request, bytes) && charge.resize(bytes).is_ok()) {
-                *seats_held = count;
+            let mut had_seats = false;
+            let is_seated = seats.take(count, || {
+                had_seats = true;
+                (bytes <= overdraft_bytes || pool.has_room(Purpose::Request, bytes))
+                    && account.raise(bytes, overdraft_bytes)
+            });
+            if is_seated {
+                seats.leave(false);
+                (account.seats_held, account.overdraft_bytes) = (count, overdraft_bytes);
+                return Ok(());
+            }
+            if Instant::now() >= deadline || had_seats && seats.is_held() {
+                seats.leave(had_seats);
+                is_waiting = false;
             }
         }
-        seats.line().waiting.retain(|other| *other != me);
-        *seats_held > 0
+        let of_clients = pool.used_bytes().saturating_sub(seats.charged_bytes.load(Ordering::Relaxed));
+        // Also for a seat: those that have them are likely to fail, and to come again.
+        let is_for_clients = seats.is_held() || lack != Lack::Seat && of_clients > pool.bytes_max() / HELD_PART;
+        Err(if is_for_clients { Obstacle::Clients } else { Obstacle::Turns })
     }
 
     fn lock(&self) -> MutexGuard<'_, Account> {
@@ -167,11 +239,23 @@ impl Account {
             }
             self.seats_held = 1;
         }
-        if self.charge.add(bytes.saturating_sub(self.charge.bytes())).is_err() {
+        if !self.raise(bytes, self.overdraft_bytes) {
             self.lack.get_or_insert(Lack::Bytes(bytes));
             return false;
         }
         (self.script_bytes, self.draft_bytes) = (script_bytes, draft_bytes);
+        true
+    }
+
+    /// Grows the charge to at least `bytes`. Up to `overdraft_bytes` it may stay behind instead.
+    fn raise(&mut self, bytes: usize, overdraft_bytes: usize) -> bool {
+        let more = bytes.saturating_sub(self.charge.bytes());
+        if self.charge.add(more).is_err() {
+            return bytes <= overdraft_bytes && self.charge.pool().may_exceed(more);
+        }
+        if more > 0 {
+            self.seats.charged_bytes.fetch_add(more, Ordering::Relaxed);
+        }
         true
     }
 }
@@ -219,9 +303,52 @@ mod tests {
             turn.end_run();
             turn.shrink_to(0);
         }
-        assert!(first.wait_for(Lack::Bytes(3 * MIB), Instant::now() + Duration::from_secs(600)));
+        assert_eq!(first.wait_for(Lack::Bytes(3 * MIB), 0, Instant::now() + Duration::from_secs(600)), Ok(()));
         assert_eq!((pool.used_bytes(), second.grant(2 * MIB)), (3 * MIB, None));
         first.shrink_to(0);
         assert!(second.grant(2 * MIB).is_some());
+    }
+
+    #[test]
+    fn a_turn_tells_other_turns_from_clients_and_does_not_wait_again_for_those() {
+        let (pool, seats) = (Pool::new(40 * MIB), Seats::new(2, 1));
+        let [first, second] = [(); 2].map(|()| TurnMemory::new(&pool, Arc::clone(&seats), MIB));
+        let wait = |deadline| second.wait_for(Lack::Bytes(20 * MIB), 100, deadline);
+        assert!(first.grant(20 * MIB).is_some());
+        assert_eq!(wait(Instant::now()), Err(Obstacle::Turns));
+        first.end_run();
+        first.shrink_to(0);
+
+        let of_clients = pool.reserve(Purpose::Request, 20 * MIB);
+        assert!(first.grant(2 * MIB).is_some());
+        assert_eq!((wait(Instant::now()), seats.line().held_at), (Err(Obstacle::Clients), None));
+        first.shrink_to(0);
+        assert!(wait(Instant::now()) == Err(Obstacle::Clients) && seats.line().held_at.is_some());
+
+        let far = Instant::now() + Duration::from_secs(600);
+        // However slow the machine is.
+        seats.line().held_at = Some(far);
+        assert!(wait(far) == Err(Obstacle::Clients) && Instant::now() < far);
+        drop(of_clients);
+        assert_eq!(wait(far), Ok(()));
+        assert_eq!(first.wait_for(Lack::Seat, 100, Instant::now()), Err(Obstacle::Clients));
+        seats.line().held_at = None;
+        assert_eq!(first.wait_for(Lack::Seat, 100, Instant::now()), Err(Obstacle::Turns));
+    }
+
+    #[test]
+    fn the_turn_of_a_long_command_overdraws_a_pool_that_waiting_commands_have_filled() {
+        let (pool, seats) = (Pool::new(40 * MIB), Seats::new(2, 1));
+        let (turn, _waiting) = (TurnMemory::new(&pool, seats, MIB), pool.reserve(Purpose::Request, 30 * MIB));
+        let wait = || turn.wait_for(Lack::Bytes(5 * MIB), MIB / 2, Instant::now());
+        pool.set_short(true);
+        assert_eq!(wait(), Err(Obstacle::Clients), "the process is near its real limit");
+        pool.set_short(false);
+        assert_eq!(wait(), Ok(()));
+        assert_eq!((turn.grant_draft(16 * MIB).is_some(), turn.grant_draft(17 * MIB)), (true, None));
+        assert!(pool.has_room(Purpose::Connection, pool.small_bytes()));
+        turn.end_run();
+        turn.shrink_to(0);
+        assert_eq!((turn.grant_draft(5 * MIB), pool.used_bytes()), (None, 30 * MIB), "the next turn isn't alone");
     }
 }

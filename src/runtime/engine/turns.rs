@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
+use jumpgate_commands::retry::{KEPT_BUSY, MEMORY_IN_USE};
 use jumpgate_commands::run::{self, Outcome};
 use jumpgate_commands::script::{Host, Interpreter, ScriptCall, ScriptError};
 use jumpgate_commands::source::{Environment, Found, Halt, Query, Source};
@@ -16,11 +17,11 @@ use jumpgate_gateway::pool::{Charge, Pool, Purpose};
 use jumpgate_lua::{LuaInterpreter, TimeSource as _};
 use jumpgate_types::api::{Error, Key};
 use jumpgate_types::base::limits;
-use jumpgate_types::redis::{Failure, Reply};
+use jumpgate_types::redis::{Failure, Reply, Step};
 
 use super::Engine;
 use super::turn_clock::TurnClock;
-use super::turn_memory::{Lack, STEP_BYTES, Seats, TurnMemory};
+use super::turn_memory::{Lack, Obstacle, STEP_BYTES, Seats, TurnMemory};
 use crate::runtime::sweeps;
 
 /// Turns of different partitions that run at once, unless the machine has more cores. Slow scripts leave room for others.
@@ -37,8 +38,8 @@ const REPLIES_LAST: Duration = Duration::from_secs(1);
 const SCRIPT_BYTES_MAX: usize = 4 * limits::STRING_BYTES_MAX;
 /// Likewise for a draft. The longest reply fits, with what it was made of, and so do a million keys.
 const DRAFT_BYTES_MAX: usize = 2 * limits::READ_REPLY_BYTES_MAX;
-/// How long a turn waits for memory that others use.
-const MEMORY_WAIT_MAX: Duration = Duration::from_millis(600);
+/// How long a turn waits for a seat, and again for memory that others use.
+const WAIT_MAX: Duration = Duration::from_millis(600);
 /// So much of an idle interpreter isn't charged: Lua's libraries, a few scripts, and garbage.
 const IDLE_BYTES_FREE: usize = 512 << 10;
 /// No turn above this is small, however large the pool.
@@ -184,14 +185,18 @@ impl Executor {
 
     /// Executes `turn`, and again whenever it has lacked what others have given back since.
     fn execute(&mut self, engine: &Engine, turn: &Turn) -> Result<Outcome, Halt> {
-        let mut deadline = None;
+        let (mut seat_by, mut bytes_by) = (None, None);
         loop {
             let (result, lack) = self.attempt(engine, turn);
             let (Err(Halt::TooLarge), Some(lack)) = (&result, lack) else { return result };
             self.forget_scripts();
-            if !self.memory.wait_for(lack, *deadline.get_or_insert_with(|| Instant::now() + MEMORY_WAIT_MAX)) {
-                return Err(Halt::Refused(Error::Busy("the memory for large commands is in use".to_owned())));
-            }
+            let deadline = if lack == Lack::Seat { &mut seat_by } else { &mut bytes_by };
+            let deadline = *deadline.get_or_insert_with(|| Instant::now() + WAIT_MAX);
+            let command_bytes = turn.run.steps.iter().map(Step::bytes).sum();
+            self.memory.wait_for(lack, command_bytes, deadline).map_err(|obstacle| match obstacle {
+                Obstacle::Turns => Halt::Refused(Error::DeadlineBefore(format!("{KEPT_BUSY}its primary busy"))),
+                Obstacle::Clients => Halt::Refused(Error::Busy(MEMORY_IN_USE.to_owned())),
+            })?;
             if is_over(engine, turn) {
                 return Err(Halt::TooLong);
             }

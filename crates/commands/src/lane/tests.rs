@@ -242,6 +242,56 @@ fn waiting_behind_a_script_uses_up_no_time_while_the_client_is_there_but_ends_af
     assert!(sender.lane.is_done());
 }
 
+fn no_memory(_: String) -> Error {
+    Error::Busy(retry::MEMORY_IN_USE.to_owned())
+}
+
+impl Sender {
+    /// Repeats `round` until the lane gives up. Returns the whole seconds until then, and the number of rounds.
+    fn outlast(&mut self, round: impl Fn(&mut Self)) -> (u64, usize) {
+        let (begun, mut rounds) = (self.now, 0);
+        while !self.lane.is_done() {
+            round(self);
+            rounds += 1;
+        }
+        (self.now.since(begun).as_secs(), rounds)
+    }
+}
+
+#[test]
+fn a_long_run_that_is_refused_again_and_again_is_tried_for_ten_seconds_more_than_others() {
+    let refuse = |sender: &mut Sender| _ = sender.fail_after(480, true, Error::Busy);
+    assert_eq!(Sender::new(&["EVAL x 0"], false).outlast(refuse).0, 11);
+    assert_eq!(Sender::patient("EVAL x 0", 20).outlast(refuse).0, 29);
+}
+
+#[test]
+fn a_run_that_finds_no_memory_is_tried_four_times_a_second_and_its_error_says_why() {
+    let mut sender = Sender::new(&["EVAL x 0"], false);
+    assert_eq!(sender.outlast(|sender| _ = sender.fail_after(0, false, no_memory)), (11, 45));
+    let reply = sender.lane.poll_reply();
+    assert!(matches!(&reply, Some(Reply::Error(it)) if it.detail.ends_with(retry::MEMORY_IN_USE)), "{reply:?}");
+}
+
+#[test]
+fn waiting_behind_others_between_refusals_does_not_keep_a_request_alive() {
+    let (seconds, _) = Sender::new(&["EVAL x 0"], false).outlast(|sender| {
+        sender.fail_after(250, false, no_memory);
+        sender.fail_after(1480, false, kept_busy);
+    });
+    assert_eq!(seconds, 11);
+}
+
+#[test]
+fn failovers_do_not_end_a_wait_behind_scripts() {
+    let mut sender = Sender::new(&["INCR a"], false);
+    for _ in 0..30 {
+        sender.fail_after(100, false, Error::Busy);
+        sender.fail_after(1300, false, kept_busy);
+    }
+    assert!(sender.next().is_some());
+}
+
 #[test]
 fn a_long_run_whose_primary_dies_is_repeated_under_its_key_if_copies_remember_that_long() {
     let mut sender = Sender::patient("INCR a", 0);

@@ -9,6 +9,7 @@
 use std::sync::Arc;
 
 use jumpgate_commands::edit::{Context, Edit, State};
+use jumpgate_commands::retry::MEMORY_IN_USE;
 use jumpgate_types::base::Blob;
 use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 
@@ -113,7 +114,7 @@ impl From<Refusal> for Failure {
             Refusal::TooLarge { bytes_max } => Self::generic(format!(
                 "this would build more than {bytes_max} bytes of values and answers; do less at once"
             )),
-            Refusal::InUse { .. } => Self::new(ErrorCode::Unavailable, "the memory for large commands is in use"),
+            Refusal::InUse { .. } => Self::new(ErrorCode::Unavailable, MEMORY_IN_USE),
         }
     }
 }
