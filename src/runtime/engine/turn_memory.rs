@@ -16,7 +16,7 @@
 //! alone may take more than is free, in proportion to its command. That overdraft isn't charged, or it would take the room of small
 //! commands and connections.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, ThreadId};
@@ -24,6 +24,7 @@ use std::time::{Duration, Instant};
 
 use jumpgate_gateway::pool::{Charge, Pool, Purpose};
 use jumpgate_lua::MemorySource;
+use jumpgate_types::base::PartitionId;
 
 /// Charges grow by multiples of this.
 pub(super) const STEP_BYTES: usize = 64 << 10;
@@ -31,12 +32,14 @@ pub(super) const STEP_BYTES: usize = 64 << 10;
 const PAUSE: Duration = Duration::from_millis(1);
 /// For so long after a turn has found no room although it was alone, clients are taken to hold the memory.
 const HELD_FOR: Duration = Duration::from_secs(1);
+/// A partition keeps its place in line for so long without asking. Its gateway sends a run again that has waited in vain.
+const PLACE_KEPT_FOR: Duration = Duration::from_secs(3);
 /// If clients hold more than this part of the pool, they are the obstacle of a turn that lacks memory, even beside other turns.
 const HELD_PART: usize = 3;
 /// A turn that is alone may overdraw while it has at most this multiple of its commands: a short key takes 500 bytes.
 const OVERDRAFT_FACTOR: usize = 32;
 
-/// The places for large turns. They are given in the order in which turns have asked.
+/// The places for large turns. They are given in the order in which partitions have first asked, or some would starve.
 #[derive(Debug)]
 pub(super) struct Seats {
     count: usize,
@@ -50,7 +53,11 @@ pub(super) struct Seats {
 #[derive(Debug, Default)]
 struct Line {
     taken: usize,
-    waiting: VecDeque<ThreadId>,
+    /// With their places. Lower ones are ahead.
+    waiting: VecDeque<(u64, ThreadId)>,
+    /// The place of each partition that wants a seat, and when it last asked.
+    places: BTreeMap<PartitionId, (u64, Instant)>,
+    last_place: u64,
     /// When a turn last gave up on memory that no other turn used.
     held_at: Option<Instant>,
 }
@@ -61,6 +68,14 @@ pub(super) enum Lack {
     Seat,
     /// A charge of this size.
     Bytes(usize),
+}
+
+/// A turn that waits.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Asker {
+    pub(super) partition: PartitionId,
+    /// The size of its commands.
+    pub(super) command_bytes: usize,
 }
 
 /// Why a turn has waited in vain.
@@ -107,28 +122,31 @@ impl Seats {
     }
 
     /// Lets this thread wait in line, unless too many do.
-    fn join(&self, lack: Lack) -> bool {
-        let (me, waiting) = (thread::current().id(), &mut self.line().waiting);
-        match lack {
-            _ if waiting.len() >= self.waiting_max => return false,
-            Lack::Seat => waiting.push_back(me),
-            // It has had a seat, so it doesn't begin at the end again.
-            Lack::Bytes(_) => waiting.push_front(me),
+    fn join(&self, partition: PartitionId, lack: Lack) -> bool {
+        let (Line { waiting, places, last_place, .. }, now) = (&mut *self.line(), Instant::now());
+        places.retain(|_, (_, asked_at)| now < *asked_at + PLACE_KEPT_FOR);
+        *last_place += 1;
+        let (place, _) = *places.entry(partition).and_modify(|it| it.1 = now).or_insert((*last_place, now));
+        if waiting.len() >= self.waiting_max {
+            return false;
         }
+        // One that lacks memory has had a seat, so it doesn't begin at the end again.
+        let place = if lack == Lack::Seat { place } else { 0 };
+        waiting.insert(waiting.partition_point(|(other, _)| *other < place), (place, thread::current().id()));
         true
     }
 
     /// Ends this thread's wait. If it `lacked_room` although it could have had all seats, clients hold the memory.
     fn leave(&self, lacked_room: bool) {
         let mut line = self.line();
-        line.waiting.retain(|other| *other != thread::current().id());
+        line.waiting.retain(|(_, other)| *other != thread::current().id());
         line.held_at = lacked_room.then(Instant::now).or(line.held_at);
     }
 
     /// Takes `count` seats if they are free, no other thread is ahead, and `is_ready` agrees.
     fn take(&self, count: usize, is_ready: impl FnOnce() -> bool) -> bool {
         let mut line = self.line();
-        let is_first = line.waiting.front().is_none_or(|first| *first == thread::current().id());
+        let is_first = line.waiting.front().is_none_or(|(_, first)| *first == thread::current().id());
         let takes = is_first && line.taken + count <= self.count && is_ready();
         line.taken += if takes { count } else { 0 };
         takes
@@ -179,16 +197,20 @@ impl TurnMemory {
         }
     }
 
-    /// Waits until `deadline` for what the last run has lacked, and takes it. The turn must hold nothing. Its commands have
-    /// `command_bytes`.
-    pub(super) fn wait_for(&self, lack: Lack, command_bytes: usize, deadline: Instant) -> Result<(), Obstacle> {
+    /// Waits until `deadline` for what the last run has lacked, and takes it. The turn must hold nothing.
+    pub(super) fn wait_for(
+        &self,
+        lack: Lack,
+        Asker { partition, command_bytes }: Asker,
+        deadline: Instant,
+    ) -> Result<(), Obstacle> {
         let account = &mut *self.lock();
         let (seats, pool) = (Arc::clone(&account.seats), Arc::clone(account.charge.pool()));
         let (count, bytes, overdraft_bytes) = match lack {
             Lack::Seat => (1, 0, 0),
             Lack::Bytes(bytes) => (seats.count, bytes, command_bytes * OVERDRAFT_FACTOR),
         };
-        let mut is_waiting = seats.join(lack);
+        let mut is_waiting = seats.join(partition, lack);
         while is_waiting {
             thread::sleep(PAUSE);
             let mut had_seats = false;
@@ -199,6 +221,7 @@ impl TurnMemory {
             });
             if is_seated {
                 seats.leave(false);
+                seats.line().places.remove(&partition);
                 (account.seats_held, account.overdraft_bytes) = (count, overdraft_bytes);
                 return Ok(());
             }
@@ -270,6 +293,7 @@ mod tests {
     use super::*;
 
     const MIB: usize = 1 << 20;
+    const SHORT: Asker = Asker { partition: PartitionId(0), command_bytes: 100 };
 
     #[test]
     fn a_script_and_its_draft_share_one_charge_that_all_returns() {
@@ -303,7 +327,7 @@ mod tests {
             turn.end_run();
             turn.shrink_to(0);
         }
-        assert_eq!(first.wait_for(Lack::Bytes(3 * MIB), 0, Instant::now() + Duration::from_secs(600)), Ok(()));
+        assert_eq!(first.wait_for(Lack::Bytes(3 * MIB), SHORT, Instant::now() + Duration::from_secs(600)), Ok(()));
         assert_eq!((pool.used_bytes(), second.grant(2 * MIB)), (3 * MIB, None));
         first.shrink_to(0);
         assert!(second.grant(2 * MIB).is_some());
@@ -313,7 +337,7 @@ mod tests {
     fn a_turn_tells_other_turns_from_clients_and_does_not_wait_again_for_those() {
         let (pool, seats) = (Pool::new(40 * MIB), Seats::new(2, 1));
         let [first, second] = [(); 2].map(|()| TurnMemory::new(&pool, Arc::clone(&seats), MIB));
-        let wait = |deadline| second.wait_for(Lack::Bytes(20 * MIB), 100, deadline);
+        let wait = |deadline| second.wait_for(Lack::Bytes(20 * MIB), SHORT, deadline);
         assert!(first.grant(20 * MIB).is_some());
         assert_eq!(wait(Instant::now()), Err(Obstacle::Turns));
         first.end_run();
@@ -331,16 +355,34 @@ mod tests {
         assert!(wait(far) == Err(Obstacle::Clients) && Instant::now() < far);
         drop(of_clients);
         assert_eq!(wait(far), Ok(()));
-        assert_eq!(first.wait_for(Lack::Seat, 100, Instant::now()), Err(Obstacle::Clients));
+        assert_eq!(first.wait_for(Lack::Seat, SHORT, Instant::now()), Err(Obstacle::Clients));
         seats.line().held_at = None;
-        assert_eq!(first.wait_for(Lack::Seat, 100, Instant::now()), Err(Obstacle::Turns));
+        assert_eq!(first.wait_for(Lack::Seat, SHORT, Instant::now()), Err(Obstacle::Turns));
+    }
+
+    #[test]
+    fn a_partition_that_has_waited_in_vain_comes_back_to_its_place() {
+        let seats = Seats::new(2, 8);
+        let join_elsewhere = |partition| {
+            thread::scope(|scope| {
+                assert!(scope.spawn(|| seats.join(PartitionId(partition), Lack::Seat)).join().expect("it ends"))
+            });
+        };
+        assert!(seats.join(PartitionId(1), Lack::Seat));
+        // However slow the machine is.
+        seats.line().places.values_mut().for_each(|(_, asked_at)| *asked_at += Duration::from_secs(600));
+        join_elsewhere(2);
+        seats.leave(false);
+        join_elsewhere(3);
+        assert!(!seats.take(1, || true));
+        assert!(seats.join(PartitionId(1), Lack::Seat) && seats.take(1, || true));
     }
 
     #[test]
     fn the_turn_of_a_long_command_overdraws_a_pool_that_waiting_commands_have_filled() {
         let (pool, seats) = (Pool::new(40 * MIB), Seats::new(2, 1));
         let (turn, _waiting) = (TurnMemory::new(&pool, seats, MIB), pool.reserve(Purpose::Request, 30 * MIB));
-        let wait = || turn.wait_for(Lack::Bytes(5 * MIB), MIB / 2, Instant::now());
+        let wait = || turn.wait_for(Lack::Bytes(5 * MIB), Asker { command_bytes: MIB / 2, ..SHORT }, Instant::now());
         pool.set_short(true);
         assert_eq!(wait(), Err(Obstacle::Clients), "the process is near its real limit");
         pool.set_short(false);

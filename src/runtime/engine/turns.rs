@@ -21,7 +21,7 @@ use jumpgate_types::redis::{Failure, Reply, Step};
 
 use super::Engine;
 use super::turn_clock::TurnClock;
-use super::turn_memory::{Lack, Obstacle, STEP_BYTES, Seats, TurnMemory};
+use super::turn_memory::{Asker, Lack, Obstacle, STEP_BYTES, Seats, TurnMemory};
 use crate::runtime::sweeps;
 
 /// Turns of different partitions that run at once, unless the machine has more cores. Slow scripts leave room for others.
@@ -193,7 +193,8 @@ impl Executor {
             let deadline = if lack == Lack::Seat { &mut seat_by } else { &mut bytes_by };
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + WAIT_MAX);
             let command_bytes = turn.run.steps.iter().map(Step::bytes).sum();
-            self.memory.wait_for(lack, command_bytes, deadline).map_err(|obstacle| match obstacle {
+            let asker = Asker { partition: turn.id.partition, command_bytes };
+            self.memory.wait_for(lack, asker, deadline).map_err(|obstacle| match obstacle {
                 Obstacle::Turns => Halt::Refused(Error::DeadlineBefore(format!("{KEPT_BUSY}its primary busy"))),
                 Obstacle::Clients => Halt::Refused(Error::Busy(MEMORY_IN_USE.to_owned())),
             })?;
