@@ -53,6 +53,43 @@ fn a_follower_asks_the_primary_itself_and_the_leader_if_their_link_is_broken() {
     }
 }
 
+/// A large pop isn't begun with half of a run's time.
+#[test]
+fn a_follower_hands_out_large_jobs_soon_after_a_request_got_no_answer() {
+    let options = WorldOptions { shards: 1, process_bytes: vec![32 << 20; 3], ..WorldOptions::default() };
+    let mut world = World::new(WorldOptions { memory_bytes: Some(1 << 30), ..options }, 1);
+    assert!(world.run_until(PATIENCE, is_whole));
+    let ((follower, key), job) = (follower_and_key(&world), "x".repeat(600 << 10));
+    assert_eq!(send(&mut world, follower, &key, &format!("RPUSH {key} {job}")), (Reply::number(1), 1));
+    let (primary, _) = world.copies_of(&key).expect("it has copies");
+    world.network.cut_both_ways(follower, primary, false, true);
+    assert!(matches!(send(&mut world, follower, &key, &format!("RPUSH {key} lost")), (Reply::Error(_), _)));
+    world.network.calm();
+    world.run(Duration::from_secs(10));
+    let (popped, attempts) = send(&mut world, follower, &key, &format!("LPOP {key}"));
+    assert!(popped == Reply::text(job), "{attempts} attempts: {:.200}", format!("{popped:?}"));
+}
+
+#[test]
+fn runs_keep_time_for_the_leader_on_a_broken_link_although_another_link_answers() {
+    let mut world = World::new(WorldOptions { nodes: 5, shards: 1, ..WorldOptions::default() }, 1);
+    assert!(world.run_until(PATIENCE, is_whole));
+    let leader = world.leader().expect("it has one");
+    let [follower, cut_off, reached] = [1, 2, 3].map(|nth| Slot((leader.0 + nth) % 5));
+    let [far, near] = [cut_off, reached].map(|primary| {
+        let is_wanted =
+            |key: &Key| world.copies_of(key).is_some_and(|(it, backups)| it == primary && !backups.contains(&follower));
+        (0..).map(|nth| format!("key{nth}").parse().expect("a key")).find(is_wanted).expect("one is")
+    });
+    world.network.cut_both_ways(follower, cut_off, false, true);
+    assert!(matches!(send(&mut world, follower, &far, &format!("INCR {far}")), (Reply::Error(_), _)));
+    for count in 1..=3 {
+        world.run(Duration::from_secs(10));
+        assert_eq!(send(&mut world, follower, &near, &format!("INCR {near}")), (Reply::number(count), 1));
+        assert_eq!(send(&mut world, follower, &far, &format!("INCR {far}")), (Reply::number(count), 2));
+    }
+}
+
 #[test]
 fn writes_of_several_clients_that_are_gathered_are_committed_together() {
     let commits = |gathers| {

@@ -22,6 +22,7 @@
 //! |---|---|
 //! | `validation` | whether a request is within the limits |
 //! | `requests`, `in_flight` | a client's request: executed, forwarded, delayed or refused; those that wait |
+//! | `detours` | when requests go through the leader, because a link may be broken |
 //! | `local_reads` | reads that the primary answers without a request |
 //! | `degraded` | reads without a quorum |
 //! | `unsent` | answers that didn't fit into the queue to another node |
@@ -48,6 +49,7 @@ mod candidates;
 mod census;
 mod cursors;
 mod degraded;
+mod detours;
 mod eviction;
 mod feed_events;
 mod field_expiry;
@@ -220,6 +222,7 @@ pub struct ShardCore {
     in_flight: FxHashMap<RequestId, InFlight>,
     /// Waiting requests, with their partitions.
     waiting: Vec<(PartitionId, Work)>,
+    detours: detours::Detours,
     runs: Runs,
     waiters: waiters::Waiters,
     holds: holds::Holds,
@@ -272,6 +275,7 @@ impl ShardCore {
             verifier: Verifier::new(seed),
             scans: Scans::new(options.filling_bytes_max, options.moving_bytes_per_second),
             pace: pace::Pace::new(),
+            detours: detours::Detours::default(),
             runs: Runs::new(seed ^ 0x5ca9, &options),
             view: Arc::new(View { me: options.me, ..View::default() }),
             options,
@@ -433,6 +437,7 @@ impl ShardCore {
                 if matches!(self.in_flight.get(&id), Some(InFlight::Forwarded { to, .. }) if *to == from)
                     && let Some(in_flight) = self.in_flight.remove(&id)
                 {
+                    self.detours.on_answer(now, from.slot);
                     self.reply(in_flight.origin(), result);
                 } else if let Some(origin) = self.take_forwarded_wait(id, from) {
                     self.reply(origin, result);

@@ -25,11 +25,6 @@ use crate::replica;
 /// The receiver of a forwarded request gives up this much earlier than the sender, at most by a quarter of the time
 /// left. So its answer that it never began a write arrives before the sender has to report an unknown outcome.
 const ANSWER_TRAVELS_FOR: Duration = SWEEP_EVERY.saturating_mul(3);
-/// How long runs go through the leader after a direct request got no answer. The link to its primary may be broken.
-const DETOUR_FOR: Duration = Duration::from_secs(5);
-/// For this long after that, a run that goes straight to its primary keeps half of its time for the way through the leader.
-/// Other runs don't, because they would lose their place in a busy partition's queue. A `Get` or `Put` goes through the leader.
-const DOUBT_FOR: Duration = Duration::from_secs(60);
 /// The capacity that the map of requests in flight keeps when it shrinks.
 const IN_FLIGHT_KEPT: usize = 512;
 
@@ -126,10 +121,10 @@ impl ShardCore {
             return None;
         }
         let is_direct = match (&work.request.operation, work.path) {
-            (Operation::Run(Attempt::Read | Attempt::First, _), _) => now >= self.runs.detour_until,
+            (Operation::Run(Attempt::Read | Attempt::First, _), _) => !self.detours.is_under_way(now),
             (Operation::Run(..), _) | (_, Path::Configured) => false,
             // Without a leader it waits here, so that a write is known not to have happened.
-            (_, Path::Direct) => self.view.leader.is_some() && !self.doubts_links(now),
+            (_, Path::Direct) => self.view.leader.is_some() && !self.detours.doubts_any(now),
         };
         let to = if self.relays(work) && !is_direct { self.view.leader } else { primary };
         to.filter(|&to| to != self.view.me && self.view.peer(to.slot) == Some(to))
@@ -140,16 +135,10 @@ impl ShardCore {
         self.options.followers != FollowerMode::Route && work.hops == 0 && !self.view.is_leader()
     }
 
-    /// Whether a request that went past the leader has lately got no answer.
-    fn doubts_links(&self, now: Instant) -> bool {
-        let detour_until = self.runs.detour_until;
-        detour_until != Instant::ZERO && now < detour_until + DOUBT_FOR
-    }
-
     /// Whether `work` goes past the leader to `to`, and keeps half of its time for a repeat through the leader.
     fn keeps_time(&self, now: Instant, work: &Work, to: NodeId) -> bool {
         let may_be_repeated = match work.request.operation {
-            Operation::Run(..) => self.doubts_links(now) && !is_wait(work),
+            Operation::Run(..) => self.detours.doubts(now, to.slot) && !is_wait(work),
             _ => work.deadline.since(now) > lane::TIMEOUT / 2,
         };
         may_be_repeated && self.relays(work) && Some(to) != self.view.leader
@@ -494,11 +483,6 @@ impl ShardCore {
         }
     }
 
-    /// A direct request got no answer, so the next ones go through the leader.
-    pub(super) fn begin_detour(&mut self, now: Instant) {
-        self.runs.detour_until = now + DETOUR_FOR;
-    }
-
     /// Answers overdue requests, and asks again for missing parts of others.
     pub(super) fn sweep(&mut self, now: Instant) {
         self.sweep_at = now + SWEEP_EVERY;
@@ -513,7 +497,7 @@ impl ShardCore {
             if let InFlight::Forwarded { work, .. } = &in_flight
                 && (work.path == Path::Direct || matches!(work.request.operation, Operation::Run(..)))
             {
-                self.begin_detour(now);
+                self.detours.begin(now);
             }
             let detail = "the deadline passed while it was under way".to_owned();
             let error =

@@ -118,8 +118,6 @@ pub(super) struct Runs {
     overruns: Overruns,
     /// The time of day when the node's clock was zero.
     unix_micros_at_zero: u64,
-    /// Until then runs go through the leader, because one that went straight to its primary got no answer.
-    pub(super) detour_until: Instant,
 }
 
 /// A turn, and the requests that wait for its end.
@@ -150,7 +148,6 @@ impl Runs {
             cursors,
             overruns: Overruns::default(),
             unix_micros_at_zero,
-            detour_until: Instant::ZERO,
         }
     }
 

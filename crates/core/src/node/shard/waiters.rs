@@ -416,7 +416,7 @@ impl ShardCore {
             }
         }
         while let Some(&(_, id)) = self.waiters.forwarded_deadlines.first().filter(|(at, _)| *at <= now) {
-            self.begin_detour(now);
+            self.detours.begin(now);
             self.fail_forwarded_wait(id);
         }
         self.wake_waiters(now);
