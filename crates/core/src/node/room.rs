@@ -152,9 +152,9 @@ impl Rooms {
         self.of(slots).any(|room| room.is_strained.load(Ordering::Relaxed))
     }
 
-    /// Whether the node in `slot` couldn't keep a further long reply.
-    pub(super) fn has_unread_replies(&self, slot: Slot) -> bool {
-        self.0.get(slot.index()).is_some_and(|room| room.has_unread_replies.load(Ordering::Relaxed))
+    /// Whether one of these nodes couldn't keep a further long reply.
+    pub(super) fn has_unread_replies(&self, slots: SlotSet) -> bool {
+        self.of(slots).any(|room| room.has_unread_replies.load(Ordering::Relaxed))
     }
 
     /// The most that one write may add on these nodes. On its way it takes room a second time.

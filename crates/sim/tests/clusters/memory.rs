@@ -360,6 +360,26 @@ fn pops_of_large_jobs_keep_the_pace_and_small_ones_pass_them() {
 }
 
 #[test]
+fn a_busy_queue_of_modest_jobs_leaves_large_pops_their_turns() {
+    let mut world = in_containers(&[4, 4, 4], WorldOptions::default());
+    assert_eq!(reply(&mut world, &format!("RPUSH {{jobs}} {}", "x".repeat(600 << 10))), Reply::number(1));
+    world.run(Duration::from_secs(2));
+    let pass_modest_job = |world: &mut World| {
+        assert_eq!(reply(world, &format!("RPUSH {{jobs}}mail {}", "m".repeat(20 << 10))), Reply::number(1));
+        assert!(reply(world, "LPOP {jobs}mail").bytes() > 20 << 10);
+    };
+    pass_modest_job(&mut world);
+    let pop = world.run_of(&"{jobs}".parse().expect("a key"), "LPOP {jobs}");
+    let Some((shard, Submitted::Later(id))) = world.submit(N1, pop) else { panic!("a write takes time") };
+    while !world.has_answer(N1, shard, id) {
+        world.run(Duration::from_millis(70));
+        pass_modest_job(&mut world);
+    }
+    let answer = world.take_answer(N1, shard, id);
+    assert!(matches!(answer, Some(Ok(_))), "{answer:?}");
+}
+
+#[test]
 fn a_large_pop_that_begins_too_late_for_its_reply_leaves_its_job() {
     let mut world = in_containers(&[32, 32, 32], WorldOptions::default());
     assert_eq!(reply(&mut world, &format!("RPUSH {{jobs}} {}", "x".repeat(600 << 10))), Reply::number(1));

@@ -80,13 +80,10 @@ impl ShardCore {
         if work.moved_bytes == 0 {
             return false;
         }
-        let (asker, bytes) = (self.asker(work), u64::from(work.moved_bytes));
-        let nodes = self.replicas[index].holders().with(asker);
-        let bytes_max = self.view.rooms.write_bytes_max(nodes);
-        let is_out_of_turn = bytes > bytes_max / TIGHT_PART && !self.has_tight_slot(now);
-        if bytes > MODEST_BYTES_MAX
-            && (bytes > bytes_max || is_out_of_turn || self.view.rooms.has_unread_replies(asker))
-        {
+        let (askers, bytes, rooms) = (self.askers(work), u64::from(work.moved_bytes), &self.view.rooms);
+        let nodes = self.replicas[index].holders().union(askers);
+        let lacks_room = bytes > rooms.write_bytes_max(nodes) || rooms.has_unread_replies(askers);
+        if bytes > MODEST_BYTES_MAX && lacks_room || self.is_tight(bytes, nodes) && !self.has_tight_slot(now) {
             self.pace.writes_at = self.pace.writes_at.min(now + TIGHT_SLOT / 8);
             return true;
         }
@@ -98,7 +95,7 @@ impl ShardCore {
         let bytes = u64::from(work.moved_bytes);
         bytes > MODEST_BYTES_MAX
             && begun + LONG_REPLY_NEEDS >= work.deadline
-            && bytes > self.view.rooms.write_bytes_max(SlotSet::EMPTY.with(self.asker(work))) / DROPPED_PART
+            && bytes > self.view.rooms.write_bytes_max(self.askers(work)) / DROPPED_PART
     }
 
     /// Lets `work` wait that is held back. It is refused before its time ends, so that its client knows that nothing has happened.
@@ -111,6 +108,11 @@ impl ShardCore {
         self.reply(work.origin, Err(Error::DeadlineBefore(detail)));
     }
 
+    /// Whether a write that moves `bytes` on `nodes` needs a [`TIGHT_SLOT`].
+    fn is_tight(&self, bytes: u64, nodes: SlotSet) -> bool {
+        bytes > MODEST_BYTES_MAX.max(self.view.rooms.write_bytes_max(nodes) / TIGHT_PART)
+    }
+
     /// Whether the first half of this node's [`TIGHT_SLOT`] has come, and is unused. Clocks that differ only make slots overlap.
     fn has_tight_slot(&self, now: Instant) -> bool {
         let half = self.runs.clock(now).unix_micros / (TIGHT_SLOT.as_micros() as u64 / 2);
@@ -121,17 +123,21 @@ impl ShardCore {
     /// Counts the long reply of `work`, if it has one. On its way it takes room a second time.
     pub(super) fn spend_room_for_reply(&mut self, now: Instant, index: usize, work: &Work) {
         if work.moved_bytes > 0 {
-            self.pace.tight_reply_at = now + TIGHT_SLOT / 2;
-            let nodes = self.replicas[index].holders().with(self.asker(work));
-            nodes.iter().for_each(|slot| self.spend_room(now, slot, 2 * u64::from(work.moved_bytes)));
+            let (nodes, bytes) = (self.replicas[index].holders().union(self.askers(work)), u64::from(work.moved_bytes));
+            // If others used up the slot too, a busy queue would leave none.
+            if self.is_tight(bytes, nodes) {
+                self.pace.tight_reply_at = now + TIGHT_SLOT / 2;
+            }
+            nodes.iter().for_each(|slot| self.spend_room(now, slot, 2 * bytes));
         }
     }
 
-    /// The node that gets the answer to `work`.
-    fn asker(&self, work: &Work) -> Slot {
+    /// The nodes that may get the answer to `work`. One that came by a detour doesn't name its gateway.
+    fn askers(&self, work: &Work) -> SlotSet {
         match work.origin {
-            Origin::Client(_) => self.view.me.slot,
-            Origin::Peer { node, .. } => node.slot,
+            Origin::Client(_) => SlotSet::EMPTY.with(self.view.me.slot),
+            Origin::Peer { node, .. } if work.hops > 1 => self.view.up.with(node.slot),
+            Origin::Peer { node, .. } => SlotSet::EMPTY.with(node.slot),
         }
     }
 
