@@ -20,6 +20,8 @@ pub(super) struct FaultWatch {
     leased_until: AtomicU64,
     /// The longest failover with the present times, in milliseconds.
     failover_ms: AtomicU64,
+    /// How often this node was declared down, or up. Views may skip both.
+    verdicts: AtomicU64,
 }
 
 impl FaultWatch {
@@ -29,6 +31,15 @@ impl FaultWatch {
         if before.up.iter().any(is_gone) || !view.stopping.is_subset(before.stopping) {
             self.fault_at.store(now.0, Ordering::SeqCst);
         }
+    }
+
+    /// Notes that this node was declared down, or up.
+    pub(super) fn note_verdict(&self) {
+        self.verdicts.fetch_add(1, Ordering::SeqCst);
+    }
+
+    pub(super) fn verdicts(&self) -> u64 {
+        self.verdicts.load(Ordering::SeqCst)
     }
 
     /// Notes a new lease, or its loss.

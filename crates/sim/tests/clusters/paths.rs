@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use jumpgate_commands::lane::{Client, Lane, OpenRuns, Queued};
 use jumpgate_core::node::{Path, Submitted};
-use jumpgate_sim::{World, WorldOptions, command, is_whole};
-use jumpgate_types::api::{Key, Operation, Precondition, PutMode, Request};
+use jumpgate_sim::{Cut, World, WorldOptions, command, is_whole};
+use jumpgate_types::api::{Error, Key, Operation, Precondition, PutMode, Request};
 use jumpgate_types::base::{Blob, Slot};
 use jumpgate_types::redis::{Access, Protocol, Reply, Step};
 
@@ -68,6 +68,41 @@ fn a_follower_hands_out_large_jobs_soon_after_a_request_got_no_answer() {
     world.run(Duration::from_secs(10));
     let (popped, attempts) = send(&mut world, follower, &key, &format!("LPOP {key}"));
     assert!(popped == Reply::text(job), "{attempts} attempts: {:.200}", format!("{popped:?}"));
+}
+
+#[test]
+fn a_large_pop_that_goes_through_the_leader_waits_for_the_room_of_its_gateway() {
+    let formed = |process_bytes| {
+        let options = WorldOptions { shards: 1, process_bytes, memory_bytes: Some(1 << 30), ..WorldOptions::default() };
+        let mut world = World::new(options, 1);
+        assert!(world.run_until(PATIENCE, is_whole));
+        world
+    };
+    let (follower, key) = follower_and_key(&formed(vec![32 << 20; 3]));
+    let mut world = formed((0..3).map(|slot| if Slot(slot) == follower { 1 << 20 } else { 32 << 20 }).collect());
+    assert_eq!(follower_and_key(&world), (follower, key.clone()));
+    let (primary, _) = world.copies_of(&key).expect("it has copies");
+    assert_eq!(send(&mut world, primary, &key, &format!("RPUSH {key} {}", "x".repeat(600 << 10))).0, Reply::number(1));
+    world.network.cut_both_ways(follower, primary, false, true);
+    assert!(matches!(send(&mut world, follower, &key, &format!("RPUSH {key} lost")), (Reply::Error(_), _)));
+    assert!(matches!(send(&mut world, follower, &key, &format!("LPOP {key}")), (Reply::Error(_), _)));
+    assert_eq!(send(&mut world, follower, &key, &format!("LLEN {key}")), (Reply::number(1), 1));
+}
+
+/// The others drop what they have queued for such a node, and a pop's reply is stored only for seconds.
+#[test]
+fn a_follower_that_was_declared_down_does_not_wait_for_lost_answers() {
+    let mut world = formed(3, 1);
+    let (follower, key) = follower_and_key(&world);
+    let (primary, _) = world.copies_of(&key).expect("it has copies");
+    world.network.cuts.push(Cut { from: primary, to: follower, pulse: false, stream: true });
+    let run = world.run_of(&key, &format!("INCR {key}"));
+    let Some((shard, Submitted::Later(id))) = world.submit(follower, run) else { panic!("a write takes time") };
+    world.run(Duration::from_millis(20));
+    world.pause(follower, Duration::from_millis(500));
+    world.run(Duration::from_secs(1));
+    let answer = world.poll_answer(follower, shard, id);
+    assert!(matches!(answer, Some(Err(Error::OutcomeUnknown(_)))), "{answer:?}");
 }
 
 #[test]

@@ -471,6 +471,9 @@ impl Member {
         let command: Command = codec::decode(bytes).expect("a log entry was validated or proposed here");
         let was_up = self.state.up();
         self.state.apply(entry.index, &command);
+        if was_up.contains(self.me.slot) != self.state.up().contains(self.me.slot) {
+            self.measurements.clocks().faults.note_verdict();
+        }
         match command {
             Command::NodeDown { node, .. } if was_up.contains(node.slot) => {
                 out.push(ControlOutput::Event(ControlEvent::NodeDown { node }));

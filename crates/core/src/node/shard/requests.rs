@@ -450,10 +450,17 @@ impl ShardCore {
         if self.view.let_go.contains(slot) {
             return;
         }
-        let is_repeated = |Work { request, .. }: &Work| {
-            !request.operation.is_write() || request.once.is_some_and(|once| once.gateway_and_number().is_some())
-        };
         self.reroute(now, |to, work| to.slot == slot && is_repeated(work), "may have got it when the connection broke");
+    }
+
+    /// The same if this node was declared down, or is up again: meanwhile the others drop what they have queued for it.
+    pub(super) fn reroute_after_verdict(&mut self, now: Instant) {
+        let (verdicts, me) = (self.view.clocks.faults.verdicts(), self.view.me);
+        // The others keep what they have for a node that stops.
+        let stops = self.view.stopping.union(self.view.let_go).contains(me.slot);
+        if std::mem::replace(&mut self.verdicts, verdicts) != verdicts && !stops {
+            self.reroute(now, |to, work| to != me && is_repeated(work), "may have answered while this node was down");
+        }
     }
 
     /// Gives up the forwarded requests whose answers may never come. Reads are forwarded again.
@@ -509,6 +516,11 @@ impl ShardCore {
         self.sweep_gathers(now);
         self.sweep_censuses(now);
     }
+}
+
+/// Whether `work` is a read, or a write that its gateway can repeat.
+fn is_repeated(Work { request, .. }: &Work) -> bool {
+    !request.operation.is_write() || request.once.is_some_and(|once| once.gateway_and_number().is_some())
 }
 
 /// The answer to a read.
