@@ -91,18 +91,31 @@ fn a_large_pop_that_goes_through_the_leader_waits_for_the_room_of_its_gateway() 
 
 /// The others drop what they have queued for such a node, and a pop's reply is stored only for seconds.
 #[test]
-fn a_follower_that_was_declared_down_does_not_wait_for_lost_answers() {
-    let mut world = formed(3, 1);
+fn a_follower_that_was_declared_down_gives_up_long_answers_and_still_awaits_short_ones() {
+    let mut world = World::new(WorldOptions { memory_bytes: Some(1 << 30), ..WorldOptions::default() }, 1);
+    assert!(world.run_until(PATIENCE, is_whole));
     let (follower, key) = follower_and_key(&world);
     let (primary, _) = world.copies_of(&key).expect("it has copies");
+    for count in 1..=5 {
+        let push = format!("RPUSH {key} {}", "x".repeat(900 << 10));
+        assert_eq!(send(&mut world, primary, &key, &push).0, Reply::number(count));
+    }
+    // So the pop is committed well after the notice that it is long.
+    world.network.bytes_per_second = Some(100 << 20);
+    let submit = |world: &mut World, line: String| {
+        let run = world.run_of(&key, &line);
+        let Some((shard, Submitted::Later(id))) = world.submit(follower, run) else { panic!("a write takes time") };
+        world.run(Duration::from_millis(10));
+        (shard, id)
+    };
+    let long = submit(&mut world, format!("LPOP {key} 5"));
     world.network.cuts.push(Cut { from: primary, to: follower, pulse: false, stream: true });
-    let run = world.run_of(&key, &format!("INCR {key}"));
-    let Some((shard, Submitted::Later(id))) = world.submit(follower, run) else { panic!("a write takes time") };
-    world.run(Duration::from_millis(20));
+    let short = submit(&mut world, format!("RPUSH {key} a"));
     world.pause(follower, Duration::from_millis(500));
-    world.run(Duration::from_secs(1));
-    let answer = world.poll_answer(follower, shard, id);
-    assert!(matches!(answer, Some(Err(Error::OutcomeUnknown(_)))), "{answer:?}");
+    world.run(Duration::from_millis(1200));
+    let [long, short] = [long, short].map(|(shard, id)| world.poll_answer(follower, shard, id));
+    assert!(matches!(long, Some(Err(Error::OutcomeUnknown(_)))), "{:.200}", format!("{long:?}"));
+    assert!(short.is_none(), "{short:?}");
 }
 
 #[test]

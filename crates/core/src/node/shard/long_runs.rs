@@ -3,6 +3,9 @@
 //! Only the primary sees that a run is long. It tells the node that has forwarded it, and so on up to the gateway. All of them
 //! then wait [`EXTENSION`] longer for the answer. A long turn says so again and again. The time in which the run may *begin* stays the same, because copies remember
 //! an earlier attempt only for twice as long.
+//!
+//! The others drop what they have queued for a node that is declared down, and that is where long answers are. The extension would
+//! outlast their stored replies, so such a node gives them up early, and its gateway asks again.
 
 use std::time::Duration;
 
@@ -10,11 +13,23 @@ use jumpgate_commands::lane::EXTENSION;
 use jumpgate_types::base::{Instant, NodeId, RequestId};
 
 use super::in_flight::{InFlight, Origin, Work};
+use super::requests::is_repeated;
+use super::runs::has_script;
 use super::{ShardCore, ShardOutput};
 use crate::node::message::{AnswerMessage, PeerMessage};
 
 /// The pause between two notices.
 const EXTEND_EVERY: Duration = Duration::from_secs(2);
+/// The time to read the answers that had left their primaries when this node was declared down.
+const ANSWERS_ARRIVE_WITHIN: Duration = Duration::from_millis(250);
+
+/// The verdicts that this node is down, or up again.
+#[derive(Debug, Default)]
+pub(super) struct Verdicts {
+    count: u64,
+    /// When the shard heard of the last one, until it has acted on it.
+    heard_at: Option<Instant>,
+}
 
 impl Work {
     /// When it is answered at the latest.
@@ -49,5 +64,25 @@ impl ShardCore {
         {
             self.outputs.push_back(work.extend_again(now, self.view.me));
         }
+    }
+
+    /// Looks whether this node was declared down or up since the last view. Nothing is dropped for a node that stops.
+    pub(super) fn note_verdict(&mut self, now: Instant) {
+        let count = self.view.clocks.faults.verdicts();
+        let stops = self.view.stopping.union(self.view.let_go).contains(self.view.me.slot);
+        if count != self.verdicts.count {
+            self.verdicts = Verdicts { count, heard_at: (!stops).then_some(now) };
+        }
+    }
+
+    /// Gives up the long runs from before the last verdict. Scripts stay, because their gateway would suspect them of a crash.
+    pub(super) fn sweep_dropped_answers(&mut self, now: Instant) {
+        let Some(heard_at) = self.verdicts.heard_at.take_if(|at| now >= *at + ANSWERS_ARRIVE_WITHIN) else { return };
+        let me = self.view.me;
+        let is_lost = |to: NodeId, work: &Work| {
+            let is_earlier = work.deadline <= heard_at + Duration::from_millis(work.request.timeout_ms.into());
+            to != me && work.extended_at.is_some() && is_earlier && is_repeated(work) && !has_script(work)
+        };
+        self.reroute(now, is_lost, "may have answered while this node was down");
     }
 }

@@ -8,10 +8,10 @@
 use std::time::Duration;
 
 use jumpgate_commands::run::Outcome;
-use jumpgate_types::api::Error;
+use jumpgate_types::api::{Error, Operation};
 use jumpgate_types::base::rule::{Rule, forbids};
 use jumpgate_types::base::{Instant, Slot, SlotSet, limits};
-use jumpgate_types::redis::Reply;
+use jumpgate_types::redis::{Attempt, Reply};
 
 use super::{Origin, ShardCore, Work};
 use crate::node::room::COST_MAX;
@@ -132,11 +132,13 @@ impl ShardCore {
         }
     }
 
-    /// The nodes that may get the answer to `work`. One that came by a detour doesn't name its gateway.
+    /// The nodes that may get the answer to `work`. One that came by a detour doesn't name its gateway. Nor does a repeat, but its
+    /// refusal for another node's sake would leave its outcome unknown.
     fn askers(&self, work: &Work) -> SlotSet {
+        let is_detoured = work.hops > 1 && matches!(work.request.operation, Operation::Run(Attempt::First, _));
         match work.origin {
             Origin::Client(_) => SlotSet::EMPTY.with(self.view.me.slot),
-            Origin::Peer { node, .. } if work.hops > 1 => self.view.up.with(node.slot),
+            Origin::Peer { node, .. } if is_detoured => self.view.up.with(node.slot),
             Origin::Peer { node, .. } => SlotSet::EMPTY.with(node.slot),
         }
     }

@@ -453,18 +453,8 @@ impl ShardCore {
         self.reroute(now, |to, work| to.slot == slot && is_repeated(work), "may have got it when the connection broke");
     }
 
-    /// The same if this node was declared down, or is up again: meanwhile the others drop what they have queued for it.
-    pub(super) fn reroute_after_verdict(&mut self, now: Instant) {
-        let (verdicts, me) = (self.view.clocks.faults.verdicts(), self.view.me);
-        // The others keep what they have for a node that stops.
-        let stops = self.view.stopping.union(self.view.let_go).contains(me.slot);
-        if std::mem::replace(&mut self.verdicts, verdicts) != verdicts && !stops {
-            self.reroute(now, |to, work| to != me && is_repeated(work), "may have answered while this node was down");
-        }
-    }
-
     /// Gives up the forwarded requests whose answers may never come. Reads are forwarded again.
-    fn reroute(&mut self, now: Instant, is_lost: impl Fn(NodeId, &Work) -> bool, why: &str) {
+    pub(super) fn reroute(&mut self, now: Instant, is_lost: impl Fn(NodeId, &Work) -> bool, why: &str) {
         for id in self.in_flight_where(|it| matches!(it, InFlight::Forwarded { to, work } if is_lost(*to, work))) {
             let Some(InFlight::Forwarded { to, work }) = self.in_flight.remove(&id) else { continue };
             // This is also true with an idempotency key. The write would be executed only once, but the refusal of a
@@ -497,6 +487,7 @@ impl ShardCore {
         self.sweep_degraded(now);
         self.sweep_unsent(now);
         self.sweep_turns(now);
+        self.sweep_dropped_answers(now);
         // A sweep visits the whole capacity, which a burst of requests leaves large.
         self.in_flight.shrink_to(IN_FLIGHT_KEPT.max(4 * self.in_flight.len()));
         for id in self.in_flight_where(|in_flight| now >= in_flight.deadline()) {
@@ -519,7 +510,7 @@ impl ShardCore {
 }
 
 /// Whether `work` is a read, or a write that its gateway can repeat.
-fn is_repeated(Work { request, .. }: &Work) -> bool {
+pub(super) fn is_repeated(Work { request, .. }: &Work) -> bool {
     !request.operation.is_write() || request.once.is_some_and(|once| once.gateway_and_number().is_some())
 }
 
