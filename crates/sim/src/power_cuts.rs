@@ -2,7 +2,8 @@
 //! right after it. `journal_checks` watches each founding.
 //!
 //! In a *gentle* round the disks are healthy, and one node at most is away before the end. Then the cluster must start by
-//! itself, lose two seconds at most, and set no file aside. In the others disks stall, fill up, are damaged and vanish. Then it
+//! itself, lose two seconds at most, and set no file aside. Only if the power fails again before survivors have a new copy on their disks, it
+//! may ask about an old one. In the others disks stall, fill up, are damaged and vanish. Then it
 //! must serve, or say what it waits for.
 
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use std::time::Duration;
 use jumpgate_core::journal::Disk as _;
 use jumpgate_core::keep::FileName;
 use jumpgate_types::api::{AdminAction, Database, Key, KeySpace, Operation, Request};
-use jumpgate_types::base::{LogIndex, Rng, Slot};
+use jumpgate_types::base::{Generation, LogIndex, Rng, Slot};
 use jumpgate_types::redis::Step;
 
 use super::disk::Disk;
@@ -53,7 +54,7 @@ impl PowerCuts {
         outcome_of(World::new(options, seed), |world| {
             world.expect_losses();
             let keeps_in_memory = rng.below(3) == 0;
-            let mut operator = Operator { world, rng, keeps_in_memory, drained: None, written: 0 };
+            let mut operator = Operator { keeps_in_memory, ..Operator::new(world, rng) };
             let scans_slowly = operator.rng.below(2) == 0;
             for process in &mut operator.world.nodes {
                 process.journal.disk.sync_takes = operator.rng.duration(Duration::from_millis(40));
@@ -74,9 +75,15 @@ struct Operator<'a> {
     keeps_in_memory: bool,
     drained: Option<Slot>,
     written: u64,
+    /// Whether a partition may be only in the journals from before a lost majority, which are seconds behind the others.
+    may_be_stale: bool,
 }
 
-impl Operator<'_> {
+impl<'a> Operator<'a> {
+    const fn new(world: &'a mut World, rng: Rng) -> Self {
+        Self { world, rng, keeps_in_memory: false, drained: None, written: 0, may_be_stale: false }
+    }
+
     fn slots(&self) -> Vec<Slot> {
         (0..self.world.options.nodes).map(|slot| Slot(slot as u8)).collect()
     }
@@ -120,8 +127,7 @@ impl Operator<'_> {
                 |it: &super::process::Process| it.journal.scans_slowly && it.host.files().next().is_some();
             self.world.histories.is_gentle &=
                 !(self.keeps_in_memory && self.world.nodes.iter().any(rests_on_kept_file));
-            self.slots().into_iter().for_each(|slot| self.cut_power(slot));
-            self.start_all();
+            self.cut_again();
         }
         self.cure();
         if self.world.histories.is_gentle && !may_set_aside && self.set_aside() > set_aside && !self.world.is_broken() {
@@ -285,6 +291,17 @@ impl Operator<'_> {
         }
     }
 
+    fn cut_again(&mut self) {
+        let world = &*self.world;
+        self.may_be_stale =
+            world.leader().and_then(|slot| Some((slot, world.node(slot)?))).is_some_and(|(slot, node)| {
+                node.view().generation != Generation::ZERO
+                    && node.control().journal_status(world.clock(slot)).behind_ms.is_empty()
+            });
+        self.slots().into_iter().for_each(|slot| self.cut_power(slot));
+        self.start_all();
+    }
+
     fn end_all(&mut self) {
         let mut slots = self.slots();
         let first = self.any_slot().index();
@@ -350,7 +367,7 @@ impl Operator<'_> {
 
     /// Does what the cluster recommends until it serves.
     fn cure(&mut self) {
-        let mut has_restarted = false;
+        let (mut has_restarted, may_be_stale) = (false, std::mem::take(&mut self.may_be_stale));
         for _ in 0..CURES_MAX {
             let (begun, mut waits_since) = (self.world.now, None);
             while !self.world.is_broken() && !serves(self.world) && self.world.now.since(begun) < ANSWERS_WITHIN {
@@ -364,6 +381,11 @@ impl Operator<'_> {
                 }
             }
             let world = &mut *self.world;
+            if may_be_stale
+                && world.why_waiting().is_some_and(|why| why.contains("recent copy") && !why.contains("LOST"))
+            {
+                world.histories.is_gentle = false;
+            }
             if world.is_broken() || serves(world) {
                 return world.count("served after a cut");
             } else if world.histories.is_gentle {
@@ -423,11 +445,13 @@ mod tests {
 
     /// Runs `story` once all is on the disks of a cluster with two copies. Returns the complaints.
     fn tell(nodes: usize, seed: u64, story: impl Fn(&mut Operator<'_>)) -> Vec<String> {
-        let options = WorldOptions { replicas: Some(2), has_tiny_steps: true, ..PowerCuts::of(nodes).world };
-        let outcome = outcome_of(World::new(options, seed), |world| {
+        tell_in(WorldOptions { replicas: Some(2), ..PowerCuts::of(nodes).world }, seed, story)
+    }
+
+    fn tell_in(options: WorldOptions, seed: u64, story: impl Fn(&mut Operator<'_>)) -> Vec<String> {
+        let outcome = outcome_of(World::new(WorldOptions { has_tiny_steps: true, ..options }, seed), |world| {
             world.expect_losses();
-            let mut operator =
-                Operator { world, rng: Rng::new(seed), keeps_in_memory: false, drained: None, written: 0 };
+            let mut operator = Operator::new(world, Rng::new(seed));
             assert!(operator.work_until(ANSWERS_WITHIN, is_on_all_disks));
             operator.work_until(Duration::from_secs(2), |_| false);
             story(&mut operator);
@@ -457,6 +481,37 @@ mod tests {
                 operator.start_all();
                 operator.cure();
             });
+        }
+    }
+
+    #[test]
+    fn restarted_nodes_keep_their_journals_in_use_while_a_survivor_has_the_only_other_copy_in_memory() {
+        for seed in 0..4 {
+            let complaints = tell_in(PowerCuts::of(4).world, seed, |operator| {
+                let (survivor, restarted) = (Slot(0), [Slot(1), Slot(2)]);
+                operator.world.signal(survivor);
+                assert!(operator.work_until(ANSWERS_WITHIN, |world| world.node(survivor).is_none()));
+                operator.world.nodes[survivor.index()].journal.disk = Disk::default();
+                start_if_ended(operator.world, survivor);
+                operator.world.nodes[survivor.index()].journal.hangs_until = Instant::FAR;
+                operator.world.histories.is_blind = true;
+                operator.world.nodes.iter_mut().for_each(|it| it.journal.scans_slowly = true);
+                let is_up = |world: &World| world.node(survivor).is_some_and(|it| it.view().up.contains(survivor));
+                assert!(operator.work_until(ANSWERS_WITHIN, is_up));
+                for (slot, after_ms) in restarted.into_iter().zip([50, 200]) {
+                    operator.work_until(Duration::from_millis(after_ms), |_| false);
+                    operator.cut_power(slot);
+                }
+                restarted.into_iter().for_each(|slot| start_if_ended(operator.world, slot));
+                assert!(operator.work_until(ANSWERS_WITHIN, serves));
+                operator.work_until(Duration::from_millis(200), |_| false);
+                operator.cut_again();
+                let asks = |world: &World| world.why_waiting().is_some_and(|why| why.contains("To go on"));
+                assert!(operator.work_until(ANSWERS_WITHIN, |world| serves(world) || asks(world)));
+                let why = operator.world.why_waiting().unwrap_or_default();
+                assert!(!why.contains("LOST"), "{why}");
+            });
+            assert_eq!(complaints, [""; 0], "seed {seed}");
         }
     }
 

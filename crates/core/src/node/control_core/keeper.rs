@@ -8,7 +8,7 @@
 //! ```
 //!
 //! The files of a journal share the fate of the kept file, but stay until the new journal has replaced them on a disk. So do
-//! those with which an operator has let the cluster continue; they are set aside then. They also stay while they have a
+//! those with which an operator has let the cluster continue, or without which survivors have gone on; they are set aside then. They also stay while they have a
 //! partition that the cluster has lost.
 //!
 //! Invariants:
@@ -471,6 +471,10 @@ impl ControlCore {
                 if offer.is_some_and(|offer| {
                     is_unbroken(offer) || goes_on(offer) && has_outlived(&view, offer, has_journal)
                 }) {
+                    self.keeper.file_state = FileState::continued(&view);
+                } else if has_journal && is_whole() && offer.is_some_and(|offer| offer.generation != view.generation) {
+                    // An earlier generation may have lost data. But the survivors may have it in memory only.
+                    self.keeper.journal.iter_mut().for_each(|journal| journal.are_doubtful = true);
                     self.keeper.file_state = FileState::continued(&view);
                 } else {
                     self.set_aside("the cluster went on without this node, and may lack some of its data");
