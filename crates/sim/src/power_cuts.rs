@@ -484,27 +484,32 @@ mod tests {
         }
     }
 
+    /// Of four nodes, the first gets its copies and can't write them. At once the next two restart, and the others go on.
+    fn outlast_restarts_in_memory(operator: &mut Operator<'_>) {
+        let (survivor, restarted) = (Slot(0), [Slot(1), Slot(2)]);
+        operator.world.signal(survivor);
+        assert!(operator.work_until(ANSWERS_WITHIN, |world| world.node(survivor).is_none()));
+        operator.world.nodes[survivor.index()].journal.disk = Disk::default();
+        start_if_ended(operator.world, survivor);
+        operator.world.nodes[survivor.index()].journal.hangs_until = operator.world.now + Duration::from_secs(15);
+        operator.world.histories.is_blind = true;
+        operator.world.nodes.iter_mut().for_each(|it| it.journal.scans_slowly = true);
+        let is_up = |world: &World| world.node(survivor).is_some_and(|it| it.view().up.contains(survivor));
+        assert!(operator.work_until(ANSWERS_WITHIN, is_up));
+        for (slot, after_ms) in restarted.into_iter().zip([50, 200]) {
+            operator.work_until(Duration::from_millis(after_ms), |_| false);
+            operator.cut_power(slot);
+        }
+        restarted.into_iter().for_each(|slot| start_if_ended(operator.world, slot));
+        assert!(operator.work_until(ANSWERS_WITHIN, serves));
+        operator.work_until(Duration::from_millis(200), |_| false);
+    }
+
     #[test]
     fn restarted_nodes_keep_their_journals_in_use_while_a_survivor_has_the_only_other_copy_in_memory() {
         for seed in 0..4 {
             let complaints = tell_in(PowerCuts::of(4).world, seed, |operator| {
-                let (survivor, restarted) = (Slot(0), [Slot(1), Slot(2)]);
-                operator.world.signal(survivor);
-                assert!(operator.work_until(ANSWERS_WITHIN, |world| world.node(survivor).is_none()));
-                operator.world.nodes[survivor.index()].journal.disk = Disk::default();
-                start_if_ended(operator.world, survivor);
-                operator.world.nodes[survivor.index()].journal.hangs_until = Instant::FAR;
-                operator.world.histories.is_blind = true;
-                operator.world.nodes.iter_mut().for_each(|it| it.journal.scans_slowly = true);
-                let is_up = |world: &World| world.node(survivor).is_some_and(|it| it.view().up.contains(survivor));
-                assert!(operator.work_until(ANSWERS_WITHIN, is_up));
-                for (slot, after_ms) in restarted.into_iter().zip([50, 200]) {
-                    operator.work_until(Duration::from_millis(after_ms), |_| false);
-                    operator.cut_power(slot);
-                }
-                restarted.into_iter().for_each(|slot| start_if_ended(operator.world, slot));
-                assert!(operator.work_until(ANSWERS_WITHIN, serves));
-                operator.work_until(Duration::from_millis(200), |_| false);
+                outlast_restarts_in_memory(operator);
                 operator.cut_again();
                 let asks = |world: &World| world.why_waiting().is_some_and(|why| why.contains("To go on"));
                 assert!(operator.work_until(ANSWERS_WITHIN, |world| serves(world) || asks(world)));
@@ -513,6 +518,24 @@ mod tests {
             });
             assert_eq!(complaints, [""; 0], "seed {seed}");
         }
+    }
+
+    #[test]
+    fn journals_that_wait_to_be_set_aside_are_not_deleted_after_another_restart() {
+        let (slot, set_aside) = (Slot(1), std::cell::Cell::new(0));
+        for seed in 0..4 {
+            let complaints = tell_in(PowerCuts::of(4).world, seed, |operator| {
+                outlast_restarts_in_memory(operator);
+                let before = operator.world.nodes[slot.index()].journal.disk.set_aside;
+                operator.world.kill(slot);
+                operator.world.nodes.iter_mut().for_each(|it| it.journal.scans_slowly = false);
+                operator.start_all();
+                assert!(operator.work_until(ANSWERS_WITHIN, is_on_all_disks));
+                set_aside.set(set_aside.get() + operator.world.nodes[slot.index()].journal.disk.set_aside - before);
+            });
+            assert_eq!(complaints, [""; 0], "seed {seed}");
+        }
+        assert!(set_aside.get() > 0);
     }
 
     #[test]

@@ -41,6 +41,8 @@ pub struct RecordedState {
     pub level: Level,
     /// The clusters before it.
     pub origin: Origin,
+    /// Whether the node's earlier files are to be set aside once they are replaced.
+    pub has_doubtful_files: bool,
 }
 
 /// What becomes of files.

@@ -209,8 +209,8 @@ fn replaced_files(
 ) -> Vec<u64> {
     // A kept file may lie in memory, so it replaces none.
     let stands_alone = |chain: &Chain| chain[0].1.base.is_none() && chain.last().is_some_and(|it| it.1.mark.is_some());
-    let suffice =
-        chains.keys().eq(copies.keys()) && chains.values().all(stands_alone) && !holdings.state.origin.is_agreed;
+    let is_doubtful = holdings.state.origin.is_agreed || holdings.state.has_doubtful_files;
+    let suffice = chains.keys().eq(copies.keys()) && chains.values().all(stands_alone) && !is_doubtful;
     let Some(first) = chains.values().map(|chain| chain[0].0).min().filter(|_| suffice) else { return Vec::new() };
     let next = &surveys[first];
     let is_replaced = |survey: &&Survey| {

@@ -372,7 +372,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Records a new identity and a file's first state at once, and `is_due` later states.
+    /// Records a new identity, a file's first state and a change of doubt at once, and `is_due` later states.
     fn record_identity(&mut self, is_due: bool) {
         let (me, unix_ms) = (self.options.me, self.unix_ms);
         let Some(file) = self.files.last_mut().filter(|file| file.is_open) else { return };
@@ -380,8 +380,10 @@ impl Journal {
             file.blocks.add(unix_ms, NO_PARTITION, &Entry::Life(me));
             self.wants_sync = true;
         }
-        let is_new =
-            |state: &&Arc<RecordedState>| file.state.as_ref().is_none_or(|it| is_due && !Arc::ptr_eq(it, state));
+        let is_new = |state: &&Arc<RecordedState>| {
+            let recorded = file.state.as_ref().filter(|it| it.has_doubtful_files == state.has_doubtful_files);
+            recorded.is_none_or(|it| is_due && !Arc::ptr_eq(it, state))
+        };
         if let Some(state) = self.state.as_ref().filter(is_new) {
             file.blocks.add(unix_ms, NO_PARTITION, &Entry::State(Box::new(RecordedState::clone(state))));
             (file.state, self.wants_sync) = (Some(Arc::clone(state)), true);

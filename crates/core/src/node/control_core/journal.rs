@@ -221,9 +221,16 @@ impl ControlCore {
         let blank = Briefing { journal, me, is_founded, inherited, ..Briefing::default() };
         let Some(member) = self.member().filter(|_| self.journals.cluster == view.cluster) else { return blank };
         let index = LogIndex(member.raft().last_index().0 + view.applied.0);
-        if self.journals.state.as_ref().is_none_or(|(known, _)| *known != index) {
+        let has_doubtful_files = self.keeper.has_doubtful_files();
+        let known = self.journals.state.as_ref();
+        if known.is_none_or(|(known, state)| *known != index || state.has_doubtful_files != has_doubtful_files) {
             let origin = member.state().origin().cloned().unwrap_or_default();
-            let state = member.offer(&self.options).map(|(offer, level)| RecordedState { offer, level, origin });
+            let state = member.offer(&self.options).map(|(offer, level)| RecordedState {
+                offer,
+                level,
+                origin,
+                has_doubtful_files,
+            });
             self.journals.state = state.map(|state| (index, Arc::new(state)));
         }
         let partitions = || (0..view.table.len()).map(|number| PartitionId(number as u16));

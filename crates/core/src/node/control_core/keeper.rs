@@ -8,8 +8,8 @@
 //! ```
 //!
 //! The files of a journal share the fate of the kept file, but stay until the new journal has replaced them on a disk. So do
-//! those with which an operator has let the cluster continue, or without which survivors have gone on; they are set aside then. They also stay while they have a
-//! partition that the cluster has lost.
+//! those with which an operator has let the cluster continue, or without which survivors have gone on; they are set aside
+//! then. They also stay while they have a partition that the cluster has lost.
 //!
 //! Invariants:
 //! - No file is replaced, and no file is deleted for any other reason.
@@ -135,6 +135,11 @@ impl Keeper {
         self.journal.as_ref().is_some_and(|journal| journal.fate == Some(Fate::Stay))
     }
 
+    /// Whether the journal's earlier files wait to be set aside. The journal records that, for the next process.
+    pub(super) fn has_doubtful_files(&self) -> bool {
+        self.has_journal_files() && self.journal.as_ref().is_some_and(|journal| journal.are_doubtful)
+    }
+
     fn holdings(&self) -> Option<&Holdings> {
         self.journal_report()?.holdings.as_ref()
     }
@@ -215,8 +220,9 @@ impl ControlCore {
         let Files { folder, report, journal: id, has_inherited } = files;
         self.take_folder(folder);
         let clock = report.holdings.as_ref().map(|it| (it.cluster(), it.newest.unwrap_or_default().clock_ms));
+        let are_doubtful = report.holdings.as_ref().is_some_and(|it| it.state.has_doubtful_files);
         let (report, fate, clock) = (Arc::new(report), has_inherited.then_some(Fate::Stay), clock.unwrap_or_default());
-        self.keeper.journal = Some(JournalFiles { id, report, fate, clock, are_doubtful: false, logged_lost: 0 });
+        self.keeper.journal = Some(JournalFiles { id, report, fate, clock, are_doubtful, logged_lost: 0 });
         self.journals = super::JournalWatch::default();
         self.handle_disk(crate::journal::DiskReport { journal: id, synced_at: now, ..Default::default() });
         self.go_on_after_loading(now);
@@ -473,7 +479,7 @@ impl ControlCore {
                 }) {
                     self.keeper.file_state = FileState::continued(&view);
                 } else if has_journal && is_whole() && offer.is_some_and(|offer| offer.generation != view.generation) {
-                    // An earlier generation may have lost data. But the survivors may have it in memory only.
+                    // A loss may have been accepted meanwhile. If not, the survivors may have the data in memory only.
                     self.keeper.journal.iter_mut().for_each(|journal| journal.are_doubtful = true);
                     self.keeper.file_state = FileState::continued(&view);
                 } else {
@@ -501,7 +507,7 @@ impl ControlCore {
         let Some(origin) = self.state().and_then(|state| state.origin()).filter(|_| is_founder) else { return };
         let (complete_until_ms, is_agreed, may_lack_writes) =
             (origin.complete_until_ms, origin.is_agreed, origin.may_lack_writes);
-        self.keeper.journal.iter_mut().for_each(|journal| journal.are_doubtful = is_agreed);
+        self.keeper.journal.iter_mut().for_each(|journal| journal.are_doubtful |= is_agreed);
         let unix_ms = self.options.unix_micros_at_zero / 1000 + now.0 / 1_000_000;
         let age = Duration::from_millis(unix_ms.saturating_sub(complete_until_ms.unwrap_or(unix_ms)));
         let event = ControlEvent::Journal(JournalEvent::Restored { complete_until_ms, age });
