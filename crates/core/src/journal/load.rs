@@ -124,7 +124,9 @@ fn merge(kept: &mut Report, surveys: &[Survey]) -> Option<Holdings> {
         kept.superseded.push(of_kept.cluster());
     }
     let of_journal = last.and_then(|last| {
-        let state = last.state.clone()?;
+        let mut state = last.state.clone()?;
+        // A power cut may take the entry which says that they are gone.
+        state.has_doubtful_files &= surveys[0].number != last.number;
         let copies = vec![None; state.offer.holders.len()];
         Some(Holdings { state, copies, unix_ms: last.unix_ms, ..Holdings::default() })
     });
