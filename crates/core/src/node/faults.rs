@@ -21,7 +21,7 @@ pub(super) struct FaultWatch {
     /// The longest failover with the present times, in milliseconds.
     failover_ms: AtomicU64,
     /// How often this node was declared down, or up. Views may skip both.
-    verdicts: AtomicU64,
+    declarations: AtomicU64,
 }
 
 impl FaultWatch {
@@ -34,12 +34,12 @@ impl FaultWatch {
     }
 
     /// Notes that this node was declared down, or up.
-    pub(super) fn note_verdict(&self) {
-        self.verdicts.fetch_add(1, Ordering::SeqCst);
+    pub(super) fn note_declaration(&self) {
+        self.declarations.fetch_add(1, Ordering::SeqCst);
     }
 
-    pub(super) fn verdicts(&self) -> u64 {
-        self.verdicts.load(Ordering::SeqCst)
+    pub(super) fn declarations(&self) -> u64 {
+        self.declarations.load(Ordering::SeqCst)
     }
 
     /// Notes a new lease, or its loss.

@@ -472,7 +472,7 @@ impl Member {
         let was_up = self.state.up();
         self.state.apply(entry.index, &command);
         if was_up.contains(self.me.slot) != self.state.up().contains(self.me.slot) {
-            self.measurements.clocks().faults.note_verdict();
+            self.measurements.clocks().faults.note_declaration();
         }
         match command {
             Command::NodeDown { node, .. } if was_up.contains(node.slot) => {

@@ -23,9 +23,9 @@ const EXTEND_EVERY: Duration = Duration::from_secs(2);
 /// The time to read the answers that had left their primaries when this node was declared down.
 const ANSWERS_ARRIVE_WITHIN: Duration = Duration::from_millis(250);
 
-/// The verdicts that this node is down, or up again.
+/// The declarations that this node is down, or up again.
 #[derive(Debug, Default)]
-pub(super) struct Verdicts {
+pub(super) struct Declarations {
     count: u64,
     /// When the shard heard of the last one, until it has acted on it.
     heard_at: Option<Instant>,
@@ -67,17 +67,18 @@ impl ShardCore {
     }
 
     /// Looks whether this node was declared down or up since the last view. Nothing is dropped for a node that stops.
-    pub(super) fn note_verdict(&mut self, now: Instant) {
-        let count = self.view.clocks.faults.verdicts();
+    pub(super) fn note_declaration(&mut self, now: Instant) {
+        let count = self.view.clocks.faults.declarations();
         let stops = self.view.stopping.union(self.view.let_go).contains(self.view.me.slot);
-        if count != self.verdicts.count {
-            self.verdicts = Verdicts { count, heard_at: (!stops).then_some(now) };
+        if count != self.declarations.count {
+            self.declarations = Declarations { count, heard_at: (!stops).then_some(now) };
         }
     }
 
-    /// Gives up the long runs from before the last verdict. Scripts stay, because their gateway would suspect them of a crash.
+    /// Gives up the long runs from before the last declaration. Scripts stay, because their gateway would suspect them of a crash.
     pub(super) fn sweep_dropped_answers(&mut self, now: Instant) {
-        let Some(heard_at) = self.verdicts.heard_at.take_if(|at| now >= *at + ANSWERS_ARRIVE_WITHIN) else { return };
+        let is_due = |heard_at: &mut Instant| now >= *heard_at + ANSWERS_ARRIVE_WITHIN;
+        let Some(heard_at) = self.declarations.heard_at.take_if(is_due) else { return };
         let me = self.view.me;
         let is_lost = |to: NodeId, work: &Work| {
             let is_earlier = work.deadline <= heard_at + Duration::from_millis(work.request.timeout_ms.into());

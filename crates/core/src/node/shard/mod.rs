@@ -223,7 +223,7 @@ pub struct ShardCore {
     /// Waiting requests, with their partitions.
     waiting: Vec<(PartitionId, Work)>,
     detours: detours::Detours,
-    verdicts: long_runs::Verdicts,
+    declarations: long_runs::Declarations,
     runs: Runs,
     waiters: waiters::Waiters,
     holds: holds::Holds,
@@ -277,7 +277,7 @@ impl ShardCore {
             scans: Scans::new(options.filling_bytes_max, options.moving_bytes_per_second),
             pace: pace::Pace::new(),
             detours: detours::Detours::default(),
-            verdicts: long_runs::Verdicts::default(),
+            declarations: long_runs::Declarations::default(),
             runs: Runs::new(seed ^ 0x5ca9, &options),
             view: Arc::new(View { me: options.me, ..View::default() }),
             options,
@@ -486,7 +486,7 @@ impl ShardCore {
         self.go_on_scanning(now);
         self.look_for_misplaced(now);
         self.reroute_from_dead(now);
-        self.note_verdict(now);
+        self.note_declaration(now);
         self.tell_waiters_of_view(now);
         if before.up != view.up {
             self.ask_for_feed(now);
