@@ -2,9 +2,10 @@
 //! right after it. `journal_checks` watches each founding.
 //!
 //! In a *gentle* round the disks are healthy, and one node at most is away before the end. Then the cluster must start by
-//! itself, lose two seconds at most, and set no file aside. Only if the power fails again before survivors have a new copy on their disks, it
-//! may ask about an old one. In the others disks stall, fill up, are damaged and vanish. Then it
-//! must serve, or say what it waits for.
+//! itself, lose two seconds at most, and set no file aside. Only if the power fails again before survivors have a new copy on
+//! their disks, it may ask about an old one.
+//!
+//! In the other rounds disks stall, fill up, are damaged and vanish. Then it must serve, or say what it waits for.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -536,6 +537,26 @@ mod tests {
             assert_eq!(complaints, [""; 0], "seed {seed}");
         }
         assert!(set_aside.get() > 0);
+    }
+
+    #[test]
+    fn a_power_cut_right_after_journals_were_set_aside_does_not_set_their_successor_aside() {
+        let slot = Slot(1);
+        let set_aside = |world: &World| world.nodes[slot.index()].journal.disk.set_aside;
+        let complaints = tell_in(PowerCuts::of(4).world, 0, |operator| {
+            outlast_restarts_in_memory(operator);
+            operator.world.nodes[slot.index()].journal.disk.sync_takes = 2 * WRITE_EVERY;
+            operator.world.nodes.iter_mut().for_each(|it| it.journal.scans_slowly = false);
+            let before = set_aside(operator.world);
+            assert!(operator.work_until(ANSWERS_WITHIN, |world| set_aside(world) > before));
+            operator.world.kill(slot);
+            let disk = &mut operator.world.nodes[slot.index()].journal.disk;
+            *disk = disk.synced_part();
+            operator.start_all();
+            assert!(operator.work_until(ANSWERS_WITHIN, is_on_all_disks));
+            assert_eq!(set_aside(operator.world), 0);
+        });
+        assert_eq!(complaints, [""; 0]);
     }
 
     #[test]
