@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs the committed jumpgate in every way that the manual names, each into a temporary folder. Each installed program
-# has to run `jumpgate dev` and keep a value. It takes about a quarter of an hour.
+# has to run `jumpgate dev` and keep a value. It takes about half an hour on two cores.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 work=$(mktemp -d)
