@@ -560,6 +560,68 @@ mod tests {
     }
 
     #[test]
+    fn survivors_with_full_disks_keep_their_only_journals_in_use() {
+        let complaints = tell_in(PowerCuts::of(4).world, 0, |operator| {
+            operator.world.nodes.iter_mut().for_each(|it| it.journal.disk.full = Some((0, Instant::FAR)));
+            for half in [[Slot(0), Slot(1)], [Slot(2), Slot(3)], [Slot(0), Slot(1)]] {
+                half.into_iter().for_each(|slot| operator.world.kill(slot));
+                half.into_iter().for_each(|slot| start_if_ended(operator.world, slot));
+                assert!(operator.work_until(ANSWERS_WITHIN, serves));
+                operator.work_until(Duration::from_secs(3), |_| false);
+            }
+            assert_eq!(operator.set_aside(), 0);
+        });
+        assert_eq!(complaints, [""; 0]);
+    }
+
+    /// Kills the last three of five nodes, and lets the others go on without their data.
+    fn force_recovery(operator: &mut Operator<'_>) {
+        let view = |world: &World| Arc::clone(world.node(Slot(0)).expect("it runs").view());
+        operator.slots().into_iter().skip(2).for_each(|slot| operator.world.kill(slot));
+        for action in [AdminAction::UnsafeRecover, AdminAction::AcceptLoss] {
+            operator.work_until(Duration::from_secs(3), |_| false);
+            let leader = view(operator.world).leader.map_or(Slot(0), |leader| leader.slot);
+            operator.world.admin(leader, action);
+        }
+        operator.work_until(Duration::from_secs(3), |_| false);
+        assert!(view(operator.world).generation != Generation::ZERO);
+        assert!(view(operator.world).table.iter().all(|record| record.primary.is_some()));
+    }
+
+    #[test]
+    fn a_journal_from_before_a_forced_recovery_is_set_aside_although_its_node_dies_while_it_joins() {
+        for after_ms in (0..80).step_by(10) {
+            let complaints = tell(5, after_ms, |operator| {
+                let slot = Slot(2);
+                force_recovery(operator);
+                start_if_ended(operator.world, slot);
+                while operator.world.node(slot).is_none_or(|node| node.view().settings.is_none()) {
+                    operator.world.run(Duration::from_millis(1));
+                }
+                operator.world.run(Duration::from_millis(after_ms));
+                operator.world.kill(slot);
+                operator.start_all();
+                assert!(operator.work_until(ANSWERS_WITHIN, is_on_all_disks));
+                assert!(operator.world.nodes[slot.index()].journal.disk.set_aside > 0);
+            });
+            assert_eq!(complaints, [""; 0], "after {after_ms} ms");
+        }
+    }
+
+    #[test]
+    fn a_journal_from_before_a_forced_recovery_is_set_aside_after_a_start_of_all_nodes() {
+        let complaints = tell(5, 0, |operator| {
+            force_recovery(operator);
+            operator.slots().into_iter().for_each(|slot| operator.world.kill(slot));
+            operator.start_all();
+            assert!(operator.work_until(ANSWERS_WITHIN, is_on_all_disks));
+            let has_set_aside: Vec<_> = operator.world.nodes.iter().map(|it| it.journal.disk.set_aside > 0).collect();
+            assert_eq!(has_set_aside, [false, false, true, true, true]);
+        });
+        assert_eq!(complaints, [""; 0]);
+    }
+
+    #[test]
     fn a_kept_file_whose_renaming_is_lost_is_not_called_complete() {
         assert_needed(Rule::LoadedFilesAreOutdated, 3, |operator| {
             operator.world.stop_all(Duration::ZERO);

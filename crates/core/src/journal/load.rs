@@ -126,7 +126,7 @@ fn merge(kept: &mut Report, surveys: &[Survey]) -> Option<Holdings> {
     let of_journal = last.and_then(|last| {
         let mut state = last.state.clone()?;
         // Without earlier files the doubt is over. A power cut may have taken the entry that says so.
-        state.has_doubtful_files &= surveys[0].number != last.number;
+        state.has_doubtful_files &= surveys[0].number != last.number || of_kept.is_some();
         let copies = vec![None; state.offer.holders.len()];
         Some(Holdings { state, copies, unix_ms: last.unix_ms, ..Holdings::default() })
     });

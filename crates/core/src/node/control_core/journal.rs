@@ -219,9 +219,11 @@ impl ControlCore {
         let (journal, me) = (self.keeper.journal(), self.me);
         let (is_founded, inherited) = (self.keeper.has_known_cluster(), self.keeper.journal_fate());
         let blank = Briefing { journal, me, is_founded, inherited, ..Briefing::default() };
-        let Some(member) = self.member().filter(|_| self.journals.cluster == view.cluster) else { return blank };
+        // With a newer state in its files, the next process couldn't tell what the cluster has lost since the older ones.
+        let may_record = self.journals.cluster == view.cluster && !self.keeper.is_rejoining();
+        let Some(member) = self.member().filter(|_| may_record) else { return blank };
         let index = LogIndex(member.raft().last_index().0 + view.applied.0);
-        let has_doubtful_files = self.keeper.has_doubtful_files();
+        let has_doubtful_files = self.keeper.has_doubtful_files(member);
         let known = self.journals.state.as_ref();
         if known.is_none_or(|(known, state)| *known != index || state.has_doubtful_files != has_doubtful_files) {
             let origin = member.state().origin().cloned().unwrap_or_default();

@@ -7,9 +7,8 @@
 //!         └─ anything else ─────────────────────────────────────────────────────────────────────────┴─▶ set aside
 //! ```
 //!
-//! The files of a journal share the fate of the kept file, but stay until the new journal has replaced them on a disk. So do
-//! those with which an operator has let the cluster continue, or without which survivors have gone on; they are set aside
-//! then. They also stay while they have a partition that the cluster has lost.
+//! The files of a journal share the fate of the kept file. But if the cluster comes from them, they stay until the new journal
+//! has replaced them on a disk, and while they have a partition that is lost. Those that are set aside then are *doubtful*.
 //!
 //! Invariants:
 //! - No file is replaced, and no file is deleted for any other reason.
@@ -27,7 +26,7 @@ use jumpgate_types::base::{
 
 use super::{ControlCore, ControlOutput, HostAction, Phase};
 use crate::control::Announcement;
-use crate::journal::{Fate, Files, Holdings, JournalReport};
+use crate::journal::{Fate, Files, Holdings, JournalReport, LOST_MS_MAX};
 use crate::keep::{FileName, Folder, KeptData, Offer, Report};
 use crate::node::member::Member;
 use crate::node::message::{FolderNote, SetAside};
@@ -135,9 +134,23 @@ impl Keeper {
         self.journal.as_ref().is_some_and(|journal| journal.fate == Some(Fate::Stay))
     }
 
-    /// Whether the journal's earlier files wait to be set aside. The journal records that, for the next process.
-    pub(super) fn has_doubtful_files(&self) -> bool {
-        self.has_journal_files() && self.journal.as_ref().is_some_and(|journal| journal.are_doubtful)
+    /// Whether the loaded files wait to be set aside. The journal records that, for the next process. It also records entries
+    /// that aren't applied yet, so those count.
+    pub(super) fn has_doubtful_files(&self, member: &Member) -> bool {
+        let FileState::Continued { checked, .. } = self.file_state else { return false };
+        self.journal.as_ref().is_some_and(|journal| journal.are_doubtful || member.may_have_accepted_loss(checked))
+    }
+
+    /// Whether the node has yet to find out if the cluster has lost data since its files were written.
+    pub(super) const fn is_rejoining(&self) -> bool {
+        matches!(self.file_state, FileState::Rejoining)
+    }
+
+    /// Lets the loaded files be set aside once the journal has replaced them. Returns false if no journal uses them.
+    fn doubt_files(&mut self) -> bool {
+        let are_used = self.holdings().is_some();
+        self.journal.iter_mut().for_each(|journal| journal.are_doubtful |= are_used);
+        are_used
     }
 
     fn holdings(&self) -> Option<&Holdings> {
@@ -454,16 +467,19 @@ impl ControlCore {
         let is_whole = || member.state().recovery().is_some_and(|it| it.lossy.is_empty() && it.lost.is_empty());
         match self.keeper.file_state {
             FileState::Offered => {
-                let is_taken = offer.is_some_and(|offer| match member.state().origin() {
-                    Some(origin) => {
-                        origin.taken.contains(view.me.slot)
-                            && origin.ancestors.contains(&offer.cluster)
-                            && (has_journal || !origin.is_agreed)
-                            && view.generation == Generation::ZERO
-                            && !member.may_have_accepted_loss(LogIndex::default())
+                let (is_taken, is_in_doubt) = match (offer, member.state().origin()) {
+                    (Some(offer), Some(origin)) => {
+                        let is_taken = origin.taken.contains(view.me.slot) && origin.ancestors.contains(&offer.cluster);
+                        // The cluster has run on after such files, and may have given up what only they have.
+                        let newest = self.keeper.holdings().and_then(|holdings| holdings.newest);
+                        let is_old = newest.is_some_and(|it| it.clock_ms < origin.clock_ms.saturating_sub(LOST_MS_MAX));
+                        let may_have_lost =
+                            view.generation != Generation::ZERO || member.may_have_accepted_loss(LogIndex::default());
+                        (is_taken, is_taken && (origin.is_agreed || is_old || may_have_lost))
                     }
-                    None => is_whole() && is_taken(&view, offer),
-                });
+                    (offer, _) => (offer.is_some_and(|offer| is_whole() && is_taken(&view, offer)), false),
+                };
+                let is_taken = is_taken && (!is_in_doubt || self.keeper.doubt_files());
                 self.report_restoration(now);
                 self.decide_on_loaded_files(now, &view, requires(Rule::UnusedFilesAreSetAside, is_taken));
             }
@@ -474,13 +490,10 @@ impl ControlCore {
                 let is_unbroken = |offer: &Offer| {
                     has_journal && offer.generation == view.generation && !member.may_have_accepted_loss(offer.index)
                 };
-                if offer.is_some_and(|offer| {
+                let lacks_nothing = offer.is_some_and(|offer| {
                     is_unbroken(offer) || goes_on(offer) && has_outlived(&view, offer, has_journal)
-                }) {
-                    self.keeper.file_state = FileState::continued(&view);
-                } else if has_journal && is_whole() && offer.is_some_and(|offer| offer.generation != view.generation) {
-                    // A loss may have been accepted meanwhile. If not, the survivors may have the data in memory only.
-                    self.keeper.journal.iter_mut().for_each(|journal| journal.are_doubtful = true);
+                });
+                if lacks_nothing || self.keeper.doubt_files() {
                     self.keeper.file_state = FileState::continued(&view);
                 } else {
                     self.set_aside("the cluster went on without this node, and may lack some of its data");
@@ -491,7 +504,7 @@ impl ControlCore {
                 let has_lost = generation != view.generation && !(has_journal && is_whole())
                     || member.may_have_accepted_loss(checked)
                     || !has_journal && offer.is_some_and(|offer| held(offer).any(is_lost));
-                if forbids(Rule::UnusedFilesAreSetAside, has_lost) {
+                if forbids(Rule::UnusedFilesAreSetAside, has_lost) && !self.keeper.doubt_files() {
                     self.set_aside("the cluster has lost data that may be in it");
                 } else {
                     self.keeper.file_state = FileState::Continued { generation, since, checked: view.applied };
@@ -505,9 +518,7 @@ impl ControlCore {
     fn report_restoration(&mut self, now: Instant) {
         let is_founder = self.view.registered(self.me.slot) == Some(self.me);
         let Some(origin) = self.state().and_then(|state| state.origin()).filter(|_| is_founder) else { return };
-        let (complete_until_ms, is_agreed, may_lack_writes) =
-            (origin.complete_until_ms, origin.is_agreed, origin.may_lack_writes);
-        self.keeper.journal.iter_mut().for_each(|journal| journal.are_doubtful |= is_agreed);
+        let (complete_until_ms, may_lack_writes) = (origin.complete_until_ms, origin.may_lack_writes);
         let unix_ms = self.options.unix_micros_at_zero / 1000 + now.0 / 1_000_000;
         let age = Duration::from_millis(unix_ms.saturating_sub(complete_until_ms.unwrap_or(unix_ms)));
         let event = ControlEvent::Journal(JournalEvent::Restored { complete_until_ms, age });
@@ -655,7 +666,7 @@ impl ControlCore {
         if !member.raft().may_commit_without(&survivors) && keeper.announced(now).any(is_new) {
             return;
         }
-        if matches!(keeper.file_state, FileState::Rejoining) {
+        if keeper.is_rejoining() {
             // The copies that count are still those in its file.
             self.end_and_reload();
         } else {
