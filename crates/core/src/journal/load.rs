@@ -3,7 +3,7 @@
 //! Only the files of one *descent* count: those of the last cluster that the node knew, and of the clusters that it was
 //! founded from. A later cluster's copy is better than an earlier one's, and in one cluster the higher position is.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
@@ -213,15 +213,17 @@ fn replaced_files(
     let stands_alone = |chain: &Chain| chain[0].1.base.is_none() && chain.last().is_some_and(|it| it.1.mark.is_some());
     let is_doubtful = holdings.state.origin.is_agreed || holdings.state.has_doubtful_files;
     let suffice = chains.keys().eq(copies.keys()) && chains.values().all(stands_alone) && !is_doubtful;
-    let Some(first) = chains.values().map(|chain| chain[0].0).min().filter(|_| suffice) else { return Vec::new() };
-    let next = &surveys[first];
+    let used: BTreeSet<usize> = chains.values().flatten().map(|(place, _)| *place).collect();
+    let Some(&last) = used.last().filter(|_| suffice) else { return Vec::new() };
+    let next = &surveys[last];
     let is_replaced = |survey: &&Survey| {
         survey.cluster().is_none_or(|cluster| holdings.depth(cluster).is_some())
             && survey.follows.is_none_or(|life| next.follows == Some(life))
             && survey.newest <= next.newest
             && survey.version_max <= next.version_max
     };
-    surveys[..first].iter().filter(is_replaced).map(|survey| survey.number).collect()
+    let unused = (0..last).filter(|place| !used.contains(place)).map(|place| &surveys[place]);
+    unused.filter(is_replaced).map(|survey| survey.number).collect()
 }
 
 /// Replays `chains` into `copies`. A copy whose images can't be read to their ends is dropped.
@@ -380,5 +382,21 @@ impl Storage for Held<'_> {
 
     fn drop_given(&mut self) {
         self.copies.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::journal::Moment;
+
+    #[test]
+    fn a_partition_that_is_only_in_an_old_file_does_not_keep_the_files_after_it() {
+        let surveys: Vec<_> = (1..=6).map(|number| Survey { number, ..Survey::default() }).collect();
+        let mut image = Image::default();
+        image.mark = Some(Moment::default());
+        let chains = BTreeMap::from([(PartitionId(0), vec![(1, image)]), (PartitionId(1), vec![(4, image)])]);
+        let copies = chains.keys().map(|partition| (*partition, KeptCopy::default())).collect();
+        assert_eq!(replaced_files(&Holdings::default(), &surveys, &chains, &copies), [1, 3, 4]);
     }
 }

@@ -29,7 +29,7 @@ pub(super) struct Survey {
 }
 
 /// One image in a file.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Image {
     /// The offsets of its first entry, and of the last one that counts.
     pub(super) begins_at: u64,
