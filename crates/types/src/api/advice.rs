@@ -47,12 +47,9 @@ impl Damage {
 #[must_use]
 pub fn lines(answer: &FullStatus) -> Vec<String> {
     let FullStatus { status, kept, journal, .. } = answer;
-    let has_healthy_journals = !journal.nodes.is_empty() && journal.nodes.iter().all(|node| node.trouble.is_none());
     let mut lines = Vec::from_iter(kept.waiting.iter().map(|why| format!("waiting: {why}")));
     lines.extend(damage(answer));
-    lines.extend(
-        no_quorum::advice(status, has_healthy_journals).iter().flat_map(|text| text.lines().map(str::to_owned)),
-    );
+    lines.extend(no_quorum::advice(status, &journal.nodes).iter().flat_map(|text| text.lines().map(str::to_owned)));
     for NodeJournal { node, trouble, lost_partitions, .. } in &journal.nodes {
         lines.extend(trouble.iter().map(|why| format!("warning: the journal of {node} falls behind: {why}")));
         if *lost_partitions > 0 {
