@@ -622,6 +622,21 @@ mod tests {
     }
 
     #[test]
+    fn nodes_that_are_stopped_one_after_the_other_set_no_journal_aside() {
+        let complaints = tell(3, 0, |operator| {
+            for slot in operator.slots() {
+                operator.world.signal(slot);
+                assert!(operator.work_until(ANSWERS_WITHIN, |world| world.node(slot).is_none()));
+                operator.work_until(Duration::from_secs(4), |_| false);
+            }
+            operator.start_all();
+            assert!(operator.work_until(ANSWERS_WITHIN, is_on_all_disks));
+            assert_eq!(operator.set_aside(), 0);
+        });
+        assert_eq!(complaints, [""; 0]);
+    }
+
+    #[test]
     fn a_kept_file_whose_renaming_is_lost_is_not_called_complete() {
         assert_needed(Rule::LoadedFilesAreOutdated, 3, |operator| {
             operator.world.stop_all(Duration::ZERO);

@@ -106,6 +106,8 @@ pub struct Origin {
     pub ancestors: Vec<ClusterId>,
     /// The slots whose files were considered.
     pub taken: SlotSet,
+    /// Those of them whose files may have data that was given up after they were written.
+    pub doubtful: SlotSet,
     /// Whether acknowledged writes may be missing, and whether an operator had to agree to that.
     pub may_lack_writes: bool,
     /// See `may_lack_writes`.

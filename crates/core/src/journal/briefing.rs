@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bincode::{Decode, Encode};
-use jumpgate_types::base::{Instant, Level, NodeId, Version};
+use jumpgate_types::base::{Instant, Level, LogIndex, NodeId, Version};
 
 use crate::control::Origin;
 use crate::keep::Offer;
@@ -41,6 +41,8 @@ pub struct RecordedState {
     pub level: Level,
     /// The clusters before it.
     pub origin: Origin,
+    /// No loss was accepted after this entry.
+    pub lossless_after: LogIndex,
     /// Whether the node's earlier files are to be set aside once they are replaced.
     pub has_doubtful_files: bool,
 }

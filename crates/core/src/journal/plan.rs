@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{ClusterId, Level, NodeId, PartitionId, Slot, SlotSet, Version};
 
+use super::briefing::RecordedState;
 use super::report::{HeldCopy, Holdings, JournalReport, Moment};
 use crate::control::Origin;
 use crate::keep::{Choice, Holders, KeptData, Plan, Report};
@@ -156,6 +157,19 @@ impl Descent<'_> {
         self.holdings.values().filter_map(|it| it.newest).max()
     }
 
+    fn last_state(&self) -> Option<&RecordedState> {
+        self.holdings.values().map(|it| &it.state).max_by_key(|it| (self.depth(it.offer.cluster), it.offer.age()))
+    }
+
+    /// Whether the cluster has run on after these files, and may have accepted a loss meanwhile.
+    fn may_predate_loss(&self, holdings: &Holdings) -> bool {
+        let is_old = |(own, newest): (Moment, Moment)| newest.clock_ms.saturating_sub(own.clock_ms) > LOST_MS_MAX;
+        let is_lossless = |last: &RecordedState| {
+            last.offer.cluster == holdings.cluster() && last.lossless_after <= holdings.state.offer.index
+        };
+        holdings.newest.zip(self.newest_mark()).is_some_and(is_old) && !self.last_state().is_some_and(is_lossless)
+    }
+
     /// The origin of a cluster that goes on from here without a loss.
     fn origin(&self) -> Origin {
         let origins = || self.holdings.values().map(|it| &it.state.origin);
@@ -163,6 +177,7 @@ impl Descent<'_> {
         Origin {
             ancestors: self.clusters[self.clusters.len().saturating_sub(Origin::ANCESTORS_MAX)..].to_vec(),
             taken: self.holdings.keys().copied().collect(),
+            doubtful: self.holdings.iter().filter(|(_, it)| self.may_predate_loss(it)).map(|(slot, _)| *slot).collect(),
             clock_ms: clock_ms.unwrap_or_default(),
             version_floor: origins().map(|it| it.version_floor).max().unwrap_or_default(),
             ..Origin::default()
@@ -170,11 +185,7 @@ impl Descent<'_> {
     }
 
     fn outcome(&self, files: &Files) -> Option<Outcome> {
-        let state = self
-            .holdings
-            .values()
-            .map(|it| &it.state)
-            .max_by_key(|it| (self.depth(it.offer.cluster), it.offer.age()))?;
+        let state = self.last_state()?;
         let offer = &state.offer;
         let known = offer.registered.iter().flatten().chain(&offer.members.voters).map(|life| life.slot);
         let mut plan = Plan {

@@ -231,6 +231,7 @@ impl ControlCore {
                 offer,
                 level,
                 origin,
+                lossless_after: member.lossless_after(),
                 has_doubtful_files,
             });
             self.journals.state = state.map(|state| (index, Arc::new(state)));

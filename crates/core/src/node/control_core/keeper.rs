@@ -26,7 +26,7 @@ use jumpgate_types::base::{
 
 use super::{ControlCore, ControlOutput, HostAction, Phase};
 use crate::control::Announcement;
-use crate::journal::{Fate, Files, Holdings, JournalReport, LOST_MS_MAX};
+use crate::journal::{Fate, Files, Holdings, JournalReport};
 use crate::keep::{FileName, Folder, KeptData, Offer, Report};
 use crate::node::member::Member;
 use crate::node::message::{FolderNote, SetAside};
@@ -467,19 +467,18 @@ impl ControlCore {
         let is_whole = || member.state().recovery().is_some_and(|it| it.lossy.is_empty() && it.lost.is_empty());
         match self.keeper.file_state {
             FileState::Offered => {
-                let (is_taken, is_in_doubt) = match (offer, member.state().origin()) {
+                let (is_taken, may_have_lost) = match (offer, member.state().origin()) {
                     (Some(offer), Some(origin)) => {
                         let is_taken = origin.taken.contains(view.me.slot) && origin.ancestors.contains(&offer.cluster);
-                        // The cluster has run on after such files, and may have given up what only they have.
-                        let newest = self.keeper.holdings().and_then(|holdings| holdings.newest);
-                        let is_old = newest.is_some_and(|it| it.clock_ms < origin.clock_ms.saturating_sub(LOST_MS_MAX));
-                        let may_have_lost =
-                            view.generation != Generation::ZERO || member.may_have_accepted_loss(LogIndex::default());
-                        (is_taken, is_taken && (origin.is_agreed || is_old || may_have_lost))
+                        let may_have_lost = origin.is_agreed
+                            || origin.doubtful.contains(view.me.slot)
+                            || view.generation != Generation::ZERO
+                            || member.may_have_accepted_loss(LogIndex::default());
+                        (is_taken, may_have_lost)
                     }
                     (offer, _) => (offer.is_some_and(|offer| is_whole() && is_taken(&view, offer)), false),
                 };
-                let is_taken = is_taken && (!is_in_doubt || self.keeper.doubt_files());
+                let is_taken = is_taken && (!may_have_lost || self.keeper.doubt_files());
                 self.report_restoration(now);
                 self.decide_on_loaded_files(now, &view, requires(Rule::UnusedFilesAreSetAside, is_taken));
             }
