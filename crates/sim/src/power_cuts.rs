@@ -2,15 +2,15 @@
 //! right after it. `journal_checks` watches each founding.
 //!
 //! In a *gentle* round the disks are healthy, and one node at most is away before the end. Then the cluster must start by
-//! itself, lose two seconds at most, and set no file aside. Only if the power fails again before survivors have a new copy on
-//! their disks, it may ask about an old one.
+//! itself, lose two seconds at most, and set no file aside. Only if the power fails right after a lost majority, while its status
+//! says that the disks have no recent copy, it may ask about an old one.
 //!
 //! In the other rounds disks stall, fill up, are damaged and vanish. Then it must serve, or say what it waits for.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use jumpgate_core::journal::Disk as _;
+use jumpgate_core::journal::{Disk as _, LOST_MS_MAX};
 use jumpgate_core::keep::FileName;
 use jumpgate_types::api::{AdminAction, Database, Key, KeySpace, Operation, Request};
 use jumpgate_types::base::{Generation, LogIndex, Rng, Slot};
@@ -296,8 +296,8 @@ impl<'a> Operator<'a> {
         let world = &*self.world;
         self.may_be_stale =
             world.leader().and_then(|slot| Some((slot, world.node(slot)?))).is_some_and(|(slot, node)| {
-                node.view().generation != Generation::ZERO
-                    && node.control().journal_status(world.clock(slot)).behind_ms.is_empty()
+                let behind_ms = node.control().journal_status(world.clock(slot)).behind_ms;
+                node.view().generation != Generation::ZERO && behind_ms.first().is_none_or(|ms| *ms > LOST_MS_MAX)
             });
         self.slots().into_iter().for_each(|slot| self.cut_power(slot));
         self.start_all();
