@@ -476,12 +476,61 @@ mod tests {
         ];
         for (rule, nodes, full) in cases {
             assert_needed(rule, nodes, |operator| {
-                operator.world.nodes[..full].iter_mut().for_each(|it| it.journal.disk.full = Some((0, Instant::FAR)));
-                operator.work_until(Duration::from_secs(8), |_| false);
+                work_with_full_disks(operator, full, Duration::from_secs(8));
                 operator.slots().into_iter().for_each(|slot| operator.cut_power(slot));
                 operator.start_all();
                 operator.cure();
             });
+        }
+    }
+
+    /// Lets the first `nodes` disks take nothing more, while clients write for `time`.
+    fn work_with_full_disks(operator: &mut Operator<'_>, nodes: usize, time: Duration) {
+        operator.world.nodes[..nodes].iter_mut().for_each(|it| it.journal.disk.full = Some((0, Instant::FAR)));
+        operator.work_until(time, |_| false);
+    }
+
+    #[test]
+    fn images_from_long_before_a_planned_stop_need_an_operator_if_a_cut_takes_the_kept_files() {
+        assert_needed(Rule::UnwitnessedTimeCounts, 5, |operator| {
+            operator.keeps_in_memory = true;
+            work_with_full_disks(operator, 5, Duration::from_secs(8));
+            operator.world.stop_all(Duration::ZERO);
+            operator.start_all();
+            work_with_full_disks(operator, 2, Duration::from_secs(2));
+            operator.cut_again();
+            operator.cure();
+        });
+    }
+
+    /// Lets the cluster be founded and kills all nodes. The journal of `slot` has no word of that run.
+    fn run_without_journal_of(operator: &mut Operator<'_>, slot: Slot) {
+        operator.slots().into_iter().for_each(|slot| start_if_ended(operator.world, slot));
+        operator.world.nodes[slot.index()].journal.hangs_until = Instant::FAR;
+        operator.cure();
+        operator.work_until(Duration::from_secs(2), |_| false);
+        operator.slots().into_iter().for_each(|slot| operator.world.kill(slot));
+    }
+
+    #[test]
+    fn a_journal_that_has_missed_a_founding_is_set_aside_only_if_an_operator_had_to_agree_to_that() {
+        for is_agreed in [true, false] {
+            let complaints = tell_in(PowerCuts::of(3).world, 0, |operator| {
+                let slot = Slot(2);
+                if is_agreed {
+                    work_with_full_disks(operator, 3, Duration::from_secs(2));
+                } else {
+                    operator.world.kill(slot);
+                    operator.work_until(Duration::from_secs(5), |_| false);
+                }
+                operator.slots().into_iter().for_each(|slot| operator.world.kill(slot));
+                operator.world.nodes.iter_mut().for_each(|it| it.journal.disk.full = None);
+                run_without_journal_of(operator, slot);
+                operator.start_all();
+                assert!(operator.work_until(ANSWERS_WITHIN, is_on_all_disks));
+                assert_eq!(operator.world.nodes[slot.index()].journal.disk.set_aside > 0, is_agreed);
+            });
+            assert_eq!(complaints, [""; 0], "{is_agreed}");
         }
     }
 
@@ -595,9 +644,8 @@ mod tests {
                 let slot = Slot(2);
                 force_recovery(operator);
                 start_if_ended(operator.world, slot);
-                while operator.world.node(slot).is_none_or(|node| node.view().settings.is_none()) {
-                    operator.world.run(Duration::from_millis(1));
-                }
+                let knows_cluster = |world: &World| world.node(slot).is_some_and(|it| it.view().settings.is_some());
+                assert!(operator.world.run_until(ANSWERS_WITHIN, knows_cluster));
                 operator.world.run(Duration::from_millis(after_ms));
                 operator.world.kill(slot);
                 operator.start_all();

@@ -2,7 +2,7 @@
 
 use bincode::{Decode, Encode};
 use jumpgate_types::base::{
-    ClusterId, InSyncChange, KeyHash, Level, NodeId, PartitionId, Slot, SlotSet, Version, limits,
+    ClusterId, InSyncChange, KeyHash, Level, LogIndex, NodeId, PartitionId, Slot, SlotSet, Version, limits,
 };
 
 /// One decision. Nodes judge a command when they *apply* it, not when it is appended: the state may have changed in
@@ -108,6 +108,8 @@ pub struct Origin {
     pub taken: SlotSet,
     /// Those of them whose files may have data that was given up after they were written.
     pub doubtful: SlotSet,
+    /// The last entry of an ancestor in which data may have been given up; entry 0 stands for its founding.
+    pub last_loss: Option<(ClusterId, LogIndex)>,
     /// Whether acknowledged writes may be missing, and whether an operator had to agree to that.
     pub may_lack_writes: bool,
     /// See `may_lack_writes`.

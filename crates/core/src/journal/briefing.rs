@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bincode::{Decode, Encode};
-use jumpgate_types::base::{Instant, Level, LogIndex, NodeId, Version};
+use jumpgate_types::base::{ClusterId, Instant, Level, LogIndex, NodeId, Version};
 
 use crate::control::Origin;
 use crate::keep::Offer;
@@ -45,6 +45,14 @@ pub struct RecordedState {
     pub lossless_after: LogIndex,
     /// Whether the node's earlier files are to be set aside once they are replaced.
     pub has_doubtful_files: bool,
+}
+
+impl RecordedState {
+    /// The [`Origin::last_loss`] of a cluster that goes on from here.
+    pub(super) fn last_loss(&self) -> Option<(ClusterId, LogIndex)> {
+        let is_own = self.origin.is_agreed || self.lossless_after > LogIndex::default();
+        is_own.then_some((self.offer.cluster, self.lossless_after)).or(self.origin.last_loss)
+    }
 }
 
 /// What becomes of files.

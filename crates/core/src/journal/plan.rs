@@ -7,10 +7,11 @@
 //!    on without one of them.
 //! 4. The cluster goes on by itself if that is so, and each partition was marked at most [`LOST_MS_MAX`] before.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
-use jumpgate_types::base::{ClusterId, Level, NodeId, PartitionId, Slot, SlotSet, Version};
+use jumpgate_types::base::{ClusterId, Level, LogIndex, NodeId, PartitionId, Slot, SlotSet, Version};
 
 use super::briefing::RecordedState;
 use super::report::{HeldCopy, Holdings, JournalReport, Moment};
@@ -83,7 +84,7 @@ pub fn choose(
     let generation = stopped.map(|offer| offer.generation).max();
     match kept.filter(|kept| kept.plan.costs_nothing() && !files.know_more_than(kept, generation)) {
         Some(choice) => {
-            let origin = Some(files.descent(choice.cluster).origin()).filter(|_| choice.level >= Level::FOURTH);
+            let origin = Some(files.descent(choice.cluster).origin(&files)).filter(|_| choice.level >= Level::FOURTH);
             Some(Outcome { choice, origin, cost: None })
         }
         None => files.best_outcome(),
@@ -153,32 +154,50 @@ impl Descent<'_> {
         copies.filter(|(_, copy)| self.depth(copy.cluster).is_some())
     }
 
-    fn newest_mark(&self) -> Option<Moment> {
-        self.holdings.values().filter_map(|it| it.newest).max()
-    }
-
     fn last_state(&self) -> Option<&RecordedState> {
         self.holdings.values().map(|it| &it.state).max_by_key(|it| (self.depth(it.offer.cluster), it.offer.age()))
     }
 
-    /// Whether the cluster has run on after these files, and may have accepted a loss meanwhile.
+    /// The last time that the files know, by the cluster's clock.
+    fn clock_ms(&self) -> u64 {
+        let known = |it: &&Holdings| it.state.origin.clock_ms.max(it.newest.unwrap_or_default().clock_ms);
+        self.holdings.values().map(known).max().unwrap_or_default()
+    }
+
+    /// Whether that is when the last cluster ended.
+    fn is_end_witnessed(&self, files: &Files) -> bool {
+        self.last_state().is_some_and(|last| last.offer.members.is_quorum(|voter| files.lives.contains(&voter)))
+    }
+
+    fn last_loss(&self) -> Option<(ClusterId, LogIndex)> {
+        let losses = self.holdings.values().filter_map(|it| it.state.last_loss());
+        losses.max_by_key(|(cluster, index)| (self.depth(*cluster), *index))
+    }
+
+    /// Whether a loss may have been accepted after these files were written.
     fn may_predate_loss(&self, holdings: &Holdings) -> bool {
-        let is_old = |(own, newest): (Moment, Moment)| newest.clock_ms.saturating_sub(own.clock_ms) > LOST_MS_MAX;
-        let is_lossless = |last: &RecordedState| {
-            last.offer.cluster == holdings.cluster() && last.lossless_after <= holdings.state.offer.index
-        };
-        holdings.newest.zip(self.newest_mark()).is_some_and(is_old) && !self.last_state().is_some_and(is_lossless)
+        // The loss may be no more than a snapshot, which a node that has run to the end needn't have recorded yet.
+        let is_old = holdings.newest.is_some_and(|own| self.clock_ms().saturating_sub(own.clock_ms) > LOST_MS_MAX);
+        self.last_loss().is_some_and(|(cluster, index)| {
+            match self.depth(cluster).cmp(&self.depth(holdings.cluster())) {
+                Ordering::Less => false,
+                Ordering::Equal => is_old && index > holdings.state.offer.index,
+                Ordering::Greater => true,
+            }
+        })
     }
 
     /// The origin of a cluster that goes on from here without a loss.
-    fn origin(&self) -> Origin {
+    fn origin(&self, files: &Files) -> Origin {
         let origins = || self.holdings.values().map(|it| &it.state.origin);
-        let clock_ms = origins().map(|it| it.clock_ms).chain(self.newest_mark().map(|it| it.clock_ms)).max();
+        // Kept files may have writes from long after the last mark. If a power cut takes them, no earlier mark is recent.
+        let may_have_run_on = forbids(Rule::UnwitnessedTimeCounts, !self.is_end_witnessed(files));
         Origin {
             ancestors: self.clusters[self.clusters.len().saturating_sub(Origin::ANCESTORS_MAX)..].to_vec(),
             taken: self.holdings.keys().copied().collect(),
             doubtful: self.holdings.iter().filter(|(_, it)| self.may_predate_loss(it)).map(|(slot, _)| *slot).collect(),
-            clock_ms: clock_ms.unwrap_or_default(),
+            last_loss: self.last_loss(),
+            clock_ms: self.clock_ms().saturating_add(if may_have_run_on { LOST_MS_MAX + 1 } else { 0 }),
             version_floor: origins().map(|it| it.version_floor).max().unwrap_or_default(),
             ..Origin::default()
         }
@@ -193,12 +212,12 @@ impl Descent<'_> {
             missing: known
                 .collect::<SlotSet>()
                 .difference(self.holdings.values().map(|it| it.state.offer.life.slot).collect()),
-            is_certain: requires(Rule::JournalsNeedMajority, offer.members.is_quorum(|it| files.lives.contains(&it))),
+            is_certain: requires(Rule::JournalsNeedMajority, self.is_end_witnessed(files)),
             ..Plan::default()
         };
         let marks: Vec<_> =
             (0..).zip(&offer.holders).filter_map(|(it, holders)| self.add(&mut plan, it, *holders)).collect();
-        let newest_ms = self.newest_mark().unwrap_or_default().clock_ms;
+        let newest_ms = self.clock_ms();
         let is_recent = |mark: Moment| {
             requires(Rule::StaleImagesNeedOperator, newest_ms.saturating_sub(mark.clock_ms) <= LOST_MS_MAX)
         };
@@ -211,7 +230,7 @@ impl Descent<'_> {
             _ => Some(mark.unix_ms),
         };
         let until = |marks: &[(PartitionId, Option<Moment>)]| marks.iter().map(|(_, mark)| until_ms((*mark)?)).min()?;
-        let mut origin = self.origin();
+        let mut origin = self.origin(files);
         origin.may_lack_writes = true;
         origin.complete_until_ms = until(&marks).filter(|_| plan.without_copy().next().is_none());
         if is_enforced(Rule::VersionsLeapAfterLoss) {

@@ -448,6 +448,8 @@ rules! {
     JournalsNeedMajority,
     /// A cluster is founded by itself with images of any age.
     StaleImagesNeedOperator,
+    /// The time for which a cluster has run on without its journals counts for the age of no image.
+    UnwitnessedTimeCounts,
     /// All images of a partition count as equal.
     LongestImageCounts,
     /// Positions of different clusters are compared.

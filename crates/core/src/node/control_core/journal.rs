@@ -231,7 +231,7 @@ impl ControlCore {
                 offer,
                 level,
                 origin,
-                lossless_after: member.lossless_after(),
+                lossless_after: member.last_loss_after(LogIndex::default()).unwrap_or_default(),
                 has_doubtful_files,
             });
             self.journals.state = state.map(|state| (index, Arc::new(state)));

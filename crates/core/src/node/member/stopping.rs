@@ -322,19 +322,20 @@ impl Member {
 
     /// Whether an operator may have given up data in an entry after `index`.
     pub(in crate::node) fn may_have_accepted_loss(&self, index: LogIndex) -> bool {
-        self.lossless_after() > index
+        self.last_loss_after(index).is_some()
     }
 
-    /// The last entry in which an operator may have given up data.
-    pub(in crate::node) fn lossless_after(&self) -> LogIndex {
+    /// The last such entry. A snapshot doesn't show what its entries were, so it counts as one.
+    pub(in crate::node) fn last_loss_after(&self, index: LogIndex) -> Option<LogIndex> {
         // Decoding the whole log would delay a failover.
         let mut accept_loss = Vec::new();
         codec::encode_into(&Command::AcceptLoss, &mut accept_loss).expect("a command encodes");
         let first = self.raft.snapshot_index();
-        let entries = (first.0 + 1..=self.raft.last_index().0).filter_map(|index| self.raft.entry(LogIndex(index)));
+        let indexes = first.max(index).0.saturating_add(1)..=self.raft.last_index().0;
+        let entries = indexes.filter_map(|index| self.raft.entry(LogIndex(index)));
         let mut losses =
             entries.filter(|it| matches!(&it.payload, Payload::Command(bytes) if bytes[..] == accept_loss));
-        losses.next_back().map_or(first, |entry| entry.index)
+        losses.next_back().map(|entry| entry.index).or((first > index).then_some(first))
     }
 
     /// The control state with the whole log applied, to be kept in a file, and its level. The last entries may not be
