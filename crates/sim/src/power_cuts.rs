@@ -670,6 +670,68 @@ mod tests {
     }
 
     #[test]
+    fn the_journals_of_nodes_that_a_founding_went_without_are_set_aside_at_a_later_one() {
+        let complaints = tell_in(PowerCuts::of(5).world, 0, |operator| {
+            let (survivors, others) = ([Slot(0), Slot(1)], [Slot(2), Slot(3), Slot(4)]);
+            force_recovery(operator);
+            operator.world.histories.is_blind = true;
+            operator.world.histories.has_accepted_loss = true;
+            survivors.into_iter().for_each(|slot| operator.world.kill(slot));
+            others.into_iter().for_each(|slot| start_if_ended(operator.world, slot));
+            operator.work_until(Duration::from_secs(1), |_| false);
+            operator.world.admin(Slot(2), AdminAction::InitForce { without: survivors.map(node_name).into() });
+            operator.work_until(Duration::from_secs(10), |_| false);
+            assert!(operator.world.node(Slot(2)).is_some_and(|node| node.view().settings.is_some()));
+            others.into_iter().for_each(|slot| operator.world.kill(slot));
+            operator.slots().into_iter().for_each(|slot| start_if_ended(operator.world, slot));
+            operator.work_until(Duration::from_secs(10), |_| false);
+            assert_eq!(survivors.map(|slot| operator.world.nodes[slot.index()].journal.disk.set_aside > 0), [true; 2]);
+        });
+        assert_eq!(complaints, [""; 0]);
+    }
+
+    #[test]
+    fn a_journal_with_data_that_was_given_up_is_set_aside_although_its_kept_file_is_newer() {
+        let complaints = tell(5, 0, |operator| {
+            let holders: Vec<_> =
+                operator.world.node(Slot(0)).expect("it runs").view().table[0].in_sync.iter().collect();
+            holders.iter().for_each(|slot| operator.world.kill(*slot));
+            for &slot in &holders {
+                operator.world.nodes[slot.index()].journal.disk.full = Some((0, Instant::FAR));
+                start_if_ended(operator.world, slot);
+            }
+            operator.work_until(Duration::from_secs(5), |_| false);
+            assert!(has_lost(operator.world));
+            (operator.world.histories.has_full_disk, operator.world.histories.has_accepted_loss) = (true, true);
+            operator.world.admin(operator.world.leader().expect("all nodes run"), AdminAction::AcceptLoss);
+            operator.work_until(Duration::from_secs(3), |_| false);
+            operator.world.stop_all(Duration::ZERO);
+            operator.start_all();
+            assert!(operator.work_until(ANSWERS_WITHIN, is_on_all_disks));
+            assert!(holders.iter().all(|slot| operator.world.nodes[slot.index()].journal.disk.set_aside > 0));
+        });
+        assert_eq!(complaints, [""; 0]);
+    }
+
+    #[test]
+    fn a_kept_file_with_data_that_was_given_up_is_set_aside_although_its_node_has_no_journal() {
+        let complaints = tell(5, 0, |operator| {
+            let ended = [Slot(2), Slot(3), Slot(4)];
+            for slot in ended {
+                operator.world.end(slot);
+                operator.world.kill(slot);
+                operator.world.nodes[slot.index()].journal.disk = Disk::default();
+            }
+            force_recovery(operator);
+            operator.slots().into_iter().for_each(|slot| operator.world.kill(slot));
+            operator.start_all();
+            assert!(operator.work_until(ANSWERS_WITHIN, is_on_all_disks));
+            assert!(ended.iter().all(|slot| operator.world.nodes[slot.index()].host.files().next().is_some()));
+        });
+        assert_eq!(complaints, [""; 0]);
+    }
+
+    #[test]
     fn nodes_that_are_stopped_one_after_the_other_set_no_journal_aside() {
         let complaints = tell(3, 0, |operator| {
             for slot in operator.slots() {

@@ -108,6 +108,8 @@ pub struct Origin {
     pub taken: SlotSet,
     /// Those of them whose files may have data that was given up after they were written.
     pub doubtful: SlotSet,
+    /// Whether the files of some node of the last cluster weren't considered. They may have anything.
+    pub lacks_files: bool,
     /// The last entry of an ancestor in which data may have been given up; entry 0 stands for its founding.
     pub last_loss: Option<(ClusterId, LogIndex)>,
     /// Whether acknowledged writes may be missing, and whether an operator had to agree to that.

@@ -50,7 +50,7 @@ pub struct RecordedState {
 impl RecordedState {
     /// The [`Origin::last_loss`] of a cluster that goes on from here.
     pub(super) fn last_loss(&self) -> Option<(ClusterId, LogIndex)> {
-        let is_own = self.origin.is_agreed || self.lossless_after > LogIndex::default();
+        let is_own = self.origin.is_agreed || self.origin.lacks_files || self.lossless_after > LogIndex::default();
         is_own.then_some((self.offer.cluster, self.lossless_after)).or(self.origin.last_loss)
     }
 }

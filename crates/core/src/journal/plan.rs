@@ -169,6 +169,14 @@ impl Descent<'_> {
         self.last_state().is_some_and(|last| last.offer.members.is_quorum(|voter| files.lives.contains(&voter)))
     }
 
+    /// The nodes of the last cluster without files.
+    fn missing(&self) -> SlotSet {
+        let known = self.last_state().into_iter().flat_map(|RecordedState { offer, .. }| {
+            offer.registered.iter().flatten().chain(&offer.members.voters).map(|life| life.slot)
+        });
+        known.collect::<SlotSet>().difference(self.holdings.values().map(|it| it.state.offer.life.slot).collect())
+    }
+
     fn last_loss(&self) -> Option<(ClusterId, LogIndex)> {
         let losses = self.holdings.values().filter_map(|it| it.state.last_loss());
         losses.max_by_key(|(cluster, index)| (self.depth(*cluster), *index))
@@ -177,11 +185,11 @@ impl Descent<'_> {
     /// Whether a loss may have been accepted after these files were written.
     fn may_predate_loss(&self, holdings: &Holdings) -> bool {
         // The loss may be no more than a snapshot, which a node that has run to the end needn't have recorded yet.
-        let is_old = holdings.newest.is_some_and(|own| self.clock_ms().saturating_sub(own.clock_ms) > LOST_MS_MAX);
+        let is_old = holdings.newest.is_none_or(|own| self.clock_ms().saturating_sub(own.clock_ms) > LOST_MS_MAX);
         self.last_loss().is_some_and(|(cluster, index)| {
             match self.depth(cluster).cmp(&self.depth(holdings.cluster())) {
                 Ordering::Less => false,
-                Ordering::Equal => is_old && index > holdings.state.offer.index,
+                Ordering::Equal => is_old && index > holdings.recorded,
                 Ordering::Greater => true,
             }
         })
@@ -196,6 +204,7 @@ impl Descent<'_> {
             ancestors: self.clusters[self.clusters.len().saturating_sub(Origin::ANCESTORS_MAX)..].to_vec(),
             taken: self.holdings.keys().copied().collect(),
             doubtful: self.holdings.iter().filter(|(_, it)| self.may_predate_loss(it)).map(|(slot, _)| *slot).collect(),
+            lacks_files: !self.missing().is_empty(),
             last_loss: self.last_loss(),
             clock_ms: self.clock_ms().saturating_add(if may_have_run_on { LOST_MS_MAX + 1 } else { 0 }),
             version_floor: origins().map(|it| it.version_floor).max().unwrap_or_default(),
@@ -206,12 +215,9 @@ impl Descent<'_> {
     fn outcome(&self, files: &Files) -> Option<Outcome> {
         let state = self.last_state()?;
         let offer = &state.offer;
-        let known = offer.registered.iter().flatten().chain(&offer.members.voters).map(|life| life.slot);
         let mut plan = Plan {
             key_hash: offer.key_hash,
-            missing: known
-                .collect::<SlotSet>()
-                .difference(self.holdings.values().map(|it| it.state.offer.life.slot).collect()),
+            missing: self.missing(),
             is_certain: requires(Rule::JournalsNeedMajority, self.is_end_witnessed(files)),
             ..Plan::default()
         };

@@ -2,7 +2,7 @@
 
 use bincode::{Decode, Encode};
 use jumpgate_types::base::rule::{Rule, is_enforced};
-use jumpgate_types::base::{ClusterId, NodeId, Position, Version, limits};
+use jumpgate_types::base::{ClusterId, LogIndex, NodeId, Position, Version, limits};
 
 use super::briefing::RecordedState;
 use crate::keep::Report;
@@ -33,6 +33,8 @@ pub struct Holdings {
     pub state: RecordedState,
     /// Its best copy of each partition.
     pub copies: Vec<Option<HeldCopy>>,
+    /// The last entry that its journal knows, or without one its kept file.
+    pub recorded: LogIndex,
     /// Its last mark.
     pub newest: Option<Moment>,
     /// The time of day of the last thing in its files.
@@ -80,6 +82,7 @@ impl Holdings {
         Some(Self {
             state: RecordedState { offer: offer.clone(), level: report.level, ..RecordedState::default() },
             copies: offer.copies.iter().zip(&offer.holders).map(copy).collect(),
+            recorded: offer.index,
             unix_ms: report.unix_ms,
             knows_later_run: report.is_outdated(),
             ..Self::default()
