@@ -11,7 +11,7 @@ deleted ones come back. In some rounds only the processes die. The drill fails i
     processes died. If a busy machine held a client up for over 0.3 s just then, that wait is added;
   - one is missing from before `journal.loss_at_start.complete_until_ms` of /v1/cluster;
   - a version repeats, or a time to live hasn't counted the outage;
-  - a file is set aside, or a folder has over 10 files, or over six times its node's data and 32 MiB.
+  - a file is set aside, or a folder has over 8 files, or over six times its node's data and 32 MiB.
 
 It needs cc, and a program that is linked dynamically. Exit status: 0 passed, 1 failed, 2 wrong usage.
 """
