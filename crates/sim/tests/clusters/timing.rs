@@ -284,6 +284,31 @@ fn a_node_without_a_leader_still_shows_what_the_others_see() {
 }
 
 #[test]
+fn late_gossip_makes_no_node_look_dead_but_its_death_does() {
+    let mut world = formed(7, 83);
+    let dead_at = |world: &World, asked: Slot| -> Vec<Slot> {
+        let status = status(world, asked);
+        slots(world).filter(|slot| about(&status, *slot).role == Role::Dead).collect()
+    };
+    let mut late = 0;
+    for _ in 0..200 {
+        world.run(Duration::from_millis(100));
+        for asked in slots(&world) {
+            assert_eq!(dead_at(&world, asked), [], "at {asked}");
+            late += status(&world, asked).nodes.iter().filter(|node| node.last_heard_ms > Some(1000)).count();
+        }
+    }
+    assert!(late > 0, "no gossip was late");
+
+    let killed = Slot((world.leader().expect("it has one").0 + 1) % 7);
+    world.kill(killed);
+    world.run(seconds(2));
+    for asked in slots(&world).filter(|slot| *slot != killed) {
+        assert_eq!(dead_at(&world, asked), [killed], "at {asked}");
+    }
+}
+
+#[test]
 fn every_node_shows_the_loss_between_all_nodes() {
     let mut world = formed(5, 82);
     lossy(&mut world);

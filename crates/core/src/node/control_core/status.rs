@@ -279,7 +279,7 @@ impl ControlCore {
         match heard_at {
             // It may run without belonging to the cluster.
             _ if status.outside => status.role = Role::Starting,
-            Some(at) if now.since(at) > DEAD_AFTER => status.role = Role::Dead,
+            Some(at) if now.since(at) > DEAD_AFTER && !self.leader_hears(now, slot) => status.role = Role::Dead,
             Some(_) if is_leader => status.role = Role::Leader,
             // Its report may be outdated. There is only one leader, and this node knows it.
             Some(_) if status.role == Role::Leader => status.role = Role::Follower,
@@ -289,6 +289,18 @@ impl ControlCore {
             None if self.view().up.contains(slot) => status.role = if is_leader { Role::Leader } else { member },
             None => status.role = if self.view().registered(slot).is_some() { Role::Dead } else { Role::Starting },
         }
+    }
+
+    /// Whether the leader heard the node in `slot` when it last reported. Followers hear of each other only by gossip,
+    /// which goes to random peers and so may take longer than [`DEAD_AFTER`].
+    fn leader_hears(&self, now: Instant, slot: Slot) -> bool {
+        let leader = self.view().leader.filter(|leader| *leader != self.me() && self.has_quorum(now));
+        let told = leader.and_then(|leader| self.gossip()?.entry(leader.slot));
+        let Some(((entry, said_at), raft)) = told.zip(self.raft()) else { return false };
+        let silence_max = raft.timing().down.min(DEAD_AFTER);
+        let is_heard =
+            |peer: &PeerReport| peer.slot == slot && Duration::from_millis(peer.heard_ms.into()) <= silence_max;
+        now.since(said_at) <= TOLD_WITHIN && entry.peers.iter().any(is_heard)
     }
 
     /// How well the node hears the others by its report `reports`, `age` later.

@@ -92,7 +92,7 @@ function tell(kind, text, at = Date.now()) {
   while (lines.childElementCount > EVENTS_MAX) lines.lastChild.remove();
 }
 
-// A node counts as dead after a second of silence. But a follower's report about another follower may be late. So the page
+// A node counts as dead after a second of silence. But without a leader, news of it may only be late. So the page
 // waits until the cluster has removed the node's copies or the silence goes on.
 function isDead(node) {
   return node.role === 'dead' && (node.in_sync === 0 || (node.last_heard_ms ?? Infinity) > DEAD_MS);
