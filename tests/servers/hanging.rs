@@ -12,9 +12,9 @@ use jumpgate_types::base::Slot;
 use tokio::runtime::Runtime;
 
 const NODES: usize = 3;
-/// Longer than anything here takes on a machine that does ten other things; reaching it is a failure.
 /// So many clusters are tried.
 const CLUSTERS: usize = 5;
+/// Longer than anything here takes on a machine that does ten other things; reaching it is a failure.
 const PATIENCE: Duration = Duration::from_secs(90);
 
 /// A node with its only worker thread.
@@ -88,9 +88,13 @@ fn retry<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// The node is in all in-sync sets where it should be, and its workers run.
+/// The node has partitions to lose, is in all in-sync sets where it should be, and its workers run.
 fn is_well(node: &NodeStatus) -> bool {
-    node.in_sync > 0 && node.learning == 0 && node.workers_stalled_ms.is_none()
+    node.primaries > 0 && node.learning == 0 && node.workers_stalled_ms.is_none()
+}
+
+fn is_whole(status: &ClusterStatus) -> bool {
+    status.leader.is_some() && status.partitions.full == 16 && status.nodes.iter().all(is_well)
 }
 
 /// Whether the hung node lost its partitions because of its workers. Its stream stalls as well, which alone causes the
@@ -99,9 +103,9 @@ fn hang_and_recover(choose: impl Fn(&ClusterStatus) -> usize) -> bool {
     let nodes = cluster();
     let asker = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let hung = retry("forming", || {
-        let status = nodes[0].status(&asker);
-        let is_formed = status.leader.is_some() && status.partitions.full == 16 && status.nodes.iter().all(is_well);
-        is_formed.then(|| choose(&status))
+        // Each node is asked: one that lags would show a node without partitions before any is taken.
+        let statuses: Vec<ClusterStatus> = nodes.iter().map(|node| node.status(&asker)).collect();
+        statuses.iter().all(is_whole).then(|| choose(&statuses[0]))
     });
     let asked = &nodes[(hung + 1) % NODES];
 
@@ -123,10 +127,7 @@ fn hang_and_recover(choose: impl Fn(&ClusterStatus) -> usize) -> bool {
     let is_the_reason = resigned || nodes.iter().any(|node| node.has_said(is_it));
 
     drop(let_go);
-    retry("coming back", || {
-        let status = asked.status(&asker);
-        (status.partitions.full == 16 && status.nodes.iter().all(is_well)).then_some(())
-    });
+    retry("coming back", || is_whole(&asked.status(&asker)).then_some(()));
     is_the_reason
 }
 
