@@ -18,8 +18,11 @@ POWER_BOUND, PROCESS_BOUND = 2.0, 1.0
 USUAL_WAIT = 0.3
 # It exceeds `Expiring.TOLERANCE`, so that times to live show whether they count the outage.
 LONG_OUTAGE = 2.5
-# A file is rewritten at twice the data and 16 MiB. Each start or rewrite that a kill interrupts leaves one more for a while.
-FILES_MAX, DATA_FACTOR_MAX, SLACK_MAX = 8, 6, 32 * MIB
+# A file is rewritten at twice the data and 16 MiB.
+DATA_FACTOR_MAX, SLACK_MAX = 6, 32 * MIB
+# Each start or rewrite that a kill interrupts leaves one more file, and on a busy machine that may be all of them. With more
+# files than these, the nodes get the time to delete them.
+FILES_MAX = 6
 
 
 class Kind(NamedTuple):
@@ -56,7 +59,7 @@ class Outcome(NamedTuple):
 
     @property
     def has_large_folder(self):
-        return self.files > FILES_MAX or self.folder_bytes > DATA_FACTOR_MAX * self.data_bytes + SLACK_MAX
+        return self.folder_bytes > DATA_FACTOR_MAX * self.data_bytes + SLACK_MAX
 
     @property
     def kept_power(self):
@@ -72,6 +75,8 @@ class Drill:
         insist(nodes, 0, Client.ask, "WAITAOF", 1, 0, 0)
 
     def cut(self):
+        if self.measure_folders()[0] > FILES_MAX:
+            self.leave_alone()
         kind = next(self.kinds)
         killed_at, waited = self.load_and_kill(kind)
         files, folder_bytes = self.measure_folders()
@@ -148,7 +153,7 @@ class Drill:
             raise Failure(f"files are set aside: {', '.join(aside)}")
         return max(map(len, folders)), max(sum(sizes.values()) for sizes in folders)
 
-    def finish(self):
+    def leave_alone(self):
         """A cluster that is left alone gets all its copies, and deletes its old files."""
         self.nodes.wait_until_ready("/readyz/copies")
         wait_until(lambda: self.measure_folders()[0] == 1, "each folder to have one file")

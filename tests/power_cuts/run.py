@@ -11,7 +11,8 @@ deleted ones come back. In some rounds only the processes die. The drill fails i
     processes died. If a busy machine held a client up for over 0.3 s just then, that wait is added;
   - one is missing from before `journal.loss_at_start.complete_until_ms` of /v1/cluster;
   - a version repeats, or a time to live hasn't counted the outage;
-  - a file is set aside, or a folder has over 8 files, or over six times its node's data and 32 MiB.
+  - a file is set aside, or a folder has over six times its node's data and 32 MiB;
+  - nodes that are left alone keep old files. They are left alone at the end, and when a folder has over 6 files.
 
 It needs cc, and a program that is linked dynamically. Exit status: 0 passed, 1 failed, 2 wrong usage.
 """
@@ -74,7 +75,7 @@ def run_cuts(drill, cuts):
         outcomes.append(it := drill.cut())
         millis = [seconds and seconds * 1000 for seconds in (it.loss, it.named, it.bound, it.start_seconds)]
         table.row(nth, it.kind.name, it.missing, *millis, it.files, it.folder_bytes / MIB)
-    drill.finish()
+    drill.leave_alone()
     return outcomes
 
 
@@ -104,7 +105,7 @@ def main():
         summarize(drill, outcomes)
         # It harms no data, so the other cuts have run first.
         if large := [str(nth) for nth, it in enumerate(outcomes, 1) if it.has_large_folder]:
-            raise Failure(f"a folder had too many files or bytes at these cuts: {', '.join(large)}")
+            raise Failure(f"a folder was too large at these cuts: {', '.join(large)}")
     except (Failure, OSError) as error:
         print(f"\nFAILED, with logs and journals in {work}:\n{error}")
         return 1

@@ -281,6 +281,10 @@ impl<'a> Operator<'a> {
 
     // ---- the end, and the start --------------------------------------------------------------------------------
 
+    fn kill_all(&mut self) {
+        self.slots().into_iter().for_each(|slot| self.world.kill(slot));
+    }
+
     fn cut_power(&mut self, slot: Slot) {
         self.world.kill(slot);
         let process = &mut self.world.nodes[slot.index()];
@@ -327,7 +331,7 @@ impl<'a> Operator<'a> {
         }
         if kind == 5 {
             self.work_until(Duration::from_secs(8), |world| world.running().is_empty());
-            self.slots().into_iter().for_each(|slot| self.world.kill(slot));
+            self.kill_all();
         }
         let outage = self.rng.duration(Duration::from_secs(if kind == 4 { 1 } else { 6 }));
         self.world.run(outage);
@@ -509,7 +513,7 @@ mod tests {
         operator.world.nodes[slot.index()].journal.hangs_until = Instant::FAR;
         operator.cure();
         operator.work_until(Duration::from_secs(2), |_| false);
-        operator.slots().into_iter().for_each(|slot| operator.world.kill(slot));
+        operator.kill_all();
     }
 
     #[test]
@@ -523,7 +527,7 @@ mod tests {
                     operator.world.kill(slot);
                     operator.work_until(Duration::from_secs(5), |_| false);
                 }
-                operator.slots().into_iter().for_each(|slot| operator.world.kill(slot));
+                operator.kill_all();
                 operator.world.nodes.iter_mut().for_each(|it| it.journal.disk.full = None);
                 run_without_journal_of(operator, slot);
                 operator.start_all();
@@ -609,6 +613,23 @@ mod tests {
     }
 
     #[test]
+    fn files_do_not_pile_up_if_no_process_lives_long_enough_to_delete_what_it_has_inherited() {
+        let complaints = tell_in(PowerCuts::of(3).world, 0, |operator| {
+            for life in 0..8 {
+                operator.kill_all();
+                operator.start_all();
+                let has_new_images = |world: &World| {
+                    world.nodes[0].journal.journal.as_ref().is_some_and(|it| it.report().has_replaced_inherited)
+                };
+                assert!(operator.work_until(ANSWERS_WITHIN, |world| serves(world) && has_new_images(world)));
+                let files = operator.world.nodes[0].journal.disk.list().expect("the disk works").numbers;
+                assert!((2..=3).contains(&files.len()), "life {life}: {files:?}");
+            }
+        });
+        assert_eq!(complaints, [""; 0]);
+    }
+
+    #[test]
     fn survivors_with_full_disks_keep_their_only_journals_in_use() {
         let complaints = tell_in(PowerCuts::of(4).world, 0, |operator| {
             operator.world.nodes.iter_mut().for_each(|it| it.journal.disk.full = Some((0, Instant::FAR)));
@@ -660,7 +681,7 @@ mod tests {
     fn a_journal_from_before_a_forced_recovery_is_set_aside_after_a_start_of_all_nodes() {
         let complaints = tell(5, 0, |operator| {
             force_recovery(operator);
-            operator.slots().into_iter().for_each(|slot| operator.world.kill(slot));
+            operator.kill_all();
             operator.start_all();
             assert!(operator.work_until(ANSWERS_WITHIN, is_on_all_disks));
             let has_set_aside: Vec<_> = operator.world.nodes.iter().map(|it| it.journal.disk.set_aside > 0).collect();
@@ -723,7 +744,7 @@ mod tests {
                 operator.world.nodes[slot.index()].journal.disk = Disk::default();
             }
             force_recovery(operator);
-            operator.slots().into_iter().for_each(|slot| operator.world.kill(slot));
+            operator.kill_all();
             operator.start_all();
             assert!(operator.work_until(ANSWERS_WITHIN, is_on_all_disks));
             assert!(ended.iter().all(|slot| operator.world.nodes[slot.index()].host.files().next().is_some()));
