@@ -151,6 +151,7 @@ pub struct GossipEntry {
 /// What one node knows about all nodes.
 #[derive(Clone, Debug, Default)]
 pub struct GossipView {
+    /// Each with the time of its arrival. The clock has no time for what was said before this process started.
     entries: Vec<Option<(GossipEntry, Instant)>>,
 }
 
@@ -164,17 +165,16 @@ impl GossipView {
     /// Takes over newer reports from a peer. Reports about `me` are ignored.
     pub fn handle_entries(&mut self, now: Instant, me: NodeId, entries: &[GossipEntry]) {
         for entry in entries.iter().filter(|entry| entry.slot != me.slot) {
-            let said_at = now - entry.age;
             let Some(known) = self.entries.get_mut(entry.slot.index()) else { continue };
-            if known.as_ref().is_none_or(|(_, known_at)| said_at > *known_at) {
+            if known.as_ref().is_none_or(|known| entry.age < age_of(known, now)) {
                 let mut entry = entry.clone();
-                if let Some((before, known_at)) = known {
-                    keep_peers(&mut entry, said_at, before, *known_at);
+                if let Some(known @ (before, _)) = &*known {
+                    keep_peers(&mut entry, before, age_of(known, now));
                     if entry.incarnation == before.incarnation && before.fullness.is_after(entry.fullness) {
                         entry.fullness = before.fullness;
                     }
                 }
-                *known = Some((entry, said_at));
+                *known = Some((entry, now));
             }
         }
     }
@@ -182,7 +182,12 @@ impl GossipView {
     /// What is known about the node in `slot`, and since when.
     #[must_use]
     pub fn entry(&self, slot: Slot) -> Option<(&GossipEntry, Instant)> {
-        self.entries.get(slot.index())?.as_ref().map(|(entry, at)| (entry, *at))
+        self.entries.get(slot.index())?.as_ref().map(|(entry, at)| (entry, *at - entry.age))
+    }
+
+    /// How old that is. It may be older than this process.
+    pub(crate) fn age(&self, now: Instant, slot: Slot) -> Option<Duration> {
+        Some(age_of(self.entries.get(slot.index())?.as_ref()?, now))
     }
 
     /// The latest known incarnation in each slot.
@@ -195,12 +200,12 @@ impl GossipView {
     #[must_use]
     pub fn entries_to_tell(&self, now: Instant, myself: GossipEntry) -> Vec<GossipEntry> {
         let mut known: Vec<&(GossipEntry, Instant)> = self.entries.iter().flatten().collect();
-        known.sort_by_key(|(entry, at)| (std::cmp::Reverse(*at), entry.slot));
+        known.sort_by_key(|known| (age_of(known, now), known.0.slot));
         let my_slot = myself.slot;
         let others = known
             .into_iter()
             .filter(|(entry, _)| entry.slot != my_slot)
-            .map(|(entry, at)| GossipEntry { age: now.since(*at), ..entry.clone() });
+            .map(|known| GossipEntry { age: age_of(known, now), ..known.0.clone() });
         let mut bytes_left = GOSSIP_BYTES_MAX;
         let mut told: Vec<(GossipEntry, Vec<PeerReport>)> = Vec::new();
         for mut entry in std::iter::once(myself).chain(others).take(ENTRIES_MAX) {
@@ -221,10 +226,14 @@ impl GossipView {
     }
 }
 
+fn age_of((entry, arrived_at): &(GossipEntry, Instant), now: Instant) -> Duration {
+    entry.age.saturating_add(now.since(*arrived_at))
+}
+
 /// Keeps the older [`PeerReport`]s if the new report had no room for them.
-fn keep_peers(entry: &mut GossipEntry, at: Instant, known: &GossipEntry, known_at: Instant) {
+fn keep_peers(entry: &mut GossipEntry, known: &GossipEntry, known_age: Duration) {
     if entry.peers.is_empty() && entry.incarnation == known.incarnation {
-        let older = u16::try_from(at.since(known_at).as_millis()).unwrap_or(u16::MAX);
+        let older = u16::try_from(known_age.saturating_sub(entry.age).as_millis()).unwrap_or(u16::MAX);
         entry.peers.clone_from(&known.peers);
         entry.peers.iter_mut().for_each(|report| report.heard_ms = report.heard_ms.saturating_add(older));
     }
@@ -273,6 +282,16 @@ mod tests {
             told.iter().map(|entry| (entry.slot.0, entry.age.as_millis())).collect::<Vec<_>>(),
             [(0, 0), (1, 15)]
         );
+    }
+
+    #[test]
+    fn a_report_from_before_the_start_of_the_process_keeps_its_age() {
+        let (now, me) = (Instant::ZERO + Duration::from_millis(300), NodeId::new(Slot(0), Incarnation(1)));
+        let mut view = GossipView::new(3);
+        view.handle_entries(now, me, &[entry(1, 1, 200), entry(2, 1, 60_000)]);
+        let told = view.entries_to_tell(now + Duration::from_millis(5), entry(0, 1, 0));
+        let ages: Vec<_> = told.iter().map(|entry| (entry.slot.0, entry.age.as_millis())).collect();
+        assert_eq!(ages, [(0, 0), (1, 205), (2, 60_005)]);
     }
 
     #[test]

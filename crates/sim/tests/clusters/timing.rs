@@ -306,6 +306,14 @@ fn late_gossip_makes_no_node_look_dead_but_its_death_does() {
     for asked in slots(&world).filter(|slot| *slot != killed) {
         assert_eq!(dead_at(&world, asked), [killed], "at {asked}");
     }
+
+    // All reports about it are of the process before, until the gossip of the new one has spread.
+    world.start(killed);
+    assert!(world.run_until(PATIENCE, |world| is_up(world, killed)));
+    for _ in 0..20 {
+        world.run(Duration::from_millis(50));
+        slots(&world).for_each(|asked| assert_eq!(dead_at(&world, asked), [], "at {asked}"));
+    }
 }
 
 #[test]

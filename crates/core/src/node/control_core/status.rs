@@ -251,35 +251,36 @@ impl ControlCore {
     /// Fills in the newer of this node's own observations and the others' reports.
     fn describe_other(&self, now: Instant, slot: Slot, status: &mut NodeStatus) {
         let direct = self.measurements().and_then(|measurements| measurements.heard_at(slot));
-        let told = self.gossip().and_then(|gossip| gossip.entry(slot));
-        if let Some((entry, said_at)) = told {
+        let told = self.gossip().and_then(|gossip| Some((gossip.entry(slot)?.0, gossip.age(now, slot)?)));
+        if let Some((entry, age)) = told {
             status.role = role(entry.kind);
             status.term = Some(entry.term.0);
             status.last_index = Some(entry.last_index.0);
             status.commit_index = Some(entry.commit_index.0);
             status.keys = Some(entry.keys);
             status.memory_bytes = Some(u64::from(entry.memory_kib) << 10);
-            let age_ms = now.since(said_at).as_millis() as u64;
+            let age_ms = age.as_millis() as u64;
             status.verification = Some(VerificationStatus {
-                verified_ms: (entry.verified_s < u16::MAX).then(|| u64::from(entry.verified_s) * 1000 + age_ms),
+                verified_ms: (entry.verified_s < u16::MAX)
+                    .then(|| age_ms.saturating_add(u64::from(entry.verified_s) * 1000)),
                 differences: entry.damage.map_or(0, |(differences, _)| u64::from(differences)),
                 repairs: entry.damage.map_or(0, |(_, repairs)| u64::from(repairs)),
             });
-            status.peers = self.peers(&entry.peers, now.since(said_at));
+            status.peers = self.peers(&entry.peers, age);
             status.workers_stalled_ms = worth_telling(Duration::from_millis(u64::from(entry.stalled_ms)));
         }
-        let heard_at = direct.into_iter().chain(told.map(|(_, at)| at)).max();
-        status.last_heard_ms = heard_at.map(|at| now.since(at).as_millis() as u64);
+        let silence = direct.map(|at| now.since(at)).into_iter().chain(told.map(|(_, age)| age)).min();
+        status.last_heard_ms = silence.map(|silence| silence.as_millis() as u64);
         status.round_trip_us = self
             .measurements()
             .and_then(|measurements| measurements.round_trip(slot))
             .map(|trip| trip.as_micros() as u64);
         let is_leader = self.view().leader.is_some_and(|leader| leader.slot == slot);
         let member = if status.voter { Role::Follower } else { Role::Learner };
-        match heard_at {
+        match silence {
             // It may run without belonging to the cluster.
             _ if status.outside => status.role = Role::Starting,
-            Some(at) if now.since(at) > DEAD_AFTER && !self.leader_hears(now, slot) => status.role = Role::Dead,
+            Some(silence) if silence > DEAD_AFTER && !self.leader_hears(now, slot) => status.role = Role::Dead,
             Some(_) if is_leader => status.role = Role::Leader,
             // Its report may be outdated. There is only one leader, and this node knows it.
             Some(_) if status.role == Role::Leader => status.role = Role::Follower,
@@ -291,16 +292,22 @@ impl ControlCore {
         }
     }
 
-    /// Whether the leader heard the node in `slot` when it last reported. Followers hear of each other only by gossip,
-    /// which goes to random peers and so may take longer than [`DEAD_AFTER`].
+    /// Whether the leader hears the node in `slot`, as far as this follower knows. Followers hear of each other only by
+    /// gossip, which goes to random peers and so may take longer than [`DEAD_AFTER`].
     fn leader_hears(&self, now: Instant, slot: Slot) -> bool {
         let leader = self.view().leader.filter(|leader| *leader != self.me() && self.has_quorum(now));
-        let told = leader.and_then(|leader| self.gossip()?.entry(leader.slot));
-        let Some(((entry, said_at), raft)) = told.zip(self.raft()) else { return false };
-        let silence_max = raft.timing().down.min(DEAD_AFTER);
-        let is_heard =
-            |peer: &PeerReport| peer.slot == slot && Duration::from_millis(peer.heard_ms.into()) <= silence_max;
-        now.since(said_at) <= TOLD_WITHIN && entry.peers.iter().any(is_heard)
+        let Some((leader, raft)) = leader.zip(self.raft()) else { return false };
+        let down = raft.timing().down;
+        let told = self.gossip().and_then(|gossip| gossip.entry(leader.slot));
+        let is_current = told.is_none_or(|(entry, _)| entry.commit_index <= self.view().applied);
+        if self.view().up.contains(slot) && is_current && down <= DEAD_AFTER {
+            return true;
+        }
+        // A node that is down may still answer, for example while its workers hang.
+        let is_heard = |peer: &PeerReport| {
+            peer.slot == slot && Duration::from_millis(peer.heard_ms.into()) <= down.min(DEAD_AFTER)
+        };
+        told.is_some_and(|(entry, said_at)| now.since(said_at) <= TOLD_WITHIN && entry.peers.iter().any(is_heard))
     }
 
     /// How well the node hears the others by its report `reports`, `age` later.
@@ -308,7 +315,7 @@ impl ControlCore {
         let known = reports.iter().filter(|report| report.slot.index() < self.options().slots);
         let peer = |report: &PeerReport| PeerStatus {
             name: self.options().name(report.slot).to_owned(),
-            last_heard_ms: Some(u64::from(report.heard_ms) + age.as_millis() as u64),
+            last_heard_ms: Some((age.as_millis() as u64).saturating_add(report.heard_ms.into())),
             round_trip_us: report.round_trip_us.map(u64::from),
             loss: report.lost_percent.map(|percent| f64::from(percent.min(100)) / 100.0),
         };
