@@ -646,14 +646,19 @@ mod tests {
 
     /// Kills the last three of five nodes, and lets the others go on without their data.
     fn force_recovery(operator: &mut Operator<'_>) {
+        force_recovery_with_pauses(operator, [3000; 3]);
+    }
+
+    /// The same, with so many milliseconds before `unsafe-recover`, before `accept-loss`, and after it.
+    fn force_recovery_with_pauses(operator: &mut Operator<'_>, pauses_ms: [u64; 3]) {
         let view = |world: &World| Arc::clone(world.node(Slot(0)).expect("it runs").view());
         operator.slots().into_iter().skip(2).for_each(|slot| operator.world.kill(slot));
-        for action in [AdminAction::UnsafeRecover, AdminAction::AcceptLoss] {
-            operator.work_until(Duration::from_secs(3), |_| false);
+        for (action, pause_ms) in [AdminAction::UnsafeRecover, AdminAction::AcceptLoss].into_iter().zip(pauses_ms) {
+            operator.work_until(Duration::from_millis(pause_ms), |_| false);
             let leader = view(operator.world).leader.map_or(Slot(0), |leader| leader.slot);
             operator.world.admin(leader, action);
         }
-        operator.work_until(Duration::from_secs(3), |_| false);
+        operator.work_until(Duration::from_millis(pauses_ms[2]), |_| false);
         assert!(view(operator.world).generation != Generation::ZERO);
         assert!(view(operator.world).table.iter().all(|record| record.primary.is_some()));
     }
@@ -677,15 +682,69 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_journal_from_before_a_forced_recovery_is_set_aside_after_a_start_of_all_nodes() {
+    /// Starts all nodes after `story`, which has a forced recovery. The last three must set their journals aside.
+    fn assert_set_aside_at_the_next_founding(survivors_too: bool, story: impl Fn(&mut Operator<'_>)) {
         let complaints = tell(5, 0, |operator| {
-            force_recovery(operator);
-            operator.kill_all();
+            story(operator);
             operator.start_all();
             assert!(operator.work_until(ANSWERS_WITHIN, is_on_all_disks));
             let has_set_aside: Vec<_> = operator.world.nodes.iter().map(|it| it.journal.disk.set_aside > 0).collect();
-            assert_eq!(has_set_aside, [false, false, true, true, true]);
+            assert_eq!(has_set_aside, [survivors_too, survivors_too, true, true, true]);
+        });
+        assert_eq!(complaints, [""; 0]);
+    }
+
+    #[test]
+    fn a_journal_from_before_a_forced_recovery_is_set_aside_after_a_start_of_all_nodes() {
+        assert_set_aside_at_the_next_founding(false, |operator| {
+            force_recovery(operator);
+            operator.kill_all();
+        });
+    }
+
+    #[test]
+    fn a_journal_from_only_a_moment_before_a_forced_recovery_is_set_aside_too() {
+        assert_set_aside_at_the_next_founding(false, |operator| {
+            force_recovery_with_pauses(operator, [1100, 600, 300]);
+            operator.world.stop_all(Duration::ZERO);
+        });
+    }
+
+    #[test]
+    fn a_journal_from_before_a_forced_recovery_is_set_aside_although_only_kept_files_know_of_that() {
+        for were_stopped in [false, true] {
+            assert_set_aside_at_the_next_founding(true, |operator| {
+                operator.world.histories.has_full_disk = true;
+                work_with_full_disks(operator, 2, Duration::from_secs(2));
+                (2..5).map(Slot).filter(|_| were_stopped).for_each(|slot| operator.world.end(slot));
+                force_recovery(operator);
+                operator.world.stop_all(Duration::ZERO);
+            });
+        }
+    }
+
+    #[test]
+    fn a_journal_of_a_lost_partition_is_set_aside_although_only_kept_files_know_that_it_was_given_up() {
+        let complaints = tell(5, 0, |operator| {
+            let holders = operator.world.node(Slot(0)).expect("it runs").view().table[0].in_sync;
+            (operator.world.histories.has_full_disk, operator.world.histories.has_accepted_loss) = (true, true);
+            for slot in operator.slots().into_iter().filter(|slot| !holders.contains(*slot)) {
+                operator.world.nodes[slot.index()].journal.disk.full = Some((0, Instant::FAR));
+            }
+            operator.work_until(Duration::from_secs(2), |_| false);
+            holders.iter().for_each(|slot| operator.world.kill(slot));
+            holders.iter().for_each(|slot| start_if_ended(operator.world, slot));
+            assert!(operator.work_until(ANSWERS_WITHIN, has_lost));
+            operator.work_until(Duration::from_secs(3), |_| false);
+            holders.iter().for_each(|slot| operator.world.kill(slot));
+            operator.work_until(Duration::from_secs(1), |_| false);
+            operator.world.admin(operator.world.leader().expect("most nodes run"), AdminAction::AcceptLoss);
+            operator.work_until(Duration::from_secs(3), |_| false);
+            assert!(!has_lost(operator.world));
+            operator.world.stop_all(Duration::ZERO);
+            operator.start_all();
+            assert!(operator.work_until(ANSWERS_WITHIN, is_on_all_disks));
+            assert!(holders.iter().all(|slot| operator.world.nodes[slot.index()].journal.disk.set_aside > 0));
         });
         assert_eq!(complaints, [""; 0]);
     }

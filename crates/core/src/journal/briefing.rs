@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bincode::{Decode, Encode};
-use jumpgate_types::base::{ClusterId, Instant, Level, LogIndex, NodeId, Version};
+use jumpgate_types::base::{ClusterId, Generation, Instant, Level, LogIndex, NodeId, Version};
 
 use crate::control::Origin;
 use crate::keep::Offer;
@@ -43,6 +43,8 @@ pub struct RecordedState {
     pub origin: Origin,
     /// No loss was accepted after this entry.
     pub lossless_after: LogIndex,
+    /// When data was last given up for certain. Entry 0 stands for the beginning of the generation.
+    pub certain_loss: (Generation, LogIndex),
     /// Whether the node's earlier files are to be set aside once they are replaced.
     pub has_doubtful_files: bool,
 }
@@ -50,7 +52,8 @@ pub struct RecordedState {
 impl RecordedState {
     /// The [`Origin::last_loss`] of a cluster that goes on from here.
     pub(super) fn last_loss(&self) -> Option<(ClusterId, LogIndex)> {
-        let is_own = self.origin.is_agreed || self.origin.lacks_files || self.lossless_after > LogIndex::default();
+        let at_founding = self.origin.is_agreed || self.origin.lacks_files || !self.origin.doubtful.is_empty();
+        let is_own = at_founding || self.lossless_after > LogIndex::default();
         is_own.then_some((self.offer.cluster, self.lossless_after)).or(self.origin.last_loss)
     }
 }

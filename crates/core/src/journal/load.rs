@@ -128,7 +128,8 @@ fn merge(kept: &mut Report, surveys: &[Survey]) -> Option<Holdings> {
         // Without earlier files the doubt is over. A power cut may have taken the entry that says so.
         state.has_doubtful_files &= surveys[0].number != last.number || of_kept.is_some();
         let copies = vec![None; state.offer.holders.len()];
-        Some(Holdings { recorded: state.offer.index, state, copies, unix_ms: last.unix_ms, ..Holdings::default() })
+        let recorded = (state.offer.generation, state.offer.index);
+        Some(Holdings { recorded, state, copies, unix_ms: last.unix_ms, ..Holdings::default() })
     });
     let mut holdings = match (of_kept, of_journal) {
         (Some(of_kept), Some(mut of_journal)) if of_journal.is_related_to(&of_kept) => {

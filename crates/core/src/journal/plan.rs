@@ -11,7 +11,7 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
-use jumpgate_types::base::{ClusterId, Level, LogIndex, NodeId, PartitionId, Slot, SlotSet, Version};
+use jumpgate_types::base::{ClusterId, Generation, Level, LogIndex, NodeId, PartitionId, Slot, SlotSet, Version};
 
 use super::briefing::RecordedState;
 use super::report::{HeldCopy, Holdings, JournalReport, Moment};
@@ -78,6 +78,7 @@ pub fn choose(
     let files = Files {
         holdings: reports.clone().filter_map(holdings).collect(),
         lives: journals.values().flat_map(|journal| journal.lives.iter().copied()).collect(),
+        stopped: reports.clone().filter_map(|(_, report)| Some(report.offer()?.life)).collect(),
     };
     let stopped = reports.filter_map(|(_, report)| Some(report).filter(|it| it.data != KeptData::Nothing)?.offer());
     let stopped = stopped.filter(|offer| kept.as_ref().is_some_and(|kept| kept.cluster == offer.cluster));
@@ -96,6 +97,8 @@ struct Files {
     holdings: BTreeMap<Slot, Holdings>,
     /// The ended processes whose journals show when they ended.
     lives: BTreeSet<NodeId>,
+    /// The ended processes that have written a kept file.
+    stopped: BTreeSet<NodeId>,
 }
 
 /// The files of a cluster, and of those that it was founded from.
@@ -118,7 +121,7 @@ impl Files {
     }
 
     /// Whether a journal has what the `kept` files of this `generation` lack: a later run, or a partition that was lost.
-    fn know_more_than(&self, kept: &Choice, generation: Option<jumpgate_types::base::Generation>) -> bool {
+    fn know_more_than(&self, kept: &Choice, generation: Option<Generation>) -> bool {
         let descent = self.descent(kept.cluster);
         let is_later = |it: &Holdings| {
             it.state.origin.ancestors.contains(&kept.cluster)
@@ -182,14 +185,37 @@ impl Descent<'_> {
         losses.max_by_key(|(cluster, index)| (self.depth(*cluster), *index))
     }
 
+    /// Whether only kept files know how the last cluster ended. They record no losses.
+    fn is_end_unrecorded(&self, files: &Files) -> bool {
+        !self.is_end_witnessed(files) && self.last_state().is_some_and(|last| files.stopped.contains(&last.offer.life))
+    }
+
+    /// The last cluster's last generation, if only kept files know it. It may have begun with a loss.
+    fn unrecorded_generation(&self) -> Option<Generation> {
+        let last = &self.last_state()?.offer;
+        let has_recorded =
+            |it: &&Holdings| it.newest.is_some() && it.cluster() == last.cluster && it.recorded.0 == last.generation;
+        (last.generation != Generation::ZERO && !self.holdings.values().any(has_recorded)).then_some(last.generation)
+    }
+
     /// Whether a loss may have been accepted after these files were written.
-    fn may_predate_loss(&self, holdings: &Holdings) -> bool {
+    fn may_predate_loss(&self, holdings: &Holdings, files: &Files) -> bool {
+        // A lost majority may have had more entries than the survivors who went on, so the generation counts first.
+        let knows_later_loss =
+            |it: &&Holdings| it.cluster() == holdings.cluster() && it.state.certain_loss > holdings.recorded;
+        let (generation, recorded) = holdings.recorded;
+        if self.holdings.values().any(knows_later_loss)
+            || self.is_end_unrecorded(files) && !files.stopped.contains(&holdings.state.offer.life)
+            || self.unrecorded_generation().is_some_and(|last| last > generation)
+        {
+            return true;
+        }
         // The loss may be no more than a snapshot, which a node that has run to the end needn't have recorded yet.
         let is_old = holdings.newest.is_none_or(|own| self.clock_ms().saturating_sub(own.clock_ms) > LOST_MS_MAX);
         self.last_loss().is_some_and(|(cluster, index)| {
             match self.depth(cluster).cmp(&self.depth(holdings.cluster())) {
                 Ordering::Less => false,
-                Ordering::Equal => is_old && index > holdings.recorded,
+                Ordering::Equal => is_old && index > recorded,
                 Ordering::Greater => true,
             }
         })
@@ -203,8 +229,14 @@ impl Descent<'_> {
         Origin {
             ancestors: self.clusters[self.clusters.len().saturating_sub(Origin::ANCESTORS_MAX)..].to_vec(),
             taken: self.holdings.keys().copied().collect(),
-            doubtful: self.holdings.iter().filter(|(_, it)| self.may_predate_loss(it)).map(|(slot, _)| *slot).collect(),
-            lacks_files: !self.missing().is_empty(),
+            doubtful: self
+                .holdings
+                .iter()
+                .filter(|(_, it)| self.may_predate_loss(it, files))
+                .map(|(slot, _)| *slot)
+                .collect(),
+            // A recovery forgets the nodes that it goes without, so they don't count as missing.
+            lacks_files: !self.missing().is_empty() || self.unrecorded_generation().is_some(),
             last_loss: self.last_loss(),
             clock_ms: self.clock_ms().saturating_add(if may_have_run_on { LOST_MS_MAX + 1 } else { 0 }),
             version_floor: origins().map(|it| it.version_floor).max().unwrap_or_default(),

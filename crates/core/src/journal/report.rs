@@ -2,7 +2,7 @@
 
 use bincode::{Decode, Encode};
 use jumpgate_types::base::rule::{Rule, is_enforced};
-use jumpgate_types::base::{ClusterId, LogIndex, NodeId, Position, Version, limits};
+use jumpgate_types::base::{ClusterId, Generation, LogIndex, NodeId, Position, Version, limits};
 
 use super::briefing::RecordedState;
 use crate::keep::Report;
@@ -34,7 +34,7 @@ pub struct Holdings {
     /// Its best copy of each partition.
     pub copies: Vec<Option<HeldCopy>>,
     /// The last entry that its journal knows, or without one its kept file.
-    pub recorded: LogIndex,
+    pub recorded: (Generation, LogIndex),
     /// Its last mark.
     pub newest: Option<Moment>,
     /// The time of day of the last thing in its files.
@@ -82,7 +82,7 @@ impl Holdings {
         Some(Self {
             state: RecordedState { offer: offer.clone(), level: report.level, ..RecordedState::default() },
             copies: offer.copies.iter().zip(&offer.holders).map(copy).collect(),
-            recorded: offer.index,
+            recorded: (offer.generation, offer.index),
             unix_ms: report.unix_ms,
             knows_later_run: report.is_outdated(),
             ..Self::default()

@@ -232,6 +232,7 @@ impl ControlCore {
                 level,
                 origin,
                 lossless_after: member.last_loss_after(LogIndex::default()).unwrap_or_default(),
+                certain_loss: member.certain_loss(),
                 has_doubtful_files,
             });
             self.journals.state = state.map(|state| (index, Arc::new(state)));

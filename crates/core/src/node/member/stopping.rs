@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use jumpgate_types::api::{AdminReport, Error, Recovered};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
-use jumpgate_types::base::{Instant, Level, LogIndex, NodeId, Options, PartitionId, PartitionRecord, Slot, SlotSet};
+use jumpgate_types::base::{
+    Generation, Instant, Level, LogIndex, NodeId, Options, PartitionId, PartitionRecord, Slot, SlotSet,
+};
 use jumpgate_types::codec;
 
 use super::Member;
@@ -336,6 +338,13 @@ impl Member {
         let mut losses =
             entries.filter(|it| matches!(&it.payload, Payload::Command(bytes) if bytes[..] == accept_loss));
         losses.next_back().map(|entry| entry.index).or((first > index).then_some(first))
+    }
+
+    /// The last `AcceptLoss` that the log still shows, or else a recovery that wasn't whole, as entry 0 of its generation.
+    pub(in crate::node) fn certain_loss(&self) -> (Generation, LogIndex) {
+        let was_lossy = self.state.recovery().is_some_and(|it| !(it.lossy.is_empty() && it.lost.is_empty()));
+        let index = self.last_loss_after(self.raft.snapshot_index()).or(was_lossy.then_some(LogIndex::default()));
+        index.map(|index| (self.generation, index)).unwrap_or_default()
     }
 
     /// The control state with the whole log applied, to be kept in a file, and its level. The last entries may not be
