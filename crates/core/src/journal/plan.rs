@@ -200,7 +200,8 @@ impl Descent<'_> {
 
     /// Whether a loss may have been accepted after these files were written.
     fn may_predate_loss(&self, holdings: &Holdings, files: &Files) -> bool {
-        // A lost majority may have had more entries than the survivors who went on, so the generation counts first.
+        // After a forced recovery, the dead nodes' logs may be longer than the survivors'. So a founder compares
+        // generations first, and log indexes only within one generation.
         let knows_later_loss =
             |it: &&Holdings| it.cluster() == holdings.cluster() && it.state.certain_loss > holdings.recorded;
         let (generation, recorded) = holdings.recorded;
