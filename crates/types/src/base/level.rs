@@ -21,8 +21,10 @@ impl Level {
     pub const THIRD: Self = Self(3);
     /// The level of release 0.4.0.
     pub const FOURTH: Self = Self(4);
+    /// The level of release 0.5.0.
+    pub const FIFTH: Self = Self(5);
     /// The highest level that this program knows.
-    pub const NEWEST: Self = Self::FOURTH;
+    pub const NEWEST: Self = Self::FIFTH;
 
     /// What this level adds, for users.
     #[must_use]
@@ -50,6 +52,7 @@ impl Level {
                 "`jumpgate backup` saves each database at one moment; `export --format rdb`, DUMP and RESTORE have Redis' format",
                 "a million keys change together, scripts have 5 s, strings have up to 128 MiB, and SCAN outlasts a failover",
             ],
+            Self::FIFTH => &["a restore needs no more memory than its keys had, and stores long strings in pieces"],
             _ => &[],
         }
     }
@@ -90,6 +93,8 @@ impl Release {
     pub const SECOND: Self = Self { major: 0, minor: 2, patch: 0 };
     /// The release that brought level 3.
     pub const THIRD: Self = Self { major: 0, minor: 3, patch: 0 };
+    /// The release that brought level 4.
+    pub const FOURTH: Self = Self { major: 0, minor: 4, patch: 0 };
     /// The release of this program.
     pub const THIS: Self = Self {
         major: number(env!("CARGO_PKG_VERSION_MAJOR")),
@@ -135,6 +140,7 @@ impl SupportedLevels {
             Level::FIRST => Release::FIRST,
             Level::SECOND => Release::SECOND,
             Level::THIRD => Release::THIRD,
+            Level::FOURTH => Release::FOURTH,
             _ => Release::THIS,
         };
         Self { newest, release, cluster }
@@ -151,7 +157,10 @@ mod tests {
     #[test]
     fn a_release_is_the_version_of_the_package() {
         assert_eq!(Release::THIS.to_string(), env!("CARGO_PKG_VERSION"));
-        assert!([Release::FIRST, Release::SECOND, Release::THIRD, Release::THIS].is_sorted_by(|a, b| a < b));
+        assert!(
+            [Release::FIRST, Release::SECOND, Release::THIRD, Release::FOURTH, Release::THIS]
+                .is_sorted_by(|a, b| a < b)
+        );
     }
 
     #[test]
