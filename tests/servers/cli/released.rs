@@ -1,20 +1,24 @@
-//! Real nodes read what releases 0.2.0 and 0.3.0 left on disk.
+//! Real nodes read what releases 0.2.0 to 0.4.0 left on disk.
 //!
 //! `tests/upgrades/` has what each released program wrote of one cluster with three nodes and four partitions: an
 //! export, an export with `--text`, and each node's kept file. What expires does so after a hundred years.
 //!
 //! In 0.3.0, the first job of the list `jobs` was held all the time, for a worker that didn't read it. The collections whose
 //! names begin with `large:` have rows, because one of their members is long.
+//!
+//! 0.4.0 also took a backup, and wrote journals. Those in `killed` are from after a kill of all nodes, and have every kind of entry:
+//! the cluster had been killed before, one node had been drained, and each type was changed after that. `stopped` has what the next
+//! run left at its planned stop. The cluster had merged `merged.ndjson`; its ledger was changed to remember that for long.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use jumpgate::config::{Config, Ports, TimingConfig};
 use jumpgate::server::{Server, Sockets};
 use jumpgate_testing::bank::redis::{Redis, Reply};
+use jumpgate_testing::http::Http;
 use jumpgate_testing::processes::until_within;
-use jumpgate_types::base::Slot;
+use jumpgate_types::base::{Level, Slot};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
@@ -22,23 +26,33 @@ use super::{Run, Scratch, program, run_command};
 
 /// Longer than anything here takes on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(90);
-/// The digest of `return 7`, which the cluster of 0.3.0 had loaded.
+/// The digest of `return 7`, which the clusters of 0.3.0 and 0.4.0 had loaded.
 const LOADED_SCRIPT: &str = "59b6ab2fbe0ee4b25733de0f62e6cda4899ef8e9";
 
 fn released(release: &str, name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/upgrades").join(release).join(name)
 }
 
+fn released_name(release: &str, name: &str) -> String {
+    released(release, name).to_str().expect("a path of text").to_owned()
+}
+
 /// Three nodes that end when this value is dropped.
 struct Cluster {
     servers: Vec<Server>,
     url: String,
+    gateway_port: u16,
     standalone_port: u16,
     runtime: Runtime,
 }
 
 impl Cluster {
     fn start(keep: Option<&Path>) -> Self {
+        Self::start_with(Level::NEWEST, |config| config.cluster.keep = keep.map(Path::to_owned))
+    }
+
+    /// Nodes that know levels up to `speaks`.
+    fn start_with(speaks: Level, change: impl FnOnce(&mut Config)) -> Self {
         let runtime = Runtime::new().expect("a runtime");
         let bind = |_| Sockets::bind_loopback(0).and_then(|it| it.with_redis_standalone(0)).expect("free ports");
         let sockets: Vec<Sockets> = (0..3).map(bind).collect();
@@ -46,7 +60,7 @@ impl Cluster {
         let ports: Vec<Ports> = sockets.iter().map(|sockets| sockets.ports().expect("they are bound")).collect();
         let mut config = Config::loopback("released", &ports);
         config.cluster.partitions = 4;
-        config.cluster.keep = keep.map(Path::to_owned);
+        change(&mut config);
         // Long times, so that a busy machine causes no failover.
         config.timing = TimingConfig {
             heartbeat: Some(Duration::from_millis(50)),
@@ -56,10 +70,12 @@ impl Cluster {
         };
         let servers = {
             let _inside = runtime.enter();
-            let start = |(slot, sockets)| Server::start(&config, Slot(slot), sockets, Arc::new(|_, _| {}));
+            let start = |(slot, sockets)| Server::start_at_level(speaks, &config, Slot(slot), sockets);
             (0..).zip(sockets).map(start).collect::<Result<_, _>>().expect("they start")
         };
-        let cluster = Self { servers, url: format!("http://127.0.0.1:{}", ports[0].gateway), standalone_port, runtime };
+        let gateway_port = ports[0].gateway;
+        let url = format!("http://127.0.0.1:{gateway_port}");
+        let cluster = Self { servers, url, gateway_port, standalone_port, runtime };
         let end = Instant::now() + PATIENCE;
         while cluster.run(&["health"]).code != 0 {
             assert!(Instant::now() < end, "the cluster isn't ready in {PATIENCE:?}");
@@ -117,6 +133,49 @@ impl Cluster {
             assert_eq!(self.ask(database, command), Reply::text(expected), "{command:?}");
         }
     }
+
+    fn assert_has_the_records_of_0_4_0(&self) {
+        self.assert_exports_like("0.4.0");
+        let mut http = Http::new(self.gateway_port);
+        let mut get = |path: &str| http.ask(&format!("GET /v1/{path}"), b"").expect("an answer").body;
+        assert_eq!(get("files/docs/notes.txt"), b"an uploaded file\n");
+        let bitmap = get("kv/bitmap");
+        let set_bytes: Vec<_> = bitmap.into_iter().enumerate().filter(|(_, byte)| *byte != 0).collect();
+        assert_eq!(set_bytes, [(0, 1), (5000, 128), (66_250, 128)]);
+        let deadlines = self.ask(1, &["HPEXPIRETIME", "large:fields", "FIELDS", "4", "a", "b", "long", "expired"]);
+        assert_eq!(deadlines.numbers(), Ok(vec![4_900_000_000_000, 4_900_000_000_001, -1, -2]));
+        let asked: [(u8, &[&str], &str); 12] = [
+            (0, &["FCALL_RO", "seven", "0"], "7"),
+            (0, &["FCALL", "greet", "0"], "hello"),
+            (0, &["PFCOUNT", "visitors"], "3"),
+            (1, &["HGET", "large:fields", "a"], "1"),
+            (1, &["LINDEX", "large:list", "1"], "a"),
+            (1, &["SISMEMBER", "large:set", "a"], "1"),
+            (1, &["ZRANK", "large:zset", "a"], "1"),
+            (1, &["APPEND", "long", "!"], "66011"),
+            (1, &["GETRANGE", "long", "66000", "-1"], "middlelast!"),
+            (2, &["DBSIZE"], "0"),
+            (15, &["XLEN", "stream"], "3"),
+            (15, &["XGROUP", "DELCONSUMER", "stream", "group", "worker"], "1"),
+        ];
+        for (database, command, expected) in asked {
+            assert_eq!(self.ask(database, command), Reply::text(expected), "{command:?}");
+        }
+    }
+
+    /// Checks also what no export or backup has.
+    fn assert_continues_the_cluster_of_0_4_0(&self) {
+        let merge = self.run(&["import", "--merge", &released_name("0.4.0", "merged.ndjson")]);
+        assert!(merge.code == 0 && merge.text().contains("1 were merged before"), "{merge:?}");
+        self.assert_has_the_records_of_0_4_0();
+        assert_eq!(self.ask(0, &["EVALSHA", LOADED_SCRIPT, "0"]), Reply::text("7"));
+        let status = until_within(PATIENCE, "the status has the last backup", || {
+            let status: Value = serde_json::from_str(self.run(&["status", "--json"]).text()).ok()?;
+            status["backup"].is_object().then_some(status)
+        });
+        assert_eq!(status["backup"]["keys"], 16);
+        assert_eq!(status["level"], 4, "no operator has finished the upgrade");
+    }
 }
 
 impl Drop for Cluster {
@@ -133,6 +192,7 @@ fn records(export: &str) -> Vec<Value> {
         let mut record: Value = serde_json::from_str(line).expect("a line of JSON");
         let fields = record.as_object_mut().expect("an object");
         fields.remove("expires_at_ms");
+        fields.remove("read_at_ms");
         if let Some(ttl_ms) = fields.get_mut("ttl_ms") {
             *ttl_ms = true.into();
         }
@@ -169,7 +229,7 @@ fn kept_by(release: &str) -> Scratch {
 fn import_exports(release: &str, keys: usize, check: fn(&Cluster)) {
     for name in ["export.ndjson", "export-text.ndjson"] {
         let cluster = Cluster::start(None);
-        let import = cluster.run(&["import", released(release, name).to_str().expect("a path of text")]);
+        let import = cluster.run(&["import", &released_name(release, name)]);
         assert!(import.code == 0 && import.text().starts_with(&format!("imported {keys} keys in ")), "{import:?}");
         check(&cluster);
     }
@@ -197,4 +257,62 @@ fn a_cluster_continues_with_the_files_that_0_3_0_kept() {
 #[test]
 fn exports_of_0_3_0_are_imported() {
     import_exports("0.3.0", 20, Cluster::assert_has_the_records_of_0_3_0);
+}
+
+/// A copy of the files in a `folder` of 0.4.0 whose names contain `part`.
+fn left_by_0_4_0(folder: &str, part: &str) -> Scratch {
+    let scratch = Scratch::new();
+    for file in std::fs::read_dir(released("0.4.0", folder)).expect("it is in the repository") {
+        let file = file.expect("a file");
+        if let Some(name) = file.file_name().to_str().filter(|name| name.contains(part)) {
+            std::fs::copy(file.path(), scratch.file(name)).expect("it is small");
+        }
+    }
+    scratch
+}
+
+fn start_with_journals(files: &Scratch) -> Cluster {
+    Cluster::start_with(Level::NEWEST, |config| config.cluster.journal = Some(files.folder().to_owned()))
+}
+
+#[test]
+fn a_cluster_continues_with_the_journals_of_0_4_0() {
+    let journals = left_by_0_4_0("killed", ".journal.");
+    let cluster = start_with_journals(&journals);
+    cluster.assert_continues_the_cluster_of_0_4_0();
+    // The other copies would hide a file that is read only in part. Its node would set it aside.
+    let names = until_within(PATIENCE, "the journals of 0.4.0 are replaced", || {
+        let files = std::fs::read_dir(journals.folder()).ok()?.flatten();
+        let mut names: Vec<_> = files.map(|file| file.file_name().to_string_lossy().into_owned()).collect();
+        names.sort();
+        names.iter().all(|name| !name.ends_with(".journal.2")).then_some(names)
+    });
+    assert_eq!(names, ["n1.journal.3", "n2.journal.3", "n3.journal.3"]);
+}
+
+#[test]
+fn a_cluster_continues_with_the_files_that_0_4_0_kept() {
+    let kept = left_by_0_4_0("stopped", ".kept");
+    Cluster::start(Some(kept.folder())).assert_continues_the_cluster_of_0_4_0();
+}
+
+#[test]
+fn a_cluster_continues_with_the_kept_files_of_0_4_0_beside_its_journals() {
+    let files = left_by_0_4_0("stopped", ".");
+    start_with_journals(&files).assert_continues_the_cluster_of_0_4_0();
+}
+
+#[test]
+fn exports_of_0_4_0_are_imported() {
+    import_exports("0.4.0", 18, Cluster::assert_has_the_records_of_0_4_0);
+}
+
+#[test]
+fn a_backup_of_0_4_0_is_restored_before_and_after_an_upgrade_is_finished() {
+    for level in [Level::FOURTH, Level::NEWEST] {
+        let cluster = Cluster::start_with(level, |_| {});
+        let import = cluster.run(&["import", "--merge", &released_name("0.4.0", "released.backup")]);
+        assert_eq!(import.code, 0, "at level {level}: {import:?}");
+        cluster.assert_has_the_records_of_0_4_0();
+    }
 }

@@ -55,7 +55,7 @@ fn lists_with_job(export: &str) -> BTreeSet<String> {
 
 #[test]
 fn an_export_has_the_held_jobs_of_every_key_space() {
-    for level in [Level::THIRD, Level::NEWEST] {
+    for level in [Level::THIRD, Level::FOURTH, Level::NEWEST] {
         let cluster = Cluster::start_at(Some(level), |_| {});
         let lists = [(None, "a"), (None, "b"), (None, "c"), (Some(0), "q"), (Some(1), "q"), (Some(15), "r")];
         let _workers = lists.map(|(database, list)| cluster.hold_job(database, list));

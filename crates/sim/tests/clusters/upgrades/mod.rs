@@ -1,6 +1,7 @@
 //! A cluster is upgraded node by node and loses nothing.
 
 mod released;
+mod steps;
 mod stored;
 
 use std::time::Duration;
@@ -15,7 +16,8 @@ use jumpgate_types::base::{Blob, Level, Slot};
 const PATIENCE: Duration = Duration::from_secs(10);
 const NODES: usize = 3;
 /// The level of each earlier release, with its name.
-const RELEASED: [(Level, &str); 3] = [(Level::FIRST, "0.1.0"), (Level::SECOND, "0.2.0"), (Level::THIRD, "0.3.0")];
+const RELEASED: [(Level, &str); 4] =
+    [(Level::FIRST, "0.1.0"), (Level::SECOND, "0.2.0"), (Level::THIRD, "0.3.0"), (Level::FOURTH, "0.4.0")];
 
 fn world(releases: [Level; NODES], seed: u64) -> World {
     let mut world = World::new(WorldOptions { releases: releases.to_vec(), ..WorldOptions::default() }, seed);
@@ -109,6 +111,40 @@ fn upgrade_back_and_forth(earlier: Level, release: &str) {
     assert!(is_there(&mut world, "2 s2"), "keys stay where they are");
     let again = finish(&mut world, false).expect("a report");
     assert!(again.steps.iter().any(|step| step.contains("nothing to finish")), "{again:?}");
+    assert!(world.complaints().is_empty(), "{:?}", world.complaints());
+}
+
+#[test]
+fn every_earlier_level_has_its_release() {
+    let earlier: Vec<Level> = (Level::FIRST.0..Level::NEWEST.0).map(Level).collect();
+    assert_eq!(RELEASED.map(|(level, _)| level)[..], earlier);
+}
+
+#[test]
+fn journals_bring_back_the_data_and_the_level_in_each_state_of_an_upgrade() {
+    const OLD: Level = Level::FOURTH;
+    const NEW: Level = Level::NEWEST;
+    let options = WorldOptions { releases: vec![OLD; NODES], keeps: true, journals: true, ..WorldOptions::default() };
+    let mut world = World::new(options, 4);
+    assert!(world.run_until(PATIENCE, is_whole), "the cluster did not form: {:?}", world.complaints());
+    let starts =
+        [([NEW; NODES], OLD), ([OLD; NODES], OLD), ([NEW, OLD, NEW], OLD), ([NEW; NODES], OLD), ([NEW; NODES], NEW)];
+    for (round, (releases, level)) in starts.into_iter().enumerate() {
+        if level == NEW {
+            finish(&mut world, false).expect("every node knows it");
+        }
+        write(&mut world, Slot(0), &round.to_string());
+        // Longer than what journals may lack.
+        world.run(Duration::from_secs(3));
+        (0..NODES as u8).for_each(|slot| world.kill(Slot(slot)));
+        for (slot, release) in (0..).map(Slot).zip(releases) {
+            world.install(slot, release);
+            world.start(slot);
+        }
+        assert!(world.run_until(PATIENCE, is_whole), "round {round}: {:?}", world.why_waiting());
+        assert_eq!(levels(&world), [level; NODES], "round {round}");
+        assert!((0..=round).all(|earlier| is_there(&mut world, &earlier.to_string())), "round {round}");
+    }
     assert!(world.complaints().is_empty(), "{:?}", world.complaints());
 }
 

@@ -4,7 +4,8 @@
 //! Each release has a folder beside this file, with bytes that its code wrote. Those of 0.1.0 come from simulations with
 //! faults. For 0.2.0, the messages were built for its encoder, one for each variant. Its logs come from simulations, and
 //! from random commands that reach rare states such as a copy that is called back. The same holds for 0.3.0, whose
-//! logs are all random. Level 2 would apply each of them in another way.
+//! logs are all random. Level 2 would apply each of them in another way. The logs of 0.4.0 have commands of those earlier
+//! logs, at level 4 and with `Restore` for `Resume`. One of them tries that at level 3.
 //!
 //! | file | a line is |
 //! |---|---|
@@ -13,7 +14,7 @@
 //! | `log-*.txt` | an entry's index, its command in hexadecimal or `-`, and from 0.2.0 on the XXH3 of the state after it |
 //! | | or `snapshot`, and the state at that point in hexadecimal |
 //!
-//! `tests/servers/cli/released.rs` reads the kept files and exports in these folders.
+//! `tests/servers/cli/released.rs` reads the kept files, journals, backups and exports in these folders.
 //!
 //! If a test fails here, a released format has changed. Add new messages, commands and fields after the old ones, with
 //! their own level: see CONTRIBUTING.md.
@@ -24,12 +25,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bincode::{Decode, Encode};
+use jumpgate_commands::image;
 use jumpgate_core::control::{Command, ControlState};
 use jumpgate_core::node::message::{PeerMessage, PulseMessage};
+use jumpgate_types::api::Key;
 use jumpgate_types::api::members::{PageAnswer, PageQuery, Part};
 use jumpgate_types::base::{Level, LogIndex};
 use jumpgate_types::codec;
-use jumpgate_types::redis::{Hold, Reply, Seen, Tried};
+use jumpgate_types::redis::{Hold, Reply, Run, Seen, Tried};
 use xxhash_rust::xxh3::xxh3_64;
 
 fn folder(release: &str) -> PathBuf {
@@ -45,7 +48,7 @@ fn from_hex(digits: &str) -> Vec<u8> {
     (0..digits.len()).step_by(2).map(byte).collect()
 }
 
-fn encoded<T: Encode>(value: &T) -> Vec<u8> {
+pub(super) fn encoded<T: Encode>(value: &T) -> Vec<u8> {
     let mut bytes = Vec::new();
     codec::encode_into(value, &mut bytes).expect("it is small");
     bytes
@@ -108,6 +111,16 @@ fn messages_of_0_3_0_are_understood_and_written_as_before() {
     assert!(missing.is_empty(), "no message has {missing:?}");
 }
 
+#[test]
+fn messages_of_0_4_0_are_understood_and_written_as_before() {
+    let messages = check_messages("0.4.0", Level::FOURTH);
+    let names: BTreeSet<&str> = messages.iter().flatten().map(String::as_str).collect();
+    let added = "Room Cursor JournalReport Holdings RecordedState Origin HeldCopy Moment AskJournal JournalNote DiskNote \
+                 Packed Put";
+    let missing: Vec<_> = added.split(' ').filter(|name| !names.contains(name)).collect();
+    assert!(missing.is_empty(), "no message has {missing:?}");
+}
+
 /// Like [`decoded`], for a value that travels as a reply.
 fn check_reply<T: Debug>(digits: &str, says: &str, read: fn(Reply) -> T, write: fn(T) -> Reply) {
     let value = read(codec::decode(&from_hex(digits)).expect("a reply"));
@@ -134,6 +147,41 @@ fn values_of_0_3_0_are_understood_and_written_as_before() {
         types.insert(name);
     }
     assert_eq!(types.len(), 6, "{types:?}");
+}
+
+/// A backup asks any gateway, which asks a primary. All three may be of different releases.
+#[test]
+fn requests_and_answers_for_backups_of_0_4_0_are_understood_and_written_as_before() {
+    let (values, mut types) = (read("0.4.0", "values.txt"), BTreeSet::new());
+    for line in values.lines() {
+        let mut parts = line.splitn(3, ' ');
+        let mut part = || parts.next().expect("a line has three parts");
+        let (name, digits, says) = (part(), part(), part());
+        match name {
+            "Run" => {
+                let run = decoded::<Run>(digits, says);
+                let cursor = image::cursor_in(&run).expect("it asks for a part");
+                assert_eq!(encoded(&image::run(run.key, cursor.as_ref())), from_hex(digits), "{says}");
+            }
+            "Cursor" => _ = decoded::<image::Cursor>(digits, says),
+            "Answer" => _ = decoded::<image::Answer>(digits, says),
+            "Part" => assert_eq!(decoded::<image::Part>(digits, says), part_of_an_image()),
+            other => panic!("there is no type called {other}"),
+        }
+        types.insert(name);
+    }
+    assert_eq!(types.len(), 4, "{types:?}");
+}
+
+/// A delete, and records with and without their optional fields.
+fn part_of_an_image() -> image::Part {
+    let (mut changes, mut scanned) = (Vec::new(), Vec::new());
+    let plain =
+        image::Record { key: b"b", value: b"value", content_type: None, ttl_ms: None, hash: 0x01_0203_0405_0607 };
+    image::Record::write_delete(&Key::new("a").expect("a key"), &mut changes);
+    plain.write(&mut changes);
+    image::Record { key: b"c", content_type: Some(b"text/plain"), ttl_ms: Some(300), ..plain }.write(&mut scanned);
+    image::Part { changes: changes.into(), scanned: scanned.into() }
 }
 
 /// Applies one log and compares the states. Returns its commands.
@@ -196,4 +244,9 @@ fn a_log_of_0_2_0_leads_to_the_same_state_after_every_entry() {
 fn a_log_of_0_3_0_leads_to_the_same_state_after_every_entry() {
     let commands = ["1 ChangeInSync", "1 Found", "1 NodeDown", "1 NodeUp", "1 Stopping", "2 RaiseLevel", "2 Resume"];
     assert_eq!(replay_all("0.3.0"), commands);
+}
+
+#[test]
+fn a_log_of_0_4_0_leads_to_the_same_state_after_every_entry() {
+    assert_eq!(replay_all("0.4.0"), [&FIRST_COMMANDS[..], &["2 RaiseLevel", "2 Resume", "4 Restore"]].concat());
 }

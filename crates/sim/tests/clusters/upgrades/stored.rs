@@ -1,6 +1,6 @@
-//! Records lie where release 0.3.0 looks for them, and have the bytes and hashes that it expects.
+//! Records lie where releases 0.3.0 and 0.4.0 look for them, and have the bytes and hashes that these expect.
 //!
-//! Its code wrote both files in `tests/upgrades/0.3.0`, with the functions here.
+//! Their code wrote the files in `tests/upgrades`, with the functions here.
 //!
 //! | file | a line is |
 //! |---|---|
@@ -8,20 +8,20 @@
 //! | `records.txt` | a stored key, its content type, its value, its hash, and its hash if it expires |
 
 use jumpgate_collections::{
-    Consumer, End, Group, Hash, List, NameHash, Pending, Set, SortedSet, Stream, StreamId, StreamState, Typed,
-    with_tiny_trees,
+    Collection, Consumer, End, Group, Hash, List, LongString, NameHash, Pending, Set, SortedSet, Stream, StreamId,
+    StreamState, Typed, with_tiny_trees,
 };
 use jumpgate_core::placement::KeyPlaces;
 use jumpgate_core::store::{Record, RecordHash};
 use jumpgate_types::api::{CollectionId, CollectionKind, ContentType, Database, Key, KeySpace};
-use jumpgate_types::base::{Instant, KeyHash, Version};
+use jumpgate_types::base::{Blob, Instant, KeyHash, Version};
 use jumpgate_types::redis::TicketId;
 
 use super::released::read;
 
 const TICKET: TicketId = TicketId { gateway: 7, number: 300 };
 
-fn hex(bytes: &[u8]) -> String {
+pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
 }
 
@@ -33,8 +33,8 @@ fn database(number: u8) -> KeySpace {
     KeySpace::Database(Database::new(number).expect("there are 16"))
 }
 
-fn assert_is_released(name: &str, lines: &[String]) {
-    let released = read("0.3.0", name);
+pub(super) fn assert_is_released(release: &str, name: &str, lines: &[String]) {
+    let released = read(release, name);
     released.lines().zip(lines).for_each(|(released, line)| assert_eq!(line, released, "in {name}"));
     assert_eq!(lines.len(), released.lines().count(), "lines in {name}");
 }
@@ -57,10 +57,10 @@ fn places() -> Vec<String> {
 
 #[test]
 fn keys_are_placed_as_in_0_3_0() {
-    assert_is_released("places.txt", &places());
+    assert_is_released("0.3.0", "places.txt", &places());
 }
 
-fn record(key: &Key, content_type: Option<&ContentType>, value: &[u8]) -> String {
+pub(super) fn record(key: &Key, content_type: Option<&ContentType>, value: &[u8]) -> String {
     let [lasting, expiring] = [None, Some(Instant::ZERO)].map(|expires_at| {
         let record =
             Record { value: value.into(), content_type: content_type.cloned(), version: Version(1000), expires_at };
@@ -74,10 +74,15 @@ fn record(key: &Key, content_type: Option<&ContentType>, value: &[u8]) -> String
 fn collection<T: Typed>(space: KeySpace, fill: impl FnOnce(&mut T)) -> Vec<String> {
     let mut typed = T::default();
     fill(&mut typed);
-    let (head, changed) = typed.into_collection().finish(|| 300);
-    let mut lines = vec![record(&key(space, T::KIND.name().as_bytes()), Some(&T::KIND.content_type()), &head)];
+    head_and_rows(space, &T::KIND.content_type(), typed.into_collection())
+}
+
+fn head_and_rows(space: KeySpace, content_type: &ContentType, collection: Collection) -> Vec<String> {
+    let kind = collection.kind();
+    let (head, changed) = collection.finish(|| 300);
+    let mut lines = vec![record(&key(space, kind.name().as_bytes()), Some(content_type), &head)];
     if let Some(changed) = changed {
-        let id = CollectionId { space, kind: T::KIND, number: changed.number };
+        let id = CollectionId { space, kind, number: changed.number };
         let rows = changed.rows.range(0..changed.rows.len());
         lines.extend(rows.map(|row| record(&Key::of_row(id, row.address), None, &row.value)));
     }
@@ -125,5 +130,35 @@ fn records() -> Vec<String> {
 
 #[test]
 fn heads_and_rows_are_written_and_hashed_as_in_0_3_0() {
-    assert_is_released("records.txt", &records());
+    assert_is_released("0.3.0", "records.txt", &records());
+}
+
+fn fill_with_deadlines(hash: &mut Hash) {
+    for (field, deadline) in
+        [(&b"b"[..], Some(1_800_000_000_000)), (b"", None), (b"\xff\x00", Some(1)), (b"a", Some(1))]
+    {
+        hash.insert(field, b"value");
+        hash.set_deadline(field, deadline);
+    }
+}
+
+/// A string with a piece of zeros, which has no row, and with writes across two pieces and beyond its end.
+fn long_string(space: KeySpace, piece_bytes: usize) -> Vec<String> {
+    let bytes = [vec![1; piece_bytes], vec![0; piece_bytes], vec![2]].concat();
+    let mut string = LongString::new(&Blob::from(bytes));
+    string.write(3 * piece_bytes - 1, b"ab");
+    string.write(1000 * piece_bytes + 1, b"c");
+    head_and_rows(space, &ContentType::LONG_STRING, string.into_collection())
+}
+
+#[test]
+fn long_strings_and_hashes_with_deadlines_are_written_and_hashed_as_in_0_4_0() {
+    let lines = [
+        collection(database(0), fill_with_deadlines),
+        with_tiny_trees(|| collection(KeySpace::Main, fill_with_deadlines)),
+        // A write finds its piece by this size, so it is a part of the format.
+        long_string(database(15), 4096),
+        with_tiny_trees(|| long_string(KeySpace::Main, 3)),
+    ];
+    assert_is_released("0.4.0", "records.txt", &lines.concat());
 }

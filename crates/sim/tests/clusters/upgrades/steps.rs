@@ -1,0 +1,275 @@
+//! The steps that level 4 has added keep their words, and do at that level what they did in release 0.4.0.
+//!
+//! A gateway of one release sends a step to a primary of the other, and a third node may lead the result later. So today's code
+//! builds each step and executes it on a map, and the whole transcript has to be that of `tests/upgrades/0.4.0`.
+//!
+//! | a line begins with | and has |
+//! |---|---|
+//! | `step` | the step in hexadecimal, and its meaning |
+//! | `reply` | the same for its reply. Of an error only the code counts |
+//! | `record` | a changed key's head or one of its rows, as in `records.txt` |
+//! | `expires`, `deleted` | a changed key, and for the first its milliseconds |
+//! | `rows`, `published`, `pack` | what the copies get besides records, in hexadecimal. The last two also have their meaning |
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+
+use bincode::Encode;
+use jumpgate_collections::{End, Rows, with_tiny_trees};
+use jumpgate_commands::edit::{Record, Ttl};
+use jumpgate_commands::functions::{Change, Function, Library};
+use jumpgate_commands::internal::{self, long_string, merge};
+use jumpgate_commands::loaded_scripts::Request;
+use jumpgate_commands::packed::{Packing, Piece};
+use jumpgate_commands::run::{self, Outcome};
+use jumpgate_commands::source::{Environment, Found, Halt, MemoryQuota, Query, Source};
+use jumpgate_types::api::members::{ExpiringPart, Member, Order, PageQuery, Part};
+use jumpgate_types::api::{CollectionId, CollectionKind, Database, Key, KeySpace};
+use jumpgate_types::base::{Level, limits};
+use jumpgate_types::redis::{Access, Call, Failure, Protocol, Reply, Run, Step, Words};
+
+use super::released::encoded;
+use super::stored::{assert_is_released, hex, record};
+
+const SPACE: KeySpace = KeySpace::Database(Database::FIRST);
+const START_MS: u64 = 1_800_000_000_000;
+const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+
+/// A partition of level 4, and all that has happened in it.
+struct Primary {
+    records: BTreeMap<Key, Record>,
+    rows: BTreeMap<CollectionId, Rows>,
+    environment: Environment,
+    transcript: Vec<String>,
+}
+
+impl Source for Primary {
+    fn check(&mut self, _: &Key) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    fn ask(&mut self, query: Query) -> Result<Found, Halt> {
+        Ok(match query {
+            Query::Read(key) => Found::Record(self.records.get(&key).cloned()),
+            Query::Rows(id) => Found::Rows(self.rows.get(&id).cloned()),
+            Query::Size(key) => {
+                let record = self.records.get(&key);
+                Found::size_of(SPACE, record.map(|record| (&record.value[..], record.content_type.as_ref())))
+            }
+            Query::Version(key) => Found::Number(if self.records.contains_key(&key) { 1000 } else { 0 }),
+            other => panic!("{other:?} is not expected"),
+        })
+    }
+
+    fn spend(&mut self, _: usize, _: usize) -> Result<(), Halt> {
+        Ok(())
+    }
+
+    fn should_yield(&mut self) -> bool {
+        false
+    }
+}
+
+impl Primary {
+    fn new() -> Self {
+        let environment = Environment {
+            level: Level::FOURTH,
+            unix_micros: START_MS * 1000,
+            random: 0,
+            value_bytes_max: 8 << 20,
+            string_bytes_max: 128 << 20,
+            packing: None,
+            key_bytes_max: 1024,
+            run_bytes_max: limits::RUN_CHANGES_BYTES_MAX,
+            reply_bytes_max: limits::STORED_REPLY_BYTES_MAX,
+            script_bytes_max: 0,
+            collection_number: Some(300),
+            room: MemoryQuota::ANY,
+        };
+        Self { records: BTreeMap::new(), rows: BTreeMap::new(), environment, transcript: Vec::new() }
+    }
+
+    fn command(&mut self, line: &str) {
+        self.execute(Step::Call(call(line)));
+    }
+
+    fn execute(&mut self, step: Step) {
+        self.execute_at(key(""), step);
+    }
+
+    fn execute_at(&mut self, key: Key, step: Step) {
+        self.note("step", &step);
+        let run = Run { key, steps: vec![step], access: Access::ALL, protocol: Protocol::Resp2, settled: 0 };
+        let outcome = run::execute(&run, self.environment, self, None).expect("nothing halts it");
+        match &outcome.replies[0] {
+            Reply::Error(failure) => self.transcript.push(format!("reply {:?}", failure.code)),
+            reply => self.note("reply", reply),
+        }
+        outcome.published.iter().for_each(|publication| self.note("published", publication));
+        for piece in &outcome.pieces {
+            let Piece::Packed(pack) = piece else { panic!("{piece:?} is small enough for a pack") };
+            let bytes = hex(&encoded(pack));
+            self.transcript.push(format!("pack {bytes} {:?} {:?}", pack.changes(), pack.publications()));
+        }
+        self.apply(outcome);
+    }
+
+    fn apply(&mut self, outcome: Outcome) {
+        for (key, state) in outcome.changes {
+            let name = hex(key.as_bytes());
+            let Some(stored) = state.record else {
+                self.transcript.push(format!("deleted {name}"));
+                self.records.remove(&key);
+                continue;
+            };
+            self.transcript.push(format!("record {}", record(&key, stored.content_type.as_ref(), &stored.value)));
+            self.transcript.extend(stored.ttl.map(|ttl| format!("expires {name} {}", ttl.ms())));
+            self.records.insert(key, Record { ttl: stored.ttl.map(|ttl| Ttl::Read(ttl.ms())), ..stored });
+        }
+        for (id, changed) in outcome.rows {
+            self.transcript.extend(changed.changes.iter().map(|changes| format!("rows {}", hex(&encoded(changes)))));
+            for row in changed.rows.range(0..changed.rows.len()) {
+                self.transcript.push(format!("record {}", record(&Key::of_row(id, row.address), None, &row.value)));
+            }
+            self.environment.collection_number = self.environment.collection_number.max(Some(id.number + 1));
+            self.rows.insert(id, changed.rows);
+        }
+    }
+
+    fn note(&mut self, what: &str, value: &(impl Encode + Debug)) {
+        self.transcript.push(format!("{what} {} {value:?}", hex(&encoded(value))));
+    }
+
+    fn wait(&mut self, ms: u64) {
+        self.environment.unix_micros += ms * 1000;
+    }
+
+    /// Merges a collection that has only this part.
+    fn merge(&mut self, name: &str, part: ExpiringPart, end: End) {
+        self.merge_staged(name, name, part, end);
+    }
+
+    fn merge_staged(&mut self, name: &str, staging: &str, part: ExpiringPart, end: End) {
+        let keys = merge::Keys { key: &key(name), staging: &key(staging), ledger: &key("ledger") };
+        self.execute(merge::merge_step(keys, part, end).expect("it is small"));
+    }
+}
+
+fn key(name: &str) -> Key {
+    Key::in_space(SPACE, name.as_bytes()).expect("it is short")
+}
+
+fn call(line: &str) -> Call {
+    line.split(' ').collect::<Words>().into()
+}
+
+/// The only part of a collection, from words such as `job`, `field=value` or `member=score`.
+fn part(kind: CollectionKind, words: &str) -> Part {
+    let member = |word: &str| match (word.split_once('='), kind) {
+        (None, _) => Member::Plain(word.as_bytes().into()),
+        (Some((name, value)), CollectionKind::Hash) => Member::Field(name.as_bytes().into(), value.as_bytes().into()),
+        (Some((name, score)), _) => Member::Scored(name.as_bytes().into(), score.parse().expect("a score")),
+    };
+    let members = words.split(' ').map(member).collect();
+    Part { key_base64: String::new(), kind, offset: 0, members, more: false, upload: None, ttl_ms: None, create: false }
+}
+
+fn fields_with_deadlines(primary: &mut Primary) {
+    let first = Part { more: true, ..part(CollectionKind::Hash, "a=1 b=2") };
+    let last = Part { offset: 2, ttl_ms: Some(DAY_MS), ..part(CollectionKind::Hash, "c=3") };
+    for (part, deadlines) in [(first, vec![Some(START_MS + 500), None]), (last, vec![Some(START_MS + 9000)])] {
+        let step = internal::restore_step(&key("hash"), &key("staging"), &ExpiringPart::new(part, deadlines));
+        primary.execute(step.expect("it is small"));
+    }
+    let query = PageQuery { limit: 10, order: Order::Any, cursor: None };
+    primary.execute(internal::page_step(&key("hash"), &query).expect("it is small"));
+    primary.command("HPEXPIRE hash 700 FIELDS 1 b");
+    primary.command("HPERSIST hash FIELDS 1 c");
+    primary.wait(600);
+    primary.execute(internal::expire_step(&key("hash")));
+}
+
+fn merges(primary: &mut Primary) {
+    let list = |words| part(CollectionKind::List, words);
+    primary.merge("jobs", Part { ttl_ms: Some(2 * DAY_MS), ..list("a b") }.into(), End::Right);
+    primary.command("RPOP jobs");
+    // The ledger knows it, for a day.
+    primary.merge("jobs", list("a b").into(), End::Right);
+    primary.merge_staged("jobs", "staging", Part { more: true, ..list("c a") }.into(), End::Left);
+    primary.merge_staged("jobs", "staging", Part { offset: 3, ..list("e") }.into(), End::Left);
+    primary.merge_staged("jobs", "staging", Part { offset: 2, ..list("d") }.into(), End::Left);
+    primary.wait(DAY_MS + 1);
+    primary.merge("jobs", list("a b").into(), End::Right);
+
+    primary.merge("jobs", part(CollectionKind::Set, "a").into(), End::Right);
+    primary.wait(DAY_MS + 1);
+    primary.command("SADD set a");
+    primary.merge("set", part(CollectionKind::Set, "a b c").into(), End::Right);
+    primary.command("ZADD zset 5 a");
+    primary.merge("zset", part(CollectionKind::SortedSet, "a=1 b=2.5 c=3").into(), End::Right);
+    primary.command("HSET fields a new");
+    let deadlines = vec![Some(START_MS + 5 * DAY_MS), Some(START_MS + 6 * DAY_MS), None];
+    primary.merge("fields", ExpiringPart::new(part(CollectionKind::Hash, "a=1 b=2 c=3"), deadlines), End::Right);
+}
+
+fn long_strings(primary: &mut Primary) {
+    primary.command("SET long first");
+    primary.command("SETRANGE long 69633 x");
+    primary.command("SETBIT long 32769 1");
+    primary.command("APPEND long y");
+    primary.command("PEXPIRE long 5000");
+    primary.execute(long_string::read_step(&key("long")));
+    primary.execute(long_string::read_step(&key("missing")));
+}
+
+fn libraries(primary: &mut Primary) {
+    let library = |name: &str, flags| {
+        let description = (flags != 0).then(|| b"what it does"[..].into());
+        let functions = vec![Function { name: format!("of_{name}"), description, flags }];
+        Library { name: name.to_owned(), code: b"code"[..].into(), functions }
+    };
+    let changes = [
+        Change::Append(vec![library("a", 0), library("b", 1)]),
+        Change::Append(vec![library("a", 2)]),
+        Change::Replace(vec![library("a", 30)]),
+        Change::Delete("b".to_owned()),
+        Change::Flush(vec![library("c", 0)]),
+    ];
+    for change in changes {
+        primary.execute_at(Request::key(), Request::ChangeLibraries(&change.encode().expect("it is small")).step());
+    }
+    for known in [0, 1000] {
+        primary.execute_at(Request::key(), Request::Libraries(known).step());
+    }
+}
+
+fn authors_and_packs(primary: &mut Primary) {
+    let calls = vec![internal::author_call(300), call("GEOADD places 13.361389 38.115556 Palermo")];
+    primary.execute(Step::Exec { watches: Vec::new(), calls });
+    primary.environment.packing = Some(Packing { unpacked_keys_max: 2, changes_max: 2 });
+    let calls = ["SET a 1 PX 5000", "DEL places", "RPUSH list a b c"].map(call).into();
+    primary.execute(Step::Exec { watches: Vec::new(), calls });
+}
+
+fn transcript() -> Vec<String> {
+    let play = |story: fn(&mut Primary)| {
+        let mut primary = Primary::new();
+        story(&mut primary);
+        primary.transcript
+    };
+    // With tiny trees, so few members need rows.
+    let in_both_forms = |story| [play(story), with_tiny_trees(|| play(story))].concat();
+    [
+        in_both_forms(fields_with_deadlines),
+        in_both_forms(merges),
+        play(long_strings),
+        play(libraries),
+        in_both_forms(authors_and_packs),
+    ]
+    .concat()
+}
+
+#[test]
+fn steps_of_level_4_are_built_and_executed_as_in_0_4_0() {
+    assert_is_released("0.4.0", "steps.txt", &transcript());
+}
