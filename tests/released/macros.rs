@@ -34,6 +34,13 @@ macro_rules! structs {
     };
 }
 
+/// Each struct has at least these public fields.
+macro_rules! fields {
+    ($($struct:ident { $($field:ident: $type:ty),+ };)+) => {
+        $($(const _: fn(&$struct) -> &$type = |value| &value.$field;)+)+
+    };
+}
+
 /// Each enum has exactly these variants, with exactly these fields.
 macro_rules! enums {
     ($($enum:ident { $($variant:ident $(($($item:ty),+))? $({ $($field:ident: $type:ty),+ })?),+ })+) => {

@@ -1,8 +1,9 @@
-//! Programs that were written for releases 0.2.0 and 0.3.0 still compile.
+//! Programs that were written for releases 0.2.0 to 0.4.0 still compile.
 //!
 //! These files name the public items of those releases as another crate does. Of `api` and `client` they also have the
 //! fields, signatures and traits. Of other modules they have the variants, and the methods without type parameters.
-//! The files with `0_3_0` in their names have what that release added. Parts need the features `ftp`, `mimalloc` and `sim`.
+//! The files with `0_3_0` in their names have what that release added. From 0.4.0 on, only what is meant for users joins
+//! them, and nothing of the internal modules. Parts need the features `ftp`, `mimalloc` and `sim`.
 //!
 //! If this doesn't compile, don't change it. Keep the old name in a `released.rs`: that of the crate `jumpgate` for
 //! items, that of `jumpgate-client` for items of `api` and `base`, and that of a type's own crate for methods. A type
@@ -21,6 +22,7 @@ mod macros;
 
 mod api;
 mod api_0_3_0;
+mod api_0_4_0;
 mod client;
 mod cores;
 mod internals_0_3_0;

@@ -77,6 +77,11 @@ const UNORDERED_ALLOWED: &[(&str, &str, &str)] = &[];
 /// functions need a configuration, and only that of `codec` has a limit of bytes.
 const BINCODE_ANYWHERE: [&str; 7] = ["Encode", "Decode", "BorrowDecode", "impl_borrow_decode", "de", "enc", "error"];
 
+/// The lists of internal items that were released: the file, the text at which its list begins, and the number of its names.
+/// These numbers never change. An item that is renamed stays in its list once, under its old name.
+const RELEASED_INTERNALS: [(&str, &str, usize); 2] =
+    [("src/released.rs", "//!", 330), ("clients/rust/src/released.rs", "pub mod base {", 127)];
+
 const FUNCTION_LINES_MAX: usize = 70;
 
 /// Functions that are longer, as `file name`. This list may only get shorter.
@@ -105,6 +110,11 @@ fn our_own_code_uses_no_released_path() {
 #[test]
 fn released_paths_are_exported_by_name() {
     tidy(|sources| each(sources, check_released_globs));
+}
+
+#[test]
+fn no_internal_item_joins_the_released_ones() {
+    tidy(|sources| each(sources, |source| check_released_internals(source, &RELEASED_INTERNALS)));
 }
 
 #[test]
@@ -215,6 +225,18 @@ fn check_released_globs(source: &Source) -> Vec<String> {
         return Vec::new();
     }
     source.lines_with_globs().map(|line| format!("{}:{line}: name each item, without a glob", source.path)).collect()
+}
+
+/// A name that joins these lists would be a promise for ever.
+fn check_released_internals(source: &Source, lists: &[(&str, &str, usize)]) -> Vec<String> {
+    let Some((_, start, released)) = lists.iter().find(|(path, ..)| *path == source.path) else { return Vec::new() };
+    let list = source.text.split_once(start).map_or("", |(_, list)| list);
+    let exports = list.split("pub use ").skip(1).filter_map(|rest| rest.split(';').next());
+    let names = exports.flat_map(|export| export.split(',')).filter(|name| name.contains(char::is_alphabetic)).count();
+    if names == *released {
+        return Vec::new();
+    }
+    vec![format!("{}: {names} internal names, but {released} were released", source.path)]
 }
 
 /// Pure modules must not use any of `words` without an entry in `allowed`.
@@ -386,6 +408,15 @@ fn a_glob_among_released_paths_is_found() {
     breach(rule, "src/released.rs", "pub use jumpgate_core::keep::{*, Plan};", complaint);
     fine(rule, "src/released.rs", "// keep::*;\npub use keep::Plan;\nfn free(block: *mut u8) -> u8 { 2 * 3 }");
     fine(rule, "src/lib.rs", "pub use self::released::*;");
+}
+
+#[test]
+fn a_new_internal_name_among_the_released_ones_is_found() {
+    let rule = |source: &Source| check_released_internals(source, &[("released.rs", "mod base", 2)]);
+    let complaint = " 3 internal names, but 2 were released";
+    breach(rule, "released.rs", "mod base { pub use base::{Level, New, Term}; }", complaint);
+    breach(rule, "released.rs", "mod base { pub use base::{Level, Term}; pub use base::New; }", complaint);
+    fine(rule, "released.rs", "pub use api::New; mod base { pub use base::{Level, Round as Term,\n}; }");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Programs that were written for releases 0.2.0 and 0.3.0 of this crate still compile: these are its public items.
+//! Programs that were written for releases 0.2.0 to 0.4.0 of this crate still compile: these are its public items.
 //!
 //! The crate `jumpgate` offers the same items, and its `tests/released` checks their fields, variants and
 //! signatures. If this doesn't compile, keep the old name in `src/released.rs`.
@@ -159,6 +159,13 @@ mod since_0_3_0 {
     mod codec_fragments {
         use jumpgate_client::codec::fragments::{LongQueue, Reassembler, is_fragment, split};
     }
+}
+
+/// What release 0.4.0 added.
+mod since_0_4_0 {
+    use jumpgate_client::api::members::ExpiringPart;
+    use jumpgate_client::api::{JournalStatus, LastBackup, LossAtStart, MemoryLimits, NodeJournal};
+    use jumpgate_client::client::{HeldJobs, ListEnd, WriteLimits};
 }
 
 #[test]
