@@ -6,6 +6,8 @@
 //! says that the disks have no recent copy, it may ask about an old one.
 //!
 //! In the other rounds disks stall, fill up, are damaged and vanish. Then it must serve, or say what it waits for.
+//!
+//! Some clusters are in an upgrade from level 4. Their nodes start as either release, until the operator finishes it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +15,7 @@ use std::time::Duration;
 use jumpgate_core::journal::{Disk as _, LOST_MS_MAX};
 use jumpgate_core::keep::FileName;
 use jumpgate_types::api::{AdminAction, Database, Key, KeySpace, Operation, Request};
-use jumpgate_types::base::{Generation, LogIndex, Rng, Slot};
+use jumpgate_types::base::{Generation, Level, LogIndex, Rng, Slot};
 use jumpgate_types::redis::Step;
 
 use super::disk::Disk;
@@ -28,6 +30,10 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
 /// The most things that the operator does after one round.
 const CURES_MAX: usize = 6;
 const ROUNDS: usize = 2;
+/// One of this many seeds begins with an earlier release.
+const SEEDS_FOR_AN_UPGRADE: u64 = 3;
+/// The level of that release: the first with journals.
+const EARLIER: Level = Level::FOURTH;
 /// The longest pause between two writes.
 const WRITE_EVERY: Duration = Duration::from_millis(60);
 
@@ -51,11 +57,17 @@ impl PowerCuts {
     pub fn run(&self, seed: u64) -> Outcome {
         let mut rng = Rng::new(seed ^ 0x90_3e4c);
         let options = WorldOptions { has_tiny_steps: rng.below(3) > 0, ..self.world.clone() };
-        let options = WorldOptions { replicas: options.replicas.or((rng.below(3) == 0).then_some(2)), ..options };
+        let mut options = WorldOptions { replicas: options.replicas.or((rng.below(3) == 0).then_some(2)), ..options };
+        let mut upgrade = Rng::new(seed ^ 0x07_9ade);
+        let is_upgraded = upgrade.below(SEEDS_FOR_AN_UPGRADE) == 0 && options.releases.is_empty();
+        if is_upgraded {
+            options.releases = vec![EARLIER; 1 + upgrade.below(options.nodes as u64) as usize];
+        }
         outcome_of(World::new(options, seed), |world| {
             world.expect_losses();
+            let upgrade = is_upgraded.then_some(upgrade);
             let keeps_in_memory = rng.below(3) == 0;
-            let mut operator = Operator { keeps_in_memory, ..Operator::new(world, rng) };
+            let mut operator = Operator { keeps_in_memory, upgrade, ..Operator::new(world, rng) };
             let scans_slowly = operator.rng.below(2) == 0;
             for process in &mut operator.world.nodes {
                 process.journal.disk.sync_takes = operator.rng.duration(Duration::from_millis(40));
@@ -78,11 +90,13 @@ struct Operator<'a> {
     written: u64,
     /// Whether a partition may be only in the journals from before a lost majority, which are seconds behind the others.
     may_be_stale: bool,
+    /// Draws the releases while nodes may still start as the earlier one. It is apart, so that other choices stay the same.
+    upgrade: Option<Rng>,
 }
 
 impl<'a> Operator<'a> {
     const fn new(world: &'a mut World, rng: Rng) -> Self {
-        Self { world, rng, keeps_in_memory: false, drained: None, written: 0, may_be_stale: false }
+        Self { world, rng, keeps_in_memory: false, drained: None, written: 0, may_be_stale: false, upgrade: None }
     }
 
     fn slots(&self) -> Vec<Slot> {
@@ -106,9 +120,11 @@ impl<'a> Operator<'a> {
         (histories.has_harmed_files, histories.has_full_disk) = (false, false);
         let (set_aside, applied) = (self.set_aside(), self.applied());
         self.work_for(700);
+        self.maybe_upgrade();
         for _ in 0..if is_gentle { 1 } else { 1 + self.rng.below(3) } {
             if is_gentle || self.rng.below(3) == 0 { self.operate() } else { self.harm() }
         }
+        self.maybe_upgrade();
         self.world.check_disks();
         let has_changed = self.applied() != applied || self.drained.is_some();
         self.end_all();
@@ -128,6 +144,7 @@ impl<'a> Operator<'a> {
                 |it: &super::process::Process| it.journal.scans_slowly && it.host.files().next().is_some();
             self.world.histories.is_gentle &=
                 !(self.keeps_in_memory && self.world.nodes.iter().any(rests_on_kept_file));
+            self.maybe_upgrade();
             self.cut_again();
         }
         self.cure();
@@ -250,6 +267,40 @@ impl<'a> Operator<'a> {
             _ => {}
         }
         self.work_for(1800);
+    }
+
+    /// Finishes the upgrade if all nodes are new. Otherwise it chooses the release of each node's next start.
+    fn maybe_upgrade(&mut self) {
+        let (slots, world) = (self.slots(), &mut *self.world);
+        let Some(rng) = &mut self.upgrade else { return };
+        let is_new = |slot: &&Slot| world.node(**slot).is_some_and(|node| node.control().options().speaks > EARLIER);
+        let new_nodes = slots.iter().filter(is_new).count();
+        if world.level() > EARLIER {
+            // All files were lost, and only new nodes have founded the cluster.
+            self.install_newest();
+        } else if let Some(leader) = world.leader().filter(|_| new_nodes == slots.len() && rng.below(2) == 0) {
+            // Some cuts come before the new level is on all disks.
+            let time = rng.duration(Duration::from_millis(100));
+            world.count("upgrade finished with journals");
+            world.admin(leader, AdminAction::FinishUpgrade);
+            self.install_newest();
+            self.work_until(time, |_| false);
+        } else {
+            if (1..slots.len()).contains(&new_nodes) {
+                world.count("releases mixed with journals");
+            }
+            let is_mixed = rng.below(2) == 0;
+            for slot in slots {
+                world.install(slot, if is_mixed && rng.below(2) == 0 { EARLIER } else { Level::NEWEST });
+            }
+        }
+    }
+
+    /// From now on no node starts as the earlier release.
+    fn install_newest(&mut self) {
+        if self.upgrade.take().is_some() {
+            self.slots().into_iter().for_each(|slot| self.world.install(slot, Level::NEWEST));
+        }
     }
 
     fn harm(&mut self) {
@@ -403,10 +454,12 @@ impl<'a> Operator<'a> {
             }
             world.histories.has_accepted_loss |= has_lost(world);
             world.histories.promised_ms = 0;
-            if !follow_advice(world) {
-                return world.complain(format!(
+            // The advice may be to replace a node that is too old.
+            self.install_newest();
+            if !follow_advice(self.world) {
+                return self.world.complain(format!(
                     "journal: the cluster doesn't serve, and doesn't say why: {}",
-                    why_not_whole(world)
+                    why_not_whole(self.world)
                 ));
             }
         }

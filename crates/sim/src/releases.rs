@@ -35,6 +35,11 @@ impl Upgrades {
         has_upgrades.then_some(Self { rng, earlier })
     }
 
+    /// Whether the earlier release can write journals.
+    pub(super) fn knows_journals(&self) -> bool {
+        self.earlier >= Level::FOURTH
+    }
+
     /// The levels of the first processes.
     pub(super) fn first_releases(&mut self, nodes: usize) -> Vec<Level> {
         let is_mixed = self.rng.below(4) != 0;

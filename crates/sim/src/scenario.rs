@@ -117,6 +117,8 @@ impl Scenario {
         let mut upgrades = Upgrades::of(seed).filter(|_| options.releases.is_empty());
         if let Some(upgrades) = &mut upgrades {
             options.releases = upgrades.first_releases(options.nodes);
+            // With kept files a start would read them, which is the subject of `PowerCuts`.
+            options.journals |= upgrades.knows_journals() && !options.keeps;
         }
         outcome_of(World::new(options, seed), |world| self.play(world, seed, upgrades))
     }

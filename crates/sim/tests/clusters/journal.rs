@@ -22,7 +22,16 @@ fn count(outcomes: &[Outcome], what: &str) -> u64 {
 fn power_cuts_lose_seconds_and_tear_nothing() {
     let outcomes: Vec<Outcome> = (0..40).map(cut_power).collect();
     outcomes.iter().zip(0..).for_each(|(outcome, seed)| assert_eq!(outcome.complaints, [""; 0], "seed {seed}"));
-    for what in ["power cut", "cut again", "majority lost", "disk full", "disk lost", "restored copy checked"] {
+    for what in [
+        "power cut",
+        "cut again",
+        "majority lost",
+        "disk full",
+        "disk lost",
+        "restored copy checked",
+        "releases mixed with journals",
+        "upgrade finished with journals",
+    ] {
         assert!(count(&outcomes, what) > 0, "no seed has had this: {what}");
     }
 }
