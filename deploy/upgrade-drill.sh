@@ -7,6 +7,9 @@
 # is stored. After each round every record is compared. At the end every acknowledged write has to be there, and the
 # watching client has to have seen it.
 #
+# From 0.4.0 on the nodes write journals, and are all killed at once four times: NEW starts with the journals of OLD,
+# then OLD with those of NEW, and NEW with its own before and after the upgrade is finished.
+#
 #   KEYS=2000         records to load and compare
 #   VALUE_BYTES=1020  the size of each
 #   PATIENCE=120      seconds until everything has to be in sync after each restart
@@ -26,7 +29,7 @@ programs=()
 for argument in "$@"; do
     case "$argument" in
         --help) help ;;
-        --drain) options=(--drain) ;;
+        --drain) options+=(--drain) ;;
         --once) step=upgrade-once ;;
         -*) say "upgrade-drill: there is no option $argument; --help lists them"; exit 2 ;;
         *) programs+=("$(realpath "$argument")") ;;
@@ -35,8 +38,13 @@ done
 [ "${#programs[@]}" -eq 2 ] || { say "usage: deploy/upgrade-drill.sh OLD NEW [--drain] [--once]"; exit 2; }
 for one in "${programs[@]}"; do "$one" --version >&2 || die "$one doesn't run"; done
 
-# Only settings that the first release knows.
+# Only settings that OLD knows.
 printf '[cluster]\nname = "upgrade-drill"\npartitions = 256\n' >"$work/cluster.toml"
+if [[ $("${programs[0]}" --version) != *" 0."[123].* ]]; then
+    mkdir "$work/journals"
+    printf 'journal = "%s"\n' "$work/journals" >>"$work/cluster.toml"
+    options+=(--journals)
+fi
 for node in 1 2 3 4 5; do
     first=$((${PORT:-27100} + 3 * (node - 1)))
     printf '[[node]]\nid = "n%d"\npulse = "127.0.0.1:%d"\nstream = "127.0.0.1:%d"\ngateway = "127.0.0.1:%d"\n' \

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::net::{Ipv4Addr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockWriteGuard};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -38,6 +38,8 @@ pub(crate) struct Queues {
 struct Shared {
     stops_producing: AtomicBool,
     stops: AtomicBool,
+    /// Each producer reads it while it queues a job.
+    producing: RwLock<()>,
     ledger: Mutex<Ledger>,
 }
 
@@ -61,6 +63,11 @@ impl Queues {
             }
         }
         Self { ports, shared, threads }
+    }
+
+    /// Waits for the jobs that are being queued. No other is until the result is dropped.
+    pub(crate) fn pause_producers(&self) -> RwLockWriteGuard<'_, ()> {
+        self.shared.producing.write().expect("nothing has failed during a pause")
     }
 
     /// Does `step` while a worker at each node has popped a job and doesn't read it. Then those jobs have to come back.
@@ -146,7 +153,9 @@ impl Drop for Queues {
 impl Shared {
     fn produce(&self, node: usize, mut redis: Redis) {
         for number in (0_u64..u64::MAX).take_while(|_| !self.stops_producing.load(Ordering::Relaxed)) {
+            let producing = self.producing.read();
             self.queue(&mut redis, &format!("{node}-{number}"));
+            drop(producing);
             thread::sleep(PAUSE);
         }
     }

@@ -1,7 +1,8 @@
 //! Redis clients while the nodes of an earlier release are replaced, and the databases of the upgraded cluster.
 //!
 //! Release 0.1.0 has no Redis port, and its clusters have no tags. So there the clients begin with the databases. From
-//! 0.3.0 on, a database, collections, queues and subscribers are in use all the time.
+//! 0.3.0 on, a database, collections, queues and subscribers are in use all the time. From 0.4.0 on, the nodes write journals,
+//! and are all killed at once in each state of the upgrade.
 
 use std::path::Path;
 use std::process::Command;
@@ -32,8 +33,10 @@ pub(crate) fn run(old: &Path, rounds: usize, writes: u64, seed: u64) -> Row {
     let mut row = Row::new("upgrade", done, "sums stay, all counts once, databases and loaded scripts are kept");
     let (has_redis, kept, mut rng) = (!version.ends_with(" 0.1.0"), Scratch::new(), Rng::new(seed));
     let has_databases = has_redis && !version.ends_with(" 0.2.0");
+    let has_journals = has_databases && !version.ends_with(" 0.3.0");
     let mut cluster = Cluster::prepare(NODES as u16, |config| {
         config.cluster.partitions = PARTITIONS;
+        config.cluster.journal = has_journals.then(|| kept.file("{node}"));
         if has_redis {
             add_redis(config);
         }
@@ -41,13 +44,26 @@ pub(crate) fn run(old: &Path, rounds: usize, writes: u64, seed: u64) -> Row {
             add_redis_standalone(config);
         }
     });
-    (0..NODES).for_each(|node| cluster.start_by(node, Start { program: Some(old.to_owned()), ..Start::default() }));
+    let as_old = Start { program: Some(old.to_owned()), ..Start::default() };
+    (0..NODES).for_each(|node| cluster.start_by(node, as_old.clone()));
     let mut drill = Drill::start(cluster, seed);
     let mut banks = Vec::from_iter(has_redis.then(|| Bank::new(&drill.cluster, None)));
     banks.iter().for_each(|bank| bank.set_level_three(has_databases));
     let mut clients = Vec::from_iter(banks.iter().map(|bank| Clients::start(bank, 0, CLIENT_PAUSE_MAX, &mut rng)));
     let in_database = has_databases.then(|| use_database(&drill.cluster, &mut banks, &mut clients, &mut rng));
     let queues = has_databases.then(|| Queues::start(&drill.cluster));
+
+    let maybe_kill_all = |drill: &mut Drill, when: &str| {
+        if has_journals {
+            say(&format!("all nodes are killed, and {when}"));
+            banks.iter().for_each(|bank| bank.wait_for_writes(writes));
+            with_held_jobs(queues.as_ref(), || kill_and_start_all(drill, &clients, queues.as_ref()));
+        }
+    };
+    for (start, when) in [(Start::default(), "new ones start"), (as_old, "old ones start again")] {
+        (0..NODES).for_each(|node| drill.cluster.start_by(node, start.clone()));
+        maybe_kill_all(&mut drill, when);
+    }
 
     add_redis_standalone(&mut drill.cluster.config);
     drill.cluster.config.cluster.keep = Some(kept.file("{node}"));
@@ -58,9 +74,14 @@ pub(crate) fn run(old: &Path, rounds: usize, writes: u64, seed: u64) -> Row {
         if !has_databases {
             require_refusals(&mut row, drill.cluster.redis_standalone_port(node));
         }
+        if node == 0 {
+            maybe_kill_all(&mut drill, "only n1 is new");
+        }
     }
+    maybe_kill_all(&mut drill, "the upgrade isn't finished");
     banks.iter().for_each(|bank| bank.wait_for_writes(writes));
     with_held_jobs(queues.as_ref(), || finish(&drill.cluster));
+    maybe_kill_all(&mut drill, "the upgrade is finished");
     for bank in banks.iter().filter(|_| !has_databases) {
         until("the script is loaded for all nodes", || bank.load_script(&mut bank.client(0)).ok());
         bank.set_level_three(true);
@@ -151,6 +172,25 @@ fn finish(cluster: &Cluster) {
         let mut redis = Redis::new(cluster.redis_standalone_port(usize::from(database) % NODES), Some(database));
         until("a database is written", || redis.ask(&["SET", "own", &database.to_string()]).ok());
     }
+}
+
+/// The nodes come back with their journals, and keep their level.
+fn kill_and_start_all(drill: &mut Drill, clients: &[Clients], queues: Option<&Queues>) {
+    // A journal may lack the last moments. Without writes in them, nothing at all may be missing.
+    let pauses: Vec<_> = clients.iter().map(Clients::pause).chain(queues.map(Queues::pause_producers)).collect();
+    let mut redis = Redis::new(drill.cluster.redis_standalone_port(0), None);
+    let is_on_disk = |counts: &Vec<i64>| counts.first() == Some(&1);
+    until("all writes are on a disk", || {
+        redis.ask(&["WAITAOF", "1", "0", "1000"]).ok()?.numbers().ok().filter(is_on_disk)
+    });
+    let level = drill.cluster.status(0).level;
+    let begun = Instant::now();
+    drill.cluster.kill(&drill.cluster.running());
+    (0..NODES).for_each(|node| drill.cluster.spawn(node));
+    drop(pauses);
+    drill.cluster.wait_until_whole();
+    (0..NODES).for_each(|node| drill.note_outage(node, begun..Instant::now()));
+    assert_eq!(drill.cluster.status(0).level, level, "the level after a start with journals");
 }
 
 fn stop_and_start_all(drill: &mut Drill) {

@@ -116,6 +116,9 @@ struct Script {
     /// An upgrade drains each node before it stops.
     #[arg(long, hide = true)]
     drain: bool,
+    /// The nodes write journals, so an upgrade also kills all of them at once.
+    #[arg(long, hide = true)]
+    journals: bool,
 }
 
 /// The result of one step.

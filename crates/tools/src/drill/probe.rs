@@ -11,7 +11,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use jumpgate_client::client::{Client, ClientError, PutOptions};
 use jumpgate_types::api::json::to_base64;
 use jumpgate_types::api::{Consistency, Key};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::task::JoinSet;
 
 /// How long the probes wait between two requests.
@@ -138,6 +138,8 @@ pub(super) struct Probe {
     pub reads: Arc<Availability>,
     pub writes: Arc<Availability>,
     acknowledged: Arc<Mutex<Vec<Record>>>,
+    /// The writer holds it for each write.
+    turn: Arc<Mutex<()>>,
     _tasks: JoinSet<()>,
 }
 
@@ -147,11 +149,15 @@ impl Probe {
         let (acknowledged, mut tasks) = (Arc::new(Mutex::new(Vec::new())), JoinSet::new());
         let reader = client.clone().with_timeout(workload.timeout);
         let (writer, availability, records) = (reader.clone(), Arc::clone(&writes), Arc::clone(&acknowledged));
+        let turn = Arc::new(Mutex::new(()));
+        let writers_turn = Arc::clone(&turn);
         tasks.spawn(async move {
             for record in (0..).map(|number| workload.live(number)) {
+                let writing = writers_turn.lock().await;
                 let is_written = record.put(&writer).await.is_ok();
                 availability.note(is_written);
                 records.lock().await.extend(is_written.then_some(record));
+                drop(writing);
                 tokio::time::sleep(INTERVAL).await;
             }
         });
@@ -162,7 +168,12 @@ impl Probe {
                 tokio::time::sleep(INTERVAL).await;
             }
         });
-        Self { workload, reads, writes, acknowledged, _tasks: tasks }
+        Self { workload, reads, writes, acknowledged, turn, _tasks: tasks }
+    }
+
+    /// Waits for the end of the present write. No other begins until the result is dropped.
+    pub(super) async fn pause_writes(&self) -> OwnedMutexGuard<()> {
+        Arc::clone(&self.turn).lock_owned().await
     }
 
     /// The writer's acknowledged records, oldest first.

@@ -48,7 +48,7 @@ pub(super) struct Runner<'a> {
     pub rows: Vec<Row>,
     /// The file that every comparison reads, too.
     pub file: Option<Vec<u8>>,
-    client: Client,
+    pub client: Client,
     /// The clients that all have to see a healthy cluster.
     observers: Vec<Client>,
     /// The fault that isn't repaired yet.

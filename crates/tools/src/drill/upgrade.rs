@@ -1,10 +1,11 @@
 //! An upgrade of processes under load. Besides the records, a file has to stay, and `watch` has to print every
-//! acknowledged write.
+//! acknowledged write. Nodes with journals are also killed all at once, and each release starts with those of the other.
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::Error;
 use super::steps::{Runner, poll};
@@ -14,16 +15,24 @@ use crate::harness::{Fault, Process, run};
 const SHOWN_WITHIN: Duration = Duration::from_secs(10);
 const FINISH: [&str; 3] = ["upgrade", "--finish", "--yes"];
 
+/// A running `jumpgate watch`.
+struct Watch {
+    process: Process,
+    /// How many acknowledged writes are from before its start.
+    unwatched: usize,
+}
+
 impl Runner<'_> {
     /// Replaces the old nodes by new ones and finishes the upgrade. Unless `once`, it goes there and back first.
     pub(super) async fn upgrade(&mut self, once: bool) -> Result<(), Error> {
         let (old, new) = (self.processes()?.program.clone(), self.drill.program()?);
         self.upload_file()?;
-        let watch = self.jumpgate(&["watch", "--json", &format!("{}live/", self.probe.workload.prefix())])?;
-        let watch = Process::start(watch, self.work.path()?, "watch")?;
-        poll(SHOWN_WITHIN, async || watch.output().find('\n').ok_or("watch prints nothing".into())).await?;
-        // One more write may have been on its way.
-        let unwatched = self.probe.acknowledged().await.len() + 1;
+        let has_journals = self.drill.script.journals;
+        if has_journals {
+            self.kill_all("kill all old nodes, and start new ones", &new).await?;
+            self.kill_all("kill all new nodes, and start old ones", &old).await?;
+        }
+        let mut watch = self.start_watch().await?;
 
         let mut rounds = vec![("all nodes become new", &new)];
         if !once {
@@ -48,10 +57,16 @@ impl Runner<'_> {
             self.finish(row).await?;
         }
 
+        if has_journals {
+            watch = self.kill_all_watched("kill all before the upgrade is finished", &new, watch).await?;
+        }
         let row = self.begin("finish the upgrade");
         self.until_status_says("ends the upgrade").await?;
         run(&mut self.jumpgate(&FINISH)?)?;
         self.finish(row).await?;
+        if has_journals {
+            watch = self.kill_all_watched("kill all after the upgrade is finished", &new, watch).await?;
+        }
 
         let row = self.begin("an old n5 is refused");
         self.processes()?.program = old;
@@ -61,11 +76,54 @@ impl Runner<'_> {
         self.restart("n5").await?;
         self.finish(row).await?;
 
+        self.until_all_watched(&watch).await
+    }
+
+    /// Kills all nodes at once, and starts `program` with their journals.
+    async fn kill_all(&mut self, step: &str, program: &Path) -> Result<(), Error> {
+        let row = self.begin(step);
+        // A journal may lack the last moments. Without writes in them, nothing at all may be missing.
+        let pause = self.probe.pause_writes().await;
+        let paused_at = Instant::now();
+        let is_on_disk = async || {
+            let paused_for = paused_at.elapsed();
+            match self.client.full_status().await?.journal.behind_ms.first() {
+                Some(behind_ms) if Duration::from_millis(*behind_ms) < paused_for => Ok(()),
+                _ => Err("the journals don't have all writes".into()),
+            }
+        };
+        poll(self.drill.patience, is_on_disk).await?;
+        let names = self.processes()?.names.clone();
+        self.nodes.inject(Fault::Kill, &names)?;
+        program.clone_into(&mut self.processes()?.program);
+        self.nodes.repair(Fault::Kill, &names)?;
+        drop(pause);
+        self.finish(row).await
+    }
+
+    /// The same for a cluster that is watched. A feed ends with its cluster, so `watch` begins anew.
+    async fn kill_all_watched(&mut self, step: &str, program: &Path, watch: Watch) -> Result<Watch, Error> {
+        self.until_all_watched(&watch).await?;
+        drop(watch);
+        self.kill_all(step, program).await?;
+        self.start_watch().await
+    }
+
+    async fn start_watch(&self) -> Result<Watch, Error> {
+        let command = self.jumpgate(&["watch", "--json", &format!("{}live/", self.probe.workload.prefix())])?;
+        let process = Process::start(command, self.work.path()?, &format!("watch-{}", self.rows.len()))?;
+        poll(SHOWN_WITHIN, async || process.output().find('\n').ok_or("watch prints nothing".into())).await?;
+        // One more write may have been on its way.
+        Ok(Watch { process, unwatched: self.probe.acknowledged().await.len() + 1 })
+    }
+
+    async fn until_all_watched(&self, watch: &Watch) -> Result<(), Error> {
+        let Watch { process: watch, unwatched } = watch;
         let acknowledged = self.probe.acknowledged().await;
         let all_watched = async || {
             let output = watch.output();
             let strings: BTreeSet<&str> = output.split('"').collect();
-            match acknowledged.iter().skip(unwatched).filter(|record| !strings.contains(&*record.key)).count() {
+            match acknowledged.iter().skip(*unwatched).filter(|record| !strings.contains(&*record.key)).count() {
                 0 => Ok(()),
                 unseen => Err(format!("watch has not printed {unseen} acknowledged writes. {}", watch.log()).into()),
             }

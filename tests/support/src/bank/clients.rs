@@ -1,7 +1,7 @@
 //! The threads that use a [`Bank`] all the time: writers, auditors, and in a database one that scans it.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, RwLock, RwLockWriteGuard};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -23,6 +23,8 @@ const PAGE_MAX: usize = 1000;
 /// Running clients. They end with this value.
 pub struct Clients {
     stop: Arc<AtomicBool>,
+    /// Each client reads it during an operation.
+    running: Arc<RwLock<()>>,
     threads: Vec<JoinHandle<()>>,
 }
 
@@ -34,6 +36,7 @@ struct Client {
     home: Option<usize>,
     pause_max: Duration,
     stop: Arc<AtomicBool>,
+    running: Arc<RwLock<()>>,
     rng: Rng,
 }
 
@@ -50,9 +53,18 @@ impl Clients {
             until("the other keys are stored", || redis.pipeline(&[&mset]).remove(0).ok());
         }
         let (stop, mut threads) = (Arc::new(AtomicBool::new(false)), Vec::new());
+        let running = Arc::<RwLock<()>>::default();
         let mut client = |home| {
             let nodes = (0..nodes).map(|node| bank.client(node)).collect();
-            Client { bank: Arc::clone(bank), nodes, home, pause_max, stop: Arc::clone(&stop), rng: rng.fork() }
+            Client {
+                bank: Arc::clone(bank),
+                nodes,
+                home,
+                pause_max,
+                stop: Arc::clone(&stop),
+                running: Arc::clone(&running),
+                rng: rng.fork(),
+            }
         };
         for number in 0..WRITERS_PER_NODE * nodes + ROAMING_WRITERS {
             let client = client((number >= ROAMING_WRITERS).then_some(number % nodes));
@@ -62,7 +74,12 @@ impl Clients {
         threads.extend(
             (other_keys > 0).then(|| client(None)).map(|client| thread::spawn(move || client.scan(other_keys))),
         );
-        Self { stop, threads }
+        Self { stop, running, threads }
+    }
+
+    /// Waits for the end of the present operations. No other begins until the result is dropped.
+    pub fn pause(&self) -> RwLockWriteGuard<'_, ()> {
+        self.running.write().expect("nothing has failed during a pause")
     }
 }
 
@@ -123,8 +140,10 @@ impl Client {
     /// Does an operation at one node, notes a failure or a long wait, and pauses.
     fn attempt<T>(&mut self, operation: impl FnOnce(&Bank, &mut Redis, &mut Rng) -> Result<T, Failure>) -> Option<T> {
         let node = self.home.unwrap_or_else(|| self.rng.below(self.nodes.len() as u64) as usize);
+        let running = self.running.read();
         let begun = Instant::now();
         let result = operation(&self.bank, &mut self.nodes[node], &mut self.rng);
+        drop(running);
         let (failure, waited) = (result.as_ref().err().cloned(), self.nodes[node].take_longest_wait());
         if failure.is_some() || waited > WAIT_NOTED {
             self.bank.ledger().incidents.push(Incident { node, during: begun..Instant::now(), waited, failure });
