@@ -43,8 +43,6 @@ def is_same_line(real, ours):
 
 def is_deliberate(words, real, ours):
     """Whether the replies to `words` differ on purpose, though the effects don't."""
-    if ends_before_value(words) and real.kind == "$":
-        return len(real.value) == 1 and ours.value == b""
     if words[0] == b"GETEX" and (real in [("$", None), ("$", b""), ("_", b"")] or real.error.startswith("WRONGTYPE")):
         # A wrong time is an error also if the key is missing, or no string.
         return bool(re.fullmatch("ERR (invalid expire time|value is not an integer).*", ours.error))
@@ -76,11 +74,6 @@ def is_saturated(mode, real, ours):
     )
 
 
-def ends_before_value(words):
-    """GETRANGE with an end before the first byte gives an empty string, not that byte."""
-    return words[0] in (b"GETRANGE", b"SUBSTR") and len(words) == 4 and re.fullmatch(rb"-([2-9]|\d\d+)", words[3])
-
-
 def has_wrong_bit_range(words):
     """Whether BITCOUNT or BITPOS has something else than indices and a unit behind its key or bit."""
     ranges = {b"BITCOUNT": (2, (0, 2, 3)), b"BITPOS": (3, (0, 1, 2, 3))}
@@ -107,7 +100,7 @@ def is_left_out_of_scripts(words):
     has_wrong_time = words[0] == b"GETEX" and any(
         not re.fullmatch(rb"(?i)[EP]X(AT)?|PERSIST|[1-9]\d{0,14}", it) for it in words[2:]
     )
-    return ends_before_value(words) or has_wrong_time or has_wrong_bit_range(words)
+    return has_wrong_time or has_wrong_bit_range(words)
 
 
 def is_left_out_after_watch(words):

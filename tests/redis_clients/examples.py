@@ -18,6 +18,7 @@ EXPIRE a 1 NX XX | EXPIRE a 1 GT LT | EXPIRE a 1 FOO | EXPIRE nope 5 | PERSIST a
 EXPIRE a 9 GT | EXPIRE a 9 LT | PEXPIRE a 90000 | TTL a | EXPIREAT a 4102444800 | EXPIRETIME a | PEXPIREAT a 4102444800000
 EXPIRE a 9223372036854775807 | EXPIRE a -1 | EXISTS a | EXPIRETIME nope | PEXPIRETIME nope
 SET s hello | STRLEN s | STRLEN nope | GETRANGE s 0 -1 | GETRANGE s 1 3 | GETRANGE s -3 -2 | GETRANGE s 3 1 | GETRANGE s 9 12
+GETRANGE s 0 -100 | GETRANGE s -200 -100 | GETRANGE s -100 -200 | GETRANGE s -5 -6 | CLIENT UNPAUSE
 GETRANGE s -100 1 | GETRANGE nope 0 -1 | SUBSTR s 0 1 | SETRANGE s 1 EY | GET s | SETRANGE s 7 x | GET s | SETRANGE s -1 x
 SETRANGE pad 3 x | GET pad | APPEND s tail | GET s | APPEND fresh x | GET fresh | GETRANGE s a b
 INCR n | INCRBY n 10 | DECR n | DECRBY n 3 | GET n | INCRBY n x | INCR s | SET big 9223372036854775807 | INCR big | DECRBY big -1
@@ -42,6 +43,7 @@ HELLO 9 | HELLO 3 FOO | AUTH a b c d | FLUSHALL FOO | FLUSHALL | DBSIZE | RANDOM
 # Scripts, and keys that are no text.
 COMMANDS += r"""
 COMMAND GETKEYS EVAL x 2 k1 k2 a | COMMAND GETKEYS EVAL_RO "return 1" 1 k | SCRIPT LOAD "return ("
+EVAL "return redis.error_reply('no')" 0 | EVAL "return redis.error_reply('-MINE no')" 0
 EVAL "#!lua flags=no-writes\nreturn 1" 0 | EVAL "error(redis.error_reply('LIMIT reached'))" 0 | EVAL "return {map = {a = 1}}" 0
 EVAL "return redis.call('ping')" 0 | EVAL "return cjson.encode(cjson.decode(ARGV[1]))" 0 [1]
 EVAL "return select(2, pcall(error, 'x'))" 0 | SET "\xac\xed\x00\x05k" v | SET "" v

@@ -448,10 +448,9 @@ fn replace(state: &mut State, value: Vec<u8>, context: Context) -> Result<(), Fa
 pub(crate) fn part(first: i64, last: i64, length: usize) -> std::ops::Range<usize> {
     let length = length as i64;
     let from_start = |place: i64| if place < 0 { place.saturating_add(length).max(0) } else { place.min(length) };
-    let (first, end) = (from_start(first), from_start(last).saturating_add(1).min(length));
-    // An end before the first byte means an empty range.
-    let end = if last < -length { 0 } else { end };
-    first.min(end) as usize..end as usize
+    // Redis moves both ends into the value, unless both count from its end and are in the wrong order.
+    let end = if first < 0 && first > last { 0 } else { from_start(last).saturating_add(1).min(length) };
+    from_start(first).min(end) as usize..end as usize
 }
 
 #[cfg(test)]
@@ -535,7 +534,11 @@ mod tests {
             (-100, 1, "he"),
             (3, 1, ""),
             (5, 9, ""),
-            (0, -6, ""),
+            (0, -6, "h"),
+            (-200, -100, "h"),
+            (-100, -200, ""),
+            (-5, -6, ""),
+            (1, -100, ""),
             (0, -5, "h"),
             (i64::MIN, i64::MAX, "hello"),
         ] {

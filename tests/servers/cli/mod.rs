@@ -522,3 +522,25 @@ fn a_watched_status_ends_at_once_even_without_an_answer() {
     assert!(sent.expect("a shell").success());
     assert_eq!(child.wait().expect("it ends").code(), Some(0));
 }
+
+#[test]
+fn the_messages_of_nodes_name_only_commands_that_exist() {
+    let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut paths: Vec<_> =
+        ["commands", "core", "gateway", "types"].map(|name| root.join("crates").join(name).join("src")).into();
+    let mut named = std::collections::BTreeSet::new();
+    while let Some(path) = paths.pop() {
+        if let Ok(entries) = std::fs::read_dir(&path) {
+            paths.extend(entries.map(|entry| entry.expect("it can be listed").path()));
+        } else if let Ok(text) = std::fs::read_to_string(&path) {
+            let first_word = |rest: &str| {
+                rest.chars().take_while(|letter| letter.is_ascii_lowercase() || *letter == '-').collect::<String>()
+            };
+            named.extend(text.split("`jumpgate ").skip(1).map(first_word));
+        }
+    }
+    assert!(named.contains("node"), "{named:?}");
+    for command in named.iter().filter(|word| word.starts_with(char::is_alphabetic)) {
+        assert_eq!(run_command(program(&["help", command]), b"").code, 0, "there is no `jumpgate {command}`");
+    }
+}

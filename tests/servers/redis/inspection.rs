@@ -278,3 +278,11 @@ async fn a_node_answers_for_the_keys_that_its_scan_has_listed() {
     assert_eq!(client.ask("SCAN 0").await, "[\"0\", []]");
     assert!(!is_redirected(&mut client).await);
 }
+
+#[tokio::test]
+async fn nothing_is_paused_and_the_refusal_of_a_pause_names_a_real_command() {
+    let served = Served::new().await;
+    let mut client = served.connect().await;
+    assert_eq!(client.ask("CLIENT UNPAUSE").await, "OK");
+    assert!(client.ask("CLIENT PAUSE 10").await.contains("`jumpgate node drain`"));
+}

@@ -161,9 +161,7 @@ fn status_reply(stack: &mut Stack<'_>) -> Result<Return> {
 
 fn error_reply(stack: &mut Stack<'_>) -> Result<Return> {
     match only_string(stack).map(reply::until_zero) {
-        Some(text) if stack.run().is_strict => reply::push_error(stack, text.strip_prefix(b"-").unwrap_or(text))?,
-        // Redis 7 puts `ERR` in front of a single word, but clients of jumpgate 0.2 may compare the text.
-        Some(text) => reply::push_tagged(stack, "err", |stack| stack.push_string(text))?,
+        Some(text) => reply::push_error(stack, text.strip_prefix(b"-").unwrap_or(text))?,
         None => reply::push_error(stack, b"ERR wrong number or type of arguments")?,
     }
     Ok(Return::Values(1))

@@ -56,7 +56,7 @@ fn without_strict_globals_the_scripts_of_earlier_releases_run() {
         ("local n = 0 for name in next, math do math[name], n = nil, n + 1 end return {n, next(math)}", "*1 :31"),
         ("rawset(_G, 'a', 1) return {a, rawget(string, 'len')('ab'), getmetatable(table) == nil}", "*3 :1 :2 :1"),
         ("setfenv(1, {a = 4}) return a", ":4"),
-        ("redis.log('anything') return {redis.status_reply(1, 2), redis.error_reply('LOCKED')}", "*2 +1 -LOCKED"),
+        ("redis.log('anything') return {redis.status_reply(1, 2), redis.error_reply('LOCKED')}", "*2 +1 -ERR LOCKED"),
         ("return math.huge", ":9223372036854775807"),
         ("return #string.match(('a'):rep(200), ('a?'):rep(200))", ":200"),
     ] {

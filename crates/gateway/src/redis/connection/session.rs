@@ -504,9 +504,9 @@ impl Session {
             }
             ("INFO", 1) => Ok(Reply::text(self.listed.line())),
             // These features don't exist, so there is nothing to switch.
-            ("NO-EVICT" | "NO-TOUCH", 2) => Ok(Reply::OK),
-            ("PAUSE" | "UNPAUSE", _) => Err(Failure::generic(
-                "unknown subcommand: no client can pause a cluster; `jumpgate drain` moves a node's work to the others",
+            ("NO-EVICT" | "NO-TOUCH", 2) | ("UNPAUSE", 1) => Ok(Reply::OK),
+            ("PAUSE", _) => Err(Failure::generic(
+                "unknown subcommand: no client can pause a cluster; `jumpgate node drain` moves a node's work to the others",
             )),
             _ => Err(Failure::generic(
                 "unknown subcommand or wrong number of arguments; there are CACHING, GETNAME, GETREDIR, ID, INFO, KILL, LIST, REPLY, SETINFO, SETNAME, TRACKING, TRACKINGINFO and UNBLOCK",
