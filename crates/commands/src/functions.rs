@@ -162,6 +162,18 @@ impl Change {
         within_limit(self)
     }
 
+    /// Whether it would fail only because the libraries' `record` already has its result.
+    pub(crate) fn is_made_in(&self, record: &[u8]) -> Result<bool, Failure> {
+        Ok(match self {
+            Self::Append(new) => {
+                let all = libraries_in(record)?;
+                new.iter().all(|library| all.contains(library))
+            }
+            Self::Delete(name) => libraries_in(record)?.iter().all(|library| library.name != *name),
+            Self::Replace(_) | Self::Flush(_) => false,
+        })
+    }
+
     /// The value of the libraries' `record` after the change. It is empty if none is left.
     pub(crate) fn apply(self, record: &[u8]) -> Result<Vec<u8>, Failure> {
         let mut all = if let Self::Flush(_) = self { Vec::new() } else { libraries_in(record)? };

@@ -10,9 +10,10 @@
 //! | shelf `f`, `n`, `b` | the number of the oldest script, that of the next one, and the bytes of all |
 //! | `g` | the generation, which rises with each `SCRIPT FLUSH`. It tells gateways to drop their copies |
 //! | `l` | the [libraries of functions](crate::functions). `SCRIPT FLUSH` leaves them |
+//! | `e` | the last changes of libraries that came by the cluster port: each one's digest, and the slot of a node that has sent it |
 
 use jumpgate_types::api::{Database, Key, KeySpace};
-use jumpgate_types::base::{Blob, limits};
+use jumpgate_types::base::{Blob, Slot, limits};
 use jumpgate_types::codec;
 use jumpgate_types::redis::{Digest, Failure, Reply, Step, Words};
 
@@ -28,6 +29,9 @@ const OF_WRITERS: Shelf = Shelf { name: b'w', count_max: 10_000, bytes_max: SCRI
 const OF_READERS: Shelf = Shelf { name: b'r', count_max: 1000, bytes_max: 1 << 20 };
 const GENERATION: &[u8] = b"g";
 const LIBRARIES: &[u8] = b"l";
+const SENDERS: &[u8] = b"e";
+/// So many senders of changes are remembered: those of four changes in the largest cluster.
+const SENDERS_MAX: usize = 256;
 
 #[derive(Clone, Copy)]
 struct Shelf {
@@ -52,6 +56,9 @@ pub enum Request<'a> {
     Libraries(u64),
     /// Makes an [encoded](Change::encode) change of them. Since level 4.
     ChangeLibraries(&'a [u8]),
+    /// The same for a change with this digest that a client has sent to the cluster port of this node. Clients of Redis Cluster
+    /// send it to every node, so it succeeds once at each. Since level 5.
+    ChangeLibrariesAt(&'a [u8], &'a Digest, Slot),
 }
 
 impl Request<'_> {
@@ -83,6 +90,9 @@ impl Request<'_> {
             Self::Flush => [b"flush"].into_iter().collect(),
             Self::Libraries(version) => [&b"libraries"[..], &version.to_le_bytes()].into_iter().collect(),
             Self::ChangeLibraries(change) => [b"change", change].into_iter().collect(),
+            Self::ChangeLibrariesAt(change, digest, node) => {
+                [b"change-at", change, &[&digest[..], &[node.0]].concat()].into_iter().collect()
+            }
         };
         Step::Call(words.into())
     }
@@ -117,17 +127,42 @@ pub(crate) fn execute(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Fa
                 replies.push(Reply::Text(read(draft, &Request::libraries_key())?.unwrap_or_default()));
             }
         }
-        b"change" => change_libraries(draft, codec::decode(args.get(1)).map_err(|_| Failure::syntax())?)?,
+        b"change" => change_libraries(draft, change_in(args)?)?,
+        b"change-at" => change_libraries_at(draft, change_in(args)?, args.get(2))?,
         _ => return Err(Failure::syntax()),
     }
     Ok(Reply::List(replies))
 }
 
+fn change_in(args: Args<'_>) -> Result<Change, Failure> {
+    codec::decode(args.get(1)).map_err(|_| Failure::syntax())
+}
+
+/// `sender` is the change's digest, and then its node's slot.
+fn change_libraries_at(draft: &mut Draft<'_>, change: Change, sender: &[u8]) -> Result<(), Failure> {
+    let digest = sender.get(..size_of::<Digest>()).filter(|digest| digest.len() + 1 == sender.len());
+    let digest = digest.ok_or_else(Failure::syntax)?;
+    let record = read(draft, &key(&[SENDERS]))?.unwrap_or_default();
+    let mut senders: Vec<&[u8]> = record.chunks_exact(sender.len()).collect();
+    let is_of_change = |known: &&[u8]| known.starts_with(digest);
+    let libraries = read(draft, &Request::libraries_key())?.unwrap_or_default();
+    draft.spend(libraries.len() / 256, libraries.len())?;
+    let is_echo = senders.iter().any(is_of_change) && !senders.contains(&sender) && change.is_made_in(&libraries)?;
+    if !is_echo {
+        change_libraries(draft, change)?;
+        senders.retain(|known| !is_of_change(known));
+    }
+    senders.push(sender);
+    write(draft, &key(&[SENDERS]), senders[senders.len().saturating_sub(SENDERS_MAX)..].concat().into())
+}
+
 fn change_libraries(draft: &mut Draft<'_>, change: Change) -> Result<(), Failure> {
     let (key, before) = (Request::libraries_key(), read(draft, &Request::libraries_key())?.unwrap_or_default());
     draft.spend(before.len() / 256, before.len())?;
-    draft.deny_oom();
     let after = change.apply(&before)?;
+    if after.len() > before.len() {
+        draft.deny_oom();
+    }
     if after.is_empty() { take(draft, &key).map(drop) } else { write(draft, &key, after.into()) }
 }
 

@@ -42,3 +42,33 @@ fn what_is_new_at_level_4_waits_for_the_upgrade() {
         talk(&mut client, &[("FUNCTION FLUSH", "OK"), ("FUNCTION LIST", "[]")]).await;
     });
 }
+
+#[tokio::test]
+async fn a_change_of_libraries_succeeds_once_at_each_node_of_the_cluster_port() {
+    let served = Served::cluster(3, Level::NEWEST, |_| {}).await;
+    let mut clients = [served.connect_to(0).await, served.connect_to(1).await, served.connect_to(2).await];
+    let append = async |client: &mut Resp, result: u8| {
+        let code = format!("#!lua name=l\nredis.register_function('f', function() return {result} end)");
+        client.send_words(&[b"FUNCTION", b"LOAD", code.as_bytes()]).await;
+        client.answer().await
+    };
+    let (taken, missing) = ("!ERR Library 'l' already exists", "!ERR Library not found");
+    for _ in 0..2 {
+        for client in &mut clients {
+            assert_eq!(client.ask("FUNCTION DELETE l").await, missing);
+        }
+        for client in &mut clients {
+            assert_eq!(append(client, 1).await, "\"l\"");
+            assert_eq!([append(client, 1).await, append(client, 2).await], [taken, taken]);
+        }
+        assert_eq!(append(&mut served.connect_standalone(1).await, 1).await, taken);
+        for client in &mut clients {
+            talk(client, &[("FUNCTION DELETE l", "OK"), ("FUNCTION DELETE l", missing)]).await;
+        }
+        clients.rotate_left(1);
+    }
+    // Another node's change counts only while its result is there.
+    assert_eq!(append(&mut clients[0], 1).await, "\"l\"");
+    assert_eq!(load(&mut clients[0], "2").await, "\"l\"");
+    assert_eq!(append(&mut clients[1], 1).await, taken);
+}

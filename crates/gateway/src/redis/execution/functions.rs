@@ -125,6 +125,8 @@ impl Executor {
     pub(super) async fn function(&mut self, shared: &Shared, args: &[Blob]) -> Result<Reply, Failure> {
         let upper =
             |nth: usize| args.get(nth).filter(|it| it.len() < 16).map(|it| it.to_ascii_uppercase()).unwrap_or_default();
+        // Clients of Redis Cluster send a change to every node, and expect each to make it.
+        let may_be_echo = self.port == Port::Cluster && shared.core.level() >= Level::FIFTH;
         let (change, reply) = match (upper(0).as_slice(), &args[1..]) {
             (b"LIST", options) => return self.current_libraries(shared).await?.list(options),
             (b"STATS", []) => return Ok(self.current_libraries(shared).await?.stats()),
@@ -139,7 +141,10 @@ impl Executor {
                 }
                 (Change::Flush(Vec::new()), Reply::OK)
             }
-            (b"DELETE", [_]) if self.current_libraries(shared).await?.all.is_empty() => {
+            (b"DELETE", [_])
+                if !(may_be_echo && self.check_may_change().is_ok())
+                    && self.current_libraries(shared).await?.all.is_empty() =>
+            {
                 return Err(Failure::generic("Library not found"));
             }
             (b"DELETE", [name]) => (Change::Delete(String::from_utf8_lossy(name).into_owned()), Reply::OK),
@@ -169,8 +174,14 @@ impl Executor {
         };
         self.check_may_change()?;
         self.libraries = None;
+        let change = change.encode()?;
+        let sent = may_be_echo.then(|| digest(&change));
+        let request = match &sent {
+            Some(digest) => Request::ChangeLibrariesAt(&change, digest, shared.core.node().slot),
+            None => Request::ChangeLibraries(&change),
+        };
         let has_written = std::mem::replace(&mut self.has_written, true);
-        let changed = self.ask_hidden(shared, Request::ChangeLibraries(&change.encode()?)).await;
+        let changed = self.ask_hidden(shared, request).await;
         self.has_written = has_written || changed.is_ok();
         changed.map(|_| reply)
     }
