@@ -35,6 +35,7 @@ python3 -m venv "$work/venv"
 "$work/venv/bin/python" tests/redis_clients/clients.py "$jumpgate" "$work"
 "$work/venv/bin/python" tests/redis_clients/replica_port.py "$jumpgate"
 "$work/venv/bin/python" tests/redis_clients/caches.py "$jumpgate"
+"$work/venv/bin/python" tests/redis_clients/cluster_clients.py "$jumpgate"
 "$work/venv/bin/python" tests/redis_clients/applications/scenarios.py "$jumpgate"
 "$work/venv/bin/python" tests/redis_clients/applications/sentinel_failover.py "$jumpgate"
 "$work/venv/bin/python" tests/redis_clients/applications/large_calls.py "$jumpgate" --entries 12000

@@ -122,6 +122,7 @@ mod tests {
             ("PATIENCE", "2500ms"),
             ("TOKEN_PATIENCE", "workers=1m, web = 4s"),
             ("READS_WITHOUT_QUORUM", "off"),
+            ("OWN_SLOTS_ONLY", "on"),
         ];
         let config = parse(["a", "b"], "", &variables).expect("valid");
         assert_eq!(config.gateway.sentinel_names, ["jobs", "cache"]);

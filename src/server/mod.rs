@@ -479,6 +479,7 @@ fn gateway_options(config: &Config, slot: Slot) -> GatewayOptions {
         redis_replica,
         redis_patience: config.gateway.patience.clone(),
         script_time: config.gateway.script_time,
+        redis_own_slots_only: config.gateway.own_slots_only,
         redis_server_name: config.gateway.server_name,
         redis_reads_without_quorum: config.gateway.reads_without_quorum,
         redis_port: me.redis.as_ref().map(|address| address.port),

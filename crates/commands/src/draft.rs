@@ -522,6 +522,14 @@ impl Draft<'_> {
         Ok(self.totals.added_keys + if let Some(Found::Number(count)) = found { count as i64 } else { 0 })
     }
 
+    /// The number of the partition's last committed effect.
+    pub(crate) fn committed(&mut self) -> Result<u64, Failure> {
+        match self.ask(Query::Committed)? {
+            Some(Found::Number(seq)) => Ok(seq),
+            _ => Err(Failure::generic("only a primary knows what is committed")),
+        }
+    }
+
     /// Removes all keys.
     pub(crate) fn flush(&mut self) -> Result<(), Failure> {
         let database = self.database()?;

@@ -20,7 +20,7 @@ use crate::packed::Piece;
 use crate::script::Interpreter;
 use crate::source::{Environment, Halt, Source};
 use crate::table::{self, Handler, Spec};
-use crate::{internal, loaded_scripts, scripting};
+use crate::{internal, loaded_scripts, scripting, tracking};
 
 /// The time for all scripts of a run that a gateway executes. Each has a shorter one of its own.
 pub const TIME_MAX: Duration = Duration::from_millis(600);
@@ -271,7 +271,7 @@ fn execute_call(
     if args.space == KeySpace::Database(Database::SCRIPTS) {
         return loaded_scripts::execute(args, draft);
     }
-    let spec = table::find(args.get(0)).or_else(|| internal::find(args.get(0)));
+    let spec = table::find(args.get(0)).or_else(|| internal::find(args.get(0)).or_else(|| tracking::find(args.get(0))));
     let spec = spec.ok_or_else(|| Failure::generic("the key's primary doesn't know this command"))?;
     if !spec.takes(args.count()) {
         return Err(Failure::wrong_arity(spec.name));

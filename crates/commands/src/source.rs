@@ -81,6 +81,8 @@ pub enum Query {
     },
     /// The number of keys. Answered by [`Found::Number`].
     Count(Database),
+    /// The number of the partition's last committed effect. Answered by [`Found::Number`].
+    Committed,
     /// A new cursor. Answered by [`Found::Number`].
     OpenCursor {
         /// The key after which it continues.

@@ -1,13 +1,30 @@
 //! `CLIENT TRACKING`: its options, and which clients of a node have to hear that a key has changed.
 //!
 //! As in Redis, only a key's name counts, whichever database it is in.
+//!
+//! Replies and key events reach a node by different ways, so an event may arrive after a read that has seen its change. A read is
+//! therefore *confirmed*: its node asks the primary [what is committed](committed_step), and waits for the events up to there.
+//!
+//! ```text
+//! add ─▶ unconfirmed ─ confirm ─▶ confirmed ─ an event ─▶ removed
+//!          ↺ an event
+//! ```
+//!
+//! Invariant: only an event that is newer than a client's last read of a key removes its entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jumpgate_types::base::Blob;
-use jumpgate_types::redis::Failure;
+use jumpgate_types::base::rule::{Rule, requires};
+use jumpgate_types::base::{Blob, Level, Seq};
+use jumpgate_types::redis::{Failure, Reply, Step, Words};
 
 use crate::number;
+use crate::table::{Handler, NO_KEYS, READ, Spec, row};
+
+/// It isn't in the [table](crate::table), so neither clients nor scripts can call it.
+#[rustfmt::skip]
+static COMMITTED: Spec = row("jumpgate.committed", Level::FIFTH, 1, READ, NO_KEYS, "", "", "", "",
+    Handler::Draft(|_, draft| draft.committed().map(Reply::number)));
 
 /// The most prefixes of one client. Each new one is compared with all others.
 const PREFIXES_MAX: usize = 1000;
@@ -107,7 +124,8 @@ impl Options {
 /// The keys that clients have read, and the prefixes that they follow. Clients are numbers, and keys are hashes of their names.
 #[derive(Debug, Default)]
 pub struct TrackingTable {
-    by_key: BTreeSet<(u64, u64)>,
+    /// Whether the client's last read of the key is confirmed.
+    by_key: BTreeMap<(u64, u64), bool>,
     by_client: BTreeSet<(u64, u64)>,
     prefixes: BTreeMap<Blob, BTreeSet<u64>>,
 }
@@ -118,12 +136,33 @@ impl TrackingTable {
 
     /// Notes that `client` is about to read `key`. Returns whether that is new.
     pub fn add(&mut self, client: u64, key: u64) -> bool {
-        self.by_key.insert((key, client)) && self.by_client.insert((client, key))
+        self.by_key.insert((key, client), false).is_none() && self.by_client.insert((client, key))
+    }
+
+    /// Notes that all further events of `key` are newer than the last read of `client`.
+    pub fn confirm(&mut self, client: u64, key: u64) {
+        self.by_key.entry((key, client)).and_modify(|is_confirmed| *is_confirmed = true);
+    }
+
+    /// Whether `client` has an entry for `key`.
+    #[must_use]
+    pub fn has(&self, client: u64, key: u64) -> bool {
+        self.by_key.contains_key(&(key, client))
+    }
+
+    /// Notes that `client` is told of an event of `key`. Returns whether that has removed its entry.
+    pub fn on_told(&mut self, client: u64, key: u64) -> bool {
+        // With the entry gone, this would leave a value in a cache for ever:
+        // 1. A client reads the key, and the event of an earlier write arrives.
+        // 2. Its library handles the invalidation, and then stores the reply.
+        // 3. The key changes, and nobody tells the client.
+        let is_confirmed = self.by_key.get(&(key, client)) == Some(&true);
+        requires(Rule::OldEventsLeaveEntries, is_confirmed) && self.remove(client, key)
     }
 
     /// Returns whether `client` had read `key`.
     pub fn remove(&mut self, client: u64, key: u64) -> bool {
-        self.by_key.remove(&(key, client)) && self.by_client.remove(&(client, key))
+        self.by_key.remove(&(key, client)).is_some() && self.by_client.remove(&(client, key))
     }
 
     /// Removes up to `count` keys of `client`. Returns whether it may have more.
@@ -148,8 +187,44 @@ impl TrackingTable {
     /// The clients that have read `key`, or follow a prefix of its `name`.
     #[must_use]
     pub fn concerned(&self, key: u64, name: &[u8]) -> Vec<u64> {
-        let readers = self.by_key.range((key, 0)..=(key, u64::MAX)).map(|it| it.1);
+        let readers = self.by_key.range((key, 0)..=(key, u64::MAX)).map(|((_, client), _)| *client);
         let followers = self.prefixes.iter().filter(|(prefix, _)| name.starts_with(prefix)).flat_map(|it| it.1);
         readers.chain(followers.copied()).collect()
+    }
+}
+
+/// The step that asks a primary for the number of its last committed effect. It needs level 5.
+#[must_use]
+pub fn committed_step() -> Step {
+    Step::Call(Words::from_iter([COMMITTED.name]).into())
+}
+
+/// The number in the reply to a [`committed_step`]; `None` if that has failed.
+#[must_use]
+pub const fn committed_in(reply: &Reply) -> Option<Seq> {
+    if let Reply::Number(seq) = reply { Some(Seq(seq.cast_unsigned())) } else { None }
+}
+
+/// The row of that step's command, if it has this name.
+pub(crate) fn find(name: &[u8]) -> Option<&'static Spec> {
+    (COMMITTED.name.as_bytes() == name).then_some(&COMMITTED)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_event_after_the_confirmation_of_the_last_read_removes_an_entry() {
+        let mut table = TrackingTable::default();
+        assert!(table.add(1, 7));
+        assert!(!table.on_told(1, 7));
+        table.confirm(1, 7);
+        assert!(!table.add(1, 7));
+        assert!(!table.on_told(1, 7));
+        table.confirm(1, 7);
+        assert!(table.on_told(1, 7));
+        table.confirm(1, 7);
+        assert!(table.concerned(7, b"k").is_empty());
     }
 }

@@ -16,9 +16,10 @@ const SIZES: [usize; 4] = [3, 4, 5, 7];
 const PROGRESS_EVERY: u64 = 250;
 
 /// A part of a complaint, and the check that it comes from. The first match counts.
-const CHECKS: [(&str, &str); 65] = [
+const CHECKS: [(&str, &str); 66] = [
     ("journal: ", "what a start from journals has"),
     ("Collections:", "heads and rows fit together"),
+    ("a caching client at", "Redis: no cache keeps an old value"),
     ("subscribers at", "Redis: subscribers get the committed messages"),
     ("is committed twice", "Redis: a run is committed once"),
     ("told otherwise", "Redis: a run that has ended changes nothing"),

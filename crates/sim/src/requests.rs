@@ -103,7 +103,7 @@ impl World {
     pub(super) fn on_reply(&mut self, slot: Slot, shard: ShardId, request: RequestId, result: Answer) {
         if let Some(answer) = self.answers.get_mut(&(slot, shard, request)) {
             *answer = Some(result);
-            return;
+            return self.maybe_wake_caching_client(slot, shard, request);
         }
         if let Some(client) = self.redis.as_ref().and_then(|redis| redis.pending(slot, shard, request)) {
             return self.on_redis_answer(client, slot, result);
@@ -126,7 +126,7 @@ impl World {
         self.submit_by(slot, Path::Configured, request)
     }
 
-    fn submit_by(&mut self, slot: Slot, path: Path, request: Request) -> Option<(ShardId, Submitted)> {
+    pub(super) fn submit_by(&mut self, slot: Slot, path: Path, request: Request) -> Option<(ShardId, Submitted)> {
         let process = &mut self.nodes[slot.index()];
         let local = process.clock.show(self.now);
         let (shard, submitted) = process.node.as_mut()?.handle_request_by(local, path, request);

@@ -196,6 +196,9 @@ pub(super) enum Event {
     Client {
         client: usize,
     },
+    CachingClient {
+        slot: Slot,
+    },
     RedisClient {
         client: usize,
     },
@@ -539,6 +542,7 @@ impl World {
             Event::Datagram { to, .. } | Event::Frame { to, .. } => *to,
             Event::Client { client } => return self.client_step(*client),
             Event::RedisClient { client } => return self.redis_step(*client),
+            Event::CachingClient { slot } => return self.step_caching_client(*slot),
             Event::Jobs => return self.step_jobs(),
             Event::Backup => return self.step_backup(),
             Event::Turn { number } => return self.continue_turn(*number),
@@ -594,7 +598,11 @@ impl World {
             }
             Event::Signal { .. } | Event::DelayedTask { .. } => {}
             Event::Client { .. } | Event::GivesUp { .. } | Event::Request { .. } => {}
-            Event::RedisClient { .. } | Event::Turn { .. } | Event::Jobs | Event::Backup => {}
+            Event::CachingClient { .. }
+            | Event::RedisClient { .. }
+            | Event::Turn { .. }
+            | Event::Jobs
+            | Event::Backup => {}
         }
     }
 

@@ -38,6 +38,8 @@ pub struct GatewayConfig {
     pub patience: RedisPatience,
     /// `[redis] reads_without_quorum`: whether a node without a quorum answers reads at the cluster port.
     pub reads_without_quorum: bool,
+    /// `[redis] own_slots_only`: whether a node lists, counts and announces only the keys of its own hash slots at the cluster port.
+    pub own_slots_only: bool,
     /// `[redis] script_time`: the processor time of a script.
     pub script_time: Duration,
     /// `[redis] server_name`: what `HELLO` calls the server.
@@ -59,6 +61,7 @@ impl Default for GatewayConfig {
             direct_neighbours: false,
             patience: RedisPatience::default(),
             reads_without_quorum: true,
+            own_slots_only: false,
             script_time: Duration::from_secs(5),
             server_name: "jumpgate",
             has_value_limit: false,
@@ -191,6 +194,12 @@ const REDIS_SETTINGS: &[Setting] = &[
         |config| show::choice(config.gateway.reads_without_quorum, &SWITCH),
     ),
     Setting::new(
+        "own_slots_only",
+        "on: for cluster clients, which ask every node for its keys and their events",
+        |config, raw| set(&mut config.gateway.own_slots_only, values::choice(raw, &SWITCH)),
+        |config| show::choice(config.gateway.own_slots_only, &SWITCH),
+    ),
+    Setting::new(
         "script_time",
         "the processor time of a script",
         |config, raw| set(&mut config.gateway.script_time, values::script_time(raw)),
@@ -198,7 +207,7 @@ const REDIS_SETTINGS: &[Setting] = &[
     ),
     Setting::new(
         "server_name",
-        "in the reply to HELLO; redis-py's cache needs \"redis\"",
+        "in the reply to HELLO; the caches of redis-py and Jedis need \"redis\"",
         |config, raw| set(&mut config.gateway.server_name, values::choice(raw, &SERVER_NAMES)),
         |config| show::choice(config.gateway.server_name, &SERVER_NAMES),
     ),

@@ -173,6 +173,7 @@ impl Engine {
                     deferred.proposals.push(change);
                 }
                 ShardOutput::Delivery(delivery) => self.deliveries.send(delivery),
+                ShardOutput::Published(primary, publication) => self.deliveries.send_from(primary, publication),
                 ShardOutput::Turn(turn) => deferred.turns.push(turn),
                 ShardOutput::Notice(event) => self.handle_event(&event),
                 ShardOutput::Garbage(garbage) => garbage::free(garbage),

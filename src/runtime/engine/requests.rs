@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use jumpgate_core::node::{Destination, Load, Path};
+use jumpgate_core::node::{Destination, Load, Path, ShardCore};
 use jumpgate_gateway::service::{
     Answer, BoxFuture, Core, DatabaseNodes, Deliveries, Faults, FeedSubscription, Health, Leadership, Place, Usage,
     stopped,
@@ -16,7 +16,7 @@ use jumpgate_types::api::{
     Value,
 };
 use jumpgate_types::base::Blob;
-use jumpgate_types::base::{Instant, KeyHash, Level, NodeId, PartitionId, ShardId};
+use jumpgate_types::base::{Instant, KeyHash, Level, NodeId, PartitionId, RequestId, Seq, ShardId, SlotSet};
 use jumpgate_types::redis::{TopicCount, TopicKind};
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
@@ -34,6 +34,27 @@ const CENSUS_SHARD: ShardId = ShardId(0);
 const SHARDS_ALIVE_FOR: Duration = Duration::from_secs(1);
 /// A control core that hasn't run for this long hangs.
 const PULSE_ALIVE_FOR: Duration = Duration::from_secs(2);
+
+impl Engine {
+    /// The result of the census that `begin` starts, which it gives the time that is left of `wait`.
+    async fn count_keys(
+        &self,
+        wait: Duration,
+        begin: impl FnOnce(&mut ShardCore, Instant, Duration) -> Option<RequestId>,
+    ) -> Option<ClusterCensus> {
+        if self.progress_at().is_some_and(|at| self.now().since(at) > SHARDS_ALIVE_FOR) {
+            return None;
+        }
+        let ends = tokio::time::Instant::now() + wait;
+        let _permit = tokio::time::timeout_at(ends, self.censuses.acquire()).await.ok()?;
+        let (sender, receiver) = oneshot::channel();
+        self.with_shard(CENSUS_SHARD, |state, now| {
+            let left = ends.saturating_duration_since(tokio::time::Instant::now());
+            state.counting.extend(begin(&mut state.shard, now, left).map(|id| (id, sender)));
+        });
+        receiver.await.ok()
+    }
+}
 
 impl Core for Engine {
     fn submit(&self, request: Request) -> Answer {
@@ -114,19 +135,11 @@ impl Core for Engine {
     }
 
     fn census(&self, scope: CensusScope, wait: Duration) -> BoxFuture<'_, Option<ClusterCensus>> {
-        Box::pin(async move {
-            if self.progress_at().is_some_and(|at| self.now().since(at) > SHARDS_ALIVE_FOR) {
-                return None;
-            }
-            let ends = tokio::time::Instant::now() + wait;
-            let _permit = tokio::time::timeout_at(ends, self.censuses.acquire()).await.ok()?;
-            let (sender, receiver) = oneshot::channel();
-            self.with_shard(CENSUS_SHARD, |state, now| {
-                let left = ends.saturating_duration_since(tokio::time::Instant::now());
-                state.counting.extend(state.shard.handle_census(now, scope, left).map(|id| (id, sender)));
-            });
-            receiver.await.ok()
-        })
+        Box::pin(self.count_keys(wait, move |shard, now, left| shard.handle_census(now, scope, left)))
+    }
+
+    fn census_of(&self, servers: SlotSet, wait: Duration) -> BoxFuture<'_, Option<ClusterCensus>> {
+        Box::pin(self.count_keys(wait, move |shard, now, left| shard.handle_census_of(now, servers, left)))
     }
 
     fn usage(&self) -> Usage {
@@ -280,6 +293,10 @@ impl Core for Engine {
 
     fn change_subscriptions(&self, counts: Vec<TopicCount>, wants_key_events: bool) {
         self.with_shard(FEED_SHARD, |state, now| state.shard.handle_subscriptions(now, counts, wants_key_events));
+    }
+
+    fn catch_up(&self, partition: PartitionId, seq: Seq) -> bool {
+        self.with_shard(FEED_SHARD, |state, _| state.shard.handle_catch_up(partition, seq))
     }
 
     fn deliveries(&self) -> Option<&Deliveries> {

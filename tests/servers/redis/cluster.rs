@@ -1,5 +1,6 @@
 //! What clients of Redis Cluster are told, and commands on several keys with one tag.
 
+use jumpgate_testing::resp::Resp;
 use jumpgate_types::base::{HASH_SLOTS, Level, Slot};
 
 use super::nodes::{at_levels_from, until};
@@ -96,4 +97,75 @@ fn keys_with_one_tag_change_together() {
         ];
         talk(&mut client, &lines).await;
     });
+}
+
+/// The keys that a whole `SCAN` lists.
+async fn scanned(client: &mut Resp) -> Vec<String> {
+    let (mut cursor, mut keys) = ("0".to_owned(), Vec::new());
+    loop {
+        let mut texts = texts_in(&client.ask(&format!("SCAN {cursor} COUNT 7")).await).into_iter();
+        cursor = texts.next().expect("a cursor");
+        keys.extend(texts);
+        if cursor == "0" {
+            return keys;
+        }
+    }
+}
+
+fn texts_in(answer: &str) -> Vec<String> {
+    answer.split('"').skip(1).step_by(2).map(str::to_owned).collect()
+}
+
+#[tokio::test]
+async fn with_own_slots_only_the_nodes_together_give_each_key_and_event_once() {
+    // The first node stands in for the last one, which clients can't reach.
+    let served = Served::cluster(4, Level::NEWEST, |config| {
+        config.gateway.own_slots_only = true;
+        config.nodes[3].redis = None;
+    })
+    .await;
+    let mut expected: Vec<String> = (0..60).map(|nth| format!("k{nth}")).collect();
+    expected.sort();
+    let (mut clients, mut listeners) = (Vec::new(), Vec::new());
+    for node in 0..3 {
+        clients.push(served.connect_to(node).await);
+        let mut listener = served.connect_to(node).await;
+        until(async || listener.ask("SUBSCRIBE __keyevent@0__:set").await.starts_with('[')).await;
+        listeners.push(listener);
+    }
+    for key in &expected {
+        assert_eq!(clients[0].ask(&format!("SET {key} 1")).await, "OK");
+    }
+    // Partitions may still move.
+    until(async || {
+        let (mut listed, mut are_alike) = (Vec::new(), true);
+        for client in &mut clients {
+            let own = texts_in(&client.ask("KEYS *").await);
+            are_alike &= scanned(client).await == own
+                && client.ask("DBSIZE").await == format!(":{}", own.len())
+                && client.ask("INFO keyspace").await.contains(&format!("keys={},", own.len()))
+                && texts_in(&client.ask("RANDOMKEY").await).iter().all(|key| own.contains(key));
+            listed.extend(own);
+        }
+        listed.sort();
+        are_alike && listed == expected
+    })
+    .await;
+    let mut announced = Vec::new();
+    until(async || {
+        for listener in &mut listeners {
+            listener.send("PING").await;
+            while let [_, _, key] = &texts_in(&listener.answer().await)[..] {
+                announced.push(key.clone());
+            }
+        }
+        announced.len() >= expected.len()
+    })
+    .await;
+    announced.sort();
+    assert_eq!(announced, expected);
+    assert!(clients[0].ask("COMMAND INFO dbsize").await.contains("request_policy:all_shards"));
+    for client in &mut clients {
+        talk(client, &[("FLUSHALL", "OK"), ("DBSIZE", ":0"), ("RANDOMKEY", "nil")]).await;
+    }
 }

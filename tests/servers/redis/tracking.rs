@@ -7,7 +7,7 @@ use jumpgate_gateway::{GatewayOptions, Guard};
 use jumpgate_testing::resp::Resp;
 use jumpgate_types::base::Level;
 
-use super::nodes::until;
+use super::nodes::{at_levels_from, until};
 use super::{Served, talk};
 
 const DROP_K: &str = ">[\"invalidate\", [\"k\"]]";
@@ -84,4 +84,68 @@ async fn a_cache_hears_of_the_keys_of_its_latest_token() {
     }
     talk(&mut writer, &[("SET k 1", "OK")]).await;
     assert_eq!(reader.answer().await, DROP_K);
+}
+
+/// The invalidations that come before the reply to `command`, and that reply.
+async fn told_before(client: &mut Resp, command: &str) -> (Vec<String>, String) {
+    client.send(command).await;
+    let mut told = Vec::new();
+    loop {
+        match client.answer().await {
+            push if push.starts_with('>') => told.push(push),
+            reply => return (told, reply),
+        }
+    }
+}
+
+/// The event of a pipeline's `SET` reaches the node while or after its `GET` is executed.
+#[test]
+fn the_event_of_an_earlier_write_leaves_the_entry_of_a_read() {
+    at_levels_from(Level::FOURTH, async |served| {
+        let (mut reader, mut writer) = (tracking(&served, 1, "").await, served.connect_standalone(2).await);
+        for round in 0..20 {
+            reader.send_raw(format!("SET k{round} 1\r\nGET k{round}\r\n").as_bytes()).await;
+            assert_eq!([reader.answer().await, reader.answer().await], ["OK", "\"1\""]);
+            // The events of a database keep their order, so the client has heard of the first write when it hears of the marker.
+            told_before(&mut reader, &format!("GET a{round}")).await;
+            told_before(&mut reader, &format!("GET b{round}")).await;
+            let dropping = |name: &str| format!(">[\"invalidate\", [\"{name}{round}\"]]");
+            assert_eq!(writer.ask(&format!("SET a{round} 1")).await, "OK");
+            while reader.answer().await != dropping("a") {}
+            for name in ["k", "b"] {
+                assert_eq!(writer.ask(&format!("SET {name}{round} 2")).await, "OK");
+            }
+            assert_eq!(reader.answer().await, dropping("k"));
+            assert_eq!(reader.answer().await, dropping("b"));
+        }
+    });
+}
+
+#[test]
+fn a_client_hears_of_its_own_write_with_the_reply_however_it_wrote() {
+    let ways = [
+        "DEL k",
+        "EVAL return(redis.call('DEL',KEYS[1])) 1 k",
+        "EVAL return(redis.call('DEL','k')) 0",
+        "EVAL return(redis.call('DEL','k')) 1 {k}other",
+        "RENAME k {k}other",
+        "FLUSHDB",
+        "FLUSHALL",
+    ];
+    at_levels_from(Level::FOURTH, async |served| {
+        for node in 0..3 {
+            for mut client in [served.connect_standalone(node).await, served.connect_to(node).await] {
+                client.ask("HELLO 3").await;
+                until(async || client.ask("CLIENT TRACKING ON").await == "OK").await;
+                for way in ways {
+                    for command in ["SET k 1", "GET k", way] {
+                        let (_, reply) = told_before(&mut client, command).await;
+                        assert!(!reply.starts_with('!'), "{command}: {reply}");
+                    }
+                    let (told, _) = told_before(&mut client, "PING").await;
+                    assert!(told.iter().any(|push| push == DROP_K || push == ">[\"invalidate\", nil]"), "{way}");
+                }
+            }
+        }
+    });
 }

@@ -9,10 +9,9 @@ use std::sync::Arc;
 use jumpgate_commands::run::Outcome;
 use jumpgate_commands::source::{Found, Halt, Query};
 use jumpgate_types::api::{AdminReport, AdminRequest, Error, FeedCursor, FeedEvent, FeedPart, Key, Request, Response};
-use jumpgate_types::base::PartitionId;
 #[cfg(any(test, feature = "sim"))]
 use jumpgate_types::base::Rng;
-use jumpgate_types::base::{Instant, NodeId, Options, RequestId, ShardId, Slot};
+use jumpgate_types::base::{Instant, NodeId, Options, PartitionId, RequestId, Seq, ShardId, Slot};
 use jumpgate_types::codec::datagram::Datagram;
 use jumpgate_types::codec::{CodecError, Envelope, Keyring};
 use jumpgate_types::redis::{Delivery, TopicCount};
@@ -401,6 +400,13 @@ impl Node {
         self.drain(now);
     }
 
+    /// See [`ShardCore::handle_catch_up`].
+    pub fn handle_catch_up(&mut self, now: Instant, partition: PartitionId, seq: Seq) -> bool {
+        let has_caught_up = self.shard(now, ShardId(0)).handle_catch_up(partition, seq);
+        self.drain(now);
+        has_caught_up
+    }
+
     /// The cursor of a viewer of this node that has seen everything so far.
     #[must_use]
     pub fn feed_cursor(&self) -> Arc<str> {
@@ -589,6 +595,9 @@ impl Node {
                 self.outputs.push_back(NodeOutput::FeedPart { request, result });
             }
             ShardOutput::Delivery(delivery) => self.outputs.push_back(NodeOutput::Delivery(delivery)),
+            ShardOutput::Published(_, publication) => {
+                self.outputs.push_back(NodeOutput::Delivery(Delivery::Publication(publication)));
+            }
             // Only a gateway begins a census, or has a time limit of its own.
             ShardOutput::Census { .. } | ShardOutput::Extended(_) => {}
             ShardOutput::Turn(turn) => self.outputs.push_back(NodeOutput::Turn(turn)),

@@ -372,7 +372,7 @@ impl View {
     }
 
     /// The primary of `partition`; while there is none, the node that would be next, so that neighbours stay together.
-    fn server_of(&self, partition: PartitionId) -> Slot {
+    pub(super) fn server_of(&self, partition: PartitionId) -> Slot {
         let is_up = |slot: &Slot| self.up.contains(*slot);
         let primary = self.record(partition).and_then(|record| record.primary).filter(is_up);
         let next = || self.targets.ranking(partition).iter().copied().find(is_up);

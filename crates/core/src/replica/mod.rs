@@ -596,8 +596,7 @@ impl Replica {
         self.uncommitted_entries().map(|(seq, entry)| (seq, &entry.effect))
     }
 
-    /// The last effect that it knows to be committed, for tests. It may still be applying those before.
-    #[cfg(any(test, feature = "sim"))]
+    /// The last effect that it knows to be committed. It may still be applying those before.
     #[must_use]
     pub fn committed(&self) -> Position {
         self.unapplied.as_ref().map_or(self.applied, |unapplied| self.tail.position(unapplied.through))

@@ -11,6 +11,7 @@
 //! | `connection` | reads and writes a client's socket, and keeps its session |
 //! | `execution` | runs commands, and knows no socket or session |
 //! | `inspection` | lists clients, logs slow commands, and feeds monitors |
+//! | `own_slots` | the keys that a node lists and announces to cluster clients |
 //! | `pubsub` | keeps subscriptions, and finds the subscribers of each message |
 //! | `sentinel` | the Sentinel port, which tells clients where to connect |
 //!
@@ -30,6 +31,7 @@ mod backlog;
 mod connection;
 mod execution;
 mod inspection;
+mod own_slots;
 mod protocol;
 mod pubsub;
 mod sentinel;

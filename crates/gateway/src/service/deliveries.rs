@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use jumpgate_types::base::shrink_if_sparse;
+use jumpgate_types::base::{Slot, shrink_if_sparse};
 use jumpgate_types::redis::{Coverage, Delivery, Publication};
 use tokio::sync::{Notify, watch};
 
@@ -23,10 +23,18 @@ pub struct Deliveries {
     live: watch::Sender<Coverage>,
 }
 
+/// A publication that has reached this node.
+#[derive(Debug)]
+pub(crate) struct Delivered {
+    pub(crate) publication: Publication,
+    /// The primary that has sent it, if the core says so.
+    pub(crate) primary: Option<Slot>,
+}
+
 #[derive(Debug)]
 struct Waiting {
     /// `None` where publications are missing.
-    publications: VecDeque<Option<Publication>>,
+    publications: VecDeque<Option<Delivered>>,
     /// It doesn't ask. The memory is already allocated, and the gateway makes room by disconnecting only those that lag.
     charge: Charge,
     /// How many have left the queue.
@@ -66,16 +74,24 @@ impl Deliveries {
 
     /// Takes the core's next output.
     pub fn send(&self, delivery: Delivery) {
-        let next = match delivery {
-            Delivery::Publication(publication) => Some(publication),
-            Delivery::Live(coverage) => return self.live.send_modify(|live| *live = coverage),
+        match delivery {
+            Delivery::Publication(publication) => self.push(Some(Delivered { publication, primary: None })),
+            Delivery::Live(coverage) => self.live.send_modify(|live| *live = coverage),
             Delivery::Cut => {
                 self.live.send_replace(Coverage::Nothing);
-                None
+                self.push(None);
             }
-        };
+        }
+    }
+
+    /// The same for a publication that the node `primary` has sent.
+    pub fn send_from(&self, primary: Slot, publication: Publication) {
+        self.push(Some(Delivered { publication, primary: Some(primary) }));
+    }
+
+    fn push(&self, next: Option<Delivered>) {
         let mut waiting = self.lock();
-        let mut bytes = waiting.charge.bytes() + next.as_ref().map_or(0, Publication::bytes);
+        let mut bytes = waiting.charge.bytes() + next.as_ref().map_or(0, |next| next.publication.bytes());
         waiting.publications.push_back(next);
         if bytes > self.bytes_max && waiting.publications.len() > 1 {
             // The gap takes the place of the last one.
@@ -101,11 +117,11 @@ impl Deliveries {
     }
 
     /// Takes the next one with its number. It is `None` where some are missing.
-    pub(crate) fn take(&self) -> Option<(u64, Option<Publication>)> {
+    pub(crate) fn take(&self) -> Option<(u64, Option<Delivered>)> {
         let mut waiting = self.lock();
         let next = waiting.publications.pop_front()?;
         waiting.taken += 1;
-        let bytes = waiting.charge.bytes() - next.as_ref().map_or(0, Publication::bytes);
+        let bytes = waiting.charge.bytes() - next.as_ref().map_or(0, |next| next.publication.bytes());
         waiting.charge.set(bytes);
         shrink_if_sparse(&mut waiting.publications);
         Some((waiting.taken, next))

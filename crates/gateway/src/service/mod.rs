@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use answers::{Answer, Completion, LaterAnswer, stopped};
+pub(crate) use deliveries::Delivered;
 pub use deliveries::Deliveries;
 pub use jumpgate_commands::blocking::Faults;
 pub use jumpgate_commands::lane::Place;
@@ -26,7 +27,7 @@ use jumpgate_types::api::{
     AdminReport, AdminRequest, CensusScope, ClusterCensus, ClusterStatus, Database, Error, FeedCursor, FeedPart,
     HashSlotMap, JournalStatus, KeptStatus, Key, LastCopies, Location, PartitionMap, Request, Value,
 };
-use jumpgate_types::base::{Blob, FollowerMode, KeyHash, Level, NodeId, Slot};
+use jumpgate_types::base::{Blob, FollowerMode, KeyHash, Level, NodeId, PartitionId, Seq, Slot, SlotSet};
 use jumpgate_types::redis::{TopicCount, TopicKind};
 pub use long_answers::LongAnswer;
 pub(crate) use long_answers::SHORT_BYTES_MAX;
@@ -97,6 +98,11 @@ pub trait Core: Send + Sync + 'static {
 
     /// Counts the cluster's keys, and returns what it has after `wait`. `None` if the nodes can't be asked.
     fn census(&self, _scope: CensusScope, _wait: Duration) -> BoxFuture<'_, Option<ClusterCensus>> {
+        Box::pin(async { None })
+    }
+
+    /// The same for the keys of the main key space whose hash slots the nodes in `servers` have.
+    fn census_of(&self, _servers: SlotSet, _wait: Duration) -> BoxFuture<'_, Option<ClusterCensus>> {
         Box::pin(async { None })
     }
 
@@ -190,6 +196,12 @@ pub trait Core: Send + Sync + 'static {
 
     /// Takes the new numbers of this node's subscribers, and whether any of them wants key events. Needs level 3.
     fn change_subscriptions(&self, _counts: Vec<TopicCount>, _wants_key_events: bool) {}
+
+    /// Whether [`Self::deliveries`] has got what `partition` has published up to its committed effect `seq`. If not, the node
+    /// asks for the rest.
+    fn catch_up(&self, _partition: PartitionId, _seq: Seq) -> bool {
+        false
+    }
 
     /// What is published while this node has subscribers. Only one gateway may take it.
     fn deliveries(&self) -> Option<&Deliveries> {

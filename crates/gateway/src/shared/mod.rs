@@ -41,7 +41,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use jumpgate_commands::lane::OpenRuns;
-use jumpgate_types::api::{CensusScope, ClusterCensus};
+use jumpgate_types::api::{CensusScope, ClusterCensus, KeyCounts};
+use jumpgate_types::base::SlotSet;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
@@ -112,5 +113,10 @@ impl Shared {
     /// The numbers of the cluster's keys; `None` below level 3, and if this node hangs.
     pub(crate) async fn census(&self, scope: CensusScope) -> Option<ClusterCensus> {
         tokio::time::timeout(CENSUS_WAIT + GRACE, self.core.census(scope, CENSUS_WAIT)).await.ok().flatten()
+    }
+
+    /// Counts the keys of the main key space whose hash slots the nodes in `servers` have.
+    pub(crate) async fn census_of(&self, servers: SlotSet) -> Option<KeyCounts> {
+        tokio::time::timeout(CENSUS_WAIT + GRACE, self.core.census_of(servers, CENSUS_WAIT)).await.ok()??.main
     }
 }

@@ -71,6 +71,8 @@ pub struct GatewayOptions {
     pub script_time: Duration,
     /// Whether a node without a quorum answers reads, and tells the map of hash slots, at the cluster port.
     pub redis_reads_without_quorum: bool,
+    /// Whether a node lists, counts and announces only the keys of its own hash slots at the cluster port.
+    pub redis_own_slots_only: bool,
     /// What `HELLO` calls the server.
     pub redis_server_name: &'static str,
     /// Time for a request's headers, from their first byte, or from the start of a new connection.
@@ -236,6 +238,7 @@ impl Default for GatewayOptions {
             redis_patience: RedisPatience::default(),
             script_time: Duration::from_secs(5),
             redis_reads_without_quorum: true,
+            redis_own_slots_only: false,
             redis_server_name: "jumpgate",
             header_timeout: Duration::from_secs(5),
             idle_timeout: Duration::from_secs(75),

@@ -359,6 +359,7 @@ impl World {
     pub(crate) fn redis_step(&mut self, client: usize) {
         if !self.clients.is_stopped() {
             self.maybe_subscribe();
+            self.maybe_begin_cached_reads();
         }
         let Some(redis) = &mut self.redis else { return };
         if redis.clients[client].connection.is_none() {

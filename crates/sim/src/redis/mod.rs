@@ -18,8 +18,10 @@
 //! | `commits` | the committed effects of a partition, in their order |
 //! | `ledger` | what clients have sent and were told, and every committed state of a key space |
 //! | `subscribers` | the subscribing clients of each node, and the messages that they must get |
+//! | `caches` | clients that keep what they have read until it is invalidated |
 //! | `model`, `members` | what commands do to keys and to collections, written a second time |
 
+mod caches;
 mod clients;
 mod commits;
 mod ledger;

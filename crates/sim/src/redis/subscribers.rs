@@ -14,6 +14,7 @@ use jumpgate_types::api::Key;
 use jumpgate_types::base::{Blob, ClusterId, Level, PartitionId, Slot};
 use jumpgate_types::redis::{Coverage, Delivery, Publication, TopicCount, TopicKind};
 
+use super::caches::CachingClient;
 use crate::world::World;
 
 /// The committed messages. No two have the same payload.
@@ -23,8 +24,8 @@ pub(super) struct Messages {
     places: BTreeMap<Blob, (PartitionId, usize)>,
     counts: BTreeMap<PartitionId, usize>,
     /// The number of changes of keys, and for each key that of its last one.
-    changes: u64,
-    changed: BTreeMap<Key, (PartitionId, u64)>,
+    pub(super) changes: u64,
+    pub(super) changed: BTreeMap<Key, (PartitionId, u64)>,
 }
 
 impl Messages {
@@ -51,6 +52,8 @@ pub(super) struct Subscriber {
     next: BTreeMap<PartitionId, usize>,
     /// Its clients cache all keys: the number of changes when they began, and when they last dropped each key.
     cache: Option<(u64, BTreeMap<Key, u64>)>,
+    /// One of them caches single keys, as long as the node gets key events.
+    pub(super) caching_client: Option<CachingClient>,
 }
 
 impl Subscriber {
@@ -96,6 +99,8 @@ impl World {
             Delivery::Live(coverage) => {
                 let cache = subscriber.cache.take().unwrap_or((messages.changes, BTreeMap::new()));
                 subscriber.cache = Some(cache).filter(|_| coverage == Coverage::KeyEvents);
+                let client = subscriber.caching_client.take().unwrap_or_default();
+                subscriber.caching_client = (coverage == Coverage::KeyEvents).then_some(client);
                 subscriber.live_from.get_or_insert_with(|| messages.counts.clone());
                 Ok(())
             }
@@ -103,9 +108,13 @@ impl World {
             Delivery::Cut if !takes_subscribers => return drop(redis.subscribers.remove(&slot)),
             Delivery::Cut => {
                 (subscriber.live_from, subscriber.next, subscriber.cache) = Default::default();
+                subscriber.caching_client = None;
                 return self.count("subscribers disconnected");
             }
             Delivery::Publication(Publication::KeyEvent(event)) if subscriber.has_wanted_key_events => {
+                if let Some(client) = &mut subscriber.caching_client {
+                    client.on_event(&event.key, &redis.ledger);
+                }
                 subscriber
                     .cache
                     .iter_mut()
@@ -149,7 +158,13 @@ impl World {
             let (key, _) = changed.find(|(key, (_, last))| last > dropped.get(*key).unwrap_or(since))?;
             Some(format!("caches at {slot} never hear that {key:?} has changed"))
         };
-        if let Some(words) = redis.subscribers.iter().find_map(|it| lack(it).or_else(|| stale(it))) {
+        let kept = |(slot, subscriber): (&Slot, &Subscriber)| {
+            let mut keys = subscriber.caching_client.as_ref()?.stale_keys(&redis.ledger);
+            let key = keys.find(|key| !self.clients.is_void(redis.ledger.partition_of(key.space())))?;
+            Some(format!("a caching client at {slot} keeps an old value of {key:?}"))
+        };
+        if let Some(words) = redis.subscribers.iter().find_map(|it| lack(it).or_else(|| stale(it)).or_else(|| kept(it)))
+        {
             self.complain(words);
         }
     }

@@ -568,6 +568,11 @@ fn broken_rules_of_runs_are_noticed() {
 }
 
 #[test]
+fn broken_rules_of_client_tracking_are_noticed() {
+    assert_noticed(&[Rule::OldEventsLeaveEntries, Rule::ReadsAwaitEarlierEvents]);
+}
+
+#[test]
 fn broken_rules_of_collections_are_noticed() {
     assert_noticed(&[Rule::DraftsSeePendingRows, Rule::ReplacedHeadsDropTheirRows, Rule::SlicesAreNotServed]);
 }

@@ -126,6 +126,10 @@ rules! {
     FailedStepsAreUndone,
     /// Subscribers get a message before its commit.
     MessagesFollowTheirCommit,
+    /// An event that is older than a client's read ends the tracking of its key.
+    OldEventsLeaveEntries,
+    /// A client's read counts as confirmed before its node has the earlier events.
+    ReadsAwaitEarlierEvents,
     /// A script uses keys that its client's token doesn't reach.
     ScriptsKeepToPrefixes,
     /// A gateway repeats a run under a new idempotency key.
@@ -478,7 +482,7 @@ mod switch {
 
     impl Rule {
         /// All rules except those below, each with its heading in `docs/internals/protocol.md`.
-        pub const ALL: [(Self, &'static str); 90] = [
+        pub const ALL: [(Self, &'static str); 92] = [
             (Self::RulesAwaitTheLevel, "Levels"),
             (Self::LateCopiesAreKept, "Late copies"),
             (Self::ReserveHasAckedWrites, "Late copies"),
@@ -552,6 +556,8 @@ mod switch {
             (Self::CompareEqualHistories, "Anti-entropy"),
             (Self::FailedStepsAreUndone, "Runs"),
             (Self::MessagesFollowTheirCommit, "Publish and subscribe"),
+            (Self::OldEventsLeaveEntries, "Client tracking"),
+            (Self::ReadsAwaitEarlierEvents, "Client tracking"),
             (Self::ScriptsKeepToPrefixes, "Runs"),
             (Self::RepeatsKeepTheirKey, "Runs"),
             (Self::OnlyAnsweredRunsAreSettled, "Runs"),

@@ -144,6 +144,11 @@ impl Follower {
         &self.text
     }
 
+    /// Whether it has passed on the effects of `partition` up to `seq`, or began after them.
+    pub(crate) fn has_reached(&self, partition: PartitionId, seq: Seq) -> bool {
+        self.places.get(partition.index()).is_some_and(|place| *place >= Some(seq))
+    }
+
     /// The highest version shown.
     pub(crate) const fn floor(&self) -> Version {
         self.floor

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jumpgate_types::api::{CensusScope, ClusterCensus, Database, DatabaseStatus, KeyCounts, KeySpace};
-use jumpgate_types::base::{Instant, Level, RequestId, Slot, SlotSet};
+use jumpgate_types::base::{Instant, Level, PartitionId, RequestId, Slot, SlotSet};
 
 use super::{SWEEP_EVERY, ShardCore, ShardOutput};
 use crate::node::message::{CensusPart, DatabasePart, NodeMessage, PartitionSet};
@@ -22,6 +22,7 @@ pub(super) struct Round {
     scope: CensusScope,
     deadline: Instant,
     ask_again_at: Instant,
+    /// How many partitions it counts.
     partitions: u16,
     /// The partitions whose part of the main key space is missing.
     wanted: PartitionSet,
@@ -70,11 +71,28 @@ impl ShardCore {
     /// `None` without a cluster, and below level 3.
     pub fn handle_census(&mut self, now: Instant, scope: CensusScope, wait: Duration) -> Option<RequestId> {
         let settings = self.view.settings.filter(|_| self.view.level >= Level::THIRD)?;
+        Some(self.begin_census(now, Round::new(scope, settings.partitions, now + wait)))
+    }
+
+    /// The same for the keys of the main key space whose hash slots the nodes in `servers` have.
+    pub fn handle_census_of(&mut self, now: Instant, servers: SlotSet, wait: Duration) -> Option<RequestId> {
+        let settings = self.view.settings.filter(|_| self.view.level >= Level::THIRD)?;
+        let mut round = Round::new(CensusScope::Main, 0, now + wait);
+        for partition in (0..settings.partitions).map(PartitionId) {
+            if servers.contains(self.view.server_of(partition)) {
+                round.wanted.insert(partition);
+                round.partitions += 1;
+            }
+        }
+        Some(self.begin_census(now, round))
+    }
+
+    fn begin_census(&mut self, now: Instant, round: Round) -> RequestId {
         let id = self.new_id();
-        self.censuses.insert(id, Round::new(scope, settings.partitions, now + wait));
+        self.censuses.insert(id, round);
         self.sweep_at = self.sweep_at.min(now + SWEEP_EVERY).max(now);
         self.ask_for_census(now, id);
-        Some(id)
+        id
     }
 
     fn ask_for_census(&mut self, now: Instant, id: RequestId) {
@@ -157,8 +175,6 @@ fn count(now: Instant, replica: &Replica, space: KeySpace) -> KeyCounts {
 
 #[cfg(test)]
 mod tests {
-    use jumpgate_types::base::PartitionId;
-
     use super::*;
 
     fn keys(keys: u64) -> KeyCounts {

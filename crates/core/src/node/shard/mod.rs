@@ -84,8 +84,8 @@ pub use in_flight::Path;
 use in_flight::{InFlight, Origin, Work};
 use jumpgate_types::api::{ClusterCensus, Consistency, Error, FeedEvent, FeedPart, Operation, Request, Response};
 use jumpgate_types::base::rule::{Rule, is_enforced};
-use jumpgate_types::base::{Epoch, InSyncChange, Instant, NodeId, Options, PartitionId, RequestId, ShardId};
-use jumpgate_types::redis::Delivery;
+use jumpgate_types::base::{Epoch, InSyncChange, Instant, NodeId, Options, PartitionId, RequestId, ShardId, Slot};
+use jumpgate_types::redis::{Delivery, Publication};
 use listings::Gather;
 use partitions::{KeptCopies, Unresponsive};
 use runs::Runs;
@@ -167,6 +167,8 @@ pub enum ShardOutput {
     Garbage(Garbage),
     /// For this node's subscribers.
     Delivery(Delivery),
+    /// For them too: what the primary in this slot has published. Those of a partition come once, and in their order.
+    Published(Slot, Publication),
 }
 
 impl ShardOutput {

@@ -4,8 +4,9 @@
 use std::ops::Bound;
 
 #[cfg(feature = "sim")]
-use jumpgate_types::base::rule::{Rule, is_enforced};
-use jumpgate_types::base::{Blob, Instant, Level, NodeId, PartitionId, Seq, Version};
+use jumpgate_types::base::rule::is_enforced;
+use jumpgate_types::base::rule::{Rule, requires};
+use jumpgate_types::base::{Blob, Instant, Level, NodeId, PartitionId, Seq, Slot, Version};
 use jumpgate_types::redis::{Coverage, Delivery, TopicCount, TopicKind};
 
 use super::{ShardCore, ShardOutput};
@@ -70,7 +71,7 @@ impl ShardCore {
     // ---- the listener ------------------------------------------------------------------------------------------
 
     /// Tells one shard of a node that its clients have subscribed or unsubscribed, and whether any of them wants key events.
-    /// [`ShardOutput::Delivery`] brings the rest. It needs level 3.
+    /// [`ShardOutput::Delivery`] and [`ShardOutput::Published`] bring the rest. It needs level 3.
     pub fn handle_subscriptions(&mut self, now: Instant, counts: Vec<TopicCount>, wants_key_events: bool) {
         if self.listener.follower.id().is_none() {
             self.begin_listening(now);
@@ -81,6 +82,19 @@ impl ShardCore {
             self.renew_interest(now);
         }
         self.maybe_tell_live(now);
+    }
+
+    /// Returns whether that shard has delivered what `partition` has published up to its committed effect `seq`. If not, it
+    /// hurries the primary, which would tell of quiet effects only at the next renewal.
+    pub fn handle_catch_up(&mut self, partition: PartitionId, seq: Seq) -> bool {
+        if requires(Rule::ReadsAwaitEarlierEvents, self.listener.follower.has_reached(partition, seq)) {
+            return true;
+        }
+        if let Some((id, primary)) = self.listener.follower.id().zip(self.view.primary(partition)) {
+            let interest = self.listener.renew(id, Vec::new());
+            self.tell_node(primary, NodeMessage::Interest(interest));
+        }
+        false
     }
 
     fn begin_listening(&mut self, now: Instant) {
@@ -118,7 +132,7 @@ impl ShardCore {
         }
         let (is_renewal, mut out) = (matches!(message.body, FeedBody::Renewed { .. }), Vec::new());
         self.listener.follower.handle_message(from, message, &self.view, &mut out);
-        self.on_listener_outputs(now, out);
+        self.on_listener_outputs_of(now, from.slot, out);
         if is_renewal {
             self.maybe_tell_live(now);
         }
@@ -153,9 +167,14 @@ impl ShardCore {
     }
 
     fn on_listener_outputs(&mut self, now: Instant, outputs: Vec<FollowerOutput>) {
+        self.on_listener_outputs_of(now, self.view.me.slot, outputs);
+    }
+
+    /// Takes what the listener has made of an input from `sender`.
+    fn on_listener_outputs_of(&mut self, now: Instant, sender: Slot, outputs: Vec<FollowerOutput>) {
         for output in outputs {
             match output {
-                FollowerOutput::Deliver(it) => self.outputs.push_back(ShardOutput::Delivery(Delivery::Publication(it))),
+                FollowerOutput::Deliver(published) => self.outputs.push_back(ShardOutput::Published(sender, published)),
                 FollowerOutput::Fetch { from, partition, after } => {
                     self.tell_node(from, NodeMessage::FetchPublications { partition, after });
                 }

@@ -283,6 +283,9 @@ impl Client {
             self.write_counted(None, no_token().into(), Verb::Other, Duration::ZERO).await?;
             return Ok(KeepOpen::No);
         }
+        if self.tracker.is_some() {
+            Box::pin(self.confirm_tracked()).await;
+        }
         // Once the answers have left, the client's next command couldn't be told from the rest of this pipeline.
         self.is_idle |= self.executor.gave_up && self.has_read_all();
         self.write_invalidations()?;

@@ -38,15 +38,17 @@ struct Known {
 #[derive(Debug)]
 struct Cursor {
     after: Key,
+    /// The fingerprint of the hash slots whose keys are listed up to there.
+    slots: u64,
     /// The connection that got it, and its serial number, while it is open.
     owner: Option<(u64, u64)>,
 }
 
 impl Cursors {
-    /// The key after which `cursor` continues.
-    pub(super) fn find(&self, cursor: u64) -> Option<Key> {
+    /// The key after which `cursor` continues, and the fingerprint of its hash slots.
+    pub(super) fn find(&self, cursor: u64) -> Option<(Key, u64)> {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        known.cursors.get(&cursor).map(|cursor| cursor.after.clone())
+        known.cursors.get(&cursor).map(|cursor| (cursor.after.clone(), cursor.slots))
     }
 
     /// Notes that the page of `cursor` is answered.
@@ -62,8 +64,8 @@ impl Cursors {
         }
     }
 
-    /// Creates a cursor for the connection `client` that continues after `after`.
-    pub(super) fn open(&self, client: u64, after: Key, random: u64) -> u64 {
+    /// Creates a cursor for the connection `client` that continues after `after`, in the hash slots with this fingerprint.
+    pub(super) fn open(&self, client: u64, after: Key, slots: u64, random: u64) -> u64 {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut cursor = random >> (u64::BITS - CURSOR_BITS);
         while cursor == 0 || known.cursors.contains_key(&cursor) {
@@ -71,7 +73,7 @@ impl Cursors {
         }
         known.serial += 1;
         let serial = known.serial;
-        known.cursors.insert(cursor, Cursor { after, owner: Some((client, serial)) });
+        known.cursors.insert(cursor, Cursor { after, slots, owner: Some((client, serial)) });
         known.change_open(client, |open| open.insert(serial, cursor));
         if known.cursors.len() - known.used.len() > OPEN_MAX
             && let Some(&(_, Reverse(oldest), client)) = known.ranking.last()
@@ -109,7 +111,7 @@ mod tests {
     #[test]
     fn a_cursor_outlasts_long_and_abandoned_listings_of_others() {
         let (cursors, mut random) = (Cursors::default(), Rng::new(7));
-        let mut open = |client| cursors.open(client, "a".parse().expect("a key"), random.bits());
+        let mut open = |client| cursors.open(client, "a".parse().expect("a key"), 0, random.bits());
         let waiting = open(1);
         // A pool may give the same connection to a long listing.
         let listing: Vec<u64> = (0..2 * USED_MAX).map(|_| open(1)).inspect(|it| cursors.on_used(*it)).collect();

@@ -32,7 +32,7 @@ const KEY_FLAGS: &[(&str, &str)] = &[
     ("RW access insert|RO access", "pfmerge"),
 ];
 
-/// Redis' tips. No command is for all shards, because each node answers for the whole cluster.
+/// Redis' tips, as long as each node answers for the whole cluster.
 #[rustfmt::skip]
 const TIPS: &[(&str, &str)] = &[
     ("nondeterministic_output", "dump hpttl hrandfield hscan httl info lastsave pttl randomkey scan spop srandmember sscan time ttl xadd \
@@ -41,6 +41,16 @@ const TIPS: &[(&str, &str)] = &[
     ("request_policy:multi_shard", "mget"),
     ("request_policy:multi_shard response_policy:agg_sum", "del exists touch unlink"),
     ("request_policy:multi_shard response_policy:all_succeeded", "mset"),
+];
+
+/// The tips that differ where a node answers only for its own hash slots. Some clients choose nodes by them.
+#[rustfmt::skip]
+const TIPS_FOR_OWN_SLOTS: &[(&str, &str)] = &[
+    ("request_policy:all_shards response_policy:agg_sum", "dbsize"),
+    ("request_policy:all_shards nondeterministic_output_order", "keys"),
+    ("request_policy:all_shards response_policy:special nondeterministic_output", "randomkey"),
+    ("nondeterministic_output request_policy:special response_policy:special", "scan"),
+    ("nondeterministic_output request_policy:all_shards response_policy:special", "info"),
 ];
 
 fn entry_in(table: &[(&'static str, &'static str)], spec: &Spec) -> Option<&'static str> {
@@ -57,8 +67,9 @@ pub(super) fn check_count(names: usize) -> Result<(), Failure> {
     if names > NAMES_MAX { Err(Failure::generic(format!("ask for at most {NAMES_MAX} names at once"))) } else { Ok(()) }
 }
 
-/// `COMMAND` and its subcommands.
-pub(super) fn describe(words: &[Vec<u8>]) -> Result<Reply, Failure> {
+/// `COMMAND` and its subcommands, at a node that may answer only for its own hash slots.
+pub(super) fn describe(words: &[Vec<u8>], own_slots_only: bool) -> Result<Reply, Failure> {
+    let details = |spec: &Spec| details(spec, own_slots_only);
     let Some((subcommand, names)) = words.split_first() else {
         return Ok(Reply::List(table::all().iter().copied().map(details).collect()));
     };
@@ -129,7 +140,8 @@ fn words(text: &'static str) -> impl Iterator<Item = &'static str> {
     text.split(' ').filter(|word| !word.is_empty())
 }
 
-fn details(spec: &Spec) -> Reply {
+fn details(spec: &Spec, own_slots_only: bool) -> Reply {
+    let tips = entry_in(TIPS_FOR_OWN_SLOTS, spec).filter(|_| own_slots_only).or_else(|| entry_in(TIPS, spec));
     let [first, last, step] = spec.keys.map(|place| Reply::Number(i64::from(place)));
     let categories = words(spec.categories).map(|word| Reply::text(format!("@{word}")));
     Reply::List(vec![
@@ -140,7 +152,7 @@ fn details(spec: &Spec) -> Reply {
         last,
         step,
         Reply::Set(categories.collect()),
-        Reply::List(words(entry_in(TIPS, spec).unwrap_or_default()).map(Reply::fixed).collect()),
+        Reply::List(words(tips.unwrap_or_default()).map(Reply::fixed).collect()),
         Reply::List(key_specifications(spec)),
         Reply::List(Vec::new()),
     ])
@@ -179,6 +191,10 @@ fn documentation(spec: &Spec) -> (Reply, Reply) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn describe(words: &[Vec<u8>]) -> Result<Reply, Failure> {
+        super::describe(words, false)
+    }
 
     fn words(words: &[&str]) -> Vec<Vec<u8>> {
         words.iter().map(|word| word.as_bytes().to_vec()).collect()

@@ -20,7 +20,7 @@ use super::local_draft::{self, Drafted};
 use super::pipeline::{Pipeline, route_of};
 use super::{cluster, config, describe, info, legacy, listing, no_quorum, persistence};
 use crate::redis::sentinel::Master;
-use crate::redis::{Port, Role, inspection, pubsub};
+use crate::redis::{Port, Role, inspection, own_slots, pubsub};
 use crate::shared::clock::micros_now;
 use crate::shared::{STATUS_TIMEOUT, Shared};
 
@@ -173,7 +173,9 @@ impl Executor {
             LocalCommand::Slowlog(args) => self.slow_log().answer(&args),
             LocalCommand::Latency(args) => inspection::latency(&args),
             LocalCommand::PubSub(query) => Ok(pubsub::answer(&*shared.core, self.port, &self.access, query).await),
-            LocalCommand::Describe(args) => describe::describe(&args),
+            LocalCommand::Describe(args) => {
+                describe::describe(&args, !is_standalone && own_slots::servers(shared).is_some())
+            }
             LocalCommand::Cluster(_) if is_standalone => Err(cluster::disabled()),
             LocalCommand::Cluster(args) => cluster::answer(&*shared.core, &shared.options, self.peer, &args),
         }

@@ -1,4 +1,4 @@
-//! `INFO`. The section `Keyspace` describes the cluster, and the others the answering node. What a node doesn't measure
+//! `INFO`. The section `Keyspace` has the keys of `DBSIZE`, and the others describe the answering node. What a node doesn't measure
 //! is left out.
 
 use std::fmt::{Display, Write as _};
@@ -16,7 +16,7 @@ use super::executor::Executor;
 use super::listing::estimated_keys;
 use super::persistence;
 use crate::redis::sentinel::Master;
-use crate::redis::{self, Port};
+use crate::redis::{self, Port, own_slots};
 use crate::shared::{STATUS_TIMEOUT, Shared};
 use crate::telemetry::process;
 use crate::telemetry::redis::CommandCounts;
@@ -171,7 +171,7 @@ fn memory(info: &mut Info, shared: &Shared, port: Port) {
     info.add("maxmemory_policy", eviction_policy(&shared.options, port));
 }
 
-/// `MEMORY STATS`. The keys are those of the whole cluster, as in `INFO`.
+/// `MEMORY STATS`. The keys are those of `INFO`.
 pub(super) async fn memory_stats(shared: &Shared, executor: &Executor) -> Result<Reply, Failure> {
     if shared.core.level() < Level::FOURTH {
         return Err(needs_upgrade("MEMORY STATS works"));
@@ -187,9 +187,10 @@ pub(super) async fn memory_stats(shared: &Shared, executor: &Executor) -> Result
         named("dataset.percentage", double::reply(percent(data, data + clients))),
         named("peak.percentage", double::reply(percent(data, usage.memory_peak_bytes))),
     ];
-    let keys = match executor.port {
-        Port::Cluster => shared.census(CensusScope::Main).await.and_then(|census| Some(census.main?.keys)),
-        Port::Standalone => {
+    let keys = match (executor.port, own_slots::servers(shared)) {
+        (Port::Cluster, Some(servers)) => Some(shared.census_of(servers).await.unwrap_or_default().keys),
+        (Port::Cluster, None) => shared.census(CensusScope::Main).await.and_then(|census| Some(census.main?.keys)),
+        (Port::Standalone, _) => {
             shared.census(CensusScope::Databases).await.map(|it| it.databases.iter().map(|it| it.counts().keys).sum())
         }
     };
@@ -213,13 +214,14 @@ fn command(CommandCounts { calls, took_ns, failed, rejected }: CommandCounts) ->
 }
 
 async fn keyspace(info: &mut Info<'_>, shared: &Shared, port: Port, status: &ClusterStatus) {
-    match port {
-        Port::Cluster => {
+    match (port, own_slots::servers(shared)) {
+        (Port::Cluster, Some(servers)) => info.add_keys(0, shared.census_of(servers).await.unwrap_or_default()),
+        (Port::Cluster, None) => {
             let census = shared.census(CensusScope::Main).await.unwrap_or_default();
             let estimate = KeyCounts { keys: estimated_keys(status, &census), ..KeyCounts::default() };
             info.add_keys(0, census.main.unwrap_or(estimate));
         }
-        Port::Standalone => {
+        (Port::Standalone, _) => {
             for database in shared.census(CensusScope::Databases).await.unwrap_or_default().databases {
                 info.add_keys(database.db, database.counts());
             }

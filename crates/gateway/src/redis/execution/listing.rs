@@ -1,4 +1,7 @@
 //! Commands on all keys of the main key space, which is spread over all partitions.
+//!
+//! Listings and counts may be limited to the node's [own hash slots](own_slots). A flush never is: keys whose slots moved between the
+//! flushes of two nodes would stay.
 
 use std::time::Duration;
 
@@ -17,6 +20,7 @@ use tokio::time::Instant as Moment;
 use super::command_charge::CommandCharge;
 use super::executor::Executor;
 use super::time_slice::TimeSlice;
+use crate::redis::own_slots::{self, OwnSlots};
 use crate::shared::pages::hide_reserved;
 use crate::shared::{GRACE, Shared, no_quorum, wait};
 
@@ -43,11 +47,7 @@ pub(super) async fn answer(
         KeyspaceCommand::Scan(options) => scan(shared, executor, options).await,
         KeyspaceCommand::Keys(pattern) => keys(shared, &pattern, &mut executor.charge).await.map(Reply::List),
         KeyspaceCommand::Count => count(shared).await,
-        KeyspaceCommand::Random => {
-            let page = page(shared, b"", None, limits::PAGE_ITEMS_MAX as u32).await?;
-            let count = page.items.len() as u64;
-            Ok(if count == 0 { Reply::Null } else { name(&page.items[executor.random.below(count) as usize]) })
-        }
+        KeyspaceCommand::Random => random(shared, executor).await,
         KeyspaceCommand::Flush | KeyspaceCommand::FlushAll => flush(shared, executor).await,
     }
 }
@@ -72,6 +72,19 @@ async fn page(shared: &Shared, prefix: &[u8], after: Option<Key>, limit: u32) ->
     Ok(page)
 }
 
+/// The same without the keys of other hash slots, so it may be empty although more follows.
+async fn own_page(
+    shared: &Shared,
+    slots: &OwnSlots,
+    prefix: &[u8],
+    after: Option<Key>,
+    limit: u32,
+) -> Result<Page, Failure> {
+    let mut page = page(shared, prefix, after, limit).await?;
+    page.items.retain(|item| slots.has(&item.key));
+    Ok(page)
+}
+
 /// A page of keys whose stored bytes begin with `prefix`.
 async fn stored_page(shared: &Shared, prefix: &[u8], after: Option<Key>, limit: u32) -> Result<Page, Failure> {
     let permit = shared.pages.reserve(limit, false, PAGE_TIMEOUT).await;
@@ -92,15 +105,18 @@ async fn stored_page(shared: &Shared, prefix: &[u8], after: Option<Key>, limit: 
 async fn scan(shared: &Shared, executor: &mut Executor, options: Scan) -> Result<Reply, Failure> {
     let Scan { cursor, pattern, count, type_name } = options;
     let pattern = pattern.as_deref().unwrap_or(b"*");
+    let slots = OwnSlots::of(shared);
     let after = match cursor {
         0 => None,
         known => {
             let lost = || Failure::generic("unknown or old cursor; begin again with 0");
-            Some(executor.server.cursors.find(known).ok_or_else(lost)?)
+            let (after, listed_slots) = executor.server.cursors.find(known).ok_or_else(lost)?;
+            // Earlier pages lack the keys of slots that have come here since. `SCAN` may repeat keys, but must not miss any.
+            (listed_slots == slots.fingerprint()).then_some(after)
         }
     };
     let limit = count.unwrap_or(SCANNED).min(limits::PAGE_ITEMS_MAX as u32);
-    let mut page = page(shared, &glob::literal_prefix(pattern), after, limit).await?;
+    let mut page = own_page(shared, &slots, &glob::literal_prefix(pattern), after, limit).await?;
     if let Some(wanted) = type_name {
         let kind = |item: &Item| item.content_type.as_ref()?.collection();
         page.items.retain(|item| kind(item).map_or("string", CollectionKind::name) == wanted);
@@ -109,7 +125,9 @@ async fn scan(shared: &Shared, executor: &mut Executor, options: Scan) -> Result
     add_matching(&mut keys, &page, &Pattern::new(pattern), &mut executor.charge).await?;
     let cursors = &executor.server.cursors;
     cursors.on_used(cursor);
-    let next = page.next_after.map_or(0, |after| cursors.open(executor.client, after, executor.random.bits()));
+    let next = page
+        .next_after
+        .map_or(0, |after| cursors.open(executor.client, after, slots.fingerprint(), executor.random.bits()));
     Ok(keyspace::page(next, keys))
 }
 
@@ -133,9 +151,10 @@ async fn add_matching(
 
 async fn keys(shared: &Shared, pattern: &[u8], charge: &mut CommandCharge) -> Result<Vec<Reply>, Failure> {
     let (prefix, pattern) = (glob::literal_prefix(pattern), Pattern::new(pattern));
+    let slots = OwnSlots::of(shared);
     let (mut after, mut keys) = (None, Vec::new());
     loop {
-        let page = page(shared, &prefix, after, limits::PAGE_ITEMS_MAX as u32).await?;
+        let page = own_page(shared, &slots, &prefix, after, limits::PAGE_ITEMS_MAX as u32).await?;
         add_matching(&mut keys, &page, &pattern, charge).await?;
         if keys.len() > KEYS_MAX {
             return Err(Failure::generic(format!("more than {KEYS_MAX} keys match; use SCAN")));
@@ -147,7 +166,40 @@ async fn keys(shared: &Shared, pattern: &[u8], charge: &mut CommandCharge) -> Re
     }
 }
 
+async fn random(shared: &Shared, executor: &mut Executor) -> Result<Reply, Failure> {
+    let slots = OwnSlots::of(shared);
+    let mut after = None;
+    loop {
+        let page = own_page(shared, &slots, b"", after, limits::PAGE_ITEMS_MAX as u32).await?;
+        if !page.items.is_empty() {
+            return Ok(name(&page.items[executor.random.below(page.items.len() as u64) as usize]));
+        }
+        after = page.next_after;
+        if after.is_none() {
+            return Ok(Reply::Null);
+        }
+    }
+}
+
 async fn count(shared: &Shared) -> Result<Reply, Failure> {
+    let Some(servers) = own_slots::servers(shared) else { return count_all(shared).await };
+    if let Some(counts) = shared.census_of(servers).await {
+        return Ok(Reply::number(counts.keys));
+    }
+    // There is no census below level 3, or without a quorum.
+    let slots = OwnSlots::of(shared);
+    let (mut after, mut count) = (None, 0);
+    while !slots.is_empty() {
+        let page = own_page(shared, &slots, b"", after, limits::PAGE_ITEMS_MAX as u32).await?;
+        (after, count) = (page.next_after, count + page.items.len());
+        if after.is_none() {
+            break;
+        }
+    }
+    Ok(Reply::number(count))
+}
+
+async fn count_all(shared: &Shared) -> Result<Reply, Failure> {
     let census = shared.census(CensusScope::Main).await.unwrap_or_default();
     let estimate = match census.main {
         Some(counts) => counts.keys,

@@ -63,6 +63,7 @@ pub(super) use group::{Answered, GROUP_PARTS_MAX, Group};
 pub(super) use info::REDIS_VERSION;
 use jumpgate_types::redis::{ErrorCode, Failure};
 pub(super) use long_work::count_items;
+pub(super) use pipeline::ask_committed;
 pub(super) use settlements::Settlements;
 pub(super) use time_slice::TimeSlice;
 pub(super) use unread_replies::UnreadReplies;

@@ -7,14 +7,15 @@
 //! SET {a}1 x, GET b, DEL {a}2, MGET {a}1 c ─▶ a: SET, DEL, GET │ b: GET │ c: GET ─▶ OK, b, 1, [x, c]
 //! ```
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use jumpgate_commands::command::{ANSWER_BYTES_MAX, DataCommand, Fold};
 use jumpgate_commands::flags::CommandFlags;
 use jumpgate_commands::lane::{Client, Lane, Queued};
+use jumpgate_commands::tracking::{committed_in, committed_step};
 use jumpgate_types::api::{Database, Error, Key, KeySpace, Response};
-use jumpgate_types::base::{Level, hash_slot, limits};
+use jumpgate_types::base::{Level, PartitionId, Seq, hash_slot, limits};
 use jumpgate_types::redis::{ErrorCode, Failure, Reply, Step};
 use rustc_hash::FxHashMap;
 use tokio::time::Instant;
@@ -416,6 +417,32 @@ impl Pipeline {
             self.proceed(shared, executor).await;
         }
     }
+}
+
+/// The last committed effect of each of these partitions, which are given with one of their keys. `None` if a primary doesn't tell.
+pub(crate) async fn ask_committed(
+    shared: &Shared,
+    executor: &mut Executor,
+    routes: &BTreeMap<PartitionId, Key>,
+) -> Option<Vec<(PartitionId, Seq)>> {
+    if shared.core.level() < Level::FIFTH || executor.gave_up || shared.core.is_degraded() {
+        return None;
+    }
+    let mut pipeline = Pipeline::default();
+    for key in routes.values() {
+        pipeline.add_step(key.clone(), Queued { step: committed_step(), is_read: true, is_unproven: false });
+    }
+    let mut committed = Vec::with_capacity(routes.len());
+    for partition in routes.keys() {
+        let reply = loop {
+            match pipeline.next_reply() {
+                Some(reply) => break reply,
+                None => pipeline.proceed(shared, executor).await,
+            }
+        };
+        committed.push((*partition, committed_in(&reply)?));
+    }
+    Some(committed)
 }
 
 /// The reply to a step that the primary has declined, and of which it has done nothing.

@@ -64,6 +64,17 @@ impl Output {
         self.large_bytes = 0;
     }
 
+    /// Takes back the line feed that ends the last answer, none of which has been sent.
+    pub(crate) fn take_last_byte(&mut self) -> Option<u8> {
+        let follows_large = self.large.back().is_none_or(|(at, _)| *at + 1 < self.bytes.len());
+        if follows_large { self.bytes.pop() } else { None }
+    }
+
+    /// Undoes [`Self::take_last_byte`].
+    pub(crate) fn put_back(&mut self, byte: u8) {
+        self.bytes.push(byte);
+    }
+
     /// Begins a list. The caller writes its items.
     pub(crate) fn begin_list(&mut self, count: usize) {
         let start = self.bytes.len();

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_commands::topics::{Candidates, matches, work_to_match};
+use jumpgate_types::api::KeySpace;
+use jumpgate_types::base::Slot;
 use jumpgate_types::redis::{KeyEvent, Publication, TopicKind};
 use tokio::task::yield_now;
 use tokio::time::sleep;
@@ -15,7 +17,8 @@ use super::mailbox::{Cut, Posted};
 use super::matching::select;
 use crate::redis::backlog::Backlog;
 use crate::redis::execution::TimeSlice;
-use crate::service::Deliveries;
+use crate::redis::own_slots;
+use crate::service::{Delivered, Deliveries};
 use crate::shared::Shared;
 use crate::shared::client_tasks::ClientTask;
 use crate::telemetry::redis::PubSubCounts;
@@ -27,6 +30,7 @@ const PAUSE: Duration = Duration::from_millis(5);
 
 struct Dispatcher<'a> {
     hub: &'a Hub,
+    shared: &'a Shared,
     deliveries: &'a Deliveries,
     counts: &'a PubSubCounts,
     backlog: Arc<Backlog>,
@@ -37,7 +41,7 @@ struct Dispatcher<'a> {
 pub(super) async fn drive(hub: Arc<Hub>, shared: Arc<Shared>) {
     let Some(deliveries) = shared.core.deliveries() else { return };
     let (counts, backlog) = (&shared.options.traffic.redis.pubsub, Backlog::new(&shared.pool));
-    let dispatcher = Dispatcher { hub: &hub, deliveries, counts, backlog, slice: TimeSlice::begin() };
+    let dispatcher = Dispatcher { hub: &hub, shared: &shared, deliveries, counts, backlog, slice: TimeSlice::begin() };
     shared.abort.run_until_cancelled(dispatcher.drive()).await;
 }
 
@@ -47,8 +51,8 @@ impl Dispatcher<'_> {
         loop {
             self.deliveries.arrival().await;
             self.slice = TimeSlice::begin();
-            while let Some((number, publication)) = self.hub.begin_next(self.deliveries) {
-                self.post(number, publication).await?;
+            while let Some((number, delivered)) = self.hub.begin_next(self.deliveries) {
+                self.post(number, delivered).await?;
                 self.hub.finish(number);
                 self.make_room().await;
                 self.maybe_let_subscribers_write().await;
@@ -57,27 +61,38 @@ impl Dispatcher<'_> {
         }
     }
 
-    async fn post(&mut self, number: u64, publication: Option<Publication>) -> Option<()> {
-        match publication {
-            Some(Publication::Message(it)) => {
+    async fn post(&mut self, number: u64, delivered: Option<Delivered>) -> Option<()> {
+        match delivered {
+            Some(Delivered { publication: Publication::Message(it), .. }) => {
                 let message = Posted::new(number, (it.channel, it.payload), None, &self.backlog);
                 self.post_message(it.is_sharded, message).await?;
             }
-            Some(Publication::KeyEvent(event)) => self.post_event(number, event).await?,
+            Some(Delivered { publication: Publication::KeyEvent(event), primary }) => {
+                self.post_event(number, event, primary).await?;
+            }
             None => self.hub.cut_at_gap(number),
         }
         Some(())
     }
 
-    async fn post_event(&mut self, number: u64, mut event: KeyEvent) -> Option<()> {
+    async fn post_event(&mut self, number: u64, mut event: KeyEvent, primary: Option<Slot>) -> Option<()> {
         let author = event.take_author();
         self.hub.trackers.on_event(number, &event, author);
         // Redis has no notification for a flush.
         let flags = self.hub.flags_for_subscribers().filter(|_| event.key.whole_database().is_none());
+        let flags = flags.filter(|_| event.key.space() != KeySpace::Main || self.announces_for(primary));
         for message in flags.into_iter().flat_map(|flags| flags.messages(&event)).collect::<Vec<_>>() {
             self.post_message(false, Posted::new(number, message, Some(event.key.clone()), &self.backlog)).await?;
         }
         Some(())
+    }
+
+    /// Whether this node tells the subscribers of its cluster port of an event that `primary` has sent.
+    ///
+    /// The map of hash slots can't decide that. While a partition moves, the maps of two nodes differ, and both might leave an
+    /// event to the other.
+    fn announces_for(&self, primary: Option<Slot>) -> bool {
+        own_slots::servers(self.shared).zip(primary).is_none_or(|(servers, primary)| servers.contains(primary))
     }
 
     /// Posts it for its channel, and then for the patterns that match.

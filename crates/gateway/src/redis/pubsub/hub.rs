@@ -11,7 +11,7 @@ use std::time::Instant;
 use jumpgate_commands::topics::{Candidates, Topics};
 use jumpgate_types::api::KeySpace;
 use jumpgate_types::base::Blob;
-use jumpgate_types::redis::{Coverage, Publication, TopicCount, TopicKind};
+use jumpgate_types::redis::{Coverage, TopicCount, TopicKind};
 use tokio::sync::oneshot;
 
 use super::dispatcher;
@@ -20,7 +20,7 @@ use super::mailbox::{Cut, Letter, Mailbox, Posted};
 use super::trackers::Trackers;
 use crate::redis::Port;
 use crate::redis::backlog::Backlog;
-use crate::service::{Core, Deliveries};
+use crate::service::{Core, Delivered, Deliveries};
 use crate::shared::Shared;
 use crate::telemetry::redis::PubSubCounts;
 
@@ -154,12 +154,13 @@ impl Hub {
         self.until_posted(&shared).await;
     }
 
-    async fn until_posted(&self, shared: &Shared) {
+    /// The same for a caller that keeps the hub.
+    pub(super) async fn until_posted(&self, shared: &Shared) {
         let Some(deliveries) = shared.core.deliveries() else { return };
         let posted = {
             let (mut state, arrived) = (self.lock(), deliveries.arrived());
             // Before the first subscription no task posts.
-            if state.topics.is_empty() || !state.is_posting && deliveries.taken() >= arrived {
+            if state.topics.is_empty() && state.tracking == 0 || !state.is_posting && deliveries.taken() >= arrived {
                 return;
             }
             let (sender, posted) = oneshot::channel();
@@ -170,7 +171,7 @@ impl Hub {
     }
 
     /// Takes the next publication with its number. It counts as posted after [`Self::finish`].
-    pub(super) fn begin_next(&self, deliveries: &Deliveries) -> Option<(u64, Option<Publication>)> {
+    pub(super) fn begin_next(&self, deliveries: &Deliveries) -> Option<(u64, Option<Delivered>)> {
         let mut state = self.lock();
         deliveries.take().inspect(|_| state.is_posting = true)
     }

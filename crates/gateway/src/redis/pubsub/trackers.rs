@@ -7,18 +7,23 @@
 //!
 //! Invariant: a key is in the table before it is read, and invalidations are written between answers. So a client that has read a value
 //! hears of its next change afterwards, or its connection ends. When memory is short, it is told to drop everything.
+//!
+//! A client's replies leave once its commands are [confirmed](jumpgate_commands::tracking): this node has posted the events of their
+//! partitions up to them. So the invalidations of its own writes leave with the replies, and later events are newer than its reads.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use jumpgate_commands::command::DataCommand;
+use jumpgate_commands::keyspace::KeyspaceCommand;
 use jumpgate_commands::tracking::{Options, TrackingTable};
-use jumpgate_types::api::{Key, KeySpace};
-use jumpgate_types::base::Blob;
+use jumpgate_types::api::{Database, Key, KeySpace};
+use jumpgate_types::base::{Blob, PartitionId, Seq};
 use jumpgate_types::redis::{Access, Coverage, ErrorCode, EventClass, Failure, KeyEvent};
+use tokio::task::yield_now;
 use tokio::time::sleep;
 
 use super::hub::Hub;
@@ -26,19 +31,32 @@ use super::subscriber::{STEP_NAMES, STEP_PAUSE, until_live};
 use crate::pool::{Charge, Purpose};
 use crate::redis::Port;
 use crate::redis::inspection::Listed;
+use crate::service::Core;
 use crate::shared::{Shared, client_tasks};
 
 /// The most keys of one client. It is Redis' default for a whole server.
 const KEYS_MAX: usize = 1_000_000;
 /// With more waiting for one connection, it is told to drop everything.
 const WAITING_BYTES_MAX: usize = 512 << 10;
+/// A writer waits so long for another connection to take its invalidations. One that needs longer isn't idle.
+const TAKEN_WITHIN: Duration = Duration::from_millis(20);
+/// The pause between two looks at something that is rarely late: the shortest that a timer has.
+const LOOK_EVERY: Duration = Duration::from_millis(1);
 
 /// What waits for one connection.
 #[derive(Default)]
 pub(crate) struct Invalidations {
     has_any: AtomicBool,
-    /// The names of keys, `None` for all, and their size.
-    waiting: Mutex<(VecDeque<Option<Blob>>, usize)>,
+    waiting: Mutex<Waiting>,
+}
+
+#[derive(Default)]
+struct Waiting {
+    /// The names of keys, and `None` for all.
+    names: VecDeque<Option<Blob>>,
+    bytes: usize,
+    /// When the first one was added.
+    since: Option<Instant>,
 }
 
 impl Invalidations {
@@ -49,17 +67,23 @@ impl Invalidations {
     /// The next one.
     pub(crate) fn take(&self) -> Option<Option<Blob>> {
         let mut waiting = lock(&self.waiting);
-        let next = waiting.0.pop_front();
-        if waiting.0.is_empty() {
-            *waiting = Default::default();
+        let next = waiting.names.pop_front();
+        if waiting.names.is_empty() {
+            *waiting = Waiting::default();
             self.has_any.store(false, Ordering::Release);
         }
         next
     }
 
+    /// Whether some wait, and their connection should take them in a moment.
+    fn are_about_to_leave(&self) -> bool {
+        self.has_any() && lock(&self.waiting).since.is_some_and(|since| since.elapsed() < TAKEN_WITHIN)
+    }
+
     /// Returns whether it is the first.
     fn add(&self, name: Option<&Blob>) -> bool {
-        let (names, bytes) = &mut *lock(&self.waiting);
+        let Waiting { names, bytes, since } = &mut *lock(&self.waiting);
+        since.get_or_insert_with(Instant::now);
         // One that is still waiting covers later changes, too.
         if names.back().is_some_and(|last| last.is_none() || last.as_ref() == name) {
             return false;
@@ -132,9 +156,9 @@ impl Trackers {
         for client in table.concerned(hash, event.key.name()) {
             let is_own = |entry: &Entry| author.is_some() && entry.author == author;
             let Some(entry) = entries.get_mut(&client).filter(|it| is_concerned(it) && !is_own(it)) else { continue };
-            if table.remove(client, hash) {
+            if table.on_told(client, hash) {
                 entry.release_key();
-            } else if !entry.access.reaches(event.key.name()) {
+            } else if !table.has(client, hash) && !entry.access.reaches(event.key.name()) {
                 continue;
             }
             entry.invalidate(Some(name.get_or_insert_with(|| event.key.name().into())));
@@ -163,6 +187,54 @@ pub(crate) struct Tracker {
     pub(crate) options: Options,
     /// Whether `CLIENT CACHING` has come just before the current command.
     pub(crate) has_opted: bool,
+    unconfirmed: Unconfirmed,
+}
+
+/// What a client's commands have done since its last replies.
+#[derive(Default)]
+struct Unconfirmed {
+    /// A key of each partition that they have used.
+    routes: BTreeMap<PartitionId, Key>,
+    /// Whether they may have used further partitions.
+    lacks_routes: bool,
+    /// The hashes of the keys that they have put into the table.
+    read: Vec<u64>,
+    /// The keys that writes have named.
+    written: Vec<Key>,
+    /// Whether a script or a flush may have changed others.
+    writes_unnamed: bool,
+}
+
+impl Unconfirmed {
+    fn add_route(&mut self, core: &dyn Core, key: &Key) {
+        match core.place(key) {
+            Some(place) => _ = self.routes.entry(place.partition).or_insert_with(|| key.clone()),
+            None => self.lacks_routes = true,
+        }
+    }
+
+    fn add_write(&mut self, core: &dyn Core, command: &DataCommand) {
+        command.keys.iter().for_each(|key| self.add_route(core, key));
+        self.written.extend(command.keys.iter().cloned());
+        let on_keyspace = command.on_keyspace();
+        if !command.is_script() && on_keyspace.is_none() {
+            return;
+        }
+        self.writes_unnamed = true;
+        match command.space {
+            // A script keeps to the partition of its keys.
+            KeySpace::Main => self.lacks_routes |= command.keys.is_empty(),
+            KeySpace::Database(own) => {
+                let is_for_all = on_keyspace == Some(Ok(KeyspaceCommand::FlushAll));
+                for database in Database::all().filter(|database| is_for_all || *database == own) {
+                    self.add_route(
+                        core,
+                        &Key::in_space(KeySpace::Database(database), b"").expect("the empty name is a key"),
+                    );
+                }
+            }
+        }
+    }
 }
 
 /// A client that begins to track keys, or changes how.
@@ -178,7 +250,14 @@ impl Tracker {
     /// Returns once this node gets all key events. The other nodes have `time` to confirm that.
     pub(crate) async fn begin(shared: Arc<Shared>, hub: Arc<Hub>, time: Duration) -> Result<Self, Failure> {
         hub.count_tracker(&shared, true);
-        let tracker = Self { number: hub.next_number(), shared, hub, options: Options::default(), has_opted: false };
+        let tracker = Self {
+            number: hub.next_number(),
+            shared,
+            hub,
+            options: Options::default(),
+            has_opted: false,
+            unconfirmed: Unconfirmed::default(),
+        };
         until_live(&tracker.shared, Coverage::KeyEvents, time).await.map(|()| tracker)
     }
 
@@ -216,25 +295,23 @@ impl Tracker {
 
     /// Notes a command that is about to be executed.
     pub(crate) fn on_command(&mut self, command: &DataCommand) {
-        let Options { prefixes, opt_in, opt_out, no_loop, redirect } = &self.options;
+        let Options { prefixes, opt_in, opt_out, redirect, .. } = &self.options;
+        if !command.is_read() {
+            self.unconfirmed.add_write(&*self.shared.core, command);
+        }
+        let is_cached = prefixes.is_none() && if self.has_opted { !opt_out } else { !opt_in };
+        if !is_cached || !command.is_read() && !command.is_script() {
+            return;
+        }
+        command.keys.iter().for_each(|key| self.unconfirmed.add_route(&*self.shared.core, key));
         let (trackers, number) = (&self.hub.trackers, self.number);
         let mut state = lock(&trackers.state);
         let State { table, entries } = &mut *state;
         let Some(entry) = entries.get_mut(&number) else { return };
-        // The event of its own write would come a moment after the reply.
-        for key in command.keys.iter().filter(|_| !command.is_read() && !command.is_script() && !no_loop) {
-            let was_read = table.remove(number, trackers.hash(key));
-            if was_read {
-                entry.release_key();
-            }
-            if was_read || redirect.is_none() && prefixes.iter().flatten().any(|it| key.name().starts_with(it)) {
-                entry.invalidate(Some(&key.name().into()));
-            }
-        }
-        let is_cached = prefixes.is_none() && if self.has_opted { !opt_out } else { !opt_in };
-        let mut read = command.keys.iter().filter(|_| is_cached && (command.is_read() || command.is_script()));
-        let fits = read.all(|key| {
-            !table.add(number, trackers.hash(key))
+        let fits = command.keys.iter().all(|key| {
+            let hash = trackers.hash(key);
+            self.unconfirmed.read.push(hash);
+            !table.add(number, hash)
                 || entry.keys.bytes() < KEYS_MAX * TrackingTable::KEY_BYTES
                     && entry.keys.add(TrackingTable::KEY_BYTES).is_ok()
         });
@@ -250,6 +327,77 @@ impl Tracker {
             entries.insert(self.number, entry);
             drop(state);
             self.forget(number, keys);
+        }
+    }
+
+    /// Whether it has commands to confirm.
+    pub(crate) fn has_unconfirmed(&self) -> bool {
+        !self.unconfirmed.routes.is_empty() || self.unconfirmed.lacks_routes
+    }
+
+    /// Whether one of them may have changed a key.
+    pub(crate) const fn has_unconfirmed_writes(&self) -> bool {
+        !self.unconfirmed.written.is_empty() || self.unconfirmed.writes_unnamed
+    }
+
+    /// Their partitions, with a key of each.
+    pub(crate) const fn routes(&self) -> &BTreeMap<PartitionId, Key> {
+        &self.unconfirmed.routes
+    }
+
+    /// Waits until this node has posted the events of these partitions up to these effects.
+    pub(crate) async fn until_posted(&self, committed: Vec<(PartitionId, Seq)>) {
+        for (partition, seq) in committed {
+            // Mostly the events have come before the primary's answer.
+            while !self.shared.core.catch_up(partition, seq) {
+                sleep(LOOK_EVERY).await;
+            }
+        }
+        self.hub.until_posted(&self.shared).await;
+    }
+
+    /// Ends the wait for its commands. Unless their events `are_posted`, the entries of its reads outlast any event, and it is told
+    /// of all that its writes may have changed.
+    pub(crate) fn confirm(&mut self, are_posted: bool) {
+        let Unconfirmed { read, written, writes_unnamed, lacks_routes, .. } = std::mem::take(&mut self.unconfirmed);
+        let trackers = &self.hub.trackers;
+        let State { table, entries } = &mut *lock(&trackers.state);
+        if are_posted && !lacks_routes {
+            return read.into_iter().for_each(|hash| table.confirm(self.number, hash));
+        }
+        let Some(entry) = entries.get(&self.number).filter(|_| !self.options.no_loop) else { return };
+        if writes_unnamed {
+            return entry.invalidate(None);
+        }
+        for key in written {
+            let is_followed = || self.options.prefixes.iter().flatten().any(|prefix| key.name().starts_with(prefix));
+            if table.has(self.number, trackers.hash(&key)) || is_followed() {
+                entry.invalidate(Some(&key.name().into()));
+            }
+        }
+    }
+
+    /// Waits a moment for the other connections from the address of `own` to take their invalidations. The connections of a pool
+    /// share a cache, so one may write what another has read.
+    pub(crate) async fn until_pool_is_told(&self, own: &Listed) {
+        let is_late = |target: &&Arc<Listed>| {
+            target.number != own.number
+                && target.peer.ip() == own.peer.ip()
+                && target.invalidations.are_about_to_leave()
+        };
+        let late: Vec<Arc<Listed>> = lock(&self.hub.trackers.state)
+            .entries
+            .values()
+            .map(|entry| &entry.target)
+            .filter(is_late)
+            .cloned()
+            .collect();
+        if !late.is_empty() {
+            yield_now().await;
+        }
+        let begun = Instant::now();
+        while begun.elapsed() < TAKEN_WITHIN && late.iter().any(|target| is_late(&target)) {
+            sleep(LOOK_EVERY).await;
         }
     }
 

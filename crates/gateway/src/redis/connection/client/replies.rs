@@ -96,7 +96,11 @@ impl Client {
     pub(super) async fn flush_if_full(&mut self) -> io::Result<()> {
         if self.outgoing.is_due() {
             let begun = Instant::now();
+            // A client that had the whole reply to its write would look into its cache before the invalidation has come.
+            let keeps_end = self.tracker.as_ref().is_some_and(|tracker| tracker.has_unconfirmed_writes());
+            let end = if keeps_end { self.outgoing.output.take_last_byte() } else { None };
             self.wait(Goal::Room).await?;
+            end.into_iter().for_each(|byte| self.outgoing.output.put_back(byte));
             self.waited += begun.elapsed();
         }
         Ok(())

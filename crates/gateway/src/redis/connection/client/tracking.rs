@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use jumpgate_commands::command::Command;
 use jumpgate_commands::connection::SessionCommand;
@@ -9,13 +10,17 @@ use jumpgate_commands::level::needs_upgrade;
 use jumpgate_commands::tracking::Options;
 use jumpgate_types::base::{Blob, Level};
 use jumpgate_types::redis::{Failure, Protocol, Reply};
+use tokio::time::timeout;
 
 use super::Client;
 use crate::redis::connection::session::Admission;
+use crate::redis::execution::ask_committed;
 use crate::redis::pubsub::{Tracker, Tracking};
 
 /// In RESP2, invalidations are messages on this channel.
 const CHANNEL: &str = "__redis__:invalidate";
+/// Replies wait so long for the events of their commands. That outlasts a failover, and to give up costs only invalidations.
+const CONFIRMED_WITHIN: Duration = Duration::from_secs(1);
 
 /// Whether these arguments of `CLIENT` are about tracking.
 pub(super) fn is_about_tracking(args: &[Blob]) -> bool {
@@ -52,6 +57,21 @@ impl Client {
             }
         }
         tracker.has_opted = false;
+    }
+
+    /// Waits for the key events up to the commands that were just executed. Their replies haven't left yet.
+    pub(super) async fn confirm_tracked(&mut self) {
+        let Some(tracker) = self.tracker.as_mut().filter(|tracker| tracker.has_unconfirmed()) else { return };
+        let posted = async {
+            tracker.until_posted(ask_committed(&self.shared, &mut self.executor, tracker.routes()).await?).await;
+            Some(())
+        };
+        let are_posted = timeout(CONFIRMED_WITHIN, posted).await == Ok(Some(()));
+        let has_written = tracker.has_unconfirmed_writes();
+        tracker.confirm(are_posted);
+        if has_written {
+            tracker.until_pool_is_told(&self.session.listed).await;
+        }
     }
 
     /// Writes waiting invalidations until the output is full. Returns whether it is.
