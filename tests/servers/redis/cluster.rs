@@ -169,3 +169,24 @@ async fn with_own_slots_only_the_nodes_together_give_each_key_and_event_once() {
         talk(client, &[("FLUSHALL", "OK"), ("DBSIZE", ":0"), ("RANDOMKEY", "nil")]).await;
     }
 }
+
+#[tokio::test]
+async fn a_scan_of_own_slots_misses_no_key_that_comes_to_its_node_meanwhile() {
+    let mut served = Served::cluster(3, Level::NEWEST, |config| config.gateway.own_slots_only = true).await;
+    let mut client = served.connect().await;
+    for nth in 0..60 {
+        assert_eq!(client.ask(&format!("SET k{nth} 1")).await, "OK");
+    }
+    let mut listed = texts_in(&client.ask("SCAN 0 COUNT 59").await);
+    let cursor = listed.remove(0);
+    let failing = served.core(0).slot_map().expect("there are hash slots").nodes[2];
+    served.stop_node(2).await;
+    until(async || served.core(0).slot_map().is_some_and(|map| !map.nodes.contains(&failing))).await;
+    // Partitions may still move.
+    until(async || {
+        let own = texts_in(&client.ask("KEYS *").await);
+        listed.extend(texts_in(&client.ask(&format!("SCAN {cursor} COUNT 100")).await));
+        !own.is_empty() && own.iter().all(|key| listed.contains(key))
+    })
+    .await;
+}
