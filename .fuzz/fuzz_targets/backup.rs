@@ -5,7 +5,7 @@
 use jumpgate_gateway::files::Backup;
 use jumpgate_tools::FileBackup;
 use jumpgate_tools::fuzzing::backup;
-use jumpgate_types::api::ContentType;
+use jumpgate_types::api::{ContentType, Key};
 use libfuzzer_sys::fuzz_target;
 
 #[derive(Default)]
@@ -23,6 +23,15 @@ impl FileBackup for Files {
     }
     fn broken(&self) -> Vec<&str> {
         self.0.broken()
+    }
+    fn chunks_of(&self, manifest: &[u8], content_type: Option<&ContentType>) -> Box<dyn Iterator<Item = Key>> {
+        Box::new(Backup::chunks_of(manifest, content_type))
+    }
+    fn records_of(&self, manifest: &[u8], content_type: Option<&ContentType>) -> Vec<Key> {
+        Backup::records_of(manifest, content_type)
+    }
+    fn files_of(&self, record: &[u8]) -> Vec<String> {
+        Backup::files_of(record)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use jumpgate_gateway::files::Backup;
 use jumpgate_tools::FileBackup;
-use jumpgate_types::api::ContentType;
+use jumpgate_types::api::{ContentType, Key};
 
 struct ExportedFiles(Backup);
 
@@ -25,5 +25,17 @@ impl FileBackup for ExportedFiles {
 
     fn broken(&self) -> Vec<&str> {
         self.0.broken()
+    }
+
+    fn chunks_of(&self, manifest: &[u8], content_type: Option<&ContentType>) -> Box<dyn Iterator<Item = Key>> {
+        Box::new(Backup::chunks_of(manifest, content_type))
+    }
+
+    fn records_of(&self, manifest: &[u8], content_type: Option<&ContentType>) -> Vec<Key> {
+        Backup::records_of(manifest, content_type)
+    }
+
+    fn files_of(&self, record: &[u8]) -> Vec<String> {
+        Backup::files_of(record)
     }
 }

@@ -245,7 +245,9 @@ impl ClientCommand {
             Self::DeleteSetAside(delete) => delete.execute(),
             Self::Upgrade(upgrade) => upgrade.execute(),
             Self::Import(import) => run_import(import, imported_record, files::new_file_backup),
-            Self::Export(export) => run_export(export, files::new_file_backup()),
+            Self::Export(export) => run_export(export, files::new_file_backup(), |code| {
+                jumpgate_lua::LuaInterpreter::new().check_library_for_redis(code)
+            }),
             Self::Backup(backup) => run_backup(backup, files::new_file_backup),
             Self::Health(health) => health.execute(),
             Self::Bench(bench) => bench.execute(),

@@ -77,6 +77,11 @@ impl<'a> Args<'a> {
         self.bytes.get(self.range(nth)).unwrap_or_default()
     }
 
+    /// The command that follows this one's name.
+    pub(crate) fn without_name(self) -> Self {
+        Self { ranges: self.ranges.get(1..).unwrap_or_default(), ..self }
+    }
+
     /// The arguments from `nth` on.
     pub fn iter_from(self, nth: usize) -> impl Iterator<Item = &'a [u8]> {
         (nth..self.count()).map(move |nth| self.get(nth))

@@ -29,7 +29,7 @@ mod replay;
 
 use bincode::{Decode, Encode};
 pub use entries::{Contents, Entries, Entry};
-pub use jumpgate_collections::Collection;
+pub use jumpgate_collections::{Collection, LongString};
 use jumpgate_types::api::Key;
 use jumpgate_types::base::{Blob, ClusterId, Epoch, NodeId, Seq, limits};
 use jumpgate_types::codec;

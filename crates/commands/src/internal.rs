@@ -1,5 +1,5 @@
 //! The commands that gateways send for HTTP: they read a page of a collection, restore one in parts, or [`merge`] it. One
-//! reads a [`long_string`], one names the author of a step, and by one a primary removes expired fields.
+//! reads a [`long_string`], one restores a string from [`string_parts`], one names the author of a step, and by one a primary removes expired fields.
 //!
 //! They aren't in the [table](crate::table), so neither Redis clients nor scripts can call them.
 //!
@@ -8,23 +8,27 @@
 //! ```
 
 pub mod long_string;
+pub mod memory_use;
 pub mod merge;
+pub mod string_parts;
+mod uploads;
 
 use std::time::Duration;
 
 pub use jumpgate_collections::End;
 use jumpgate_collections::{Collection, Hash, Head, List, Set, SortedSet, Stream, Typed};
-use jumpgate_types::api::members::{ExpiringPart, Member, MemberPage, PageAnswer, PageQuery, Part};
+use jumpgate_types::api::members::{ExpiringPart, Member, MemberPage, PageAnswer, PageQuery};
 use jumpgate_types::api::{CollectionKind, Item, Key};
 use jumpgate_types::base::limits;
 use jumpgate_types::codec::{self, CodecError};
 use jumpgate_types::redis::{Call, ErrorCode, Failure, Reply, Step, Words};
 
+pub use self::uploads::{LastPart, upload_number};
 use crate::args::Args;
 use crate::draft::Draft;
 use crate::edit::{Edit, ExpireCondition, Expiry};
 use crate::events::EventClass;
-use crate::table::{FILL, Handler, L3, L4, NO_KEYS, ONE, READ, Spec, TWO, WRITE, row};
+use crate::table::{FILL, Handler, L3, L4, L5, NO_KEYS, ONE, READ, Spec, TWO, WRITE, row};
 
 /// A staging key expires so long after its last part.
 pub const STAGING_TTL: Duration = Duration::from_secs(600);
@@ -33,13 +37,17 @@ static PAGE: Spec = row("jumpgate.page", L3, 3, READ, ONE, "", "", "", "", Handl
 static RESTORE: Spec = row("jumpgate.restore", L3, -4, FILL, TWO, "", "", "", "", Handler::Draft(restore));
 static EXPIRE: Spec = row("jumpgate.expire", L4, 2, WRITE, ONE, "", "", "", "", Handler::Draft(expire_fields));
 static AUTHOR: Spec = row("jumpgate.author", L4, 2, READ, NO_KEYS, "", "", "", "", Handler::Draft(set_author));
+static OVERDRAW: Spec = row("jumpgate.overdraw", L5, -2, FILL, NO_KEYS, "", "", "", "", Handler::Draft(overdraw));
+/// The commands that store parts.
+static RESTORING: [&Spec; 4] = [&RESTORE, &merge::MERGE, &merge::MERGE_UNREMEMBERED, &string_parts::RESTORE_STRING];
 /// The primary's own step removes so many fields of a hash. Other writers wait for that.
 const EXPIRED_AT_ONCE: usize = 4096;
 
 /// The row of one of these commands.
 pub(crate) fn find(name: &[u8]) -> Option<&'static Spec> {
-    [&PAGE, &RESTORE, &EXPIRE, &AUTHOR, &merge::MERGE, &long_string::READ_STRING]
+    [&PAGE, &EXPIRE, &AUTHOR, &OVERDRAW, &long_string::READ_STRING]
         .into_iter()
+        .chain(RESTORING)
         .find(|spec| spec.name.as_bytes() == name)
 }
 
@@ -90,13 +98,21 @@ pub fn author_call(author: u64) -> Call {
 }
 
 /// The step that adds `part` to the collection under `staging`, which is `key` itself if there is only one part. It replies 0
-/// if the key exists and has to stay, and 1 otherwise. Only a last part can't be repeated.
+/// if the key exists and has to stay, and 1 otherwise. A last part can only be repeated as a [`LastPart`].
 ///
 /// # Errors
 /// If the part doesn't fit into a message.
 pub fn restore_step(key: &Key, staging: &Key, part: &ExpiringPart) -> Result<Step, Failure> {
     let bytes = encoded(|out| codec::encode_into(&part.part, out))?;
     step_with_deadlines(&[RESTORE.name.as_bytes(), key.name(), staging.name(), &bytes], part)
+}
+
+/// A step that stores a part, with the permission to use the [overdraft](crate::source::MemoryQuota::overdraft_bytes). It needs
+/// level 5.
+#[must_use]
+pub fn overdrawing(part: &Step) -> Step {
+    let words = part.calls().iter().flat_map(|call| call.words.iter());
+    Step::Call(std::iter::once(OVERDRAW.name.as_bytes()).chain(words).collect::<Words>().into())
 }
 
 /// The deadlines are a last word, which only level 4 has.
@@ -162,6 +178,13 @@ fn expire_fields(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure
     draft.read(&args.key(1)?).map(|_| Reply::OK)
 }
 
+fn overdraw(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
+    let args = args.without_name();
+    let spec = RESTORING.into_iter().find(|spec| spec.name.as_bytes() == args.get(0) && spec.takes(args.count()));
+    draft.allow_overdraft();
+    draft.call(spec.ok_or_else(Failure::syntax)?, args)
+}
+
 fn set_author(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     draft.author = Some(u64::from_le_bytes(args.get(1).try_into().map_err(|_| Failure::syntax())?));
     Ok(Reply::OK)
@@ -205,16 +228,27 @@ fn restore(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     if staged == part.offset {
         add_members(draft, &staging, &expiring)?;
     } else if staged != part.offset.saturating_add(part.members.len() as u64) {
-        return Err(missing_part(staged, part));
+        return Err(missing_part(staged, part.offset, "members"));
     }
-    if part.more {
-        return expire(draft, &staging, Some(STAGING_TTL.as_millis() as u64));
+    end_part(draft, &key, &staging, part.more, part.ttl_ms)
+}
+
+/// Keeps the `staging` key if `more` parts follow. Otherwise `key` gets what was staged, for `ttl_ms`.
+fn end_part(
+    draft: &mut Draft<'_>,
+    key: &Key,
+    staging: &Key,
+    more: bool,
+    ttl_ms: Option<u64>,
+) -> Result<Reply, Failure> {
+    if more {
+        return expire(draft, staging, Some(STAGING_TTL.as_millis() as u64));
     }
     if staging != key {
-        draft.rename(&staging, &key)?;
+        draft.rename(staging, key)?;
     }
-    draft.notify(EventClass::Generic, "restore", &key);
-    expire(draft, &key, part.ttl_ms)
+    draft.notify(EventClass::Generic, "restore", key);
+    expire(draft, key, ttl_ms)
 }
 
 /// The number of members that the parts of a restore have brought.
@@ -231,10 +265,9 @@ fn expire(draft: &mut Draft<'_>, key: &Key, ttl_ms: Option<u64>) -> Result<Reply
     draft.edit(key, &ttl_ms.map_or(Edit::Persist, expire)).map(|_| Reply::Number(1))
 }
 
-fn missing_part(staged: u64, part: &Part) -> Failure {
+fn missing_part(staged: u64, offset: u64, units: &str) -> Failure {
     Failure::generic(format!(
-        "the upload has {staged} members, not {}: a part is missing, or the upload has ended or expired",
-        part.offset
+        "the upload has {staged} {units}, not {offset}: a part is missing, or the upload has ended or expired"
     ))
 }
 

@@ -32,6 +32,7 @@ use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{ClusterId, Generation, Instant, PartitionId, limits};
 use jumpgate_types::redis::{Access, Attempt, Call, ErrorCode, Failure, Protocol, Reply, Run, RunReplies, Step};
 
+pub(crate) use self::numbering::patient_gateway;
 pub use self::numbering::{Numbering, OpenRuns, is_patient};
 use crate::args::Args;
 use crate::edit::{Edit, Expiry};

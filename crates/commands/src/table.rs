@@ -251,6 +251,7 @@ pub(crate) const fn row(
 pub(crate) const L1: Level = Level::FIRST;
 pub(crate) const L3: Level = Level::THIRD;
 pub(crate) const L4: Level = Level::FOURTH;
+pub(crate) const L5: Level = Level::FIFTH;
 
 pub(crate) const NO_KEYS: [i8; 3] = [0; 3];
 pub(crate) const ONE: [i8; 3] = [1, 1, 1];

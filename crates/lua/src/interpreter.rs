@@ -27,6 +27,20 @@ const IDLE_BYTES_MAX: usize = 512 << 10;
 /// Beyond this, a new state is cheaper than a collection.
 const COLLECT_BYTES_MAX: usize = 8 << 20;
 
+/// Returns the globals that Redis has while it loads a library. Here a library also has those of its functions.
+const LOADING_GLOBALS_OF_REDIS: &[u8] = b"
+    local function only(entries, prefix)
+        local function read(_, name)
+            return entries[name] or error('it uses ' .. prefix .. tostring(name) .. ' outside of its functions', 2)
+        end
+        return setmetatable({}, {__index = read, __newindex = function() error('it changes a global table', 2) end})
+    end
+    local entries = {}
+    for name in ('register_function log LOG_DEBUG LOG_VERBOSE LOG_NOTICE LOG_WARNING REDIS_VERSION REDIS_VERSION_NUM'):gmatch('%S+') do
+        entries[name] = redis[name]
+    end
+    return only({redis = only(entries, 'redis.')}, '')";
+
 /// Runs scripts, one at a time. It needs a thread with 2 MiB of stack.
 #[derive(Debug)]
 pub struct LuaInterpreter {
@@ -129,6 +143,31 @@ impl LuaInterpreter {
             Err(ScriptError::OutOfMemory | ScriptError::Halted) => {
                 Err(Failure::generic("the library needs too much memory"))
             }
+        }
+    }
+
+    /// Runs the `code` of a library with the few globals that Redis allows outside of functions.
+    ///
+    /// # Errors
+    /// Why Redis would refuse it.
+    pub fn check_library_for_redis(&mut self, code: &[u8]) -> Result<(), String> {
+        let text = Library::script(code, 0);
+        let loaded = self.limited(COMPILE_BYTES_MAX, None, |stack, cached_bytes| {
+            *stack.run() = Run { is_strict: true, loading: Some(Loading::default()), ..Run::default() };
+            if let Err(failure) = push_script(stack, &text, &library::digest(&text), true, cached_bytes)? {
+                return Ok(Err(failure));
+            }
+            let library = stack.top();
+            stack.compile(LOADING_GLOBALS_OF_REDIS, b"@globals")?;
+            call_script(stack)?;
+            stack.set_environment(library);
+            stack.push_copy(library)?;
+            stack.call(0, None).map(|()| Ok(Reply::OK))
+        });
+        match loaded {
+            Ok(_) => Ok(()),
+            Err(ScriptError::Failed(failure)) => Err(failure.detail.into_owned()),
+            Err(ScriptError::OutOfMemory | ScriptError::Halted) => Err("it needs too much memory".to_owned()),
         }
     }
 

@@ -147,6 +147,7 @@ fn restored(parts: &[Part], digest: image::Digest) -> Result<Keys, Damaged> {
     parts.iter().try_for_each(|part| changes.add(part, 0))?;
     let mut take = |Entry { key, contents, .. }| match contents {
         Contents::String(value, _) => _ = keys.insert(key, vec![Member::Plain(value)]),
+        Contents::LongString(long) => _ = keys.insert(key, vec![Member::Plain(long.part(0..long.len()).into())]),
         Contents::Collection(collection) => _ = keys.insert(key, collection.members().collect()),
         Contents::Lost(_) => {}
     };

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! for each partition:  parts ─▶ FILE.new-… ─▶ read back, compared with the partition's digest
-//! then:                synced ─▶ read from the disk ─▶ renamed ─▶ noted in the cluster ─▶ old files deleted
+//! then:                supplements for files that have changed meanwhile
+//!                      ─▶ synced ─▶ read from the disk ─▶ renamed ─▶ noted in the cluster ─▶ old files deleted
 //! ```
 //!
 //! | file | has |
@@ -10,11 +11,13 @@
 //! | `file` | the format |
 //! | `fetch` | asks for the parts of an image, and begins it again if it has to |
 //! | `survey` | the keys in a backup, and which files are whole in it |
+//! | `supplement` | completes the files that have changed while the images were made |
 //! | `folder` | the names of backups, and which ones stay |
 
 pub(crate) mod fetch;
 pub(crate) mod file;
 pub(crate) mod folder;
+mod supplement;
 pub(crate) mod survey;
 
 use std::fs::{self, DirBuilder};
@@ -27,11 +30,13 @@ use clap::Args;
 use futures_util::future::LocalBoxFuture;
 use indicatif::BinaryBytes;
 use jumpgate_client::client::Client;
+use jumpgate_types::api::Key;
 use rustix::fs::{Advice, fadvise};
 
 use self::fetch::{Fetcher, unreadable};
 use self::file::{BackupFile, Head, Totals};
 use self::folder::{Folder, Listed, Reason, reasons_to_stay};
+use self::supplement::Supplements;
 use self::survey::{Selection, Survey};
 use super::draft::Draft;
 use super::export::unix_ms;
@@ -52,7 +57,7 @@ The file is named after the cluster and the time in UTC, such as store-20261229T
 name when it is complete, on disk, and checked. Its path is printed. `jumpgate import FILE` restores it.
 
 Each database is in it at one moment, and so is each partition of the main key space. Jobs that are on their way to workers are in
-their lists. An uploaded file that changes meanwhile may be missing, and is named. Clients go on, and a failover doesn't end it.
+their lists. An uploaded file that changes meanwhile is in it in one version. Clients go on, and a failover doesn't end it.
 The cluster needs level 4 and a quorum, and a token needs the role read for all keys.
 
 --retain never deletes the last backup from before the data shrank by half, nor the small one that shows this. Delete them when
@@ -136,10 +141,17 @@ impl Backup {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         let (began, path) = (Instant::now(), folder.path_at(SystemTime::now()));
-        let (totals, bytes) = self.write(client, Head { cluster, began_at_ms: unix_ms() }, &path, files).await?;
+        let (totals, bytes, elusive) =
+            self.write(client, Head { cluster, began_at_ms: unix_ms() }, &path, files).await?;
         note(&format!("saved {} keys ({}) in {:.2?}", totals.keys, BinaryBytes(bytes), began.elapsed()));
         let mut output = Output::new();
         let told = output.line(path.display().to_string()).and_then(|()| output.flush());
+        if let Some(first) = elusive.first() {
+            return Err(Failure::Failed(format!(
+                "the backup lacks {} files, such as {first}, which were replaced faster than they could be read. It has all other keys",
+                elusive.len()
+            )));
+        }
         if let Err(error) = client.note_backup(began.elapsed(), totals.keys, bytes).await {
             note(&one_line(&format!(
                 "the cluster hasn't noted this backup, so its status and alert don't know it: {}",
@@ -151,14 +163,14 @@ impl Backup {
         self.delete_old(earlier).and(told).map(|()| every.saturating_sub(began.elapsed()))
     }
 
-    /// Writes the file. Returns what it has, and its size.
+    /// Writes the file. Returns what it has, its size, and the uploaded files that changed too fast to be saved.
     async fn write(
         &self,
         client: &Client,
         head: Head,
         path: &Path,
         files: NewFileBackup,
-    ) -> Result<(Totals, u64), Failure> {
+    ) -> Result<(Totals, u64, Vec<Key>), Failure> {
         let cannot = |error| cannot_write(&self.folder, &error);
         let draft = Draft::beside(path, 0o600).map_err(cannot)?;
         // Where there are no locks, no other backup takes it for abandoned either.
@@ -172,6 +184,9 @@ impl Backup {
             survey.add(found.unwrap_or_default());
             partition += 1;
         }
+        fetcher.bar.set_message("completing files");
+        let elusive =
+            Supplements { client, folder: &self.folder, file: &mut file, survey: &mut survey }.add_all(files).await?;
         fetcher.bar.set_message("checking");
         let files = survey.files(files(), &all);
         file.finish(survey.totals(&files)).map_err(cannot)?;
@@ -183,8 +198,8 @@ impl Backup {
         checked.map_err(|flaw| unreadable(&self.folder, &flaw))?;
         draft.replace().map_err(cannot)?;
         drop(fetcher);
-        files.missing.iter().for_each(|key| note(&one_line(&survey::lacks(key))));
-        Ok((survey.totals(&files), bytes))
+        files.broken.iter().for_each(|key| note(&one_line(&survey::lacks(key))));
+        Ok((survey.totals(&files), bytes, elusive))
     }
 
     /// Deletes what `--retain` doesn't keep of `backups`, the oldest first, and tells if the data has shrunk.

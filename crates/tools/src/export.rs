@@ -24,7 +24,7 @@ use self::redis_commands::Commands;
 use super::files::is_of_tree;
 use super::import::LINE_BYTES_MAX;
 use super::key_options::database;
-use super::output::{note, printable};
+use super::output::{note, one_line, printable};
 use super::signals::Signals;
 use super::sink::{Sink, is_drafted, is_stdout};
 use super::{Failure, FileBackup, Target};
@@ -107,17 +107,24 @@ enum Format {
     Rdb,
 }
 
+/// Says why Redis would refuse the library with this code. The program passes it in, so that this crate compiles without Lua.
+pub type CheckLibrary = fn(&[u8]) -> Result<(), String>;
+
 /// Runs an export.
 ///
 /// # Errors
 /// The message for the user, with the exit code.
 #[must_use]
-pub fn run_export(export: Export, files: Box<dyn FileBackup>) -> LocalBoxFuture<'static, Result<(), Failure>> {
-    Box::pin(export.run(files))
+pub fn run_export(
+    export: Export,
+    files: Box<dyn FileBackup>,
+    check_library: CheckLibrary,
+) -> LocalBoxFuture<'static, Result<(), Failure>> {
+    Box::pin(export.run(files, check_library))
 }
 
 impl Export {
-    async fn run(self, files: Box<dyn FileBackup>) -> Result<(), Failure> {
+    async fn run(self, files: Box<dyn FileBackup>, check_library: CheckLibrary) -> Result<(), Failure> {
         if self.text && self.format != Format::Json {
             return Err(Failure::Usage("--text is for JSON, not for --format redis or rdb".to_owned()));
         }
@@ -126,11 +133,11 @@ impl Export {
         }
         if !self.output.as_deref().is_some_and(is_drafted) {
             // A signal ends the process at once, even if the reader of a pipe has stopped reading.
-            return self.export(files).await;
+            return self.export(files, check_library).await;
         }
         let mut signals = Signals::new()?;
         tokio::select! {
-            exported = self.export(files) => exported,
+            exported = self.export(files, check_library) => exported,
             // This deletes the unfinished file.
             () = signals.next() => Err(Failure::Failed("interrupted: nothing is exported".to_owned())),
         }
@@ -155,9 +162,9 @@ impl Export {
         listings
     }
 
-    async fn export(self, mut files: Box<dyn FileBackup>) -> Result<(), Failure> {
+    async fn export(self, mut files: Box<dyn FileBackup>, check_library: CheckLibrary) -> Result<(), Failure> {
         if self.format == Format::Rdb {
-            return rdb::export(self).await;
+            return rdb::export(self, check_library).await;
         }
         let (client, sink) = (self.target.client()?, Sink::open(self.output.as_deref())?);
         let mut exporter = Exporter {
@@ -175,6 +182,7 @@ impl Export {
             held: BTreeMap::new(),
             no_longer_lists: Vec::new(),
             may_lack_held: false,
+            refused_libraries: Vec::new(),
         };
         'spaces: for space in self.spaces() {
             exporter.read_held(space, self.prefix.as_bytes()).await?;
@@ -203,7 +211,7 @@ impl Export {
             exporter.write_held_lists()?;
         }
         if self.db.is_none() && self.prefix.is_empty() {
-            exporter.write_libraries().await?;
+            exporter.write_libraries(check_library).await?;
         }
         exporter.finish(&*files)
     }
@@ -230,6 +238,8 @@ struct Exporter {
     no_longer_lists: Vec<Key>,
     /// Whether a gateway was too old to list all held jobs.
     may_lack_held: bool,
+    /// What is said of the libraries that Redis would refuse.
+    refused_libraries: Vec<String>,
 }
 
 impl Exporter {
@@ -252,10 +262,13 @@ impl Exporter {
         Ok(())
     }
 
-    async fn write_libraries(&mut self) -> Result<(), Failure> {
+    async fn write_libraries(&mut self, check: CheckLibrary) -> Result<(), Failure> {
         for (name, code) in libraries(&self.client).await? {
             match &mut self.commands {
-                Some(commands) => commands.write_library(&mut self.sink, &code)?,
+                Some(commands) => match check(&code) {
+                    Ok(()) => commands.write_library(&mut self.sink, &code)?,
+                    Err(reason) => self.refused_libraries.push(refused_library(&name, &reason)),
+                },
                 None => self.sink.line(&serde_json::json!({"library": name, "value": to_base64(&code)}).to_string())?,
             }
         }
@@ -335,12 +348,16 @@ impl Exporter {
         for key in &commands.twice {
             note(&format!("{} is in the main key space and in database 0", printable(&key.to_string())));
         }
+        self.refused_libraries.iter().for_each(|text| note(&one_line(text)));
         match files.broken()[..] {
             [] if self.is_degraded => Err(Failure::Failed(SURVIVORS.to_owned())),
             [] if !commands.twice.is_empty() => Err(Failure::Failed(
                 "these keys of database 0 replace those of the main key space, unless `redis-cli -n` puts that elsewhere"
                     .to_owned(),
             )),
+            [] if !self.refused_libraries.is_empty() => {
+                Err(Failure::Failed("the export lacks the libraries that are named above".to_owned()))
+            }
             [] if self.left_out.is_empty() && self.no_longer_lists.is_empty() => Ok(()),
             [] => Err(Failure::Failed("all other keys are complete. Export again".to_owned())),
             [first, ref more @ ..] => Err(Failure::Failed(format!(
@@ -358,6 +375,10 @@ async fn libraries(client: &Client) -> Result<Vec<(String, bytes::Bytes)>, Failu
         Err(error) if is_unknown_scope(&error) => Ok(Vec::new()),
         listed => Ok(listed?),
     }
+}
+
+fn refused_library(name: &str, reason: &str) -> String {
+    format!("the library {name} is left out, because Redis would refuse it: {reason}")
 }
 
 /// Names the file that an export has kept, if any.

@@ -1,7 +1,7 @@
 //! What `export`, `backup` and `import` need to know of files. Only the gateway knows how they are stored as values, so the program
 //! passes its code in, and this crate compiles without it.
 
-use jumpgate_types::api::{ContentType, FILES, RESERVED};
+use jumpgate_types::api::{ContentType, FILES, Key, RESERVED};
 use jumpgate_types::base::Blob;
 
 /// Follows the files of a full export. Their manifests come first, and their chunks last.
@@ -17,6 +17,15 @@ pub trait FileBackup {
 
     /// The keys of files whose chunks didn't all follow.
     fn broken(&self) -> Vec<&str>;
+
+    /// The keys of the chunks that a manifest names.
+    fn chunks_of(&self, manifest: &[u8], content_type: Option<&ContentType>) -> Box<dyn Iterator<Item = Key>>;
+
+    /// The keys of the records of a manifest's uploads.
+    fn records_of(&self, manifest: &[u8], content_type: Option<&ContentType>) -> Vec<Key>;
+
+    /// The keys of the files that may use the upload with this record.
+    fn files_of(&self, record: &[u8]) -> Vec<String>;
 }
 
 /// Begins to follow files.

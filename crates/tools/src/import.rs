@@ -6,13 +6,8 @@
 //! waits, and a fast one makes large batches. A record that is too large for a batch is sent alone, and so is the record of a
 //! file's chunks, which the cluster may have changed since the export.
 //!
-//! ```text
-//! lines ─▶ record ─┬─ its key is on its way, or there is no room ─▶ waits for an answer
-//!                  ├─ larger than a batch ─▶ PUT
-//!                  └─▶ gathered ─▶ POST /v1/batch ─┬─ in a database: as one write, until one is refused
-//!                                                  ├─ each has its own outcome
-//!                                                  └─ refused as a whole: nothing was done ─▶ each of them by PUT
-//! ```
+//! `strings` and `collections` send the records, `memory` makes them fit where they have fitted before, and `outcome` says what has become
+//! of each.
 //!
 //! `redis_server` and `rdb` read a Redis and its file, and `redis_keys` makes the same records of their keys. So does `backup`.
 //!
@@ -28,7 +23,7 @@
 //! After the first error no new request starts. The import waits for those under way, and then knows exactly how many
 //! values are stored; writes with an unknown outcome count as failed. (An unreadable line counts as an error only after
 //! the lines before it are sent.) With `--continue-on-error`, only the end of the input or the loss of the cluster ends
-//! the import.
+//! the import. A backup goes on after errors, too, unless its token is refused or nothing is stored for long.
 
 mod backup;
 mod collections;
@@ -36,42 +31,47 @@ mod dry_run;
 mod encoding;
 mod json;
 mod lines;
+mod memory;
+mod not_text;
+mod outcome;
 mod rdb;
 mod record;
 mod redis_keys;
 mod redis_server;
 mod report;
+mod strings;
 mod table;
 
 use std::collections::HashSet;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use collections::Upload;
 use dry_run::DryRun;
 use futures_util::future::LocalBoxFuture;
-use futures_util::{StreamExt as _, stream};
-use jumpgate_client::client::{BatchOptions, Client, ClientError, ListEnd};
+use jumpgate_client::client::{Client, ClientError, ListEnd};
 use jumpgate_commands::functions::Library;
-use jumpgate_types::api::batch::BatchResultJson;
-use jumpgate_types::api::{CollectionKind, Database, Key, KeySpace, PutMode, Scope};
+use jumpgate_types::api::members::PAGE_BYTES_MAX;
+use jumpgate_types::api::{CollectionKind, Database, Key, KeySpace, MemoryUse, PutMode, Scope};
 use jumpgate_types::base::limits;
 pub(super) use lines::LINE_BYTES_MAX;
 #[cfg(fuzzing)]
 pub(super) use lines::testing::found_in_pieces;
 use lines::{Line, Outlet, Reading, Source};
+use memory::{LedgerBudget, Overdraft};
+use outcome::{Cause, NotStored, Stored};
 use record::{Record, Written};
 use redis_keys::{Choice, space_name};
 use redis_server::{Server, TlsOptions};
 use report::Report;
+use strings::Shortcuts;
 use table::TableOptions;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::export::unix_ms;
+use super::export::{is_unknown_scope, unix_ms};
 use super::failure::explain;
 use super::key_options::database;
 use super::output::{Output, note, one_line};
@@ -81,8 +81,8 @@ use super::{Failure, MergeUpload, NewFileBackup, Target};
 const BATCH_BYTES_MAX: usize = limits::BATCH_BYTES_MIN - 1024;
 /// The size of all values under way: enough for any network, and little for any machine.
 const IN_FLIGHT_BYTES_MAX: usize = 64 << 20;
-/// If a batch is refused as a whole, so many of its records are sent at once, one by one.
-const PUTS_AT_ONCE: usize = 16;
+/// A restore gives up if the cluster has refused every key for so long.
+const FAILING_MAX: Duration = Duration::from_secs(30);
 /// Clocks of two machines may differ by this much without a word.
 const CLOCK_SLACK_MS: u64 = 60_000;
 
@@ -91,6 +91,7 @@ const CLOCK_SLACK_MS: u64 = 60_000;
 #[command(after_help = "\
 A file of `jumpgate backup` is checked before anything is stored. --db N restores only that database, --main only the main key space, and
 --prefix only such keys. --from-db N with --db M restores one database into another. Keys that the backup lacks stay as they are.
+A key that can't be restored is named, and all others are. If the cluster evicts keys during an import, the exit code is 1.
 
 Other input is JSON or a table, in UTF-8 or UTF-16, and may be compressed with gzip. Existing values are replaced, and the later
 of two records with the same key wins. If an import stops, you can run it again.
@@ -106,7 +107,7 @@ A collection is {\"key\":…,\"type\":\"list\",\"members\":[{\"text\":…},…]}
 It is stored whole or not at all. Members of a hash also have field, and those of a zset have score.
 
 --merge restores a backup into a cluster that is in use. Lists, sets, sorted sets and hashes get the members that they lack, and
-all that is present stays. The cluster remembers each merged collection for a day, so a merge that is repeated or resumed adds
+all that is present stays. The cluster remembers each merged collection for a day if it has room, so a merge that is repeated or resumed adds
 nothing twice. Jobs that were done since the backup run again. With --merge and --create, each key that is left out is named.
 
 The source may also be a running Redis or Valkey, a cluster of them, or an RDB file. Database N goes to database N, and the keys
@@ -214,8 +215,10 @@ impl Import {
             merge,
             merge_upload,
             dry_run,
-            // With `--create`, a record that came twice would be counted as one whose key had a value.
-            shortcuts: Arc::new(Shortcuts { is_atomic: true.into(), are_new: (!keeps_values).into() }),
+            destination: None,
+            memory_before: None,
+            ledger: None,
+            failing_since: None,
             continue_on_error: self.continue_on_error || self.dry_run,
             relative_ttl: self.relative_ttl,
             started: Instant::now(),
@@ -237,7 +240,8 @@ impl Import {
             stopped: false,
         };
         importer.store_all(&mut chunks).await;
-        importer.finish()
+        let evicted = importer.count_evictions().await;
+        importer.finish(evicted)
     }
 
     /// Begins to read the source.
@@ -309,142 +313,48 @@ impl Gathered {
     }
 }
 
-/// The result of a record.
-enum Stored {
-    Now,
-    /// Its key has a value, which was kept. The type is that of the record, if it is a collection.
-    Before(Option<CollectionKind>),
-    /// Its key had a collection, which has all its members now.
-    Joined,
-    /// An earlier merge has added it.
-    MergedBefore,
-}
-
-/// Whether a status means that the key has a value, and that is no failure.
-const fn is_kept(mode: PutMode, status: u16) -> bool {
-    matches!(mode, PutMode::Create) && status == 409
-}
-
-/// Why a record may not be stored.
-struct NotStored {
-    reason: String,
-    /// The cluster is gone.
-    is_unreachable: bool,
-}
-
-impl NotStored {
-    fn of(error: &ClientError) -> Self {
-        Self { reason: explain(error), is_unreachable: error.is_unreachable() }
-    }
-
-    fn of_result(result: BatchResultJson) -> Self {
-        let detail = result.detail.unwrap_or_else(|| "it was not stored".to_owned());
-        Self { reason: format!("{detail} (HTTP {})", result.status), is_unreachable: false }
-    }
-}
-
-/// Stores records of different keys, and returns the result of each.
-async fn store(
-    client: &Client,
-    mut records: Vec<Record>,
-    shortcuts: &Shortcuts,
+/// The cluster, and how records are stored in it.
+struct Destination {
+    client: Client,
+    /// Collections are merged, and lists at this end.
     merge: Option<ListEnd>,
     merge_upload: MergeUpload,
-) -> Vec<Result<Stored, NotStored>> {
-    // The record of a file's chunks always comes alone.
-    if matches!(&records[..], [record] if record.chunk.is_none() && record.is_of_upload()) {
-        return vec![records.remove(0).put_upload(client, merge_upload).await];
-    }
-    let are_strings: Vec<bool> = records.iter().map(|record| record.chunk.is_none()).collect();
-    let (strings, others) = records.into_iter().partition(|record| record.chunk.is_none());
-    let (strings, others) =
-        tokio::join!(store_strings(client, strings, shortcuts), collections::store(client, others, merge));
-    let (mut strings, mut others) = (strings.into_iter(), others.into_iter());
-    are_strings.into_iter().filter_map(|is_string| if is_string { strings.next() } else { others.next() }).collect()
+    /// Whether the cluster takes strings in parts, as from level 5 on.
+    has_parts: bool,
+    shortcuts: Shortcuts,
+    overdraft: Overdraft,
 }
 
-/// The ways to store strings that are cheaper than a put with an idempotency key each. One is left when it doesn't pay.
-struct Shortcuts {
-    /// A database is one partition, so a batch can be one write.
-    is_atomic: AtomicBool,
-    /// Idempotency keys would take half as much memory as small records. A create needs none: if it comes twice or late, it
-    /// finds the key taken. So strings are first created, while most keys are new.
-    are_new: AtomicBool,
-}
-
-async fn store_strings(client: &Client, records: Vec<Record>, ways: &Shortcuts) -> Vec<Result<Stored, NotStored>> {
-    let Shortcuts { is_atomic, are_new } = ways;
-    let scope = records.get(1).map(|second| Scope::of(&second.key));
-    if let Some(scope @ Scope::Database(_)) = scope.filter(|_| is_atomic.load(Ordering::Relaxed)) {
-        let ops: Vec<_> = records.iter().map(|record| record.to_op(record.options.mode)).collect();
-        match client.atomic_batch_in(scope, &ops, &BatchOptions::default()).await {
-            Ok(()) => return records.iter().map(|_| Ok(Stored::Now)).collect(),
-            // The other ways tell which record it was.
-            Err(error) if is_about_batch(&error) || is_refused_with(&error, &[412, 507]) => {
-                is_atomic.store(false, Ordering::Relaxed);
-            }
-            Err(error) => return records.iter().map(|_| Err(NotStored::of(&error))).collect(),
+impl Destination {
+    /// Stores records of different keys, and returns the result of each.
+    async fn store(&self, mut records: Vec<Record>) -> Vec<Result<Stored, NotStored>> {
+        // The record of a file's chunks always comes alone.
+        if matches!(&records[..], [record] if record.chunk.is_none() && record.is_of_upload()) {
+            return vec![records.remove(0).put_upload(&self.client, self.merge_upload).await];
         }
+        let is_string = |record: &Record| record.chunk.is_none();
+        in_two_groups(
+            records,
+            is_string,
+            |records| strings::store(self, records),
+            |records| collections::store(self, records),
+        )
+        .await
     }
-    if records.len() < 2 || !are_new.load(Ordering::Relaxed) {
-        return put_strings(client, records).await;
-    }
-    let ops: Vec<_> = records.iter().map(|record| record.to_op(PutMode::Create)).collect();
-    let results = match client.repeatable_batch_in(Scope::of(&records[0].key), &ops, &BatchOptions::default()).await {
-        Ok(results) => results,
-        Err(error) if is_about_batch(&error) => return put_one_by_one(client, records).await,
-        Err(error) => return records.iter().map(|_| Err(NotStored::of(&error))).collect(),
-    };
-    if results.iter().filter(|result| result.status == 409).count() > results.len() / 2 {
-        are_new.store(false, Ordering::Relaxed);
-    }
-    let needs_put = |result: &BatchResultJson| matches!(result.status, 409 | 429 | 503 | 504);
-    let others = records.into_iter().zip(&results).filter(|(_, result)| needs_put(result));
-    let mut others = put_strings(client, others.map(|(record, _)| record).collect()).await.into_iter();
-    let classify = |result: BatchResultJson| match needs_put(&result).then(|| others.next()).flatten() {
-        // The refusal of the put says nothing about the create.
-        Some(Err(error)) if result.outcome.as_deref() == Some("unknown") => {
-            Err(NotStored { is_unreachable: error.is_unreachable, ..NotStored::of_result(result) })
-        }
-        Some(stored) => stored,
-        None if result.is_done() => Ok(Stored::Now),
-        None => Err(NotStored::of_result(result)),
-    };
-    results.into_iter().map(classify).collect()
 }
 
-/// Stores strings with idempotency keys.
-async fn put_strings(client: &Client, records: Vec<Record>) -> Vec<Result<Stored, NotStored>> {
-    if records.len() > 1 {
-        let ops: Vec<_> = records.iter().map(|record| record.to_op(record.options.mode)).collect();
-        match client.batch_in(Scope::of(&records[0].key), &ops, &BatchOptions::default()).await {
-            Ok(results) => {
-                let classify = |(result, record): (BatchResultJson, &Record)| match result {
-                    result if result.is_done() => Ok(Stored::Now),
-                    result if is_kept(record.options.mode, result.status) => Ok(Stored::Before(None)),
-                    result => Err(NotStored::of_result(result)),
-                };
-                return results.into_iter().zip(&records).map(classify).collect();
-            }
-            Err(error) if is_about_batch(&error) => {}
-            Err(error) => return records.iter().map(|_| Err(NotStored::of(&error))).collect(),
-        }
-    }
-    put_one_by_one(client, records).await
-}
-
-/// Whether one of the records can't be stored, or the gateway has no batches. Nothing was done then. Any other refusal, such as
-/// a wrong token, would meet each record again.
-fn is_about_batch(error: &ClientError) -> bool {
-    is_refused_with(error, &[400, 404, 405, 413, 415])
-}
-
-fn is_refused_with(error: &ClientError, statuses: &[u16]) -> bool {
-    matches!(error, ClientError::Refused { problem, .. } if statuses.contains(&problem.status))
-}
-
-async fn put_one_by_one(client: &Client, records: Vec<Record>) -> Vec<Result<Stored, NotStored>> {
-    stream::iter(records).map(|record| record.put(client)).buffered(PUTS_AT_ONCE).collect().await
+/// Stores the records for which `is_first` holds beside the others. Returns the results in the order of `records`.
+async fn in_two_groups<T, A: Future<Output = Vec<T>>, B: Future<Output = Vec<T>>>(
+    records: Vec<Record>,
+    is_first: impl Fn(&Record) -> bool,
+    store_first: impl FnOnce(Vec<Record>) -> A,
+    store_second: impl FnOnce(Vec<Record>) -> B,
+) -> Vec<T> {
+    let are_first: Vec<bool> = records.iter().map(&is_first).collect();
+    let (first, second) = records.into_iter().partition(is_first);
+    let (first, second) = tokio::join!(store_first(first), store_second(second));
+    let (mut first, mut second) = (first.into_iter(), second.into_iter());
+    are_first.into_iter().filter_map(|is_first| if is_first { first.next() } else { second.next() }).collect()
 }
 
 /// The result of one request.
@@ -467,7 +377,14 @@ struct Importer {
     merge_upload: MergeUpload,
     /// It gets all that would be sent.
     dry_run: Option<DryRun>,
-    shortcuts: Arc<Shortcuts>,
+    /// It is made for the first record, when the kind of source is known.
+    destination: Option<Arc<Destination>>,
+    /// The cluster's memory at that time; `None` below level 5.
+    memory_before: Option<MemoryUse>,
+    /// `None` if a merge remembers all collections.
+    ledger: Option<LedgerBudget>,
+    /// When the first failure since the last success came.
+    failing_since: Option<Instant>,
     continue_on_error: bool,
     relative_ttl: bool,
     started: Instant,
@@ -554,13 +471,24 @@ impl Importer {
         if self.relative_ttl && record.options.ttl.is_some() {
             record.expires_at_ms = None;
         }
+        let to = match self.destination().await {
+            Ok(to) => to,
+            Err(error) => return self.note_failed(Some((number, record.key, 0, NotStored::of(&error)))),
+        };
         if !collections::is_whole(&record) {
-            return self.take_chunk(number, record).await;
+            return self.take_chunk(&to, number, record).await;
+        }
+        if let Some((chunk, ledger)) = record.chunk.as_mut().zip(self.ledger.as_mut()) {
+            chunk.is_remembered = ledger.take(chunk.kind);
+        }
+        if to.has_parts {
+            strings::maybe_cut(&mut record);
         }
         self.abandon_upload().await;
         self.values += u64::from(record.written != Written::Text);
         self.doubtful += u64::from(record.written == Written::DoubtfulBase64);
-        if record.batch_bytes() > BATCH_BYTES_MAX || record.is_of_upload() {
+        let has_several_parts = !record.pieces.is_empty() && record.value_bytes() > PAGE_BYTES_MAX;
+        if record.batch_bytes() > BATCH_BYTES_MAX || has_several_parts || record.is_of_upload() {
             if self.gathered.keys.contains(&record.key) {
                 self.send_gathered().await;
             }
@@ -570,6 +498,54 @@ impl Importer {
             self.send_gathered().await;
         }
         self.gathered.add(number, record);
+    }
+
+    /// The first call asks the cluster for its memory. It fails only if an import can't reach the cluster.
+    async fn destination(&mut self) -> Result<Arc<Destination>, ClientError> {
+        if let Some(to) = &self.destination {
+            return Ok(Arc::clone(to));
+        }
+        let is_asked = self.dry_run.as_ref().is_none_or(DryRun::knows_cluster);
+        let answer = if is_asked { Some(self.client.memory_use().await) } else { None };
+        let memory = match answer.transpose() {
+            Ok(memory) => memory,
+            Err(error) if error.is_unreachable() && self.dry_run.is_none() => return Err(error),
+            Err(error) => {
+                if !is_unknown_scope(&error) && NotStored::of(&error).cause != Cause::Denied {
+                    let text =
+                        format!("the cluster's memory is unknown, so evictions go unnoticed: {}", explain(&error));
+                    self.report.bar.suspend(|| note(&one_line(&text)));
+                }
+                None
+            }
+        };
+        let backup_bytes = self.report.backup_bytes;
+        let to = Arc::new(Destination {
+            client: self.client.clone(),
+            merge: self.merge,
+            merge_upload: self.merge_upload,
+            has_parts: memory.is_some(),
+            // Only a part can tell a value that was there from that of a create whose answer was lost.
+            shortcuts: Shortcuts::new(self.mode == PutMode::Upsert || memory.is_some()),
+            overdraft: memory.as_ref().filter(|_| backup_bytes.is_some()).map(Overdraft::new).unwrap_or_default(),
+        });
+        self.ledger =
+            memory.as_ref().filter(|_| self.merge.is_some()).map(|memory| LedgerBudget::new(memory, backup_bytes));
+        self.memory_before = memory;
+        Ok(Arc::clone(self.destination.insert(to)))
+    }
+
+    /// The number of keys that the cluster has evicted since the first record.
+    async fn count_evictions(&self) -> u64 {
+        let Some(before) = self.memory_before.as_ref().filter(|_| self.dry_run.is_none()) else { return 0 };
+        match self.client.memory_use().await {
+            Ok(now) => now.evicted_since(before),
+            Err(error) => {
+                let text = format!("whether the cluster has evicted keys is unknown: {}", explain(&error));
+                self.report.bar.suspend(|| note(&one_line(&text)));
+                0
+            }
+        }
     }
 
     async fn take_library(&mut self, number: u64, Record { value: code, .. }: Record) {
@@ -627,12 +603,11 @@ impl Importer {
         self.keys_in_flight.extend(records.iter().map(|(_, record)| record.key.clone()));
         self.bytes_in_flight += value_bytes;
         self.files.extend(records.iter().filter(|(_, it)| it.may_be_manifest()).map(|(_, it)| it.key.clone()));
-        let (client, shortcuts) = (self.client.clone(), Arc::clone(&self.shortcuts));
-        let (merge, merge_upload) = (self.merge, self.merge_upload);
+        let to = self.destination.clone().expect("it was made for the first record");
         self.in_flight.spawn(async move {
             let names: Vec<(u64, Key)> = records.iter().map(|(number, record)| (*number, record.key.clone())).collect();
             let records = records.into_iter().map(|(_, record)| record).collect();
-            let results = store(&client, records, &shortcuts, merge, merge_upload).await;
+            let results = to.store(records).await;
             let records = names.into_iter().zip(results).map(|((number, key), result)| (number, key, result));
             Done { records: records.collect(), value_bytes }
         });
@@ -670,12 +645,14 @@ impl Importer {
     }
 
     fn note_stored(&mut self, number: u64, key: &Key, stored: &Stored) {
+        self.failing_since = None;
         let (count, reason) = match stored {
             Stored::Now => return self.stored += 1,
             Stored::Joined => return self.joined += 1,
             Stored::MergedBefore => {
                 (&mut self.merged_before, "it was merged before; if the key was deleted since, --create brings it back")
             }
+            Stored::Perhaps => (&mut self.kept, "the key has a value, perhaps from an attempt whose answer was lost"),
             Stored::Before(None) => (&mut self.kept, "the key has a value"),
             Stored::Before(Some(CollectionKind::Stream)) => {
                 (&mut self.kept, "the key has a value, and streams aren't merged")
@@ -706,13 +683,14 @@ impl Importer {
         let Some(done) = done else { return };
         let Done { records, value_bytes } = done.expect("storing doesn't panic");
         self.bytes_in_flight -= value_bytes;
-        // Records that failed for the same reason share one message.
+        // Lines that failed for the same reason share one message. The keys of a backup have no lines, so each is named.
+        let is_backup = self.report.backup_bytes.is_some();
         let mut alike: Option<(u64, Key, usize, NotStored)> = None;
         for (number, key, result) in records {
             self.keys_in_flight.remove(&key);
             match (result, &mut alike) {
                 (Ok(stored), _) => self.note_stored(number, &key, &stored),
-                (Err(error), Some((_, _, more, known))) if error.reason == known.reason => *more += 1,
+                (Err(error), Some((_, _, more, known))) if error.reason == known.reason && !is_backup => *more += 1,
                 (Err(error), _) => {
                     let known = alike.replace((number, key, 0, error));
                     self.note_failed(known);
@@ -730,9 +708,12 @@ impl Importer {
 
     /// Reports lines of a batch that failed for the same reason: the first one, and the number of others.
     fn note_failed(&mut self, alike: Option<(u64, Key, usize, NotStored)>) {
-        let Some((number, key, more, NotStored { reason, is_unreachable })) = alike else { return };
+        let Some((number, key, more, NotStored { reason, cause })) = alike else { return };
         // If the cluster is gone, all other requests would fail the same way, slowly.
-        self.stopped |= is_unreachable;
+        self.stopped |= cause == Cause::Unreachable;
+        let is_hopeless =
+            cause == Cause::Denied || self.failing_since.get_or_insert_with(Instant::now).elapsed() > FAILING_MAX;
+        self.stopped |= is_hopeless && !self.continue_on_error;
         self.failed += more as u64;
         let (reason, unit) = (self.report.about(&key, &reason), self.report.unit());
         match more {
@@ -745,11 +726,11 @@ impl Importer {
     /// Reports a line that was not stored.
     fn fail(&mut self, number: u64, reason: &str) {
         self.failed += 1;
-        self.stopped |= !self.continue_on_error;
+        self.stopped |= !self.continue_on_error && self.report.backup_bytes.is_none();
         self.report.tell(number, reason);
     }
 
-    fn finish(self) -> Result<(), Failure> {
+    fn finish(self, evicted: u64) -> Result<(), Failure> {
         self.report.bar.finish_and_clear();
         if let Some(dry_run) = &self.dry_run {
             self.report.ended_early()?;
@@ -778,6 +759,15 @@ impl Importer {
             );
             note(&one_line(&text));
         }
+        if let Some(refused) = self.ledger.as_ref().map(|ledger| ledger.refused).filter(|refused| *refused > 0) {
+            note(&format!(
+                "the cluster has no room to remember {refused} small collections. If this merge is repeated, they get back the members \
+                 that clients have removed since"
+            ));
+        }
+        if evicted > 0 {
+            text += &format!("; the cluster has evicted {evicted} keys meanwhile");
+        }
         if self.is_clock_behind {
             note("this machine's clock is behind that of the export, so values may live longer than they should");
         }
@@ -797,11 +787,20 @@ impl Importer {
                 self.report.name,
                 self.report.lost()
             ))),
+            (0, _) if evicted > 0 => Err(Failure::Failed(format!(
+                "{evicted} keys were evicted to make room, so keys of {} or others are missing; raise [limits] memory, and import it again",
+                self.report.name
+            ))),
             // If stdout is closed, the exit code still tells the result.
             (0, _) => told,
             (_, false) => Err(Failure::Failed(format!("{lines} of {} failed", self.report.name))),
             (_, true) if self.continue_on_error => Err(Failure::Failed(format!(
                 "the import stopped: the cluster is gone ({lines} of {} failed)",
+                self.report.name
+            ))),
+            (_, true) if self.report.backup_bytes.is_some() => Err(Failure::Failed(format!(
+                "the import stopped after {} stored keys, because the cluster takes none ({lines} of {} failed); run it again when that is mended",
+                self.stored + self.joined,
                 self.report.name
             ))),
             (_, true) => Err(Failure::Failed(format!(

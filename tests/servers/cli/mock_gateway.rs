@@ -194,8 +194,10 @@ async fn answer(request: Request<Incoming>, state: &Mutex<State>) -> Response<Fu
     let body = body.collect().await.expect("a body").to_bytes();
     let target = head.uri.path_and_query().map(ToString::to_string).unwrap_or_default();
     let mut state = state.lock().expect("the mock did not panic");
-    state.asked.push(format!("{} {target}", head.method));
-    let canned = match state.canned.pop_front() {
+    // The mock stands for a release without this route, which every import asks first.
+    let is_noted = target != "/v1/cluster/memory";
+    state.asked.extend(is_noted.then(|| format!("{} {target}", head.method)));
+    let canned = match is_noted.then(|| state.canned.pop_front()).flatten() {
         Some(canned) => canned,
         None => state.answer(&head, &body),
     };

@@ -135,7 +135,11 @@ impl Client {
         self.send_parts(&parts_target(scope, end), parts).await
     }
 
-    async fn send_parts<P: Serialize + Sync>(&self, target: &str, parts: &[P]) -> Result<Vec<PartResult>, ClientError> {
+    pub(super) async fn send_parts<P: Serialize + Sync>(
+        &self,
+        target: &str,
+        parts: &[P],
+    ) -> Result<Vec<PartResult>, ClientError> {
         let (ends, mut pause) = (Instant::now() + self.timeout, PAUSE_FIRST);
         let mut results = self.ask_restore(target, parts.iter().collect(), ends).await?;
         loop {
@@ -184,7 +188,7 @@ impl Client {
 }
 
 /// The route that restores, or that merges at this `end`.
-fn parts_target(scope: Scope, end: Option<ListEnd>) -> String {
+pub(super) fn parts_target(scope: Scope, end: Option<ListEnd>) -> String {
     let route = match end {
         None => "restore",
         Some(ListEnd::Left) => "merge?end=left",

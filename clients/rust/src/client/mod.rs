@@ -61,6 +61,7 @@ mod error;
 mod exchange;
 mod feed;
 mod functions;
+mod import;
 mod long_keys;
 mod members;
 mod memory_limits;

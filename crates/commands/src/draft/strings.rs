@@ -6,7 +6,8 @@
 use std::ops::Range;
 
 use jumpgate_collections::LongString;
-use jumpgate_types::api::Key;
+use jumpgate_types::api::string_parts::Piece;
+use jumpgate_types::api::{ContentType, Key};
 use jumpgate_types::base::{Blob, Level};
 use jumpgate_types::redis::{Failure, Reply};
 
@@ -55,6 +56,37 @@ impl Draft<'_> {
             None => (None, None),
         };
         self.replace(key, value.len(), |entry| entry.state.put(Some(Record { value, content_type, ttl })))
+    }
+
+    /// Replaces whatever `key` holds by a string without expiry.
+    pub(crate) fn store_string(
+        &mut self,
+        key: &Key,
+        value: Blob,
+        content_type: Option<ContentType>,
+    ) -> Result<(), Failure> {
+        let bytes_max = if content_type.is_some() { self.environment.value_bytes_max } else { self.string_bytes_max() };
+        super::refuse_above(bytes_max, value.len())?;
+        self.replace(key, value.len(), |entry| {
+            entry.collection = None;
+            entry.state.put(Some(Record { value, content_type, ttl: None }));
+        })
+    }
+
+    /// Adds `pieces` to the long string of `key`, which has this `length`. With the length 0 they replace whatever `key` holds.
+    pub(crate) fn append_pieces(&mut self, key: &Key, mut length: usize, pieces: &[Piece]) -> Result<(), Failure> {
+        let mut long = match length {
+            0 => LongString::new(&Blob::default()),
+            _ => self.long_string(key)?.ok_or_else(Failure::wrong_type)?,
+        };
+        for Piece { zeros, value } in pieces {
+            let at = length + *zeros as usize;
+            length = at + value.len();
+            self.check_string(length)?;
+            self.spend(1 + value.len() / 1024, 0)?;
+            long.write(at, value);
+        }
+        self.adopt_any(key, long.into_collection())
     }
 
     /// Refuses a string of this size.

@@ -32,6 +32,8 @@ pub struct Entry {
 pub enum Contents {
     /// A string.
     String(Blob, Option<ContentType>),
+    /// A string that lies in pieces. With its zeros it may be far longer than the backup.
+    LongString(LongString),
     /// Any other type.
     Collection(Collection),
     /// The cluster had something for this key that can't be stored: what and why.
@@ -106,10 +108,9 @@ impl<'a> Entries<'a> {
     fn end_rows(&mut self, take: &mut dyn FnMut(Entry)) {
         let Some((id, rows)) = self.rows.take() else { return };
         let Some((entry, kind, head)) = self.heads.remove(&id) else { return };
-        let whole = |long: LongString| Contents::String(long.part(0..long.len()).into(), None);
         let contents = match kind {
             Some(kind) => collection(kind, &head, Some(rows)),
-            None => LongString::read(&head, Some(rows)).map_or(PARTIAL, whole),
+            None => LongString::read(&head, Some(rows)).map_or(PARTIAL, Contents::LongString),
         };
         self.pass(Entry { contents, ..entry }, take);
     }

@@ -6,6 +6,7 @@
 //!
 //! Members can't show that a merge has happened, because workers take them. So the same step notes the collection's
 //! fingerprint in the *ledger*, a sorted set in the key's partition, which is lost and flushed together with the key.
+//! A fingerprint takes as much memory as a small collection, so an import that is short of memory asks for none.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,7 +22,7 @@ use crate::args::Args;
 use crate::draft::Draft;
 use crate::edit::{Edit, Record};
 use crate::events::EventClass;
-use crate::table::{FILL, Handler, L4, Spec, row};
+use crate::table::{FILL, Handler, L4, L5, Spec, row};
 
 /// A ledger remembers a merge for so long: enough to finish a restore that has failed in the night.
 pub const REMEMBERED_FOR: Duration = Duration::from_secs(24 * 60 * 60);
@@ -33,6 +34,9 @@ const FORGOTTEN_AT_ONCE: usize = 2;
 const COUNT_BYTES: usize = 48;
 
 pub(super) static MERGE: Spec = row("jumpgate.merge", L4, -6, FILL, [1, 3, 1], "", "", "", "", Handler::Draft(merge));
+
+pub(super) static MERGE_UNREMEMBERED: Spec =
+    row("jumpgate.merge-unremembered", L5, -6, FILL, [1, 3, 1], "", "", "", "", Handler::Draft(merge));
 
 /// What has become of a part. The first two numbers are those of [`restore_step`], too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +69,8 @@ pub struct Keys<'a> {
     pub staging: &'a Key,
     /// The same for all keys of this key space and partition.
     pub ledger: &'a Key,
+    /// Whether the ledger gets this merge's fingerprint. Without that it is only read, which needs level 5.
+    pub is_remembered: bool,
 }
 
 /// The step that merges `part`. A list gets the restored members at its `end`. It needs level 4.
@@ -72,7 +78,7 @@ pub struct Keys<'a> {
 /// # Errors
 /// If the part doesn't fit into a message.
 pub fn merge_step(
-    Keys { key, staging, ledger }: Keys<'_>,
+    Keys { key, staging, ledger, is_remembered }: Keys<'_>,
     mut expiring: ExpiringPart,
     end: End,
 ) -> Result<Step, Failure> {
@@ -84,11 +90,13 @@ pub fn merge_step(
         return restore_step(key, staging, &expiring);
     }
     let (part, end) = (encoded(|out| codec::encode_into(&*part, out))?, if end == End::Left { b"l" } else { b"r" });
-    step_with_deadlines(&[MERGE.name.as_bytes(), key.name(), staging.name(), ledger.name(), &part, end], &expiring)
+    let name = if is_remembered { MERGE.name } else { MERGE_UNREMEMBERED.name };
+    step_with_deadlines(&[name.as_bytes(), key.name(), staging.name(), ledger.name(), &part, end], &expiring)
 }
 
 fn merge(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
-    let keys = Keys { key: &args.key(1)?, staging: &args.key(2)?, ledger: &args.key(3)? };
+    let is_remembered = args.is(0, MERGE.name);
+    let keys = Keys { key: &args.key(1)?, staging: &args.key(2)?, ledger: &args.key(3)?, is_remembered };
     let part = part_in(args, 4, 6)?;
     let end = if args.get(5) == b"l" { End::Left } else { End::Right };
     let merged = match part.part.kind {
@@ -107,7 +115,7 @@ fn merge(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
 /// `join` gets the present collection and the restored one, and returns `None` if the present one lacks nothing.
 fn merge_with<T: Restorable + Clone>(
     draft: &mut Draft<'_>,
-    Keys { key, staging, ledger }: Keys<'_>,
+    Keys { key, staging, ledger, is_remembered }: Keys<'_>,
     expiring: &ExpiringPart,
     join: impl FnOnce(&mut Draft<'_>, T, T) -> Result<Option<T>, Failure>,
 ) -> Result<Merged, Failure> {
@@ -115,7 +123,7 @@ fn merge_with<T: Restorable + Clone>(
     let mut restored: T = if part.offset == 0 { T::default() } else { draft.open(staging)? };
     let staged = restored.clone().into_collection().len() as u64;
     if staged != part.offset {
-        return Err(missing_part(staged, part));
+        return Err(missing_part(staged, part.offset, "members"));
     }
     add_all(draft, &mut restored, expiring)?;
     let id = fingerprint(key, restored.clone().into_collection());
@@ -138,7 +146,10 @@ fn merge_with<T: Restorable + Clone>(
     if merged == Merged::Stored {
         expire(draft, key, part.ttl_ms)?;
     }
-    remember(draft, ledger, &id).map(|()| merged)
+    if is_remembered {
+        remember(draft, ledger, &id)?;
+    }
+    Ok(merged)
 }
 
 // ---- the ledger -----------------------------------------------------------------------------------------------------

@@ -29,6 +29,11 @@ pub const fn is_patient(gateway: u64) -> bool {
     gateway & PATIENT == PATIENT
 }
 
+/// The id under which `gateway` sends patient runs.
+pub(crate) const fn patient_gateway(gateway: u64) -> u64 {
+    gateway | PATIENT
+}
+
 /// Numbers the writes of a gateway's process.
 pub trait Numbering {
     /// The idempotency key of a write whose reply needn't be stored.
@@ -132,7 +137,7 @@ impl Numbering for OpenRuns {
             }
         };
         self.patient.insert(number, PatientRun { since, deadline, found_overdue_at: None });
-        (Idempotency::of_gateway(self.gateway | PATIENT, number), settled)
+        (Idempotency::of_gateway(patient_gateway(self.gateway), number), settled)
     }
 
     fn renew(&mut self, idempotency: Idempotency, deadline: Instant) -> bool {

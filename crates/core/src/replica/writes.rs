@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use jumpgate_types::api::members::STAGING;
 use jumpgate_types::api::{
     BatchPart, Change, ContentType, Database, Decimal, Done, Error, Idempotency, IdempotencyKey, Key, Operation,
     PutMode, Response, Returns, Value, collection_length,
@@ -635,6 +636,8 @@ impl Replica {
         match Database::of_stored(key) {
             None => !Key::is_of_file(key),
             Some(database) if database.is_hidden() => false,
+            // The parts of a restore expire, but the queue that they become may not.
+            Some(_) if matches!(key, [_, _, name @ ..] if name.starts_with(STAGING.as_bytes())) => false,
             Some(_) => expires || self.options.evict_in_databases == EvictInDatabases::All,
         }
     }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use jumpgate_types::api::ContentType;
+use jumpgate_types::api::{ContentType, Key};
 
 use super::manifest::Manifest;
 use super::path::PREFIX;
@@ -51,6 +51,26 @@ impl Backup {
         let is_unnamed = UploadId::of_record(key).is_some_and(|upload| !self.uploads.contains_key(&upload));
         let record = Record::read(value).filter(|record| is_unnamed && record.state == State::Settled);
         record.into_iter().flat_map(|record| record.paths).map(|path| format!("{PREFIX}{path}")).collect()
+    }
+
+    /// The keys of the chunks that a manifest names, one upload after the other. None if the value is no manifest.
+    pub fn chunks_of(value: &[u8], content_type: Option<&ContentType>) -> impl Iterator<Item = Key> + use<> {
+        let segments = Manifest::read(value, content_type).into_iter().flat_map(|manifest| manifest.segments);
+        segments
+            .flat_map(|segment| (0..segment.size.div_ceil(segment.chunk)).map(move |nth| segment.upload.chunk_key(nth)))
+    }
+
+    /// The keys of the records of a manifest's uploads.
+    #[must_use]
+    pub fn records_of(value: &[u8], content_type: Option<&ContentType>) -> Vec<Key> {
+        let segments = Manifest::read(value, content_type).into_iter().flat_map(|manifest| manifest.segments);
+        segments.map(|segment| segment.upload.key()).collect()
+    }
+
+    /// The keys of the files that may use the upload with this record.
+    #[must_use]
+    pub fn files_of(record: &[u8]) -> Vec<String> {
+        Record::read(record).into_iter().flat_map(|record| record.paths).map(|path| format!("{PREFIX}{path}")).collect()
     }
 
     /// The keys of files that are incomplete in the export, because their chunks were deleted too early.

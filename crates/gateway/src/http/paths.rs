@@ -24,6 +24,8 @@ pub(crate) const MERGE: &str = "/merge";
 pub(crate) const READ_STRING: &str = "/strings/read";
 /// Stores one.
 pub(crate) const RESTORE_STRING: &str = "/strings/restore";
+/// Stores strings in parts.
+pub(crate) const STRING_PARTS: &str = "/strings/parts";
 /// The libraries of functions. Only `/v1` has it.
 pub(crate) const FUNCTIONS: &str = "/functions";
 /// A part of a partition's image. Only `/v1` has it.

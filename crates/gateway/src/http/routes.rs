@@ -23,12 +23,13 @@ use super::answers::compress;
 use super::connection::HttpConnection;
 use super::handlers::feed::{sse, websocket};
 use super::handlers::{
-    admin, backup, batch, delete_prefix, files, functions, held, kv, list, local, members, restore, search, strings,
+    admin, backup, batch, delete_prefix, files, functions, held, kv, list, local, members, memory_use, restore, search,
+    strings,
 };
 use super::headers::finalize;
 use super::paths::{
     BACKUP_DONE, BACKUP_PART, BATCH, EVENTS, FEED, FUNCTIONS, HELD, LIST, MEMBERS, MERGE, READ_STRING, RESTORE,
-    RESTORE_STRING, SEARCH,
+    RESTORE_STRING, SEARCH, STRING_PARTS,
 };
 use super::problem::Problem;
 use super::request::body::Body;
@@ -96,10 +97,18 @@ where
     match route.strip_suffix('/').unwrap_or(route) {
         BATCH => batch::handle(shared, call, body).await,
         _ if route == HELD => held::handle(shared, call).await,
-        RESTORE => restore::handle(shared, call, body, false).await,
+        RESTORE => restore::handle(shared, call, body, restore::Route::Restore).await,
         MERGE => {
             require_level(shared, Level::FOURTH)?;
-            restore::handle(shared, call, body, true).await
+            restore::handle(shared, call, body, restore::Route::Merge).await
+        }
+        STRING_PARTS => {
+            require_level(shared, Level::FIFTH)?;
+            restore::handle(shared, call, body, restore::Route::Strings).await
+        }
+        _ if path == memory_use::PATH => {
+            require_level(shared, Level::FIFTH)?;
+            memory_use::handle(shared, call).await
         }
         string @ (READ_STRING | RESTORE_STRING) => {
             require_level(shared, Level::FOURTH)?;

@@ -80,8 +80,8 @@ pub(crate) struct Shared {
     pub(crate) subscribers: ClientCounts,
     /// Numbers the runs that restore collections.
     pub(crate) restores: Mutex<OpenRuns>,
-    /// By these keys the parts of a backup find their partitions.
-    pub(crate) image_routes: PartitionKeys,
+    /// By these keys a run finds a partition whose number is given.
+    partition_routes: PartitionKeys,
     last_backup: last_backup::KnownBackup,
     /// Cancelled when connections should finish their requests and close.
     pub(crate) shutdown: CancellationToken,
@@ -103,7 +103,7 @@ impl Shared {
             blocked: ClientCounts::default(),
             subscribers: ClientCounts::default(),
             restores: Mutex::new(OpenRuns::new(rand::random())),
-            image_routes: PartitionKeys::default(),
+            partition_routes: PartitionKeys::default(),
             last_backup: Arc::default(),
             shutdown: CancellationToken::new(),
             abort: CancellationToken::new(),

@@ -6,6 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use jumpgate_types::api::{Error, Key};
 use jumpgate_types::base::{NodeId, limits};
 
+use super::Shared;
 use crate::service::Core;
 
 /// So many names are tried. Each is in the right partition with a chance of one in their number.
@@ -46,6 +47,14 @@ impl PartitionKeys {
             }
             tokio::task::consume_budget().await;
         }
+    }
+}
+
+impl Shared {
+    /// A key by which a run reaches the primary of `partition`; `None` if there is no such partition.
+    pub(crate) async fn route_to(&self, partition: u16) -> Result<Option<Key>, Error> {
+        let nth = |nth: usize| Key::new(nth.to_string()).expect("a number is a key");
+        self.partition_routes.of(&*self.core, partition, nth).await
     }
 }
 

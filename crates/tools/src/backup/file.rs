@@ -8,6 +8,7 @@
 //!
 //! Numbers outside of bincode are little-endian. A checksum also covers the salt and the block's offset, so no block passes in another
 //! place or file. `End` has a fixed size, so a file's totals can be read without the rest. Empty partitions have no image.
+//! [Supplements](super::supplement) follow the images of the partitions, in the same form.
 
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
@@ -81,6 +82,11 @@ pub(crate) struct BackupFile<F> {
 /// Whether these are the first bytes of a backup, even if its line break was changed.
 pub(crate) fn begins(start: &[u8]) -> bool {
     start.starts_with(&MAGIC[..6])
+}
+
+/// Whether these bytes end as a backup does: with the length of `End`, a checksum, and the number of that variant. No text does.
+pub(crate) fn ends(bytes: &[u8]) -> bool {
+    matches!(bytes.last_chunk::<{ END_BYTES as usize }>(), Some([17, 0, 0, 0, _, _, _, _, 3, ..]))
 }
 
 impl<F: Read + Write + Seek> BackupFile<F> {

@@ -1,6 +1,7 @@
 //! What a backup has: the keys of each key space, and which files are whole in it.
 //!
 //! The manifest of a file, its chunks and the record of their upload lie in different partitions, so they are of different moments.
+//! [Supplements](super::supplement) bring what that has left out. A manifest in a later image replaces the earlier one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Seek};
@@ -9,12 +10,16 @@ use jumpgate_commands::functions::{Library, libraries_in};
 use jumpgate_commands::image::Record;
 use jumpgate_commands::loaded_scripts::Request;
 use jumpgate_types::api::members::STAGING;
-use jumpgate_types::api::{ContentType, Database, FILES, Key, KeySpace, LAST_BACKUP, UPLOADS};
+use jumpgate_types::api::{
+    CollectionId, CollectionKind, ContentType, Database, FILES, Key, KeySpace, LAST_BACKUP, UPLOADS,
+};
 use jumpgate_types::codec;
 use jumpgate_types::redis::Hold;
 
 use super::file::{BackupFile, Flaw, Image, Totals};
+use super::supplement::DELETED;
 use crate::FileBackup;
+use crate::memory_estimate;
 
 /// Which keys of a backup are wanted.
 #[derive(Clone, Debug, Default)]
@@ -30,14 +35,23 @@ pub(crate) struct Survey {
     /// The numbers of clients' keys.
     pub(crate) keys: BTreeMap<KeySpace, u64>,
     bytes: u64,
+    /// About what the wanted keys and all chunks take in a node.
+    pub(crate) memory_bytes: u64,
     /// A list that has only such jobs has no record.
     has_held_jobs: bool,
     /// The libraries of functions.
     pub(crate) libraries: Vec<Library>,
     /// What may be manifests.
-    manifests: Vec<(Key, Image, Vec<u8>, Option<ContentType>)>,
+    manifests: BTreeMap<Key, Manifest>,
     /// The main key space's reserved keys with their images and sizes, and with their values if they are records of uploads.
-    reserved: Vec<(Key, Image, u64, Vec<u8>)>,
+    reserved: BTreeMap<Key, (Image, u64, Vec<u8>)>,
+}
+
+#[derive(Debug)]
+struct Manifest {
+    image: Image,
+    value: Vec<u8>,
+    content_type: Option<ContentType>,
 }
 
 /// The files among the wanted keys.
@@ -48,8 +62,14 @@ pub(crate) struct Files {
     /// The reserved keys that these need, and their size.
     pub(crate) parts: BTreeMap<Key, Image>,
     part_bytes: u64,
-    /// The keys of those that lack chunks, or have nothing else.
-    pub(crate) missing: BTreeSet<String>,
+    /// The keys of those that lack chunks.
+    pub(crate) broken: BTreeSet<Key>,
+    /// The keys of those that were deleted while the backup was taken.
+    pub(crate) deleted: BTreeSet<Key>,
+    /// The records of the uploads that no whole file uses, with the files that used them then.
+    pub(crate) unused: BTreeMap<Key, Vec<String>>,
+    /// The keys of the files that have a complete upload and no manifest.
+    pub(crate) unnamed: BTreeSet<String>,
 }
 
 impl Selection {
@@ -83,9 +103,10 @@ impl Survey {
         if selection.has(&key) {
             *self.keys.entry(key.space()).or_default() += 1;
             self.bytes += (key.name().len() + record.value.len()) as u64;
+            self.memory_bytes += memory_of(&record);
             if may_be_manifest(record.key, record.content_type) {
                 let content_type = record.content_type.and_then(ContentType::from_stored_bytes);
-                self.manifests.push((key, image, record.value.to_vec(), content_type));
+                self.manifests.insert(key, Manifest { image, value: record.value.to_vec(), content_type });
             }
         } else if key.space() == KeySpace::Database(Database::SCRIPTS) && key == Request::libraries_key() {
             self.libraries = libraries_in(record.value).unwrap_or_default();
@@ -93,11 +114,18 @@ impl Survey {
             self.has_held_jobs |= codec::decode::<Hold>(record.value).is_ok_and(|hold| selection.has(&hold.list));
         } else if !key.is_storable() {
             self.bytes += record.value.len() as u64;
+            if let Some((id, address)) =
+                CollectionId::of_row(record.key).filter(|(id, _)| selection.has_space(id.space))
+            {
+                let is_sorted = id.kind == CollectionKind::SortedSet;
+                self.memory_bytes += memory_estimate::of_row(address.len() + record.value.len(), is_sorted) as u64;
+            }
         } else if key.is_text() && key.is_reserved() && selection.has_space(KeySpace::Main) {
             let name = key.as_str();
             if name != LAST_BACKUP && !name.starts_with(STAGING) {
                 let value = if name.starts_with(UPLOADS) { record.value.to_vec() } else { Vec::new() };
-                self.reserved.push((key, image, record.value.len() as u64, value));
+                self.memory_bytes += memory_of(&record);
+                self.reserved.insert(key, (image, record.value.len() as u64, value));
             }
         }
     }
@@ -111,9 +139,19 @@ impl Survey {
     pub(crate) fn add(&mut self, other: Self) {
         other.keys.into_iter().for_each(|(space, keys)| *self.keys.entry(space).or_default() += keys);
         self.bytes += other.bytes;
+        self.memory_bytes += other.memory_bytes;
         self.libraries.extend(other.libraries);
-        self.manifests.extend(other.manifests);
+        for (key, manifest) in other.manifests {
+            let is_deleted = manifest.is_deleted();
+            let replaces = self.manifests.insert(key, manifest).is_some_and(|earlier| !earlier.is_deleted());
+            self.keys.entry(KeySpace::Main).and_modify(|keys| *keys -= u64::from(is_deleted) + u64::from(replaces));
+        }
         self.reserved.extend(other.reserved);
+    }
+
+    /// Whether an image has this chunk, or this record of an upload.
+    pub(crate) fn has_part(&self, key: &Key) -> bool {
+        self.reserved.contains_key(key)
     }
 
     /// The chunks of files that were replaced or deleted don't count.
@@ -123,24 +161,55 @@ impl Survey {
 
     /// Sorts the files out, once it has all images.
     pub(crate) fn files(&self, mut follower: Box<dyn FileBackup>, selection: &Selection) -> Files {
-        self.manifests.iter().for_each(|(key, _, value, kind)| follower.add(key.as_str(), value, kind.as_ref()));
-        let named: BTreeSet<&str> = self.manifests.iter().map(|(key, ..)| key.as_str()).collect();
         let mut files = Files::default();
-        for (key, image, bytes, value) in &self.reserved {
+        for (key, manifest) in &self.manifests {
+            let Manifest { image, value, content_type } = manifest;
+            if manifest.is_deleted() {
+                files.deleted.insert(key.clone());
+            } else if follower.chunks_of(value, content_type.as_ref()).all(|chunk| self.has_part(&chunk)) {
+                follower.add(key.as_str(), value, content_type.as_ref());
+                files.manifests.insert(key.clone(), *image);
+            } else {
+                files.broken.insert(key.clone());
+                let records = follower.records_of(value, content_type.as_ref());
+                files.unused.extend(records.into_iter().map(|record| (record, Vec::new())));
+            }
+        }
+        let named: BTreeSet<&str> = self.manifests.keys().map(Key::as_str).collect();
+        for (key, (image, bytes, value)) in &self.reserved {
             if follower.takes(key.as_str()) {
                 files.parts.insert(key.clone(), *image);
                 files.part_bytes += bytes;
-            }
-            let paths = follower.unnamed(key.as_str(), value);
-            if !paths.iter().any(|path| named.contains(&**path)) {
-                files.missing.extend(paths.into_iter().filter(|path| path.as_bytes().starts_with(&selection.prefix)));
+            } else if key.as_str().starts_with(UPLOADS) {
+                files.unused.insert(key.clone(), follower.files_of(value));
+                let paths = follower.unnamed(key.as_str(), value);
+                if !paths.iter().any(|path| named.contains(&**path)) {
+                    files
+                        .unnamed
+                        .extend(paths.into_iter().filter(|path| path.as_bytes().starts_with(&selection.prefix)));
+                }
             }
         }
-        files.missing.extend(follower.broken().into_iter().map(str::to_owned));
-        let whole = self.manifests.iter().filter(|(key, ..)| !files.missing.contains(key.as_str()));
-        files.manifests = whole.map(|(key, image, ..)| (key.clone(), *image)).collect();
         files
     }
+}
+
+impl Manifest {
+    fn is_deleted(&self) -> bool {
+        self.value.is_empty() && self.content_type.as_ref().is_some_and(|kind| kind.as_str() == DELETED)
+    }
+}
+
+impl Files {
+    /// Whether `key` is that of a manifest.
+    pub(crate) fn has(&self, key: &Key) -> bool {
+        self.manifests.contains_key(key) || self.broken.contains(key) || self.deleted.contains(key)
+    }
+}
+
+fn memory_of(record: &Record<'_>) -> u64 {
+    let value_bytes = record.value.len() + record.content_type.map_or(0, <[u8]>::len);
+    memory_estimate::of_record(record.key.len(), value_bytes, record.ttl_ms.is_some()) as u64
 }
 
 /// Whether a value with the stored bytes of this key and content type may list the chunks of a file.
@@ -148,7 +217,7 @@ pub(crate) fn may_be_manifest(key: &[u8], content_type: Option<&[u8]>) -> bool {
     key.starts_with(FILES.as_bytes()) && content_type.is_some_and(|it| it.starts_with(b"application/vnd."))
 }
 
-/// What is said of a file that a backup lacks.
-pub(crate) fn lacks(key: &str) -> String {
-    format!("{key} is not in it: it was uploaded, moved or deleted while the backup was taken, or lacked chunks")
+/// What is said of a file that lacks chunks in a backup.
+pub(crate) fn lacks(key: &Key) -> String {
+    format!("{key} is not in it, because some of its chunks were missing")
 }

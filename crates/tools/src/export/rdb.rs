@@ -10,7 +10,7 @@ use jumpgate_commands::rdb::{FileWriter, Value};
 use jumpgate_types::api::{ContentType, Database, Key, KeySpace};
 
 use super::redis_commands::SharedNames;
-use super::{Export, libraries, note_kept, unix_ms};
+use super::{CheckLibrary, Export, libraries, note_kept, refused_library, unix_ms};
 use crate::Failure;
 use crate::backup::fetch::{Fetcher, unreadable};
 use crate::backup::file::{BackupFile, Head};
@@ -35,13 +35,13 @@ struct RdbExport {
     keys: u64,
     bytes: u64,
     files: u64,
-    /// What is said of the keys that are missing.
+    /// What is said of the keys and libraries that are missing.
     missing: Vec<String>,
     misread: Vec<Key>,
     has_expiring_fields: bool,
 }
 
-pub(super) async fn export(export: Export) -> Result<(), Failure> {
+pub(super) async fn export(export: Export, check_library: CheckLibrary) -> Result<(), Failure> {
     let (client, sink, started) = (export.target.client()?, Sink::open(export.output.as_deref())?, Instant::now());
     let folder = sink.folder().unwrap_or_else(std::env::temp_dir);
     let spool = unnamed_file(&folder).map_err(|error| cannot_write(&folder, &error))?;
@@ -54,7 +54,13 @@ pub(super) async fn export(export: Export) -> Result<(), Failure> {
     };
     let (mut rdb, mut fetcher) = (RdbExport::new(sink, only.is_none()), Fetcher::new(&client, &folder));
     if only.is_none() && selection.prefix.is_empty() {
-        libraries(&client).await?.iter().for_each(|(_, code)| rdb.writer.add_library(code, &mut rdb.unwritten));
+        for (name, code) in libraries(&client).await? {
+            // Redis doesn't start with a file that has such a library.
+            match check_library(&code) {
+                Ok(()) => rdb.writer.add_library(&code, &mut rdb.unwritten),
+                Err(reason) => rdb.missing.push(refused_library(&name, &reason)),
+            }
+        }
     }
     let mut next = Some(only.unwrap_or(0));
     while let Some(partition) = next {
@@ -95,6 +101,7 @@ impl RdbExport {
     }
 
     fn add(&mut self, Entry { key, contents, ttl_ms, read_at_ms }: Entry) {
+        let joined;
         let value = match &contents {
             _ if ttl_ms == Some(0) || self.written.is_err() => return,
             Contents::String(_, kind)
@@ -103,6 +110,10 @@ impl RdbExport {
                 return self.files += 1;
             }
             Contents::String(value, _) => Value::String(value),
+            Contents::LongString(long) => {
+                joined = long.part(0..long.len());
+                Value::String(&joined)
+            }
             Contents::Collection(collection) => Value::Collection(collection),
             Contents::Lost(why) => return self.missing.push(format!("{key}: {why}")),
         };

@@ -20,6 +20,7 @@ use super::collections::Chunk;
 use super::lines::{Content, Line, Outlet};
 use super::record::{Record, Written};
 use super::redis_keys::{Choice, space_name};
+use super::strings;
 use crate::backup::file::{self, BackupFile, Flaw, Image};
 use crate::backup::folder::{age_text, time_text};
 use crate::backup::survey::{self, Files, Selection, Survey};
@@ -100,13 +101,19 @@ impl Restore {
         }
         let files = survey.files((self.files)(), &self.selection);
         outlet.tell(Content::Keys { keys: survey.totals(&files).keys + files.parts.len() as u64 });
+        outlet.tell(Content::Backup { memory_bytes: survey.memory_bytes });
         let (time, age) = (time_text(head.began_at_ms), age_text(unix_ms().saturating_sub(head.began_at_ms)));
         outlet.tell(Content::Note(format!("a backup of the cluster {} from {time}, {age} ago", head.cluster)));
         for (space, keys) in &survey.keys {
             let into = self.into.map(|into| format!(", for {}", space_name(into))).unwrap_or_default();
             outlet.tell(Content::Note(format!("{keys} keys of {}{into}", space_name(*space))));
         }
-        files.missing.iter().for_each(|key| outlet.tell(Content::Lost(survey::lacks(key))));
+        files.broken.iter().for_each(|key| outlet.tell(Content::Lost(survey::lacks(key))));
+        for key in &files.unnamed {
+            outlet.tell(Content::Note(format!(
+                "{key} is not in it: it was uploaded, moved or deleted while the backup was taken"
+            )));
+        }
         if self.selection.space.is_none() && self.selection.prefix.is_empty() {
             survey.libraries.into_iter().for_each(|library| outlet.push_library(library.code.0));
         }
@@ -121,22 +128,18 @@ impl Restore {
         files: &Files,
         outlet: &mut Outlet,
     ) -> Result<(), Flaw> {
-        let is_of_file = |key: &Key| {
-            files.manifests.contains_key(key)
-                || !files.missing.is_empty() && key.is_text() && files.missing.contains(key.as_str())
-        };
         for image in images {
             if !outlet.is_wanted {
                 return Ok(());
             }
-            file.entries(*image, &|key| self.selection.has(key) && !is_of_file(key), &mut |entry| {
+            file.entries(*image, &|key| self.selection.has(key) && !files.has(key), &mut |entry| {
                 self.pass(entry, outlet)
             })?;
         }
         let mut uploads = Vec::new();
         for keys in [&files.manifests, &files.parts] {
             for image in keys.values().collect::<BTreeSet<_>>() {
-                file.entries(*image, &|key| keys.contains_key(key), &mut |entry| {
+                file.entries(*image, &|key| keys.get(key) == Some(image), &mut |entry| {
                     if entry.key.as_str().starts_with(UPLOADS) { uploads.push(entry) } else { self.pass(entry, outlet) }
                 })?;
             }
@@ -158,13 +161,21 @@ impl Restore {
         let options =
             PutOptions { ttl: ttl_ms.filter(|ms| *ms > 0).map(Duration::from_millis), ..PutOptions::default() };
         let expires_at_ms = ttl_ms.map(|ttl_ms| read_at_ms.saturating_add(ttl_ms));
-        let mut record =
-            Record { key, value: Bytes::new(), options, expires_at_ms, written: Written::Text, chunk: None };
+        let mut record = Record {
+            key,
+            value: Bytes::new(),
+            options,
+            expires_at_ms,
+            written: Written::Text,
+            chunk: None,
+            pieces: Vec::new(),
+        };
         match contents {
             Contents::String(value, content_type) => {
                 (record.value, record.options.content_type) = (value.0, content_type);
                 outlet.push_key(record);
             }
+            Contents::LongString(long) => outlet.push_key(Record { pieces: strings::pieces_of(&long), ..record }),
             Contents::Collection(collection) => {
                 let (kind, mut left, mut offset) = (collection.kind(), collection.members().peekable(), 0);
                 while left.peek().is_some() && outlet.is_wanted {

@@ -9,11 +9,14 @@ use jumpgate_types::api::json::to_base64;
 use jumpgate_types::api::members::{ExpiringPart, Member, PAGE_BYTES_MAX, Part, PartResult, take_page};
 use jumpgate_types::api::{CollectionKind, Key, PutMode, Scope};
 
+use super::dry_run::memory_of;
+use super::outcome::{NotStored, Stored, of_part};
 use super::record::Record;
-use super::{Importer, NotStored, Stored};
+use super::{Destination, Importer, in_two_groups};
 use crate::Failure;
 use crate::export::unix_ms;
 use crate::members::PAGE_MEMBERS;
+use crate::memory_estimate::of_record;
 use crate::values::milliseconds;
 
 const LEVEL_TOO_LOW: &str = "urn:jumpgate:problem:level-too-low";
@@ -31,12 +34,14 @@ pub(super) struct Chunk {
     pub(super) deadlines: Vec<Option<u64>>,
     /// When those were read, if that is known.
     pub(super) read_at_ms: Option<u64>,
+    /// Whether a merge notes its collection in the ledger.
+    pub(super) is_remembered: bool,
 }
 
 impl Chunk {
     /// One whose members don't expire.
     pub(super) const fn new(kind: CollectionKind, offset: u64, more: bool, members: Vec<Member>) -> Self {
-        Self { kind, offset, more, members, deadlines: Vec::new(), read_at_ms: None }
+        Self { kind, offset, more, members, deadlines: Vec::new(), read_at_ms: None, is_remembered: true }
     }
 
     /// Gives its fields the time that they had left when they were read.
@@ -69,18 +74,37 @@ pub(super) fn is_whole(record: &Record) -> bool {
 }
 
 /// Stores whole collections of different keys in one scope, and returns the result of each.
-pub(super) async fn store(
-    client: &Client,
-    records: Vec<Record>,
-    merge: Option<ListEnd>,
-) -> Vec<Result<Stored, NotStored>> {
+pub(super) async fn store(to: &Destination, records: Vec<Record>) -> Vec<Result<Stored, NotStored>> {
     let Some(scope) = records.first().map(|record| Scope::of(&record.key)) else { return Vec::new() };
-    let whole = |mut record: Record| record.chunk.take().map(|chunk| part(&record, chunk, merge));
-    let parts: Vec<ExpiringPart> = records.into_iter().filter_map(whole).collect();
-    match client.restore_expiring(scope, &parts, merge).await {
-        Ok(results) => results.into_iter().zip(&parts).map(|(result, part)| classify(result, part.part.kind)).collect(),
-        Err(error) => parts.iter().map(|_| Err(NotStored::of(&error))).collect(),
+    let is_remembered = |record: &Record| record.chunk.as_ref().is_some_and(|chunk| chunk.is_remembered);
+    let store = async |records: Vec<Record>, remembers| {
+        let whole = |mut record: Record| record.chunk.take().map(|chunk| part(&record, chunk, to.merge));
+        let parts: Vec<ExpiringPart> = records.into_iter().filter_map(whole).collect();
+        let kinds: Vec<CollectionKind> = parts.iter().map(|part| part.part.kind).collect();
+        match send(to, scope, parts, remembers).await {
+            Ok(results) => results.into_iter().zip(kinds).map(|(result, kind)| of_part(result, Some(kind))).collect(),
+            Err(error) => kinds.iter().map(|_| Err(NotStored::of(&error))).collect(),
+        }
+    };
+    in_two_groups(records, is_remembered, |records| store(records, true), |records| store(records, false)).await
+}
+
+async fn send(
+    to: &Destination,
+    scope: Scope,
+    parts: Vec<ExpiringPart>,
+    remembers: bool,
+) -> Result<Vec<PartResult>, ClientError> {
+    if parts.is_empty() {
+        return Ok(Vec::new());
     }
+    let bytes = |ExpiringPart { part, .. }: &ExpiringPart| {
+        of_record(part.key_base64.len(), memory_of(part), part.ttl_ms.is_some())
+    };
+    let send = |parts: Vec<ExpiringPart>, overdraws| async move {
+        to.client.import_collections(scope, &parts, to.merge, remembers, overdraws).await
+    };
+    to.overdraft.send(parts, bytes, send).await
 }
 
 /// Refuses a cluster that can't merge, before any string is stored.
@@ -106,27 +130,9 @@ pub(super) fn part(record: &Record, chunk: Chunk, merge: Option<ListEnd>) -> Exp
     ExpiringPart::new(Part { key_base64, kind, offset, members, more, upload: None, ttl_ms, create }, deadlines)
 }
 
-fn classify(PartResult { result, .. }: PartResult, kind: CollectionKind) -> Result<Stored, NotStored> {
-    let is_unknown = result.outcome.as_deref() == Some("unknown");
-    match result.kind.as_deref() {
-        _ if result.status == 200 => Ok(Stored::Joined),
-        _ if result.status == 208 => Ok(Stored::MergedBefore),
-        _ if result.is_done() => Ok(Stored::Now),
-        Some("urn:jumpgate:problem:exists") => Ok(Stored::Before(Some(kind))),
-        _ if is_unknown => {
-            let NotStored { reason, is_unreachable } = NotStored::of_result(result);
-            Err(NotStored {
-                reason: format!("the key has all of the collection, or is as it was: {reason}"),
-                is_unreachable,
-            })
-        }
-        _ => Err(NotStored::of_result(result)),
-    }
-}
-
 impl Importer {
     /// Takes a line of a collection that needs several parts, and waits until the cluster has them.
-    pub(super) async fn take_chunk(&mut self, line: u64, mut record: Record) {
+    pub(super) async fn take_chunk(&mut self, to: &Destination, line: u64, mut record: Record) {
         let Some(chunk) = record.chunk.take() else { return };
         let is_same = self.upload.as_ref().is_some_and(|it| it.key == record.key && it.kind == chunk.kind);
         if chunk.offset == 0 && chunk.members.is_empty() && !chunk.more {
@@ -151,7 +157,7 @@ impl Importer {
             self.discard(&mut upload).await;
             self.note_expired(upload.line, &record.key);
         } else {
-            self.send_chunk(line, &mut upload, &record, chunk).await;
+            self.send_chunk(to, line, &mut upload, &record, chunk).await;
         }
         self.upload = Some(upload).filter(|_| more);
     }
@@ -173,15 +179,17 @@ impl Importer {
         Upload { key: key.clone(), kind, line, offset: 0, id: None, is_skipped: false }
     }
 
-    async fn send_chunk(&mut self, line: u64, upload: &mut Upload, record: &Record, chunk: Chunk) {
+    async fn send_chunk(&mut self, to: &Destination, line: u64, upload: &mut Upload, record: &Record, chunk: Chunk) {
         let (mut left, mut deadlines) = (chunk.members.into_iter().peekable(), chunk.deadlines.into_iter());
         loop {
-            let members = take_page(&mut left, PAGE_MEMBERS as usize);
+            // The first part is empty, so the upload of an attempt whose answer was lost takes no memory.
+            let opens = upload.id.is_none() && self.dry_run.is_none();
+            let members = if opens { Vec::new() } else { take_page(&mut left, PAGE_MEMBERS as usize) };
             let (count, more) = (members.len() as u64, chunk.more || left.peek().is_some());
             let deadlines = deadlines.by_ref().take(members.len()).collect();
             let part =
                 part(record, Chunk { deadlines, ..Chunk::new(chunk.kind, upload.offset, more, members) }, self.merge);
-            match self.send_part(upload, part).await {
+            match self.send_part(to, upload, part).await {
                 Ok(Stored::Now) if more => upload.offset += count,
                 Ok(stored) => {
                     (upload.id, upload.is_skipped) = (None, true);
@@ -192,6 +200,7 @@ impl Importer {
                     return self.discard(upload).await;
                 }
             }
+            self.failing_since = None;
             self.report.bar.set_message(format!(
                 "{} keys, and {} members of the next",
                 self.keys_done(),
@@ -203,25 +212,30 @@ impl Importer {
         }
     }
 
-    async fn send_part(&mut self, upload: &mut Upload, mut part: ExpiringPart) -> Result<Stored, NotStored> {
+    async fn send_part(
+        &mut self,
+        to: &Destination,
+        upload: &mut Upload,
+        mut part: ExpiringPart,
+    ) -> Result<Stored, NotStored> {
         if let Some(dry_run) = &mut self.dry_run {
-            return dry_run.take_part(&upload.key, &part.part).map(|()| Stored::Now);
+            return dry_run.take_part(&upload.key, &part.part, true).map(|()| Stored::Now);
         }
         part.part.upload.clone_from(&upload.id);
-        let results = self.client.restore_expiring(Scope::of(&upload.key), &[part], self.merge).await;
+        let results = send(to, Scope::of(&upload.key), vec![part], true).await;
         let result = results.map_err(|error| NotStored::of(&error))?.swap_remove(0);
         upload.id = result.upload.clone().or(upload.id.take());
-        classify(result, upload.kind)
+        of_part(result, Some(upload.kind))
     }
 
     /// Frees what the cluster holds of `upload`, and skips its other lines.
     async fn discard(&mut self, upload: &mut Upload) {
-        if upload.id.is_some() {
+        if let Some(to) = self.destination.clone().filter(|_| upload.id.is_some()) {
             let (key_base64, kind, members) = (to_base64(upload.key.name()), upload.kind, Vec::new());
             let part =
                 Part { key_base64, kind, offset: 0, members, more: false, upload: None, ttl_ms: None, create: false };
             // If this fails, the members expire.
-            _ = self.send_part(upload, part.into()).await;
+            _ = self.send_part(&to, upload, part.into()).await;
         }
         (upload.id, upload.is_skipped) = (None, true);
     }

@@ -7,36 +7,31 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use indicatif::BinaryBytes;
 use jumpgate_client::client::{Client, ClientError};
-use jumpgate_commands::internal::merge::FINGERPRINT_BYTES;
 use jumpgate_types::api::members::{Member, Part};
 use jumpgate_types::api::stream_members::StreamMember;
 use jumpgate_types::api::{ClusterStatus, CollectionKind, Key, KeyError, KeySpace};
 use jumpgate_types::base::{Level, limits};
 
-use super::NotStored;
 use super::collections::part;
+use super::memory::LEDGER_ENTRY_BYTES;
+use super::outcome::NotStored;
 use super::record::Record;
 use super::redis_keys::{check_member, size_as_value, space_name, too_large};
 use super::report::Report;
+use super::strings;
 use crate::Failure;
 use crate::failure::explain;
+use crate::memory_estimate::{of_record, of_row};
 use crate::output::{Output, note, one_line};
 use crate::values::milliseconds;
 
-/// What a table accounts for a small record beyond its key and its value.
-const RECORD_OVERHEAD_BYTES: usize = 60;
-/// What a table accounts for a key's place in the expiry index, beside a second copy of the key.
-const EXPIRY_BYTES: usize = 96;
 /// A collection within these limits lies inside its head.
 const INLINE_MEMBERS_MAX: usize = 128;
 const INLINE_BYTES_MAX: usize = 1024;
 /// Any other has a tree, and a row with an address, a version and a hash for each member.
 const TREE_BYTES: usize = 416;
-const ROW_BYTES: usize = 30;
 /// The IDs and times in a stream's row that is no entry.
 const STREAM_ROW_BYTES: usize = 32;
-/// What a merged collection takes in its ledger, which is a sorted set.
-const LEDGER_BYTES: usize = 2 * FINGERPRINT_BYTES + ROW_BYTES + 50;
 
 /// What one copy of a key space needs.
 #[derive(Clone, Copy, Default)]
@@ -99,41 +94,43 @@ impl DryRun {
     /// Takes a string, or a collection that is one part.
     pub(super) fn take_record(&mut self, mut record: Record) -> Result<(), NotStored> {
         if let Some(chunk) = record.chunk.take() {
-            return self.take_part(&record.key, &part(&record, chunk, None).part);
+            let is_remembered = chunk.is_remembered;
+            return self.take_part(&record.key, &part(&record, chunk, None).part, is_remembered);
         }
-        let (ttl_ms, bytes) = (record.options.ttl.map(milliseconds), record.value.len());
-        self.rules.check(&record.key, record.key.level(), ttl_ms, bytes).map_err(refusal)?;
-        self.count(&record.key, ttl_ms, bytes);
+        let (ttl_ms, length) =
+            (record.options.ttl.map(milliseconds), record.value.len() + strings::length(&record.pieces));
+        self.rules.check(&record.key, record.key.level(), ttl_ms, length).map_err(NotStored::refused)?;
+        let in_pieces = !record.pieces.is_empty() && self.rules.level >= Level::FIFTH;
+        let rows = record.pieces.iter().map(|piece| of_row(piece.value.len(), false));
+        self.count(&record.key, ttl_ms, if in_pieces { TREE_BYTES + rows.sum::<usize>() } else { length });
         Ok(())
     }
 
     /// Takes the parts of a collection in their order.
-    pub(super) fn take_part(&mut self, key: &Key, part: &Part) -> Result<(), NotStored> {
+    pub(super) fn take_part(&mut self, key: &Key, part: &Part, is_remembered: bool) -> Result<(), NotStored> {
         if part.offset == 0 {
             (self.open_bytes, self.open_names) = Default::default();
         }
         let largest = part.members.iter().map(size_as_value).max().unwrap_or(0);
-        self.rules.check(key, Level::THIRD, part.ttl_ms, largest).map_err(refusal)?;
+        self.rules.check(key, Level::THIRD, part.ttl_ms, largest).map_err(NotStored::refused)?;
         for (member, number) in part.members.iter().zip(part.offset + 1..) {
-            check_member(member).map_err(refusal)?;
+            check_member(member).map_err(NotStored::refused)?;
             if part.kind != CollectionKind::List && name_of(member).is_some_and(|name| !self.open_names.insert(name)) {
-                return Err(refusal(format!("member {number} is in the {} twice", part.kind.name())));
+                return Err(NotStored::refused(format!("member {number} is in the {} twice", part.kind.name())));
             }
         }
         self.open_bytes += memory_of(part);
         if !part.more {
-            let is_remembered = self.is_merge && part.kind != CollectionKind::Stream;
-            self.count(key, part.ttl_ms, self.open_bytes + if is_remembered { LEDGER_BYTES } else { 0 });
+            let is_remembered = is_remembered && self.is_merge && part.kind != CollectionKind::Stream;
+            self.count(key, part.ttl_ms, self.open_bytes + if is_remembered { LEDGER_ENTRY_BYTES } else { 0 });
         }
         Ok(())
     }
 
     fn count(&mut self, key: &Key, ttl_ms: Option<u64>, bytes: usize) {
-        let key_bytes = key.as_bytes().len();
-        let expiry_bytes = if ttl_ms.is_some() { key_bytes + EXPIRY_BYTES } else { 0 };
         let need = self.needs.entry(key.space()).or_default();
         need.keys += 1;
-        need.bytes += (RECORD_OVERHEAD_BYTES + key_bytes + expiry_bytes + bytes) as u64;
+        need.bytes += of_record(key.as_bytes().len(), bytes, ttl_ms.is_some()) as u64;
     }
 
     fn total(&self) -> Need {
@@ -217,10 +214,6 @@ impl Rules {
     }
 }
 
-const fn refusal(reason: String) -> NotStored {
-    NotStored { reason, is_unreachable: false }
-}
-
 /// A hash of what no other member of a hash, a set, a sorted set or a stream may have, too.
 fn name_of(member: &Member) -> Option<u128> {
     let hash = match member {
@@ -241,7 +234,7 @@ struct Room {
 }
 
 /// About what a table accounts for these members. tests/redis_clients/import_export.py compares it with a cluster's figure.
-fn memory_of(Part { kind, offset, more, members, .. }: &Part) -> usize {
+pub(super) fn memory_of(Part { kind, offset, more, members, .. }: &Part) -> usize {
     let size = |member: &Member| match member {
         Member::Plain(value) => value.len(),
         Member::Scored(value, _) => size_of::<f64>() + value.len(),
@@ -253,28 +246,14 @@ fn memory_of(Part { kind, offset, more, members, .. }: &Part) -> usize {
     if is_small && *offset == 0 && !more && *kind != CollectionKind::Stream {
         return inline_bytes;
     }
-    // An item shares a leaf with others, unless its value is large.
-    let item = |beside: usize, bytes: usize| {
-        let packed = 2 + beside + bytes;
-        packed + packed.min(512) / 8 + if bytes > 256 { 64 } else { 10 }
-    };
     let rows = |member: &Member| match member {
-        Member::Plain(_) | Member::Field(..) => item(ROW_BYTES, size(member)),
-        // The order by score has a second item.
-        Member::Scored(..) => item(ROW_BYTES, size(member)) + item(8, size(member).min(256)),
+        Member::Plain(_) | Member::Field(..) => of_row(size(member), false),
+        Member::Scored(..) => of_row(size(member), true),
         Member::Stream(part) => match **part {
-            StreamMember::Entry(..) => item(ROW_BYTES, size(member)),
-            StreamMember::Pending(_) => 2 * item(ROW_BYTES, STREAM_ROW_BYTES),
-            _ => item(ROW_BYTES, STREAM_ROW_BYTES + size(member)),
+            StreamMember::Entry(..) => of_row(size(member), false),
+            StreamMember::Pending(_) => 2 * of_row(STREAM_ROW_BYTES, false),
+            _ => of_row(STREAM_ROW_BYTES + size(member), false),
         },
     };
     members.iter().map(rows).sum::<usize>() + if *offset == 0 { TREE_BYTES } else { 0 }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn a_record_has_the_overhead_that_a_table_accounts() {
-        assert_eq!(super::RECORD_OVERHEAD_BYTES, jumpgate_core::store::RECORD_OVERHEAD_BYTES);
-    }
 }

@@ -59,7 +59,9 @@ fn decoded(start: Vec<u8>, source: Reader) -> io::Result<Reader> {
         mark if *mark == MARK => Ok(source),
         LITTLE_ENDIAN => Ok(buffered(Utf16::new(source, u16::from_le_bytes))),
         BIG_ENDIAN => Ok(buffered(Utf16::new(source, u16::from_be_bytes))),
-        ZIP => Err(io::Error::other("it is a ZIP archive, as spreadsheets are; save the table as \"CSV UTF-8\"")),
+        ZIP => Err(io::Error::other(
+            "it is a ZIP archive; unpack it first, or if it is a spreadsheet, save the table as \"CSV UTF-8\"",
+        )),
         GZIP => Err(io::Error::other("it is compressed twice")),
         _ => Ok(buffered(Cursor::new(start).chain(source))),
     }

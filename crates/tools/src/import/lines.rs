@@ -18,7 +18,7 @@ use super::encoding::{self, GZIP, READ_AHEAD_BYTES, Reader};
 use super::record::Record;
 use super::redis_keys::Choice;
 use super::table::{self, TableOptions};
-use super::{json, rdb};
+use super::{json, not_text, rdb};
 use crate::backup::folder::ENDING;
 use crate::{Failure, NewFileBackup, backup};
 
@@ -66,6 +66,10 @@ pub(super) enum Content {
     /// The keys of a Redis or a backup follow; about so many.
     Keys {
         keys: u64,
+    },
+    /// The source is a backup, whose chosen keys take about so much memory.
+    Backup {
+        memory_bytes: u64,
     },
     /// What a Redis or a backup has that can't be kept. The import goes on.
     Lost(String),
@@ -213,6 +217,17 @@ fn read_chunks(source: Reader, file: Option<File>, reading: &Reading, outlet: Ou
         let result = restore.and_then(|it| it.run(Cursor::new(sample).chain(input.source), file, &mut input.outlet));
         return input.outlet.finish(result);
     }
+    let has_records = || sample.split(|byte| *byte == b'\n').any(|line| line.starts_with(b"{\"key\""));
+    if is_table.is_ok()
+        && !is_rdb(&sample)
+        && let Some(reason) = not_text::reason(
+            &sample,
+            file.as_ref(),
+            options.is_table() || table::is_known(&sample, options) || has_records(),
+        )
+    {
+        return input.outlet.finish(Err(Failure::Failed(format!("{reason}. Nothing was stored"))));
+    }
     // Otherwise a file that has lost its beginning, or all, might pass as a table.
     if let Some(named) = named.filter(|_| is_table.is_ok() && !json::begins(&sample) && !is_rdb(&sample)) {
         let reason = format!("it doesn't begin as {named} does. Nothing was stored");
@@ -342,7 +357,7 @@ pub(crate) mod testing {
             Content::Bad(reason) => format!("{number}! {reason}"),
             Content::Note(note) | Content::Lost(note) => format!("{number}? {note}"),
             Content::Failed(failure) => format!("{failure:?}"),
-            Content::Checked | Content::Keys { .. } => String::new(),
+            Content::Checked | Content::Keys { .. } | Content::Backup { .. } => String::new(),
         };
         chunks.into_iter().flatten().map(tell).filter(|text| !text.is_empty()).collect()
     }

@@ -17,6 +17,7 @@ use jumpgate_commands::loaded_scripts::Request;
 use jumpgate_types::api::batch::BatchOpJson;
 use jumpgate_types::api::json::{Keyed, from_base64, is_doubtful, whole_number};
 use jumpgate_types::api::members::{Member, check_deadlines};
+use jumpgate_types::api::string_parts::Piece;
 use jumpgate_types::api::{
     CollectionKind, Consistency, ContentType, Database, HeadersJson, Key, KeySpace, Match, Precondition, PutMode,
     Scope, UPLOADS,
@@ -26,7 +27,8 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::collections::Chunk;
-use super::{NotStored, Stored, is_kept};
+use super::outcome::{NotStored, Stored, is_kept};
+use super::strings;
 use crate::MergeUpload;
 use crate::backup::survey::may_be_manifest;
 use crate::export::is_unknown_scope;
@@ -48,6 +50,8 @@ pub(super) struct Record {
     pub(super) written: Written,
     /// Members of a collection, instead of `value`.
     pub(super) chunk: Option<Chunk>,
+    /// A long string without its runs of zeros, instead of `value`.
+    pub(super) pieces: Vec<Piece>,
 }
 
 /// How a value was written.
@@ -212,13 +216,21 @@ impl Record {
             return Err(format!("ttl_ms of {key} is 0; it is at least 1"));
         }
         let options = PutOptions { content_type, ttl: ttl_ms.map(Duration::from_millis), ..PutOptions::default() };
-        Ok(Self { key, value: value.into(), options, expires_at_ms: line.expires_at_ms, written, chunk })
+        Ok(Self {
+            key,
+            value: value.into(),
+            options,
+            expires_at_ms: line.expires_at_ms,
+            written,
+            chunk,
+            pieces: Vec::new(),
+        })
     }
 
     /// The library of functions with this code.
     pub(super) fn of_library(code: Bytes) -> Self {
         let (key, options) = (Request::libraries_key(), PutOptions::default());
-        Self { key, value: code, options, expires_at_ms: None, written: Written::Text, chunk: None }
+        Self { key, value: code, options, expires_at_ms: None, written: Written::Text, chunk: None, pieces: Vec::new() }
     }
 
     /// Whether its value is the code of a library.
@@ -246,9 +258,10 @@ impl Record {
         self.value_bytes().div_ceil(3) * 4 + self.key.as_bytes().len() * 6 + content_type * 6 + OP_BYTES
     }
 
-    /// The size of its value, or of its members.
+    /// The size of its value, of its pieces, or of its members.
     pub(super) fn value_bytes(&self) -> usize {
-        self.chunk.as_ref().map_or(self.value.len(), |chunk| chunk.members.iter().map(Member::bytes).sum())
+        let members = self.chunk.iter().flat_map(|chunk| &chunk.members).map(Member::bytes);
+        members.chain(self.pieces.iter().map(strings::piece_bytes)).sum::<usize>() + self.value.len()
     }
 
     pub(super) fn to_op(&self, mode: PutMode) -> Keyed<BatchOpJson> {
@@ -283,7 +296,7 @@ impl Record {
             let known = present.as_ref().map(|value| &value.bytes[..]);
             let Some(value) = merge(&self.value, known) else {
                 let reason = "the file's old contents are just being deleted: import it again in a minute".to_owned();
-                return Err(NotStored { reason, is_unreachable: false });
+                return Err(NotStored::refused(reason));
             };
             let if_match = present.map(|value| Match::Versions(vec![value.version]));
             let if_none_match = if if_match.is_none() { Some(Match::Any) } else { None };
@@ -297,11 +310,12 @@ impl Record {
         }
     }
 
-    pub(super) async fn put(self, client: &Client) -> Result<Stored, NotStored> {
-        let put = async || client.put(&self.key, self.value.clone(), &self.options).await.map(drop);
-        let is_long = self.value.len() > limits::VALUE_BYTES_DEFAULT && self.options.content_type.is_none();
-        let stored =
-            if is_long { client.restore_string(&self.key, &self.value, &self.options).await } else { put().await };
+    /// Stores a string in one request.
+    pub(super) async fn put(&self, client: &Client) -> Result<Stored, NotStored> {
+        let value = if self.pieces.is_empty() { self.value.clone() } else { strings::joined(&self.pieces) };
+        let put = async || client.put(&self.key, value.clone(), &self.options).await.map(drop);
+        let is_long = value.len() > limits::VALUE_BYTES_DEFAULT && self.options.content_type.is_none();
+        let stored = if is_long { client.restore_string(&self.key, &value, &self.options).await } else { put().await };
         let stored = match stored {
             // Below level 4, `[limits] value` may still allow it.
             Err(error) if is_long && is_unknown_scope(&error) => put().await,

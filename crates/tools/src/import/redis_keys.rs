@@ -215,7 +215,15 @@ impl<'a> RedisKeys<'a> {
 }
 
 fn record(key: Key, value: Bytes, chunk: Option<Chunk>) -> Record {
-    Record { key, value, options: PutOptions::default(), expires_at_ms: None, written: Written::Text, chunk }
+    Record {
+        key,
+        value,
+        options: PutOptions::default(),
+        expires_at_ms: None,
+        written: Written::Text,
+        chunk,
+        pieces: Vec::new(),
+    }
 }
 
 /// What `[limits] value` bounds of a member: all of a stream's entry, or else the longest string.

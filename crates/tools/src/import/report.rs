@@ -22,6 +22,8 @@ pub(super) struct Report {
     pub(super) bar: ProgressBar,
     /// The source has keys instead of lines.
     has_keys: bool,
+    /// If the source is a backup: about how much memory its chosen keys take.
+    pub(super) backup_bytes: Option<u64>,
     named_max: u64,
     notes: u64,
     /// The things that can't be kept.
@@ -39,7 +41,7 @@ impl Report {
         bar.set_style(style(template));
         bar.enable_steady_tick(TICK);
         let named_max = if names_all { u64::MAX } else { NAMED_MAX };
-        Self { name, bar, has_keys: false, named_max, notes: 0, lost: 0, failure: None }
+        Self { name, bar, has_keys: false, backup_bytes: None, named_max, notes: 0, lost: 0, failure: None }
     }
 
     /// Shows what a line has to tell. Returns its record, or why it has none that can be read.
@@ -63,6 +65,7 @@ impl Report {
                 self.bar.set_length(keys);
                 self.bar.reset();
             }
+            Content::Backup { memory_bytes } => self.backup_bytes = Some(memory_bytes),
             Content::Failed(failure) => self.failure = Some(failure),
         }
         None

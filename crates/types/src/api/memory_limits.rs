@@ -1,5 +1,7 @@
 //! A node's limits of memory.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 /// The member `memory` of `/v1/limits`: how much memory one node may use.
@@ -40,5 +42,25 @@ impl MemoryLimits {
     pub fn with_limit_in_force(self, data_bytes: u64) -> Self {
         let data_bytes_after_upgrade = Some(self.data_bytes).filter(|later| *later != data_bytes);
         Self { data_bytes, data_bytes_after_upgrade, ..self }
+    }
+}
+
+/// How full the nodes with primaries are, and what they have evicted: `/v1/cluster/memory`. Since level 5.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemoryUse {
+    /// The data of the fullest node.
+    pub memory_bytes: u64,
+    /// The lowest `[limits] memory`.
+    pub memory_limit_bytes: u64,
+    /// The number of keys that each shard of each process has evicted. The names are opaque.
+    pub evicted_keys: BTreeMap<String, u64>,
+}
+
+impl MemoryUse {
+    /// The number of keys that were evicted since `earlier`. A process that has ended meanwhile isn't counted.
+    #[must_use]
+    pub fn evicted_since(&self, earlier: &Self) -> u64 {
+        let before = |shard| earlier.evicted_keys.get(shard).copied().unwrap_or(0);
+        self.evicted_keys.iter().map(|(shard, keys)| keys.saturating_sub(before(shard))).sum()
     }
 }

@@ -11,6 +11,7 @@
 //! | `scope` | [`Scope`]: the keys that a route, a listing or a feed is about |
 //! | `collection` | [`CollectionKind`], [`CollectionId`]: heads of collections, and the keys of their rows |
 //! | `members` | pages of a collection's members, and parts that restore one |
+//! | `string_parts` | parts that restore a string |
 //! | `content` | the headers that are stored with a content type |
 //! | `request` | [`Request`], [`Operation`], [`Precondition`] |
 //! | `redis` | Redis' commands and replies, which requests and answers can carry |
@@ -59,6 +60,7 @@ mod scope;
 mod status;
 mod stream_id;
 pub mod stream_members;
+pub mod string_parts;
 
 pub use admin::{AdminAction, AdminReport, AdminRequest, LastCopies, Prospect, Recovered};
 pub use backup::{LAST_BACKUP, LastBackup};
@@ -75,7 +77,7 @@ pub use journal::{JournalStatus, LossAtStart, NodeJournal};
 pub use kept::{KeptStatus, SetAsideStatus};
 pub use key::{ContentType, FILES, Key, KeyError, RESERVED, UPLOADS};
 pub use key_space::{Database, KeySpace};
-pub use memory_limits::MemoryLimits;
+pub use memory_limits::{MemoryLimits, MemoryUse};
 pub use request::{BatchPart, Change, Consistency, Match, Operation, Precondition, PutMode, Request, Returns};
 pub use response::{Item, Page, Response, Value};
 pub use scope::Scope;

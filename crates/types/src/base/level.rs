@@ -52,7 +52,10 @@ impl Level {
                 "`jumpgate backup` saves each database at one moment; `export --format rdb`, DUMP and RESTORE have Redis' format",
                 "a million keys change together, scripts have 5 s, strings have up to 128 MiB, and SCAN outlasts a failover",
             ],
-            Self::FIFTH => &["a restore needs no more memory than its keys had, and stores long strings in pieces"],
+            Self::FIFTH => &[
+                "a backup fits into nodes of the size that it came from, and an import reports evictions",
+                "a tracked read waits for earlier invalidations, and cluster clients can load functions at every node",
+            ],
             _ => &[],
         }
     }

@@ -21,6 +21,7 @@ struct Backup {
     end: End,
     part_members: usize,
     ttl_ms: Option<u64>,
+    is_remembered: bool,
 }
 
 impl Backup {
@@ -31,12 +32,14 @@ impl Backup {
             (Some((name, it)), CollectionKind::Hash) => Member::Field(name.as_bytes().into(), it.as_bytes().into()),
             (Some((name, it)), _) => Member::Scored(name.as_bytes().into(), it.parse().expect("a score")),
         };
-        Self { kind, members: words.split(' ').map(member).collect(), end: End::Right, part_members: 2, ttl_ms: None }
+        let members = words.split(' ').map(member).collect();
+        Self { kind, members, end: End::Right, part_members: 2, ttl_ms: None, is_remembered: true }
     }
 
     fn steps(&self) -> Vec<Step> {
         let staging = key(if self.members.len() > self.part_members { "staging" } else { "k" });
-        let keys = Keys { key: &key("k"), staging: &staging, ledger: &key("ledger") };
+        let keys =
+            Keys { key: &key("k"), staging: &staging, ledger: &key("ledger"), is_remembered: self.is_remembered };
         let step = |(nth, members): (usize, &[Member])| {
             let (offset, members) = (nth * self.part_members, members.to_vec());
             let more = offset + members.len() < self.members.len();
@@ -131,6 +134,16 @@ fn a_merge_is_remembered_for_a_day_whatever_workers_take() {
         assert_eq!(backup.merge(&mut store), Merged::Joined);
         store.check("llen k -> :10\nzcard ledger -> :1");
     });
+}
+
+#[test]
+fn an_unremembered_merge_reads_the_ledger_and_adds_nothing_to_it() {
+    let (mut store, remembered) = (Store::new(), Backup::of(CollectionKind::List, "a b"));
+    let unremembered = Backup { is_remembered: false, ..remembered.clone() };
+    assert_eq!(unremembered.merge(&mut store), Merged::Stored);
+    store.check("exists ledger -> :0\ndel k -> :1");
+    assert_eq!(remembered.merge(&mut store), Merged::Stored);
+    assert_eq!(unremembered.merge(&mut store), Merged::Repeated);
 }
 
 #[test]

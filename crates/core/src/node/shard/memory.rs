@@ -6,10 +6,15 @@
 //! The shard keeps a balance: evictions add to it, writes take from it. `eviction` finds the shard that evicts, and
 //! `candidates` the value. All shards of a node share its memory, because one key or tag may have most of the data.
 
+use std::sync::Arc;
+
+use jumpgate_commands::image;
+use jumpgate_commands::internal::memory_use::ShardMemory;
 use jumpgate_commands::source::MemoryQuota;
-use jumpgate_types::api::{Change, Consistency, Key, Operation, UPLOADS};
+use jumpgate_types::api::{Change, Consistency, Key, Operation, Response, UPLOADS};
 use jumpgate_types::base::rule::{Rule, forbids};
 use jumpgate_types::base::{Blob, Instant, PartitionId, SlotSet, WhenFull};
+use jumpgate_types::redis::{Reply, RunReplies};
 
 use super::eviction::{Progress, STEPS_BY_WRITE_MAX};
 use super::{ShardCore, Work};
@@ -43,6 +48,20 @@ impl ShardCore {
     /// Notes how much memory the other shards of this node use.
     pub const fn handle_neighbours(&mut self, others_bytes: u64) {
         self.others_bytes = others_bytes;
+    }
+
+    /// Answers the run that asks how full this node is.
+    #[cold]
+    pub(super) fn tell_memory_use(&mut self, work: &Work) {
+        let answer = image::encoded(&ShardMemory {
+            node: self.view.me,
+            shard: self.id.0,
+            evicted_keys: self.evictor.keys,
+            memory_bytes: self.node_bytes(),
+            memory_limit_bytes: self.options.memory_bytes_max_at(self.view.level),
+        });
+        let replies = RunReplies { replies: Arc::new(vec![Reply::Text(answer.into())]), ..RunReplies::default() };
+        self.reply(work.origin, Ok(Response::Run(replies)));
     }
 
     /// Whether `work`, a write to the partition at `index`, may begin. Evicts values for it if that is configured.

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_commands::image;
+use jumpgate_commands::internal::memory_use;
 use jumpgate_commands::packed::Packing;
 use jumpgate_commands::retry::{KEPT_BUSY, TURN_IS_OVER};
 use jumpgate_commands::run::{self, Outcome};
@@ -215,6 +216,9 @@ impl ShardCore {
             && let Some(cursor) = image::cursor_in(&run)
         {
             return self.read_image(now, partition, work, cursor);
+        }
+        if attempt == Attempt::Read && memory_use::is_asked_by(&run) {
+            return self.tell_memory_use(&work);
         }
         let Some(mut work) = self.admit_blocking(now, partition, work) else { return };
         let clock = self.runs.clock(now);

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Buf;
 use futures_util::Stream;
 use jumpgate_commands::image::{self, Cursor, PART_BYTES};
-use jumpgate_types::api::{self, Error, Key, LastBackup, Operation};
+use jumpgate_types::api::{self, Error, LastBackup, Operation};
 use jumpgate_types::codec;
 use jumpgate_types::redis::Attempt;
 use tokio::time::Instant;
@@ -62,8 +62,7 @@ async fn part(
     timeout: Duration,
 ) -> HandlerResult {
     let begun = Instant::now();
-    let nth = |nth: usize| Key::new(nth.to_string()).expect("a number is a key");
-    let route = shared.image_routes.of(&*shared.core, partition, nth).await?;
+    let route = shared.route_to(partition).await?;
     let route = route.ok_or_else(|| Problem::bad_request(format!("the cluster has no partition {partition}")))?;
     let mut charge = shared.pages.reserve_bytes(2 * PART_BYTES, true, timeout).await?;
     let timeout = timeout.saturating_sub(begun.elapsed()).max(Duration::from_millis(1));

@@ -51,7 +51,7 @@ where
         loaded.map_err(|_| Problem::internal())?.map_err(|it| Problem::bad_request(it.detail.into_owned()))?;
     let change = if creates { Change::Append(vec![library]) } else { Change::Replace(vec![library]) }.encode()?;
     call.confirm(shared)?;
-    match execute(shared, call, Request::key(), Request::ChangeLibraries(&change).step()).await {
+    match execute(shared, call, Request::key(), Request::ChangeLibraries(&change).step(), &shared.restores).await {
         Some(Reply::List(_)) => Ok(StatusCode::NO_CONTENT.into_response()),
         Some(Reply::Error(failure)) if functions::is_taken(&failure) => Err(Problem::exists()),
         Some(Reply::Error(failure)) => Err(failure.into()),

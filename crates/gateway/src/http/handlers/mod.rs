@@ -6,6 +6,8 @@
 //! | `/v1/kv` | `list`, and `delete_prefix` for DELETE |
 //! | `/v1/search` | `search` |
 //! | `/v1/members/{key}`, `/v1/restore`, `/v1/merge` | `members`, `restore` |
+//! | `/v1/strings/…` | `strings`, and `restore` for parts |
+//! | `/v1/cluster/memory` | `memory_use` |
 //! | `/v1/held` | `held` |
 //! | `/v1/backup/part`, `/v1/backup/done` | `backup` |
 //! | `/v1/batch` | `batch` |
@@ -31,6 +33,7 @@ pub(super) mod kv;
 pub(super) mod list;
 pub(super) mod local;
 pub(super) mod members;
+pub(super) mod memory_use;
 mod openapi;
 mod patch;
 mod relay;

@@ -11,7 +11,7 @@ use warp::reply::Response;
 use crate::http::answers::compress;
 
 /// The routes that every scope has.
-const ROUTES: [&str; 14] = [
+const ROUTES: [&str; 15] = [
     "/kv",
     "/kv/{key}",
     "/members/{key}",
@@ -20,6 +20,7 @@ const ROUTES: [&str; 14] = [
     "/merge",
     "/strings/read",
     "/strings/restore",
+    "/strings/parts",
     "/batch",
     "/feed",
     "/feed/sse",

@@ -1,21 +1,24 @@
-//! `/v1/restore` and `/v1/merge`: store whole collections, or join them with those that are there, for imports.
+//! `/v1/restore`, `/v1/merge` and `/v1/strings/parts`: store collections and strings for imports, or join collections with those
+//! that are there.
 //!
-//! A collection may come in several parts. Those are gathered under a staging key of the same partition, so that the last one
+//! A value may come in several parts. Those are gathered under a staging key of the same partition, so that the last one
 //! can rename it in one step. The *upload* is the random number in its name. Clients need no permission for that key.
 //!
 //! A merge has a route of its own, because an earlier release would ignore a parameter and replace the key.
 
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Buf;
 use futures_util::{Stream, StreamExt as _, stream};
 use jumpgate_commands::internal::merge::{Keys, Merged, merge_step};
-use jumpgate_commands::internal::{self, End};
-use jumpgate_commands::lane::{Client, Lane, OpenRuns, Queued};
+use jumpgate_commands::internal::string_parts::restore_string_step;
+use jumpgate_commands::internal::{self, End, LastPart, upload_number};
+use jumpgate_commands::lane::{Client, Lane, Numbering, Queued};
 use jumpgate_types::api::batch::BatchResultJson;
 use jumpgate_types::api::json::{from_base64, read_body};
 use jumpgate_types::api::members::{ExpiringPart, PartResult, PartResultsJson, STAGING};
+use jumpgate_types::api::string_parts::StringPart;
 use jumpgate_types::api::{Key, KeySpace};
 use jumpgate_types::base::{Level, limits};
 use jumpgate_types::redis::{Access, Protocol, Reply, Step};
@@ -28,7 +31,7 @@ use crate::http::answers::{HandlerResult, ONLY_POST, json, other_method};
 use crate::http::problem::Problem;
 use crate::http::request::body::{Body, BodyLimit};
 use crate::http::request::call::{Call, key_named};
-use crate::shared::clock::now;
+use crate::shared::clock::{millis_now, now};
 use crate::shared::partition_keys::{NAMES_TRIED_MAX, PartitionKeys, partition_of};
 use crate::shared::{GRACE, Shared, wait};
 
@@ -39,20 +42,46 @@ const MEMBERS_AT_ONCE: usize = 40_000;
 /// The largest body, in percent of the largest field with its value: base64 adds a third.
 const BODY_PERCENT: usize = 150;
 
+/// What a request does with its parts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Route {
+    Restore,
+    Merge,
+    Strings,
+}
+
 /// The body of a request.
 #[derive(serde::Deserialize)]
 #[serde(deny_unknown_fields)]
-struct PartsJson {
-    parts: Vec<ExpiringPart>,
+struct PartsJson<P> {
+    parts: Vec<P>,
+}
+
+enum AnyPart {
+    Collection(ExpiringPart),
+    String(StringPart),
+}
+
+/// The fields that both kinds of part have.
+struct Envelope<'a> {
+    key_base64: &'a str,
+    offset: u64,
+    /// The number of members or pieces.
+    count: usize,
+    more: bool,
+    upload: Option<&'a str>,
+    ttl_ms: Option<u64>,
+    create: bool,
 }
 
 /// What the parts of one merge request share.
 struct Merge {
     end: End,
+    remembers: bool,
     ledgers: PartitionKeys,
 }
 
-pub(crate) async fn handle<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>, is_merge: bool) -> HandlerResult
+pub(crate) async fn handle<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>, route: Route) -> HandlerResult
 where
     S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
     B: Buf,
@@ -62,65 +91,110 @@ where
     }
     refuse_forms_of_pages(call)?;
     call.redirect(shared)?;
-    let merge = is_merge.then(|| Merge::of(call)).transpose()?;
+    let merge = (route == Route::Merge).then(|| Merge::of(call)).transpose()?;
+    let overdraws = call.query().switch("overdraft")?;
+    if (overdraws || merge.as_ref().is_some_and(|merge| !merge.remembers)) && shared.core.level() < Level::FIFTH {
+        return Err(Problem::level_too_low(Level::FIFTH));
+    }
     let member_bytes = (2 * shared.string_bytes_max()).min(limits::MEMBER_BYTES_MAX);
     let limit = BodyLimit::Batch(member_bytes * BODY_PERCENT / 100 + 2 * limits::BATCH_BYTES_MIN);
     let (bytes, _charge) = body.read_json(limit, &shared.options, &shared.pool).await?;
     // A million members would keep the worker for too long.
-    let parsed = spawn_blocking(move || read_body(&bytes)).await.map_err(|_| Problem::internal())?;
-    let PartsJson { parts } = parsed.map_err(Problem::bad_request)?;
+    let parsed = spawn_blocking(move || parts_in(&bytes, route)).await.map_err(|_| Problem::internal())?;
+    let parts = parsed.map_err(Problem::bad_request)?;
     if parts.len() > limits::BATCH_OPS_MAX {
         return Err(Problem::batch_too_large(format!("at most {} parts are allowed", limits::BATCH_OPS_MAX)));
     }
-    let members_max = parts.iter().map(|it| it.part.members.len()).fold(1, usize::max);
+    let members_max = parts.iter().map(|part| part.envelope().count).fold(1, usize::max);
     let at_once = (MEMBERS_AT_ONCE / members_max).clamp(1, PARTS_AT_ONCE);
     let results = stream::iter(parts).map(|part| async {
         let failed = |problem: Problem| PartResult { result: problem.into_result(true), upload: None };
-        restore(shared, call, part, merge.as_ref()).await.unwrap_or_else(failed)
+        restore(shared, call, part, merge.as_ref(), overdraws).await.unwrap_or_else(failed)
     });
     json(&PartResultsJson { results: results.buffered(at_once).collect().await })
+}
+
+fn parts_in(body: &[u8], route: Route) -> Result<Vec<AnyPart>, String> {
+    if route == Route::Strings {
+        read_body(body).map(|PartsJson { parts }| parts.into_iter().map(AnyPart::String).collect())
+    } else {
+        read_body(body).map(|PartsJson { parts }| parts.into_iter().map(AnyPart::Collection).collect())
+    }
+}
+
+impl AnyPart {
+    fn envelope(&self) -> Envelope<'_> {
+        match self {
+            Self::Collection(ExpiringPart { part, .. }) => Envelope {
+                key_base64: &part.key_base64,
+                offset: part.offset,
+                count: part.members.len(),
+                more: part.more,
+                upload: part.upload.as_deref(),
+                ttl_ms: part.ttl_ms,
+                create: part.create,
+            },
+            Self::String(part) => Envelope {
+                key_base64: &part.key_base64,
+                offset: part.offset,
+                count: part.pieces.len(),
+                more: part.more,
+                upload: part.upload.as_deref(),
+                ttl_ms: part.ttl_ms,
+                create: part.create,
+            },
+        }
+    }
 }
 
 async fn restore(
     shared: &Shared,
     call: &Call,
-    expiring: ExpiringPart,
+    part: AnyPart,
     merge: Option<&Merge>,
+    overdraws: bool,
 ) -> Result<PartResult, Problem> {
-    let part = &expiring.part;
-    if !expiring.fields_expire_at_ms.is_empty() && shared.core.level() < Level::FOURTH {
+    let has_deadlines = matches!(&part, AnyPart::Collection(part) if !part.fields_expire_at_ms.is_empty());
+    if has_deadlines && shared.core.level() < Level::FOURTH {
         return Err(Problem::level_too_low(Level::FOURTH));
     }
-    let name = from_base64(&part.key_base64).map_err(|why| Problem::bad_request(format!("key_base64 is {why}")))?;
+    let Envelope { key_base64, offset, count, more, upload, ttl_ms, create } = part.envelope();
+    let name = from_base64(key_base64).map_err(|why| Problem::bad_request(format!("key_base64 is {why}")))?;
     let key = key_named(call.scope(), &name, shared.options.key_bytes_max)?;
     call.may_key(shared, Role::Write, key.name())?;
     call.confirm(shared)?;
-    if part.members.len() > limits::PAGE_ITEMS_MAX {
+    if count > limits::PAGE_ITEMS_MAX {
         return Err(Problem::batch_too_large(format!("a part has at most {} members", limits::PAGE_ITEMS_MAX)));
     }
-    if part.ttl_ms.is_some_and(|ttl_ms| !(1..=limits::TTL_MS_MAX).contains(&ttl_ms)) {
+    if ttl_ms.is_some_and(|ttl_ms| !(1..=limits::TTL_MS_MAX).contains(&ttl_ms)) {
         return Err(Problem::bad_request("ttl_ms is from 1 to 100 years; leave it out to keep a collection for ever"));
     }
-    if part.create && merge.is_some() {
+    if create && merge.is_some() {
         return Err(Problem::bad_request("create is for /restore; a merge keeps what is present anyway"));
     }
     let no_upload = || Problem::bad_request("a later part needs the upload from the result of the first one");
-    let upload = match &part.upload {
+    let upload = match upload {
         Some(text) => Some(u64::from_str_radix(text, 16).map_err(|_| no_upload())?),
-        None if part.offset > 0 => return Err(no_upload()),
-        None if part.more => Some(new_upload(shared, &key).await?),
+        None if offset > 0 => return Err(no_upload()),
+        None if more => Some(new_upload(shared, &key).await?),
         None => None,
     };
     let staging = upload.map_or_else(|| key.clone(), |upload| staging_key(&key, upload));
-    let more = part.more;
-    let step = match merge {
-        Some(merge) => {
+    let step = match (part, merge) {
+        (AnyPart::Collection(part), Some(merge)) => {
             let ledger = merge.ledger_of(shared, &key).await?;
-            merge_step(Keys { key: &key, staging: &staging, ledger: &ledger }, expiring, merge.end)?
+            let keys = Keys { key: &key, staging: &staging, ledger: &ledger, is_remembered: merge.remembers };
+            merge_step(keys, part, merge.end)?
         }
-        None => internal::restore_step(&key, &staging, &expiring)?,
+        (AnyPart::Collection(part), None) => internal::restore_step(&key, &staging, &part)?,
+        (AnyPart::String(part), _) => restore_string_step(&key, &staging, &part)?,
     };
-    let merged = match execute(shared, call, key, step).await {
+    let step = if overdraws { internal::overdrawing(&step) } else { step };
+    let reply = match upload.filter(|_| offset > 0 && !more).map(|upload| LastPart::new(upload, &step)) {
+        Some(last_part) => execute(shared, call, key, step, &Mutex::new(last_part)).await,
+        None => execute(shared, call, key, step, &shared.restores).await,
+    };
+    let merged = match reply {
         Some(Reply::Number(number)) => Merged::of(number),
         Some(Reply::Error(failure)) => return Err(failure.into()),
         _ => None,
@@ -147,7 +221,7 @@ fn staging_key(key: &Key, upload: u64) -> Key {
 async fn new_upload(shared: &Shared, key: &Key) -> Result<u64, Problem> {
     let wanted = partition_of(&*shared.core, key)?;
     for _ in 0..NAMES_TRIED_MAX {
-        let upload = rand::random();
+        let upload = upload_number(millis_now(), rand::random());
         if partition_of(&*shared.core, &staging_key(key, upload))? == wanted {
             return Ok(upload);
         }
@@ -163,7 +237,8 @@ impl Merge {
             Some("right") | None => End::Right,
             Some(_) => return Err(Problem::bad_request("end is left or right")),
         };
-        Ok(Self { end, ledgers: PartitionKeys::default() })
+        let remembers = call.query().text("remember")?.is_none() || call.query().switch("remember")?;
+        Ok(Self { end, remembers, ledgers: PartitionKeys::default() })
     }
 
     /// All keys of a request are in one key space.
@@ -179,8 +254,14 @@ fn ledger_key(space: KeySpace, nth: usize) -> Key {
 }
 
 /// Has the primary of `key` execute `step` once, also across a failover.
-pub(super) async fn execute(shared: &Shared, call: &Call, key: Key, step: Step) -> Option<Reply> {
-    let runs = || -> MutexGuard<'_, OpenRuns> { shared.restores.lock().unwrap_or_else(PoisonError::into_inner) };
+pub(super) async fn execute(
+    shared: &Shared,
+    call: &Call,
+    key: Key,
+    step: Step,
+    numbering: &Mutex<impl Numbering>,
+) -> Option<Reply> {
+    let runs = || numbering.lock().unwrap_or_else(PoisonError::into_inner);
     let access = Access { may_flush: false, ..Access::ALL };
     let mut lane = Lane::new(key);
     lane.push(Queued { step, is_read: false, is_unproven: false });

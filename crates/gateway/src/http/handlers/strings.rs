@@ -77,7 +77,7 @@ where
         words.iter().collect::<Words>()
     });
     let step = Step::Call(words.await.map_err(|_| Problem::internal())?.into());
-    let reply = execute(shared, call, key, step).await;
+    let reply = execute(shared, call, key, step, &shared.restores).await;
     drop(charge);
     match reply {
         Some(Reply::Status(_)) => Ok(StatusCode::NO_CONTENT.into_response()),

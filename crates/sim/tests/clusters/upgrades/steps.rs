@@ -150,7 +150,7 @@ impl Primary {
     }
 
     fn merge_staged(&mut self, name: &str, staging: &str, part: ExpiringPart, end: End) {
-        let keys = merge::Keys { key: &key(name), staging: &key(staging), ledger: &key("ledger") };
+        let keys = merge::Keys { key: &key(name), staging: &key(staging), ledger: &key("ledger"), is_remembered: true };
         self.execute(merge::merge_step(keys, part, end).expect("it is small"));
     }
 }

@@ -1,0 +1,50 @@
+//! `/v1/cluster/memory`: how full the cluster is, and how many keys it has evicted. An import asks before and after its work.
+//!
+//! The status has the evictions of only one node, and its sizes are a moment old. So this route asks the primary of every partition.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream};
+use jumpgate_commands::internal::memory_use::{self, ShardMemory};
+use jumpgate_types::api::{MemoryUse, Operation, Response};
+use jumpgate_types::redis::Attempt;
+use tokio::time::Instant;
+
+use crate::http::answers::{HandlerResult, ONLY_READ, json, other_method};
+use crate::http::problem::Problem;
+use crate::http::request::call::Call;
+use crate::shared::Shared;
+
+pub(crate) const PATH: &str = "/v1/cluster/memory";
+
+/// Long enough for a failover. Partitions without a primary after this time are left out.
+const AWAITED_FOR: Duration = Duration::from_secs(2);
+/// The time for each partition that is asked later.
+const LATE_TIMEOUT: Duration = Duration::from_millis(50);
+const ASKED_AT_ONCE: usize = 64;
+
+pub(crate) async fn handle(shared: &Shared, call: &Call) -> HandlerResult {
+    if let Some(answer) = other_method(&call.method, ONLY_READ) {
+        return answer;
+    }
+    let (partitions, deadline) = (shared.core.partition_map().partitions.len() as u16, Instant::now() + AWAITED_FOR);
+    let asked = stream::iter(0..partitions).map(|partition| ask(shared, partition, deadline));
+    let answers: Vec<Option<ShardMemory>> = asked.buffer_unordered(ASKED_AT_ONCE).collect().await;
+    let shards = || answers.iter().flatten();
+    let limit = shards().map(|shard| shard.memory_limit_bytes).min();
+    json(&MemoryUse {
+        memory_bytes: shards().map(|shard| shard.memory_bytes).max().unwrap_or(0),
+        memory_limit_bytes: limit.ok_or_else(|| Problem::not_ready("no primary has answered in time"))?,
+        evicted_keys: shards().map(|shard| (format!("{}/{}", shard.node, shard.shard), shard.evicted_keys)).collect(),
+    })
+}
+
+async fn ask(shared: &Shared, partition: u16, deadline: Instant) -> Option<ShardMemory> {
+    let run = Arc::new(memory_use::run(shared.route_to(partition).await.ok()??));
+    let timeout = deadline.saturating_duration_since(Instant::now()).max(LATE_TIMEOUT);
+    match shared.submit(Operation::Run(Attempt::Read, run), timeout).await {
+        Ok(Response::Run(replies)) => memory_use::answer_in(&replies),
+        _ => None,
+    }
+}

@@ -1,0 +1,174 @@
+//! Completes the files that have changed while the partitions were read.
+//!
+//! A file's manifest and its chunks lie in different partitions. So the images may have a new manifest without its chunks, or miss a
+//! moved manifest under both names. Afterwards each such file is read by its keys, as it is then. Its *supplement* is one more image,
+//! with the manifest and the chunks that the backup lacks. The chunks of a replaced file stay for a minute, which is time to read them.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::path::Path;
+
+use futures_util::{StreamExt as _, stream};
+use jumpgate_client::client::{Client, ClientError};
+use jumpgate_commands::image::{Digest, Part, Record};
+use jumpgate_types::api::{Consistency, ContentType, Key, Value};
+
+use super::fetch::unreadable;
+use super::file::{BackupFile, Image};
+use super::survey::{Selection, Survey, may_be_manifest};
+use crate::export::unix_ms;
+use crate::sink::cannot_write;
+use crate::{Failure, FileBackup, NewFileBackup};
+
+/// An empty value of this type takes back the manifest in an earlier image.
+pub(super) const DELETED: &str = "application/vnd.jumpgate.deleted";
+/// A supplement has this number in the place of a partition's.
+const NO_PARTITION: u16 = u16::MAX;
+/// So often a file is read, and so often its move is followed.
+const ATTEMPTS_MAX: usize = 8;
+const CHUNKS_AT_ONCE: usize = 4;
+
+/// A backup that has the images of all partitions.
+pub(super) struct Supplements<'a, 'f> {
+    pub(super) client: &'a Client,
+    /// Where the backup is, for messages.
+    pub(super) folder: &'a Path,
+    pub(super) file: &'a mut BackupFile<&'f File>,
+    pub(super) survey: &'a mut Survey,
+}
+
+/// What has become of a file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Added,
+    Gone,
+    /// The cluster lacks chunks of it, too.
+    Broken,
+    /// It was replaced each time before its chunks were read.
+    Elusive,
+}
+
+impl Supplements<'_, '_> {
+    /// Adds the files that aren't whole. Returns those that changed too fast for that.
+    pub(super) async fn add_all(mut self, new_follower: NewFileBackup) -> Result<Vec<Key>, Failure> {
+        let (files, follower) = (self.survey.files(new_follower(), &Selection::default()), new_follower());
+        let (mut done, mut elusive) = (BTreeSet::from_iter(files.manifests.into_keys()), Vec::new());
+        for key in files.broken {
+            match self.add_file(&key, &*follower).await? {
+                Outcome::Gone => self.add_deletion(&key)?,
+                Outcome::Elusive => elusive.push(key),
+                Outcome::Added | Outcome::Broken => _ = done.insert(key),
+            }
+        }
+        for (record, mut paths) in files.unused {
+            let mut version = None;
+            // A move changes the record first. So if that stays the same, its paths have led to the file.
+            for _ in 0..ATTEMPTS_MAX {
+                let current = read(self.client, &record).await?;
+                paths.extend(current.iter().flat_map(|record| follower.files_of(&record.bytes)));
+                let current = Some(current.map(|record| record.version));
+                if std::mem::replace(&mut version, current) == current {
+                    break;
+                }
+                for key in BTreeSet::from_iter(paths.drain(..).filter_map(|path| Key::new(path).ok())) {
+                    if !done.contains(&key) && self.add_file(&key, &*follower).await? == Outcome::Added {
+                        done.insert(key);
+                    }
+                }
+            }
+        }
+        elusive.retain(|key| !done.contains(key));
+        Ok(elusive)
+    }
+
+    async fn add_file(&mut self, key: &Key, follower: &dyn FileBackup) -> Result<Outcome, Failure> {
+        let mut incomplete = None;
+        for _ in 0..ATTEMPTS_MAX {
+            let is_manifest = |value: &Value| {
+                may_be_manifest(key.as_bytes(), value.content_type.as_ref().map(ContentType::stored_bytes))
+            };
+            let Some(manifest) = read(self.client, key).await?.filter(is_manifest) else { return Ok(Outcome::Gone) };
+            if incomplete.replace(manifest.version) == Some(manifest.version) {
+                return Ok(Outcome::Broken);
+            }
+            let image = self.file.next_image();
+            match self.add_version(key, &manifest, follower).await? {
+                Some(records) => return self.end(image, records).map(|()| Outcome::Added),
+                None => self.file.discard(image),
+            }
+        }
+        Ok(Outcome::Elusive)
+    }
+
+    /// Writes the records of one version in the order of their keys, and returns their number. `None` if a chunk is missing.
+    async fn add_version(
+        &mut self,
+        key: &Key,
+        manifest: &Value,
+        follower: &dyn FileBackup,
+    ) -> Result<Option<u64>, Failure> {
+        let (client, content_type) = (self.client, manifest.content_type.as_ref());
+        let (mut wanted, mut records) = (BTreeSet::new(), 1);
+        // A client may have written a manifest that names billions of chunks. Then one of the first is missing.
+        for (nth, chunk) in
+            follower.chunks_of(&manifest.bytes, content_type).filter(|chunk| !self.survey.has_part(chunk)).enumerate()
+        {
+            if nth % 1024 == 1023 && read(client, &chunk).await?.is_none() {
+                return Ok(None);
+            }
+            wanted.insert(chunk);
+        }
+        let uploads = follower.records_of(&manifest.bytes, content_type);
+        wanted.extend(uploads.iter().filter(|record| !self.survey.has_part(record)).cloned());
+        self.write(key, &manifest.bytes, content_type, manifest.expires_in_ms)?;
+        let values = stream::iter(wanted).map(|key| async move { (read(client, &key).await, key) });
+        let mut values = values.buffered(CHUNKS_AT_ONCE);
+        while let Some((value, key)) = values.next().await {
+            match value? {
+                Some(value) => self.write(&key, &value.bytes, value.content_type.as_ref(), value.expires_in_ms)?,
+                // A file can be read without the records of its uploads.
+                None if uploads.contains(&key) => continue,
+                None => return Ok(None),
+            }
+            records += 1;
+        }
+        Ok(Some(records))
+    }
+
+    fn add_deletion(&mut self, key: &Key) -> Result<(), Failure> {
+        let image = self.file.next_image();
+        self.write(key, &[], ContentType::new(DELETED).as_ref(), None)?;
+        self.end(image, 1)
+    }
+
+    fn write(
+        &mut self,
+        key: &Key,
+        value: &[u8],
+        content_type: Option<&ContentType>,
+        ttl_ms: Option<u64>,
+    ) -> Result<(), Failure> {
+        let (content_type, mut scanned) = (content_type.map(ContentType::stored_bytes), Vec::new());
+        Record { key: key.as_bytes(), value, content_type, ttl_ms, hash: 0 }.write(&mut scanned);
+        let part = Part { scanned: scanned.into(), ..Part::default() };
+        self.file.add_part(part, unix_ms()).map_err(|error| cannot_write(self.folder, &error))
+    }
+
+    fn end(&mut self, image: Image, records: u64) -> Result<(), Failure> {
+        self.file
+            .end_image(NO_PARTITION, Digest { sum: 0, records })
+            .map_err(|error| cannot_write(self.folder, &error))?;
+        let found =
+            Survey::of(self.file, image, &Selection::default()).map_err(|flaw| unreadable(self.folder, &flaw))?;
+        self.survey.add(found);
+        Ok(())
+    }
+}
+
+/// The value of `key`; `None` also if it holds a collection.
+async fn read(client: &Client, key: &Key) -> Result<Option<Value>, ClientError> {
+    match client.get(key, Consistency::Linearizable).await {
+        Err(error) if error.is_wrong_type() => Ok(None),
+        answer => answer,
+    }
+}

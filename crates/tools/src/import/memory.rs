@@ -1,0 +1,119 @@
+//! Lets an import fit wherever its keys have fitted before. It needs level 5.
+//!
+//! Two things take memory beside the keys. A merge's ledger can be as large as the collections in it, so [`LedgerBudget`] gives it
+//! only what the keys leave. The latest changes and the replies count as data, too, and have other sizes than when clients wrote
+//! the keys. So a backup that finds a node full has an [`Overdraft`].
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use jumpgate_client::client::ClientError;
+use jumpgate_commands::internal::merge::FINGERPRINT_BYTES;
+use jumpgate_types::api::members::PartResult;
+use jumpgate_types::api::{CollectionKind, MemoryUse};
+
+use super::outcome::FULL;
+use crate::memory_estimate::ROW_BYTES;
+
+/// What a merged collection takes in its ledger, which is a sorted set.
+pub(super) const LEDGER_ENTRY_BYTES: usize = 2 * FINGERPRINT_BYTES + ROW_BYTES + 50;
+/// Keys and ledgers may fill this share of a node. The latest changes add an eighth, and a cache evicts from 90 % on.
+const FILLED_PERCENT: u64 = 70;
+/// If the size of the source is unknown, ledgers get this part of the free memory.
+const UNKNOWN_PART: u64 = 8;
+/// Each type always has this part of a node's memory. So a million sessions don't keep a few queues out of the ledger.
+const RESERVED_PART: u64 = 512;
+/// The part of its limit by which a node may be overdrawn.
+const OVERDRAFT_PART: u64 = 10;
+
+/// How many more collections of one part a merge may have remembered. Larger collections always are.
+pub(super) struct LedgerBudget {
+    spare: u64,
+    /// By type.
+    reserved: [u64; CollectionKind::ALL.len()],
+    /// The number of collections for which it had nothing left.
+    pub(super) refused: u64,
+}
+
+impl LedgerBudget {
+    /// For a source whose keys take `source_bytes`, if that is known.
+    pub(super) fn new(memory: &MemoryUse, source_bytes: Option<u64>) -> Self {
+        let free = (memory.memory_limit_bytes / 100 * FILLED_PERCENT).saturating_sub(memory.memory_bytes);
+        let spare_bytes = source_bytes.map_or(free / UNKNOWN_PART, |bytes| free.saturating_sub(bytes));
+        let entries = |bytes| bytes / LEDGER_ENTRY_BYTES as u64;
+        let reserved = [entries(memory.memory_limit_bytes / RESERVED_PART); _];
+        Self { spare: entries(spare_bytes), reserved, refused: 0 }
+    }
+
+    /// Whether the next collection is remembered.
+    pub(super) fn take(&mut self, kind: CollectionKind) -> bool {
+        match [&mut self.spare, &mut self.reserved[kind as usize]].into_iter().find(|left| **left > 0) {
+            _ if kind == CollectionKind::Stream => return true,
+            Some(left) => *left -= 1,
+            None => {
+                self.refused += 1;
+                return false;
+            }
+        }
+        true
+    }
+}
+
+/// The bytes that an import may still store in full nodes. A primary bounds only its own node, so this bounds the other copies.
+#[derive(Default)]
+pub(super) struct Overdraft(AtomicU64);
+
+impl Overdraft {
+    pub(super) const fn new(memory: &MemoryUse) -> Self {
+        Self(AtomicU64::new(memory.memory_limit_bytes / OVERDRAFT_PART))
+    }
+
+    /// Sends `parts`, and then once more with the overdraft those that a full node has refused. `bytes` is the memory of a part.
+    /// The part that uses up the overdraft may be larger than the rest of it.
+    pub(super) async fn send<P: Clone, F: Future<Output = Result<Vec<PartResult>, ClientError>>>(
+        &self,
+        parts: Vec<P>,
+        bytes: impl Fn(&P) -> usize,
+        send: impl Fn(Vec<P>, bool) -> F,
+    ) -> Result<Vec<PartResult>, ClientError> {
+        if self.0.load(Ordering::Relaxed) == 0 {
+            return send(parts, false).await;
+        }
+        let mut results = send(parts.clone(), false).await?;
+        let take = |part: &P| {
+            let rest = |left: u64| (left > 0).then(|| left.saturating_sub(bytes(part) as u64));
+            self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, rest).is_ok()
+        };
+        let refused =
+            parts.into_iter().enumerate().filter(|(nth, part)| results[*nth].result.status == FULL && take(part));
+        let (places, again): (Vec<usize>, Vec<P>) = refused.unzip();
+        if !again.is_empty() {
+            places.into_iter().zip(send(again, true).await?).for_each(|(nth, result)| results[nth] = result);
+        }
+        Ok(results)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    fn remembered(held_bytes: u64, source_bytes: Option<u64>) -> LedgerBudget {
+        let memory = MemoryUse { memory_bytes: held_bytes, memory_limit_bytes: 100 * MIB, evicted_keys: [].into() };
+        let mut budget = LedgerBudget::new(&memory, source_bytes);
+        (0..500_000).for_each(|_| _ = budget.take(CollectionKind::Hash));
+        budget
+    }
+
+    #[test]
+    fn a_ledger_gets_the_memory_that_the_keys_leave_and_each_type_has_a_reserve() {
+        assert_eq!(remembered(0, Some(10 * MIB)).refused, 0);
+        assert_eq!(remembered(0, None).refused, 500_000 - 81_920 - 1828);
+        for (held_bytes, source_bytes) in [(0, 90 * MIB), (60 * MIB, 60 * MIB)] {
+            let mut budget = remembered(held_bytes, Some(source_bytes));
+            assert_eq!(budget.refused, 500_000 - 1828);
+            assert!(budget.take(CollectionKind::List));
+        }
+    }
+}
