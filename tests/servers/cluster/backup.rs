@@ -12,17 +12,17 @@ use super::Cluster;
 use super::collections::{DATABASE, MAIN};
 
 impl Cluster {
-    fn back_up(&self, folder: &Path, options: &[&str]) -> String {
+    pub(super) fn back_up(&self, folder: &Path, options: &[&str]) -> String {
         let folder = folder.to_str().expect("it is text");
         self.succeed(&[&["backup", folder], options].concat(), "").trim().to_owned()
     }
 
-    fn flush(&self) {
+    pub(super) fn flush(&self) {
         [MAIN, DATABASE].into_iter().for_each(|port| _ = self.redis(port, "FLUSHALL"));
     }
 
     /// All keys, without the times that they have left.
-    fn contents(&self) -> Vec<String> {
+    pub(super) fn contents(&self) -> Vec<String> {
         let without_times = |line: &str| line.split(",\"ttl_ms\"").next().unwrap_or_default().to_owned();
         let export = self.succeed(&["export", "--text"], "");
         export.lines().filter(|line| !line.contains("uploads/")).map(without_times).collect()

@@ -9,6 +9,7 @@ mod export;
 mod import_dry_run;
 mod import_merge;
 mod long_strings;
+mod restore;
 mod search;
 
 use std::sync::Arc;
