@@ -60,7 +60,7 @@ pub(super) use lines::LINE_BYTES_MAX;
 #[cfg(fuzzing)]
 pub(super) use lines::testing::found_in_pieces;
 use lines::{Line, Outlet, Reading, Source};
-use memory::{LedgerBudget, Overdraft};
+use memory::LedgerBudget;
 use outcome::{Cause, NotStored, Stored};
 use record::{Record, Written};
 use redis_keys::{Choice, space_name};
@@ -322,7 +322,7 @@ struct Destination {
     /// Whether the cluster takes strings in parts, as from level 5 on.
     has_parts: bool,
     shortcuts: Shortcuts,
-    overdraft: Overdraft,
+    may_overdraw: bool,
 }
 
 impl Destination {
@@ -527,7 +527,7 @@ impl Importer {
             has_parts: memory.is_some(),
             // Only a part can tell a value that was there from that of a create whose answer was lost.
             shortcuts: Shortcuts::new(self.mode == PutMode::Upsert || memory.is_some()),
-            overdraft: memory.as_ref().filter(|_| backup_bytes.is_some()).map(Overdraft::new).unwrap_or_default(),
+            may_overdraw: memory.is_some() && backup_bytes.is_some(),
         });
         self.ledger =
             memory.as_ref().filter(|_| self.merge.is_some()).map(|memory| LedgerBudget::new(memory, backup_bytes));

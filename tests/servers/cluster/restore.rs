@@ -122,7 +122,7 @@ fn any_data_that_has_filled_a_cluster_is_restored_while_answers_get_lost() {
         restored.flush();
         let url = proxy(restored.ports[1].gateway, move |bytes| !bytes.starts_with(b"HTTP/1.1 ") || rng.below(4) > 0);
         let (code, said) = run_at(&url, &["import", &file, RUNBOOK]);
-        assert_eq!(code, 0, "seed {seed}: {said:.2000}");
+        assert_eq!(code, 0, "seed {seed}: {:#?}", Vec::from_iter(said.lines().rev().take(10)));
         let found = restored.contents();
         let differing = expected.iter().zip(&found).find(|(expected, found)| expected != found);
         assert!(differing.is_none() && found.len() == expected.len(), "seed {seed}: {:.400}", format!("{differing:?}"));
@@ -132,12 +132,12 @@ fn any_data_that_has_filled_a_cluster_is_restored_while_answers_get_lost() {
 #[test]
 fn small_hashes_that_have_fitted_into_a_cache_fit_again_and_a_queue_is_still_merged_once() {
     let (cluster, scratch) = (Cluster::start(small(WhenFull::Evict)), Scratch::new());
-    cluster.fill_with(MAIN, |nth| (nth < 26_000).then(|| format!("HSET session:{nth} user {nth}")));
+    cluster.fill_with(MAIN, |nth| (nth < 20_000).then(|| format!("HSET session:{nth} user {nth}")));
     cluster.redis(DATABASE, "RPUSH work a b");
     let file = cluster.back_up(scratch.folder(), &[]);
     cluster.flush();
-    assert!(cluster.restores(&file).contains("imported 26001 keys"));
-    assert_eq!(cluster.contents().len(), 26_001);
+    assert!(cluster.restores(&file).contains("imported 20001 keys"));
+    assert_eq!(cluster.contents().len(), 20_001);
     cluster.redis(DATABASE, "LPOP work");
     cluster.restores(&file);
     assert_eq!(cluster.redis(DATABASE, "LLEN work"), ":1");

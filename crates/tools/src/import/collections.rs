@@ -104,7 +104,7 @@ async fn send(
     let send = |parts: Vec<ExpiringPart>, overdraws| async move {
         to.client.import_collections(scope, &parts, to.merge, remembers, overdraws).await
     };
-    to.overdraft.send(parts, bytes, send).await
+    to.send_overdrawing(parts, bytes, send).await
 }
 
 /// Refuses a cluster that can't merge, before any string is stored.

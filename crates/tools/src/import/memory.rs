@@ -2,15 +2,14 @@
 //!
 //! Two things take memory beside the keys. A merge's ledger can be as large as the collections in it, so [`LedgerBudget`] gives it
 //! only what the keys leave. The latest changes and the replies count as data, too, and have other sizes than when clients wrote
-//! the keys. So a backup that finds a node full has an [`Overdraft`].
-
-use std::sync::atomic::{AtomicU64, Ordering};
+//! the keys. So a backup that finds a node full may overdraw it.
 
 use jumpgate_client::client::ClientError;
 use jumpgate_commands::internal::merge::FINGERPRINT_BYTES;
 use jumpgate_types::api::members::PartResult;
 use jumpgate_types::api::{CollectionKind, MemoryUse};
 
+use super::Destination;
 use super::outcome::FULL;
 use crate::memory_estimate::ROW_BYTES;
 
@@ -58,34 +57,30 @@ impl LedgerBudget {
     }
 }
 
-/// The bytes that an import may still store in full nodes. A primary bounds only its own node, so this bounds the other copies.
-#[derive(Default)]
-pub(super) struct Overdraft(AtomicU64);
-
-impl Overdraft {
-    pub(super) const fn new(memory: &MemoryUse) -> Self {
-        Self(AtomicU64::new(memory.memory_limit_bytes / OVERDRAFT_PART))
-    }
-
-    /// Sends `parts`, and then once more with the overdraft those that a full node has refused. `bytes` is the memory of a part.
-    /// The part that uses up the overdraft may be larger than the rest of it.
-    pub(super) async fn send<P: Clone, F: Future<Output = Result<Vec<PartResult>, ClientError>>>(
+impl Destination {
+    /// Sends `parts`. Those of a backup that a full node refuses are sent once more, with the overdraft. `bytes` is the memory of a part.
+    pub(super) async fn send_overdrawing<P: Clone, F: Future<Output = Result<Vec<PartResult>, ClientError>>>(
         &self,
         parts: Vec<P>,
         bytes: impl Fn(&P) -> usize,
         send: impl Fn(Vec<P>, bool) -> F,
     ) -> Result<Vec<PartResult>, ClientError> {
-        if self.0.load(Ordering::Relaxed) == 0 {
+        if !self.may_overdraw {
             return send(parts, false).await;
         }
         let mut results = send(parts.clone(), false).await?;
-        let take = |part: &P| {
-            let rest = |left: u64| (left > 0).then(|| left.saturating_sub(bytes(part) as u64));
-            self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, rest).is_ok()
+        let mut refused: Vec<(usize, P)> =
+            parts.into_iter().enumerate().filter(|(nth, _)| results[*nth].result.status == FULL).collect();
+        if refused.is_empty() {
+            return Ok(results);
+        }
+        // A primary bounds only its own node, so the import bounds the nodes with the other copies.
+        let Ok(MemoryUse { memory_bytes, memory_limit_bytes, .. }) = self.client.memory_use().await else {
+            return Ok(results);
         };
-        let refused =
-            parts.into_iter().enumerate().filter(|(nth, part)| results[*nth].result.status == FULL && take(part));
-        let (places, again): (Vec<usize>, Vec<P>) = refused.unzip();
+        let mut room = (memory_limit_bytes + memory_limit_bytes / OVERDRAFT_PART).saturating_sub(memory_bytes);
+        refused.retain(|(_, part)| room.checked_sub(bytes(part) as u64).map(|rest| room = rest).is_some());
+        let (places, again): (Vec<usize>, Vec<P>) = refused.into_iter().unzip();
         if !again.is_empty() {
             places.into_iter().zip(send(again, true).await?).for_each(|(nth, result)| results[nth] = result);
         }

@@ -214,7 +214,7 @@ async fn send(to: &Destination, scope: Scope, parts: Vec<StringPart>) -> Result<
     };
     let send =
         |parts: Vec<StringPart>, overdraws| async move { to.client.import_strings(scope, &parts, overdraws).await };
-    to.overdraft.send(parts, bytes, send).await
+    to.send_overdrawing(parts, bytes, send).await
 }
 
 fn part_of(Record { key, options, .. }: &Record, pieces: Vec<Piece>) -> StringPart {
