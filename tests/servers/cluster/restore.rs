@@ -10,7 +10,7 @@ use jumpgate_testing::http::Http;
 use jumpgate_testing::resp::Resp;
 use jumpgate_testing::scratch::Scratch;
 use jumpgate_types::base::{Rng, WhenFull};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::Cluster;
 use super::collections::{DATABASE, MAIN};
@@ -81,6 +81,12 @@ impl Cluster {
         });
     }
 
+    /// The result of a part for database 0.
+    fn send_part(&self, node: usize, route: &str, part: &Value) -> Value {
+        let body = json!({"parts": [part]}).to_string();
+        self.ask(node, &format!("POST /v1/db/0/{route}"), body.as_bytes()).json()["results"][0].clone()
+    }
+
     #[track_caller]
     fn restores(&self, file: &str) -> String {
         let (code, said) = self.run(&["import", file, RUNBOOK], "");
@@ -145,15 +151,12 @@ fn small_hashes_that_have_fitted_into_a_cache_fit_again_and_a_queue_is_still_mer
 
 #[test]
 fn the_parts_of_a_queue_are_not_evicted_while_it_is_restored() {
-    let (cluster, scratch) = (Cluster::start(small(WhenFull::Evict)), Scratch::new());
-    cluster.fill_with(DATABASE, |nth| Some(format!("RPUSH queue {nth:0300}")));
-    let (length, file) = (cluster.redis(DATABASE, "LLEN queue"), cluster.back_up(scratch.folder(), &[]));
-    let other = Cluster::start(|config| {
-        small(WhenFull::Evict)(config);
-        config.limits.memory_bytes += MEMORY_BYTES / 20;
-    });
-    other.restores(&file);
-    assert_eq!(other.redis(DATABASE, "LLEN queue"), length);
+    let cluster = Cluster::start(small(WhenFull::Evict));
+    let first = json!({"key_base64": "cQ==", "type": "list", "members": [{"text": "a"}], "more": true});
+    let upload = cluster.send_part(0, "restore", &first)["upload"].clone();
+    cluster.fill_with(DATABASE, |nth| (nth < 5000).then(|| format!("SET cached:{nth} {nth:02000} EX 5000")));
+    let last = json!({"key_base64": "cQ==", "type": "list", "members": [{"text": "b"}], "offset": 1, "upload": upload});
+    assert_eq!(cluster.send_part(0, "restore", &last), json!({"status": 204}));
 }
 
 #[test]
@@ -215,11 +218,7 @@ fn keys_that_cannot_be_restored_are_named_and_all_others_are_restored() {
 fn a_last_part_can_be_repeated_at_another_node_after_a_worker_has_emptied_the_list() {
     let cluster = Cluster::new();
     for route in ["restore", "merge"] {
-        let send = |node, part: &serde_json::Value| {
-            let answer =
-                cluster.ask(node, &format!("POST /v1/db/0/{route}"), json!({"parts": [part]}).to_string().as_bytes());
-            answer.json()["results"][0].clone()
-        };
+        let send = |node, part: &Value| cluster.send_part(node, route, part);
         let first = json!({"key_base64": "cQ==", "type": "list", "members": [{"text": route}], "more": true});
         let upload = send(0, &first)["upload"].clone();
         let last =

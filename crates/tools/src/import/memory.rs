@@ -4,6 +4,8 @@
 //! only what the keys leave. The latest changes and the replies count as data, too, and have other sizes than when clients wrote
 //! the keys. So a backup that finds a node full may overdraw it.
 
+use std::time::Duration;
+
 use jumpgate_client::client::ClientError;
 use jumpgate_commands::internal::merge::FINGERPRINT_BYTES;
 use jumpgate_types::api::members::PartResult;
@@ -23,6 +25,8 @@ const UNKNOWN_PART: u64 = 8;
 const RESERVED_PART: u64 = 512;
 /// The part of its limit by which a node may be overdrawn.
 const OVERDRAFT_PART: u64 = 10;
+/// The pause before each attempt to overdraw. The replies to the import's own writes take memory for up to three seconds.
+const OVERDRAFT_PAUSES: [Duration; 3] = [Duration::ZERO, Duration::from_secs(1), Duration::from_secs(3)];
 
 /// How many more collections of one part a merge may have remembered. Larger collections always are.
 pub(super) struct LedgerBudget {
@@ -58,7 +62,7 @@ impl LedgerBudget {
 }
 
 impl Destination {
-    /// Sends `parts`. Those of a backup that a full node refuses are sent once more, with the overdraft. `bytes` is the memory of a part.
+    /// Sends `parts`. Those of a backup that a full node refuses are sent again, with the overdraft. `bytes` is the memory of a part.
     pub(super) async fn send_overdrawing<P: Clone, F: Future<Output = Result<Vec<PartResult>, ClientError>>>(
         &self,
         parts: Vec<P>,
@@ -69,20 +73,20 @@ impl Destination {
             return send(parts, false).await;
         }
         let mut results = send(parts.clone(), false).await?;
-        let mut refused: Vec<(usize, P)> =
-            parts.into_iter().enumerate().filter(|(nth, _)| results[*nth].result.status == FULL).collect();
-        if refused.is_empty() {
-            return Ok(results);
-        }
-        // A primary bounds only its own node, so the import bounds the nodes with the other copies.
-        let Ok(MemoryUse { memory_bytes, memory_limit_bytes, .. }) = self.client.memory_use().await else {
-            return Ok(results);
-        };
-        let mut room = (memory_limit_bytes + memory_limit_bytes / OVERDRAFT_PART).saturating_sub(memory_bytes);
-        refused.retain(|(_, part)| room.checked_sub(bytes(part) as u64).map(|rest| room = rest).is_some());
-        let (places, again): (Vec<usize>, Vec<P>) = refused.into_iter().unzip();
-        if !again.is_empty() {
-            places.into_iter().zip(send(again, true).await?).for_each(|(nth, result)| results[nth] = result);
+        for pause in OVERDRAFT_PAUSES {
+            let mut refused: Vec<usize> = (0..parts.len()).filter(|nth| results[*nth].result.status == FULL).collect();
+            if refused.is_empty() {
+                break;
+            }
+            tokio::time::sleep(pause).await;
+            // A primary bounds only its own node, so the import bounds the nodes with the other copies.
+            let Ok(MemoryUse { memory_bytes, memory_limit_bytes, .. }) = self.client.memory_use().await else { break };
+            let mut room = (memory_limit_bytes + memory_limit_bytes / OVERDRAFT_PART).saturating_sub(memory_bytes);
+            refused.retain(|nth| room.checked_sub(bytes(&parts[*nth]) as u64).map(|rest| room = rest).is_some());
+            if !refused.is_empty() {
+                let newer = send(refused.iter().map(|nth| parts[*nth].clone()).collect(), true).await?;
+                refused.into_iter().zip(newer).for_each(|(nth, result)| results[nth] = result);
+            }
         }
         Ok(results)
     }
