@@ -285,6 +285,7 @@ impl Client {
         }
         if self.tracker.is_some() {
             Box::pin(self.confirm_tracked()).await;
+            self.session.listed.invalidations.set_busy(false);
         }
         // Once the answers have left, the client's next command couldn't be told from the rest of this pipeline.
         self.is_idle |= self.executor.gave_up && self.has_read_all();

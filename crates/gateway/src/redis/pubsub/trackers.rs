@@ -47,6 +47,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(1);
 #[derive(Default)]
 pub(crate) struct Invalidations {
     has_any: AtomicBool,
+    /// Whether the connection executes commands. It takes its invalidations only with their replies then.
+    is_busy: AtomicBool,
     waiting: Mutex<Waiting>,
 }
 
@@ -75,9 +77,16 @@ impl Invalidations {
         next
     }
 
-    /// Whether some wait, and their connection should take them in a moment.
+    /// Notes that the connection begins or ends its commands.
+    pub(crate) fn set_busy(&self, is_busy: bool) {
+        self.is_busy.store(is_busy, Ordering::Release);
+    }
+
+    /// Whether some wait, and their connection should take them in a moment. Two busy connections would wait for each other.
     fn are_about_to_leave(&self) -> bool {
-        self.has_any() && lock(&self.waiting).since.is_some_and(|since| since.elapsed() < TAKEN_WITHIN)
+        self.has_any()
+            && !self.is_busy.load(Ordering::Acquire)
+            && lock(&self.waiting).since.is_some_and(|since| since.elapsed() < TAKEN_WITHIN)
     }
 
     /// Returns whether it is the first.
@@ -377,7 +386,7 @@ impl Tracker {
         }
     }
 
-    /// Waits a moment for the other connections from the address of `own` to take their invalidations. The connections of a pool
+    /// Waits a moment for the idle connections from the address of `own` to take their invalidations. The connections of a pool
     /// share a cache, so one may write what another has read.
     pub(crate) async fn until_pool_is_told(&self, own: &Listed) {
         let is_late = |target: &&Arc<Listed>| {
@@ -429,4 +438,19 @@ impl Drop for Tracker {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_writer_does_not_wait_for_a_busy_connection() {
+        let invalidations = Invalidations::default();
+        invalidations.add(None);
+        lock(&invalidations.waiting).since = Some(Instant::now() + Duration::from_secs(3600));
+        assert!(invalidations.are_about_to_leave());
+        invalidations.set_busy(true);
+        assert!(!invalidations.are_about_to_leave());
+    }
 }

@@ -31,6 +31,7 @@ impl Client {
     /// Notes the keys of a command before it is executed.
     pub(super) fn track(&mut self, admission: &Admission) {
         let Some(tracker) = &mut self.tracker else { return };
+        self.session.listed.invalidations.set_busy(true);
         match admission {
             Admission::Execute(_, Command::Data(command)) => tracker.on_command(command),
             // `CLIENT CACHING` holds for a whole transaction.
