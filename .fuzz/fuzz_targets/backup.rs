@@ -30,9 +30,6 @@ impl FileBackup for Files {
     fn records_of(&self, manifest: &[u8], content_type: Option<&ContentType>) -> Vec<Key> {
         Backup::records_of(manifest, content_type)
     }
-    fn files_of(&self, record: &[u8]) -> Vec<String> {
-        Backup::files_of(record)
-    }
 }
 
 fuzz_target!(|input: &[u8]| {

@@ -34,8 +34,4 @@ impl FileBackup for ExportedFiles {
     fn records_of(&self, manifest: &[u8], content_type: Option<&ContentType>) -> Vec<Key> {
         Backup::records_of(manifest, content_type)
     }
-
-    fn files_of(&self, record: &[u8]) -> Vec<String> {
-        Backup::files_of(record)
-    }
 }

@@ -23,9 +23,6 @@ pub trait FileBackup {
 
     /// The keys of the records of a manifest's uploads.
     fn records_of(&self, manifest: &[u8], content_type: Option<&ContentType>) -> Vec<Key>;
-
-    /// The keys of the files that may use the upload with this record.
-    fn files_of(&self, record: &[u8]) -> Vec<String>;
 }
 
 /// Begins to follow files.

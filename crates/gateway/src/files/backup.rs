@@ -67,12 +67,6 @@ impl Backup {
         segments.map(|segment| segment.upload.key()).collect()
     }
 
-    /// The keys of the files that may use the upload with this record.
-    #[must_use]
-    pub fn files_of(record: &[u8]) -> Vec<String> {
-        Record::read(record).into_iter().flat_map(|record| record.paths).map(|path| format!("{PREFIX}{path}")).collect()
-    }
-
     /// The keys of files that are incomplete in the export, because their chunks were deleted too early.
     #[must_use]
     pub fn broken(&self) -> Vec<&str> {

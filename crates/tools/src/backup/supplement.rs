@@ -1,7 +1,7 @@
 //! Completes the files that have changed while the partitions were read.
 //!
 //! A file's manifest and its chunks lie in different partitions. So the images may have a new manifest without its chunks, or miss a
-//! moved manifest under both names. Afterwards each such file is read by its keys, as it is then. Its *supplement* is one more image,
+//! moved manifest under both names. Afterwards a listing finds such files, and each is read as it is then. Its *supplement* is one more image,
 //! with the manifest and the chunks that the backup lacks. The chunks of a replaced file stay for a minute, which is time to read them.
 
 use std::collections::BTreeSet;
@@ -11,7 +11,8 @@ use std::path::Path;
 use futures_util::{StreamExt as _, stream};
 use jumpgate_client::client::{Client, ClientError};
 use jumpgate_commands::image::{Digest, Part, Record};
-use jumpgate_types::api::{Consistency, ContentType, Key, Value};
+use jumpgate_types::api::json::from_base64;
+use jumpgate_types::api::{Consistency, ContentType, FILES, Key, Scope, Value};
 
 use super::fetch::unreadable;
 use super::file::{BackupFile, Image};
@@ -24,7 +25,10 @@ use crate::{Failure, FileBackup, NewFileBackup};
 pub(super) const DELETED: &str = "application/vnd.jumpgate.deleted";
 /// A supplement has this number in the place of a partition's.
 const NO_PARTITION: u16 = u16::MAX;
-/// So often a file is read, and so often its move is followed.
+/// So often all files are listed, if some disappear before they are read.
+const LISTINGS_MAX: usize = 3;
+const PAGE_KEYS: u32 = 1000;
+/// So often a file is read.
 const ATTEMPTS_MAX: usize = 8;
 const CHUNKS_AT_ONCE: usize = 4;
 
@@ -49,36 +53,45 @@ enum Outcome {
 }
 
 impl Supplements<'_, '_> {
-    /// Adds the files that aren't whole. Returns those that changed too fast for that.
+    /// Adds the files that the backup lacks, or has in another version. Returns those that changed too fast for that.
     pub(super) async fn add_all(mut self, new_follower: NewFileBackup) -> Result<Vec<Key>, Failure> {
-        let (files, follower) = (self.survey.files(new_follower(), &Selection::default()), new_follower());
-        let (mut done, mut elusive) = (BTreeSet::from_iter(files.manifests.into_keys()), Vec::new());
-        for key in files.broken {
-            match self.add_file(&key, &*follower).await? {
-                Outcome::Gone => self.add_deletion(&key)?,
-                Outcome::Elusive => elusive.push(key),
-                Outcome::Added | Outcome::Broken => _ = done.insert(key),
-            }
-        }
-        for (record, mut paths) in files.unused {
-            let mut version = None;
-            // A move changes the record first. So if that stays the same, its paths have led to the file.
-            for _ in 0..ATTEMPTS_MAX {
-                let current = read(self.client, &record).await?;
-                paths.extend(current.iter().flat_map(|record| follower.files_of(&record.bytes)));
-                let current = Some(current.map(|record| record.version));
-                if std::mem::replace(&mut version, current) == current {
-                    break;
-                }
-                for key in BTreeSet::from_iter(paths.drain(..).filter_map(|path| Key::new(path).ok())) {
-                    if !done.contains(&key) && self.add_file(&key, &*follower).await? == Outcome::Added {
-                        done.insert(key);
+        let (mut broken, follower) = (self.survey.files(new_follower(), &Selection::default()).broken, new_follower());
+        let mut elusive = BTreeSet::new();
+        for _ in 0..LISTINGS_MAX {
+            let mut has_moved = false;
+            for key in self.differing(&broken).await? {
+                match self.add_file(&key, &*follower).await? {
+                    Outcome::Added => _ = (broken.remove(&key), elusive.remove(&key)),
+                    // The next listing has its new name.
+                    Outcome::Gone => {
+                        has_moved = true;
+                        if broken.remove(&key) {
+                            self.add_deletion(&key)?;
+                        }
                     }
+                    Outcome::Elusive if broken.contains(&key) => _ = elusive.insert(key),
+                    Outcome::Elusive | Outcome::Broken => {}
                 }
             }
+            if !has_moved {
+                break;
+            }
         }
-        elusive.retain(|key| !done.contains(key));
-        Ok(elusive)
+        Ok(elusive.intersection(&broken).cloned().collect())
+    }
+
+    /// The `broken` files, and the files and folders whose present manifests the backup lacks.
+    async fn differing(&self, broken: &BTreeSet<Key>) -> Result<BTreeSet<Key>, Failure> {
+        let (mut keys, mut pages) =
+            (broken.clone(), self.client.pages_in(Scope::Text, FILES.as_bytes(), PAGE_KEYS, true));
+        while let Some(items) = pages.next_keyed().await? {
+            keys.extend(items.iter().filter_map(|item| {
+                let (key, value) = (Scope::Text.key(item.name()).ok()?, from_base64(item.json.value.as_deref()?).ok()?);
+                let is_manifest = may_be_manifest(key.as_bytes(), item.json.content_type.as_deref().map(str::as_bytes));
+                (is_manifest && !self.survey.has_manifest(&key, &value)).then_some(key)
+            }));
+        }
+        Ok(keys)
     }
 
     async fn add_file(&mut self, key: &Key, follower: &dyn FileBackup) -> Result<Outcome, Failure> {

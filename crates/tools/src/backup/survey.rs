@@ -66,8 +66,6 @@ pub(crate) struct Files {
     pub(crate) broken: BTreeSet<Key>,
     /// The keys of those that were deleted while the backup was taken.
     pub(crate) deleted: BTreeSet<Key>,
-    /// The records of the uploads that no whole file uses, with the files that used them then.
-    pub(crate) unused: BTreeMap<Key, Vec<String>>,
     /// The keys of the files that have a complete upload and no manifest.
     pub(crate) unnamed: BTreeSet<String>,
 }
@@ -149,6 +147,11 @@ impl Survey {
         self.reserved.extend(other.reserved);
     }
 
+    /// Whether the newest manifest under `key` has this `value`.
+    pub(crate) fn has_manifest(&self, key: &Key, value: &[u8]) -> bool {
+        self.manifests.get(key).is_some_and(|manifest| manifest.value == value)
+    }
+
     /// Whether an image has this chunk, or this record of an upload.
     pub(crate) fn has_part(&self, key: &Key) -> bool {
         self.reserved.contains_key(key)
@@ -171,8 +174,6 @@ impl Survey {
                 files.manifests.insert(key.clone(), *image);
             } else {
                 files.broken.insert(key.clone());
-                let records = follower.records_of(value, content_type.as_ref());
-                files.unused.extend(records.into_iter().map(|record| (record, Vec::new())));
             }
         }
         let named: BTreeSet<&str> = self.manifests.keys().map(Key::as_str).collect();
@@ -180,8 +181,7 @@ impl Survey {
             if follower.takes(key.as_str()) {
                 files.parts.insert(key.clone(), *image);
                 files.part_bytes += bytes;
-            } else if key.as_str().starts_with(UPLOADS) {
-                files.unused.insert(key.clone(), follower.files_of(value));
+            } else {
                 let paths = follower.unnamed(key.as_str(), value);
                 if !paths.iter().any(|path| named.contains(&**path)) {
                     files
