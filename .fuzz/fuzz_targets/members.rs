@@ -3,8 +3,9 @@
 #![no_main]
 
 use jumpgate_types::api::json::{from_base64, read_body};
-use jumpgate_types::api::members::{Cursor, PartsJson};
+use jumpgate_types::api::members::{Cursor, Part, PartsJson, check_deadlines};
 use jumpgate_types::api::string_parts::StringPart;
+use jumpgate_types::codec;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {
@@ -14,6 +15,9 @@ fuzz_target!(|bytes: &[u8]| {
     if let Ok(body) = read_body::<PartsJson>(bytes) {
         let written = serde_json::to_vec(&body).expect("it is JSON");
         assert_eq!(read_body::<PartsJson>(&written).map(|again| again.parts), Ok(body.parts));
+    }
+    if let Ok((part, deadlines)) = codec::decode::<(Part, Vec<Option<u64>>)>(bytes) {
+        _ = check_deadlines(part.kind, &part.members, &deadlines);
     }
     if let Ok(part) = read_body::<StringPart>(bytes) {
         assert!(part.end() >= part.offset);

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use jumpgate::config::Config;
-use jumpgate_testing::processes::{Cluster, Start, add_redis, add_redis_standalone, until_within};
+use jumpgate_testing::processes::{Cluster, Start, add_redis, add_redis_standalone, program, until_within};
 use jumpgate_testing::resp::Resp;
 
 /// Memory returns within seconds. This is less than the 30 s after which idle threads for scripts end.
@@ -186,4 +186,21 @@ async fn large_scripts_are_refused_while_a_client_holds_the_pool_and_their_datab
     }
     drop(slow);
     assert_eq!(insist(&mut small, &words).await, ":20");
+}
+
+#[tokio::test]
+async fn a_member_that_a_small_node_has_taken_from_a_client_is_restored() {
+    let (cluster, value) = (node(256, |_| {}), vec![b'v'; 14 << 20]);
+    let mut client = connect(&cluster).await;
+    assert!(insist(&mut client, &[b"HSET", b"h", b"f", &value]).await.starts_with(':'));
+    let succeed = |arguments: &[&str]| {
+        let url = format!("http://127.0.0.1:{}", cluster.port(0));
+        let output = program(arguments).args(["--url", &url, "--timeout", "60s"]).output().expect("it runs");
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).expect("text")
+    };
+    let file = succeed(&["backup", &cluster.scratch().file_name("backups")]);
+    assert_eq!(client.ask("DEL h").await, ":1");
+    succeed(&["import", file.trim(), "--merge"]);
+    assert_eq!(client.ask("HSTRLEN h f").await, format!(":{}", value.len()));
 }

@@ -520,6 +520,16 @@ impl Importer {
             }
         };
         let backup_bytes = self.report.backup_bytes;
+        let is_tight =
+            memory.as_ref().zip(backup_bytes).is_some_and(|(memory, bytes)| bytes > memory::free_bytes(memory));
+        let uploads =
+            if is_tight && self.dry_run.is_none() { memory::open_uploads(&self.client).await } else { Vec::new() };
+        if !uploads.is_empty() {
+            self.report
+                .bar
+                .suspend(|| note("another import has left parts that take memory; they are deleted unless it goes on"));
+            memory::delete_if_abandoned(&self.client, uploads).await;
+        }
         let to = Arc::new(Destination {
             client: self.client.clone(),
             merge: self.merge,
@@ -649,9 +659,10 @@ impl Importer {
         let (count, reason) = match stored {
             Stored::Now => return self.stored += 1,
             Stored::Joined => return self.joined += 1,
-            Stored::MergedBefore => {
-                (&mut self.merged_before, "it was merged before; if the key was deleted since, --create brings it back")
-            }
+            Stored::MergedBefore => (
+                &mut self.merged_before,
+                "it was merged before, perhaps by an attempt whose answer was lost; if the key was deleted since, --create brings it back",
+            ),
             Stored::Perhaps => (&mut self.kept, "the key has a value, perhaps from an attempt whose answer was lost"),
             Stored::Before(None) => (&mut self.kept, "the key has a value"),
             Stored::Before(Some(CollectionKind::Stream)) => {
@@ -734,7 +745,11 @@ impl Importer {
         self.report.bar.finish_and_clear();
         if let Some(dry_run) = &self.dry_run {
             self.report.ended_early()?;
-            return dry_run.finish(self.expired, self.failed + self.report.lost());
+            return dry_run.finish(
+                self.expired,
+                self.failed + self.report.lost(),
+                self.destination.is_some_and(|to| to.may_overdraw),
+            );
         }
         if self.keys_done() + self.expired + self.failed == 0 {
             self.report.ended_early()?;

@@ -126,6 +126,8 @@ fn any_data_that_has_filled_a_cluster_is_restored_while_answers_get_lost() {
         let (expected, file) = (cluster.contents(), cluster.back_up(scratch.folder(), &[]));
         let restored = if rng.below(2) == 0 { Cluster::start(small(WhenFull::Refuse)) } else { cluster };
         restored.flush();
+        let foretold = || restored.run(&["import", &file, RUNBOOK, "--dry-run"], "").0 == 0;
+        restored.retry(|| foretold().then_some(()));
         let url = proxy(restored.ports[1].gateway, move |bytes| !bytes.starts_with(b"HTTP/1.1 ") || rng.below(4) > 0);
         let (code, said) = run_at(&url, &["import", &file, RUNBOOK]);
         assert_eq!(code, 0, "seed {seed}: {:#?}", Vec::from_iter(said.lines().rev().take(10)));
@@ -157,6 +159,19 @@ fn the_parts_of_a_queue_are_not_evicted_while_it_is_restored() {
     cluster.fill_with(DATABASE, |nth| (nth < 5000).then(|| format!("SET cached:{nth} {nth:02000} EX 5000")));
     let last = json!({"key_base64": "cQ==", "type": "list", "members": [{"text": "b"}], "offset": 1, "upload": upload});
     assert_eq!(cluster.send_part(0, "restore", &last), json!({"status": 204}));
+}
+
+#[test]
+fn a_restore_gets_the_memory_that_a_killed_one_has_left_full() {
+    let (cluster, scratch) = (Cluster::start(small(WhenFull::Refuse)), Scratch::new());
+    cluster.fill_with(DATABASE, |nth| (nth < 2000).then(|| format!("RPUSH q {nth:01000}")));
+    let file = cluster.back_up(scratch.folder(), &[]);
+    cluster.flush();
+    let members = vec![json!({"text": "v".repeat(1000)}); 1500];
+    let first = json!({"key_base64": "cQ==", "type": "list", "members": members, "more": true});
+    assert_eq!(cluster.send_part(0, "merge", &first)["status"], 202);
+    cluster.restores(&file);
+    assert_eq!(cluster.redis(DATABASE, "LLEN q"), ":2000");
 }
 
 #[test]
@@ -234,9 +249,10 @@ fn a_last_part_can_be_repeated_at_another_node_after_a_worker_has_emptied_the_li
 fn rename(client: &mut Http, from: &str, to: &str) {
     let mut ask = |head: String, body: &[u8]| client.ask(&head, body).expect("the node answers");
     let manifest = ask(format!("GET /v1/kv/files/{from}"), b"");
-    let upload = manifest.json()["segments"][0]["upload"].as_str().expect("an upload").to_owned();
-    let record = json!({"state": "settled", "paths": [to]}).to_string();
-    ask(format!("PUT /v1/kv/%F4%8F%BF%BFuploads/{upload}"), record.as_bytes());
+    if let Some(upload) = manifest.json()["segments"][0]["upload"].as_str() {
+        let record = json!({"state": "settled", "paths": [to]}).to_string();
+        ask(format!("PUT /v1/kv/%F4%8F%BF%BFuploads/{upload}"), record.as_bytes());
+    }
     ask(format!("PUT /v1/kv/files/{to}\r\nContent-Type: {}", manifest.header("content-type")), &manifest.body);
     assert_eq!(ask(format!("DELETE /v1/kv/files/{from}"), b"").status, 204);
 }
@@ -246,8 +262,15 @@ fn files_that_are_replaced_moved_or_added_during_a_backup_are_in_it_in_one_versi
     let (cluster, scratch) = (Cluster::start(|config| config.limits.value_bytes = 4096), Scratch::new());
     let version = |byte: u8| vec![byte; 10_000];
     for nth in 0..20 {
-        for kind in ["replaced", "moving"] {
-            assert_eq!(cluster.ask(0, &format!("PUT /v1/files/{kind}{nth}"), &version(1)).status, 201);
+        let files = [
+            ("replaced", version(1)),
+            ("moving", version(1)),
+            ("staged", version(3)),
+            ("public", version(1)),
+            ("empty", vec![]),
+        ];
+        for (kind, contents) in files {
+            assert_eq!(cluster.ask(0, &format!("PUT /v1/files/{kind}{nth}"), &contents).status, 201);
         }
     }
     let (mut client, mut is_changed) = (cluster.client(0), false);
@@ -257,7 +280,9 @@ fn files_that_are_replaced_moved_or_added_during_a_backup_are_in_it_in_one_versi
                 for kind in ["replaced", "added", "brief"] {
                     client.ask(&format!("PUT /v1/files/{kind}{nth}"), &version(2)).expect("the node answers");
                 }
-                rename(&mut client, &format!("moving{nth}"), &format!("moved{nth}"));
+                for (from, to) in [("moving", "moved"), ("staged", "public"), ("empty", "void")] {
+                    rename(&mut client, &format!("{from}{nth}"), &format!("{to}{nth}"));
+                }
             }
         } else if bytes.ends_with(b"partition=63") {
             (0..20).for_each(|nth| _ = client.ask(&format!("DELETE /v1/files/brief{nth}"), b""));
@@ -274,6 +299,8 @@ fn files_that_are_replaced_moved_or_added_during_a_backup_are_in_it_in_one_versi
     for nth in 0..20 {
         assert!([version(1), version(2)].contains(&body(format!("replaced{nth}"))), "{nth}");
         assert!([body(format!("moving{nth}")), body(format!("moved{nth}"))].contains(&version(1)), "{nth}");
+        assert!([body(format!("staged{nth}")), body(format!("public{nth}"))].contains(&version(3)), "{nth}");
+        assert!([body(format!("empty{nth}")), body(format!("void{nth}"))].contains(&vec![]), "{nth}");
     }
 }
 

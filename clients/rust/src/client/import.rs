@@ -1,15 +1,19 @@
 //! The requests that only `jumpgate import` makes. They need level 5, and are no promise to other programs.
 
-use jumpgate_types::api::members::{ExpiringPart, PartResult};
+use bytes::Bytes;
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+use jumpgate_types::api::members::{ExpiringPart, PAGE_BYTES_MAX, PartResult};
 use jumpgate_types::api::string_parts::StringPart;
 use jumpgate_types::api::{MemoryUse, Scope};
+use jumpgate_types::codec;
 
 use super::members::parts_target;
 use super::{Call, Client, ClientError, ListEnd};
 
 #[doc(hidden)]
 impl Client {
-    /// [`Self::restore_expiring`] with the parameters `remember` and `overdraft`. With their defaults it needs no level 5.
+    /// [`Self::restore_expiring`] with the parameters `remember` and `overdraft`. With their defaults it needs no level 5, unless it
+    /// `may_encode` a part with a large member, whose JSON a small node has no memory for.
     pub async fn import_collections(
         &self,
         scope: Scope,
@@ -17,10 +21,27 @@ impl Client {
         end: Option<ListEnd>,
         remembers: bool,
         overdraws: bool,
+        may_encode: bool,
     ) -> Result<Vec<PartResult>, ClientError> {
         let target = parts_target(scope, end);
         let separator = if target.contains('?') { '&' } else { '?' };
-        self.send_parts(&format!("{target}{separator}remember={remembers}&overdraft={overdraws}"), parts).await
+        let (target, mut encoded) =
+            (format!("{target}{separator}remember={remembers}&overdraft={overdraws}"), Vec::new());
+        if let [ExpiringPart { part, fields_expire_at_ms, .. }] = parts
+            && may_encode
+            && part.members.iter().any(|member| member.bytes() > PAGE_BYTES_MAX)
+            && codec::encode_into(&(part, fields_expire_at_ms), &mut encoded).is_ok()
+        {
+            let headers = vec![(CONTENT_TYPE, HeaderValue::from_static("application/vnd.jumpgate.part"))];
+            let body = Bytes::from(encoded);
+            return self
+                .send_parts_by(parts, |_| Call {
+                    headers: headers.clone(),
+                    ..Call::write_json(target.clone(), body.clone())
+                })
+                .await;
+        }
+        self.send_parts(&target, parts).await
     }
 
     /// Like [`Self::restore`], for strings.

@@ -140,8 +140,21 @@ impl Client {
         target: &str,
         parts: &[P],
     ) -> Result<Vec<PartResult>, ClientError> {
+        let call = |parts| {
+            let body = serde_json::to_vec(&Body { parts }).expect("strings and numbers are JSON");
+            Call::write_json(target.to_owned(), Bytes::from(body))
+        };
+        self.send_parts_by(parts, call).await
+    }
+
+    /// `call` makes the request for some of the `parts`.
+    pub(super) async fn send_parts_by<'a, P: Sync>(
+        &self,
+        parts: &'a [P],
+        call: impl Fn(Vec<&'a P>) -> Call,
+    ) -> Result<Vec<PartResult>, ClientError> {
         let (ends, mut pause) = (Instant::now() + self.timeout, PAUSE_FIRST);
-        let mut results = self.ask_restore(target, parts.iter().collect(), ends).await?;
+        let mut results = self.ask_restore(&call(parts.iter().collect()), parts.len(), ends).await?;
         loop {
             let again: Vec<usize> = (0..parts.len()).filter(|&nth| may_be_repeated(&results[nth].result)).collect();
             if again.is_empty() || Instant::now() + pause >= ends {
@@ -149,7 +162,7 @@ impl Client {
             }
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(PAUSE_LONGEST);
-            match self.ask_restore(target, again.iter().map(|&nth| &parts[nth]).collect(), ends).await {
+            match self.ask_restore(&call(again.iter().map(|&nth| &parts[nth]).collect()), again.len(), ends).await {
                 Ok(newer) => {
                     for (nth, mut newer) in again.into_iter().zip(newer) {
                         if is_unknown(&results[nth].result) {
@@ -167,16 +180,8 @@ impl Client {
         }
     }
 
-    async fn ask_restore<P: Serialize + Sync>(
-        &self,
-        target: &str,
-        parts: Vec<&P>,
-        ends: Instant,
-    ) -> Result<Vec<PartResult>, ClientError> {
-        let count = parts.len();
-        let body = Bytes::from(serde_json::to_vec(&Body { parts }).expect("strings and numbers are JSON"));
-        let call = Call::write_json(target.to_owned(), body);
-        let reply = self.call(&call, ends.saturating_duration_since(Instant::now())).await?;
+    async fn ask_restore(&self, call: &Call, count: usize, ends: Instant) -> Result<Vec<PartResult>, ClientError> {
+        let reply = self.call(call, ends.saturating_duration_since(Instant::now())).await?;
         if reply.status != StatusCode::OK {
             return Err(reply.refusal());
         }

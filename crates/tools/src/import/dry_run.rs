@@ -13,7 +13,7 @@ use jumpgate_types::api::{ClusterStatus, CollectionKind, Key, KeyError, KeySpace
 use jumpgate_types::base::{Level, limits};
 
 use super::collections::part;
-use super::memory::LEDGER_ENTRY_BYTES;
+use super::memory::{LEDGER_ENTRY_BYTES, OVERDRAFT_PART};
 use super::outcome::NotStored;
 use super::record::Record;
 use super::redis_keys::{check_member, size_as_value, space_name, too_large};
@@ -139,7 +139,7 @@ impl DryRun {
     }
 
     /// `named` counts the messages about what can't be stored.
-    pub(super) fn finish(&self, expired: u64, named: u64) -> Result<(), Failure> {
+    pub(super) fn finish(&self, expired: u64, named: u64, may_overdraw: bool) -> Result<(), Failure> {
         let status = self.status.as_ref();
         let mut output = Output::new();
         for (space, Need { keys, bytes }) in &self.needs {
@@ -155,7 +155,12 @@ impl DryRun {
                 "a node needs up to {shown_needed} for them, holds {shown_held}, and may hold {shown_limit}"
             ))?;
             // The last changes count, too, and a large collection for a moment more than once.
-            if needed + held > limit - limit / 8 {
+            let evicts = status.is_some_and(|status| status.nodes.iter().any(|node| node.evicted_keys.is_some()));
+            if may_overdraw && !evicts {
+                // What a flushed node still holds are its last changes.
+                let is_short = needed + held.max(limit / 8) > limit + limit / OVERDRAFT_PART;
+                objections.extend(is_short.then(|| "it may not fit into [limits] memory".to_owned()));
+            } else if needed + held > limit - limit / 8 {
                 objections.push("it may not fit into [limits] memory, of which an eighth should stay free".to_owned());
             }
         }

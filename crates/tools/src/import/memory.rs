@@ -3,13 +3,17 @@
 //! Two things take memory beside the keys. A merge's ledger can be as large as the collections in it, so [`LedgerBudget`] gives it
 //! only what the keys leave. The latest changes and the replies count as data, too, and have other sizes than when clients wrote
 //! the keys. So a backup that finds a node full may overdraw it.
+//!
+//! An import that was killed has left its parts, too. A restore that needs their memory deletes them first.
 
 use std::time::Duration;
 
-use jumpgate_client::client::ClientError;
+use jumpgate_client::client::{Client, ClientError};
+use jumpgate_commands::internal::STAGING_TTL;
 use jumpgate_commands::internal::merge::FINGERPRINT_BYTES;
-use jumpgate_types::api::members::PartResult;
-use jumpgate_types::api::{CollectionKind, MemoryUse};
+use jumpgate_types::api::members::{PartResult, STAGING};
+use jumpgate_types::api::{CollectionKind, Key, Match, MemoryUse, Precondition, Scope};
+use jumpgate_types::base::Version;
 
 use super::Destination;
 use super::outcome::FULL;
@@ -24,9 +28,14 @@ const UNKNOWN_PART: u64 = 8;
 /// Each type always has this part of a node's memory. So a million sessions don't keep a few queues out of the ledger.
 const RESERVED_PART: u64 = 512;
 /// The part of its limit by which a node may be overdrawn.
-const OVERDRAFT_PART: u64 = 10;
+pub(super) const OVERDRAFT_PART: u64 = 10;
 /// The pause before each attempt to overdraw. The replies to the import's own writes take memory for up to three seconds.
 const OVERDRAFT_PAUSES: [Duration; 3] = [Duration::ZERO, Duration::from_secs(1), Duration::from_secs(3)];
+
+/// An upload without a new part for so long is abandoned. A live one pauses less, also in a failover and when it waits for memory.
+const ABANDONED_AFTER: Duration = Duration::from_secs(15);
+/// The most keys of uploads and ledgers on a page.
+const PAGE_KEYS: u32 = 1000;
 
 /// How many more collections of one part a merge may have remembered. Larger collections always are.
 pub(super) struct LedgerBudget {
@@ -40,7 +49,7 @@ pub(super) struct LedgerBudget {
 impl LedgerBudget {
     /// For a source whose keys take `source_bytes`, if that is known.
     pub(super) fn new(memory: &MemoryUse, source_bytes: Option<u64>) -> Self {
-        let free = (memory.memory_limit_bytes / 100 * FILLED_PERCENT).saturating_sub(memory.memory_bytes);
+        let free = free_bytes(memory);
         let spare_bytes = source_bytes.map_or(free / UNKNOWN_PART, |bytes| free.saturating_sub(bytes));
         let entries = |bytes| bytes / LEDGER_ENTRY_BYTES as u64;
         let reserved = [entries(memory.memory_limit_bytes / RESERVED_PART); _];
@@ -58,6 +67,47 @@ impl LedgerBudget {
             }
         }
         true
+    }
+}
+
+/// The memory that an import may fill without doubt.
+pub(super) const fn free_bytes(memory: &MemoryUse) -> u64 {
+    (memory.memory_limit_bytes / 100 * FILLED_PERCENT).saturating_sub(memory.memory_bytes)
+}
+
+/// The staging key of an upload that may be abandoned.
+pub(super) struct OpenUpload {
+    key: Key,
+    version: Version,
+    idle: Duration,
+}
+
+/// The uploads in all key spaces that the token may list.
+pub(super) async fn open_uploads(client: &Client) -> Vec<OpenUpload> {
+    let mut uploads = Vec::new();
+    for scope in Scope::all().filter(|scope| *scope != Scope::Binary) {
+        let mut pages = client.pages_in(scope, STAGING.as_bytes(), PAGE_KEYS, false);
+        while let Ok(Some(items)) = pages.next_keyed().await {
+            // The name of a ledger has a further slash.
+            let staged = items.iter().filter(|item| !item.name()[STAGING.len()..].contains(&b'/'));
+            uploads.extend(staged.filter_map(|item| {
+                let idle = STAGING_TTL.checked_sub(Duration::from_millis(item.json.expires_in_ms?))?;
+                Some(OpenUpload { key: scope.key(item.name()).ok()?, version: Version(item.json.version), idle })
+            }));
+        }
+    }
+    uploads
+}
+
+/// Waits until these uploads would be abandoned, and deletes those that have got no part meanwhile.
+pub(super) async fn delete_if_abandoned(client: &Client, uploads: Vec<OpenUpload>) {
+    let idle = uploads.iter().map(|upload| upload.idle).min().unwrap_or(ABANDONED_AFTER);
+    tokio::time::sleep(ABANDONED_AFTER.saturating_sub(idle)).await;
+    for OpenUpload { key, version, .. } in uploads {
+        // If this fails, the upload is alive, or expires by itself.
+        _ = client
+            .delete(&key, &Precondition { if_match: Some(Match::Versions(vec![version])), if_none_match: None })
+            .await;
     }
 }
 

@@ -17,13 +17,15 @@ use jumpgate_commands::internal::{self, End, LastPart, upload_number};
 use jumpgate_commands::lane::{Client, Lane, Numbering, Queued};
 use jumpgate_types::api::batch::BatchResultJson;
 use jumpgate_types::api::json::{from_base64, read_body};
-use jumpgate_types::api::members::{ExpiringPart, PartResult, PartResultsJson, STAGING};
+use jumpgate_types::api::members::{ExpiringPart, Part, PartResult, PartResultsJson, STAGING, check_deadlines};
 use jumpgate_types::api::string_parts::StringPart;
 use jumpgate_types::api::{Key, KeySpace};
 use jumpgate_types::base::{Level, limits};
+use jumpgate_types::codec;
 use jumpgate_types::redis::{Access, Protocol, Reply, Step};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
+use warp::http::header::CONTENT_TYPE;
 
 use super::admin::refuse_forms_of_pages;
 use crate::access::Role;
@@ -41,6 +43,9 @@ const PARTS_AT_ONCE: usize = 64;
 const MEMBERS_AT_ONCE: usize = 40_000;
 /// The largest body, in percent of the largest field with its value: base64 adds a third.
 const BODY_PERCENT: usize = 150;
+
+/// The content type of a body that is one encoded part.
+const ENCODED_PART: &str = "application/vnd.jumpgate.part";
 
 /// What a request does with its parts.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -98,9 +103,14 @@ where
     }
     let member_bytes = (2 * shared.string_bytes_max()).min(limits::MEMBER_BYTES_MAX);
     let limit = BodyLimit::Batch(member_bytes * BODY_PERCENT / 100 + 2 * limits::BATCH_BYTES_MIN);
-    let (bytes, _charge) = body.read_json(limit, &shared.options, &shared.pool).await?;
+    let is_encoded = route != Route::Strings && call.headers.get(CONTENT_TYPE).is_some_and(|kind| kind == ENCODED_PART);
+    let (bytes, _charge) = match is_encoded {
+        true => body.read_within(limit, &shared.options, &shared.pool).await?,
+        false => body.read_json(limit, &shared.options, &shared.pool).await?,
+    };
     // A million members would keep the worker for too long.
-    let parsed = spawn_blocking(move || parts_in(&bytes, route)).await.map_err(|_| Problem::internal())?;
+    let parse = move || if is_encoded { encoded_part_in(&bytes) } else { parts_in(&bytes, route) };
+    let parsed = spawn_blocking(parse).await.map_err(|_| Problem::internal())?;
     let parts = parsed.map_err(Problem::bad_request)?;
     if parts.len() > limits::BATCH_OPS_MAX {
         return Err(Problem::batch_too_large(format!("at most {} parts are allowed", limits::BATCH_OPS_MAX)));
@@ -120,6 +130,14 @@ fn parts_in(body: &[u8], route: Route) -> Result<Vec<AnyPart>, String> {
     } else {
         read_body(body).map(|PartsJson { parts }| parts.into_iter().map(AnyPart::Collection).collect())
     }
+}
+
+/// Reads a part that is encoded as between nodes. It takes no more memory than the Redis command that has written its member.
+fn encoded_part_in(body: &[u8]) -> Result<Vec<AnyPart>, String> {
+    let (part, deadlines): (Part, Vec<Option<u64>>) =
+        codec::decode(body).map_err(|error| format!("the part can't be read: {error}"))?;
+    check_deadlines(part.kind, &part.members, &deadlines)?;
+    Ok(vec![AnyPart::Collection(ExpiringPart::new(part, deadlines))])
 }
 
 impl AnyPart {
