@@ -6,6 +6,7 @@ use std::time::Duration;
 use jumpgate::config::Config;
 use jumpgate_testing::processes::{Cluster, Start, add_redis, add_redis_standalone, program, until_within};
 use jumpgate_testing::resp::Resp;
+use jumpgate_types::base::Level;
 
 /// Memory returns within seconds. This is less than the 30 s after which idle threads for scripts end.
 const RETURNED_WITHIN: Duration = Duration::from_secs(25);
@@ -23,6 +24,8 @@ fn node(mebibytes: u64, change: impl FnOnce(&mut Config)) -> Cluster {
     cluster.start_by(0, Start::with_memory(mebibytes));
     cluster.spawn(0);
     cluster.wait_until_whole();
+    // The entry that sets the level follows that of the founding, and a lone node serves in between.
+    cluster.wait_until("the node has its level", |status| status.level == Level::NEWEST.0);
     cluster
 }
 

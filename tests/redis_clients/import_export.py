@@ -214,6 +214,8 @@ def a_dry_run_foretells_the_memory(stage):
     for options in (["--dry-run"], []):
         stage.run(1, "import", f"{server.url}/7", *options, says=["large (db 7): left out: a value has 30408704 bytes"])
     server.client.pipeline([["DEL", "large"], *(["SETRANGE", n, 7 << 20, "x"] for n in range(10))])
+    stage.run(0, "import", server.url, "--dry-run")  # Runs of zeros take no memory.
+    server.client.pipeline([["SET", n, b"x" * (7 << 20)] for n in range(10)])
     stage.run(1, "import", server.url, "--dry-run", says=["may not fit into [limits] memory"])
 
 

@@ -292,9 +292,9 @@ fn a_part_may_come_twice_and_shows_only_with_the_last() {
         json!({"key_base64": to_base64(b"q"), "type": "list", "offset": offset, "more": more, "upload": upload, "members": members})
     };
     let upload = cluster.restore(&part(0, true, &Value::Null))["upload"].clone();
-    for (offset, more, status) in [(1, true, 202), (1, true, 202), (3, true, 409), (2, false, 204), (2, false, 409)] {
-        assert_eq!(cluster.ask(0, "GET /v1/kv", b"").json()["items"] == json!([]), (more, status) != (false, 409));
+    for (offset, more, status) in [(1, true, 202), (1, true, 202), (3, true, 409), (2, false, 204), (2, false, 204)] {
         assert_eq!(cluster.restore(&part(offset, more, &upload))["status"], status, "{offset}");
+        assert_eq!(cluster.ask(0, "GET /v1/kv", b"").json()["items"] == json!([]), more);
     }
     assert_eq!(cluster.restore(&part(1, false, &Value::Null))["status"], 400);
     assert_eq!(cluster.redis(MAIN, "LRANGE q 0 -1"), r#"["0", "1", "2"]"#);
