@@ -741,6 +741,34 @@ impl Importer {
         self.report.tell(number, reason);
     }
 
+    /// Tells what the user should know beside the result.
+    fn warn(&self) {
+        if let [first, ..] = &self.files[..]
+            && self.failed > 0
+        {
+            let text = format!(
+                "{} uploaded files, such as {first}, may be incomplete until the import has run to its end",
+                self.files.len()
+            );
+            note(&one_line(&text));
+        }
+        if let Some(refused) = self.ledger.as_ref().map(|ledger| ledger.refused).filter(|refused| *refused > 0) {
+            note(&format!(
+                "the cluster has no room to remember {refused} small collections. If this merge is repeated, they get back the members \
+                 that clients have removed since"
+            ));
+        }
+        if self.is_clock_behind {
+            note("this machine's clock is behind that of the export, so values may live longer than they should");
+        }
+        if self.doubtful > 0 && self.doubtful == self.values {
+            note(&format!(
+                "all values of {} were read as base64 and look like text; \"text\" instead of \"value\" stores text as it is",
+                self.report.name
+            ));
+        }
+    }
+
     fn finish(self, evicted: u64) -> Result<(), Failure> {
         self.report.bar.finish_and_clear();
         if let Some(dry_run) = &self.dry_run {
@@ -765,33 +793,10 @@ impl Importer {
         if self.expired > 0 {
             text += &format!("; {} had expired and were left out", self.expired);
         }
-        if let [first, ..] = &self.files[..]
-            && self.failed > 0
-        {
-            let text = format!(
-                "{} uploaded files, such as {first}, may be incomplete until the import has run to its end",
-                self.files.len()
-            );
-            note(&one_line(&text));
-        }
-        if let Some(refused) = self.ledger.as_ref().map(|ledger| ledger.refused).filter(|refused| *refused > 0) {
-            note(&format!(
-                "the cluster has no room to remember {refused} small collections. If this merge is repeated, they get back the members \
-                 that clients have removed since"
-            ));
-        }
         if evicted > 0 {
             text += &format!("; the cluster has evicted {evicted} keys meanwhile");
         }
-        if self.is_clock_behind {
-            note("this machine's clock is behind that of the export, so values may live longer than they should");
-        }
-        if self.doubtful > 0 && self.doubtful == self.values {
-            note(&format!(
-                "all values of {} were read as base64 and look like text; \"text\" instead of \"value\" stores text as it is",
-                self.report.name
-            ));
-        }
+        self.warn();
         let mut output = Output::new();
         let told = output.line(text).and_then(|()| output.flush());
         self.report.ended_early()?;
