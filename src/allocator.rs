@@ -8,8 +8,8 @@ use std::time::Duration;
 /// The numbers of mimalloc's options, from `mimalloc.h`.
 const PURGE_DELAY: c_int = 15;
 const ARENA_PURGE_MULTIPLE: c_int = 24;
-/// How long freed memory stays with the process. After mimalloc's own 10 ms, the kernel would clear new pages for most
-/// large values.
+/// How long freed memory stays with the process. With mimalloc's default of 10 ms, the kernel would have to clear new
+/// pages for most large values.
 const PURGE_DELAY_MS: c_long = 1000;
 
 unsafe extern "C" {
@@ -35,7 +35,8 @@ pub(crate) fn purge_delay() -> Duration {
     Duration::from_millis(mi_option_get(PURGE_DELAY).clamp(PURGE_DELAY_MS, c_int::MAX.into()) as u64)
 }
 
-/// Takes back what other threads have freed in this thread's heap. If it `purges`, empty pages go to the system at once.
+/// Collects the blocks that other threads have freed in this thread's heap. With `purges`, empty pages go to the system
+/// at once.
 pub(crate) fn collect(purges: bool) {
     mi_collect(purges);
 }

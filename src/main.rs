@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use jumpgate::cli::CommandLine;
 
-/// Values of all sizes come and go for months: what is free must not end up in pieces that nothing fits into.
+/// Values of all sizes come and go for months, so the allocator must keep fragmentation low.
 #[cfg(feature = "mimalloc")]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -104,7 +104,7 @@ impl Cert {
         output.flush()
     }
 
-    /// Makes a key and its certificate, unless the key exists. Then it makes only a certificate, if the existing one lacks a
+    /// Makes a key and its certificate. If the key exists, only the certificate is made anew, and only if it lacks a
     /// name.
     fn make(&self, out: &Path, wanted: &Wanted, authority: &Issuer<'_, KeyPair>) -> Result<(), Failure> {
         let (certificate, key) = (out.join(format!("{}.pem", wanted.file)), out.join(format!("{}.key", wanted.file)));
@@ -204,7 +204,7 @@ fn read_key(path: &Path) -> Result<KeyPair, Failure> {
         .map_err(|_| unusable("its key is of a kind that makes no certificates".to_owned()))
 }
 
-/// The certificates in a file. What may be wrong with them is checked at the end.
+/// The certificates in a file, or none if it can't be read. Their problems are reported by the final check.
 fn read_certificates(path: &Path) -> Vec<CertificateDer<'static>> {
     fs::read(path).ok().and_then(|bytes| pem::certificates(&bytes).ok()).unwrap_or_default()
 }
@@ -276,7 +276,7 @@ fn settings(config: &Config) -> String {
     format!("[stream]\ntransport = \"quic\"\n{}\n[security]\n{}", lines(nodes), lines(gateways))
 }
 
-/// Makes a folder that only its owner can use.
+/// Makes a folder that only its owner can write to.
 fn make_folder(path: &Path) -> io::Result<()> {
     let mut builder = fs::DirBuilder::new();
     builder.recursive(true);
@@ -285,11 +285,12 @@ fn make_folder(path: &Path) -> io::Result<()> {
     builder.create(path)
 }
 
-/// Writes a file in one step, so that it is never incomplete. An existing one is replaced only if it `may_replace`.
+/// Writes a file in one step, so that it is never incomplete. An existing file is replaced only if `may_replace` is
+/// set.
 fn write(path: &Path, text: &str, mode: u32, may_replace: bool) -> Result<(), Failure> {
     let placed = Draft::beside(path, mode).and_then(|mut draft| {
         draft.write_all(text.as_bytes())?;
-        // The node that uses it may run as another user.
+        // Keep the old file's owner and mode, because the node that reads it may run as another user.
         if let Some(replaced) = path.metadata().ok().filter(|_| may_replace) {
             draft.take_after(&replaced)?;
         }

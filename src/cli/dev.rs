@@ -12,7 +12,7 @@ use crate::server::{self, LogFormat, ServerError};
 const NODES_MAX: u16 = 16;
 /// In a printed configuration, a node's pulse port is this far above its gateway's port.
 const PULSE_ABOVE: u16 = 1000;
-/// The same for the stream port.
+/// In a printed configuration, a node's stream port is this far above its gateway's port.
 const STREAM_ABOVE: u16 = 2000;
 
 /// The arguments of `dev`.
@@ -72,9 +72,10 @@ impl Dev {
     }
 }
 
-/// `config` as the variables of the environment change it.
+/// Applies the `JUMPGATE_*` variables of the environment to `config`.
 pub(super) fn with_variables(mut config: Config) -> Result<Config, ServerError> {
-    // A node's own address counts more than `[redis]`, so the default one has to give way.
+    // A node's own address takes precedence over `[redis]`, so remove the default address where a variable sets the
+    // port.
     for (name, _) in environment().filter(|(_, value)| !value.is_empty()) {
         for node in &mut config.nodes {
             match name.as_str() {

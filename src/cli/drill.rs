@@ -9,7 +9,7 @@ use jumpgate_tools::ClusterFile;
 
 use crate::config::{Config, Ports};
 
-/// The one in `file`, or else a new one for so many `nodes` on loopback.
+/// The configuration in `file`, or else a new one for `nodes` nodes on loopback.
 pub(super) fn cluster_file(file: Option<&Path>, nodes: u16) -> Result<ClusterFile, Box<dyn Error>> {
     let text = match file {
         Some(file) => fs::read_to_string(file)?,

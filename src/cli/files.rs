@@ -1,4 +1,4 @@
-//! The gateway's knowledge of files, for exports and backups.
+//! Gives exports and backups the gateway's format of files, because the tools' crate doesn't depend on the gateway.
 
 use jumpgate_gateway::files::Backup;
 use jumpgate_tools::FileBackup;

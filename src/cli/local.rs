@@ -18,7 +18,7 @@ use crate::net::listen;
 const FILE: &str = "/etc/jumpgate/cluster.toml";
 /// The gateway's port in the shipped configurations.
 const USUAL_PORT: u16 = 7501;
-/// A port of this machine accepts or refuses at once.
+/// The time-out for connecting. It is short, because a local port accepts or refuses at once.
 const CONNECTS_WITHIN: Duration = Duration::from_millis(200);
 
 /// Lets `--url` of `command` and its subcommands take `local`.
@@ -52,7 +52,7 @@ fn configured() -> Option<String> {
 fn url_of(node: &NodeConfig, speaks_http: bool) -> String {
     let port = node.bind_gateway.port;
     match (speaks_http, node.bind_gateway.host.as_str()) {
-        // Its certificate has this name.
+        // The gateway's certificate is valid for this name.
         (false, _) => format!("https://{}", node.gateway),
         (true, "0.0.0.0") => format!("http://127.0.0.1:{port}"),
         (true, "::") => format!("http://[::1]:{port}"),

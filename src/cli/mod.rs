@@ -18,7 +18,7 @@
 //! | `cert` | `cert`: certificates for a cluster's nodes and gateways |
 //! | `plan` | `plan`: places the copies as the nodes would |
 //! | `drill` | the configuration of the nodes that `drill` starts |
-//! | `files` | what exports and backups need to know of files |
+//! | `files` | the format of stored files, for exports and backups |
 //! | `completions` | `completions`: completions for a shell |
 
 mod cert;
@@ -89,7 +89,7 @@ pub enum CommandLine {
 }
 
 impl CommandLine {
-    /// That of this process. It ends if that is wrong, or asks for help.
+    /// Parses the command line of this process. Exits if it is wrong, or asks for help.
     #[must_use]
     pub fn of_process() -> Self {
         parse_or_exit()
@@ -118,7 +118,7 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    /// Those of this process. It ends if they are wrong, or ask for help.
+    /// Parses the arguments of this process. Exits if they are wrong, or ask for help.
     #[must_use]
     pub fn of_process() -> Self {
         parse_or_exit()

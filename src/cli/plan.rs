@@ -102,7 +102,8 @@ impl Plan {
     }
 }
 
-/// The number of copies after the change, unless it is given. It may follow the number of nodes that belong to the cluster.
+/// The number of copies after the change, if `--replicas` isn't given. With `replicas = "auto"` it follows the number
+/// of nodes.
 fn replicas_after(status: &ClusterStatus, slot: Slot, is_added: bool) -> u8 {
     if !status.replicas_auto {
         return status.replicas.max(1);

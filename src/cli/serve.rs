@@ -83,7 +83,7 @@ pub(super) fn read_text(file: &Path) -> Result<String, Failure> {
     Ok(text.into_owned())
 }
 
-/// The process's variables. One that is not text can't be a setting.
+/// The process's environment variables. Those that aren't UTF-8 can't be settings, and are skipped.
 pub(super) fn environment() -> impl Iterator<Item = (String, String)> {
     std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
 }

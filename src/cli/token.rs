@@ -105,7 +105,7 @@ impl Token {
 /// The one line of `input`, without its end.
 fn read_password(input: impl Read) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
-    // Enough to notice one that is too long, also in UTF-16.
+    // Read enough to notice a password that is too long, even in UTF-16.
     let read = input.take(4 * access::TOKEN_BYTES_MAX as u64).read_to_end(&mut bytes);
     read.map_err(|error| Failure::Failed(format!("cannot read the password: {error}")))?;
     let text = text::unmarked(&bytes);
@@ -116,8 +116,8 @@ fn read_password(input: impl Read) -> Result<Vec<u8>, Failure> {
     Ok(line.to_vec())
 }
 
-/// A shell makes the file of `> FILE` readable by all users. An admin's token must not be, so this changes the mode.
-/// Other tokens may be for programs of other users, so this only prints a warning.
+/// Protects a token that is written to a file: a shell makes the file of `> FILE` readable by all users. For an admin's
+/// token this changes the mode. Other tokens may be for programs of other users, so they only get a warning.
 #[cfg(unix)]
 fn keep_private(role: Role) {
     use std::os::fd::AsFd as _;

@@ -1,14 +1,16 @@
 //! Finds all errors of a configuration.
 //!
-//! The checks end at their first error, because later ones rely on earlier values. So the setting that an error names is
-//! taken out, and they run again. Its default stands in for it, or a made-up value if a node requires it.
+//! The checks stop at their first error, because later checks rely on earlier values. So this module removes the
+//! setting that the error names, and runs the checks again. The setting gets its default, or a made-up value if a node
+//! requires it.
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::{Config, ConfigError, Place, Warning, check};
 
-/// Each error costs another run of the checks. A file with more is no configuration.
+/// The most errors that are reported. Each costs another run of the checks, and a file with more is hardly a
+/// configuration.
 const ERRORS_MAX: usize = 50;
 
 /// What [`Config::examine`] has found.
@@ -34,7 +36,7 @@ impl Config {
         let (mut environment, mut found, mut has_ids) = (environment.collect::<Vec<_>>(), Examined::default(), true);
         while found.errors.len() < ERRORS_MAX {
             let error = match check::config_of(file_name, text, &file, environment.iter().cloned()) {
-                // The names of a node's files follow from its id.
+                // A node's file names follow from its id, so the rest is useless if an id was made up.
                 Ok((config, warnings)) => return Examined { warnings, rest: has_ids.then_some(config), ..found },
                 Err(error) => error,
             };
@@ -55,8 +57,8 @@ impl Config {
     }
 }
 
-/// Removes the setting or table that an error calls `field`. If it is a missing setting, its table goes. `unique` makes a
-/// made-up value differ from the others.
+/// Removes the setting or table that an error calls `field`. If the error is about a missing setting, its table is
+/// removed. `unique` makes a made-up value differ from the others.
 fn take_out(file: &mut DeTable<'_>, field: &str, unique: usize) {
     let nodes = match file.get_mut("node").map(Spanned::get_mut) {
         Some(DeValue::Array(nodes)) => &mut **nodes,
@@ -84,7 +86,7 @@ fn take_out(file: &mut DeTable<'_>, field: &str, unique: usize) {
         Some(DeValue::Table(table)) => key.strip_prefix(' ').and_then(|key| table.remove(key)),
         _ => None,
     };
-    // Without its nodes, the next error would be that there are none.
+    // The nodes stay, or the next error would be that there are none.
     if removed.is_none() && name != "node" {
         file.remove(name);
     }

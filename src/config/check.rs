@@ -1,4 +1,4 @@
-//! Makes a [`Config`] from the tables of a file, and warns of what is doubtful.
+//! Makes a [`Config`] from the tables of a file, and warns of settings that are probably mistakes.
 
 use jumpgate_types::base::limits::NODES_MAX;
 use toml::de::DeTable;

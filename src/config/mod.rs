@@ -11,24 +11,24 @@
 //!   authority.
 //! - The ports of a node's planes don't collide, as far as the file shows.
 //!
-//! `JUMPGATE_<TABLE>_<KEY>` in the environment counts more than the file, and the file more than the default. Nothing
-//! here opens a file or reads the process's environment: both are arguments.
+//! `JUMPGATE_<TABLE>_<KEY>` in the environment overrides the file, and the file overrides the default. Nothing here
+//! opens a file or reads the process's environment: both are arguments.
 //!
 //! | file | what it holds |
 //! |---|---|
 //! | `tables` | the declarations: for each table a struct, its defaults, and a row for each setting |
 //! | `setting` | what such a row holds |
 //! | `read` | from text and environment to tables of raw values, each with its place |
-//! | `check` | from those to a [`Config`] and its warnings |
-//! | `all_errors` | runs them again after each error, for `jumpgate check` |
+//! | `check` | from raw values to a [`Config`] and its warnings |
+//! | `all_errors` | repeats the checks after each error, so that `jumpgate check` reports all errors |
 //! | `redis_ports` | `[redis]`: the ports of all nodes for Redis clients |
 //! | `certificates` | names and files of nodes' certificates |
 //! | `values`, `show` | durations, sizes and addresses as people write them: read, and printed |
 //! | `write` | from [`Config`] to commented text |
 //! | `error` | [`ConfigError`], [`Place`], [`Warning`] |
 //!
-//! Not included: whether the files exist, whether names resolve, and whether a node beyond loopback has a secret. The
-//! server checks that when it starts.
+//! This module doesn't check whether the files exist, whether names resolve, or whether a node beyond loopback has a
+//! secret. The server does that when it starts.
 
 mod all_errors;
 mod certificates;

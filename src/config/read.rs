@@ -1,6 +1,6 @@
-//! From text and environment to tables of settings.
+//! Turns the file's text and the environment into tables of raw settings, each with its place for errors.
 //!
-//! This layer is given the names of tables and keys, and refuses others. It doesn't know their meaning.
+//! This layer is given the known names of tables and keys, and refuses others. It doesn't know what they mean.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -120,7 +120,7 @@ struct Entry<'a> {
 pub(super) struct Table<'a> {
     /// Its name in messages: `[limits]`, `[[node]] 2`.
     title: String,
-    /// Where it begins; the whole file if it is missing.
+    /// Where the table begins; the whole file if the table is missing.
     place: Place,
     settings: BTreeMap<&'a str, Entry<'a>>,
 }
@@ -268,7 +268,7 @@ fn unknown_variable(known: &[Keys], variable: &str) -> Warning {
     Warning(format!("environment variable {variable} is not known and changes nothing; {hint}"))
 }
 
-/// A file, to find the place of an error.
+/// The name and text of a configuration file, to find the line of an error.
 pub(super) struct Source<'a> {
     pub(super) file_name: &'a str,
     pub(super) text: &'a str,

@@ -1,14 +1,15 @@
 //! `[redis]`: gives all nodes their ports for Redis clients at once.
 //!
-//! Unlike `[[node]]`, this table can come from variables, of which earlier releases only warn. So one file serves both
-//! sides of an upgrade. A [`Config`](super::Config) has only the result: each node's addresses.
+//! Unlike `[[node]]`, this table can be set by variables, and earlier releases only warn of unknown variables. So one
+//! file serves the old and the new nodes during an upgrade. A [`Config`](super::Config) has only the result: each
+//! node's addresses.
 
 use super::read::Table;
 use super::{Address, ConfigError, NodeConfig, Transport, values};
 
 /// A node's address for listening, and the advertised one.
 type Addresses<'a> = (&'a mut Option<Address>, &'a mut Option<Address>);
-/// Selects those of one port.
+/// Selects a node's two addresses for one kind of port.
 type Select = fn(&mut NodeConfig) -> Addresses<'_>;
 
 const PORTS: [(&str, Select); 4] = [

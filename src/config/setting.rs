@@ -13,9 +13,9 @@ pub(super) type Setting = Row<Config>;
 
 /// The declaration of a setting that is stored in a `T`.
 pub(super) struct Row<T> {
-    /// Its name in the file. That of its variable follows from it.
+    /// The setting's name in the file. The name of its variable follows from this.
     pub(super) key: &'static str,
-    /// What stands beside it in a printed file.
+    /// The comment beside the setting in a printed file.
     pub(super) comment: &'static str,
     pub(super) read: Read<T>,
     pub(super) show: Show<T>,
@@ -23,18 +23,18 @@ pub(super) struct Row<T> {
     pub(super) is_printed_last: bool,
 }
 
-/// What a printed file has of a setting with its default value.
+/// How a printed file shows a setting that has its default value.
 #[derive(Clone, Copy)]
 pub(super) enum DefaultSetting {
-    /// Nothing. A new setting needs this, because earlier releases refuse a file that has it.
+    /// The setting is left out. New settings need this, because earlier releases refuse a file with an unknown setting.
     Omitted,
     Printed,
-    /// A comment, so that the value still follows other settings.
+    /// The setting is commented out, so that its value still follows other settings.
     Commented,
 }
 
 impl<T> Row<T> {
-    /// One that is printed unless it has its default.
+    /// A setting that is printed only if it differs from its default.
     pub(super) const fn new(key: &'static str, comment: &'static str, read: Read<T>, show: Show<T>) -> Self {
         Self { key, comment, read, show, when_default: DefaultSetting::Omitted, is_printed_last: false }
     }
@@ -47,12 +47,12 @@ impl<T> Row<T> {
         Self { when_default: DefaultSetting::Commented, ..self }
     }
 
-    /// It is printed after the ordinary settings of its table.
+    /// Makes the setting appear after the ordinary settings of its table in a printed file.
     pub(super) const fn printed_last(self) -> Self {
         Self { is_printed_last: true, ..self }
     }
 
-    /// Stores the value that `table` has for it, if any.
+    /// Stores this setting's value from `table` in `target`, if it is set.
     pub(super) fn apply(&self, target: &mut T, table: &Table<'_>) -> Result<(), ConfigError> {
         table.optional(self.key, |raw| (self.read)(target, raw)).map(drop)
     }
@@ -78,11 +78,11 @@ pub(super) struct Section {
     pub(super) when_default: DefaultSection,
 }
 
-/// What a printed file has of a table in which all settings have their defaults.
+/// How a printed file shows a table in which all settings have their defaults.
 #[derive(Clone, Copy)]
 pub(super) enum DefaultSection {
     Omitted,
     Printed,
-    /// This comment instead.
+    /// The table is replaced by this comment.
     Noted(&'static str),
 }

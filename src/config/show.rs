@@ -1,4 +1,5 @@
-//! Values as TOML. Each function returns what a setting's row does for a value that is set.
+//! Formats the values of settings as TOML. Each function returns an `Option`, so that it can serve as the `show` of a
+//! setting's row.
 
 use std::fmt::Display;
 use std::ops::RangeInclusive;

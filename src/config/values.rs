@@ -1,5 +1,5 @@
-//! Values as people write them. Each function returns the value, or a sentence that says what is wrong and what is
-//! allowed.
+//! Parses durations, sizes, addresses and other values of settings. Each function returns the value, or a sentence that
+//! says what is wrong and what is allowed.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,9 +12,9 @@ use jumpgate_types::base::{limits, parse_duration};
 
 use super::read::Raw;
 
-/// Leaves a port for each further node of a machine.
+/// The highest port for the first node of a machine. It leaves a port for each further node.
 const FIRST_PORT_MAX: u16 = u16::MAX - limits::NODES_MAX as u16;
-/// `SENTINEL MASTERS` describes every name, also to clients without a token.
+/// The most names for Sentinel clients. `SENTINEL MASTERS` describes each of them, even to clients without a token.
 const MASTER_NAMES_MAX: usize = 64;
 
 /// A host and a port. The host is a name, an IPv4 address, or an IPv6 address without brackets.
@@ -27,7 +27,7 @@ pub struct Address {
 }
 
 impl Address {
-    /// Whether only its own machine can reach it.
+    /// Whether the address can be reached only from its own machine.
     #[must_use]
     pub fn is_loopback(&self) -> bool {
         let in_127 = || {
@@ -42,7 +42,7 @@ impl Address {
         self.port == other.port && (self.host == other.host || self.is_any() || other.is_any())
     }
 
-    /// Whether it stands for all addresses of its machine.
+    /// Whether this is a wildcard address: `0.0.0.0` or `::`.
     pub(super) fn is_any(&self) -> bool {
         matches!(self.host.as_str(), "0.0.0.0" | "::")
     }
@@ -79,7 +79,7 @@ pub(super) fn host_of(url: &str) -> &str {
     }
 }
 
-/// Enough to tell an address from a typo. The rest is checked when it is resolved.
+/// A rough check, enough to tell an IPv6 address from a typo. The rest is checked when the address is resolved.
 fn is_ipv6(text: &str) -> bool {
     text.contains(':') && text.bytes().all(|byte| byte.is_ascii_hexdigit() || matches!(byte, b':' | b'.'))
 }
@@ -218,7 +218,8 @@ pub(super) fn patience(raw: &Raw<'_>) -> Result<Duration, String> {
     time.ok_or_else(|| format!("{raw} is out of range; write a duration from 1500ms to 60s"))
 }
 
-/// The time of a script. Others wait for it, and no command waits longer than a minute.
+/// The time limit of a script. It is bounded because other commands wait for a script, and no command waits longer than
+/// a minute.
 pub(super) fn script_time(raw: &Raw<'_>) -> Result<Duration, String> {
     let range = Duration::from_millis(50)..=Duration::from_secs(30);
     Some(duration(raw)?)
@@ -226,9 +227,9 @@ pub(super) fn script_time(raw: &Raw<'_>) -> Result<Duration, String> {
         .ok_or_else(|| format!("{raw} is out of range; write a duration from 50ms to 30s"))
 }
 
-/// The same for tokens by their names.
+/// Like [`patience`], for a list of `NAME=TIME` with the names of tokens.
 pub(super) fn token_patience(raw: &Raw<'_>) -> Result<BTreeMap<String, Duration>, String> {
-    // It isn't quoted, because someone may have written a token instead of its name.
+    // The error doesn't quote the value, because someone may have written a token instead of its name.
     let wrong = || r#"write the names of tokens with times from 1500ms to 60s, such as ["workers=30s"]"#.to_owned();
     let read = |item: &str| {
         let (name, time) = item.rsplit_once('=').filter(|(name, _)| !name.trim().is_empty())?;

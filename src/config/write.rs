@@ -1,4 +1,4 @@
-//! From [`Config`] to commented text that [`Config::parse`] can read.
+//! Prints a [`Config`] as commented TOML that [`Config::parse`] can read.
 
 use std::fmt::{self, Write};
 

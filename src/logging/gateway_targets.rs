@@ -1,4 +1,4 @@
-//! Selects the gateway's log lines by the modules that wrote them in release 0.2.0.
+//! Keeps `RUST_LOG` filters working that name the gateway's modules as release 0.2.0 did.
 
 const RELEASED: &str = "jumpgate::gateway::";
 const TODAY: &str = "jumpgate_gateway::";
@@ -38,7 +38,8 @@ pub(super) fn translate(directives: &str) -> String {
         // A target selects every module whose path begins with it.
         let selected: Vec<_> = MODULES.iter().filter(|(released, _)| released.starts_with(target)).collect();
         if selected.is_empty() {
-            // It selected nothing, and still does. Without any directive the filter would select all errors.
+            // The directive selected nothing in 0.2.0 either. Keep it, because a filter without any directive selects
+            // all errors.
             translated.push(format!("{RELEASED}{target}{level}"));
         }
         translated.extend(selected.iter().map(|(_, today)| format!("{TODAY}{today}{level}")));

@@ -76,7 +76,8 @@ pub fn start_logging(format: LogFormat, level: Level) -> Option<Flush> {
     started.then_some(flush)
 }
 
-/// What `RUST_LOG` selects, or everything of at least `level`. With it comes a warning if the variable is invalid.
+/// The filter from `RUST_LOG`, or else one for everything of at least `level`. Also returns a warning if the variable
+/// is invalid.
 pub(crate) fn filter(level: Level) -> (EnvFilter, Option<String>) {
     let otherwise = || EnvFilter::new(level.to_string());
     match std::env::var(EnvFilter::DEFAULT_ENV) {

@@ -69,7 +69,7 @@ impl Addresses {
     }
 }
 
-/// The dials to one peer.
+/// What one peer's dialer remembers between attempts to connect.
 #[derive(Debug, Default)]
 pub(super) struct Dials {
     /// The last address that worked.
@@ -86,8 +86,8 @@ impl Dials {
 
     /// The addresses to dial for `name`, and a time limit for each, because a firewall may drop packets silently.
     ///
-    /// The last address that worked comes first. If the name server fails or is slow, it is the only one, so nodes
-    /// still find each other. A later dial uses the slow answer.
+    /// The last address that worked comes first. If the name server fails or is slow, only that address is returned, so
+    /// nodes still find each other. A later dial uses the slow answer.
     pub(super) async fn next(&mut self, name: &str, dial_timeout: Duration) -> io::Result<(Vec<SocketAddr>, Duration)> {
         let name = name.to_owned();
         let look_up = || tokio::spawn(async move { lookup_host(name).await.map(Iterator::collect) });

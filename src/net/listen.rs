@@ -1,7 +1,7 @@
 //! Binds sockets, with errors that say what to do.
 //!
-//! It uses plain sockets before a runtime exists, so a node whose ports are in use reports that before it starts
-//! anything.
+//! The sockets are plain `std` sockets, bound before a runtime exists. So a node reports a port that is in use before
+//! it starts anything.
 
 use std::fmt;
 use std::io;
@@ -82,15 +82,15 @@ pub fn udp(what: &str, address: &str) -> Result<UdpSocket, BindError> {
     })
 }
 
-/// Resolves `address` (`host:port`), and returns one result if none of them belongs to this machine. Other nodes then
-/// can't reach this one there, except through NAT. Blocks for the lookup.
+/// Resolves `address` (`host:port`). If none of the results belongs to this machine, returns one of them: other nodes
+/// can't reach this node there, except through NAT. Blocks for the lookup.
 #[must_use]
 pub fn elsewhere(address: &str) -> Option<SocketAddr> {
     let mut foreign = None;
     for at in address.to_socket_addrs().ok()? {
         match UdpSocket::bind((at.ip(), 0)) {
             Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => foreign = Some(at),
-            // It belongs to this machine, or that is unknown.
+            // The address belongs to this machine, or the check has failed.
             _ => return None,
         }
     }

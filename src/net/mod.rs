@@ -1,5 +1,6 @@
-//! Sockets. Incoming data is passed on as bytes or frames, outgoing data comes from queues. This module doesn't
-//! interpret messages.
+//! The sockets between nodes. The *pulse plane* carries heartbeats, votes and leases over UDP; the *stream plane*
+//! carries all other messages over TCP or QUIC. Incoming data is passed on as bytes or frames, outgoing data comes from
+//! queues. This module doesn't interpret messages.
 //!
 //! | file | what it holds |
 //! |---|---|
@@ -17,7 +18,8 @@
 //! Invariants:
 //! - no input causes a panic or an unbounded allocation;
 //! - every queue is bounded, and the code that fills it says what happens when it is full;
-//! - no lock is held across an await. The locks in [`stream::Outbox`] and [`Counters`] take no other.
+//! - no lock is held across an await. The locks in [`stream::Outbox`] and [`Counters`] are never held while another
+//!   lock is taken.
 
 mod addresses;
 mod counters;

@@ -1,15 +1,15 @@
-//! A node's shards, and what its control core tells them.
+//! The [`Engine`]: a node's shards behind their locks, with the view and the lease that the control core gives them.
 //!
 //! | file | what it holds |
 //! |---|---|
 //! | `shard` | one shard behind its lock, and the callers that wait for it |
-//! | `outputs` | a call under that lock, and what follows from it |
+//! | `outputs` | runs a call under that lock, and passes on the shard's outputs |
 //! | `requests` | the gateways' calls |
 //! | `frames` | the messages of other nodes |
 //! | `tasks` | timers, gathered writes, and reports of progress |
 //! | `turns` | the threads for scripts |
-//! | `turn_memory` | what they take from the pool |
-//! | `journal` | what the journal's thread takes and is told |
+//! | `turn_memory` | the memory that those threads charge to the pool |
+//! | `journal` | the interface between the shards and the journal's thread |
 //! | `kept` | copies that outlive the process |
 
 mod frames;
@@ -47,12 +47,12 @@ use super::transport::StreamTransport;
 
 /// The shard that tells other nodes whether this one has clients of the feed, or subscribers.
 const FEED_SHARD: ShardId = ShardId(0);
-/// The most censuses under way. Each one is work for every shard of the cluster.
+/// The most censuses (counts of the cluster's keys) that run at once. Each is work for every shard of the cluster.
 const CENSUSES_MAX: usize = 64;
 /// A node without a lease for this long isn't ready. Elections and transfers of leadership take less.
 const UNLEASED_FOR_MAX: Duration = Duration::from_secs(2);
 
-/// The pool of an engine that isn't given one.
+/// The size of the pool that [`Engine::new`] creates.
 const POOL_BYTES: usize = 2 << 30;
 
 /// Receives the core's events for operators.
@@ -104,12 +104,12 @@ pub struct Engine {
     /// Stream messages that reached no core.
     rejections: Rejections,
     turns: Arc<Turns>,
-    /// The memory for what clients cause.
+    /// The memory budget for clients' connections, requests and replies.
     pool: Arc<Pool>,
     events: EventSink,
     host: OnceLock<Arc<dyn Host>>,
     resident_gauge: OnceLock<ResidentGauge>,
-    /// What the control core last knew about kept data.
+    /// The control core's latest status of the kept data.
     kept: ArcSwap<KeptStatus>,
     journal: JournalLink,
 }
@@ -127,7 +127,7 @@ impl Engine {
         Self::with_pool(options, clock, transport, control, events, Pool::new(POOL_BYTES))
     }
 
-    /// Like [`Self::new`], with the `pool` that it shares with the node's gateway.
+    /// Like [`Self::new`], with a `pool` that the engine shares with the node's gateway.
     pub(crate) fn with_pool(
         options: Options,
         clock: Clock,
@@ -211,7 +211,7 @@ impl Engine {
         &self.options
     }
 
-    /// The memory for what clients cause.
+    /// The memory budget for clients' connections, requests and replies.
     pub(crate) const fn pool(&self) -> &Arc<Pool> {
         &self.pool
     }
@@ -223,7 +223,8 @@ impl Engine {
         self.shards.iter().map(LockedShard::load).reduce(Load::and).unwrap_or_default()
     }
 
-    /// Takes a new view. Each shard's own task applies it: that takes milliseconds, and the pulse thread must not wait.
+    /// Publishes a new view. Each shard's own task applies the view, because that takes milliseconds, and the pulse
+    /// thread must not wait.
     pub(super) fn handle_view(&self, view: Arc<View>) {
         let before = self.view.swap(Arc::clone(&view));
         for slot in (0..self.options.slots).map(|slot| Slot(slot as u8)) {
@@ -231,7 +232,7 @@ impl Engine {
             if before.peer(slot) != view.peer(slot) || !is_same_sender {
                 self.transport.peer_changed(slot, view.envelope(slot).as_ref());
             } else if before.up.contains(slot) && !view.up.contains(slot) && !view.let_go.contains(slot) {
-                // What waits for a dead or silent node would take the clients' memory until it returns.
+                // Messages queued for a dead or silent node would occupy the pool until the node returns.
                 self.transport.peer_changed(slot, None);
             } else if !before.up.contains(slot) && view.up.contains(slot) {
                 self.transport.peer_reachable(slot);
@@ -245,7 +246,7 @@ impl Engine {
         self.transport.peer_reachable(slot);
     }
 
-    /// Takes a longer lease, or none.
+    /// Publishes the new end of the read lease. If the old lease had expired, the shards are woken.
     pub(super) fn handle_lease(&self, until: Instant) {
         let before = self.lease_until.swap(until.0, Ordering::AcqRel);
         if before <= self.now().0 {
@@ -268,7 +269,7 @@ impl Engine {
         let _ = self.host.set(host);
     }
 
-    /// From now on the node watches its resident size. Only the first call counts.
+    /// Sets the gauge with which the node watches its resident size. Only the first call counts.
     pub(crate) fn set_resident_gauge(&self, gauge: ResidentGauge) {
         let _ = self.resident_gauge.set(gauge);
     }
@@ -316,7 +317,8 @@ impl Engine {
         view.settings.is_some() && view.leader.is_some() && registered && serves && self.had_lease_lately(now)
     }
 
-    /// A node that gets heartbeats and no log entries never reads that it was declared down. It gets no lease, though.
+    /// Readiness depends on the lease, too: a node that gets heartbeats but no log entries never learns that it was
+    /// declared down, but it does stop getting leases.
     fn had_lease_lately(&self, now: Instant) -> bool {
         now.since(Instant(self.lease_until.load(Ordering::Acquire))) < UNLEASED_FOR_MAX
     }

@@ -7,14 +7,14 @@ use jumpgate_core::store::Garbage;
 
 use super::sweeps;
 
-/// The thread starts with the first garbage. If it can't, sending fails, and the sender frees it.
+/// The thread starts with the first garbage. If it can't be started, sending fails, and the sender frees the garbage.
 static COLLECTOR: LazyLock<Sender<Garbage>> = LazyLock::new(|| {
     let (sender, receiver) = channel();
     let _ = std::thread::Builder::new().name("garbage".to_owned()).spawn(move || drive(&receiver));
     sender
 });
 
-/// Drops `garbage` without waiting for that.
+/// Has the garbage thread drop `garbage`, and returns at once.
 pub(super) fn free(garbage: Garbage) {
     let _ = COLLECTOR.send(garbage);
 }

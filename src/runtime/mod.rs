@@ -15,11 +15,11 @@
 //!
 //! Scripts and long commands run on threads of their own, and lock a shard only for each key that they read.
 //!
-//! The pulse has its own thread, so a vote or a heartbeat never waits for large data or for a client.
+//! The control core has its own thread, "pulse", so a vote or a heartbeat never waits for large data or for a client.
 //!
-//! So heartbeats would go on even if all other threads hung. A task on the worker threads therefore reports every 40 ms
-//! that they run and that each shard's lock becomes free. The pulse passes on how long ago that was, and the other nodes
-//! treat a node with hung workers as down.
+//! Because of that separate thread, heartbeats would go on even if all other threads hung. A task on the worker threads
+//! therefore reports every 40 ms that the workers run and that each shard's lock becomes free. Heartbeats carry the age
+//! of that report, and the other nodes treat a node with hung workers as down.
 //!
 //! Full queues: the control core's inbox and a peer's queue drop messages and count them; consensus and replication
 //! send them again. The feed disconnects its slowest client, with a reason.

@@ -27,7 +27,7 @@ const INBOX_MAX: usize = 4096;
 const DATAGRAMS_PER_TURN: usize = 64;
 /// How often the core gets the current load and the resident size. Clients can write tens of megabytes in this time.
 const LOAD_EVERY: Duration = Duration::from_millis(50);
-/// How much later that may be, so that it rarely needs a wake-up of its own.
+/// How late that update may be, so that it rarely needs a wake-up of its own.
 const LOAD_LATE_BY: Duration = Duration::from_millis(25);
 
 /// An input for the control core from another thread.
@@ -43,17 +43,18 @@ pub enum ControlInput {
     Status(oneshot::Sender<ClusterStatus>),
     /// A request for counters.
     Counts(oneshot::Sender<ControlCounts>),
-    /// An operation.
+    /// An operator's request.
     Admin(AdminRequest, oneshot::Sender<Result<AdminReport, Error>>),
     /// A request to hand over what the node leads, and to report when it may stop.
     PrepareStop(oneshot::Sender<Result<AdminReport, Error>>),
-    /// The node ends and keeps its data. The answer is what it knew of the cluster, if it has data worth keeping.
+    /// The node ends and keeps its data. The answer is the node's last knowledge of the cluster, or `None` if it has no
+    /// data worth keeping.
     End(oneshot::Sender<Option<Offer>>),
     /// The node stops.
     Stop,
     /// The process was told to stop.
     Signal,
-    /// What the process has found in its folder, after the core has asked for that.
+    /// The kept files that the process has found in its folder, in answer to the core's request.
     Folder(Box<Folder>),
     /// The files that are set aside.
     SetAside(SetAside),
@@ -120,8 +121,8 @@ impl PulseThread {
         Ok(Self { inbox: sender, thread: Some(thread), ended })
     }
 
-    /// Waits until the thread has ended. Unless it was asked to stop, its [`super::Host`] has failed, or it found
-    /// the core or a shard in an invalid state; it checks them several times a second.
+    /// Waits until the thread has ended. If nobody stopped the thread, then its [`super::Host`] has failed, or the core
+    /// or a shard was in an invalid state. The thread checks these states several times a second.
     pub async fn ended(&self) {
         self.ended.cancelled().await;
     }
@@ -141,12 +142,12 @@ struct Pulse<L> {
     engine: Arc<Engine>,
     link: L,
     inbox: mpsc::Receiver<ControlInput>,
-    /// Operations that wait for a report, and the next number.
+    /// Operators' requests that wait for a report, by ticket.
     admins: HashMap<u64, oneshot::Sender<Result<AdminReport, Error>>>,
     next_ticket: u64,
     /// The number of elections as a candidate, and the term of the last one.
     elections: (u64, Term),
-    /// Whether the host has failed an order. Nothing that the core has said since may get out.
+    /// Whether the host has failed to carry out an order. No later output of the core may be passed on.
     is_halted: bool,
 }
 
@@ -243,7 +244,7 @@ impl<L: PulseTransport> Pulse<L> {
             }
             ControlInput::End(reply) => {
                 let offer = self.core.handle_end(now);
-                // The shards have to learn this before their data is read.
+                // The shards must learn that the node ends before their data is read for the files.
                 self.carry();
                 let _ = reply.send(offer);
             }

@@ -1,12 +1,13 @@
 //! Gives freed memory back to the system, also while a node is at rest.
 //!
-//! mimalloc has a heap for each thread, and only that thread can tidy it. What others free there stays unusable until the
-//! owner has walked over each block, and empty pages stay resident until it next needs or frees a page beside them. So the
-//! thread "sweeps" calls for rounds, which the workers and the threads for turns [`answer`]:
+//! mimalloc has a heap for each thread, and only the owner can tidy it. A block that another thread frees stays
+//! unusable until the owner has collected it, and an empty page stays resident until the owner next needs or frees a
+//! page beside it. So a thread named "sweeps" announces rounds, in which the workers and the threads for turns call
+//! [`answer`]:
 //!
 //! | when | each thread |
 //! |---|---|
-//! | every 10 ms while garbage is freed | takes back what was freed. Otherwise that would be one long stall, later. |
+//! | every 10 ms while garbage is freed | collects the freed blocks. Otherwise that would be one long stall, later. |
 //! | every second, and when memory is short | also gives its empty pages to the system |
 //!
 //! The next thread that sweeps also sweeps the heaps of ended threads. The pulse thread allocates little, and is never asked.
@@ -23,9 +24,10 @@ use tokio::task::JoinHandle;
 #[cfg(feature = "mimalloc")]
 use crate::allocator::{collect, purge_delay};
 
-/// Taking back takes about as long as freeing did, so a worker that keeps up pauses for about this long.
+/// The interval of rounds while garbage is freed. Collecting blocks takes about as long as freeing them did, so a
+/// worker pauses for about this long in each round.
 pub(super) const STEP: Duration = Duration::from_millis(10);
-/// The longest that a worker stays in its call, so that the next call wakes another one.
+/// How long `on_call` may block a worker, so that tokio wakes another worker for the next call.
 const HOLD_MAX: Duration = Duration::from_millis(1);
 
 static SWEEPER: OnceLock<Thread> = OnceLock::new();
@@ -51,13 +53,13 @@ pub(crate) fn start(runtime: Handle) {
     }
 }
 
-/// Asks for a round that purges, now.
+/// Asks for an immediate round that returns empty pages to the system.
 pub(super) fn hurry() {
     IS_URGENT.store(true, Ordering::Relaxed);
     SWEEPER.get().inspect(|sweeper| sweeper.unpark());
 }
 
-/// Has rounds follow each other closely while `free` drops what other threads have allocated.
+/// Runs `free`, which drops memory of other threads. Meanwhile there is a round every [`STEP`].
 pub(super) fn accompany(free: impl FnOnce()) {
     IS_FREEING.store(true, Ordering::Relaxed);
     SWEEPER.get().inspect(|sweeper| sweeper.unpark());
@@ -65,7 +67,8 @@ pub(super) fn accompany(free: impl FnOnce()) {
     IS_FREEING.store(false, Ordering::Relaxed);
 }
 
-/// Sweeps this thread's heap if a round was called since it last did, and says so. Hold no lock meanwhile.
+/// Sweeps this thread's heap if a round was announced since its last sweep, and returns whether it did. The caller must
+/// hold no lock.
 pub(crate) fn answer() -> bool {
     let round = ROUND.load(Ordering::Acquire);
     let answered = ANSWERED.replace(round);
@@ -87,9 +90,9 @@ pub(crate) fn answer_as_worker() {
     }
 }
 
-/// Gives the empty pages of this thread's heap to the system, and those that no thread has.
+/// Returns the empty pages of this thread's heap to the system, and the pages that belong to no thread.
 pub(super) fn purge() {
-    // The second call overlooks pages that only it finds empty.
+    // `collect(true)` doesn't return the pages that become empty during that same call, so collect once before.
     collect(false);
     collect(true);
 }
@@ -130,7 +133,8 @@ fn call_round(runtime: &Handle, calls: &mut Vec<JoinHandle<()>>, purges: bool) {
     calls.extend((0..missing).map(|_| runtime.spawn(async { on_call() })));
 }
 
-/// tokio can't wake a certain worker, and one would take all calls. So each stays here while others still sleep.
+/// Sweeps on a worker. tokio can't wake a specific worker, and one worker would run all these tasks. So each worker
+/// blocks here briefly while others still sleep.
 fn on_call() {
     if !answer() {
         return;
@@ -144,7 +148,7 @@ fn on_call() {
     }
 }
 
-/// The system's allocator needs no help from the thread that has allocated.
+/// Does nothing: the system's allocator needs no help from the allocating thread.
 #[cfg(not(feature = "mimalloc"))]
 const fn collect(_: bool) {}
 

@@ -30,6 +30,6 @@ pub trait PulseTransport: Send + 'static {
     /// A datagram that has already arrived.
     fn try_recv(&self, buffer: &mut [u8]) -> Option<usize>;
 
-    /// Sends a datagram, or drops it: pulses repeat.
+    /// Sends a datagram. It may be dropped, because heartbeats and votes are repeated anyway.
     fn send(&self, to: Slot, bytes: &[u8]);
 }

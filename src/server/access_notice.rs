@@ -5,7 +5,8 @@ use tracing::{info, warn};
 
 use crate::config::{Address, Config};
 
-/// Logs the access to the node in `slot`; as a warning if clients on other machines need no token.
+/// Logs which clients have access to the node in `slot`. The line is a warning if clients on other machines need no
+/// token.
 pub(super) fn log_access(config: &Config, slot: Slot) {
     let node = &config.nodes[slot.index()];
     let own = [
@@ -28,7 +29,7 @@ pub(super) fn log_access(config: &Config, slot: Slot) {
     }
 }
 
-/// Describes the access of these clients.
+/// Describes the access and the encryption of the `clients` that connect to `bound`.
 fn describe_access(config: &Config, clients: &str, bound: &Address) -> String {
     let access = match (&config.security.tokens_file, bound.is_loopback()) {
         (Some(_), _) => "a token is needed",

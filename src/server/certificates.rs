@@ -23,7 +23,7 @@ enum Unusable {
     Identity(IdentityError),
 }
 
-/// Loads the certificate as a start does, and warns if it ends soon.
+/// Loads the certificate as a starting node does, and warns if it expires soon.
 pub(super) fn check(config: &Config, slot: Slot) -> Result<(), ServerError> {
     if let Some(source) = Source::of(config, slot).filter(|_| config.stream.transport == Transport::Quic) {
         let streams = watch::Sender::new(Arc::new(source.load()?));
@@ -48,7 +48,7 @@ impl Source {
     /// Loads the files.
     ///
     /// # Errors
-    /// If one can't be used. The error names its setting and says what to do.
+    /// If a file can't be used. The error names its setting and says what to do.
     pub(super) fn load(&self) -> Result<Identity, ServerError> {
         let identity = self.parse(self.read()?)?;
         info!("nodes authenticate with certificates; this node is {}", self.names[self.me.index()]);
@@ -101,7 +101,7 @@ const fn privacy(file: IdentityFile) -> Privacy {
 /// The certificate in use.
 pub(super) struct Current {
     pub source: Source,
-    /// For the stream plane.
+    /// Publishes the certificate to the stream plane.
     pub streams: watch::Sender<Arc<Identity>>,
 }
 

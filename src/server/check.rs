@@ -1,4 +1,5 @@
-//! Finds what would keep a node from starting. It loads the node's files as a start does, and binds no socket.
+//! Finds the problems that would keep a node from starting, for `jumpgate check`. Loads the node's files as a starting
+//! node does, but binds no socket.
 
 use jumpgate_types::base::Slot;
 

@@ -1,4 +1,5 @@
-//! Reads files that decide about access: once at the start, then regularly, so that they can be replaced at runtime.
+//! Reads the files of secrets, tokens and certificates: once at the start, then regularly, so that they can be replaced
+//! at runtime.
 
 use std::fs::Metadata;
 use std::io::{self, Read as _};
@@ -55,7 +56,7 @@ pub(super) fn load(path: &Path, privacy: Privacy, bytes_max: u64) -> Result<Vec<
     Ok(text)
 }
 
-/// The same without blocking.
+/// Like [`load`], without blocking.
 pub(super) async fn read(path: &Path, privacy: Privacy, bytes_max: u64) -> Result<Vec<u8>, FileError> {
     check(&tokio::fs::metadata(path).await?, privacy, bytes_max)?;
     let mut text = Vec::new();
@@ -99,7 +100,7 @@ impl<T: PartialEq> Debounce<T> {
         Self(None)
     }
 
-    /// The value `found`, if the previous read had the same.
+    /// Returns `found` if the previous read found the same value.
     pub(super) fn confirm(&mut self, found: T) -> Option<T> {
         if self.0.as_ref() == Some(&found) {
             self.0 = None;
@@ -129,7 +130,7 @@ impl LastWarning {
         is_new
     }
 
-    /// The problem is solved.
+    /// Notes that the problem is solved, so that it is reported if it returns.
     pub(super) fn settle(&mut self) {
         self.0 = None;
     }

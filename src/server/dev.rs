@@ -28,7 +28,7 @@ pub fn add_ftp(config: &mut Config, port: u16) {
     config.gateway.ftp = Some(loopback(port + DEV_FTP_ABOVE + 1));
 }
 
-/// How far the ports for Redis clients are above the gateways of such a cluster.
+/// How far a `dev` node's Redis Cluster port is above its gateway's port.
 const DEV_REDIS_ABOVE: u16 = 40;
 
 /// Lets a loopback cluster whose gateways are above `port` serve Redis clients.
@@ -36,7 +36,7 @@ pub fn add_redis(config: &mut Config, port: u16) {
     (1..).zip(&mut config.nodes).for_each(|(nth, node)| node.redis = Some(loopback(port + DEV_REDIS_ABOVE + nth)));
 }
 
-/// How far the standalone ports are above the gateways of such a cluster.
+/// How far a `dev` node's standalone port is above its gateway's port.
 const DEV_REDIS_STANDALONE_ABOVE: u16 = 60;
 
 /// Lets a loopback cluster whose gateways are above `port` be one Redis server with databases.
@@ -46,7 +46,7 @@ pub fn add_redis_standalone(config: &mut Config, port: u16) {
     }
 }
 
-/// How far the Sentinel ports are above the gateways of such a cluster.
+/// How far a `dev` node's Sentinel port is above its gateway's port.
 const DEV_REDIS_SENTINEL_ABOVE: u16 = 80;
 
 /// Lets the nodes of a loopback cluster whose gateways are above `port` answer as Sentinels.
@@ -65,7 +65,7 @@ fn loopback(port: u16) -> Address {
 /// default settings, and the ports for Redis clients.
 ///
 /// # Errors
-/// If it can't start.
+/// If the cluster can't start.
 pub fn dev(
     nodes: u16,
     port: u16,
@@ -94,7 +94,7 @@ pub fn dev(
         node.redis = sockets.redis_port().map(loopback);
         node.redis_standalone = sockets.redis_standalone_port().map(loopback);
         node.redis_sentinel = sockets.redis_sentinel_port().map(loopback);
-        // They are known to be free now. `change` may give them to another node.
+        // These ports are known to be free. Release them, because `change` may give them to another node.
         (sockets.redis, sockets.redis_standalone, sockets.redis_sentinel) = (None, None, None);
     }
     change(&mut config)?;
@@ -102,7 +102,8 @@ pub fn dev(
     run(&config, sockets.collect::<Result<_, _>>()?, format)
 }
 
-/// Runs the only node of `config` until SIGINT or SIGTERM. It has no peers, so its planes take any free ports.
+/// Runs the only node of `config` until SIGINT or SIGTERM. The node has no peers, so its pulse and stream sockets take
+/// any free ports.
 pub(crate) fn single(mut config: Config, format: LogFormat) -> Result<(), ServerError> {
     let _log = logging::start_logging(format, Level::WARN);
     let node = &mut config.nodes[0];
@@ -136,7 +137,8 @@ fn run(config: &Config, sockets: Vec<Sockets>, format: LogFormat) -> Result<(), 
             out.print(&format.printed(&introduction(&config)));
         };
         until_signalled_beside(signal, told).await;
-        // Only a node that leaves writes its kept file. Otherwise the next start would take this end for a crash.
+        // A node writes its kept file only in `leave`. Without that file, the next start would mistake this stop for a
+        // crash.
         let leaving = servers.iter().zip(&config.nodes).filter(|(server, _)| server.keeper.is_some());
         let left = futures_util::future::join_all(leaving.map(|(server, node)| server.leave(&node.id))).await;
         futures_util::future::join_all(servers.into_iter().map(Server::stop)).await;

@@ -31,7 +31,7 @@ pub(super) fn start(
     Ok(Some(tls))
 }
 
-/// Loads the certificate as a start does, and warns if it ends soon.
+/// Loads the certificate as a starting node does, and warns if it expires soon.
 pub(super) fn check(config: &Config, slot: Slot) -> Result<(), ServerError> {
     if let Some(source) = Source::of(config, slot) {
         let tls = Arc::new(Tls::new(source.load()?));
@@ -52,7 +52,7 @@ impl Source {
     /// Loads the files.
     ///
     /// # Errors
-    /// If one can't be used. The error names its setting and says what to do.
+    /// If a file can't be used. The error names its setting and says what to do.
     pub(super) fn load(&self) -> Result<TlsIdentity, ServerError> {
         self.parse(self.read()?)
     }

@@ -1,4 +1,5 @@
-//! What a stopping node tells operators about its last copies. The control core decides when it ends.
+//! The log lines of a stopping node about partitions of which it has the last copy. The control core decides when the
+//! node ends.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -8,8 +9,8 @@ use jumpgate_gateway::service::Core;
 use jumpgate_types::api::{LastCopies, Prospect};
 use tracing::{info, warn};
 
-/// Logs that the node `name` keeps running because of these `last` copies. `first` has the time and their size when
-/// other nodes began to get copies.
+/// Logs that the node `name` keeps running because of these `last` copies. `first` records when other nodes began to
+/// copy them, and their size then, to estimate the remaining time.
 pub(super) fn tell_stay(last: &LastCopies, name: &str, is_copying: bool, first: &mut Option<(Instant, u64)>) {
     let outlook = if is_copying {
         let (since, bytes) = *first.get_or_insert((Instant::now(), last.bytes));
@@ -34,7 +35,8 @@ pub(super) fn tell_lost(last: &LastCopies, name: &str) {
     }
 }
 
-/// Logs that the file of the node `name` has these last copies, while other nodes may go on.
+/// Warns that these last copies are only in the kept file of the node `name`, so a cluster that keeps running has lost
+/// them.
 pub(super) fn tell_only_kept(last: &LastCopies, name: &str) {
     warn!(
         "the file of {name} has {}. Only a start of all nodes reads them: a cluster that goes on has lost them",
@@ -42,7 +44,7 @@ pub(super) fn tell_only_kept(last: &LastCopies, name: &str) {
     );
 }
 
-/// Logs what is lost if the node `name` ends now.
+/// Logs which data is lost if the node `name` ends now.
 pub(super) fn tell_cost(core: &dyn Core, name: &str) {
     let last = core.last_copies();
     if last.partitions == 0 {

@@ -16,17 +16,17 @@ use super::keep::Keeper;
 use super::{Server, ServerError, hand_over};
 use crate::runtime::{ControlInput, Engine, EventSink, Host};
 
-/// Orders that may wait. The core gives one every few seconds at most, so no write of a file takes long enough to fill
-/// the queue. Further ones are logged and dropped.
+/// The most orders that may wait. The core gives one every few seconds at most, so even a slow write of a file doesn't
+/// fill the queue. Further orders are logged and dropped.
 const ORDERS_MAX: usize = 1024;
 /// How often the folder is checked for files that are set aside. An operator may move or delete them.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// How often a node warns while such files leave no room.
+/// How often a node warns while those files leave no room for a new kept file.
 const WARN_EVERY: Duration = Duration::from_secs(60);
 /// The longest wait for the answers to clients' last requests.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 
-/// Renames files at once, and queues the orders that take time.
+/// The [`Host`] of a node. It renames files at once, and queues the orders that take time.
 struct Orders {
     keeper: Option<Arc<Keeper>>,
     queue: mpsc::Sender<HostAction>,
@@ -52,7 +52,7 @@ impl Host for Orders {
     }
 }
 
-/// Gives a node that has just started what its files hold.
+/// Loads a starting node's kept file or journal, and tells the control core what was found.
 pub(super) fn load_at_start(
     keeper: Option<&Keeper>,
     engine: &Arc<Engine>,
@@ -66,7 +66,7 @@ pub(super) fn load_at_start(
     Ok(())
 }
 
-/// Passes events on, and warns if this process founds an empty cluster after the one before it was killed.
+/// Wraps `events`, and warns if this process founds an empty cluster after the node's previous process was killed.
 pub(super) fn warn_of_empty_start(keeper: Option<&Keeper>, events: EventSink) -> EventSink {
     let Some(journal) = keeper.and_then(Keeper::note_start) else { return events };
     let is_founder = AtomicBool::new(false);
@@ -84,7 +84,7 @@ pub(super) fn warn_of_empty_start(keeper: Option<&Keeper>, events: EventSink) ->
     })
 }
 
-/// Makes this process the host of the node `name`. The result says when and how it ends.
+/// Makes this process the host of the node `name`. The returned channel says when and how the node ends.
 pub(super) fn start(
     name: String,
     keeper: Option<Arc<Keeper>>,
@@ -116,7 +116,7 @@ pub(super) fn start(
     ending
 }
 
-/// Tells the core which files are set aside, and warns while they leave no room.
+/// Tells the core which kept files are set aside, and warns while they leave no room for a new one.
 async fn drive_set_aside(keeper: Arc<Keeper>, engine: Arc<Engine>) {
     let mut warned_at: Option<Instant> = None;
     loop {
@@ -132,7 +132,7 @@ async fn drive_set_aside(keeper: Arc<Keeper>, engine: Arc<Engine>) {
 }
 
 async fn keep_and_reload(keeper: Arc<Keeper>, engine: &Arc<Engine>, name: &str) {
-    // Without a file the data would be lost, so the node stays as it is.
+    // If there is no room for the file, reloading would lose the data, so the node keeps running.
     if keeper.has_room(engine.load().memory_bytes) {
         info!("most nodes have ended and kept their data: {name} keeps its own, and founds the next cluster with them");
         let _ = end_and_write(Arc::clone(&keeper), engine).await;
@@ -144,7 +144,7 @@ async fn reload(keeper: Arc<Keeper>, engine: &Arc<Engine>) {
     let shards = Arc::clone(engine);
     let loaded =
         blocking(move || keeper.load(&shards).inspect_err(|error| error!("the files can't be loaded: {error}")).ok());
-    // Without its files the node would take part in the founding of an empty cluster.
+    // If loading fails, the node stops. Without its files it would help to found an empty cluster.
     engine.submit_control(loaded.await.unwrap_or(ControlInput::Stop)).await;
 }
 
@@ -169,9 +169,9 @@ pub(super) async fn blocking<T: Default + Send + 'static>(work: impl FnOnce() ->
 }
 
 impl Server {
-    /// Hands over what the node `name` leads and waits until it can stop: a few seconds, or as long as it takes to copy
-    /// data that only this node has. Clients are served meanwhile, and asked to connect to other nodes. If no other
-    /// node can take over, it writes its data to the file of `[cluster] keep`.
+    /// Hands over the leadership and the partitions of the node `name`, and waits until it can stop: a few seconds, or
+    /// as long as it takes to copy data that only this node has. Clients are served meanwhile, and asked to connect to
+    /// other nodes. If no other node can take over, this node writes its data to the file of `[cluster] keep`.
     ///
     /// # Errors
     /// If that file can't be written, or the node's state is inconsistent.
@@ -208,7 +208,8 @@ impl Server {
         if is_unmarked { ServerError::Unmarked } else { ServerError::Broken }
     }
 
-    /// Answers clients' last requests, then writes the file, if there is a folder. Returns whether it wrote one.
+    /// Answers clients' last requests, then writes the kept file if a folder is configured. Returns whether the data
+    /// was saved.
     async fn keep(&self) -> Result<bool, ServerError> {
         let Some(keeper) = self.keeper.clone() else { return Ok(false) };
         self.gateway_shutdown.cancel();

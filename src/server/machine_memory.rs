@@ -19,7 +19,7 @@ pub(crate) struct MemoryLimit {
     pub(crate) origin: LimitOrigin,
 }
 
-/// What sets a limit.
+/// Where a limit comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum LimitOrigin {
     Machine,
@@ -50,12 +50,12 @@ impl MemoryLimit {
         Self::find_enforced().into_iter().chain(ulimit).min_by_key(|limit| limit.bytes)
     }
 
-    /// The same without `ulimit -m`.
+    /// Like [`Self::find`], but ignores `ulimit -m`.
     pub(crate) fn find_enforced() -> Option<Self> {
         Self::find_below(Path::new("/"))
     }
 
-    /// The group that sets it.
+    /// The cgroup that sets this limit, if any.
     pub(crate) const fn cgroup(&self) -> Option<&Cgroup> {
         if let LimitOrigin::Cgroup(cgroup) = &self.origin { Some(cgroup) } else { None }
     }
@@ -69,13 +69,14 @@ impl MemoryLimit {
         let groups = own_and_parents(root, &groups, &mounts).into_iter();
         let groups =
             groups.filter_map(|group| Some(Self { bytes: group.limit_bytes()?, origin: LimitOrigin::Cgroup(group) }));
-        // Of equal limits the outermost counts, because most is charged to it.
+        // Among equal limits the outermost group is chosen, because it is charged the most and so reaches the limit
+        // first.
         machine.into_iter().chain(groups.rev()).min_by_key(|limit| limit.bytes)
     }
 }
 
 impl Cgroup {
-    /// All that is charged to the group, with its files on tmpfs and its page cache.
+    /// The memory charged to the group, including its files on tmpfs and its page cache.
     pub(crate) fn charged_bytes(&self) -> Option<u64> {
         self.number(match self.version {
             CgroupVersion::V1 => "memory.usage_in_bytes",
@@ -112,15 +113,16 @@ fn own_and_parents(root: &Path, groups: &str, mounts: &str) -> Vec<Cgroup> {
         let below = Path::new(own).strip_prefix(&mount.top).ok()?;
         below.components().all(|part| matches!(part, Component::Normal(_))).then_some(below)
     };
-    // A later mount hides an earlier one. If none has the group, the top is the container's.
+    // A later mount hides an earlier one. If no mount contains the group, the last mount's top is taken as the
+    // container's group.
     let found = mounts.iter().rev().find_map(|mount| Some((mount, below(mount)?)));
     let Some((mount, below)) = found.or_else(|| Some((mounts.last()?, Path::new("")))) else { return Vec::new() };
     let top = root.join(mount.folder.trim_start_matches('/'));
     below.ancestors().map(|path| Cgroup { folder: top.join(path).components().collect(), version }).collect()
 }
 
-/// The path of the process's group, from lines such as `4:memory:/docker/1f` (v1) and `0::/system.slice` (v2). On a
-/// machine with both, v1 has the controller if it names it.
+/// The path of the process's group, from lines such as `4:memory:/docker/1f` (v1) and `0::/system.slice` (v2). If a
+/// machine has both versions and a v1 line names `memory`, that line counts.
 fn own_group(groups: &str) -> Option<(CgroupVersion, &str)> {
     let groups = || groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
     let v1 = groups().find(|(controllers, _)| names_memory(controllers)).map(|(_, path)| (CgroupVersion::V1, path));
@@ -129,7 +131,7 @@ fn own_group(groups: &str) -> Option<(CgroupVersion, &str)> {
 
 /// A place where groups are mounted.
 struct Mount {
-    /// The path of the group at its top.
+    /// The path of the group at the top of the mount.
     top: String,
     folder: String,
 }

@@ -18,11 +18,11 @@ const MIB: u64 = 1 << 20;
 const PROGRAM_BYTES: u64 = 48 * MIB;
 /// A node with less room acts as if it had this much, and warns.
 const ROOM_BYTES_MIN: u64 = 16 * MIB;
-/// The room of a node that finds no limit. It gives the data [`Memory::AUTO_BYTES_MAX`].
+/// The room that a node assumes if it finds no limit. The data's share of it is [`Memory::AUTO_BYTES_MAX`].
 const UNKNOWN_ROOM_BYTES: u64 = 5 << 30;
 const DATA_PERCENT: u64 = 40;
 const POOL_PERCENT: u64 = 20;
-/// More would only let clients wait longer before they are refused.
+/// The largest pool. A larger one would only let clients wait longer before they are refused.
 const POOL_BYTES_MAX: u64 = 4 << 30;
 
 /// The memory of one node.
@@ -32,7 +32,7 @@ pub(super) struct MemoryPlan {
     pub(super) process: Option<MemoryLimit>,
     /// The limit for keys, values and their overhead.
     pub(super) data_bytes: u64,
-    /// The size of the pool for all that clients cause.
+    /// The size of the pool for connections, requests and replies.
     pub(super) pool_bytes: u64,
     /// The nodes that share the process.
     nodes: u64,
@@ -58,7 +58,7 @@ impl MemoryPlan {
         Self { process, data_bytes, pool_bytes, nodes, setting }
     }
 
-    /// What tells the node its resident size, if the limit is known.
+    /// The gauge that tells the node its resident size; `None` if the process's limit isn't known.
     pub(super) fn gauge(&self) -> Option<crate::runtime::ResidentGauge> {
         super::resident_size::gauge(self.process.as_ref()?, self.nodes as usize)
     }
@@ -68,18 +68,18 @@ impl MemoryPlan {
         self.process.as_ref().map(|limit| limit.bytes)
     }
 
-    /// The limit for data in a cluster below level 4, if it is another one. Those releases had a fixed default, and an upgrade
-    /// must not lower a limit beneath the data unasked.
+    /// The limit for data while the cluster is below level 4, if that differs. Those releases had a fixed default, and
+    /// an upgrade must not silently lower the limit below the size of the data.
     pub(super) fn earlier_data_bytes(&self) -> Option<u64> {
         (self.setting == Memory::Auto && self.data_bytes < Memory::AUTO_BYTES_MAX).then_some(Memory::AUTO_BYTES_MAX)
     }
 
-    /// What `node` tells at `/v1/limits`, once its cluster has the newest level.
+    /// The limits that `node` reports at `/v1/limits`, once its cluster has the newest level.
     pub(super) fn limits(&self, node: String) -> MemoryLimits {
         MemoryLimits::new(node, self.data_bytes, self.pool_bytes, self.process_bytes_max(), self.misfit())
     }
 
-    /// Logs what `node` took and why.
+    /// Logs how much memory `node` takes, and why.
     pub(super) fn log(&self, node: &str) {
         let why = match self.setting {
             Memory::Auto if self.data_bytes == Memory::AUTO_BYTES_MAX => "the most without a setting".to_owned(),
@@ -143,12 +143,13 @@ impl MemoryPlan {
     }
 }
 
-/// What is left of a node's `bytes` beside the program.
+/// The part of a node's `bytes` that the program itself doesn't need.
 const fn room(bytes: u64) -> u64 {
     bytes.saturating_sub(PROGRAM_BYTES)
 }
 
-/// What `data_bytes` may take: half as much again after a death, and a quarter on top for the allocator.
+/// The memory that `data_bytes` of data may need: half as much again after another node's death, plus a quarter for the
+/// allocator.
 const fn at_worst(data_bytes: u64) -> u64 {
     data_bytes.saturating_mul(15) / 8
 }

@@ -1,7 +1,7 @@
 //! The metrics of a node, grouped by plane.
 //!
-//! Most are read directly. Those of the control core are requested from it. If it doesn't answer in time, the others
-//! are shown without them, because metrics matter most while something hangs.
+//! Most metrics are read directly. The control core's metrics are requested from its thread. If that doesn't answer in
+//! time, the others are shown without them, because metrics matter most while something hangs.
 
 mod journal;
 mod reasons;

@@ -1,4 +1,4 @@
-//! The composition root: builds a node from its configuration. It alone wires up `net` and `runtime`.
+//! Builds a node from its configuration, starts it and stops it. Only this module connects `net` with `runtime`.
 //!
 //! ```text
 //! Config ─▶ Options ─▶ ControlCore on its thread ◀──▶ PulseSocket
@@ -80,16 +80,17 @@ use crate::runtime::{Clock, ControlInput, Engine, EventSink, PulseThread, PulseT
 
 /// A node has a shard for each worker thread, up to this number.
 const SHARDS_MAX: usize = 64;
-/// A shard has the limits of so many cores at most.
+/// A shard's limits grow with its number of cores, up to this number.
 const CORES_EACH_MAX: usize = 4;
 /// The most waiting requests for each core.
 const REQUESTS_MAX: usize = 16 << 10;
 /// The most uncommitted effects of one partition.
 const TAIL_EFFECTS_MAX: usize = 4096;
-/// Bytes under way from one shard to the nodes that it sends copies to. A live write may have to wait behind them: a
-/// millisecond at 1 GB/s.
+/// The most bytes in flight from one shard to the new copies that it fills. A client's write may have to wait behind
+/// them: a millisecond at 1 GB/s.
 const FILLING_BYTES_MAX: u64 = 1 << 20;
-/// The rate for copies that aren't urgent, because none is missing. A shard can send several times that.
+/// The rate for moving a partition when none of its copies is missing, so there is no hurry. A shard can send several
+/// times that.
 const MOVING_BYTES_PER_SECOND: u64 = 64 << 20;
 /// Repeated signals within this time count as one. Terminals and `timeout` signal both a process and its group.
 const SIGNALLED_ONCE_WITHIN: Duration = Duration::from_millis(250);
@@ -106,7 +107,7 @@ pub enum ServerError {
     /// The node has ended, but could not write its data to its file.
     #[error("this node's data could not be written to its file; the log says why")]
     Unwritten,
-    /// The node could not rename the file that it has continued with.
+    /// The node could not mark the kept file that it has loaded as used, by renaming it.
     #[error(
         "this node's kept file could not be marked as used, so it ends before it acknowledges a write; the log says why"
     )]
@@ -276,7 +277,7 @@ impl Server {
     }
 }
 
-/// Starts to serve clients. Returns what ends that, and the tasks.
+/// Starts to serve clients. Returns the token that stops the gateway, and the gateway's tasks.
 fn start_gateway(
     config: &Config,
     engine: &Arc<Engine>,
@@ -293,7 +294,7 @@ fn start_gateway(
     Ok((shutdown, tasks))
 }
 
-/// Registers the gateway's sockets with the runtime. The replica port comes apart.
+/// Registers the gateway's sockets with the runtime. The replica port is returned separately.
 fn listeners(
     http: TcpListener,
     [redis, redis_standalone, redis_sentinel, redis_replica]: [Option<TcpListener>; 4],
@@ -311,7 +312,7 @@ fn listeners(
 /// Checks the certificate that the configuration names for the node in `slot`.
 ///
 /// # Errors
-/// If the node couldn't start with it, or no files are named.
+/// If the node couldn't start with the certificate, or no files are named.
 pub fn check_certificates(config: &Config, slot: Slot) -> Result<(), ServerError> {
     let source = Source::of(config, slot);
     source.ok_or_else(|| ServerError::Refused("[stream] names no certificate".to_owned()))?.load().map(|_| ())
@@ -320,7 +321,7 @@ pub fn check_certificates(config: &Config, slot: Slot) -> Result<(), ServerError
 /// Checks the gateway's certificate that the configuration names for the node in `slot`.
 ///
 /// # Errors
-/// If the node couldn't start with it, or no files are named.
+/// If the node couldn't start with the certificate, or no files are named.
 pub fn check_gateway(config: &Config, slot: Slot) -> Result<(), ServerError> {
     let source = gateway_tls::Source::of(config, slot);
     source.ok_or_else(|| ServerError::Refused("[security] names no certificate".to_owned()))?.load().map(|_| ())
@@ -329,7 +330,7 @@ pub fn check_gateway(config: &Config, slot: Slot) -> Result<(), ServerError> {
 /// Runs one node until SIGINT or SIGTERM.
 ///
 /// # Errors
-/// If it can't start.
+/// If the node can't start, or has to stop because of an error.
 pub fn serve(config: Config, slot: Slot, insecure: bool, format: LogFormat) -> Result<(), ServerError> {
     refuse_open_network(&config, slot, insecure)?;
     let _log = logging::start_logging(format, Level::INFO);
@@ -505,7 +506,7 @@ fn gateway_options(config: &Config, slot: Slot) -> GatewayOptions {
     }
 }
 
-/// One `address` of each node.
+/// Each node's `address`, by slot.
 fn redis_addresses(config: &Config, address: fn(&NodeConfig) -> Option<Address>) -> Vec<Option<RedisAddress>> {
     config.nodes.iter().map(|node| address(node).map(|Address { host, port }| RedisAddress { host, port })).collect()
 }
@@ -550,8 +551,8 @@ fn guarantee(config: &Config) -> String {
     }
 }
 
-/// Waits for a SIGINT or SIGTERM that comes after this call. A server calls it before it starts, because the first process of a
-/// container never gets a signal that it has no handler for.
+/// Waits for a SIGINT or SIGTERM that comes after this call. A server calls this before it starts, because the first
+/// process of a container never gets a signal that it has no handler for.
 fn stop_signal() -> io::Result<impl Future<Output = ()>> {
     use tokio::signal::unix::{SignalKind, signal};
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
@@ -611,7 +612,7 @@ impl FrameSink for Sink {
         self.engine.handle_frame(&frame);
     }
 
-    /// The listener has counted it.
+    /// Does nothing: the listener has already counted the rejection.
     fn handle_rejected(&self, _reason: &'static str) {}
 
     fn handle_broken(&self, from: Slot) {

@@ -1,7 +1,7 @@
-//! The limit on open files: each client takes one.
+//! The limit on open files. Each client's connection needs one.
 //!
-//! Shells and recent versions of Docker set it to 1,024 for the sake of old programs. A process may raise its soft
-//! limit to the hard one.
+//! Shells and recent versions of Docker set the limit to 1,024 for the sake of old programs. A process may raise its
+//! soft limit to the hard one.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
@@ -20,7 +20,8 @@ pub(super) fn raise() -> Option<u64> {
     }
 }
 
-/// Warns if the limit is too low for `connections`. A Sentinel port takes as many again.
+/// Warns if the limit is too low for `connections`. A Sentinel port doubles the need, because it has a limit of its
+/// own.
 pub(super) fn warn_where_short(limit: Option<u64>, connections: usize, has_sentinel: bool) {
     let needed = connections as u64 * (1 + u64::from(has_sentinel)) + OTHERS;
     if let Some(limit) = limit.filter(|&limit| limit < needed) {

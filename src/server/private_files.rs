@@ -1,16 +1,16 @@
-//! Files with a cluster's data, which only the user that runs the node may read or have written.
+//! Creates and opens files with a cluster's data. Only the user that runs the node may read or write them.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
-/// Creates a file with mode 600, and its folder if that is missing. It replaces no other.
+/// Creates a file with mode 600, and its folder if that is missing. Fails if the file exists.
 pub(super) fn create(path: &Path) -> io::Result<File> {
     // Cleaners of temporary files remove empty folders at any time.
     if let Some(folder) = path.parent().filter(|folder| !folder.is_dir()) {
         DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-        // Otherwise a power cut could take the folder with all that is synced in it.
+        // Sync the parent folders. Otherwise a power cut could lose the new folder, even with synced files in it.
         folder.ancestors().skip(1).for_each(|above| _ = File::open(above).and_then(|above| above.sync_all()));
     }
     OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)
@@ -30,7 +30,7 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Like [`create`], in the place of any file that an earlier process has left.
+/// Like [`create`], but first removes a file that an earlier process has left at `path`.
 pub(super) fn replace(path: &Path) -> io::Result<File> {
     fs::remove_file(path).or_else(unless_missing)?;
     create(path)

@@ -1,7 +1,7 @@
 //! Reloads a certificate and its key every second, so that they can be renewed at runtime.
 //!
-//! At the start any problem with the files is fatal. Later it is only logged: the node keeps its certificate, and
-//! others decide whether it is still valid.
+//! At the start any problem with the files is fatal. Later a problem is only logged: the node keeps its certificate,
+//! and peers and clients decide whether that is still valid.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -22,7 +22,7 @@ const WARN_BEFORE: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 pub(super) trait Renewable: Send + Sync + 'static {
     /// The contents of the files.
     type Pems: Clone + PartialEq + Send;
-    /// The certificate that they make.
+    /// The parsed certificate.
     type Identity: Send;
 
     /// Reads the files.
@@ -31,9 +31,9 @@ pub(super) trait Renewable: Send + Sync + 'static {
     fn is_current(&self, pems: &Self::Pems) -> bool;
     fn replace(&self, identity: Self::Identity);
     fn expires_within(&self, now: SystemTime, time: Duration) -> bool;
-    /// Its setting and its file.
+    /// The certificate's setting and file, for the log.
     fn name(&self) -> String;
-    /// The peers or clients that refuse this node when it has expired.
+    /// Who refuses this node once the certificate has expired: "peers" or "clients".
     fn peers(&self) -> &'static str;
 }
 
@@ -71,7 +71,7 @@ fn look<C: Renewable>(
         twice.forget();
         return Ok(false);
     }
-    // Possibly only some files are replaced yet. Errors count only after a second read.
+    // The operator may have replaced only some of the files so far. So errors count only after a second equal read.
     let Some(pems) = twice.confirm(found.clone()) else { return Ok(false) };
     let identity = certificate.parse(pems).inspect_err(|_| {
         // Lets the next read report the problem again, or find it solved.
@@ -81,7 +81,7 @@ fn look<C: Renewable>(
     Ok(true)
 }
 
-/// Warns if the certificate ends soon, unless `ending` has that warning already.
+/// Warns if the certificate expires soon, unless `ending` has already given that warning.
 pub(super) fn warn_of_the_end(certificate: &impl Renewable, ending: &mut LastWarning) {
     let (now, name) = (SystemTime::now(), certificate.name());
     let message = if certificate.expires_within(now, Duration::ZERO) {

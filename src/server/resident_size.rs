@@ -1,5 +1,6 @@
-//! What the process really uses of its limit: its own pages, and what else the kernel charges to its cgroup and can't
-//! take back. The page cache doesn't count, because the kernel drops it before it kills.
+//! Measures how much of its memory limit the process really uses: its own pages, and other memory that the kernel
+//! charges to its cgroup and can't reclaim. The page cache doesn't count, because the kernel drops that before it kills
+//! a process.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
@@ -13,12 +14,12 @@ use tracing::warn;
 use super::machine_memory::{Cgroup, MemoryLimit, number_after};
 use crate::runtime::ResidentGauge;
 
-/// How often the cgroup is asked. That may take milliseconds, so it has a thread of its own.
+/// How often the cgroup's statistics are read. A read may take milliseconds, so it has a thread of its own.
 const CGROUP_EVERY: Duration = Duration::from_millis(200);
 
 /// A gauge for one of `nodes` in this process; `None` if `/proc` tells nothing.
 pub(super) fn gauge(limit: &MemoryLimit, nodes: usize) -> Option<ResidentGauge> {
-    // It stays open, because a node may run out of descriptors.
+    // The file stays open, because a node may run out of descriptors.
     let status = File::open("/proc/self/status").ok()?;
     let (beside, bytes_max) = (Arc::new(AtomicU64::new(0)), limit.bytes);
     if let Some(cgroup) = limit.cgroup().cloned() {

@@ -1,7 +1,7 @@
 //! The secret file, reloaded every second so that a secret can be replaced at runtime.
 //!
-//! At the start any problem with the file is fatal. Later it is only logged, and the node keeps its secrets: without
-//! them it would accept every process, and stopping would cost the cluster a node.
+//! At the start any problem with the file is fatal. Later a problem is only logged, and the node keeps its secrets:
+//! without them it would accept every process, and stopping would cost the cluster a node.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -49,7 +49,7 @@ pub(super) struct Watcher {
     pub path: PathBuf,
     /// The current secrets, for the stream plane.
     pub streams: watch::Sender<Arc<Keyring>>,
-    /// The pulse plane.
+    /// The control core's inbox, for the pulse plane.
     pub pulse: mpsc::Sender<ControlInput>,
     pub counters: Arc<Counters>,
 }
@@ -85,8 +85,8 @@ impl Watcher {
     async fn take_over(&self, keyring: Keyring) {
         info!("the secrets have changed; {} valid", keyring.len());
         let keyring = Arc::new(keyring);
-        // The pulse plane first: it reaches all peers at once, while connections are redialed one by one. This fails
-        // only if the node is stopping.
+        // The pulse plane gets the secrets first, because it reaches all peers at once, while connections are redialed
+        // one by one. Sending fails only if the node is stopping.
         let _ = self.pulse.send(ControlInput::Keyring(Arc::clone(&keyring))).await;
         self.streams.send_replace(keyring);
         self.counters.secrets_changed.add(1);

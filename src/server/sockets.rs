@@ -82,7 +82,7 @@ impl Sockets {
     /// Adds FTP on loopback at this port (0 for a free one).
     ///
     /// # Errors
-    /// If it is in use.
+    /// If the port is taken.
     pub fn with_ftp(self, port: u16) -> Result<Self, BindError> {
         Ok(Self { ftp: Some(listen::tcp("ftp, --ftp", &format!("127.0.0.1:{port}"))?), ..self })
     }
@@ -103,7 +103,8 @@ impl Sockets {
         Ok(Self { redis_standalone: Some(listen::tcp("redis_standalone", &format!("127.0.0.1:{port}"))?), ..self })
     }
 
-    /// Adds those of the ports for Redis clients on loopback that are free. A Sentinel needs the standalone port.
+    /// Adds each port for Redis clients on loopback if it is free. The Sentinel port is added only with the standalone
+    /// port.
     #[must_use]
     pub(super) fn with_redis_if_free(self, cluster: u16, standalone: u16, sentinel: u16) -> Self {
         let bind = |port: u16| listen::tcp("redis", &format!("127.0.0.1:{port}")).ok();
@@ -152,7 +153,7 @@ impl Sockets {
     }
 }
 
-/// What a socket is for, in an error.
+/// Names a socket and its setting, for errors.
 fn purpose(plane: &str, node: &NodeConfig) -> String {
     format!("{plane} of node {}, setting [[node]] {plane}", node.id)
 }

@@ -1,5 +1,5 @@
-//! Logs why a node may not find a cluster, for example because another process has its id. Once it has found one,
-//! logs ignored settings.
+//! Warnings after a start: why a node finds no cluster, for example because another process has its id, and which
+//! settings the cluster ignores.
 
 use std::time::Duration;
 
@@ -12,12 +12,12 @@ use super::memory_plan::MemoryPlan;
 use crate::config::{ClusterConfig, Config, NodeConfig, Replicas};
 use crate::net::listen;
 
-/// How long a node looks for its cluster before it logs that, and the shortest time between two such lines.
+/// How long a node looks for its cluster before it warns. The pause between warnings then doubles, up to the maximum.
 const COMPLAIN_AFTER: Duration = Duration::from_secs(5);
 const COMPLAIN_EVERY_MAX: Duration = Duration::from_secs(60);
 
-/// Logs what a node without a cluster may be waiting for. Possibly it is the second process with its id. Then the
-/// others know only the first one, and never answer.
+/// Logs what a node without a cluster may be waiting for. This process may be the second one with its id. The other
+/// nodes then know only the first process, and never answer.
 pub(super) async fn warn_until_ready(server: &Server, node: &NodeConfig) {
     let (name, pulse) = (&node.id, node.pulse.to_string());
     let mut pause = COMPLAIN_AFTER;
@@ -67,7 +67,7 @@ fn ignored(config: &Config, status: &ClusterStatus) -> Vec<String> {
         Replicas::Number(_) => u64::from(config.replicas()),
         Replicas::Auto => u64::from(status.replicas),
     };
-    // The default follows the number of nodes, and earlier releases had another one.
+    // The default depends on the number of nodes and on the release, so a difference from it is no reason to warn.
     let is_default = cluster.partitions == ClusterConfig::partitions_default(config.nodes.len());
     let partitions = if is_default { status.partitions.total } else { cluster.partitions.into() };
     let settings = [

@@ -135,7 +135,7 @@ impl Plane {
 /// The streams to all peers.
 pub(super) struct PeerStreams {
     outboxes: Vec<Option<Arc<Outbox>>>,
-    /// It is told of broken connections. It owns these streams, so it comes later.
+    /// The engine, which is told of broken connections. It is set later, because the engine owns these streams.
     engine: Arc<OnceLock<Weak<Engine>>>,
 }
 

@@ -1,7 +1,7 @@
 //! The tokens file, reloaded four times a second, so that a removed token is invalid within a second, also on open
 //! connections.
 //!
-//! At the start any problem with the file is fatal. Later it is only logged: the node keeps its tokens, because
+//! At the start any problem with the file is fatal. Later a problem is only logged: the node keeps its tokens, because
 //! without them it would be open to every client or to none.
 
 use std::path::{Path, PathBuf};
@@ -45,10 +45,10 @@ pub(super) fn load(path: Option<&Path>) -> Result<Access, ServerError> {
     Ok(access)
 }
 
-/// The same for a node that starts. It warns of names in `[redis] token_patience` that no token has.
+/// Like [`load`], for a starting node. Also warns of names in `[redis] token_patience` that no token has.
 pub(super) fn load_at_start(config: &Config) -> Result<Access, ServerError> {
     let access = load(config.security.tokens_file.as_deref())?;
-    // They aren't quoted, because someone may have written a token instead of its name.
+    // The log doesn't show the names, because someone may have written a token instead of its name.
     match config.gateway.patience.of_tokens.keys().filter(|name| !access.has_name(name)).count() {
         0 => {}
         unknown => warn!("{unknown} of the names in [redis] token_patience are not in [security] tokens_file"),
@@ -75,7 +75,7 @@ impl Watcher {
         let (mut twice, mut last_warning, mut known) = (Debounce::new(), LastWarning::default(), None);
         while shutdown.run_until_cancelled(tokio::time::sleep(READ_EVERY)).await.is_some() {
             let bytes = credential_files::read(&self.path, Privacy::Public, access::FILE_BYTES_MAX).await;
-            // Parsing thousands of tokens takes much longer than reading them.
+            // Skip an unchanged file: parsing thousands of tokens takes much longer than reading them.
             if bytes.as_ref().is_ok_and(|bytes| known.as_ref() == Some(bytes)) {
                 (twice, last_warning) = (Debounce::new(), LastWarning::default());
                 continue;

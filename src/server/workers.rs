@@ -9,10 +9,10 @@ use super::ServerError;
 use crate::config::Config;
 use crate::runtime::sweeps;
 
-/// A thread for long work ends after this time without any. Only then can others sweep its heap.
+/// An idle blocking thread ends after this time. Only then can other threads sweep its heap.
 const IDLE_FOR: Duration = Duration::from_millis(500);
 
-/// The number of workers of a process with so many `nodes`.
+/// The number of worker threads for a process that runs `nodes` nodes.
 pub(super) fn count(config: &Config, nodes: usize) -> usize {
     let of_tokio = || Some(std::env::var("TOKIO_WORKER_THREADS").ok()?.parse::<NonZero<usize>>().ok()?.get());
     config.limits.threads.or_else(of_tokio).unwrap_or_else(|| by_default(cores(), nodes))
@@ -23,13 +23,13 @@ pub(super) fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, NonZero::get)
 }
 
-/// Half of the cores for a node. The others are for the kernel's network code, the pulse and scripts.
+/// Half of the cores for each node. The other half is for the kernel's network code, the pulse thread and scripts.
 fn by_default(cores: usize, nodes: usize) -> usize {
     (cores * nodes / 2).clamp(1, cores)
 }
 
-/// Runs `server` on so many workers. A single one takes its tasks in the order in which they became ready, and no request
-/// changes threads.
+/// Runs `server` on `workers` threads. A single worker runs its tasks in the order in which they became ready, and no
+/// request changes threads.
 ///
 /// Huge pages are switched off: the kernel clears 2 MiB when one is first touched, which can take milliseconds while a
 /// shard's lock is held.

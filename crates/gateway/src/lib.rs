@@ -19,7 +19,7 @@
 //! | `shared` | what the protocols share: [`GatewayOptions`], [`Tls`], [`Guard`], the way to the core |
 //! | [`access`] | tokens, roles and permissions |
 //! | [`files`] | files of any size, as values of the store |
-//! | [`pool`] | the memory for all that clients cause |
+//! | [`pool`] | the memory budget for connections, requests and replies |
 //! | [`service`] | the interface to the core |
 //! | [`tcp_state`] | what the kernel knows of a connection |
 //! | [`telemetry`] | counters of requests, and Prometheus' text format |
@@ -27,7 +27,7 @@
 //!
 //! # Invariants
 //!
-//! - No protocol uses another, and what they share knows none of them.
+//! - No protocol's module uses another's, and `shared` uses none of them.
 //! - No client can make the gateway buffer more than the [`pool::Pool`] grants, and every wait has a time-out.
 //! - A failed write has an outcome: `definite` if it certainly didn't happen, `unknown` otherwise. A write that the core
 //!   received and didn't answer is `unknown`.

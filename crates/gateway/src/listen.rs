@@ -147,7 +147,7 @@ impl Gateway {
 
 struct Acceptor {
     shared: Arc<Shared>,
-    /// Stop accepting.
+    /// Cancelled when the gateway should stop accepting.
     closing: CancellationToken,
     http: Arc<http::Server>,
     permits: Arc<Semaphore>,
@@ -222,7 +222,7 @@ impl Acceptor {
             Protocol::Sentinel => (&self.sentinel_permits, None, redis::REFUSAL),
         };
         let bytes = CONNECTION_BYTES + if self.shared.options.tls.is_some() { TLS_BYTES } else { 0 };
-        // A pool that follows from `bodies_bytes_max` has no room for connections.
+        // The fallback pool, whose size follows from `bodies_bytes_max`, has no share for connections.
         let bytes = if self.shared.options.pool.is_some() { bytes } else { 0 };
         let permit = Permit::take(permits, &self.shared.pool, bytes);
         let is_spare = permit.is_none();
@@ -234,7 +234,7 @@ impl Acceptor {
                     drop(permit);
                 });
             } else if let Ok(mut stream) = stream.into_std() {
-                // A new socket takes it without waiting.
+                // The refusal fits into a new socket's buffer, so this write doesn't wait.
                 let _ = stream.write(refusal);
             }
             return;

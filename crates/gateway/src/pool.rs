@@ -1,13 +1,15 @@
-//! The memory of a node for all that its clients cause, beside the data: one [`Pool`], and a [`Charge`] for each use.
+//! A node's memory budget for connections, requests and replies: one [`Pool`], and a [`Charge`] for each use. Stored
+//! data has a separate limit.
 //!
-//! A charge asks before its owner allocates, and gives its bytes back when it is dropped.
+//! The owner of a charge asks the pool before it allocates. Dropping the charge gives the bytes back.
 //!
 //! # Invariants
 //!
-//! - Charges that asked never add up to more than the pool. Where others have exceeded it without asking, small requests and
-//!   connections still get a tenth each. One long answer may always [pass](Pool::reserve_passage).
+//! - Granted charges never add up to more than the pool, with two exceptions. If [forced](Charge::set) charges for
+//!   unread replies have filled the pool, small requests and connections still get a tenth each. And one long answer at
+//!   a time may [exceed the pool](Pool::reserve_passage).
 //! - Large charges leave a fifth of the pool to small ones. So locks, jobs and rate limits go on beside large commands.
-//! - Clients that don't read hold at most half of it, and idle connections two fifths: see [`Purpose`].
+//! - Unread replies take at most half of the pool, and idle connections two fifths: see [`Purpose`].
 //! - Charges that wait to grow never wait for each other: see [`Charge::resize_by`].
 
 use std::sync::Arc;
@@ -18,11 +20,11 @@ use bytes::Bytes;
 use jumpgate_types::api::Error;
 use tokio::time::Instant;
 
-/// No charge above this is small, however large the pool.
+/// The upper limit of [`Pool::small_bytes`], however large the pool.
 const SMALL_BYTES_MAX: usize = 2 << 20;
-/// At least so many small charges fit into the part that is left to them.
+/// At least this many small charges fit into the fifth of the pool that is left to them.
 const SMALL_CHARGES_MIN: usize = 32;
-/// The pause between looks for free memory.
+/// How often a waiting task checks for free memory.
 pub(crate) const PAUSE: Duration = Duration::from_millis(5);
 
 /// The memory that the clients of one node share.
@@ -32,37 +34,38 @@ pub struct Pool {
     used: AtomicUsize,
     /// The part of `used` of each [`Purpose`].
     used_for: [AtomicUsize; 4],
-    /// The part of `used` whose owners wait for more.
+    /// The part of `used` held by charges that wait to grow.
     waiting: AtomicUsize,
-    /// The process is near its real limit.
+    /// Whether the process is near the memory limit of its container or machine.
     is_short: AtomicBool,
     refusals: AtomicUsize,
 }
 
-/// What a charge is for. That tells how long it may last, and so how much of the pool all of its kind may take.
+/// What a charge is for. The purpose says how long a charge may last, and so how much of the pool such charges may
+/// take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// A request, and what is built for it. It may take the whole pool.
+    /// Requests, and the data built for them. They may take the whole pool.
     Request,
-    /// What waits until a client reads it: replies, downloads, messages and events. At most half.
+    /// Replies, downloads, messages and events that clients haven't read yet. They may take half of the pool.
     Unread,
-    /// What lasts as long as a connection: its buffers and subscriptions. At most two fifths.
+    /// The buffers and subscriptions of connections. They may take two fifths of the pool.
     Connection,
-    /// A long answer on its way to a gateway, for a moment. See [`Pool::reserve_passage`].
+    /// A long answer during its short way to a gateway. See [`Pool::reserve_passage`].
     Passage,
 }
 
 /// Why a charge can't grow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// It wouldn't fit into the empty pool.
+    /// The charge wouldn't fit even into the empty pool.
     TooLarge {
         /// The largest charge of its purpose.
         bytes_max: usize,
     },
-    /// Others use the memory.
+    /// Other charges use the memory.
     InUse {
-        /// The size that it asked for.
+        /// The size to which the charge wanted to grow.
         bytes: usize,
     },
 }
@@ -89,7 +92,7 @@ impl Pool {
         })
     }
 
-    /// Its size.
+    /// The pool's size.
     #[must_use]
     pub const fn bytes_max(&self) -> usize {
         self.bytes_max
@@ -107,14 +110,14 @@ impl Pool {
         self.used_for[purpose as usize].load(Ordering::Relaxed)
     }
 
-    /// How often a charge was refused. Many of them ask again.
+    /// How often a charge was refused. Many owners ask again, so this is more than the number of failed requests.
     #[must_use]
     pub fn refusals(&self) -> usize {
         self.refusals.load(Ordering::Relaxed)
     }
 
-    /// While the process is near its real limit, large charges get only a third of the pool. With none at all, a
-    /// queue of large jobs couldn't drain.
+    /// Sets whether the process is near its real limit. Large charges then get only a third of the pool. If they got
+    /// nothing, a queue of large jobs couldn't drain.
     pub fn set_short(&self, is_short: bool) {
         self.is_short.store(is_short, Ordering::Relaxed);
     }
@@ -146,16 +149,16 @@ impl Pool {
     /// A charge of `bytes`.
     ///
     /// # Errors
-    /// If they don't fit now.
+    /// If the pool has no room for `bytes` now.
     pub fn reserve(self: &Arc<Self>, purpose: Purpose, bytes: usize) -> Result<Charge, Refusal> {
         let mut charge = self.charge(purpose);
         charge.add(bytes).map(|()| charge)
     }
 
-    /// Like [`Self::reserve`], but waits for others until `deadline`. The caller must hold no large charge.
+    /// Like [`Self::reserve`], but waits for room until `deadline`. The caller must hold no large charge.
     ///
     /// # Errors
-    /// If they don't fit by then.
+    /// If the pool has no room for `bytes` by then.
     pub async fn reserve_by(
         self: &Arc<Self>,
         purpose: Purpose,
@@ -170,10 +173,11 @@ impl Pool {
         }
     }
 
-    /// A charge for a long answer on its way. One at a time exceeds the pool, or a flood of uploads would let none through.
+    /// A charge for a long answer on its way to a gateway. One such answer at a time may exceed the pool, or a flood of
+    /// uploads would block them all.
     ///
     /// # Errors
-    /// If it doesn't fit now, and another one is under way.
+    /// If the pool has no room, and either another long answer is under way or [`Self::may_exceed`] says no.
     pub fn reserve_passage(self: &Arc<Self>, bytes: usize) -> Result<Charge, Refusal> {
         let mut charge = self.charge(Purpose::Passage);
         match charge.add(bytes) {
@@ -193,7 +197,8 @@ impl Pool {
         fits(&self.used, self.bytes_max) && fits(&self.used_for[purpose as usize], self.share(purpose))
     }
 
-    /// Whether `bytes` fit without the part that is left to small charges. For those that are small, but many and lasting.
+    /// Whether `bytes` fit without using the fifth that is left to small charges. Meant for charges that are small, but
+    /// numerous and long-lived.
     pub(crate) fn has_room_to_spare(&self, purpose: Purpose, bytes: usize) -> bool {
         self.has_room(purpose, bytes.max(self.small_bytes() + 1))
     }
@@ -205,14 +210,15 @@ impl Pool {
         charge
     }
 
-    /// Whether `bytes` of an answer may be counted without room: up to twice the pool, while the process
-    /// isn't near its real limit.
+    /// Whether `bytes` may be used although the pool is full. That is allowed up to twice the pool's size, unless the
+    /// process is near its real limit.
     #[must_use]
     pub fn may_exceed(&self, bytes: usize) -> bool {
         !self.is_short() && self.used_bytes() + bytes <= 2 * self.bytes_max
     }
 
-    /// Whether replies to writes are so far beyond the share of clients that don't read that further ones should wait.
+    /// Whether unread replies fill more than four fifths of the pool, so that further writes should wait. Replies to
+    /// writes can exceed their share, because they can't be refused.
     #[must_use]
     pub fn has_too_much_unread(&self) -> bool {
         self.used_bytes_for(Purpose::Unread) > without_fifth(self.bytes_max)
@@ -264,13 +270,13 @@ impl Pool {
 }
 
 impl Charge {
-    /// Its size.
+    /// The charge's size.
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// The pool that it is a part of.
+    /// The pool that the charge belongs to.
     #[must_use]
     pub const fn pool(&self) -> &Arc<Pool> {
         &self.pool
@@ -279,7 +285,7 @@ impl Charge {
     /// Asks for `more` bytes.
     ///
     /// # Errors
-    /// If they don't fit. The charge then stays as it was.
+    /// If the pool has no room. The charge is then unchanged.
     pub fn add(&mut self, more: usize) -> Result<(), Refusal> {
         if more == 0 {
             return Ok(());
@@ -308,20 +314,20 @@ impl Charge {
         Err(if bytes > bytes_max { Refusal::TooLarge { bytes_max } } else { Refusal::InUse { bytes } })
     }
 
-    /// Shrinks to `bytes`, or asks for what is missing.
+    /// Shrinks the charge to `bytes`, or asks the pool for the difference.
     ///
     /// # Errors
-    /// If that doesn't fit. The charge then stays as it was.
+    /// If the pool has no room. The charge is then unchanged.
     pub fn resize(&mut self, bytes: usize) -> Result<(), Refusal> {
         self.set(self.bytes.min(bytes));
         self.add(bytes - self.bytes)
     }
 
-    /// Like [`Self::resize`], but waits for others until `deadline`. It gives up at once if the room that it needs is held by
-    /// those that wait like it. Its owner must then release it, so that they go on.
+    /// Like [`Self::resize`], but waits for room until `deadline`. Fails at once if other waiting charges hold the
+    /// room, because that would be a deadlock. The owner must then release this charge, so that the others can go on.
     ///
     /// # Errors
-    /// If that doesn't fit. The charge then stays as it was.
+    /// If the pool has no room. The charge is then unchanged.
     pub async fn resize_by(&mut self, bytes: usize, deadline: Instant) -> Result<(), Refusal> {
         let (pool, held) = (Arc::clone(&self.pool), self.bytes);
         let mut result = self.resize(bytes);
@@ -338,7 +344,8 @@ impl Charge {
         result
     }
 
-    /// Sets the size without asking: for memory that was freed, or that is already allocated. Others then get less.
+    /// Forces the size without asking the pool: for memory that was freed, or that is already allocated. Other charges
+    /// then get less.
     pub fn set(&mut self, bytes: usize) {
         for used in [&self.pool.used, &self.pool.used_for[self.purpose as usize]] {
             if bytes > self.bytes {

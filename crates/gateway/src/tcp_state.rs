@@ -22,13 +22,13 @@ const CLOSE: u8 = 7;
 /// The state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TcpState {
-    /// The client hasn't closed its side, even behind bytes that weren't read yet.
+    /// The client hasn't closed its side. A close shows here even if bytes before it are still unread.
     pub(crate) is_open: bool,
-    /// It was reset, or has timed out.
+    /// The connection was reset, or has timed out.
     pub(crate) is_broken: bool,
     /// The client's side has left a keep-alive probe unanswered until the next one.
     pub(crate) is_silent: bool,
-    /// Something was sent again in vain, and the kernel waits ever longer before it tries again.
+    /// A retransmission went unanswered, and the kernel is backing off exponentially.
     pub is_backing_off: bool,
     /// The bytes that the client's side has acknowledged; `None` where the kernel doesn't tell.
     pub(crate) acknowledged: Option<u64>,
@@ -49,7 +49,8 @@ impl TcpState {
         state
     }
 
-    /// For a caller that can't borrow the stream. `has_no_peer` is asked if the kernel tells nothing.
+    /// Like [`Self::of`], for a caller that can't borrow the stream. `has_no_peer` is the fallback if the kernel
+    /// reports nothing.
     pub(crate) fn of_descriptor(descriptor: RawFd, has_no_peer: impl FnOnce() -> bool) -> Self {
         let (mut info, mut length) = ([0_u8; INFO_BYTES], INFO_BYTES as libc::socklen_t);
         // SAFETY: the kernel writes at most `length` bytes to `info`.

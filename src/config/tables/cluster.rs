@@ -1,4 +1,4 @@
-//! `[cluster]`.
+//! The table `[cluster]`: the cluster's name, copies, partitions, and folders on disk.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -43,7 +43,7 @@ pub enum Replicas {
 }
 
 impl ClusterConfig {
-    /// The defaults for so many nodes.
+    /// The defaults for a cluster of `nodes` nodes.
     pub(in crate::config) fn for_nodes(nodes: usize) -> Self {
         let min_copies = Self::min_copies_default(Replicas::Auto.of(nodes));
         Self { min_copies, partitions: Self::partitions_default(nodes), ..Self::default() }
@@ -54,7 +54,8 @@ impl ClusterConfig {
         replicas.min(2)
     }
 
-    /// Writes to one partition share their messages, so there are only as many as give no node over a sixth more than its share.
+    /// The fewest partitions that leave no node more than a sixth above its fair share. Fewer are faster, because
+    /// writes to one partition share their messages.
     pub(crate) const fn partitions_default(nodes: usize) -> u16 {
         match nodes {
             ..=6 => 256,
@@ -155,7 +156,7 @@ const SETTINGS: &[Setting] = &[
     .always_printed(),
 ];
 
-/// It also sets the default of `min_copies`, which is read after it.
+/// Reads `replicas`, and sets the default of `min_copies`, which is read afterwards.
 fn read_replicas(config: &mut Config, raw: &Raw<'_>) -> Result<(), String> {
     let nodes = config.nodes.len();
     config.cluster.replicas = match raw.as_number() {

@@ -1,4 +1,4 @@
-//! `[gateway]` and `[redis]`.
+//! The tables `[gateway]` and `[redis]`: how nodes serve clients.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -44,7 +44,7 @@ pub struct GatewayConfig {
     pub script_time: Duration,
     /// `[redis] server_name`: what `HELLO` calls the server.
     pub server_name: &'static str,
-    /// Whether `[limits] value` is set. Then it holds for Redis clients even if it has its default.
+    /// Whether `[limits] value` is set explicitly. If so, it also limits Redis clients, even if it equals the default.
     pub has_value_limit: bool,
 }
 
@@ -215,7 +215,8 @@ const REDIS_SETTINGS: &[Setting] = &[
 
 const SERVER_NAMES: [(&str, &str); 2] = [("jumpgate", "jumpgate"), ("redis", "redis")];
 
-/// A port of all nodes. `redis_ports` gives it to them, and it is printed with each.
+/// The row for a port of all nodes. It only checks the value: `redis_ports` assigns the port, and it is printed with
+/// each node.
 const fn port(key: &'static str) -> Setting {
     Setting::new(key, "", |_, raw| values::first_port(raw).map(drop), |_| None)
 }

@@ -1,4 +1,4 @@
-//! `[limits]`.
+//! The table `[limits]`: sizes, memory, connections and threads of a node.
 
 use jumpgate_types::base::{EvictInDatabases, WhenFull, limits};
 
@@ -13,8 +13,8 @@ pub struct LimitsConfig {
     pub key_bytes: usize,
     /// The largest value.
     pub value_bytes: usize,
-    /// All keys and values with their overhead. It also stands for a limit that follows from the machine, as the default
-    /// does: [`Self::memory`] tells them apart.
+    /// The limit for all keys and values with their overhead. Special values encode the automatic limit and
+    /// percentages, so read it with [`Self::memory`].
     pub memory_bytes: u64,
     /// What happens to writes when memory is full.
     pub when_full: WhenFull,
@@ -30,21 +30,21 @@ pub struct LimitsConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Memory {
-    /// It follows from the container or the machine, up to [`Self::AUTO_BYTES_MAX`].
+    /// The limit follows from the memory of the container or the machine, up to [`Self::AUTO_BYTES_MAX`].
     Auto,
     /// This share, from 1 to 100, of the room in the container or the machine.
     Percent(u8),
-    /// So many bytes, at least 1 MiB.
+    /// A fixed number of bytes, at least 1 MiB.
     Bytes(u64),
 }
 
 impl Memory {
-    /// The most without a setting, and the fixed default of releases before 0.4.0.
+    /// The highest automatic limit, and the fixed default of releases before 0.4.0.
     pub const AUTO_BYTES_MAX: u64 = 2 << 30;
 }
 
 impl LimitsConfig {
-    /// What [`Self::memory_bytes`] means.
+    /// Decodes [`Self::memory_bytes`].
     #[must_use]
     pub const fn memory(&self) -> Memory {
         match self.memory_bytes {
@@ -92,10 +92,10 @@ impl Default for LimitsConfig {
     }
 }
 
-/// Less could not hold one large value and its neighbours.
+/// The lowest limit. Less could not hold one large value beside the other data.
 const MEMORY_BYTES_MIN: u64 = 1 << 20;
-/// [`Memory::Auto`] in the released field. A program that reads the field finds the upper bound but for a byte, and one that
-/// sets it to 2 GiB is obeyed.
+/// How [`Memory::Auto`] is stored in the released field `memory_bytes`. A program that reads the field sees one byte
+/// less than the old default, and a program that sets it to 2 GiB gets exactly that.
 const MEMORY_AUTO: u64 = Memory::AUTO_BYTES_MAX - 1;
 
 /// No process may have more file descriptors.

@@ -14,7 +14,7 @@ pub(super) mod timing;
 use super::read::{Keys, NODE};
 use super::setting::{Row, Section};
 
-/// All but `[[node]]`, in the order of messages and of a printed file.
+/// All tables except `[[node]]`, in the order in which messages and printed files list them.
 pub(super) const SECTIONS: [&Section; 7] = [
     &cluster::SECTION,
     &timing::SECTION,

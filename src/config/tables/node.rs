@@ -1,4 +1,4 @@
-//! `[[node]]`.
+//! The tables `[[node]]`: each node's name and addresses.
 
 use std::collections::BTreeMap;
 
@@ -19,25 +19,25 @@ pub struct NodeConfig {
     pub gateway: Address,
     /// The URL that clients are given (`http://host:port`, or `https://`).
     pub advertise: String,
-    /// The address on which it listens for datagrams: `pulse`, unless `bind_pulse` is set.
+    /// The address on which the node listens for datagrams: `pulse`, unless `bind_pulse` is set.
     pub bind_pulse: Address,
-    /// The address on which it listens for streams: `stream`, unless `bind_stream` is set.
+    /// The address on which the node listens for streams: `stream`, unless `bind_stream` is set.
     pub bind_stream: Address,
-    /// The address on which it listens for clients: `gateway`, unless `bind_gateway` is set.
+    /// The address on which the node listens for clients: `gateway`, unless `bind_gateway` is set.
     pub bind_gateway: Address,
-    /// The address on which it listens for Redis clients as a node of a Redis Cluster, if any.
+    /// The address on which the node listens for Redis clients as a node of a Redis Cluster, if any.
     pub redis: Option<Address>,
     /// The address that Redis clients are given; by default see [`NodeConfig::redis_address`].
     pub advertise_redis: Option<Address>,
-    /// The address on which it listens for Redis clients as one Redis server with databases, if any.
+    /// The address on which the node listens for Redis clients as one Redis server with databases, if any.
     pub redis_standalone: Option<Address>,
     /// The address that clients are given for that port; by default see [`NodeConfig::redis_standalone_address`].
     pub advertise_redis_standalone: Option<Address>,
-    /// The address on which it answers as a Redis Sentinel, if any.
+    /// The address on which the node answers as a Redis Sentinel, if any.
     pub redis_sentinel: Option<Address>,
     /// The address that clients are given for that port; by default see [`NodeConfig::redis_sentinel_address`].
     pub advertise_redis_sentinel: Option<Address>,
-    /// The address on which it answers as a replica of the standalone port, if any.
+    /// The address on which the node answers as a replica of the standalone port, if any.
     pub redis_replica: Option<Address>,
     /// The address that clients are given for that port; by default see [`NodeConfig::redis_replica_address`].
     pub advertise_redis_replica: Option<Address>,
@@ -100,7 +100,7 @@ impl NodeConfig {
         Some(self.advertised(self.redis_replica.as_ref()?, self.advertise_redis_replica.as_ref()))
     }
 
-    /// The address at which machines of the nodes' own network reach a port that `listens` there.
+    /// The address at which clients in the nodes' own network reach the port that is bound to `listens`.
     pub(crate) fn direct_address(&self, listens: &Address) -> Address {
         let host = if listens.is_any() { &self.gateway.host } else { &listens.host };
         Address { host: host.clone(), port: listens.port }
@@ -111,12 +111,12 @@ impl NodeConfig {
         set.cloned().unwrap_or_else(|| Address { host: host.to_owned(), port: listens.port })
     }
 
-    /// The addresses on which it listens for Redis clients.
+    /// The addresses on which the node listens for Redis clients.
     pub(in crate::config) fn redis_binds(&self) -> impl Iterator<Item = &Address> {
         self.redis.iter().chain(&self.redis_standalone).chain(&self.redis_sentinel).chain(&self.redis_replica)
     }
 
-    /// Whether only processes on the same machine can reach it.
+    /// Whether only processes on the same machine can reach the node.
     #[must_use]
     pub fn is_loopback(&self) -> bool {
         let listens = [&self.bind_pulse, &self.bind_stream, &self.bind_gateway];
@@ -126,7 +126,7 @@ impl NodeConfig {
 
 type NodeSetting = Row<NodeConfig>;
 
-/// So many of the first [`SETTINGS`] are required. The defaults of the others follow from them.
+/// The number of required settings at the start of [`SETTINGS`]. The defaults of the others follow from them.
 const REQUIRED: usize = 4;
 
 pub(in crate::config) const SETTINGS: &[NodeSetting] = &[
@@ -241,7 +241,7 @@ pub(in crate::config) fn read(
     taken: &mut Taken,
 ) -> Result<NodeConfig, ConfigError> {
     let (required, optional) = SETTINGS.split_at(REQUIRED);
-    // The required settings replace all of this.
+    // This node is a placeholder: the required settings replace its values.
     let mut node = NodeConfig::loopback(0, Ports { pulse: 0, stream: 0, gateway: 0 });
     required.iter().try_for_each(|setting| table.required(setting.key, |raw| (setting.read)(&mut node, raw)))?;
     claim(&node, table, transport, taken)?;

@@ -1,4 +1,4 @@
-//! `[security]`.
+//! The table `[security]`: the files with secrets, certificates and tokens.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! `[stream]`.
+//! The table `[stream]`: the transport between nodes, and its certificates.
 
 use std::path::PathBuf;
 
@@ -11,7 +11,7 @@ use crate::config::{Config, ConfigError, show, values};
 pub struct StreamConfig {
     /// TCP, or QUIC with mutual TLS.
     pub transport: Transport,
-    /// The node's certificate chain, in PEM. `{node}` stands for the node's id, also in the next two.
+    /// The node's certificate chain, in PEM. `{node}` stands for the node's id, also in `key` and `authority`.
     pub certificate: Option<PathBuf>,
     /// The key of `certificate`, in PEM.
     pub key: Option<PathBuf>,

@@ -1,4 +1,4 @@
-//! `[timing]`.
+//! The table `[timing]`: heartbeats, elections, leases and failure detection.
 
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ impl TimingConfig {
         }
     }
 
-    /// Whether any of them is set.
+    /// Whether any time is set explicitly. The times then don't adapt to slow machines.
     #[must_use]
     pub fn is_fixed(&self) -> bool {
         *self != Self::default()

@@ -27,7 +27,7 @@ const PIECE_BYTES: usize = 256 << 10;
 /// Writes to one peer over QUIC until `shutdown` is cancelled, then writes what is left. Both ends prove their
 /// identities.
 ///
-/// Messages without a connection wait, within the limit of their [`stream::Outbox`].
+/// While there is no connection, messages wait in their [`stream::Outbox`], up to its limit.
 pub async fn run_writer(link: Link, identities: Identities, shutdown: CancellationToken) {
     stream::run(link, Dialer { identities, v4: None, v6: None, dials: Dials::default() }, shutdown).await;
 }
@@ -169,7 +169,7 @@ fn broken(error: ConnectionError) -> io::Error {
     }
 }
 
-/// Waits until this node has another certificate than `shown`.
+/// Waits until this node's certificate differs from `shown`.
 async fn until_renewed(mut identities: Identities, shown: &Identity) {
     if identities.wait_for(|identity| !identity.shows_the_same(shown)).await.is_err() {
         // The sender is gone, so no change can follow.
@@ -185,14 +185,14 @@ struct Peer {
 }
 
 impl Peer {
-    /// Waits until they are no longer valid.
+    /// Waits until the peer's certificates are no longer valid.
     async fn until_refused(&self, mut identities: Identities) {
         until_faulty(&mut identities, |identity| identity.verify_listener(&self.chain, self.slot, handshake::now()))
             .await;
     }
 }
 
-/// Checks repeatedly and after each reload until there is a fault, and returns it.
+/// Runs `verify` periodically and after each reload until it finds a fault, and returns the fault.
 pub(super) async fn until_faulty<T>(
     identities: &mut Identities,
     mut verify: impl FnMut(&Identity) -> Result<T, Fault>,
@@ -219,7 +219,7 @@ struct Writer {
     headers: HeaderWriter,
     /// Bytes collected for the next call.
     pieces: BytesMut,
-    /// The connection, if it ends with this stream.
+    /// The connection, if it is to be closed when this stream ends.
     closes: Option<Connection>,
 }
 
@@ -269,7 +269,7 @@ impl Writer {
 }
 
 impl Drop for Writer {
-    /// A peer must not take half a frame for the end of a stream.
+    /// Closes the whole connection, so that the peer doesn't mistake half a frame for the end of the stream.
     fn drop(&mut self) {
         if let Some(connection) = &self.closes {
             connection.close(CODE_DONE, b"");

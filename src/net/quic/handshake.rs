@@ -23,14 +23,14 @@ use crate::net::stream::End;
 
 /// How long a connection may be silent; the same time as for unacknowledged bytes over TCP.
 const IDLE_MAX_MS: u32 = 8_000;
-/// How often an idle dialer checks the peer; several times within the above.
+/// How often an idle dialer pings the peer: several times within [`IDLE_MAX_MS`].
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
-/// The initial estimate of the round trip, which determines how soon the first packet is repeated. Within a cluster
-/// it is shorter.
+/// The initial estimate of the round trip, which determines how soon the first packet is repeated. Real round trips
+/// within a cluster are shorter.
 const ROUND_TRIP: Duration = Duration::from_millis(30);
-/// Unread bytes on a stream: 2.5 Gbit/s for 3 ms, or 4 ms of encryption on two cores. That is the longest wait of an
-/// urgent message behind bulk data. A connection may have as many for each stream, so an unread priority doesn't block
-/// the other.
+/// The flow-control window of a stream: 2.5 Gbit/s for 3 ms, or 4 ms of encryption on two cores. That is the longest
+/// wait of an urgent message behind bulk data. The connection's window is the sum over its streams, so an unread
+/// priority doesn't block the other.
 const WINDOW_BYTES: u32 = 1 << 20;
 /// Streams that a dialer may open: one for the frames of each priority.
 const STREAMS_OF_DIALER: u32 = 2;
@@ -192,7 +192,7 @@ pub(super) fn listening(identity: &Arc<Identity>, unauthenticated_max: usize) ->
     let mut config = quinn::ServerConfig::with_crypto(accepting(identity).0);
     config.transport_config(Arc::new(transport(STREAMS_OF_DIALER)));
     config.migration(false);
-    // Incoming connections are taken up at once, so this limits those within one turn of the listener.
+    // The listener takes incoming connections at once, so this only limits how many may arrive between two polls.
     config.max_incoming(unauthenticated_max);
     config.incoming_buffer_size(16 << 10);
     config.incoming_buffer_size_total(1 << 20);
@@ -249,7 +249,7 @@ pub(super) fn shown(connection: &quinn::Connection) -> Vec<CertificateDer<'stati
 }
 
 /// Random connection ids. quinn's own generator recognizes only ids of its own process and would silently ignore
-/// packets for an earlier one.
+/// packets for an earlier process.
 pub(super) struct ConnectionIds;
 
 impl ConnectionIdGenerator for ConnectionIds {

@@ -58,25 +58,25 @@ impl IdentityError {
     }
 }
 
-/// Why a certificate is refused.
+/// Why a peer's certificate is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub(super) enum Fault {
-    /// It has expired.
+    /// The certificate has expired.
     #[error("the certificate has expired")]
     Expired,
-    /// It isn't valid yet.
+    /// The certificate isn't valid yet.
     #[error("the certificate is not valid yet")]
     NotYetValid,
-    /// It has no accepted authority.
+    /// No accepted authority has signed the certificate.
     #[error("the certificate is not from an authority of this cluster")]
     Foreign,
-    /// It names another node than the dialed one, or not exactly one node of this cluster.
+    /// The certificate names another node than the dialed one, or not exactly one node of this cluster.
     #[error("the certificate names another node")]
     OtherNode,
-    /// It is missing.
+    /// The peer has shown no certificate.
     #[error("no certificate was shown")]
     Missing,
-    /// It has an unsuitable form.
+    /// The certificate is malformed, or unsuitable for this use.
     #[error("the certificate can't be used: {0}")]
     Unusable(String),
     /// The handshake failed for another reason.
@@ -155,7 +155,7 @@ impl Identity {
         Ok(identity)
     }
 
-    /// The same without checking whether peers would accept it.
+    /// Like [`Self::parse`], without checking whether peers would accept the certificate.
     pub(super) fn unverified(pems: Pems, names: &[String], me: Slot) -> Result<Self, IdentityError> {
         use IdentityFile::{Authority, Certificate, Key};
         let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -206,7 +206,7 @@ impl Identity {
         }
     }
 
-    /// Whether it was loaded from these files.
+    /// Whether this identity was loaded from `pems`.
     #[must_use]
     pub fn is_of(&self, pems: &Pems) -> bool {
         self.pems == *pems
@@ -264,7 +264,8 @@ impl Identity {
         verified.map(|_| ()).map_err(|error| Fault::of(&error))
     }
 
-    /// The node that a certificate names. One that names several, by a wildcard for example, identifies none.
+    /// The node that a certificate names. A certificate that names several nodes, by a wildcard for example, is
+    /// refused.
     pub(super) fn named_by(&self, leaf: &CertificateDer<'_>) -> Result<Slot, Fault> {
         let leaf = ParsedCertificate::try_from(leaf).map_err(|error| Fault::of(&error))?;
         let named = |name: &ServerName<'_>| rustls::client::verify_server_name(&leaf, name).is_ok();

@@ -28,7 +28,7 @@ use crate::net::stream::{
 
 /// How often open connections are checked. Expired or withdrawn certificates are refused within this time.
 pub(super) const VERIFY_EVERY: Duration = Duration::from_secs(2);
-/// How long a stopping listener waits until its peers know.
+/// How long a stopping listener waits for its close frames to reach the peers.
 const FAREWELL: Duration = Duration::from_millis(200);
 
 /// The length of the welcome.
@@ -72,8 +72,8 @@ pub async fn run_listener<S: FrameSink>(
     let mut limits = ConnectionLimits::new(&options);
     let tasks = TaskTracker::new();
     while let Some(Some(incoming)) = shutdown.run_until_cancelled(endpoint.accept()).await {
-        // When places run short, a peer has to prove that it receives packets at its address. So packets with forged
-        // addresses can't take all places.
+        // When half of the places for unauthenticated connections are taken, a peer must first prove that it receives
+        // packets at its address. So packets with forged addresses can't take all places.
         if incoming.may_retry() && 2 * limits.unauthenticated() >= options.unauthenticated_max {
             let _ = incoming.retry();
             continue;
@@ -159,7 +159,7 @@ async fn read_connection<S: FrameSink>(
         Ok(_) => Err(Fault::OtherNode),
         Err(fault) => Err(fault),
     });
-    // Checked only after time or a reload has woken it, not at every read.
+    // The certificate is checked only when a timer or a reload wakes this future, not at every read.
     let mut over: FuturesUnordered<_> = std::iter::once(verifying).collect();
     let reading = async {
         match greet(connection, listener.slot, sender).await {
@@ -173,7 +173,7 @@ async fn read_connection<S: FrameSink>(
     }
 }
 
-/// Reads both priorities until the urgent one ends, then the rest of the other; or until either breaks.
+/// Reads the urgent and the bulk stream until both have ended, or until either breaks.
 async fn read_priorities<S: FrameSink>(
     connection: &Connection,
     live: RecvStream,
@@ -198,7 +198,7 @@ async fn read_priorities<S: FrameSink>(
     let mut live = std::pin::pin!(read(live));
     tokio::select! {
         end = &mut live => match (end, futures_util::poll!(&mut bulk)) {
-            // A peer ends only after the bulk data was acknowledged, so it is already here.
+            // A peer ends the urgent stream only after its bulk data was acknowledged, so that data has arrived.
             (End::Closed, Poll::Ready(end)) => end,
             (End::Closed, Poll::Pending) if is_open.load(Ordering::Relaxed) => bulk.await,
             (end, _) => end,

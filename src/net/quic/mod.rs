@@ -9,8 +9,8 @@
 //! | `listener` | [`run_listener`]: accepts connections |
 //!
 //! As over TCP, a connection carries frames in one direction. The dialer opens two streams: first one for urgent
-//! priorities, then one for bulk data when there is any ([`jumpgate_types::base::Priority`]). TLS protects the frames, so they carry no
-//! code of their own:
+//! priorities, then one for bulk data when there is any ([`jumpgate_types::base::Priority`]). TLS protects the frames,
+//! so they carry no authentication code of their own:
 //!
 //! ```text
 //! dialer                                                          listener
@@ -35,12 +35,12 @@
 //! expired or lost its authority is closed. A writer whose own certificate was renewed finishes its frames and
 //! reconnects.
 //!
-//! Disabled are 0-RTT and resumption (a resumed connection shows no certificate), datagrams, migration (a node with a
-//! new address reconnects), and unneeded streams.
+//! These features of QUIC are disabled: 0-RTT and resumption (a resumed connection shows no certificate), datagrams,
+//! migration (a node with a new address reconnects), and unneeded streams.
 //!
-//! A killed node says nothing, and unlike with TCP its system doesn't either. A restarted listener answers packets
-//! for its earlier process with stateless resets. The dialer accepts them, because both processes derive the tokens
-//! of these resets from the node's key.
+//! A killed node can't close its connections, and unlike with TCP its kernel doesn't reset them. A restarted listener
+//! answers packets for its earlier process with stateless resets. The dialer accepts them, because both processes
+//! derive the tokens of these resets from the node's key.
 
 mod dialer;
 mod handshake;

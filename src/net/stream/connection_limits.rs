@@ -27,7 +27,7 @@ pub trait FrameSink: Send + Sync + 'static {
     /// Called with the reason when this side closes a connection.
     fn handle_rejected(&self, reason: &'static str);
 
-    /// Called when a connection has broken on which the node in this slot has sent frames. Some may be lost.
+    /// Called when a connection from the node in this slot has broken. Frames of that node may be lost.
     fn handle_broken(&self, _from: Slot) {}
 
     /// The pool that counts long messages while they arrive and are decoded.
@@ -66,7 +66,7 @@ impl Default for ListenerOptions {
 
 /// How a connection is admitted.
 pub(in crate::net) enum Entry {
-    /// It has to authenticate first.
+    /// The connection has to authenticate first.
     Unauthenticated(Unauthenticated),
     /// No authentication is required.
     Peer(OwnedSemaphorePermit),
@@ -74,7 +74,7 @@ pub(in crate::net) enum Entry {
 
 /// An unauthenticated connection.
 pub(in crate::net) struct Unauthenticated {
-    /// Notified when another connection needs its place.
+    /// Notified when a newer connection displaces this one.
     pub displaced: Arc<Notify>,
     /// The places for authenticated connections.
     pub peers: Arc<Semaphore>,
@@ -86,7 +86,7 @@ pub(in crate::net) struct Unauthenticated {
 /// peers out forever. A peer needs only one round trip to authenticate.
 pub(in crate::net) struct ConnectionLimits {
     peers: Arc<Semaphore>,
-    /// In order of arrival. Entries of authenticated or ended connections are dead.
+    /// In order of arrival. The entry of a connection that has authenticated or ended can't be upgraded.
     unauthenticated: VecDeque<Weak<Notify>>,
     unauthenticated_max: usize,
 }
@@ -120,12 +120,12 @@ impl ConnectionLimits {
         Unauthenticated { displaced, peers: Arc::clone(&self.peers) }
     }
 
-    /// Whether the next one may have to displace another.
+    /// Whether the next unauthenticated connection may have to displace another.
     fn is_crowded(&self) -> bool {
         self.unauthenticated.len() >= self.unauthenticated_max
     }
 
-    /// An upper limit of the number of unauthenticated connections.
+    /// The number of unauthenticated connections, or slightly more.
     pub(crate) fn unauthenticated(&mut self) -> usize {
         self.unauthenticated.retain(|newcomer| newcomer.strong_count() > 0);
         self.unauthenticated.len()

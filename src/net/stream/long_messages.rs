@@ -14,9 +14,10 @@ use tokio::sync::Semaphore;
 use super::connection_limits::FrameSink;
 use super::outbox::{Chunk, PushError};
 
-/// The bytes of the messages in one queue. An empty one accepts any single message.
+/// The limit for the bytes in one queue. An empty queue accepts one message of any size.
 const QUEUED_BYTES_MAX: usize = 256 << 20;
-/// The messages of one connection that are decoded at once take at most this fraction of the pool, unless it is only one.
+/// The messages that one connection decodes at once take at most `1 / DECODING_PART_MAX` of the pool. A single message
+/// may take more.
 const DECODING_PART_MAX: usize = 8;
 
 /// The long messages of one [`LongQueue`](jumpgate_types::codec::fragments::LongQueue), in the order in which they leave.
@@ -32,12 +33,13 @@ struct Queued {
     envelope: Envelope,
     partition: Option<PartitionId>,
     bytes: usize,
-    /// Those that haven't left. Empty while it is encoded.
+    /// The fragments that the writer hasn't taken yet. Empty while the message is being encoded.
     fragments: VecDeque<Payload>,
 }
 
 impl Outgoing {
-    /// Reserves the place of a message, and returns its number. A partition has one place, so repeats don't pile up.
+    /// Reserves a place in the queue for a message, and returns its number. A partition may have only one message
+    /// queued, so that repeats don't pile up.
     pub(super) fn reserve(
         &mut self,
         envelope: &Envelope,
@@ -54,7 +56,7 @@ impl Outgoing {
         Ok(number)
     }
 
-    /// Puts the fragments of a message into its place. Without any, the place is given up.
+    /// Stores the encoded fragments of message `number`. If there are none, the message is removed.
     pub(super) fn fill(&mut self, number: u64, fragments: Vec<Payload>) {
         if fragments.is_empty() {
             self.messages.retain(|queued| queued.number != number);
@@ -80,7 +82,7 @@ impl Outgoing {
         (before - self.messages.len()) as u64
     }
 
-    /// The size of its messages, also of their fragments that have left.
+    /// The full size of the queued messages, including fragments that were already sent.
     pub(super) fn bytes(&self) -> usize {
         self.messages.iter().map(|queued| queued.bytes).sum()
     }
@@ -89,9 +91,10 @@ impl Outgoing {
 /// The long messages of one incoming connection.
 pub(super) struct Incoming {
     reassembler: Reassembler,
-    /// For the messages that are arriving. It doesn't ask, because their connection also carries replication.
+    /// The charge for messages that are still arriving. The pool can't refuse it, because the connection also carries
+    /// replication.
     arriving: Option<Charge>,
-    /// A permit for each KiB that is being decoded, and their number.
+    /// One permit for each KiB that may be decoded at once.
     decoding: Arc<Semaphore>,
     decoding_kib_max: usize,
 }
@@ -109,7 +112,8 @@ impl Incoming {
         self.reassembler.bytes() > 0
     }
 
-    /// Takes a fragment, and passes a complete message to `sink` on another thread. It waits if too much is being decoded.
+    /// Takes a fragment. If that completes a message, passes the message to `sink` on another thread. Waits while too
+    /// many bytes are being decoded.
     pub(super) async fn add(&mut self, fragment: &Frame, sink: &Arc<impl FrameSink>) -> Result<(), CodecError> {
         let whole = self.reassembler.add(fragment)?;
         self.arriving.iter_mut().for_each(|charge| charge.set(self.reassembler.bytes()));

@@ -18,9 +18,9 @@ use crate::net::Counters;
 /// The length at which a chunk is closed. A frame of this length has little overhead and doesn't delay the next one
 /// much.
 const CHUNK_BYTES: usize = 128 << 10;
-/// How much of the live priority is taken at once. The control priority waits for no more than that.
+/// The most bytes of the live priority that a writer takes at once. Control messages wait behind no more than that.
 const TAKEN_BYTES_MAX: usize = 2 << 20;
-/// The pool counts what waits in steps of this size, so a link that keeps up never touches it.
+/// Queued bytes are charged to the pool in steps of this size, so a link that keeps up never touches the pool.
 const CHARGED_STEP_BYTES: usize = 256 << 10;
 /// Buffers kept for reuse, about as many as a busy link uses.
 const SPARES_MAX: usize = 16;
@@ -30,9 +30,9 @@ const SPARE_BYTES_MAX: usize = 2 * CHUNK_BYTES;
 /// The priorities that a writer takes messages from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::net) enum Priorities {
-    /// All, on one connection.
+    /// All priorities, on one connection.
     All,
-    /// The urgent ones.
+    /// The urgent priorities: control and live.
     Hurried,
     /// The bulk priority.
     Bulk,
@@ -44,7 +44,7 @@ pub enum PushError {
     /// The queue is full.
     #[error("more than {bytes_max} bytes wait for this peer")]
     Full {
-        /// Its limit.
+        /// The queue's limit.
         bytes_max: usize,
     },
     /// The message can't be encoded.
@@ -75,7 +75,8 @@ pub struct Chunk {
 #[derive(Debug)]
 pub struct Outbox {
     queue: Mutex<Queue>,
-    /// Notified when an empty priority gets a message: the urgent ones, and the bulk priority.
+    /// Notified when an empty priority gets a message. The first is for the urgent priorities, the second for bulk
+    /// data.
     filled: [Notify; 2],
     reachable: Notify,
     bytes_max: usize,
@@ -87,20 +88,21 @@ struct Queue {
     /// The chunks of each priority.
     chunks: [VecDeque<Chunk>; 3],
     bytes: usize,
-    /// The long messages of each of their queues.
+    /// The two queues of long messages.
     long: [Outgoing; 2],
     spares: Vec<Payload>,
     charge: Option<Charge>,
 }
 
 impl Outbox {
-    /// A queue for at most `bytes_max` bytes. An empty one accepts any single message.
+    /// A queue for at most `bytes_max` bytes. An empty queue accepts one message of any size.
     #[must_use]
     pub fn new(bytes_max: usize, counters: Arc<Counters>) -> Self {
         Self { queue: Mutex::default(), filled: Default::default(), reachable: Notify::new(), bytes_max, counters }
     }
 
-    /// Counts what waits against `pool`, without asking: replication never waits for clients, but they get less.
+    /// Charges queued bytes to `pool`, even if the pool is full. So replication never waits for clients, but clients
+    /// get less memory.
     pub(crate) fn with_pool(self, pool: &Arc<Pool>) -> Self {
         self.lock().charge = Some(pool.charge(Purpose::Request));
         self
@@ -138,7 +140,7 @@ impl Outbox {
     /// Queues a long message, and starts a thread that encodes and drops it.
     ///
     /// # Errors
-    /// If its queue is full, or has an earlier attempt (counted).
+    /// If the queue is full, or already has a message of the same partition. Both are counted.
     pub fn push_long<T: Encode + Send + 'static>(
         self: &Arc<Self>,
         long: LongMessage,
@@ -168,9 +170,9 @@ impl Outbox {
         Ok(())
     }
 
-    /// Moves queued chunks into `batch`, which must be empty. Of the urgent priorities it takes all of the control priority
-    /// and [`TAKEN_BYTES_MAX`] of the live one. Then it takes one chunk of the bulk priority, or all if that priority has its
-    /// own writer, and with it one fragment of each queue of long messages. The bytes count until [`Outbox::release`].
+    /// Moves queued chunks into `batch`, which must be empty. Takes all chunks of the control priority, and
+    /// [`TAKEN_BYTES_MAX`] of the live priority. Then takes one bulk chunk, or all if bulk data has its own writer, and
+    /// one fragment from each queue of long messages. The bytes count against the limit until [`Outbox::release`].
     pub(in crate::net) fn take(&self, priorities: Priorities, batch: &mut VecDeque<Chunk>) {
         assert!(batch.is_empty(), "{} chunks are still to be written", batch.len());
         let mut queue = self.lock();
@@ -230,8 +232,8 @@ impl Outbox {
         control.iter().chain(live).take(2).map(|chunk| chunk.messages).sum::<u64>() <= 1
     }
 
-    /// Wakes a writer that pauses before it reconnects, or whose connection waits for TCP's backoff, because the peer was just
-    /// heard. For the return of a peer, not for each datagram.
+    /// Says that the peer was just heard. This wakes a writer that pauses before it reconnects, or whose connection
+    /// waits for TCP's backoff. Call it when a peer returns, not for each datagram.
     pub fn hint_reachable(&self) {
         self.reachable.notify_one();
     }
@@ -280,7 +282,7 @@ impl Queue {
         message: &T,
         bytes_max: usize,
     ) -> Result<(), PushError> {
-        // Bulk data leaves room for urgent messages, and values leave room for the control priority.
+        // Bulk data leaves room for live messages, and live messages leave room for the control priority.
         let bytes_max = match priority {
             Priority::Control => bytes_max + bytes_max / 4,
             Priority::Live => bytes_max,
@@ -321,7 +323,7 @@ impl Queue {
         }
         self.bytes += added;
         if start > 0 && tail.payload.len() > frame::PAYLOAD_BYTES_MAX {
-            // Together they exceed a frame, so the message gets its own.
+            // The chunk would exceed a frame, so the new message gets a chunk of its own.
             let chunk = Chunk { envelope: tail.envelope, payload: tail.payload.split_off(mark), messages: 1 };
             chunks.push_back(chunk);
         } else {

@@ -20,8 +20,8 @@ use crate::net::Counters;
 const READ_BYTES: usize = SHORT_PAYLOAD_BYTES_MAX;
 /// The largest read at the beginning of a long frame: two full chunks.
 const READ_BYTES_MAX: usize = 256 << 10;
-/// A long frame gets its buffer once this fraction of it has arrived: for a value of 1 MiB, after the first read.
-/// Untouched memory costs nothing.
+/// A long frame gets a buffer of its full length once `1 / OWN_BUFFER_PART` of it has arrived: for a value of 1 MiB,
+/// after the first read. Untouched memory costs nothing.
 const OWN_BUFFER_PART: usize = 32;
 
 /// Why a connection ended.
@@ -45,7 +45,7 @@ pub(in crate::net) enum End {
     /// The peer didn't authenticate in time.
     #[error("the peer did not authenticate in time")]
     NoProof,
-    /// It was unauthenticated, and another connection needed its place.
+    /// The connection was unauthenticated, and a newer one needed its place.
     #[error("it was unauthenticated, and another connection needed its place")]
     Displaced,
     /// The peer's credentials aren't valid, or no longer.
@@ -154,7 +154,8 @@ async fn read_frames<S: FrameSink>(
                 Err(error) => return End::Refused(error),
             }
         }
-        // A valid header of this cluster suffices: a large first frame may take longer.
+        // A valid header of this cluster is enough to end the first time-out, because a large first frame may take
+        // longer.
         is_known |= decoder.has_header();
     }
 }

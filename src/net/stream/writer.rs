@@ -34,13 +34,13 @@ const UNPROVEN_DIALS: u32 = 3;
 /// A change of the connection to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkEvent {
-    /// It is connected. Queued messages are sent now.
+    /// The peer is connected. Queued messages are sent now.
     Connected(Slot),
-    /// It is disconnected. Messages that were being written may be lost. The peer may have died.
+    /// The peer is disconnected, and may have died. Messages that were being written may be lost.
     Disconnected(Slot),
 }
 
-/// The times of a link.
+/// The time-outs and pauses of a link.
 #[derive(Clone, Copy, Debug)]
 pub struct LinkOptions {
     /// Time-out for resolving the peer's name, connecting and authenticating.
@@ -79,11 +79,11 @@ pub struct Link {
     pub name: NameHash,
     /// The peer's queue.
     pub outbox: Arc<Outbox>,
-    /// Counts its traffic.
+    /// Counts the link's traffic.
     pub counters: Arc<Counters>,
     /// Called with connects and disconnects in the writer's task. Must not block.
     pub on_event: Arc<dyn Fn(LinkEvent) + Send + Sync>,
-    /// Its times.
+    /// The link's time-outs and pauses.
     pub options: LinkOptions,
 }
 
@@ -147,7 +147,7 @@ enum Disconnect {
 
 /// Writes to one peer over connections of `carrier` until `shutdown` is cancelled, then writes what is left.
 ///
-/// Messages without a connection wait, within the limit of their [`Outbox`].
+/// While there is no connection, messages wait in their [`Outbox`], up to its limit.
 pub(in crate::net) async fn run<C: Carrier>(link: Link, mut carrier: C, shutdown: CancellationToken) {
     let mut pause = Pause::new(&link.options);
     let mut unproven = 0;
@@ -167,14 +167,14 @@ pub(in crate::net) async fn run<C: Carrier>(link: Link, mut carrier: C, shutdown
                 (link.on_event)(LinkEvent::Connected(link.slot));
                 let why = link.drive_connection(connection, &shutdown).await;
                 if matches!(why, Disconnect::Renewed) {
-                    // All was written and the peer is there, so the next connection follows at once.
+                    // All messages were written and the peer is alive, so the next connection follows at once.
                     debug!(peer = %link.slot, address = link.address, "stream reconnects: {why}");
                     continue;
                 }
                 info!(peer = %link.slot, address = link.address, "stream disconnected: {why}");
                 (link.on_event)(LinkEvent::Disconnected(link.slot));
-                // A connection that broke at once counts as another failure, for example after too many connections
-                // or with another cluster.
+                // A connection that broke at once counts as another failure. That happens if the peer has too many
+                // connections, or belongs to another cluster.
                 if connected_at.elapsed() > link.options.pause_max {
                     pause.reset();
                 }
@@ -209,11 +209,11 @@ impl Link {
             .unwrap_or_else(|elapsed| Err(DialError::System(elapsed.into())))
     }
 
-    /// Writes until the connection breaks, or a shutdown has nothing left to write. Returns which.
+    /// Writes until the connection breaks or is to be renewed, or until a shutdown has written everything. Returns the
+    /// reason.
     async fn drive_connection<W: FrameWriter>(&self, dialed: Dialed<W>, shutdown: &CancellationToken) -> Disconnect {
         let Dialed { mut writer, mut bulk, ends, renewal, mut is_outdated } = dialed;
-        // A priority's writer may never be idle, so it checks whether the other one has seen the need for a new
-        // connection.
+        // A busy writer never waits on `renewal`. So both writers also poll this flag, which either may set.
         let outdated = AtomicBool::new(false);
         let renewal = renewal.map(|()| outdated.store(true, Ordering::Relaxed)).shared();
         let asked = || outdated.load(Ordering::Relaxed);
@@ -243,20 +243,20 @@ impl Link {
             sleep(self.options.flush).await;
             io::Error::new(io::ErrorKind::TimedOut, "this node shut down before all was written")
         };
-        // Each event happens once, while writing goes on all the time. So they are polled only after they have woken
-        // this task.
+        // These events are rare, while the task wakes for every write. `FuturesUnordered` polls an event only after
+        // that event has woken the task.
         let mut ends: FuturesUnordered<BoxFuture<'_, io::Error>> = ends.into_iter().collect();
         ends.push(Box::pin(stopping));
         tokio::select! {
-            // First: the peer closes a finished connection, which is no failure.
+            // Writing is polled first, because the peer closes a finished connection, and that is no failure.
             biased;
             end = &mut writing => end.unwrap_or_else(Disconnect::Broken),
             Some(error) = ends.next() => Disconnect::Broken(error),
         }
     }
 
-    /// Writes the messages in `priorities` until none are left and there is a reason to end, or until another connection
-    /// should take over. Returns which.
+    /// Writes the messages in `priorities` until the node shuts down and none are left, or until a new connection
+    /// should take over. Returns the reason.
     async fn write_until_idle<W: FrameWriter>(
         &self,
         writer: &mut W,
@@ -279,7 +279,7 @@ impl Link {
         reasons.push(Box::pin(stopping));
         reasons.push(Box::pin(renewed));
         loop {
-            // For a writer that is never idle.
+            // A writer that is never idle doesn't reach the `select!` below, so check here too.
             if is_outdated() {
                 // Waiting messages use the next connection.
                 return Ok(Disconnect::Renewed);
@@ -290,12 +290,12 @@ impl Link {
                 continue;
             }
             tokio::select! {
-                // First, so that messages from before the shutdown are still written.
+                // The outbox is polled first, so that messages from before the shutdown are still written.
                 biased;
                 // The task that pushed has woken this one directly, before other tasks that are about to push too.
-                // Yielding to them combines their messages in one frame and one wake-up of the peer. It also wakes
-                // another thread of the runtime, which finds nothing to do. So if several messages are already
-                // waiting, they are written at once.
+                // Yielding to those tasks combines their messages in one frame and one wake-up of the peer. But a yield
+                // also wakes another thread of the runtime, which finds nothing to do. So if several messages are
+                // already waiting, they are written at once.
                 () = self.outbox.filled(priorities) => if self.outbox.is_single() { yield_now().await },
                 Some(reason) = reasons.next() => return Ok(reason),
             }

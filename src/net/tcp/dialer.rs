@@ -26,13 +26,13 @@ const JOINED_BYTES_MAX: usize = 16 << 10;
 /// Writes to one peer over TCP until `shutdown` is cancelled, then writes what is left. With `secrets`, both ends
 /// prove that they hold one.
 ///
-/// Messages without a connection wait, within the limit of their [`stream::Outbox`].
+/// While there is no connection, messages wait in their [`stream::Outbox`], up to its limit.
 pub async fn run_writer(link: Link, secrets: Secrets, shutdown: CancellationToken) {
     stream::run(link, Dialer { secrets, dials: Dials::default() }, shutdown).await;
 }
 
 struct Dialer {
-    /// The secrets for the handshake. Without any there is none.
+    /// The secrets for the handshake. Without secrets there is no handshake.
     secrets: Secrets,
     dials: Dials,
 }
@@ -51,7 +51,7 @@ impl Carrier for Dialer {
                 self.dials.note_success(address);
                 return connected;
             }
-            // Keep a failed authentication: it says more than another address that doesn't answer.
+            // Keep reporting a failed authentication: that says more than a time-out at another address.
             if !matches!(result, Err(DialError::Unproven(_))) {
                 result = connected;
             }
@@ -70,7 +70,7 @@ impl Dialer {
     }
 }
 
-/// A connection with its session for signing frames.
+/// Wraps an open connection, with its session for signing frames.
 fn dialed(stream: TcpStream, session: Option<Session>, secrets: &Secrets, outbox: Arc<Outbox>) -> Dialed<Writer> {
     let proven_by = session.as_ref().map(Session::proven_by);
     let (from_peer, to_peer) = stream.into_split();
@@ -95,7 +95,7 @@ fn dialed(stream: TcpStream, session: Option<Session>, secrets: &Secrets, outbox
     }
 }
 
-/// Waits until the connection is of no more use.
+/// Waits until the peer closes the connection, or returns while TCP is backing off.
 async fn watch(mut from_peer: OwnedReadHalf, outbox: Arc<Outbox>) -> io::Error {
     let mut byte = [0];
     loop {
@@ -155,7 +155,7 @@ impl FrameWriter for Writer {
 }
 
 impl Writer {
-    /// The header of a chunk, and its code if the connection has a session.
+    /// The header of a chunk, and its authentication code if the connection has a session.
     fn seal(&mut self, name: NameHash, chunk: &Chunk) -> Result<Seal, CodecError> {
         let Chunk { envelope, payload, .. } = chunk;
         match &mut self.session {
@@ -175,7 +175,7 @@ fn is_valid(proven_by: Option<StreamKey>, keyring: &Keyring) -> bool {
     proven_by.map_or(keyring.is_empty(), |secret| keyring.holds(&secret))
 }
 
-/// Whether the connection's secret still signs. Otherwise the connection should be replaced.
+/// Whether the connection's secret is still the one used for signing. Otherwise the connection should be replaced.
 fn is_current(proven_by: Option<StreamKey>, keyring: &Keyring) -> bool {
     proven_by.map_or(keyring.is_empty(), |secret| keyring.signs_with(&secret))
 }

@@ -7,11 +7,11 @@
 //! | `dialer` | [`run_writer`]: connects and writes frames |
 //! | `listener` | [`run_listener`]: accepts connections |
 //!
-//! With secrets, a connection begins with a handshake ([`jumpgate_types::codec::handshake`]) in which both ends prove that
-//! they hold one, and every frame carries a keyed code. An unauthenticated connection costs a socket and a task of a
-//! few kilobytes. It gets no answer without a secret, and takes no place of an authenticated one. After a change of
-//! secrets, a writer whose secret no longer signs finishes its frames and reconnects. A connection whose secret is no
-//! longer valid is closed by the end that notices first.
+//! With secrets, a connection begins with a handshake ([`jumpgate_types::codec::handshake`]) in which both ends prove
+//! that they hold a secret, and every frame carries an authentication code. An unauthenticated connection costs a
+//! socket and a task of a few kilobytes. It gets no answer without a secret, and never takes the place of an
+//! authenticated one. After a change of secrets, a writer whose secret no longer signs finishes its frames and
+//! reconnects. A connection whose secret is no longer valid is closed by the end that notices first.
 
 mod dialer;
 mod listener;

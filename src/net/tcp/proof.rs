@@ -51,7 +51,7 @@ pub(super) async fn listen(
     listener.handle_proof(&proof).map_err(End::Refused)
 }
 
-/// Reads a hello. Anything else is recognized by its first bytes.
+/// Reads the dialer's hello. Other data is refused as soon as its first bytes have arrived.
 async fn read_hello(stream: &mut (impl AsyncRead + Unpin)) -> Result<[u8; HELLO_BYTES], End> {
     let mut hello = [0; HELLO_BYTES];
     let mut filled = 0;

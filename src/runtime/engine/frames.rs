@@ -48,7 +48,7 @@ impl Engine {
         }
     }
 
-    /// Passes messages to a shard in their order. It releases the lock in between if they make much work.
+    /// Passes messages to a shard in their order, and releases the lock in between if they cause much work.
     fn hand_over_all(&self, shard: ShardId, from: NodeId, messages: &mut Vec<PeerMessage>) {
         let mut messages = messages.drain(..);
         while messages.len() > 0 {
@@ -66,7 +66,7 @@ impl Engine {
         }
     }
 
-    /// Adds one message to those for the same shard.
+    /// Decodes one message, and adds it to the list of its shard or passes it to the control core.
     fn sort(
         &self,
         frame: &Frame,

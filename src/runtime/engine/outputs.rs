@@ -20,7 +20,8 @@ use crate::runtime::pulse::ControlInput;
 #[derive(Clone, Copy)]
 enum Writes {
     Send,
-    /// The shard's task sends them. Those of several clients to one partition then share a Prepare, an ack and a commit.
+    /// The shard's task sends the writes later, so that several clients' writes to one partition share a Prepare, an
+    /// ack and a commit.
     Gather,
 }
 
@@ -42,7 +43,7 @@ impl Engine {
         self.with_shard_and(Writes::Send, shard, act)
     }
 
-    /// The same for a client, whose writes are gathered.
+    /// Like [`Self::with_shard`], but leaves new writes for the shard's task to send in a batch.
     pub(super) fn with_shard_for_client<T>(
         &self,
         shard: ShardId,
@@ -59,7 +60,8 @@ impl Engine {
         result
     }
 
-    /// Does what had to wait until a shard's lock was released, and all that follows from it in other shards.
+    /// Does the work that was deferred until a shard's lock was released, and the work that this causes in other
+    /// shards.
     fn carry_out(&self, mut deferred: Deferred) {
         while !deferred.is_empty() {
             let now_due = std::mem::take(&mut deferred);
@@ -182,7 +184,7 @@ impl Engine {
         deferred
     }
 
-    /// Counts `message` if it is a long answer, or turns it into a refusal.
+    /// If `message` is a long answer, charges it to the pool. If the pool has no room, the answer becomes an error.
     fn charge_answer(
         &self,
         state: &mut ShardState,

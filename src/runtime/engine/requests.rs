@@ -24,19 +24,20 @@ use tokio::sync::oneshot;
 use super::{Engine, FEED_SHARD};
 use crate::runtime::pulse::ControlInput;
 
-/// The time-out until every node sends its changes here.
+/// How long a new client of the feed waits until every node sends its changes to this node.
 const FEED_LIVE_WITHIN: Duration = Duration::from_secs(5);
 /// The time-out for one part of the missed changes.
 const FEED_PART_WITHIN: Duration = Duration::from_secs(10);
 /// The shard that collects censuses.
 const CENSUS_SHARD: ShardId = ShardId(0);
-/// A census takes every shard's lock. If one hasn't been free for this long, the status must still be answered.
+/// A census needs every shard's lock. If a shard has been stuck for this long, the census is skipped, so that a request
+/// for the status is still answered.
 const SHARDS_ALIVE_FOR: Duration = Duration::from_secs(1);
 /// A control core that hasn't run for this long hangs.
 const PULSE_ALIVE_FOR: Duration = Duration::from_secs(2);
 
 impl Engine {
-    /// The result of the census that `begin` starts, which it gives the time that is left of `wait`.
+    /// Starts a census with `begin`, and waits up to `wait` for the result. `begin` gets the time that is left.
     async fn count_keys(
         &self,
         wait: Duration,
@@ -265,7 +266,7 @@ impl Core for Engine {
 
     fn subscribe(&self) -> BoxFuture<'_, Result<FeedSubscription, Error>> {
         Box::pin(async move {
-            // The feed also ends under this lock. So a counted client either finds it active or starts it.
+            // The feed also ends under this lock. So a new client either finds the feed active or starts it.
             let viewer = self.with_shard(FEED_SHARD, |state, now| {
                 if self.viewers.fetch_add(1, Ordering::AcqRel) == 0 {
                     self.feed_live.send_replace(false);
@@ -275,11 +276,13 @@ impl Core for Engine {
             });
             let mut live = self.feed_live.subscribe();
             let (ends, mut viewer) = (tokio::time::Instant::now() + FEED_LIVE_WITHIN, Some(viewer));
-            // The awaited result holds a lock that the shard needs to end the feed. It is dropped before the shard is locked.
+            // The result of `wait_for` holds a lock that the shard needs to end the feed, so the result is dropped
+            // before the shard is locked.
             while matches!(tokio::time::timeout_at(ends, live.wait_for(|live| *live)).await, Ok(Ok(_))) {
                 // Events are sent under the same lock: all before the cursor are sent, none after it.
                 let subscribed = self.with_shard(FEED_SHARD, |state, _| {
-                    // The feed may have ended while this waited for the lock. A subscription would miss changes then.
+                    // The feed may have ended while this task waited for the lock. A subscription would miss changes
+                    // then.
                     let viewer = viewer.take_if(|_| *self.feed_live.borrow())?;
                     Some(self.feed.subscribe(state.shard.feed_cursor(), viewer))
                 });

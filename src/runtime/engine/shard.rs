@@ -21,7 +21,7 @@ use tokio::sync::{Notify, oneshot};
 const TIMER_TICK: Duration = Duration::from_millis(4);
 const POISONED: &str = "a thread panicked while it held this shard: its state is broken";
 
-/// One shard and its surroundings.
+/// One shard behind its lock, with the signals and figures that other threads use without the lock.
 pub(super) struct LockedShard {
     core: Mutex<ShardState>,
     /// Wakes the shard's timer: for a view, a lease, or an earlier deadline.
@@ -30,7 +30,7 @@ pub(super) struct LockedShard {
     pub(super) has_gathered: Notify,
     /// When its lock was last acquired, in nanoseconds of the clock.
     pub(super) progress_at: AtomicU64,
-    /// The memory that the shard used then.
+    /// The shard's memory use when its lock was last released.
     pub(super) memory_bytes: AtomicU64,
     /// The memory of all other shards at the last check.
     pub(super) others_bytes: AtomicU64,
@@ -38,20 +38,20 @@ pub(super) struct LockedShard {
     load: Mutex<Load>,
 }
 
-/// The shard, and what waits for it.
+/// The shard, and the callers that wait for its answers.
 pub(super) struct ShardState {
     pub(super) shard: ShardCore,
-    /// In the order of their ids.
+    /// The requests that wait for answers, in the order of their ids.
     batches: VecDeque<Batch>,
     /// Resuming clients of the feed that wait for missed changes.
     pub(super) resuming: FxHashMap<RequestId, oneshot::Sender<Result<FeedPart, Error>>>,
     /// Callers that wait for a census.
     pub(super) counting: FxHashMap<RequestId, oneshot::Sender<ClusterCensus>>,
-    /// The memory of long answers that the shard keeps for full outboxes, and until when it does.
+    /// Long answers that the shard keeps because a peer's outbox was full: their charges, and when they are dropped.
     pub(super) unsent: FxHashMap<(NodeId, RequestId), (Charge, Instant)>,
     /// The deadline of the shard's timer.
     pub(super) wake_at: Instant,
-    /// No timer runs before this: one tick after the last ones.
+    /// No timer runs before this time, which is one tick after timers last ran.
     rests_until: Instant,
 }
 
@@ -77,12 +77,12 @@ impl LockedShard {
         }
     }
 
-    /// A thread that panicked under the lock has left an invalid state, which must not be used.
+    /// Locks the shard. Panics if another thread has panicked under the lock, because the state is invalid then.
     pub(super) fn lock(&self) -> MutexGuard<'_, ShardState> {
         self.core.lock().expect(POISONED)
     }
 
-    /// The same if the lock is free.
+    /// Like [`Self::lock`], but returns `None` if the lock is held.
     pub(super) fn try_lock(&self) -> Option<MutexGuard<'_, ShardState>> {
         match self.core.try_lock() {
             Ok(state) => Some(state),
@@ -91,10 +91,10 @@ impl LockedShard {
         }
     }
 
-    /// The shard's load. If the lock is held, it is that of the last call, but for its memory.
+    /// The shard's load. If the lock is held, returns the load of the last call with an up-to-date memory figure.
     pub(super) fn load(&self) -> Load {
         let load = self.try_lock().map(|state| state.shard.load());
-        // Held only for this copy.
+        // This lock is held only while the value is copied.
         let mut known = self.load.lock().expect(POISONED);
         *known = load.unwrap_or(*known);
         Load {
@@ -116,7 +116,7 @@ impl LockedShard {
 
 /// Requests that were submitted together, and wait for their answers.
 struct Batch {
-    /// Rising, and never empty.
+    /// The requests' ids, in ascending order. Never empty.
     ids: SmallVec<[RequestId; 2]>,
     completion: Completion,
 }
@@ -173,7 +173,7 @@ impl ShardState {
         self.find(request).into_iter().for_each(|(place, _)| self.batches[place].completion.extend());
     }
 
-    /// The place of the batch that has `request`, and its place in there.
+    /// The index of the batch that contains `request`, and the request's index in that batch.
     fn find(&self, request: RequestId) -> Option<(usize, usize)> {
         let place = self.batches.partition_point(|batch| batch.ids[0] <= request).checked_sub(1)?;
         Some((place, self.batches[place].ids.binary_search(&request).ok()?))
@@ -190,7 +190,7 @@ impl ShardState {
         self.wake_at
     }
 
-    /// The next deadline, after the current pause.
+    /// The shard's next deadline, but no earlier than `rests_until`.
     pub(super) fn next_wake(&self) -> Instant {
         self.shard.poll_timeout().max(self.rests_until)
     }

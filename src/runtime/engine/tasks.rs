@@ -11,7 +11,8 @@ use super::shard::LockedShard;
 use super::{Engine, FEED_SHARD};
 use crate::runtime::sweeps;
 
-/// How often the worker threads report progress, which wakes up a node at rest. Peers treat 135 ms without it as a stall.
+/// How often the worker threads report progress. Each report wakes an idle node. Peers treat 135 ms without a report as
+/// a stall.
 const PROGRESS_EVERY: Duration = Duration::from_millis(40);
 
 impl Engine {
@@ -29,13 +30,15 @@ impl Engine {
         }
     }
 
-    /// A lock that is held but changes hands is no stall, because each holder reports progress.
+    /// Records the progress of each shard whose lock is free, and gives it the time of day. A busy lock that changes
+    /// hands is no stall, because each holder records progress itself.
     pub(super) fn look_after_shards(&self) {
         for locked in &self.shards {
             if let Some(mut state) = locked.try_lock() {
                 let (now, since) = (self.now(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
                 locked.progress_at.store(now.0, Ordering::Relaxed);
-                // A thread that was interrupted between both clocks would take that for a step of the time of day.
+                // If this thread was interrupted between reading the two clocks, the shard would mistake the gap for a
+                // jump in the time of day.
                 if self.now().since(now) < Duration::from_millis(1) {
                     state.shard.handle_time_of_day(now, since.as_micros() as u64);
                 }
@@ -45,7 +48,7 @@ impl Engine {
         self.workers_at.store(self.now().0.max(1), Ordering::Release);
     }
 
-    /// The last progress of the slowest worker: the threads together, or a shard. `None` without checks.
+    /// When the slowest shard, or the worker threads, last made progress. `None` before the first check.
     pub(in crate::runtime) fn progress_at(&self) -> Option<Instant> {
         let workers_at = self.workers_at.load(Ordering::Acquire);
         let shards = self.shards.iter().map(|locked| locked.progress_at.load(Ordering::Relaxed));
@@ -64,7 +67,8 @@ impl Engine {
                 let _ = tokio::time::timeout(pause, locked.wake.notified()).await;
             }
         };
-        // This task's turn comes after those of the clients whose commands have arrived together.
+        // This task is scheduled after the clients whose commands arrived together, so it sends their writes in one
+        // batch.
         let gathered = async {
             loop {
                 locked.has_gathered.notified().await;

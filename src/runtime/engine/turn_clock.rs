@@ -1,6 +1,6 @@
-//! The time of the turn that a thread executes.
+//! Measures the time limit of a turn: a script or long command that runs outside of the shard's lock.
 //!
-//! It counts the thread's processor time. That clock needs a system call, so short turns never read it.
+//! The limit is in processor time of the thread. Reading that clock needs a system call, so short turns never do.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -9,12 +9,13 @@ use jumpgate_core::node::Turn;
 use jumpgate_lua::TimeSource;
 use rustix::time::{ClockId, clock_gettime};
 
-/// So much of a turn counts as processor time without a look.
+/// The first part of a turn counts as processor time without being measured.
 const UNMEASURED: Duration = Duration::from_millis(5);
-/// The time for a step after the first one. If it needs more, it is sent again as the first of a run, so little is lost.
+/// The time limit once a run's first step is over. A step that exceeds it is sent again as the first step of a new run,
+/// so little work is lost.
 const FURTHER_STEP_TIME: Duration = Duration::from_millis(100);
 
-/// The clock of one thread. Only that thread reads it: its draft, and its interpreter.
+/// The clock of one thread. Only that thread's draft and interpreter read it.
 #[derive(Debug, Default)]
 pub(super) struct TurnClock(Mutex<Option<Running>>);
 
@@ -22,7 +23,7 @@ pub(super) struct TurnClock(Mutex<Option<Running>>);
 struct Running {
     turn: Turn,
     begun: Instant,
-    /// The thread's processor time at the first look.
+    /// The thread's processor time when it was first read in this turn.
     first_reading: Option<Duration>,
     keys: u32,
     is_further_step: bool,
@@ -33,7 +34,7 @@ impl TurnClock {
         Arc::default()
     }
 
-    /// Begins `turn`, or ends the last one.
+    /// Starts timing `turn`. `None` stops the clock.
     pub(super) fn set(&self, turn: Option<&Turn>) {
         let begin = |turn: &Turn| Running {
             turn: turn.clone(),
@@ -50,7 +51,7 @@ impl TurnClock {
         self.lock().iter_mut().for_each(|running| running.keys = running.keys.saturating_add(1));
     }
 
-    /// Notes that the turn's first step is over. Returns the time so far, by the clock.
+    /// Notes that the turn's first step is over. Returns the wall-clock time since the turn began.
     pub(super) fn note_further_step(&self) -> Duration {
         self.lock().as_mut().map_or(Duration::ZERO, |running| {
             running.is_further_step = true;
@@ -58,7 +59,7 @@ impl TurnClock {
         })
     }
 
-    /// The processor time that the turn has in all.
+    /// The turn's total limit of processor time.
     pub(super) fn time_max(&self) -> Duration {
         self.lock().as_ref().map_or(Duration::ZERO, |running| running.limits().0)
     }

@@ -1,4 +1,4 @@
-//! What the turns of one thread take from the node's [`Pool`].
+//! Charges the memory of turns (scripts and long commands) to the node's [`Pool`].
 //!
 //! | what | is charged | until |
 //! |---|---|---|
@@ -8,13 +8,14 @@
 //!
 //! The first [`STEP_BYTES`] of a script and of a draft are free, so locks and rate limits never ask the pool.
 //!
-//! Large turns that grow side by side would all run out of time or of memory. So each needs one of a few [`Seats`], and
-//! one that the pool has refused takes all of them when it begins again. If it waits in vain even then, clients hold that memory.
-//! The next turns don't wait for it, because each keeps the other writers of its partition waiting.
+//! Many large turns that grow side by side would all run out of time or of memory. So a large turn needs one of a few
+//! permits, the [`Seats`]. A turn that the pool has refused takes all seats when it begins again, so it runs alone. If
+//! the pool has no room even then, the memory is held by clients. Later turns then fail without waiting, because a
+//! waiting turn blocks the other writers of its partition.
 //!
-//! A long command holds memory of a pool while it waits for its turn. Enough of them would leave none to execute any. So a turn that is
-//! alone may take more than is free, in proportion to its command. That overdraft isn't charged, or it would take the room of small
-//! commands and connections.
+//! A long command occupies pool memory while it waits for its turn, and enough such commands would leave no memory to
+//! execute any of them. So a turn that runs alone may take more than is free, in proportion to the size of its command.
+//! That overdraft isn't charged, or small commands and connections would find no room.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -28,18 +29,21 @@ use jumpgate_types::base::PartitionId;
 
 /// Charges grow by multiples of this.
 pub(super) const STEP_BYTES: usize = 64 << 10;
-/// The pause between looks for a seat and for free memory.
+/// How often a waiting turn checks for a seat and for free memory.
 const PAUSE: Duration = Duration::from_millis(1);
-/// For so long after a turn has found no room although it was alone, clients are taken to hold the memory.
+/// After a turn has found no memory although it was alone, later turns assume for this long that clients hold the pool.
 const HELD_FOR: Duration = Duration::from_secs(1);
-/// A partition keeps its place in line for so long without asking. Its gateway sends a run again that has waited in vain.
+/// How long a partition keeps its place in the queue without asking again. The gateway resends a run whose wait has
+/// timed out.
 const PLACE_KEPT_FOR: Duration = Duration::from_secs(3);
-/// If clients hold more than this part of the pool, they are the obstacle of a turn that lacks memory, even beside other turns.
+/// If clients hold more than `1 / HELD_PART` of the pool, a turn's lack of memory is blamed on them, even if other
+/// turns are running.
 const HELD_PART: usize = 3;
-/// A turn that is alone may overdraw while it has at most this multiple of its commands: a short key takes 500 bytes.
+/// A turn that runs alone may overdraw the pool up to this multiple of its commands' size. The factor is large because
+/// even a short key takes 500 bytes in a draft.
 const OVERDRAFT_FACTOR: usize = 32;
 
-/// The places for large turns. They are given in the order in which partitions have first asked, or some would starve.
+/// A semaphore for large turns. Partitions get seats in the order in which they first asked, or some would starve.
 #[derive(Debug)]
 pub(super) struct Seats {
     count: usize,
@@ -53,7 +57,7 @@ pub(super) struct Seats {
 #[derive(Debug, Default)]
 struct Line {
     taken: usize,
-    /// With their places. Lower ones are ahead.
+    /// The waiting threads, each with its place in the queue. Lower places go first.
     waiting: VecDeque<(u64, ThreadId)>,
     /// The place of each partition that wants a seat, and when it last asked.
     places: BTreeMap<PartitionId, (u64, Instant)>,
@@ -62,7 +66,7 @@ struct Line {
     held_at: Option<Instant>,
 }
 
-/// What a run didn't get, but may get later.
+/// The resource that a run was refused, and may get later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lack {
     Seat,
@@ -70,7 +74,7 @@ pub(super) enum Lack {
     Bytes(usize),
 }
 
-/// A turn that waits.
+/// A turn that waits for a seat or for memory.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Asker {
     pub(super) partition: PartitionId,
@@ -78,7 +82,7 @@ pub(super) struct Asker {
     pub(super) command_bytes: usize,
 }
 
-/// Why a turn has waited in vain.
+/// Why a turn's wait has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Obstacle {
     /// Other large turns are at work.
@@ -93,16 +97,16 @@ pub(super) struct TurnMemory(Mutex<Account>);
 
 #[derive(Debug)]
 struct Account {
-    /// It may be ahead of the parts, if it was reserved.
+    /// May exceed the sum of the two parts below, if the turn has reserved memory before it began again.
     charge: Charge,
-    /// What each part has got, beyond its free step.
+    /// The memory granted to the script and to the draft, beyond the free [`STEP_BYTES`] of each.
     script_bytes: usize,
     draft_bytes: usize,
-    /// Beyond this a turn is large.
+    /// A turn that needs more memory than this is large, and needs a seat.
     small_bytes: usize,
     seats: Arc<Seats>,
     seats_held: usize,
-    /// Up to this size the charge needs no room, because the turn is alone.
+    /// Up to this size the turn may grow although the pool is full. Zero unless the turn runs alone.
     overdraft_bytes: usize,
     lack: Option<Lack>,
 }
@@ -121,7 +125,7 @@ impl Seats {
         self.line().held_at.is_some_and(|at| at.elapsed() < HELD_FOR)
     }
 
-    /// Lets this thread wait in line, unless too many do.
+    /// Adds this thread to the queue. Returns false if the queue is full.
     fn join(&self, partition: PartitionId, lack: Lack) -> bool {
         let (Line { waiting, places, last_place, .. }, now) = (&mut *self.line(), Instant::now());
         places.retain(|_, (_, asked_at)| now < *asked_at + PLACE_KEPT_FOR);
@@ -130,13 +134,14 @@ impl Seats {
         if waiting.len() >= self.waiting_max {
             return false;
         }
-        // One that lacks memory has had a seat, so it doesn't begin at the end again.
+        // A turn that lacks memory has already had a seat, so it goes to the front of the queue.
         let place = if lack == Lack::Seat { place } else { 0 };
         waiting.insert(waiting.partition_point(|(other, _)| *other < place), (place, thread::current().id()));
         true
     }
 
-    /// Ends this thread's wait. If it `lacked_room` although it could have had all seats, clients hold the memory.
+    /// Removes this thread from the queue. `lacked_room` means that the seats were free but the pool was full, so
+    /// clients hold the memory.
     fn leave(&self, lacked_room: bool) {
         let mut line = self.line();
         line.waiting.retain(|(_, other)| *other != thread::current().id());
@@ -177,7 +182,7 @@ impl TurnMemory {
         account.grow(script_bytes, draft_bytes).then(|| draft_bytes + STEP_BYTES)
     }
 
-    /// Ends a run. Returns the most that it had, and what it has lacked. Its charge and seats stay.
+    /// Ends a run. Returns the run's peak memory, and the resource that it was refused. The charge and the seats stay.
     pub(super) fn end_run(&self) -> (usize, Option<Lack>) {
         let mut account = self.lock();
         let bytes = std::mem::take(&mut account.script_bytes) + std::mem::take(&mut account.draft_bytes);
@@ -197,7 +202,8 @@ impl TurnMemory {
         }
     }
 
-    /// Waits until `deadline` for what the last run has lacked, and takes it. The turn must hold nothing.
+    /// Waits until `deadline` for the resource that the last run was refused, and takes it. The turn must hold neither
+    /// seats nor memory.
     pub(super) fn wait_for(
         &self,
         lack: Lack,
@@ -231,7 +237,8 @@ impl TurnMemory {
             }
         }
         let of_clients = pool.used_bytes().saturating_sub(seats.charged_bytes.load(Ordering::Relaxed));
-        // Also for a seat: those that have them are likely to fail, and to come again.
+        // `is_held` also counts for a turn that lacks a seat: the turns that have the seats are likely to fail and be
+        // sent again.
         let is_for_clients = seats.is_held() || lack != Lack::Seat && of_clients > pool.bytes_max() / HELD_PART;
         Err(if is_for_clients { Obstacle::Clients } else { Obstacle::Turns })
     }
@@ -270,7 +277,7 @@ impl Account {
         true
     }
 
-    /// Grows the charge to at least `bytes`. Up to `overdraft_bytes` it may stay behind instead.
+    /// Grows the charge to at least `bytes`. If the pool refuses, up to `overdraft_bytes` may be used without a charge.
     fn raise(&mut self, bytes: usize, overdraft_bytes: usize) -> bool {
         let more = bytes.saturating_sub(self.charge.bytes());
         if self.charge.add(more).is_err() {
@@ -283,7 +290,7 @@ impl Account {
     }
 }
 
-/// The whole steps that `bytes` need after the free one.
+/// The charge for `bytes`: a multiple of [`STEP_BYTES`], without the first step, which is free.
 const fn charged(bytes: usize) -> usize {
     bytes.saturating_sub(1) / STEP_BYTES * STEP_BYTES
 }

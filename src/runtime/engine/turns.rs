@@ -1,7 +1,7 @@
 //! The threads that execute turns: scripts, and commands that take too long for a shard's lock.
 //!
 //! A thread locks the shard only for each key that it reads, and to hand in the draft. A turn draws its memory from the
-//! node's pool as it grows. If others use that, it gives back all that it has, waits, and begins again.
+//! node's pool as it grows. If the pool has no room, the turn gives back all that it has, waits, and begins again.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -24,33 +24,36 @@ use super::turn_clock::TurnClock;
 use super::turn_memory::{Asker, Lack, Obstacle, STEP_BYTES, Seats, TurnMemory};
 use crate::runtime::sweeps;
 
-/// Turns of different partitions that run at once, unless the machine has more cores. Slow scripts leave room for others.
+/// How many turns of different partitions may run at once, unless the machine has more cores. With this many threads, a
+/// few slow scripts don't block the others.
 const THREADS_MIN: usize = 16;
 /// A thread without work ends after this time.
 const IDLE_FOR: Duration = Duration::from_secs(30);
-/// Lua's parser and libraries recurse.
+/// The stack of each thread. It is large because Lua's parser and libraries recurse.
 const STACK_BYTES: usize = 8 << 20;
-/// A thread without work looks this often whether it should sweep its heap.
+/// How often an idle thread checks whether it should sweep its heap.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// For so long after a large turn, other threads are expected to free its replies.
+/// Other threads are expected to free a large turn's replies within this time, so the thread keeps purging its heap.
 const REPLIES_LAST: Duration = Duration::from_secs(1);
-/// The most that a script's interpreter gets, however large the pool: a million keys, or the longest string in a few copies.
+/// The memory limit of a script's interpreter, however large the pool. A million keys fit, or a few copies of the
+/// longest string.
 const SCRIPT_BYTES_MAX: usize = 4 * limits::STRING_BYTES_MAX;
-/// Likewise for a draft. The longest reply fits, with what it was made of, and so do a million keys.
+/// The memory limit of a draft. The longest reply fits together with the values that it was made of, or a million keys.
 const DRAFT_BYTES_MAX: usize = 2 * limits::READ_REPLY_BYTES_MAX;
-/// How long a turn waits for a seat, and again for memory that others use.
+/// How long a turn waits for a seat. The same time applies separately to its wait for memory.
 const WAIT_MAX: Duration = Duration::from_millis(600);
-/// So much of an idle interpreter isn't charged: Lua's libraries, a few scripts, and garbage.
+/// This much of an idle interpreter's memory isn't charged: Lua's libraries, a few scripts, and garbage.
 const IDLE_BYTES_FREE: usize = 512 << 10;
-/// No turn above this is small, however large the pool.
+/// A turn that uses more memory than this always needs a seat, however large the pool.
 const SMALL_BYTES_MAX: usize = 4 << 20;
-/// Large turns that run at once, unless half of the cores are more.
+/// How many large turns may run at once, or half the number of cores if that is more.
 const SEATS_MIN: usize = 2;
 /// After this time a run begins no further step, because others wait for its partition.
 const YIELD_AFTER: Duration = Duration::from_millis(20);
 /// The clock is read after this much work.
 const WORK_BETWEEN_LOOKS: usize = 512;
-/// The work of one millisecond, at least. Nothing could interrupt a single piece that takes longer than its turn may.
+/// The units of work that surely fit into a millisecond. An operation can't be interrupted, so by this estimate it is
+/// refused in advance if it would outlast its turn.
 const WORK_PER_MS: usize = 1750;
 
 /// Turns that wait for a thread, and the threads.
@@ -68,7 +71,7 @@ struct State {
     threads: usize,
     /// Threads that wait for a turn, or are about to look for one.
     free: usize,
-    /// Those of them that needn't be woken.
+    /// The free threads that are awake, and will check the queue without a notification.
     awake: usize,
 }
 
@@ -78,11 +81,12 @@ struct Executor {
     memory: Arc<TurnMemory>,
     clock: Arc<TurnClock>,
     lua: LuaInterpreter,
-    /// For the idle interpreter.
+    /// The charge for the idle interpreter's memory.
     kept: Charge,
-    /// The most of that charge: an eighth of the pool for all threads.
+    /// The limit of `kept`. All threads together may keep an eighth of the pool.
     kept_bytes_max: usize,
-    /// What a turn may leave to the next sweep: half of the pool for all threads. New pages take longer than most scripts.
+    /// How much freed memory a turn may leave for the next sweep; for all threads together, half of the pool. Purging
+    /// after every turn would be slow, because getting new pages takes longer than most scripts.
     unswept_bytes_max: usize,
     /// After a large turn: when the heap is purged next, and until when.
     purges: Option<(Instant, Instant)>,
@@ -98,7 +102,7 @@ impl Turns {
         Arc::new(Self { engine, threads_max, state: Mutex::default(), has_work: Condvar::new(), seats })
     }
 
-    /// Has `turn` executed. If no thread can be started, the shard ends it after its time.
+    /// Queues `turn` for a thread. If no thread can be started, the shard ends the turn at its deadline.
     pub(super) fn submit(self: &Arc<Self>, turn: Box<Turn>) {
         let mut state = self.lock();
         state.queue.push_back(turn);
@@ -136,14 +140,14 @@ impl Turns {
             (state.free, state.awake) = (state.free + 1, state.awake + 1);
             drop(state);
             engine.with_shard(shard, |state, now| {
-                // From here on its reply has a charge of its own.
+                // From here on the turn's reply has a charge of its own.
                 executor.memory.shrink_to(0);
                 state.shard.handle_turn_end(now, turn.id, result);
             });
         }
     }
 
-    /// The next turn, and whether it may have waited for a thread; `None` if there is none for long.
+    /// The next turn, and whether it may have waited for a free thread. `None` after [`IDLE_FOR`] without work.
     fn next(&self, executor: &mut Executor) -> Option<(Box<Turn>, bool)> {
         let mut idle_for = Duration::ZERO;
         loop {
@@ -183,7 +187,7 @@ impl Executor {
         }
     }
 
-    /// Executes `turn`, and again whenever it has lacked what others have given back since.
+    /// Executes `turn`. If it is refused a seat or memory, waits for that and executes it again.
     fn execute(&mut self, engine: &Engine, turn: &Turn) -> Result<Outcome, Halt> {
         let (mut seat_by, mut bytes_by) = (None, None);
         loop {
@@ -204,7 +208,7 @@ impl Executor {
         }
     }
 
-    /// Executes `turn` once, and tells what it has lacked. Afterwards only the outcome is charged.
+    /// Executes `turn` once, and also returns the resource that it was refused. Afterwards only the outcome is charged.
     fn attempt(&mut self, engine: &Engine, turn: &Turn) -> (Result<Outcome, Halt>, Option<Lack>) {
         let script_bytes_max = SCRIPT_BYTES_MAX.min(self.pool.charge_bytes_max(Purpose::Request));
         let environment = Environment { script_bytes_max, ..turn.environment };
@@ -235,7 +239,7 @@ impl Executor {
         self.kept.set(0);
     }
 
-    /// Sweeps the thread's heap if that is due. Returns how long it may sleep then.
+    /// Sweeps the thread's heap if a sweep is due. Returns how long the thread may sleep.
     fn sweep(&mut self) -> Duration {
         sweeps::answer();
         let Some((next, last)) = self.purges else { return LOOK_EVERY };
@@ -273,7 +277,7 @@ impl DraftSize<'_> {
     }
 }
 
-/// Runs the scripts of a run. When one begins, the result of the one before becomes a part of the draft.
+/// Runs the scripts of a run. When a script begins, the previous script's result is charged to the draft.
 struct Scripts<'a> {
     lua: &'a mut LuaInterpreter,
     size: &'a DraftSize<'a>,
@@ -287,12 +291,12 @@ impl Interpreter for Scripts<'_> {
     }
 }
 
-/// The source of a draft that is made without the shard's lock.
+/// Gives a draft its keys, memory and time during a turn, when the thread doesn't hold the shard's lock.
 struct InTurn<'a> {
     engine: &'a Engine,
     turn: &'a Turn,
     clock: &'a TurnClock,
-    /// Since the last look at the clock.
+    /// The units of work since the clock was last read.
     work: usize,
     size: &'a DraftSize<'a>,
 }

@@ -1,8 +1,9 @@
 //! Lets the node's own tasks run between those of its clients.
 //!
-//! A worker takes its tasks in order. If thousands of clients are ready at once, replication waits behind all of them, and the
-//! node is declared down. So when clients have used [`SHARE`] of a worker, the others among them are held back until it has looked
-//! at its sockets and timers, and has run what else was ready. Then they go on in their order.
+//! A worker thread runs its tasks in order. If thousands of clients are ready at once, replication waits behind all of
+//! them, and the node is declared down. So once clients' tasks have run for [`SHARE`], the worker holds back further
+//! client tasks. It polls its sockets and timers and runs the node's ready tasks, then resumes the clients in their
+//! order.
 
 use std::cell::RefCell;
 use std::pin::Pin;
@@ -14,8 +15,8 @@ use pin_project_lite::pin_project;
 use tokio::runtime::{Handle, Id};
 use tokio::task::{JoinHandle, yield_now};
 
-/// How long clients keep a worker, apart from the last one's turn. A write passes a few of the node's tasks, and may wait this
-/// long for each.
+/// How long clients' tasks may occupy a worker; the last task may overrun. A write passes through a few of the node's
+/// tasks, and may wait this long for each.
 const SHARE: Duration = Duration::from_millis(10);
 
 thread_local! {
@@ -57,16 +58,17 @@ impl<F: Future> Future for ClientTask<F> {
     }
 }
 
-/// The clients' account at one thread.
+/// How much of one worker thread's time clients have used.
 struct Worker {
-    /// Their time since the last pause.
+    /// The time that clients' tasks have run since the last pause.
     used: Duration,
-    /// The last pause, and its runtime: another one on this thread would never see its end.
+    /// The last pause, and the runtime that will end it. Tasks of another runtime on this thread must not wait for that
+    /// pause.
     pause: Option<(Id, HeldBack)>,
 }
 
 impl Worker {
-    /// Whether the task of `waker` has to wait. Then it is woken.
+    /// Whether the task of `waker` has to wait. If so, the task is woken when the pause ends.
     fn holds_back(&mut self, waker: &Waker) -> bool {
         let Some((runtime, held_back)) = &self.pause else { return false };
         if *runtime == Handle::current().id()
@@ -79,7 +81,7 @@ impl Worker {
         false
     }
 
-    /// Counts a client's turn. Returns a pause if that has begun one.
+    /// Counts the time of one poll of a client's task. Returns a new pause if the clients have used up their share.
     fn charge(&mut self, took: Duration) -> Option<Pause> {
         self.used += took;
         (self.used >= SHARE).then(|| {
@@ -111,8 +113,9 @@ impl Pause {
         }
         yield_now().await;
         let earlier = self.0.lock().as_mut().map(std::mem::take);
-        // Clients that have just become ready are ahead in the worker's queue. They still meet the pause, and so line up behind
-        // the earlier ones, which would otherwise never get a turn beside a few busy clients.
+        // Clients that have just become ready are ahead in the worker's queue. The pause must still be on when they
+        // run, so that they line up behind the earlier clients. Otherwise a few busy clients would starve the earlier
+        // ones.
         tokio::spawn(async move { drop(self) });
         earlier.into_iter().flatten().for_each(Waker::wake);
     }

@@ -17,7 +17,7 @@ pub(crate) fn millis_now() -> u64 {
     micros_now() / 1000
 }
 
-/// The same in microseconds.
+/// The time of day in microseconds since 1970.
 pub(crate) fn micros_now() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_micros()).unwrap_or(u64::MAX)

@@ -1,4 +1,4 @@
-//! Deletes chunks that no file uses, on the node that leads.
+//! The background task that deletes chunks which no file uses. It works only on the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +32,7 @@ pub(crate) async fn run(core: Arc<dyn Core>, options: GatewayOptions, shutdown: 
             () = shutdown.cancelled() => return,
         }
         if !core.health().leader {
-            // A collector must watch without interruption, so it starts again.
+            // A collector must watch without interruption, so its observations are discarded.
             (collector, pause) = (Collector::default(), PAUSE_MIN);
             continue;
         }

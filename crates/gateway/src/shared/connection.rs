@@ -17,8 +17,8 @@ use crate::pool::{Charge, Pool, Purpose};
 
 /// How long a refused client may take to close.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// Limits how much unsent data the kernel buffers for each connection. By default it is 2 MiB for a client that doesn't
-/// read: a few hundred of them would take all memory for TCP, and cut the nodes off from each other.
+/// Limits how much unsent data the kernel buffers for each connection. The default is 2 MiB. A few hundred clients that
+/// don't read would then use up the kernel's memory for TCP, and cut the nodes off from each other.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
@@ -30,7 +30,7 @@ pub(crate) struct Connection {
     _token: TaskTrackerToken,
 }
 
-/// A place within a limit of connections, and their memory.
+/// One connection's place within the connection limit, and its memory in the pool.
 pub(crate) struct Permit {
     _place: OwnedSemaphorePermit,
     _memory: Charge,

@@ -27,16 +27,17 @@ const CHUNKS_BUFFERED_MAX: usize = (32 << 20) / CHUNK_BYTES;
 /// The chunks of one transfer: those on their way to or from the store, and the one that the client sends or gets.
 const TRANSFER_BYTES_MAX: usize = (IN_FLIGHT_MAX + 1) * CHUNK_BYTES;
 
-/// The memory for an entry of a folder while it is listed: as it is stored, parsed, and as text.
+/// The memory for one entry of a folder during a listing, in all its forms: stored, parsed, and as text.
 pub(crate) const LISTED_ENTRY_BYTES: usize = 1 << 10;
 
-/// Submits requests to the core, and repeats them until the time-out as [`Policy::FILES`] says. Each of them may be
-/// repeated: see [`Store::ask`].
+/// Submits requests to the core, and repeats them until the time-out as [`Policy::FILES`] says. Repeating them is safe:
+/// see [`Store::ask`].
 #[derive(Clone)]
 pub(crate) struct CoreStore {
     core: Arc<dyn Core>,
     timeout: Duration,
-    /// For the operation that a `StoreClient` was made for: when its last chunks arrived, after the request itself if they are few.
+    /// When the request of a `StoreClient` and its chunks arrived. Only the last [`CHUNKS_BUFFERED_MAX`] times are
+    /// kept.
     arrivals: Option<Arc<Mutex<VecDeque<Arrival>>>>,
 }
 
@@ -51,7 +52,8 @@ impl CoreStore {
         StoreClient::new(Self { arrivals, ..self.clone() }, options.key_bytes_max, rand::random())
     }
 
-    /// Notes a chunk. For a write that clients can see, returns since when a pause would refuse it.
+    /// Records the arrival if `operation` stores a chunk. For a write that clients can see, returns the arrival to
+    /// check against pauses of the process.
     fn arrival_of(&self, operation: &Operation) -> Option<Arrival> {
         let mut arrivals = self.arrivals.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
         if matches!(operation, Operation::Put { key, .. } if key.is_reserved() && !key.as_str().starts_with(UPLOADS)) {
@@ -121,7 +123,7 @@ impl Uploading {
 impl Drop for Uploading {
     fn drop(&mut self) {
         if let Some((upload, charge)) = self.0.take() {
-            // Chunks may still be on their way.
+            // Chunks may still be in flight, so the charge is held until the upload is abandoned.
             tokio::spawn(async move {
                 upload.abandon().await;
                 drop(charge);

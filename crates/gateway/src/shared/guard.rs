@@ -1,9 +1,10 @@
 //! The valid tokens, shared by all gateways of a node, and the rate limit for unknown ones.
 //!
 //! The rate limit doesn't apply to generated tokens, which can't be guessed. Behind a proxy, one program with an old
-//! token must not lock out all others. It always applies to passwords, also on a connection that has shown a valid token.
+//! token must not lock out all others. The limit always applies to passwords, also on a connection that has shown a
+//! valid token.
 //!
-//! One thread hashes new passwords in turn, and ends when none waits.
+//! One thread hashes new passwords one by one, and ends when none is waiting.
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -20,7 +21,7 @@ use crate::access::{
     Access, Denied, Grant, Peer, Refusal, Refused, TOKEN_BYTES_MAX, Throttle, is_generated, may_be_password,
 };
 
-/// When a client may try again whose password found too many others waiting.
+/// How long a client is told to wait if too many passwords are queued for hashing.
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
 /// The index of `forbidden` in [`Refused::REASONS`].
 const FORBIDDEN: usize = 3;
@@ -41,10 +42,10 @@ pub struct Guard {
     refused: [AtomicU64; Refused::REASONS.len()],
 }
 
-/// What a client's token or password has led to so far.
+/// The result of checking a client's token or password, which may still be pending.
 pub(crate) enum Login {
     Decided(Result<Grant, Refused>),
-    /// It may be a password that this node hasn't seen yet. [`Guard::decide`] waits for the result.
+    /// The token may be a password that this node hasn't seen yet. [`Guard::decide`] waits for the result.
     Waits(Verification),
 }
 
@@ -74,7 +75,7 @@ impl Guard {
         let (mut passwords, old) = (self.passwords(), self.access.load_full());
         passwords.on_new_file(|grant| access.renew(grant));
         self.access.store(Arc::new(access));
-        // Freeing many tokens takes a while, so the lock goes first.
+        // Freeing many tokens takes a while, so the lock is released first.
         drop((passwords, old));
         self.changes.send_modify(|changes| *changes += 1);
     }
@@ -88,7 +89,7 @@ impl Guard {
         let access = self.access.load();
         let found = access.authenticate(token).map_err(Refused::Token);
         let Some(token) = token.filter(|_| !access.is_open()) else { return self.counted(found) };
-        // A token with a handwritten line may be short enough to be guessed.
+        // A token that was added to the file by hand may be short enough to be guessed, so it is rate-limited.
         let is_exempt = is_authenticated || found.is_ok() && is_generated(token);
         if !is_exempt && let Some(left) = self.blocked_for(peer) {
             return self.counted(Err(Refused::Throttled(left)));
@@ -157,12 +158,12 @@ impl Guard {
             }
             passwords.give_up();
         }
-        // The client has learnt that this is no remembered password, so it counts.
+        // The refusal tells the client that its guess is no remembered password, so the guess counts as a failure.
         self.on_failure(peer);
         Login::Decided(Err(Refused::Throttled(BUSY_PAUSE)))
     }
 
-    /// Runs until no password waits.
+    /// Hashes the waiting passwords until none is left.
     fn hash_passwords(&self) {
         let mut next = self.passwords().first();
         while let Some((password, peer)) = next {

@@ -1,4 +1,5 @@
-//! The cluster's last backup. It is noted in a record, so kept files and journals have it like any data.
+//! When the cluster's last backup was taken. That is stored under a reserved key, so kept files and journals contain it
+//! like any other data.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -12,10 +13,11 @@ use super::clock::millis_now;
 use super::submit::attempt;
 use super::{Arrival, STATUS_TIMEOUT, Shared};
 
-/// How long the status and the metrics wait for the record. They matter most while its primary is missing.
+/// How long the status and the metrics wait for the record. The wait is short, because operators need both most while a
+/// primary is missing.
 const AWAITED_FOR: Duration = Duration::from_millis(50);
 
-/// What a gateway has read last.
+/// The record as this gateway last read it.
 pub(super) type KnownBackup = Arc<Mutex<Option<LastBackup>>>;
 
 fn key() -> Key {
@@ -23,7 +25,7 @@ fn key() -> Key {
 }
 
 impl Shared {
-    /// The last backup. If its record doesn't come at once, this is what an earlier read has found.
+    /// The last backup. If the record can't be read at once, returns the result of an earlier read.
     pub(crate) async fn last_backup(&self) -> Option<LastBackup> {
         if self.core.level() < Level::FOURTH {
             return None;

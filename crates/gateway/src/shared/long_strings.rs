@@ -1,4 +1,5 @@
-//! Long strings for clients that read a key without a run. The core gives them only the head.
+//! Reads long strings, which are stored in pieces. A plain `Get` returns only the head of such a string, so the gateway
+//! fetches the pieces with a run.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +39,8 @@ pub(crate) fn head_in(answer: &Result<Response, Error>) -> Option<usize> {
     if let Ok(Response::Value(value)) = answer { value.long_string_bytes() } else { None }
 }
 
-/// The `answer` to a read of `key`. If that has the head of a long string, the key is read again, with all its bytes.
+/// Completes the `answer` to a read of `key`. If the answer has only the head of a long string, the whole string is
+/// read.
 pub(crate) async fn complete(
     core: &dyn Core,
     pool: &Arc<Pool>,
@@ -61,7 +63,7 @@ async fn read_whole(
     let run = Arc::new(Run { key: key.clone(), steps, access: Access::ALL, protocol, settled: 0 });
     for _ in 0..ATTEMPTS_MAX {
         let Some(bytes) = head_in(&answer) else { return answer };
-        // For the pieces and their copy. The caller charges what it keeps.
+        // The charge covers the pieces and their joined copy. The caller charges for the value that it keeps.
         let _charge = pool.reserve(Purpose::Request, 2 * bytes)?;
         let Response::Run(replies) =
             attempt(core, Operation::Run(Attempt::Read, Arc::clone(&run)), None, timeout).await?

@@ -1,4 +1,4 @@
-//! What the protocols share. Nothing here knows HTTP, Redis' protocol or FTP.
+//! The code that the gateway's protocols share. Nothing here knows HTTP, Redis' protocol or FTP.
 //!
 //! | file | what it holds |
 //! |---|---|
@@ -76,11 +76,11 @@ pub(crate) struct Shared {
     pub(crate) searches: Arc<Semaphore>,
     /// Redis clients that wait in a blocking command.
     pub(crate) blocked: ClientCounts,
-    /// Redis clients that subscribe, by the key space in which they began to.
+    /// Redis clients with subscriptions, by the key space in which they first subscribed.
     pub(crate) subscribers: ClientCounts,
     /// Numbers the runs that restore collections.
     pub(crate) restores: Mutex<OpenRuns>,
-    /// By these keys a run finds a partition whose number is given.
+    /// One key in each partition, by which a run is routed to that partition.
     partition_routes: PartitionKeys,
     last_backup: last_backup::KnownBackup,
     /// Cancelled when connections should finish their requests and close.
@@ -110,12 +110,12 @@ impl Shared {
         }
     }
 
-    /// The numbers of the cluster's keys; `None` below level 3, and if this node hangs.
+    /// The cluster's key counts; `None` below level 3, or if this node hangs.
     pub(crate) async fn census(&self, scope: CensusScope) -> Option<ClusterCensus> {
         tokio::time::timeout(CENSUS_WAIT + GRACE, self.core.census(scope, CENSUS_WAIT)).await.ok().flatten()
     }
 
-    /// Counts the keys of the main key space whose hash slots the nodes in `servers` have.
+    /// Counts the main key space's keys in the hash slots that the nodes in `servers` serve.
     pub(crate) async fn census_of(&self, servers: SlotSet) -> Option<KeyCounts> {
         tokio::time::timeout(CENSUS_WAIT + GRACE, self.core.census_of(servers, CENSUS_WAIT)).await.ok()??.main
     }

@@ -24,15 +24,15 @@ use crate::telemetry::traffic::Traffic;
 pub struct GatewayOptions {
     /// The largest value; at most [`limits::VALUE_BYTES_MAX`].
     pub value_bytes_max: usize,
-    /// The longest string of a Redis client or an import from level 4 on, if that is more.
+    /// The longest string that a Redis client or an import may store from level 4 on. `None` means `value_bytes_max`.
     pub string_bytes_max: Option<usize>,
     /// The largest key; at most [`limits::KEY_BYTES_MAX`].
     pub key_bytes_max: usize,
-    /// What `/v1/limits` tells of the node's memory.
+    /// The node's memory limits, as `/v1/limits` reports them.
     pub memory: Option<MemoryLimits>,
-    /// The node's memory for what clients cause.
+    /// The node's memory budget for connections, requests and replies.
     pub pool: Option<Arc<Pool>>,
-    /// Without a [`pool`](Self::pool), the gateway has one of its own, in which this much may be taken for large requests.
+    /// Without a [`pool`](Self::pool), the gateway creates its own, in which large requests may take this many bytes.
     pub bodies_bytes_max: usize,
     /// The largest request line and headers together; at least 8 KiB, which the parser requires.
     pub head_bytes_max: usize,
@@ -40,9 +40,9 @@ pub struct GatewayOptions {
     pub connections_max: usize,
     /// What the node does when memory runs short, for Redis clients that ask.
     pub when_full: WhenFull,
-    /// Which keys of databases it may evict then.
+    /// Which keys of databases the node may evict when memory runs short.
     pub evict_in_databases: EvictInDatabases,
-    /// What a blocking command pops from lists with these prefixes isn't put back if it doesn't reach its client.
+    /// Prefixes of lists whose items aren't put back if a blocking command pops them and its client doesn't get them.
     pub at_most_once_lists: Vec<String>,
     /// Accepted host names besides IP literals and `localhost`. `name`, `name:port` and `http://name:port` all mean
     /// the name.
@@ -55,13 +55,13 @@ pub struct GatewayOptions {
     pub redis_standalone_addresses: Vec<Option<RedisAddress>>,
     /// Where clients reach the nodes as Sentinels, in the same order.
     pub redis_sentinel_addresses: Vec<Option<RedisAddress>>,
-    /// The clients that are given other addresses than those three, if any.
+    /// Clients in the nodes' own network, which are given direct addresses instead of the three lists above.
     pub neighbours: Option<Neighbours>,
     /// The names of the master for which Sentinel clients may ask.
     pub sentinel_names: Vec<String>,
     /// The port on which this node listens as a node of a Redis Cluster, for clients that ask.
     pub redis_port: Option<u16>,
-    /// The same for the standalone port.
+    /// The port on which this node listens as a standalone Redis server, for clients that ask.
     pub redis_standalone_port: Option<u16>,
     /// The port at which the nodes are replicas of a Redis server.
     pub redis_replica: ReplicaPort,
@@ -69,7 +69,7 @@ pub struct GatewayOptions {
     pub redis_patience: RedisPatience,
     /// The processor time of a script, for `CONFIG GET`. Primaries enforce it.
     pub script_time: Duration,
-    /// Whether a node without a quorum answers reads, and tells the map of hash slots, at the cluster port.
+    /// Whether the cluster port still answers reads, and reports the map of hash slots, when the node has no quorum.
     pub redis_reads_without_quorum: bool,
     /// Whether a node lists, counts and announces only the keys of its own hash slots at the cluster port.
     pub redis_own_slots_only: bool,
@@ -85,7 +85,7 @@ pub struct GatewayOptions {
     pub write_timeout: Duration,
     /// The default of `?timeout=`.
     pub timeout_default: Duration,
-    /// The same for operators' requests, which move data.
+    /// The default of `?timeout=` for operators' requests, which may move data.
     pub admin_timeout_default: Duration,
     /// The maximum of `?timeout=`; longer ones are shortened.
     pub timeout_max: Duration,
@@ -101,8 +101,8 @@ pub struct GatewayOptions {
     pub guard: Arc<Guard>,
     /// Slower requests are logged.
     pub slow_request: Duration,
-    /// The node is about to stop. Every answer closes its connection, so that clients don't send requests to a closed
-    /// one.
+    /// Set when the node is about to stop. Every answer then closes its connection, so that no client sends a request
+    /// on a connection that is about to close.
     pub leaving: Arc<AtomicBool>,
     /// The source of `/metrics`.
     pub metrics: MetricsSource,
@@ -131,13 +131,13 @@ pub struct RedisAddress {
 /// The Redis clients that reach the nodes directly, while others need the advertised addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Neighbours {
-    /// Where they are.
+    /// The subnets of these clients.
     pub subnets: Subnets,
-    /// What they are given instead of [`GatewayOptions::redis_addresses`].
+    /// The addresses that these clients are given instead of [`GatewayOptions::redis_addresses`].
     pub redis_addresses: Vec<Option<RedisAddress>>,
-    /// The same for the standalone port.
+    /// The addresses that replace [`GatewayOptions::redis_standalone_addresses`].
     pub redis_standalone_addresses: Vec<Option<RedisAddress>>,
-    /// The same for the Sentinel port.
+    /// The addresses that replace [`GatewayOptions::redis_sentinel_addresses`].
     pub redis_sentinel_addresses: Vec<Option<RedisAddress>>,
 }
 
@@ -145,26 +145,26 @@ pub struct Neighbours {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReplicaPort {
-    /// The one on which this node listens.
+    /// The port on which this node listens.
     pub port: Option<u16>,
     /// Where clients reach the nodes, in the order of `cluster.toml`.
     pub addresses: Vec<Option<RedisAddress>>,
-    /// What [`Neighbours`] are given instead.
+    /// The addresses that [`Neighbours`] are given instead.
     pub direct_addresses: Vec<Option<RedisAddress>>,
 }
 
-/// How long the commands of Redis clients wait for the cluster, where that is set.
+/// The configured limits for how long a Redis command waits for the cluster, for example during a failover.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RedisPatience {
-    /// For clients without a time of their own.
+    /// The limit for clients whose token has none of its own.
     pub all: Option<Duration>,
-    /// By the names of tokens.
+    /// The limits of single tokens, by the token's name.
     pub of_tokens: BTreeMap<String, Duration>,
 }
 
 impl RedisPatience {
-    /// The range of the times.
+    /// The allowed range of these limits.
     pub const RANGE: RangeInclusive<Duration> = lane::TIMEOUT..=lane::PATIENCE_MAX;
 
     pub(crate) fn of(&self, grant: Option<&Grant>) -> Option<Duration> {
@@ -172,7 +172,7 @@ impl RedisPatience {
     }
 }
 
-/// The nodes' addresses at each port as one client is given them, by slot.
+/// The nodes' addresses that one client is given, for each kind of port, by slot.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct GivenAddresses<'a> {
     pub(crate) cluster: &'a [Option<RedisAddress>],

@@ -31,7 +31,8 @@ pub(crate) struct Pages {
 
 #[derive(Debug)]
 struct Queue {
-    /// Held by the first request that waits for the pool. Without it, a busy export would overtake the others for ever.
+    /// Held by the first request that waits for the pool. Without this lock, a busy export would starve the other
+    /// requests.
     turn: Mutex<()>,
     /// The size of recent large pages. A page with one large value exceeds the usual size, and the next may do so
     /// too.
@@ -53,7 +54,7 @@ impl Pages {
 
     /// Waits for a reservation of about `bytes`.
     pub(crate) async fn reserve_bytes(&self, bytes: usize, values: bool, wait: Duration) -> Result<Charge, Error> {
-        // It is only a guess, and must not need an empty pool.
+        // The size is only a guess, so it is capped at what a partly used pool can grant.
         let bytes = bytes.min(self.pool.charge_bytes_max(Purpose::Unread) / 4 * 3);
         if bytes <= self.pool.small_bytes()
             && let Ok(charge) = reserve_answer(&self.pool, bytes)
@@ -66,7 +67,7 @@ impl Pages {
         self.pool.reserve_by(Purpose::Unread, bytes, deadline).await.map_err(|_| busy())
     }
 
-    /// The same for keys of `scope`. A few keys of a database can fill a page.
+    /// Like [`Self::reserve`], for keys of `scope`. Keys of a database may be so long that a few fill a page.
     pub(crate) async fn reserve_in(
         &self,
         scope: Scope,

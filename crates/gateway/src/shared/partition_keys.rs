@@ -1,4 +1,4 @@
-//! A key in each partition, for requests that are about a partition and travel by a key.
+//! Finds a key in each partition. Requests are routed by key, so a request about a partition needs such a key.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -9,7 +9,7 @@ use jumpgate_types::base::{NodeId, limits};
 use super::Shared;
 use crate::service::Core;
 
-/// So many names are tried. Each is in the right partition with a chance of one in their number.
+/// The most candidate keys that are tried. Each has a chance of one in the number of partitions to be in the right one.
 pub(crate) const NAMES_TRIED_MAX: usize = 32 * limits::PARTITIONS_MAX;
 
 /// For each partition, the first key of a series that is placed there. So all gateways choose the same one.
@@ -18,14 +18,15 @@ pub(crate) struct PartitionKeys(Mutex<Found>);
 
 #[derive(Default)]
 struct Found {
-    /// A node has another identity in another cluster, which may place keys differently.
+    /// The node's identity when these keys were found. It changes in a new cluster, which may place keys differently.
     node: NodeId,
     tried: usize,
     by_partition: BTreeMap<u16, Key>,
 }
 
 impl PartitionKeys {
-    /// The key of `partition`; `None` if there is no such partition. `nth` gives the series, and must always give the same.
+    /// The key of `partition`; `None` if there is no such partition. `nth` yields the candidates, and must yield the
+    /// same series in every call.
     pub(crate) async fn of(
         &self,
         core: &dyn Core,

@@ -17,7 +17,7 @@ use crate::access::{Grant, Refusal, Refused};
 
 /// The most different passwords that wait. Each takes tens of milliseconds for each password in the file.
 const WAITING_MAX: usize = 32;
-/// The most wrong passwords that are remembered; more than the outdated clients of a node have.
+/// The most wrong passwords that are remembered. A node's outdated clients should have fewer.
 const WRONG_MAX: usize = 256;
 
 /// A password's hash with a key that only this process has. It is compared in constant time.
@@ -28,14 +28,14 @@ pub(super) type Fingerprint = blake3::Hash;
 pub(super) struct PasswordChecks {
     right: Vec<(Fingerprint, Grant)>,
     wrong: VecDeque<Fingerprint>,
-    /// The first is being hashed.
+    /// The first entry is being hashed.
     waiting: VecDeque<Waiting>,
 }
 
 struct Waiting {
     fingerprint: Fingerprint,
     password: Vec<u8>,
-    /// The first client that has shown it.
+    /// The address of the first client that has shown this password.
     peer: IpAddr,
     result: watch::Sender<Option<Grant>>,
 }
@@ -59,7 +59,7 @@ impl PasswordChecks {
         }
     }
 
-    /// Shares the check of a password that waits already.
+    /// Joins the pending check of the same password, if there is one.
     pub(super) fn join(&self, fingerprint: &Fingerprint) -> Option<Verification> {
         let same = self.waiting.iter().find(|waiting| waiting.fingerprint == *fingerprint)?;
         Some(Verification(same.result.subscribe()))
@@ -84,7 +84,7 @@ impl PasswordChecks {
         self.waiting.front().map(|waiting| (waiting.password.clone(), waiting.peer))
     }
 
-    /// Ends the check of the first password, which has opened `grant` or nothing.
+    /// Ends the check of the first password. `grant` is `None` if the password is wrong.
     pub(super) fn finish_first(&mut self, grant: Option<Grant>) {
         let Some(Waiting { fingerprint, result, .. }) = self.waiting.pop_front() else { return };
         match grant {
@@ -108,7 +108,8 @@ impl PasswordChecks {
         self.wrong.push_back(fingerprint);
     }
 
-    /// The file has changed. `renew` gives a line's present permissions, if it is still there.
+    /// Call when the file of tokens has changed. `renew` returns a grant's current permissions, or `None` if its line
+    /// is gone.
     pub(super) fn on_new_file(&mut self, renew: impl Fn(&Grant) -> Option<Grant>) {
         self.right = self.right.iter().filter_map(|(fingerprint, grant)| Some((*fingerprint, renew(grant)?))).collect();
         self.wrong.clear();

@@ -14,13 +14,14 @@ use crate::service::{Answer, Core};
 /// How long the gateway waits beyond the request's deadline. The core answers at the deadline itself, and its answer
 /// has more detail.
 pub(crate) const GRACE: Duration = Duration::from_millis(250);
-/// The longest turn gets no more. The core answers by itself once a primary stops asking for more time.
+/// How many extensions the gateway grants a long run; the longest turn needs no more. The core answers by itself once a
+/// primary stops asking for more time.
 const EXTENSIONS_MAX: u32 = 10;
 
-/// Limit for repeating a write: a busy partition may forget idempotency keys after 30 s.
+/// How long a write may be repeated. A busy partition may forget idempotency keys after 30 s.
 const AGAIN_FOR: Duration = Duration::from_secs(20);
 
-/// When a gateway began to read a request.
+/// The time at which a gateway began to read a request.
 ///
 /// The core refuses writes for a moment after a pause of its process. That is not enough for a request that is retried,
 /// has several steps or a long body, or follows others in a pipeline:
@@ -38,7 +39,8 @@ impl Arrival {
         Self(Instant::now())
     }
 
-    /// Refuses a write of a request that may have waited during a pause. Once it has, it always will.
+    /// Refuses a write if its request may have waited during a pause of the process. Once refused, the request is
+    /// always refused.
     pub(crate) fn check(self, core: &dyn Core) -> Result<(), Error> {
         if core.was_paused_around(self.0.elapsed()) {
             return Err(Error::Busy("it was paused, and the request may have waited".to_owned()));
@@ -47,8 +49,8 @@ impl Arrival {
     }
 }
 
-/// The error for a write whose answer would come from a degraded read. Without a quorum the copy may be old, so not even
-/// "nothing to change" is known.
+/// The error for a write that depends on a read which was answered without a quorum. The copy may be old then, so the
+/// gateway can't even answer that there was nothing to change.
 pub(crate) fn no_quorum() -> Error {
     Error::NoQuorum("nothing can be written until there is one again".to_owned())
 }
@@ -64,9 +66,9 @@ impl Shared {
         attempt(&*self.core, operation, None, timeout).await
     }
 
-    /// Submits a write with an optional idempotency key. With a key, a write with an unknown outcome is repeated
-    /// while there is time: it happens only once, and the client learns its result. If later attempts fail, the first
-    /// result stands, because they say nothing about it.
+    /// Submits a write with an optional idempotency key. With a key, a write with an unknown outcome is repeated while
+    /// there is time: the write happens only once, and the client learns its result. If the repeats fail, the outcome
+    /// stays unknown, because their errors say nothing about the first attempt.
     pub(crate) async fn submit_write(
         &self,
         operation: Operation,
@@ -82,7 +84,7 @@ impl Shared {
     }
 }
 
-/// A write whose first attempt is sent, and that does no harm if it arrives twice.
+/// A write whose first attempt has been sent, and that is safe to send again.
 pub(crate) struct SentWrite {
     pub(super) operation: Operation,
     pub(super) idempotency: Option<Idempotency>,
@@ -102,7 +104,7 @@ impl SentWrite {
         Self { operation, idempotency: Some(idempotency), policy: Policy::SINGLE_WRITE, begun, timeout, arrival }
     }
 
-    /// Repeats it as its policy says, and returns the result. `answer` is that of the first attempt.
+    /// Repeats the write as its policy says, and returns the result. `answer` is the answer to the first attempt.
     pub(crate) async fn repeat(
         self,
         core: &dyn Core,
@@ -153,7 +155,7 @@ pub(crate) async fn wait(
     wait_and_tell(core, answer, ends, timeout, || {}).await
 }
 
-/// Like [`wait`]. It calls `on_extended` if the run has got more time, by `ends` at the latest.
+/// Like [`wait`], but calls `on_extended` if the run has been given more time. The call comes by `ends` at the latest.
 pub(crate) async fn wait_and_tell(
     core: &dyn Core,
     answer: Answer,

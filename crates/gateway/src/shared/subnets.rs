@@ -1,7 +1,7 @@
 //! Tells the clients of this machine's own subnets from those that come through a router.
 //!
-//! A container sees other containers of its network with their own addresses. What comes through a published port has
-//! the address of the network's router, which is the host, or one from further away.
+//! A container sees other containers of its network with their own addresses. A connection through a published port has
+//! the address of the network's router, which is the host, or an address from further away.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -37,7 +37,7 @@ impl Subnets {
 
 /// The destination, router and mask of a line.
 fn route(line: &str) -> Option<(Ipv4Addr, Ipv4Addr, Ipv4Addr)> {
-    // The kernel prints the four bytes of an address as one number of this machine.
+    // The kernel prints the four bytes of an address as one number in native byte order.
     let address = |column: usize| {
         let number = u32::from_str_radix(line.split_whitespace().nth(column)?, 16).ok()?;
         Some(Ipv4Addr::from(number.to_ne_bytes()))

@@ -134,7 +134,7 @@ impl TlsIdentity {
         server
     }
 
-    /// Whether it was built from these files.
+    /// Whether this identity was built from `pems`.
     #[must_use]
     pub fn is_of(&self, pems: &TlsPems) -> bool {
         self.pems == *pems
@@ -180,7 +180,7 @@ impl Tls {
 pub(crate) struct AcceptOptions {
     /// The time until the client's first byte.
     pub(crate) first_byte_timeout: Duration,
-    /// Whether clients select it by ALPN.
+    /// Whether clients select the protocol by ALPN.
     pub(crate) has_alpn: bool,
     /// The answer to a plain connection; `None` if plain connections are allowed, too.
     pub(crate) refusal: Option<&'static [u8]>,
@@ -194,8 +194,8 @@ pub(crate) async fn accept(
     accept_options: &AcceptOptions,
 ) -> Option<Socket> {
     tokio::select! {
-        // A plain request that has arrived before a shutdown is answered, however long this task has waited for its turn. A
-        // handshake is given up: its client has sent no request yet, and may try another node.
+        // A plain request that arrived before a shutdown is answered, however late this task runs. An unfinished TLS
+        // handshake is abandoned: its client has sent no request yet, and may try another node.
         biased;
         accepted = negotiate(stream, peer, shared.options.tls.as_deref(), accept_options) => accepted,
         () = shared.shutdown.cancelled() => None,

@@ -17,11 +17,11 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio_rustls::{LazyConfigAcceptor, TlsStream};
 
-/// A thread for every other core, while there is work.
+/// The signing threads: at most one for every two cores, and only while there is work.
 static SIGNERS: LazyLock<Signers> =
     LazyLock::new(|| Signers::new(std::thread::available_parallelism().map_or(1, usize::from).div_ceil(2)));
 
-/// Does the handshake. If it is dropped while it waits for a thread, nothing is signed.
+/// Does the handshake. If the future is dropped while it waits for a thread, nothing is signed.
 pub(crate) async fn handshake(stream: TcpStream, config: Arc<ServerConfig>) -> io::Result<Box<TlsStream<TcpStream>>> {
     let hello = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
     let signed = SIGNERS.run(move || check_open(&hello.io).map(|()| hello.into_stream(config))).await??;
@@ -37,12 +37,12 @@ fn check_open(stream: &TcpStream) -> io::Result<()> {
     }
 }
 
-/// Threads that do the newest job first. In the order of arrival, a crowd that times out and connects again would never get
-/// in: each client would have its turn just before it gives up.
+/// Threads that do the newest job first. In order of arrival, a crowd of clients that time out and reconnect would
+/// never get in: each would have its turn just before it gives up.
 struct Signers {
-    /// Only its blocking threads are used.
+    /// A runtime of which only the blocking threads are used.
     threads: Runtime,
-    /// A permit for each thread that does no jobs.
+    /// One permit for each idle thread.
     idle: Arc<Semaphore>,
     jobs: Jobs,
     numbers: AtomicU64,
@@ -85,7 +85,7 @@ impl Jobs {
             job();
             waiting = self.lock();
         }
-        // Under the lock, so that the next job finds an idle thread.
+        // The permit is released under the lock, so that the next job finds an idle thread.
         drop(thread);
     }
 

@@ -9,12 +9,13 @@ use crate::pool::{Charge, Pool, Purpose, Refusal};
 
 /// Shorter values count as a part of their connection or stream, which keeps most reads away from the pool.
 pub(crate) const UNCOUNTED_BYTES_MAX: usize = 8 << 10;
-/// The same for values that the store holds, too. They take memory only if they are replaced meanwhile.
+/// The limit of uncounted values that share their bytes with the store. Such a value takes extra memory only if its key
+/// is overwritten meanwhile.
 const UNCOUNTED_STORED_BYTES_MAX: usize = 64 << 10;
 /// A socket usually takes an answer of this size at once.
 const SHORT_ANSWER_BYTES_MAX: usize = 64 << 10;
 
-/// The values that are being sent. One that many clients get is charged once.
+/// The values that are being sent. A value that goes to many clients is charged once.
 pub(crate) struct SentValues {
     pool: Arc<Pool>,
     by_place: Arc<Places>,
@@ -30,7 +31,7 @@ struct SentValue {
     _charge: Charge,
 }
 
-/// Bytes, and what has to last as long as they do.
+/// Bytes with an owner that must live as long as they do.
 struct Tied<T> {
     bytes: Bytes,
     _owner: T,
@@ -55,7 +56,8 @@ impl SentValues {
         }
     }
 
-    /// Charges a value that others hold, too. The store may drop it, and then only its readers keep it in memory.
+    /// Charges a shared value, once for all its readers. The store may drop the value, and then only the readers keep
+    /// it in memory.
     pub(crate) fn charge_once(&self, value: Bytes) -> Result<Bytes, Refusal> {
         let mut places = self.by_place.lock();
         let sent = match places.get(&place_of(&value)).and_then(Weak::upgrade) {
@@ -80,7 +82,7 @@ impl Places {
 impl Drop for SentValue {
     fn drop(&mut self) {
         let (mut places, place) = (self.by_place.lock(), place_of(&self.bytes));
-        // A new reader may have taken the place since the last one left.
+        // A new reader may have replaced the entry since the last reader left.
         if places.get(&place).is_some_and(|sent| sent.strong_count() == 0) {
             places.remove(&place);
         }
@@ -102,7 +104,7 @@ pub(crate) fn reserve_answer(pool: &Arc<Pool>, bytes: usize) -> Result<Charge, R
     })
 }
 
-/// A charge for a client that stays, such as a viewer. It leaves room for connections that come and go.
+/// A charge for a long-lived client, such as one that follows the feed. It leaves room for short connections.
 pub(crate) fn reserve_lasting(pool: &Arc<Pool>, bytes: usize) -> Result<Charge, Refusal> {
     if !pool.has_room_to_spare(Purpose::Connection, bytes) {
         return Err(Refusal::InUse { bytes });

@@ -1,4 +1,4 @@
-//! Counts the Redis clients of one gateway that wait for something, by their key space.
+//! Counts a gateway's blocked or subscribed Redis clients, by key space.
 
 use std::sync::Arc;
 
@@ -13,12 +13,12 @@ pub(crate) struct ClientCounts {
     databases: [Arc<Gauge>; Database::COUNT as usize],
 }
 
-/// Counts a client while it lives.
+/// Counts one client until this guard is dropped.
 #[derive(Debug)]
 pub(crate) struct Counted(Arc<Gauge>);
 
 impl ClientCounts {
-    /// Counts a client of `space`, which is one that clients can select.
+    /// Counts a client of `space`, which must be the main key space or a database.
     pub(crate) fn count(&self, space: KeySpace) -> Counted {
         let gauge = self.gauge(space);
         gauge.add();
