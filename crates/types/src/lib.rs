@@ -1,4 +1,4 @@
-//! The vocabulary of jumpgate, which servers and clients share. It uses no socket, clock or thread.
+//! The types that jumpgate's servers and clients share. This crate uses no socket, clock or thread.
 //!
 //! | module | contents |
 //! |---|---|

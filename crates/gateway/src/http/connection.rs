@@ -8,7 +8,8 @@ use crate::shared::Shared;
 use crate::shared::connection::Connection;
 use crate::shared::guard::Login;
 
-/// Its requests and feeds share it, so it stays within the connection limit until the last of them ends.
+/// One HTTP connection. Its requests and feeds share this value, so the connection counts against the limit until the
+/// last of them ends.
 pub(crate) struct HttpConnection {
     pub(crate) shared: Arc<Shared>,
     /// The origins of the cluster's nodes.
@@ -18,7 +19,7 @@ pub(crate) struct HttpConnection {
     /// Whether the connection has shown a valid token.
     is_authenticated: AtomicBool,
     is_upgraded: AtomicBool,
-    /// The number of server-sent event streams on it.
+    /// The number of open streams of server-sent events.
     streams: AtomicUsize,
     connection: Connection,
 }
@@ -41,7 +42,8 @@ impl HttpConnection {
         let is_authenticated = self.is_authenticated.load(Ordering::Relaxed);
         let login = self.shared.options.guard.log_in(self.connection.peer, token, is_authenticated);
         if token.is_some() && matches!(login, Login::Decided(Ok(_))) {
-            // A proxy may send requests of many clients here, so one with a wrong token doesn't change this.
+            // The flag is never cleared: a proxy may send many clients' requests over this connection, and one wrong
+            // token must not affect the others.
             self.is_authenticated.store(true, Ordering::Relaxed);
         }
         login
@@ -58,12 +60,12 @@ impl HttpConnection {
         Streaming(Arc::clone(self))
     }
 
-    /// Whether it carries server-sent events.
+    /// Whether the connection carries server-sent events.
     pub(crate) fn is_streaming(&self) -> bool {
         self.streams.load(Ordering::Acquire) > 0
     }
 
-    /// Whether it became a WebSocket.
+    /// Whether the connection has become a WebSocket.
     pub(crate) fn is_upgraded(&self) -> bool {
         self.is_upgraded.load(Ordering::Acquire)
     }

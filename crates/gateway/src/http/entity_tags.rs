@@ -1,4 +1,4 @@
-//! Entity tags as answers have them. `conditional` reads those of requests.
+//! Formats the `ETag` of answers. `conditional` parses the entity tags of requests.
 
 use jumpgate_types::base::Version;
 use warp::http::header::{HeaderMap, HeaderValue, IF_MATCH};

@@ -14,23 +14,23 @@ pub(crate) const LIST: &str = "/list";
 pub(crate) const SEARCH: &str = "/search";
 /// The members of a collection. Without a key in the path, it takes a form as [`LIST`] does.
 pub(crate) const MEMBERS: &str = "/members";
-/// Popped jobs of all scopes. Only `/v1` has it.
+/// The jobs that were popped but not yet confirmed by their workers.
 pub(crate) const HELD: &str = "/held";
 /// Stores whole collections.
 pub(crate) const RESTORE: &str = "/restore";
-/// Joins collections with those that are there.
+/// Merges collections into existing ones.
 pub(crate) const MERGE: &str = "/merge";
 /// Reads a string of any length.
 pub(crate) const READ_STRING: &str = "/strings/read";
-/// Stores one.
+/// Stores a string of any length.
 pub(crate) const RESTORE_STRING: &str = "/strings/restore";
 /// Stores strings in parts.
 pub(crate) const STRING_PARTS: &str = "/strings/parts";
-/// The libraries of functions. Only `/v1` has it.
+/// The libraries of functions. This route exists only directly below `/v1`.
 pub(crate) const FUNCTIONS: &str = "/functions";
-/// A part of a partition's image. Only `/v1` has it.
+/// A part of a partition's snapshot. This route exists only directly below `/v1`.
 pub(crate) const BACKUP_PART: &str = "/backup/part";
-/// Notes that a backup is complete. Only `/v1` has it.
+/// Records that a backup is complete. This route exists only directly below `/v1`.
 pub(crate) const BACKUP_DONE: &str = "/backup/done";
 
 /// Paths that need no token.
@@ -43,7 +43,8 @@ pub(crate) fn route_of(path: &str) -> &str {
     Scope::split(path).map_or("", |(_, route)| route)
 }
 
-/// Whether a path is that of [`LIST`], [`MEMBERS`], [`SEARCH`], [`READ_STRING`] or a backup, which are for readers although their method is POST.
+/// Whether a path is that of [`LIST`], [`MEMBERS`], [`SEARCH`], [`READ_STRING`] or a backup. These routes need only the
+/// role `read`, although their method is POST.
 pub(crate) fn is_posted_listing(path: &str) -> bool {
     matches!(
         Scope::split(path),

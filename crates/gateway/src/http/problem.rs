@@ -68,7 +68,7 @@ enum Extra {
 pub(crate) const ACCEPT_PATCH: HeaderName = HeaderName::from_static("accept-patch");
 pub(crate) const CHANGE_TYPE: HeaderValue = HeaderValue::from_static(jumpgate_types::api::change::MEDIA_TYPE);
 
-/// Longer than a failover.
+/// The value of `Retry-After`: longer than a failover.
 const RETRY_AFTER_SECONDS: u32 = 1;
 
 /// The answer to a read of a missing key. It is frequent (a cache miss), so it isn't serialized each time. A test

@@ -1,4 +1,4 @@
-//! Bytes that are cheap to share.
+//! [`Blob`]: immutable bytes that clones share, and their encoding.
 
 use std::fmt;
 
@@ -12,8 +12,8 @@ use bytes::Bytes;
 
 use super::zero_copy::{self, LENT_BYTES_MIN};
 
-/// Immutable bytes. A clone shares them. Encoded as the length and the bytes. Small ones are copied each way, large
-/// ones are not ([`zero_copy`]).
+/// Immutable bytes, which a clone shares. They are encoded as their length and the bytes. Encoding and decoding copy
+/// small blobs, but not large ones ([`zero_copy`]).
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Blob(pub Bytes);
 
@@ -24,7 +24,7 @@ impl Blob {
         Self(Bytes::from_static(bytes))
     }
 
-    /// A blob of bytes that are being decoded. It shares their buffer if that is worth it, or else copies them.
+    /// A blob of bytes that are being decoded. A large blob shares the decoder's buffer if possible; others are copied.
     fn read(bytes: &[u8]) -> Self {
         let shared = if bytes.len() < LENT_BYTES_MIN { None } else { zero_copy::shared(bytes) };
         shared.map_or_else(|| Self::from(bytes), Self)
@@ -79,7 +79,7 @@ impl<'de, Context> BorrowDecode<'de, Context> for Blob {
     }
 }
 
-/// Reads some of `bytes`, which brings a short value into the processor's cache. The result means nothing.
+/// Prefetches a short value into the processor's cache by reading a few of its bytes. The result has no meaning.
 #[inline]
 #[must_use]
 pub fn touch(bytes: &[u8]) -> u8 {
@@ -117,7 +117,7 @@ pub fn decode_bytes<D: Decoder, T>(decoder: &mut D, make: impl Fn(&[u8]) -> T) -
     Ok(make(&bytes))
 }
 
-/// The same for a decoder whose input outlives it.
+/// Like [`decode_bytes`], for a decoder that borrows its input.
 ///
 /// # Errors
 /// See [`decode_bytes`].

@@ -7,8 +7,8 @@ const KEPT_MAX: usize = 8;
 
 /// Halves the capacity of a queue if less than a quarter is used, and frees all of it if the queue is empty.
 ///
-/// A queue doubles its capacity when it is full, and keeps it for ever. There are thousands of queues, and each would
-/// end up with the most that it ever needed. With this rule, each entry is moved at most once more.
+/// A `VecDeque` doubles its capacity when it is full, and never shrinks. There are thousands of queues, and each would
+/// keep its peak size. With this rule, each entry is moved at most once more.
 pub fn shrink_if_sparse<T>(queue: &mut VecDeque<T>) {
     let capacity = queue.capacity();
     if capacity <= KEPT_MAX || queue.len() >= capacity / 4 {

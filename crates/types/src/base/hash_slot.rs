@@ -32,10 +32,10 @@ fn tag(key: &[u8]) -> &[u8] {
     }
 }
 
-/// The bytes that are hashed in one step. They don't wait for each other, so this is faster than one by one.
+/// The number of bytes hashed in one step. Their table lookups are independent, so this is faster than byte by byte.
 const STEP: usize = 8;
 
-/// `TABLES[zeros][byte]` is the CRC of `byte` and as many zero bytes behind it.
+/// `TABLES[zeros][byte]` is the CRC of `byte` followed by `zeros` zero bytes.
 static TABLES: [[u16; 256]; STEP] = tables();
 
 const fn tables() -> [[u16; 256]; STEP] {

@@ -1,4 +1,4 @@
-//! Identities and counters, one type each.
+//! Newtypes for identities and counters, so that one can't be passed as another.
 
 use std::fmt;
 
@@ -35,7 +35,7 @@ macro_rules! counter {
 
 counter! {
     /// A Raft term: the period of one leader (Ongaro and Ousterhout, "In Search of an Understandable Consensus
-    /// Algorithm", 2014). Each term has at most one.
+    /// Algorithm", 2014). Each term has at most one leader.
     Term(u64)
 }
 counter! {
@@ -52,7 +52,7 @@ counter! {
     ChangeNumber(u64)
 }
 counter! {
-    /// The number of an effect in its partition. The first has 1.
+    /// The sequence number of an effect in its partition, counted from 1.
     Seq(u64)
 }
 counter! {
@@ -62,7 +62,7 @@ counter! {
     Version(u64)
 }
 counter! {
-    /// A request in flight in one core. It means nothing in other processes.
+    /// Identifies a request in flight within one core. The number means nothing in other processes.
     RequestId(u64)
 }
 
@@ -102,8 +102,8 @@ impl fmt::Display for Generation {
 }
 
 impl Epoch {
-    /// How far a recovery advances epochs and log indices. A lost majority can't have committed so many entries that no
-    /// survivor knows.
+    /// How far a recovery advances epochs and log indices. A lost majority can't have committed this many entries that
+    /// no survivor knows.
     pub const RECOVERY_GAP: u64 = 1 << 32;
 
     /// Whether a recovery lies between `before` and this epoch.
@@ -132,18 +132,19 @@ impl fmt::Display for PartitionId {
     }
 }
 
-/// One of a node's shards. It owns the partitions whose number modulo the number of shards is its own.
+/// One of a node's shards. A partition belongs to the shard whose id is the partition's number modulo the number of
+/// shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShardId(pub u16);
 
 impl ShardId {
-    /// The shard, of `shards`, that owns `partition`.
+    /// The shard that owns `partition` on a node with `shards` shards.
     #[must_use]
     pub const fn of(partition: PartitionId, shards: u16) -> Self {
         Self(partition.0 % shards)
     }
 
-    /// The partitions, of `partitions`, that this shard of `shards` owns, in order.
+    /// The partitions that this shard owns, in order, if there are `partitions` partitions and `shards` shards.
     pub fn owned(self, partitions: u16, shards: u16) -> impl Iterator<Item = PartitionId> {
         (self.0..partitions).step_by(usize::from(shards)).map(PartitionId)
     }
@@ -155,8 +156,8 @@ impl ShardId {
     }
 }
 
-/// A place in the configuration, counted from 0 in the order of the `[[node]]` tables. A [`NodeId`] names the process
-/// in it.
+/// A node's position in the configuration, counted from 0 in the order of the `[[node]]` tables. A [`NodeId`] names the
+/// process that fills the slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Slot(pub u8);
@@ -176,8 +177,8 @@ impl fmt::Display for Slot {
     }
 }
 
-/// One run of a process: 128 random bits drawn at its start. A restarted process draws new ones. So it can't break
-/// promises of the earlier run, which it has forgotten.
+/// Identifies one run of a process: 128 random bits drawn at its start. A restarted process has forgotten its votes and
+/// acks. With a new incarnation it counts as another node, so it can't break those promises.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct Incarnation(pub u128);
 

@@ -1,8 +1,8 @@
 //! Levels: which rules and messages a cluster uses, so that it can be upgraded one node at a time.
 //!
-//! A cluster has one [`Level`], kept in its log. A node knows every level up to its newest one and tells the others
-//! ([`SupportedLevels`]). A message, log command or rule of a later release counts only from its level on. Until then,
-//! nodes of the earlier release may still be there.
+//! A cluster has one [`Level`], stored in its control log. A node knows every level up to its newest one and tells the
+//! others ([`SupportedLevels`]). A message, log command or rule of a later release is used only once the cluster has
+//! its level, because until then nodes of the earlier release may still be running.
 
 use std::fmt;
 
@@ -125,18 +125,18 @@ const fn number(digits: &str) -> u16 {
 /// The levels that a node supports, as it tells its peers.
 #[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct SupportedLevels {
-    /// The highest level that it knows.
+    /// The highest level that the node knows.
     pub newest: Level,
-    /// Its release.
+    /// The node's release.
     pub release: Release,
-    /// The level of its cluster, as far as it knows. A node that doesn't know this level can't join.
+    /// The level of the node's cluster, as far as the node knows. A node that doesn't support this level can't join.
     pub cluster: Level,
 }
 
 crate::debug_as!(SupportedLevels { newest, release, cluster }, "Speech");
 
 impl SupportedLevels {
-    /// The message of this program if it knows levels up to `newest`, in a cluster of level `cluster`.
+    /// What this program announces if it knows levels up to `newest`, in a cluster of level `cluster`.
     #[must_use]
     pub fn new(newest: Level, cluster: Level) -> Self {
         let release = match newest {

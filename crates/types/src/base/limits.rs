@@ -19,11 +19,13 @@ pub const DATABASE_KEY_BYTES_MAX: usize = 64 << 10;
 pub const VALUE_BYTES_MAX: usize = 16 << 20;
 /// A value, unless the configuration sets another limit.
 pub const VALUE_BYTES_DEFAULT: usize = 8 << 20;
-/// A string of a Redis client, from level 4 on, unless the configuration sets a limit for values. It lies in pieces.
+/// A string of a Redis client, from level 4 on, unless the configuration sets a limit for values. Such a string is
+/// stored in pieces.
 pub const STRING_BYTES_MAX: usize = 128 << 20;
-/// Likewise one string of a member, such as the value of a field.
+/// One string of a collection's member, such as the value of a field, under the same conditions.
 pub const MEMBER_STRING_BYTES_MAX: usize = 28 << 20;
-/// All strings of one member together, such as a field and its value. A fill sends them in one frame, behind other records.
+/// All strings of one member together, such as a field and its value. A new copy gets them in one frame, together with
+/// a page of other records.
 pub const MEMBER_BYTES_MAX: usize = FRAME_BYTES_MAX - PAGE_BYTES_MAX;
 /// A time to live in milliseconds: 100 years. The sum with any clock can't overflow.
 pub const TTL_MS_MAX: u64 = 100 * 366 * 24 * 60 * 60 * 1000;
@@ -33,18 +35,18 @@ pub const CONTENT_TYPE_BYTES_MAX: usize = 255;
 pub const CONTENT_HEADERS_BYTES_MAX: usize = 1024;
 /// Operations in one batch.
 pub const BATCH_OPS_MAX: usize = 1000;
-/// The keys that one run changes with an effect for each. Copies apply them under one hold of a lock. From level 4 on, a run
-/// with more is *packed*.
+/// The most keys that a run changes with one effect for each. Copies apply them without releasing the shard's lock.
+/// From level 4 on, the changes of a larger run are *packed* into one effect.
 pub const RUN_KEYS_MAX: usize = 8192;
 /// The commands that a client sends as one, or between `MULTI` and `EXEC`: the longest string, or a million short commands.
 pub const COMMAND_BYTES_MAX: usize = 192 << 20;
-/// The commands of a run, with the places of their arguments.
+/// The commands of a run, including the positions of their arguments.
 pub const RUN_BYTES_MAX: usize = 256 << 20;
 /// The changes of a run, with its stored replies: 64 MiB in a million records or members, with the overhead of each.
 pub const RUN_CHANGES_BYTES_MAX: usize = 128 << 20;
-/// The same for a packed run, with its key events: a million keys with values of 200 bytes.
+/// The changes of a packed run, with its key events: a million keys with values of 200 bytes.
 pub const PACKED_RUN_BYTES_MAX: usize = 448 << 20;
-/// The replies of a run that may write. They are stored, and a new copy gets them in one frame.
+/// The replies of a run that may write. They are stored for repeats, and a new copy gets them in one frame.
 pub const STORED_REPLY_BYTES_MAX: usize = FRAME_BYTES_MAX - (2 << 20);
 /// The replies of a run that only reads: a million members of 200 bytes, also with names or scores.
 pub const READ_REPLY_BYTES_MAX: usize = 512 << 20;
@@ -58,11 +60,11 @@ pub const BATCH_BYTES_MIN: usize = 1 << 20;
 pub const PAGE_ITEMS_MAX: usize = 10_000;
 /// Keys and values on one page, in bytes. A page ends early rather than exceed this, but a single value may be larger.
 pub const PAGE_BYTES_MAX: usize = 2 << 20;
-/// The size of all pages that a node gathers at the same time. Further ones wait.
+/// The size of all pages that a node gathers at the same time. Further listings wait.
 pub const PAGES_BYTES_MAX: usize = 8 << 20;
-/// Committed effects that a shard keeps for returning viewers, for each of its cores.
+/// Committed effects that a shard keeps for clients that resume the feed, for each of the shard's cores.
 pub const FEED_EFFECTS_MAX: usize = 1 << 16;
-/// Their size in bytes.
+/// The size of those effects, in bytes.
 pub const FEED_BYTES_MAX: usize = 32 << 20;
 /// Hops of a forwarded operation: to the leader, to the primary, and to the new primary if the partition has just been
 /// given back.

@@ -1,4 +1,4 @@
-//! Options of the cores.
+//! The options that the state machines of a node are built with.
 
 use std::time::Duration;
 
@@ -58,20 +58,20 @@ pub enum FollowerMode {
 /// What a primary does with a write that needs memory when that runs short.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum WhenFull {
-    /// Refuses it once a node that holds a copy is full.
+    /// Refuses the write once any node with a copy of the partition is full.
     #[default]
     Refuse,
-    /// Makes room: the values that were used least recently go.
+    /// Makes room by evicting the least recently used values.
     Evict,
 }
 
 /// Which keys of the numbered databases [`WhenFull::Evict`] may remove.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EvictInDatabases {
-    /// Only those with an expiry. So a cache in one database never evicts a queue in another.
+    /// Only keys with an expiry time. So a cache in one database never evicts a queue in another.
     #[default]
     Expiring,
-    /// Any, as in the main key space.
+    /// Any key, as in the main key space.
     All,
 }
 
@@ -102,7 +102,8 @@ pub struct Options {
     pub replace_after: Duration,
     /// Whether nodes save their data to a file when all of them are told to stop.
     pub keeps: bool,
-    /// With a journal: how much of the committed changes may wait for it. Such a node also `keeps`.
+    /// The most bytes of committed changes that may wait for the journal; `None` without a journal. A node with a
+    /// journal also has `keeps` set.
     pub journal_queue_bytes: Option<usize>,
     /// A voter that is silent for this long loses its vote.
     pub demote_after: Duration,
@@ -118,7 +119,7 @@ pub struct Options {
     pub shards: u16,
     /// The largest value that is accepted.
     pub value_bytes_max: usize,
-    /// The same for the strings of Redis clients, from level 4 on.
+    /// The longest string of a Redis client, from level 4 on.
     pub string_bytes_max: usize,
     /// The processor time of a script, from level 4 on.
     pub script_time_max: Duration,
@@ -126,22 +127,23 @@ pub struct Options {
     pub key_bytes_max: usize,
     /// The memory for keys, values and their overhead on this node. [`Self::memory_bytes_max_at`] is the limit in force.
     pub memory_bytes_max: u64,
-    /// What counts instead while the cluster is below [`Level::FOURTH`].
+    /// The limit that replaces `memory_bytes_max` while the cluster is below [`Level::FOURTH`], if any.
     pub earlier_memory_bytes_max: Option<u64>,
     /// What this node's primaries do when memory runs short.
     pub when_full: WhenFull,
-    /// Which keys of databases they may evict.
+    /// Which keys of databases the primaries may evict.
     pub evict_in_databases: EvictInDatabases,
-    /// Requests that may wait in one shard. The next one is refused.
+    /// The most requests that may wait in one shard. Further requests are refused.
     pub requests_max: usize,
-    /// Uncommitted effects of one partition. The next write is refused.
+    /// The most uncommitted effects of one partition. Further writes are refused.
     pub tail_effects_max: usize,
     /// Bytes of records that one shard may have under way to new copies. The rest waits for acks, so that live
     /// replication on the same connections isn't delayed.
     pub filling_bytes_max: u64,
-    /// Bytes a second that one shard sends to new copies if none is missing, for example after a node was added.
+    /// Bytes a second that one shard sends to new copies of partitions that lack no copy, for example after a node was
+    /// added.
     pub moving_bytes_per_second: u64,
-    /// Committed effects that a shard keeps for returning viewers.
+    /// Committed effects that a shard keeps for clients that resume the feed.
     pub feed_effects_max: usize,
     /// Unix time in microseconds at [`super::Instant::ZERO`] of this process. The hybrid clock starts there.
     pub unix_micros_at_zero: u64,

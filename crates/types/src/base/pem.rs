@@ -1,6 +1,6 @@
-//! Certificates and keys in PEM, also in slightly damaged files.
+//! Parses certificates and keys in PEM, also from slightly damaged files.
 //!
-//! Errors of the library contain parts of the text, which may be a key. So they are never passed on.
+//! The PEM library's errors contain parts of the text, which may be a key. So those errors are never passed on.
 
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::{self, PemObject};

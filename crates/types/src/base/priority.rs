@@ -1,6 +1,7 @@
 //! Priorities of messages between nodes.
 
-/// A queue of messages to a peer. Each priority keeps its order. Messages of different priorities may overtake each other.
+/// The priority of a message to a peer. Each priority is a queue that keeps its order. Messages of different priorities
+/// may overtake each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Priority {
     /// The control log: few messages, always first. If log entries waited behind values, a leader would lose its
@@ -8,8 +9,8 @@ pub enum Priority {
     Control,
     /// Replication, requests and answers: clients wait for them.
     Live,
-    /// Parts of tables, which are long and not urgent. Other messages wait for at most one of them, and over QUIC for
-    /// none.
+    /// Records for new copies, which are long and not urgent. Other messages wait for at most one such message, and
+    /// over QUIC for none.
     Bulk,
 }
 

@@ -9,8 +9,8 @@ use super::{ChangeNumber, Epoch, NodeId, PartitionId, Slot, SlotSet};
 
 /// A row of the partition table, which every node derives from the control log.
 ///
-/// A slot in a record always means the incarnation that is registered there. When another one is registered, the slot
-/// first leaves all records.
+/// A slot in a record always means the process that is registered in that slot. Before another process is registered
+/// there, the slot leaves all records.
 ///
 /// Invariants ([`PartitionRecord::check_invariants`]):
 /// - the primary is in the in-sync set;
@@ -18,7 +18,8 @@ use super::{ChangeNumber, Epoch, NodeId, PartitionId, Slot, SlotSet};
 /// - only learners count for `min_copies`;
 /// - the former primary is in sync, and isn't the primary.
 ///
-/// Only in-sync copies become primary, and copies of the reserve, which are in sync from then on.
+/// Only a copy in the in-sync set or in the [`Reserve`] becomes primary. A copy from the reserve joins the in-sync set
+/// then.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PartitionRecord {
     /// The log index of the last change of primary.
@@ -32,32 +33,33 @@ pub struct PartitionRecord {
     /// The copies that are being filled.
     pub learners: SlotSet,
     /// Learners that count for `min_copies`. While too few copies are in sync, every new write also needs their acks.
-    /// They get all new writes at once and older data later, so writes needn't wait for a scan. A learner never becomes
-    /// primary, because older data may be missing.
+    /// They get all new writes at once and older data later, so writes needn't wait until they are filled. A learner
+    /// never becomes primary, because older data may be missing.
     pub counting: SlotSet,
-    /// The previous primary, which gave the partition back, until the new one serves. It may not know yet that it was
-    /// replaced, and may still have a lease. So it stays in sync, and the new primary waits for its ack.
+    /// The previous primary after a planned handover, until the new primary serves. The previous primary may not know
+    /// yet that it was replaced, and may still have a lease. So it stays in sync, and the new primary waits for its
+    /// ack.
     pub former: Option<Slot>,
-    /// Copies outside of the in-sync set that still count. Always empty before level 2.
+    /// Copies outside of the in-sync set that keep their data as a fallback. Always empty before level 2.
     pub reserve: Reserve,
 }
 
 /// Copies that left the in-sync set although their processes are alive, and partial copies with newer writes.
 ///
-/// A process may leave the set just because its machine was paused. It keeps its copy until enough others are in sync.
-/// If all in-sync copies die before that, a complete copy of the reserve becomes primary. It takes newer writes from
-/// the others, so no acknowledged write is lost.
+/// A process may leave the in-sync set just because its machine was paused. It keeps its copy until enough others are
+/// in sync. If all in-sync copies die before that, a complete copy of the reserve becomes primary. That primary fetches
+/// newer writes from the other copies, so no acknowledged write is lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Reserve {
     /// The copies that left the in-sync set last. They had every acknowledged write then.
     pub complete: SlotSet,
     /// Learners that have counted for writes while fewer than `min_copies` copies were in sync.
     pub partial: SlotSet,
-    /// The number of processes that have ended with a complete or partial copy since then.
+    /// How many processes with a complete or partial copy have ended since the complete copies left the in-sync set.
     pub ended: u8,
     /// The primary comes from the reserve, and may still lack newer writes of the other copies.
     pub is_called_back: bool,
-    /// The copies from which it takes them.
+    /// The copies from which that primary fetches the newer writes.
     pub sources: SlotSet,
     /// No in-sync copy is left, but a complete copy can become primary when enough other copies are up.
     pub can_return: bool,
@@ -70,7 +72,7 @@ impl Reserve {
         self.complete.union(self.partial)
     }
 
-    /// Whether the partition needs what the copy in `slot` has, to be served or to be complete.
+    /// Whether the partition needs the data of the copy in `slot`, either to get a primary or to get its newest writes.
     #[must_use]
     pub fn is_awaited(&self, slot: Slot) -> bool {
         self.can_return && self.slots().contains(slot) || self.sources.contains(slot)
@@ -158,8 +160,8 @@ impl<'de, Context> BorrowDecode<'de, Context> for PartitionRecord {
 /// A change of a partition's in-sync set or primary, proposed by its primary. It applies only if the record still has
 /// this epoch and change number.
 ///
-/// A change that removes no copy shows that the primary serves. An empty change says only that, and ends the role of
-/// the former primary.
+/// A change that removes no copy proves that the primary serves. An empty change is sent only for that proof, and ends
+/// the role of the former primary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct InSyncChange {
     /// The partition.
@@ -172,7 +174,8 @@ pub struct InSyncChange {
     pub change: ChangeNumber,
     /// Learners that have caught up.
     pub add: SlotSet,
-    /// Copies that are too slow or gone. Learners among them start over if they should hold a copy, and don't count.
+    /// Copies that are too slow or gone. A learner among them stops counting for `min_copies`, and is filled anew if it
+    /// should still hold a copy.
     pub remove: SlotSet,
     /// The target primary that gets the partition back. `add` and `remove` are empty then.
     pub give_to: Option<Slot>,

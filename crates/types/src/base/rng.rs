@@ -5,7 +5,7 @@ use std::time::Duration;
 /// A small seeded generator (SplitMix64: Steele, Lea and Flood, "Fast Splittable Pseudorandom Number Generators",
 /// 2014).
 ///
-/// Seeds of the simulator depend on its sequence, so it must never change. That is why it isn't taken from a library.
+/// The simulator's seeds depend on this sequence, so the generator must never change, and isn't taken from a library.
 /// Use it for jitter and simulated faults, never for secrets.
 #[derive(Clone, Debug)]
 pub struct Rng(u64);

@@ -1,4 +1,4 @@
-//! Rules that a simulation breaks on purpose.
+//! The rules of the protocol, each with a switch by which a simulation breaks it on purpose (mutation testing).
 //!
 //! The code names each [`Rule`] of the protocol where it enforces it:
 //!
@@ -8,14 +8,14 @@
 //! if is_enforced(Rule::PreVoteFirst) { … } else { … }        the rule's way comes first
 //! ```
 //!
-//! A few rules are broken by additional code. It stands in a block of its own, `if !is_enforced(Rule::…) { … }`, which a
-//! reader may skip.
+//! A few rules are broken by additional code. That code stands in a block of its own, `if !is_enforced(Rule::…) { … }`,
+//! which a reader may skip.
 //!
 //! A check that has never failed proves nothing. So the simulator's tests break one rule after the other, and must then
 //! find an error. Without the feature `sim` all rules hold, and the compiler removes the switch.
 //!
-//! Some rules have no switch, because another rule implies them, so nothing would go wrong. They stay, in case the
-//! other rule changes.
+//! Some rules have no switch: another rule implies them, so breaking them would have no effect. The code still enforces
+//! them, in case the other rule changes.
 //!
 //! | rule | implied by |
 //! |---|---|
@@ -38,7 +38,7 @@ macro_rules! rules {
 
         #[cfg(feature = "sim")]
         impl Rule {
-            /// What happens without it.
+            /// What goes wrong without the rule.
             #[must_use]
             pub const fn breach(self) -> &'static str {
                 match self {

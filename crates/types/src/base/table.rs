@@ -9,8 +9,8 @@ use bincode::error::{DecodeError, EncodeError};
 
 use super::PartitionRecord;
 
-/// How many records are copied when one changes. While a node joins, a log entry changes about a hundred records out of
-/// thousands.
+/// The number of records in a block, which is copied as a whole when one record changes. While a node joins, a log
+/// entry changes about a hundred records out of thousands.
 const BLOCK: usize = 16;
 
 /// The partition table: an array that shares unchanged parts with its copies.
@@ -32,7 +32,7 @@ impl PartitionTable {
         self.blocks.last().map_or(0, |last| (self.blocks.len() - 1) * BLOCK + last.len())
     }
 
-    /// Whether there are none, because no cluster is founded yet.
+    /// Whether there are no partitions, because no cluster is founded yet.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.blocks.is_empty()

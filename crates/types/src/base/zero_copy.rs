@@ -4,17 +4,18 @@
 //! To avoid this, an encoded value *lends* its handle to the writer, which may keep the handle instead of the bytes.
 //! And a reader announces its source buffer, so that a decoded value can share it.
 //!
-//! Both use a thread-local variable for the time of one call. Without it, everything works the same with a copy.
+//! Both directions use a thread-local variable for the duration of one call. If the variable isn't set, the bytes are
+//! simply copied.
 
 use std::cell::Cell;
 use std::thread::LocalKey;
 
 use bytes::Bytes;
 
-/// Copying fewer bytes takes no longer than keeping a handle and a separate allocation.
+/// The smallest value that is lent. Copying fewer bytes is as fast as keeping a handle and a separate allocation.
 pub const LENT_BYTES_MIN: usize = 16 << 10;
 
-/// A value shares a buffer only if it leaves at most 1/8 of it unused, because the unused part stays in memory, too.
+/// A value shares a buffer only if at most 1/8 of the buffer is other data, because the whole buffer stays in memory.
 const UNUSED_PART_MAX: usize = 8;
 
 type Word = Cell<Option<Bytes>>;
@@ -40,7 +41,7 @@ pub fn share<R>(source: &Bytes, read: impl FnOnce() -> R) -> R {
     with(&SOURCE, source, read)
 }
 
-/// A handle of `bytes`, if they are nearly all of the source and may share it.
+/// A handle that shares `bytes` with the source buffer, if they make up nearly all of that buffer.
 pub(super) fn shared(bytes: &[u8]) -> Option<Bytes> {
     let source = SOURCE.take()?;
     let (whole, part) = (source.as_ptr_range(), bytes.as_ptr_range());

@@ -1,9 +1,9 @@
 //! Runs bincode's encoder and decoder, with limits.
 //!
-//! bincode allocates memory for a length before it has seen the bytes. Without a limit, a message of 12 bytes makes
-//! it request a terabyte, and the process aborts. Its limit is a constant, but one that suits a frame of megabytes
-//! doesn't protect against a message of 12 bytes. So [`decode`] sets one large constant limit and charges the decoder
-//! in advance with everything beyond this input's share, which grows with its length.
+//! bincode allocates memory for a length before it has seen the bytes. Without a limit, a message of 12 bytes makes it
+//! request a terabyte, and the process aborts. bincode's limit is a constant, and a constant that suits a frame of
+//! megabytes doesn't protect against a message of 12 bytes. So [`decode`] sets one large constant limit, and uses up
+//! most of it in advance. What remains is proportional to the input's length.
 
 use bincode::config::{Configuration, Limit, standard};
 use bincode::de::DecoderImpl;
@@ -28,7 +28,7 @@ const DECODED_BYTES_MIN: usize = 16 << 10;
 /// The memory that the input of one frame may use.
 const DECODED_BYTES_MAX: usize = 256 << 20;
 
-/// The same for a long message.
+/// The memory that the input of one long message may use.
 const LONG_DECODED_BYTES_MAX: usize = 2 * limits::LONG_MESSAGE_BYTES_MAX;
 
 const _: () = assert!(DECODED_BYTES_MAX >= 4 * limits::FRAME_BYTES_MAX, "a value of the largest size must fit");

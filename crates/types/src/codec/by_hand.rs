@@ -1,7 +1,7 @@
-//! Writes and reads the encoding of frequent messages part by part.
+//! A fast path that encodes and decodes frequent messages field by field, without bincode.
 //!
-//! The bytes are those of bincode. But bincode passes each integer to its writer on its own, and moves each decoded value
-//! through the results of all types around it. That costs several times as much as the message itself.
+//! The bytes are the same as bincode's. But bincode passes each integer to its writer separately, and moves each
+//! decoded value through the results of all types around it. That costs several times as much as the code here.
 
 use bincode::enc::Encoder;
 use bincode::enc::write::Writer;
@@ -15,10 +15,11 @@ const EIGHT_BYTES: u8 = 253;
 
 /// The size of the buffer that collects short parts.
 const PENDING_BYTES: usize = 512;
-/// The room that stays free in it after a byte string, for the integers that follow.
+/// The room that stays free in that buffer after a byte string, for the integers that follow.
 const INTS_BYTES: usize = 128;
 
-/// Writes parts to an encoder. Collects short ones, because each call of the encoder's writer costs more than they do.
+/// Writes the parts of a message to an encoder. Short parts are buffered, because a call of the encoder's writer costs
+/// more than copying them.
 pub struct PartWriter<'a, E> {
     encoder: &'a mut E,
     pending: [u8; PENDING_BYTES],
@@ -83,7 +84,7 @@ impl<'a, E: Encoder> PartWriter<'a, E> {
         self.encoder.writer().write(bytes)
     }
 
-    /// The encoder, for a part that it encodes itself.
+    /// Flushes the buffer and returns the encoder, for a part that bincode encodes.
     ///
     /// # Errors
     /// If the encoder has no room.
@@ -110,7 +111,7 @@ impl<'a, E: Encoder> PartWriter<'a, E> {
 }
 
 /// Reads parts from the front of a message. `None` means that the message is longer, shorter or encoded otherwise than
-/// expected: then [`decode`](super::decode) reads it, or says what is wrong.
+/// expected. The caller then falls back to [`decode`](super::decode), which reads the message or says what is wrong.
 #[derive(Clone, Copy, Debug)]
 pub struct PartReader<'a>(&'a [u8]);
 

@@ -1,4 +1,4 @@
-//! The pulse plane's format: one payload in at most 1200 bytes.
+//! The format of the pulse plane's UDP datagrams (heartbeats, votes, leases): one payload in at most 1200 bytes.
 //!
 //! | offset | bytes | field |
 //! |---|---|---|
@@ -7,7 +7,7 @@
 //! | 5 | 1 | flags; bit 0: there is a keyed code before the checksum |
 //! | 6 | 2 | length of the payload |
 //! | 8 | 8 | hash of the cluster's name |
-//! | 16 | 16 | cluster id; 0 from a BLANK sender |
+//! | 16 | 16 | cluster id; 0 from a sender that knows no cluster |
 //! | 32 | 4 | generation |
 //! | 36 | 1 | slot of the sender |
 //! | 37 | 1 | slot of the receiver |
@@ -22,12 +22,12 @@
 //! All integers are little-endian. A datagram of another version or with an unknown flag is refused first, because
 //! its checksum may be in another place.
 //!
-//! The keyed code is the first 16 bytes of a keyed BLAKE3 hash, with a key derived from a secret for this plane
-//! alone. A node with secrets refuses datagrams without a code, and one without refuses datagrams with a code. Both
-//! check that before anything behind the header.
+//! The keyed code is a message authentication code: the first 16 bytes of a keyed BLAKE3 hash, with a key derived from
+//! a secret for this plane alone. A node with secrets refuses datagrams without a code, and a node without secrets
+//! refuses datagrams with a code. That is checked before anything behind the header.
 //!
-//! With secrets, a core accepts each sequence number once. Without them, messages that must not count twice have
-//! their own numbers, and this one only helps to read packet dumps.
+//! With secrets, a core accepts each sequence number once. Without secrets, the sequence number only helps to read
+//! packet dumps; messages that must not count twice have their own numbers.
 
 use bincode::{Decode, Encode};
 

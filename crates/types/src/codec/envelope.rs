@@ -8,8 +8,8 @@ use crate::base::{ClusterId, Generation, Incarnation, NodeId, Slot};
 
 /// Sender, receiver and cluster: a part of the header of every datagram and every frame.
 ///
-/// A BLANK sender, which knows no cluster, writes [`ClusterId::NONE`]. Incarnation 0 of the receiver means any
-/// process in that slot. The cores accept that only in announcements, because no process may answer for another one.
+/// A sender that knows no cluster writes [`ClusterId::NONE`]. Incarnation 0 of the receiver means any process in that
+/// slot. The cores accept that only in announcements, because no process may answer for another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Envelope {
     /// The sender's cluster.

@@ -1,4 +1,4 @@
-//! Why bytes were refused.
+//! [`CodecError`]: why a datagram, frame or message was refused.
 
 use thiserror::Error;
 
@@ -6,53 +6,53 @@ use thiserror::Error;
 /// frames, and count them by [`CodecError::reason`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum CodecError {
-    /// It is shorter than its header, or than the length in its header.
+    /// The input is shorter than its header, or than the length in its header.
     #[error("{bytes} bytes are too few: {bytes_min} were expected")]
     TooShort {
-        /// Its length.
+        /// The input's length.
         bytes: usize,
         /// The shortest possible length.
         bytes_min: usize,
     },
-    /// It doesn't begin with the four bytes of this protocol.
+    /// The input doesn't begin with the four bytes of this protocol.
     #[error("this is not jumpgate's protocol")]
     BadMagic,
-    /// It has another version of the format, or an unknown flag.
+    /// The input has another version of the format, or an unknown flag.
     #[error("format version {version} with flags {flags:#04x} is not supported")]
     OtherVersion {
-        /// Its version.
+        /// The input's version.
         version: u8,
-        /// Its flags.
+        /// The input's flags.
         flags: u8,
     },
-    /// A bit was flipped.
+    /// The checksum doesn't match.
     #[error("the checksum does not match")]
     BadChecksum,
-    /// It has no keyed code, and this node requires one.
+    /// The input has no keyed code, and this node requires one.
     #[error("it has no keyed code, and this node requires one")]
     Unauthenticated,
-    /// Its keyed code fits none of this node's secrets.
+    /// The keyed code fits none of this node's secrets.
     #[error("it was not signed with a secret of this node")]
     BadCode,
-    /// It has a keyed code, and this node has no secret.
+    /// The input has a keyed code, and this node has no secret.
     #[error("it was signed with a secret, and this node has none")]
     NoSecret,
-    /// It begins a connection to another slot.
+    /// The connection is meant for another slot.
     #[error("it is meant for another node")]
     OtherSlot,
-    /// It comes from another slot than the one that dialed, or a node dialed itself.
+    /// The frame comes from another slot than the one that dialed, or a node dialed itself.
     #[error("it doesn't come from the node that dialed")]
     OtherSender,
-    /// Its cluster has another name.
+    /// The sender's cluster has another name.
     #[error("it comes from a cluster of another name")]
     OtherCluster,
-    /// It is too long.
+    /// The input or the encoding is too long.
     #[error("it is larger than {bytes_max} bytes")]
     TooLarge {
         /// The limit.
         bytes_max: usize,
     },
-    /// It has bytes after its end.
+    /// The input has bytes after its end.
     #[error("bytes are left over after its end")]
     TrailingBytes,
     /// The header is valid, but the payload doesn't fit its type.

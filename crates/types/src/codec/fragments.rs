@@ -10,8 +10,8 @@
 //! | 9 | 4 | offset of this fragment in it |
 //! | 13 | n | bytes of the message |
 //!
-//! The fragments of a queue come in order, with any other frames between them. If a connection ends within a message, the
-//! message is lost, and the next connection skips its rest.
+//! The fragments of a queue come in order, with any other frames between them. If a connection ends within a message,
+//! the message is lost, and the next connection skips its remaining fragments.
 
 use bincode::Encode;
 use bincode::enc::write::Writer;
@@ -25,9 +25,9 @@ use crate::base::limits::LONG_MESSAGE_BYTES_MAX;
 
 const MARKER: [u8; LENGTH_BYTES] = [0xff; LENGTH_BYTES];
 const HEADER_BYTES: usize = 13;
-/// Other messages wait for one fragment of each queue: 2 ms at 1 Gbit/s.
+/// The size of a fragment. Other messages wait for at most one fragment of each queue: 2 ms at 1 Gbit/s.
 const FRAGMENT_BYTES: usize = 256 << 10;
-/// A message gets all its memory once this fraction of it has arrived.
+/// The buffer for the whole message is allocated once `1 / PROVEN_PART` of it has arrived.
 const PROVEN_PART: usize = 32;
 
 /// A sequence of long messages to one peer. The queues take turns, so no write waits for the answer to a read.
@@ -96,18 +96,19 @@ pub fn is_fragment(frame: &Frame) -> bool {
 /// Joins the fragments of one connection. It holds at most one incomplete message for each [`LongQueue`].
 #[derive(Debug, Default)]
 pub struct Reassembler {
-    /// Each is empty, or the length of a message and its first bytes.
+    /// For each queue: nothing, or the length of the arriving message and its bytes so far.
     payloads: [Vec<u8>; 2],
 }
 
 impl Reassembler {
-    /// What has arrived of its incomplete messages.
+    /// The number of bytes that have arrived of incomplete messages.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.payloads.iter().map(Vec::len).sum()
     }
 
-    /// Takes a fragment. After the last one it returns a frame with the whole message, which may be longer than any on the wire.
+    /// Takes a fragment. After a message's last fragment, returns a frame with the whole message, which may be longer
+    /// than any frame on the wire.
     ///
     /// # Errors
     /// If the fragment's header is invalid.

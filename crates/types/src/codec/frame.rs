@@ -1,4 +1,4 @@
-//! The stream plane's format: frames of many messages.
+//! The format of the streams between nodes: frames of many messages.
 //!
 //! A frame is a header of [`HEADER_BYTES`] bytes and a payload:
 //!
@@ -11,7 +11,7 @@
 //! | 8 | 4 | length of the payload |
 //! | 12 | 4 | CRC-32 of the payload |
 //! | 16 | 8 | hash of the cluster's name |
-//! | 24 | 16 | cluster id; 0 from a BLANK sender |
+//! | 24 | 16 | cluster id; 0 from a sender that knows no cluster |
 //! | 40 | 4 | generation |
 //! | 44 | 1 | slot of the sender |
 //! | 45 | 1 | slot of the receiver |
@@ -24,9 +24,9 @@
 //! All integers are little-endian. The header has its own checksum, so a flipped bit in the length is noticed at once
 //! and not after megabytes that never come.
 //!
-//! The payload is a series of messages, each after its length in 4 bytes ([`Payload::append`], [`messages`]). While
-//! the connection is busy, messages are collected and share a header, a checksum and a write. Or it is one
-//! [fragment](super::fragments) of a long message.
+//! The payload is a series of messages, each after its length in 4 bytes ([`Payload::append`], [`messages`]). While the
+//! connection is busy, messages are collected and share a header, a checksum and a write. Alternatively, the payload is
+//! one [fragment](super::fragments) of a long message.
 //!
 //! ```text
 //! ┌────────┬─────────────────────────────────────────────────────────┐
@@ -37,7 +37,8 @@
 //! [`FrameDecoder`] takes frames from a buffer that grows with the received bytes. An incomplete frame is normal.
 //! After an error the position in the stream is lost, so the connection has to be closed.
 //!
-//! After a [`handshake`](super::handshake), all frames of a connection have codes; otherwise none has.
+//! After a [`handshake`](super::handshake), every frame of a connection has a keyed code. Without a handshake, no frame
+//! has one.
 
 use bincode::Decode;
 use bytes::{Buf, Bytes, BytesMut};
@@ -59,8 +60,8 @@ pub const HEADER_BYTES: usize = 82;
 pub const PAYLOAD_BYTES_MAX: usize = FRAME_BYTES_MAX - HEADER_BYTES;
 /// The longest message, which fills a frame alone.
 pub const MESSAGE_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - LENGTH_BYTES;
-/// Longer payloads get a buffer of their own, as long as the frame. A value that fills most of it can stay there
-/// ([`Frame::decode`]).
+/// A longer payload gets a buffer of its own, as long as the frame. A value that fills most of that buffer isn't copied
+/// out of it ([`Frame::decode`]).
 pub const SHORT_PAYLOAD_BYTES_MAX: usize = 64 << 10;
 
 const _: () = assert!(FRAME_BYTES_MAX <= u32::MAX as usize);

@@ -24,8 +24,8 @@
 //! | 16 | 32 | nonce |
 //! | 48 | 32 | code |
 //!
-//! The proof is a code of 32 bytes. All codes are keyed BLAKE3 hashes of a label and the previous messages. The key
-//! is derived from a secret for the stream plane alone:
+//! The proof is a code of 32 bytes. All codes are message authentication codes: keyed BLAKE3 hashes of a label and the
+//! previous messages. The key is derived from a secret for the stream plane alone:
 //!
 //! | code | key | input |
 //! |---|---|---|
@@ -35,10 +35,11 @@
 //! | (key of the session) | the same secret | 4, the hello, the answer |
 //! | each frame | the key of the session | its number in 8 bytes, header, payload; the first 16 bytes |
 //!
-//! Each side gets the other's code for its own new nonce, so recorded messages are useless. The labels prevent a
-//! message from being sent back to its sender. The slots prevent it from being used with another node. Both sides
-//! count frames without sending the number, so a missing, repeated, moved or foreign frame has a wrong code. Frames
-//! go in one direction, so a session's key has one user. Frames from another slot than the dialer's are refused.
+//! Each side checks a code that covers its own new nonce, so recorded messages are useless. The labels prevent a
+//! message from being sent back to its sender. The slots prevent a message from being used with another node. Both
+//! sides count frames without sending the number, so a missing, repeated, moved or foreign frame has a wrong code.
+//! Frames go in one direction, so only one side signs with a session's key. Frames from another slot than the dialer's
+//! are refused.
 //!
 //! The handshake proves that the other end holds a secret, not which node it is: every node with the secret can pose
 //! as another one.
@@ -160,7 +161,7 @@ impl Listener {
     /// Checks the proof. Returns the session that verifies the frames after it.
     ///
     /// # Errors
-    /// If the dialer doesn't hold the secret of its hello, which may be a recording.
+    /// If the dialer doesn't hold the secret that signed its hello, for example because the hello was replayed.
     pub fn handle_proof(self, proof: &[u8; PROOF_BYTES]) -> Result<Session, CodecError> {
         if !self.key.verifies(&[&[PROOF], &self.hello, &self.answer], proof) {
             return Err(CodecError::BadCode);
@@ -169,7 +170,8 @@ impl Listener {
     }
 }
 
-/// The codes of one connection's frames. Each side uses its own for every frame, in order.
+/// Computes the codes of one connection's frames. Each side has a session, and must pass every frame through it in
+/// order.
 #[derive(Debug)]
 pub struct Session {
     proven_by: StreamKey,

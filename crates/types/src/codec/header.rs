@@ -1,8 +1,8 @@
-//! The header of a frame; [`frame`](super::frame) has its fields.
+//! Writes and checks the header of a frame; [`frame`](super::frame) describes its fields.
 //!
-//! The frames of a connection differ only in the length and the checksum of their payloads. So both ends keep the last
-//! header. The sender changes these eight bytes, the receiver compares the others. The header's own checksum follows from
-//! that of the last one: CRC-32 is linear, so each of these bytes adds a term that a table has.
+//! The headers of a connection differ only in eight bytes: the length and the checksum of the payload. So both ends
+//! cache the last header. The sender changes these eight bytes, and the receiver compares the others. The header's own
+//! checksum is updated incrementally: CRC-32 is linear, so each of the eight bytes adds a term from a table.
 
 use std::sync::LazyLock;
 
@@ -60,7 +60,8 @@ fn share_of(own: [u8; 8]) -> u32 {
 /// The checksum of a payload.
 #[inline]
 pub(super) fn checksum_of<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> u32 {
-    // A new hasher asks which instructions the processor has. That takes a quarter as long as an ack's checksum.
+    // Clone a hasher, because a new one detects the processor's instructions. That takes a quarter as long as an ack's
+    // checksum.
     static EMPTY: LazyLock<crc32fast::Hasher> = LazyLock::new(crc32fast::Hasher::new);
     let mut checksum = EMPTY.clone();
     pieces.into_iter().for_each(|piece| checksum.update(piece));

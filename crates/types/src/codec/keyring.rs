@@ -13,11 +13,12 @@ use crate::base::text;
 pub const CODE_BYTES: usize = 16;
 /// The shortest secret: 128 random bits, or 64 in hexadecimal.
 pub const SECRET_BYTES_MIN: usize = 16;
-/// The most secrets at once. Replacing one needs two. A foreign datagram costs a check with each.
+/// The most secrets at once. Replacing a secret needs two. The number is limited because a foreign datagram is checked
+/// against each.
 pub const SECRETS_MAX: usize = 8;
 
 /// The contexts for deriving keys, which are part of the formats. Each plane has its own keys, so no message of one
-/// can be repeated on the other.
+/// plane can be replayed on the other.
 const PULSE_CONTEXT: &str = "jumpgate 2026 pulse plane: codes of datagrams";
 const STREAM_CONTEXT: &str = "jumpgate 2026 stream plane: handshakes and codes of frames";
 
@@ -26,9 +27,9 @@ const STREAM_CONTEXT: &str = "jumpgate 2026 stream plane: handshakes and codes o
 ///
 /// With an empty keyring nothing is signed, and signed messages are refused.
 ///
-/// Version 0.1.0 treats a byte-order mark before a secret, and a comment after it, as part of the secret. For
-/// upgrades node by node that reading is also valid, and a node signs with the reading of the last message that it
-/// verified.
+/// Version 0.1.0 treats a byte-order mark before a secret, and a comment after it, as part of the secret. So that a
+/// cluster can be upgraded node by node, this older reading of a line is also valid. A node signs with the reading of
+/// the last message that it verified.
 ///
 /// The secrets themselves aren't kept, and no key is ever printed.
 #[derive(Clone, Default)]
@@ -68,7 +69,7 @@ pub struct StreamKey([u8; 32]);
 /// Why a secret file is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum KeyringError {
-    /// It has no secret.
+    /// The file has no secret.
     #[error("it holds no secret; write one a line, made by `openssl rand -hex 32` for example")]
     Empty,
     /// A secret is too short.
@@ -79,10 +80,10 @@ pub enum KeyringError {
     TooShort {
         /// The line, counted from 1.
         line: usize,
-        /// Its length.
+        /// The secret's length.
         bytes: usize,
     },
-    /// It has too many secrets.
+    /// The file has too many secrets.
     #[error("it holds more than {SECRETS_MAX} secrets; two are enough to replace one")]
     TooMany,
 }

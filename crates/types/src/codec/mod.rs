@@ -11,7 +11,7 @@
 //! | file | what it holds |
 //! |---|---|
 //! | `bounded` | [`encode_into`], [`decode`]: values as bincode, with a limit on the decoder's memory |
-//! | `by_hand` | [`PartWriter`], [`PartReader`]: the same bytes for frequent messages, faster |
+//! | `by_hand` | [`PartWriter`], [`PartReader`]: a faster way to the same bytes, for frequent messages |
 //! | [`datagram`] | the pulse plane: one header, one payload, one checksum in at most 1200 bytes |
 //! | [`frame`] | the stream plane: a header of fixed size, then a payload of many messages |
 //! | [`fragments`] | long messages, which travel in several frames |
@@ -33,9 +33,10 @@
 //! - left-over bytes are an error, so two different byte strings never mean the same header;
 //! - no input causes a panic.
 //!
-//! The CRC-32 checksum finds every single flipped bit and every burst of up to 32 bits. It protects against
-//! accidents, not attackers. Against attackers, nodes with a shared secret add a keyed code to every datagram and,
-//! after a [`handshake`], to every frame. Without a secret the bytes are the same except for that code.
+//! The CRC-32 checksum finds every single flipped bit and every burst of up to 32 bits. It protects against accidents,
+//! not attackers. Against attackers, nodes with a shared secret add a *keyed code* (a message authentication code) to
+//! every datagram and, after a [`handshake`], to every frame. Without a secret the bytes are the same except for that
+//! code.
 //!
 //! The cores interpret the envelope: only they know which process and which cluster they belong to.
 

@@ -13,7 +13,7 @@ use crate::base::zero_copy::{LENT_BYTES_MIN, lent};
 
 /// The payload of a frame while messages are appended.
 ///
-/// Invariant: kept values are ordered by their positions within the encoded bytes.
+/// Invariant: the shared values are ordered by their positions within the encoded bytes.
 #[derive(Clone, Debug, Default)]
 pub struct Payload {
     written: Vec<u8>,
@@ -21,10 +21,10 @@ pub struct Payload {
     kept_bytes: usize,
 }
 
-/// Bytes that aren't copied.
+/// A large value that the payload refers to instead of copying it.
 #[derive(Clone, Debug)]
 struct Kept {
-    /// The number of encoded bytes before them.
+    /// The number of encoded bytes before the value.
     at: usize,
     bytes: Bytes,
 }
@@ -37,38 +37,38 @@ pub struct Mark {
 }
 
 impl Payload {
-    /// Its length.
+    /// The payload's length.
     #[inline]
     #[must_use]
     pub const fn len(&self) -> usize {
         self.written.len() + self.kept_bytes
     }
 
-    /// Whether it is empty.
+    /// Whether the payload is empty.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The capacity of its own buffer.
+    /// The capacity of the buffer for encoded bytes.
     #[must_use]
     pub const fn capacity(&self) -> usize {
         self.written.capacity()
     }
 
-    /// Its bytes in order, without empty pieces.
+    /// The payload's bytes in order, without empty pieces.
     #[inline]
     pub fn pieces(&self) -> impl Iterator<Item = &[u8]> {
         Pieces { written: &self.written, at: 0, kept: self.kept.iter(), due: None }
     }
 
-    /// A copy of its bytes.
+    /// A copy of the payload's bytes.
     #[must_use]
     pub fn to_vec(&self) -> Vec<u8> {
         self.pieces().collect::<Vec<_>>().concat()
     }
 
-    /// Empties it and keeps its buffer.
+    /// Empties the payload and keeps its buffer.
     #[inline]
     pub fn clear(&mut self) {
         self.written.clear();
@@ -103,7 +103,7 @@ impl Payload {
         true
     }
 
-    /// The current end.
+    /// The current end, for [`Self::truncate`] and [`Self::split_off`].
     #[inline]
     #[must_use]
     pub const fn mark(&self) -> Mark {
@@ -133,7 +133,7 @@ struct Pieces<'a> {
     /// The number of encoded bytes already returned.
     at: usize,
     kept: std::slice::Iter<'a, Kept>,
-    /// The next kept value.
+    /// The next shared value.
     due: Option<&'a [u8]>,
 }
 

@@ -16,9 +16,9 @@ use super::HandlerResult;
 use crate::pool::{Charge, Pool, Purpose};
 use crate::shared::unread::{reserve_answer, tie};
 
-/// Shorter answers fit into a few packets anyway.
+/// Shorter answers aren't compressed, because they fit into a few packets anyway.
 const COMPRESSED_FROM_BYTES: usize = 4 << 10;
-/// Longer answers are compressed on a separate thread, to keep this one free for other requests.
+/// Longer answers are compressed on a separate thread, to keep the worker free for other requests.
 const AT_ONCE_BYTES_MAX: usize = 64 << 10;
 /// The memory of an encoder.
 const ENCODER_BYTES: usize = 384 << 10;
@@ -32,7 +32,7 @@ pub(crate) fn answer(content_type: &'static str, body: impl Into<Bytes>) -> Resp
     make(content_type, body.into(), None)
 }
 
-/// The same for a page of a listing, which keeps its reservation until it is sent.
+/// Like [`answer`], for a page of a listing. The page keeps its `charge` until it is sent.
 pub(crate) fn page(content_type: &'static str, body: impl Into<Bytes>, charge: Charge) -> Response {
     make(content_type, body.into(), Some(Arc::new(charge)))
 }
@@ -73,7 +73,8 @@ pub(crate) async fn for_client(
     Ok(response)
 }
 
-/// `None` if there is no memory for the second copy. The answer is then sent as it is.
+/// Compresses `plain`. Returns `None` if the pool has no room for the second copy; the answer is then sent
+/// uncompressed.
 async fn compress(pool: &Arc<Pool>, plain: Bytes) -> Option<Vec<u8>> {
     if plain.len() <= AT_ONCE_BYTES_MAX {
         return gzip(&plain);

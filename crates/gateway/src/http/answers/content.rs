@@ -1,4 +1,4 @@
-//! The headers that describe stored content: kept with a PUT, given back with a GET.
+//! The headers that describe stored content. A PUT stores them with the value, and a GET returns them.
 
 use jumpgate_types::api::{ContentType, Error, HeadersJson};
 use warp::http::HeaderMap;
@@ -13,11 +13,11 @@ use crate::shared::Shared;
 /// Prevents a stored page from running scripts.
 const SANDBOX: HeaderValue = HeaderValue::from_static("default-src 'none'; sandbox");
 
-/// Types that can't run scripts in the page's origin. A PDF's scripts have no access to it, and Chrome shows no PDF
-/// in a sandbox.
+/// Content types that can't run scripts in the page's origin, and so get no sandbox. A PDF's scripts have no access to
+/// the origin, and Chrome shows no PDF in a sandbox.
 const INERT: [&[u8]; 4] = [b"application/octet-stream", b"application/json", b"application/pdf", b"text/plain"];
 
-/// The same for whole groups of types. SVG is an exception: it is a document with scripts.
+/// Like [`INERT`], for whole groups of types. SVG is an exception: it is a document with scripts.
 const INERT_KINDS: [&[u8]; 3] = [b"audio/", b"image/", b"video/"];
 
 /// The content type and the other headers to keep with a PUT.
@@ -38,7 +38,7 @@ pub(crate) fn headers_to_store(shared: &Shared, headers: &HeaderMap) -> Result<O
     as_stored(shared, stored.map_err(Problem::bad_request)?)
 }
 
-/// The same for an operation in a batch.
+/// Like [`headers_to_store`], for an operation in a batch.
 pub(crate) fn headers_to_store_of_json(
     shared: &Shared,
     kind: Option<&str>,
@@ -47,9 +47,11 @@ pub(crate) fn headers_to_store_of_json(
     as_stored(shared, ContentType::from_json(kind, headers).map_err(Problem::bad_request)?)
 }
 
-/// If the cluster keeps no headers yet, only the type is stored. A node that knows no cluster can't tell.
+/// Drops all headers but the content type if the cluster's level stores no others. If this node knows no cluster yet, a
+/// write with such headers is refused.
 fn as_stored(shared: &Shared, stored: Option<ContentType>) -> Result<Option<ContentType>, Problem> {
-    // A node learns the level before the cluster, so it is asked in the other order.
+    // A node learns the level before it learns the cluster. So check in the reverse order, or a known cluster could be
+    // paired with an outdated level.
     let is_known = knows_level(shared);
     if keeps_headers(shared) {
         return Ok(stored);

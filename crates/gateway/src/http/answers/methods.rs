@@ -12,7 +12,8 @@ pub(crate) const ONLY_READ: &str = "GET, HEAD, OPTIONS";
 /// The methods of a route that takes only POST.
 pub(crate) const ONLY_POST: &str = "POST, OPTIONS";
 
-/// The answer to OPTIONS, or to a method that isn't in `allowed`, the header `Allow`. `None` if the handler is to answer.
+/// The answer to OPTIONS, or to a method that isn't in `allowed`, which is the value of the header `Allow`. `None` if
+/// the handler should answer.
 pub(crate) fn other_method(method: &Method, allowed: &'static str) -> Option<HandlerResult> {
     if method == Method::OPTIONS {
         return Some(Ok(options(allowed)));

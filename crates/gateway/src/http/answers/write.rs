@@ -21,13 +21,13 @@ const PREFER: HeaderName = HeaderName::from_static("prefer");
 const PREFERENCE_APPLIED: HeaderName = HeaderName::from_static("preference-applied");
 /// The entity tag of the old value in the body. `ETag` is that of the new value.
 const OLD_ETAG: HeaderName = HeaderName::from_static("jumpgate-old-etag");
-/// The write had happened before.
+/// Marks the answer to a write that had already been done under the same idempotency key.
 const REPLAYED: HeaderName = HeaderName::from_static("idempotency-replayed");
 
 /// Returns `value` if the client's `Prefer` header asks for it, otherwise [`Returns::Nothing`].
 ///
 /// # Errors
-/// If values that are being sent take too much memory. After the write it would be too late to refuse.
+/// If unread replies fill their share of the pool. After the write it would be too late to refuse.
 pub(crate) fn returns(shared: &Shared, headers: &HeaderMap, value: Returns) -> Result<Returns, Problem> {
     if !prefers(headers, value) {
         return Ok(Returns::Nothing);
@@ -38,8 +38,8 @@ pub(crate) fn returns(shared: &Shared, headers: &HeaderMap, value: Returns) -> R
     Ok(value)
 }
 
-/// The preference that asks for a value. `return=representation` means the current state, so an old value has another
-/// name: a program could take it for the new one and write it back.
+/// The `Prefer` token that asks for `value`. The old value has a token of its own, because `return=representation`
+/// means the current state: a program could mistake the old value for the new one and write it back.
 const fn preference(value: Returns) -> &'static str {
     match value {
         Returns::Before => "old-value",
@@ -47,7 +47,8 @@ const fn preference(value: Returns) -> &'static str {
     }
 }
 
-/// Whether the first preference of that name is this one. Unknown preferences are ignored, as the RFC requires.
+/// Whether the request's `Prefer` header asks for `value`. Only the first preference of that name counts, and unknown
+/// ones are ignored, as the RFC requires.
 fn prefers(headers: &HeaderMap, value: Returns) -> bool {
     let (wanted, expected) = preference(value).split_once('=').unwrap_or((preference(value), ""));
     let lines = headers.get_all(PREFER).iter().filter_map(|line| line.to_str().ok());
@@ -91,7 +92,7 @@ pub(crate) fn replayed(mut response: Response) -> Response {
 struct Applied {
     version: Version,
     done: Done,
-    /// The number of nodes that hold it.
+    /// The number of nodes that hold the write.
     copies: u8,
 }
 
@@ -122,13 +123,14 @@ fn with_value(
     }
     let old = (returns == Returns::Before).then(|| entity_tag(value.version));
     if returns == Returns::After {
-        // Many clients may ask for one large value at once. They can still read it later.
+        // Many clients may ask for one large value at once. If the pool has no room, the answer leaves the value out; a
+        // GET can still read it.
         let Ok(charged) = shared.sent_values.charge(value.bytes.0) else {
             return Ok(without_value(Applied { version, done, copies }));
         };
         value.bytes.0 = charged;
     } else if value.bytes.len() > UNCOUNTED_BYTES_MAX {
-        // The old value is nowhere else any more.
+        // The old value exists nowhere else, so it is sent even if the pool is full.
         value.bytes.0 = shared.pool.force_answer(value.bytes.len()).attach_to(value.bytes.0);
     }
     let mut response = value_response(value, &Method::GET, &HeaderMap::new(), &Precondition::NONE)?;

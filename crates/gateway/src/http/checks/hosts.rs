@@ -6,8 +6,8 @@
 //!
 //! Health checks and metrics answer under any name, because monitoring uses addresses, container names, or no name.
 //!
-//! A proxy may replace `Host`, and then no page's origin matches it. For an `https` origin the browser itself says
-//! whether the page has the same origin, in `Sec-Fetch-Site`, which pages can't set. A rebound domain has no
+//! A proxy may replace `Host`, and then no page's `Origin` matches the host. For an `https` origin the browser itself
+//! says whether the page has the same origin, in `Sec-Fetch-Site`, which pages can't set. A rebound domain has no
 //! certificate, so it can't use this path.
 
 use std::net::{Ipv4Addr, Ipv6Addr};

@@ -1,4 +1,4 @@
-//! Where a request shows its token, and which role it needs at least.
+//! Finds the token in a request, and the lowest role that the request needs.
 //!
 //! The token is in `Authorization: Bearer …`, or for the feed in `Sec-WebSocket-Protocol: …, bearer.…`.
 

@@ -1,4 +1,4 @@
-//! `/v1/admin/…`: operations.
+//! `/v1/admin/…`: operators' requests that change the cluster.
 //!
 //! | request | body | runs on |
 //! |---|---|---|
@@ -9,9 +9,9 @@
 //! | `POST /v1/admin/init` | `{"without":["n3"]}` | the leader if one is known, else the asked node |
 //! | `POST /v1/admin/unsafe-recover`, `…/delete-set-aside` | none | the asked node |
 //!
-//! An unknown parameter or field is an error, because a misspelled `dry_run` would otherwise run the operation. A
-//! body has to be declared as JSON, which HTML forms can't do. So a page of another origin can't use them to operate
-//! the cluster, even if the browser sends no Origin.
+//! An unknown parameter or field is an error, because a misspelled `dry_run` would otherwise run the operation. A body
+//! has to be declared as JSON, which HTML forms can't do. So a page of another origin can't use a form to operate the
+//! cluster, even if the browser sends no Origin.
 //!
 //! A node that isn't the leader passes the request to the leader's gateway. It redirects the client instead in
 //! `redirect` mode, or if it can't verify the leader's certificate. Without a known leader the request fails at once.
@@ -67,7 +67,7 @@ where
     let action = endpoint.action(&bytes)?;
     refuse_unknown_nodes(shared, &action).await?;
     let leadership = shared.core.leadership();
-    // Only the first leader knows all kept files. A cluster has a key hash once it is founded.
+    // During a founding, only the first leader knows all kept files. A cluster without a key hash isn't founded yet.
     let is_founding = leadership.leader_url.is_some() && shared.core.key_hash().is_none();
     let abandons_kept_files = is_founding && matches!(action, AdminAction::InitForce { .. });
     if (is_for_the_leader(&action) || abandons_kept_files) && !leadership.is_leader {
@@ -223,7 +223,7 @@ fn refuse_forms(call: &Call) -> Result<(), Problem> {
     if lines.all(is_json) { Ok(()) } else { Err(Problem::not_json()) }
 }
 
-/// The same only for web pages, which name their origin. Other clients may send any content type.
+/// Like [`refuse_forms`], but only for web pages, which send `Origin`. Other clients may send any content type.
 pub(super) fn refuse_forms_of_pages(call: &Call) -> Result<(), Problem> {
     if call.headers.contains_key(ORIGIN) { refuse_forms(call) } else { Ok(()) }
 }
@@ -255,7 +255,8 @@ async fn refuse_unknown_nodes(shared: &Shared, action: &AdminAction) -> Result<(
     }
 }
 
-/// Whether the leader has to run it. The others are for times without a leader, and affect the asked process.
+/// Whether the leader has to run `action`. The other actions are for times without a leader, and affect the node that
+/// is asked.
 const fn is_for_the_leader(action: &AdminAction) -> bool {
     match action {
         AdminAction::Transfer { .. }

@@ -1,7 +1,8 @@
-//! `/v1/backup/part` and `/v1/backup/done`, for `jumpgate backup`: the parts of [images](jumpgate_commands::image), and the note that a
-//! backup is complete.
+//! `/v1/backup/part` and `/v1/backup/done`, for `jumpgate backup`. The first returns a part of a partition's
+//! [snapshot](jumpgate_commands::image), and the second records that a backup is complete.
 //!
-//! Both take a form, and need a token that reads all keys. So the machine that keeps backups needs none that can write.
+//! Both routes take a form, and need a token that may read all keys. So the machine that takes backups needs no token
+//! that can write.
 
 use std::str::FromStr;
 use std::sync::Arc;

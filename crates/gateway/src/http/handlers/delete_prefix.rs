@@ -1,8 +1,8 @@
 //! `DELETE /v1/kv?prefix=…`: deletes the keys with a prefix, a page at a time.
 //!
-//! Each request lists one page and deletes exactly the listed versions. It answers how many that were, and a cursor for
-//! the next request. After a failure the cursor points before the first key that failed. If there was no progress, the
-//! answer is that failure.
+//! Each request lists one page and deletes exactly the listed versions. The answer has the number of deleted keys, and
+//! a cursor for the next request. After a failure the cursor points before the first key that failed. If there was no
+//! progress, the answer is that failure.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ use crate::shared::{Arrival, GRACE, Shared, no_quorum, wait};
 const PARAMETERS: [&str; 4] = ["prefix", "limit", "cursor", "timeout"];
 /// Deletes under way at once.
 const DELETES_AT_ONCE: usize = 250;
-/// Only keys of databases are longer.
+/// The most bytes of a key in a cursor. Only keys of databases are longer.
 const CURSOR_BYTES_MAX: usize = 4 * limits::KEY_BYTES_MAX;
 
 pub(crate) async fn handle(shared: &Shared, call: &Call) -> HandlerResult {
@@ -60,11 +60,12 @@ pub(crate) async fn handle(shared: &Shared, call: &Call) -> HandlerResult {
         complete => Some(page.items[complete - 1].key.clone()),
     };
     let is_over = progress.complete == page.items.len() && resume.is_none();
-    // The cursor for "from the start". Many languages treat an empty string as no cursor, so it is NUL, which sorts
-    // before every key with the prefix unless the prefix begins with NUL.
+    // The cursor for "from the start". Many languages treat an empty string as no cursor, so the cursor is a NUL byte,
+    // which sorts before every key with the prefix unless the prefix begins with NUL.
     let beginning = if scope == Scope::Text && prefix.starts_with(b"\0") { &b""[..] } else { b"\0" };
     let resume = resume.as_ref().map_or(beginning, Key::as_bytes);
-    // A long key doesn't fit into a URL. Its beginning sorts before it, and the keys between the two are deleted.
+    // A long key doesn't fit into a URL, so the cursor has only its beginning. That sorts before the key, and the keys
+    // between the two are already deleted.
     let cursor = to_base64(&resume[..resume.len().min(CURSOR_BYTES_MAX)]);
     json(&DeletedJson {
         deleted: progress.deleted,
@@ -77,7 +78,7 @@ pub(crate) async fn handle(shared: &Shared, call: &Call) -> HandlerResult {
 #[derive(Default)]
 struct Progress {
     deleted: u64,
-    /// Keys with a newer value.
+    /// Keys that were not deleted, because they have changed since they were listed.
     changed: u64,
     /// How many keys from the beginning need no other attempt.
     complete: usize,
@@ -123,9 +124,9 @@ impl Progress {
                 self.deleted += 1;
                 None
             }
-            // Another client deleted it, or it expired.
+            // Another client deleted the key, or it expired.
             Ok(Response::NotFound) | Err(Error::PreconditionFailed { current: None }) => None,
-            // After a failure the next request lists it again.
+            // A changed key isn't counted after a failure, because the next request lists it again.
             Err(Error::PreconditionFailed { .. }) => {
                 self.changed += u64::from(is_before_failure);
                 None

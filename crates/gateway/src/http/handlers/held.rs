@@ -1,6 +1,8 @@
-//! GET of `/v1/held`: pages of the jobs that are on their way to workers, so that an export can put them into their lists.
+//! GET of `/v1/held`: lists the jobs that a blocking command has popped but its worker hasn't confirmed, so that an
+//! export can put them back into their lists.
 //!
-//! `/v1/db/{n}/held` has those of one database, and `/v1/binary/held` those of the main key space, whatever their lists' names.
+//! `/v1/db/{n}/held` lists the jobs of one database, and `/v1/binary/held` those of the main key space, also from lists
+//! whose names aren't text.
 
 use jumpgate_types::api::held::{HeldJson, HeldPageJson};
 use jumpgate_types::api::json::to_base64;

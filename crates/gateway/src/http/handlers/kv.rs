@@ -1,4 +1,4 @@
-//! `/v1/kv/{key}`: one value.
+//! `/v1/kv/{key}`: reads, writes and deletes one value.
 
 use bytes::Buf;
 use futures_util::Stream;
@@ -59,10 +59,10 @@ pub(crate) async fn read(shared: &Shared, call: &Call) -> HandlerResult {
     call.confirm(shared)?;
     match answer {
         api::Response::Value(mut value) => {
-            // The client can't tell which copy answered, so every answer to a stale read has the mark.
+            // The client can't tell which copy answered, so every answer to a stale read is marked as stale.
             value.stale |= consistency == Consistency::Stale;
             if let Some(kind) = value.collection() {
-                // Parsing it again spares all other reads a copy of the key.
+                // The key is parsed again here, which saves all other reads a copy of it.
                 return Err(Problem::holds_collection(&key_of(call.path(), usize::MAX)?, kind, &value));
             }
             if call.method != Method::HEAD {
@@ -98,7 +98,7 @@ where
     call.redirect(shared)?;
     let (value, _charge) = body.read(&shared.options, &shared.pool).await?;
     call.confirm(shared)?;
-    // A POST replaces nothing.
+    // A POST only creates, so there is no old value to return.
     let returns =
         if mode == PutMode::Create { Returns::Nothing } else { returns(shared, &call.headers, Returns::Before)? };
     let operation = if returns == Returns::Nothing {

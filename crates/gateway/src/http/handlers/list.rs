@@ -61,7 +61,7 @@ where
     let limit = BodyLimit::Batch(limits::BATCH_BYTES_MIN);
     let (bytes, charge) = body.read_within(limit, &shared.options, &shared.pool).await?;
     let form = std::str::from_utf8(&bytes).map_err(|_| Problem::bad_request("the body is not percent-encoded"))?;
-    // JSON would otherwise count as an unknown parameter, and list everything.
+    // Refuse unknown parameters. Otherwise a JSON body would be ignored as one, and the request would list every key.
     Query(form).only(allowed)?;
     Ok((form.to_owned(), charge))
 }
@@ -115,7 +115,7 @@ pub(crate) struct PageRequest<'a> {
     pub(crate) values: bool,
 }
 
-/// One page of keys. Internal keys are included only if the prefix begins as they do.
+/// One page of keys. Internal keys are included only if the prefix begins with the reserved prefix.
 pub(crate) async fn fetch_page(shared: &Shared, request: PageRequest<'_>, timeout: Duration) -> Result<Page, Problem> {
     let PageRequest { scope, prefix, after, limit, values } = request;
     let list = Operation::List { prefix: Blob::from(scope.stored_prefix(prefix)), after, limit, values };

@@ -1,5 +1,5 @@
-//! What every node answers itself, leader or not: the dashboard, the cluster's state, metrics, health checks, and 404
-//! for unknown paths.
+//! The routes that every node answers itself, leader or not: the dashboard, the cluster's state, metrics, health
+//! checks, and 404 for unknown paths.
 
 use jumpgate_types::api::advice::{self, Damage};
 use jumpgate_types::api::json::{Keyed, to_base64};
@@ -29,7 +29,8 @@ const OPENAPI: &str = "/openapi.json";
 
 const MAP: &str = "/v1/cluster/map";
 
-/// The numbers of the main key space. Every primary has to answer, so they would delay `/v1/cluster` in a failover.
+/// The key counts of the main key space. They have a route of their own, because every primary has to answer, which
+/// would delay `/v1/cluster` during a failover.
 pub(crate) const KEYS: &str = "/v1/cluster/keys";
 
 const LIMITS: &str = "/v1/limits";
@@ -37,7 +38,7 @@ const LIMITS: &str = "/v1/limits";
 /// Whether this node has all its copies. A rolling restart waits for this before the next node.
 const FILLED: &str = "/readyz/copies";
 
-/// Below the root of any scope.
+/// The route that locates a key, below the root of any scope.
 pub(crate) const LOCATE: &str = "/locate/";
 
 /// The answer of `/v1/cluster`.
@@ -51,14 +52,15 @@ struct ClusterJson {
     advice: Vec<String>,
 }
 
-/// This node's Redis clients that wait in one key space.
+/// This node's blocked and subscribed Redis clients in one key space.
 #[derive(Serialize)]
 struct RedisClientsJson {
     /// `None` for the main key space.
     db: Option<u8>,
     blocked: u64,
     subscribers: u64,
-    /// Of the database. One whose workers wait for jobs often has no keys, and is missing from `databases` then.
+    /// The database's partition and nodes. A database whose workers wait for jobs often has no keys, and is then
+    /// missing from `databases`.
     location: Option<Location>,
 }
 
@@ -101,7 +103,7 @@ async fn metrics(shared: &Shared) -> HandlerResult {
     Ok(compress::answer(PROMETHEUS_TEXT, text + &exposition(&[last_backup])))
 }
 
-/// What this node lets the client write, so that an import can be checked beforehand, and how much memory it may use.
+/// The limits of the client's writes, so that an import can be checked beforehand, and this node's memory limits.
 fn limits(shared: &Shared, call: &Call) -> HandlerResult {
     let access = call.grant().to_access();
     let in_force = shared.core.usage().memory_limit_bytes;
@@ -116,7 +118,7 @@ fn limits(shared: &Shared, call: &Call) -> HandlerResult {
 }
 
 async fn cluster(shared: &Shared) -> HandlerResult {
-    // First, so that the status isn't older than it has to be.
+    // The slow requests come first, so that the status is as fresh as possible.
     let (census, backup) = tokio::join!(shared.census(CensusScope::DatabasesAtAnyCopy), shared.last_backup());
     let census = census.unwrap_or_default();
     let status = tokio::time::timeout(STATUS_TIMEOUT, shared.core.status()).await;
@@ -129,7 +131,7 @@ async fn cluster(shared: &Shared) -> HandlerResult {
 }
 
 fn damage(shared: &Shared, status: &ClusterStatus) -> Option<Damage> {
-    // The map is long, and the dashboard asks every second.
+    // Skip the partition map while the cluster is healthy: the map is long, and the dashboard asks every second.
     if status.quorum && status.partitions.lost == 0 {
         return None;
     }

@@ -1,6 +1,7 @@
 //! `/v1/cluster/memory`: how full the cluster is, and how many keys it has evicted. An import asks before and after its work.
 //!
-//! The status has the evictions of only one node, and its sizes are a moment old. So this route asks the primary of every partition.
+//! A node's status has only its own evictions, and its sizes are a moment old. So this route asks the primary of every
+//! partition.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,9 +19,10 @@ use crate::shared::Shared;
 
 pub(crate) const PATH: &str = "/v1/cluster/memory";
 
-/// Long enough for a failover. Partitions without a primary after this time are left out.
+/// How long to wait for primaries: long enough for a failover. Partitions without a primary after this time are left
+/// out.
 const AWAITED_FOR: Duration = Duration::from_secs(2);
-/// The time for each partition that is asked later.
+/// The time-out for each partition that is asked after [`AWAITED_FOR`] has passed.
 const LATE_TIMEOUT: Duration = Duration::from_millis(50);
 const ASKED_AT_ONCE: usize = 64;
 

@@ -1,7 +1,7 @@
 //! `/openapi.json`: the OpenAPI 3.1 description.
 //!
-//! The file describes each route of keys once, for the main key space's text. The routes of databases and binary keys
-//! are derived from those, so that they can't differ.
+//! `openapi.json` describes each route of keys once, for text keys of the main key space. The routes of databases and
+//! binary keys are derived from those, so that they can't differ.
 
 use std::sync::LazyLock;
 

@@ -61,7 +61,7 @@ where
     write::answer(shared, answer, returns)
 }
 
-/// Other types, such as JSON Patch, mean other changes.
+/// Refuses other content types. Types such as JSON Patch mean a different kind of change.
 fn refuse_other_types(headers: &HeaderMap) -> Result<(), Problem> {
     let is_accepted = |line: &warp::http::HeaderValue| {
         let essence = line.to_str().ok().and_then(|text| text.split(';').next()).map(str::trim);

@@ -1,8 +1,9 @@
-//! `/v1/restore`, `/v1/merge` and `/v1/strings/parts`: store collections and strings for imports, or join collections with those
-//! that are there.
+//! `/v1/restore`, `/v1/merge` and `/v1/strings/parts`, for imports: they store collections and strings, or merge
+//! collections into existing ones.
 //!
-//! A value may come in several parts. Those are gathered under a staging key of the same partition, so that the last one
-//! can rename it in one step. The *upload* is the random number in its name. Clients need no permission for that key.
+//! A value may come in several parts. The parts are gathered under a staging key in the same partition, so that the
+//! last part can rename that key in one step. The *upload* is the random number in the staging key's name. Clients need
+//! no permission for that key.
 //!
 //! A merge has a route of its own, because an earlier release would ignore a parameter and replace the key.
 
@@ -39,7 +40,7 @@ use crate::shared::{GRACE, Shared, wait};
 
 /// Parts under way at once.
 const PARTS_AT_ONCE: usize = 64;
-/// Their members. More would keep the workers of a primary and its backups for too long.
+/// The most members in the parts under way. More would occupy the workers of a primary and its backups for too long.
 const MEMBERS_AT_ONCE: usize = 40_000;
 /// The largest body, in percent of the largest field with its value: base64 adds a third.
 const BODY_PERCENT: usize = 150;
@@ -108,7 +109,7 @@ where
         true => body.read_within(limit, &shared.options, &shared.pool).await?,
         false => body.read_json(limit, &shared.options, &shared.pool).await?,
     };
-    // A million members would keep the worker for too long.
+    // Parse on another thread: a million members would block the worker for too long.
     let parse = move || if is_encoded { encoded_part_in(&bytes) } else { parts_in(&bytes, route) };
     let parsed = spawn_blocking(parse).await.map_err(|_| Problem::internal())?;
     let parts = parsed.map_err(Problem::bad_request)?;
@@ -132,7 +133,8 @@ fn parts_in(body: &[u8], route: Route) -> Result<Vec<AnyPart>, String> {
     }
 }
 
-/// Reads a part that is encoded as between nodes. It takes no more memory than the Redis command that has written its member.
+/// Reads a part in the binary encoding that nodes use. Such a part takes no more memory than the Redis command that
+/// wrote its member.
 fn encoded_part_in(body: &[u8]) -> Result<Vec<AnyPart>, String> {
     let (part, deadlines): (Part, Vec<Option<u64>>) =
         codec::decode(body).map_err(|error| format!("the part can't be read: {error}"))?;
@@ -229,13 +231,14 @@ async fn restore(
     Ok(PartResult { result: BatchResultJson { status, ..BatchResultJson::default() }, upload })
 }
 
-/// In the main key space it is an internal key, which listings and feeds leave out.
+/// The key under which the parts of `upload` are gathered. In the main key space it is an internal key, which listings
+/// and feeds leave out.
 fn staging_key(key: &Key, upload: u64) -> Key {
     Key::in_space(key.space(), format!("{STAGING}{upload:016x}").as_bytes()).expect("the name is short")
 }
 
-/// An upload whose staging key is in the partition of `key`. A `{tag}` wouldn't do: not every name can be one, and clusters
-/// that were founded by 0.1.0 have none.
+/// Draws upload numbers until one's staging key is in the partition of `key`. A `{tag}` wouldn't do: not every name can
+/// be a tag, and clusters that were founded by 0.1.0 have no tags.
 async fn new_upload(shared: &Shared, key: &Key) -> Result<u64, Problem> {
     let wanted = partition_of(&*shared.core, key)?;
     for _ in 0..NAMES_TRIED_MAX {
@@ -259,14 +262,15 @@ impl Merge {
         Ok(Self { end, remembers, ledgers: PartitionKeys::default() })
     }
 
-    /// All keys of a request are in one key space.
+    /// The key of the merge's ledger in the partition of `key`. One cache serves the whole request, because all its
+    /// keys are in one key space.
     async fn ledger_of(&self, shared: &Shared, key: &Key) -> Result<Key, Problem> {
         let (core, nth) = (&*shared.core, |nth| ledger_key(key.space(), nth));
         self.ledgers.of(core, partition_of(core, key)?, nth).await?.ok_or_else(Problem::internal)
     }
 }
 
-/// It begins as staging keys do, so exports leave it out.
+/// The `nth` candidate for a ledger's key. It has the prefix of staging keys, so exports leave it out.
 fn ledger_key(space: KeySpace, nth: usize) -> Key {
     Key::in_space(space, format!("{STAGING}merged/{nth}").as_bytes()).expect("the name is short")
 }

@@ -1,6 +1,6 @@
 //! `/v1/search`: lists the keys that match a pattern.
 //!
-//! It is a route of its own, because earlier releases would ignore a parameter of `/v1/kv` and list every key.
+//! This is a route of its own, because earlier releases would ignore a parameter of `/v1/kv` and list every key.
 //!
 //! A request looks at a limited number of keys, however few match. Its cursor says where the next one continues.
 
@@ -79,7 +79,7 @@ async fn search(shared: &Shared, call: &Call, query: Query<'_>) -> HandlerResult
         let request = PageRequest { scope, prefix: &prefix, after: search.after.take(), limit, values: false };
         let left = ends.saturating_duration_since(Instant::now()).max(Duration::from_millis(1));
         let page = fetch_page(shared, request, left).await?;
-        // One long key can take many milliseconds, and the shards run on the workers.
+        // Match on another thread: one long key can take many milliseconds, and the shards run on the workers.
         let thread = Arc::clone(&shared.searches).acquire_owned().await.map_err(|_| Problem::internal())?;
         let examined = tokio::task::spawn_blocking(move || (search.with(page), charge, thread));
         (search, charge, _) = examined.await.map_err(|_| Problem::internal())?;
@@ -98,7 +98,7 @@ async fn search(shared: &Shared, call: &Call, query: Query<'_>) -> HandlerResult
     Ok(response)
 }
 
-/// What one request has found, and the work that it has done.
+/// The matches of one request so far, and the work that it has done.
 struct Search {
     pattern: Pattern,
     limit: usize,

@@ -9,7 +9,7 @@ use super::{Extra, Problem};
 use crate::http::entity_tags::entity_tag;
 use crate::http::headers::{DEGRADED, EXPIRES_IN, STALE, TRUE, TYPE};
 
-/// Longer names get no link. Proxies refuse answers with more than 4 KiB of headers.
+/// The longest key that gets a link in the answer's headers. Proxies refuse answers with more than 4 KiB of headers.
 const LINKED_BYTES_MAX: usize = 1024;
 
 impl Problem {
@@ -30,7 +30,7 @@ impl Problem {
         Self::wrong_type(key, "string", "kv")
     }
 
-    /// The cursor of a page of members has no place in the key's collection.
+    /// The cursor of a page of members doesn't fit the key's collection any more.
     pub(crate) fn replaced() -> Self {
         let detail = "the collection was replaced or rearranged since the last page; begin again without a cursor";
         Self::new(StatusCode::CONFLICT, "replaced", "The collection was replaced", detail.into(), Extra::Nothing)

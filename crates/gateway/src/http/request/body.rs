@@ -23,20 +23,20 @@ use crate::pool::{Charge, Pool, Purpose};
 
 /// The minimum average speed of a body.
 const BYTES_PER_SECOND_MIN: u64 = 16 << 10;
-/// Once so much has arrived, `Content-Length` is believed, and the whole body is charged and allocated. Otherwise many
-/// uploads would each get a part of the memory, and none enough.
+/// Once this much has arrived, `Content-Length` is believed, and the whole body is charged and allocated. Otherwise
+/// many uploads would each get a part of the memory, and none would get enough.
 const CREDIBLE_BYTES: usize = 64 << 10;
 /// The charge for a value, in percent of its size: the body, and its frame to the primary. If this node is the primary,
 /// the body counts as data, and the charge is for the frames to the backups.
 const VALUE_PERCENT: usize = 200;
-/// The same for JSON, which is first copied into texts and then decoded.
+/// The charge for JSON, in percent of its size. JSON is first copied into strings and then decoded.
 const JSON_PERCENT: usize = 250;
-/// Smaller single chunks are copied. A chunk is a slice of the parser's read buffer of up to 64 KiB and keeps all of
-/// it alive; without the copy a value of ten bytes would take the memory of thousands.
+/// A body of one chunk is copied if it is smaller than this. A chunk is a slice of the parser's read buffer of up to 64
+/// KiB and keeps all of it alive; without the copy a value of ten bytes would take the memory of thousands.
 const SHARED_CHUNK_BYTES_MIN: usize = 32 << 10;
 /// How much of a body is discarded after an early answer.
 const LINGER_BYTES_MAX: usize = 64 << 20;
-/// How long that may take.
+/// How long discarding a body may take.
 const LINGER: Duration = Duration::from_secs(5);
 
 /// An unread request body.
@@ -80,7 +80,7 @@ where
         self.collect(Intake::new(limit, VALUE_PERCENT, options, pool)).await
     }
 
-    /// Reads a body of JSON. The charge includes what parsing it will take.
+    /// Reads a body of JSON. The charge includes the memory for parsing it.
     pub(crate) async fn read_json(
         &mut self,
         limit: BodyLimit,
@@ -141,7 +141,8 @@ where
         }
     }
 
-    /// The next bytes of a body that is processed while it arrives; `None` at its end. Only the client's time counts.
+    /// The next bytes of a body that is processed while it arrives; `None` at its end. Only the time spent waiting for
+    /// the client counts against `pace`.
     pub(crate) async fn next(&mut self, pace: &mut Pace) -> Result<Option<Bytes>, Problem> {
         loop {
             let begun = Instant::now();

@@ -29,7 +29,7 @@ pub(crate) struct Call {
     pub(crate) headers: HeaderMap,
     pub(crate) arrival: Arrival,
     grant: Grant,
-    /// Gives the connection after the answer, if the client asks for another protocol.
+    /// Yields the connection after the answer, if the client asks to switch protocols.
     pub(crate) upgrade: Option<OnUpgrade>,
     /// The memory of long headers.
     _charge: Option<Charge>,
@@ -41,7 +41,7 @@ impl Call {
         let mut upgrade = None;
         let headers = if request.headers().contains_key(UPGRADE) {
             upgrade = request.extensions_mut().remove();
-            // warp reads them, too.
+            // Copy the headers, because warp needs them for the WebSocket handshake.
             request.headers().clone()
         } else {
             std::mem::take(request.headers_mut())
@@ -90,7 +90,7 @@ impl Call {
         shared.options.guard.confirm(&self.grant).map_err(Problem::refused)
     }
 
-    /// Refuses preconditions on what has no ETag, with the reason `why`.
+    /// Refuses `If-Match` and `If-None-Match` on a resource that has no ETag, with the reason `why`.
     pub(crate) fn refuse_conditions(&self, why: &'static str) -> Result<(), Problem> {
         let has_condition = [IF_MATCH, IF_NONE_MATCH].iter().any(|name| self.headers.contains_key(name));
         if has_condition { Err(Problem::bad_request(why)) } else { Ok(()) }
@@ -105,14 +105,14 @@ impl Call {
         self.timeout_or(options.timeout_default, options)
     }
 
-    /// The same with another default.
+    /// Like [`Self::timeout`], with another default.
     pub(crate) fn timeout_or(&self, default: Duration, options: &GatewayOptions) -> Result<Duration, Problem> {
         Ok(self.query().duration("timeout")?.unwrap_or(default).min(options.timeout_max))
     }
 
     /// Refuses the request with a redirect if this node is a follower in redirect mode.
     ///
-    /// Without a known leader it refuses only writes and the feed: every node answers reads without a quorum.
+    /// Without a known leader only writes and the feed are refused, because every node answers reads without a quorum.
     pub(crate) fn redirect(&self, shared: &Shared) -> Result<(), Problem> {
         let leadership = shared.core.leadership();
         if leadership.followers != FollowerMode::Redirect || leadership.is_leader {
@@ -171,7 +171,7 @@ pub(crate) fn key_below(route: &str, path: &str, key_bytes_max: usize) -> Result
     key_named(scope, &decoded, key_bytes_max)
 }
 
-/// The key with this name. `key_bytes_max` is the setting, which is for the main key space.
+/// The key with this name. The setting `key_bytes_max` applies only to the main key space.
 #[inline]
 pub(crate) fn key_named(scope: Scope, name: &[u8], key_bytes_max: usize) -> Result<Key, Problem> {
     if name.len() > key_bytes_max && !matches!(scope, Scope::Database(_)) {

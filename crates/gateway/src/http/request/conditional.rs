@@ -4,7 +4,7 @@
 //! unknown tag is valid and matches nothing. Text that is no tag is an error, because a client with a misspelled
 //! condition must not believe that it holds.
 //!
-//! Files also have dates, which count if the request has no tags. Values have none.
+//! Files also have dates, which count if the request has no tags. Values have no dates.
 
 use std::ops::Range;
 use std::time::{Duration, UNIX_EPOCH};
@@ -41,7 +41,7 @@ pub(crate) fn preconditions(headers: &HeaderMap) -> Result<Precondition, Problem
     })
 }
 
-/// The same for files, whose tags are hashes.
+/// Like [`preconditions`], for files, whose tags are hashes.
 pub(crate) fn file_conditions(headers: &HeaderMap) -> Result<Conditions, Problem> {
     let tags = |name, weak| -> Result<Option<Tags>, Problem> {
         let listed = listed(headers, name, |tag| tag.text(weak))?;
@@ -200,7 +200,7 @@ pub(crate) fn selection(headers: &HeaderMap, version: Version, length: usize) ->
     select(headers, |tag| tag.version(Weak::Never) == Some(version), length)
 }
 
-/// The same for a file.
+/// Like [`selection`], for a file.
 pub(crate) fn file_selection(headers: &HeaderMap, etag: &str, length: u64) -> Selection {
     let length = usize::try_from(length).unwrap_or(usize::MAX);
     select(headers, |tag| tag.text(Weak::Never).as_deref() == Some(etag), length)

@@ -1,4 +1,4 @@
-//! Estimates the memory that parsed JSON takes beside its texts. Two bytes, `0,`, can become 32.
+//! Estimates the memory that parsed JSON takes in addition to its strings. The two bytes `0,` can become 32.
 
 /// An object, as a struct or a map.
 const OBJECT_BYTES: usize = 256;
@@ -22,7 +22,7 @@ pub(super) fn structure_bytes(mut json: &[u8]) -> usize {
     bytes
 }
 
-/// What follows the closing quote.
+/// The rest of `json` after the closing quote of the current string.
 fn after_text(mut json: &[u8]) -> &[u8] {
     while let Some(at) = memchr::memchr2(b'"', b'\\', json) {
         if json[at] == b'"' {

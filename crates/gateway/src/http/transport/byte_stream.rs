@@ -1,9 +1,9 @@
 //! The byte stream below the HTTP parser: enforces time-outs and stops ambiguous framing.
 //!
-//! There are three time-outs: for a request's headers from their first byte, for idle connections between requests,
-//! and for unread answers. Their timers are checked only when the socket would block. The time-out of a body is in
-//! `body`, that of the feed in `websocket`. HTTP/2 has its own pings, so only the last time-out applies to it, and also to
-//! each stream (`unread_answers`).
+//! There are three time-outs: for a request's headers from their first byte, for idle connections between requests, and
+//! for unread answers. Their timers are checked only when the socket would block. The time-out of a body is in `body`,
+//! that of the feed in `websocket`. HTTP/2 has its own pings, so only the time-out for unread answers applies to it,
+//! and to each of its streams (`unread_answers`).
 //!
 //! Ambiguous framing (`framing`) is cut at the offending line. The parser gets a NUL byte and the end of the headers
 //! instead, answers 400, and closes. An unsupported transfer coding is also cut there. The headers then end with a
@@ -21,7 +21,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use super::framing::{Phase, Scanner};
 use crate::http::connection::HttpConnection;
 
-/// Invalid in every request.
+/// Bytes that make any request invalid.
 const ILLEGAL: &[u8] = b"\0\r\n\r\n";
 /// The end of the headers of a request with an unsupported transfer coding. A client that sends the marker itself
 /// gets the same answer.
@@ -50,7 +50,7 @@ impl<S> ByteStream<S> {
         let options = &connection.shared.options;
         Self {
             stream,
-            // Twice the parser's limit: the parser itself refuses long headers with 431.
+            // The scanner allows twice the parser's limit, so that the parser itself refuses long headers with 431.
             scanner: Scanner::new(2 * options.head_bytes_max),
             cut: None,
             read_deadline: Some(Instant::now() + options.header_timeout),

@@ -102,7 +102,7 @@ where
     }
 }
 
-/// Over HTTP/2, one connection can have hundreds of requests with long headers.
+/// Charges long headers to the pool. Over HTTP/2, one connection can have hundreds of requests with long headers.
 fn charge_long_head(pool: &Arc<Pool>, request: &Request<Incoming>) -> Result<Option<Charge>, Refusal> {
     if request.version() != Version::HTTP_2 {
         return Ok(None);

@@ -54,7 +54,7 @@ struct Framing {
 pub(crate) struct Ambiguous {
     /// The number of new bytes before the offending line; 0 if that line began earlier.
     pub(crate) clean_bytes: usize,
-    /// The line has an unsupported transfer coding and isn't ambiguous. It is completely behind the clean bytes.
+    /// The line has an unsupported transfer coding, but isn't ambiguous. The whole line comes after the clean bytes.
     pub(crate) is_unsupported_coding: bool,
 }
 

@@ -134,8 +134,8 @@ impl PendingRequest {
 
     fn maybe_log(&self, status: u16, took: Duration) {
         let shared = &self.connection.shared;
-        // Operations take as long as data moves, and the feed waits for all nodes, so neither counts as slow. An
-        // unready node answers health checks with 503, which is no failure.
+        // Operators' requests take as long as data moves, and the feed waits for all nodes, so neither counts as slow.
+        // An unready node answers health checks with 503, which is no failure.
         let is_slow = took >= shared.options.slow_request && !matches!(self.route, Route::Admin | Route::Feed);
         let is_failed = status >= 500 && self.route != Route::Health;
         if is_slow {

@@ -29,10 +29,11 @@ pub(crate) const HEAD_BYTES_MIN: usize = 8 << 10;
 /// Simultaneous requests on one HTTP/2 connection.
 const STREAMS_MAX: u32 = 256;
 
-/// What one stream may queue for a socket that takes nothing.
+/// The most bytes that one HTTP/2 stream may queue while the socket is full.
 const STREAM_BUFFER_BYTES: usize = 64 << 10;
 
-/// How long a spare connection takes requests. Over HTTP/2 no header can end it.
+/// How long a spare connection accepts requests. It needs a timer, because over HTTP/2 no header can close a
+/// connection.
 const SPARE_FOR: Duration = Duration::from_secs(2);
 
 /// The answer to a connection beyond the limit.
@@ -87,7 +88,7 @@ impl Server {
         Self { builder, hosts: Arc::new(Hosts::new(&options.hosts)), origins: Arc::new(origins) }
     }
 
-    /// Serves one connection. A spare one exceeds the limit, and serves only health checks and metrics.
+    /// Serves one connection. A spare connection exceeds the limit, and serves only health checks and metrics.
     pub(crate) async fn serve(
         self: Arc<Self>,
         stream: TcpStream,
@@ -114,8 +115,8 @@ impl Server {
         let served = self.builder.serve_connection_with_upgrades(wire, service);
         tokio::pin!(served);
         let signals = [(&shared.shutdown, Shutdown::Graceful), (&shared.abort, Shutdown::Immediate)];
-        // Polling a cancellation token takes a lock that all connections share. This set polls one only after it was
-        // cancelled.
+        // Polling a cancellation token takes a lock that all connections share. `FuturesUnordered` polls a token only
+        // after it was cancelled.
         let mut shutdowns: FuturesUnordered<_> = signals
             .map(|(token, shutdown)| async move {
                 token.cancelled().await;

@@ -7,8 +7,8 @@
 //!
 //! The last slice of an answer isn't watched.
 //!
-//! Each stream is charged to the pool. One that doesn't fit is reset before its request begins: a refusal would wait for
-//! the client like any other answer.
+//! Each stream is charged to the pool. A stream that doesn't fit is reset before its request begins: a refusal would
+//! wait for the client like any other answer.
 
 use std::cell::Cell;
 use std::pin::Pin;

@@ -1,4 +1,4 @@
-//! Bodies over HTTP/2 whose stream ends without an error before they are complete.
+//! Detects HTTP/2 request bodies that end without an error before they are complete.
 //!
 //! If a proxy loses its client, it may reset the stream with `NO_ERROR`. hyper reports that like the end of the body, and
 //! half a value would be stored. Only [`Body::is_end_stream`] tells the two apart. (Over HTTP/1.1 the parser notices.)
@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 
-/// The body of a request. It fails if its stream was reset, whatever the reason.
+/// The body of a request. Reading it fails if its stream was reset, whatever the reason.
 pub(crate) struct WholeBody {
     inner: Incoming,
     is_http2: bool,

@@ -1,7 +1,7 @@
 //! `/v1/batch` with `"atomic": true`: all changes are done, or none.
 //!
-//! The primary of the keys' partition does all of them in one step. So any problem refuses the whole request, and names
-//! the operation.
+//! The primary of the keys' partition does all changes in one step. So any problem refuses the whole request, and the
+//! error names the operation.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ pub(crate) async fn execute(
     let idempotency = idempotency_of(&call.headers, &operation)?;
     let results = match shared.submit_write(operation, idempotency, call.arrival, timeout).await? {
         Response::Batch { parts, copies } => parts.into_iter().map(|done| result(done, copies)).collect(),
-        // The versions of the single changes aren't remembered.
+        // For a repeated batch, the primary doesn't remember the versions of the single changes.
         Response::Replayed { copies, .. } => {
             let known = BatchResultJson { status: 204, copies: Some(copies), replayed: true, ..Default::default() };
             vec![known; count]

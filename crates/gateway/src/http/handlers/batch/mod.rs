@@ -9,7 +9,7 @@
 //! put a, get b, put a, delete c ─▶ first wave: put a, get b, delete c ─▶ second wave: put a
 //! ```
 //!
-//! If the outcome of a write is unknown, it may still happen later. So no later operation on that key begins.
+//! If the outcome of a write is unknown, the write may still happen later. So no later operation on that key begins.
 //!
 //! `operation` validates operations. `atomic` runs batches with `"atomic": true`.
 
@@ -85,7 +85,7 @@ where
     let mut values = ReadValues { charge: shared.pool.charge(Purpose::Unread), bytes: 0, largest: 0 };
     execute(shared, call, ops, timeout, &mut results, &mut values).await;
     let json = results_json(results);
-    // Writes have happened, so it is too late to refuse.
+    // The writes have happened, so the answer is charged even if the pool is full.
     values.charge.set(json.len());
     Ok(compress::page("application/json", json, values.charge))
 }
@@ -94,12 +94,12 @@ where
 struct ReadValues {
     charge: Charge,
     bytes: usize,
-    /// The size of the largest, even if it was dropped.
+    /// The size of the largest value, even if that was dropped.
     largest: usize,
 }
 
 impl ReadValues {
-    /// Charges the value in `answer`, or drops it.
+    /// Charges the value in `answer` to the pool. If there is no room, the answer becomes an error.
     fn admit(&mut self, answer: Result<Response, Error>) -> Result<Response, Error> {
         if let Ok(Response::Value(value)) = &answer {
             self.largest = self.largest.max(value.bytes.len());
@@ -114,7 +114,8 @@ impl ReadValues {
         Ok(())
     }
 
-    /// Waits for all `answers`, and admits each as it comes. One that is late must not let the others pile up uncounted.
+    /// Waits for all `answers`, and charges each as it arrives. Waiting in order would let the answers behind a late
+    /// one pile up uncharged.
     async fn gather(&mut self, shared: &Shared, answers: Vec<Answer>, ends: Instant, timeout: Duration) -> Vec<Answer> {
         let (mut gathered, mut later) = (Vec::with_capacity(answers.len()), FuturesUnordered::new());
         for (nth, answer) in answers.into_iter().enumerate() {
@@ -209,7 +210,7 @@ async fn execute(
                 } else if let Ok(Response::Value(value)) = &answer
                     && value.bytes.len() > bytes_left
                 {
-                    // It is left out, and a charge can always shrink.
+                    // The value is left out of the answer. Shrinking a charge can't fail.
                     let _ = values.resize(values.bytes - value.bytes.len());
                 }
                 if op.is_write && answer.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown) {
@@ -234,7 +235,8 @@ fn fitting(ops: &[Op], places: &[usize], reads_at_once: usize) -> usize {
     fits.count()
 }
 
-/// Checks the client's permissions, and a write's arrival, when the operation is about to begin.
+/// Checks, just before an operation begins, that the client may do it, and that a write hasn't waited during a pause of
+/// the process.
 fn may(shared: &Shared, call: &Call, op: &Op) -> Result<(), Problem> {
     let needed = if op.is_write { Role::Write } else { Role::Read };
     call.may_key(shared, needed, op.key.name())?;

@@ -13,10 +13,10 @@ use crate::shared::Shared;
 
 /// A validated operation.
 pub(crate) struct Op {
-    /// Its index in the request and in the results.
+    /// The operation's index in the request and in the results.
     pub(crate) index: usize,
     pub(crate) key: Key,
-    /// `None` once it has begun.
+    /// `None` once the operation has begun.
     pub(crate) operation: Option<Operation>,
     pub(crate) idempotency: Option<Idempotency>,
     pub(crate) is_write: bool,

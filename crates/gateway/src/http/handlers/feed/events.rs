@@ -6,11 +6,12 @@
 //!                                               └─ some are gone ─▶ gap ─▶ snapshot ──▶ live ─▶ changes
 //! ```
 //!
-//! The subscription begins first, so it collects what is committed meanwhile. Each part or page is fetched after the
-//! client has taken the previous one, which limits the memory. A client whose next event doesn't fit into the pool is
-//! disconnected, and resumes later.
+//! The subscription begins first, so it collects the changes that are committed during the catch-up. Each part or page
+//! is fetched after the client has taken the previous one, which limits the memory. A client whose next event doesn't
+//! fit into the pool is disconnected, and resumes later.
 //!
-//! Events before `live` have the client's old cursor. If the connection breaks there, the client starts again.
+//! Events before `live` carry the client's old cursor. So if the connection breaks before `live`, the catch-up starts
+//! over.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -77,7 +78,7 @@ impl Parameters {
 pub(crate) enum End {
     /// The subscription ended.
     Feed(FeedEnd),
-    /// The missed changes aren't available now, or the memory for an event isn't.
+    /// The missed changes aren't available now, or the pool has no room for an event. The client should try again.
     Later(String),
     /// The token was removed.
     Revoked,
@@ -224,7 +225,7 @@ impl EventStream {
         }
     }
 
-    /// The event for a change from the subscription. What is longer than a piece is charged until it is sent.
+    /// The event for a change from the subscription. Long values and keys are charged to the pool until they are sent.
     fn on_item(&mut self, item: &FeedItem, cursor: &str) -> Result<Option<EventText>, End> {
         let event = &item.event;
         let was_sent = self.last_sent.get(&event.partition).is_some_and(|last_sent| event.version <= *last_sent);

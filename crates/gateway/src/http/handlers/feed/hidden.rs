@@ -1,7 +1,7 @@
-//! What a viewer that knows no collections is told of them.
+//! Hides collections from clients of the feed that don't know the messages about them.
 //!
-//! To such a viewer, a collection is a key without a value. A change of one may have replaced a string, and doesn't say so.
-//! So the viewer gets a `delete`, unless it was told already that the key has no value.
+//! To such a client, a collection is a key without a value. A change of a collection doesn't say whether it has
+//! replaced a string. So the client gets a `delete`, unless it has already been told that the key has no value.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -10,7 +10,8 @@ use jumpgate_types::api::Key;
 
 use crate::pool::{Charge, Pool, Purpose};
 
-/// The memory for the keys of one viewer. Beyond it, or if the pool is short, all are forgotten, and their deletes come again.
+/// The memory for one client's remembered keys. Beyond this, or if the pool is short, all keys are forgotten, and the
+/// client gets their deletes again.
 const BYTES_MAX: usize = 256 << 10;
 
 /// Keys that have held no string since the viewer got their `delete`.

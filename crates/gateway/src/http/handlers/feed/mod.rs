@@ -1,4 +1,5 @@
-//! The feed of changes: the same `events` over a `websocket` or as server-sent events (`sse`).
+//! The feed of changes over HTTP. `events` produces a client's events, and `websocket` or `sse` (server-sent events)
+//! sends them.
 
 mod events;
 mod hidden;

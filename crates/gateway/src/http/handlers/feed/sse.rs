@@ -11,7 +11,8 @@
 //! ```
 //!
 //! A browser's `EventSource` gives up after any answer other than 200. So if the feed can't begin yet, for example
-//! without a quorum, the stream opens and waits. If the node has no memory for another viewer, the stream has only its end.
+//! without a quorum, the stream opens and waits. If the node has no memory for another viewer, the stream has only the
+//! event `end`.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -43,13 +44,13 @@ const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 const ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 /// Pause before another attempt to begin the feed.
 const AGAIN_AFTER: Duration = Duration::from_millis(500);
-/// Pieces on their way to the socket.
+/// The most pieces that wait for the socket.
 const WAITING_MAX: usize = 1;
 /// The memory of a viewer: the connection's buffer of 64 KiB, and the pieces before it.
 const VIEWER_BYTES: usize = 8 * PIECE_BYTES;
 /// Ends an event.
 const EMPTY_LINE: &[u8] = b"\n\n";
-/// Proxies close connections that are silent for half a minute.
+/// How often an idle stream gets a comment. Proxies close connections that are silent for half a minute.
 const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(15);
 
 pub(crate) async fn handle(connection: &Arc<HttpConnection>, call: &Call) -> HandlerResult {
@@ -144,7 +145,8 @@ async fn serve(
         let event = match next {
             Ok(event) => event,
             Err(end) => {
-                // The client may never read it, and the subscription would keep changes for it.
+                // Drop the subscription first: the client may never read the last event, and changes would pile up
+                // meanwhile.
                 drop(events);
                 shared.abort.run_until_cancelled(sender.send(end_event(&end))).await;
                 return;

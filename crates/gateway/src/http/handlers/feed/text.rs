@@ -1,18 +1,19 @@
 //! The JSON of an event, written a piece at a time.
 //!
-//! A long value is encoded while it is sent. So all viewers share its one copy, and each needs only a small buffer.
+//! A long value is base64-encoded while it is sent. So all clients share one copy of the value, and each needs only a
+//! small buffer.
 
 use bytes::Bytes;
 use jumpgate_types::api::json::{FeedMessage, to_base64};
 
-/// About so much is written at once.
+/// The approximate size of one piece.
 pub(super) const PIECE_BYTES: usize = 16 << 10;
 /// The bytes of a value that make one piece. A multiple of three, so only the last piece has padding.
 pub(super) const VALUE_PIECE_BYTES: usize = PIECE_BYTES / 4 * 3;
-/// It occurs nowhere else, because quotes in texts are escaped.
+/// The placeholder for a long value. It occurs nowhere else in a message, because quotes in strings are escaped.
 const EMPTY_VALUE: &[u8] = br#""value":"""#;
 
-/// What is still to be written of an event.
+/// The part of an event's JSON that hasn't been written yet.
 pub(super) struct EventText {
     pub(super) head: Bytes,
     /// A long value, not yet encoded.
@@ -22,7 +23,7 @@ pub(super) struct EventText {
 }
 
 impl EventText {
-    /// The text of `message`, with `long_value` in the place of its own.
+    /// The text of `message`. A `long_value` replaces the message's own value.
     pub(super) fn new(mut message: FeedMessage, long_value: Option<Bytes>) -> Self {
         if long_value.is_some() {
             message.json.value = Some(String::new());
@@ -47,7 +48,7 @@ impl EventText {
         self.head.len() + self.value.len().div_ceil(3) * 4 + self.tail.len()
     }
 
-    /// The memory that it holds.
+    /// The memory that the event holds.
     pub(super) fn held_bytes(&self) -> usize {
         let cursor = self.cursor.as_ref().map_or(0, String::len);
         size_of::<Self>() + self.head.len() + self.value.len() + self.tail.len() + cursor

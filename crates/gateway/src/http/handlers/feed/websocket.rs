@@ -12,8 +12,8 @@
 //! Every client gets every event. What clients send is ignored, but they must answer pings. A client that reads too
 //! slowly is disconnected with a reason, and never slows down writes.
 //!
-//! The library would copy each message into a buffer that never shrinks. So it only reads, pings and closes, and events
-//! are written past it.
+//! The WebSocket library would copy each message into a buffer that never shrinks. So the library only reads, pings and
+//! closes, and events are written directly to the socket.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +48,7 @@ use crate::shared::unread::reserve_lasting;
 
 const ALLOWED: &str = "GET, OPTIONS";
 
-/// Clients send only pongs and closes.
+/// The largest message from a client. Clients send only pongs and closes.
 const INCOMING_BYTES_MAX: usize = 4 << 10;
 /// Events that are written before a flush.
 const BATCH_EVENTS_MAX: usize = 64;
@@ -96,13 +96,13 @@ pub(crate) async fn handle(connection: &Arc<HttpConnection>, call: &Call, handsh
         let socket =
             WebSocketStream::from_raw_socket(TokioIo::new(upgraded), protocol::Role::Server, Some(config)).await;
         let events = EventStream::new(&connection.shared, subscription, parameters);
-        // The connection is held until here, with its permit. A shutdown waits for it.
+        // This task keeps the connection and its permit until the feed ends. A shutdown waits for that.
         tokio::select! {
             () = Viewer { socket, events, grant }.serve(&connection) => {}
             () = connection.shared.abort.cancelled() => {}
         }
     });
-    // warp only makes the answer: `Call` has taken the upgrade from it.
+    // warp only builds the handshake's answer, because `Call` has already taken the upgrade from the request.
     let mut response = handshake.on_upgrade(|_| async {}).into_response();
     // A page that offers subprotocols, to send its token, rejects an answer that accepts none.
     if token::subprotocols(&call.headers).any(|offered| offered == token::SUBPROTOCOL) {

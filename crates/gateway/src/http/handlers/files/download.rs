@@ -133,7 +133,7 @@ async fn send(
             Some(_) if !shared.options.guard.access().confirms(&grant) => {
                 Err(io::Error::other("the token is not valid any more"))
             }
-            // The last pieces wait for the client after this task has ended.
+            // Each piece holds the charge, because the last pieces still wait for the client after this task has ended.
             Some(piece) => piece.map(|piece| tie(piece, Arc::clone(&charge))).map_err(io::Error::other),
         };
         let is_last = piece.is_err();

@@ -44,7 +44,7 @@ use crate::shared::clock::millis_now;
 use crate::shared::file_store::{CoreStore, LISTED_ENTRY_BYTES};
 
 const ALLOWED: &str = "GET, HEAD, PUT, DELETE, OPTIONS";
-/// The root always exists.
+/// The methods for the root folder, which can't be made or removed.
 const ALLOWED_AT_ROOT: &str = "GET, HEAD, OPTIONS";
 const NO_FOLDER_TAG: &str = "If-Match and If-None-Match are for files: a folder has no ETag";
 
