@@ -1,4 +1,4 @@
-//! Operations: `/v1/admin/…` and the commands that use it.
+//! Operators' requests and their reports: `/v1/admin/…` and the commands that use it.
 //!
 //! Every operation can first be requested as a plan ([`AdminRequest::dry_run`]). Plan and report use the same words.
 //! Nodes are named as in the configuration.

@@ -1,4 +1,5 @@
-//! What is wrong with a cluster, and the command that mends it. `jumpgate status` and the dashboard show the same lines.
+//! Diagnoses what is wrong with a cluster, and names the command that mends it. `jumpgate status` and the dashboard
+//! show the same lines.
 
 mod no_quorum;
 mod short_copies;
@@ -22,7 +23,8 @@ pub struct Damage {
 }
 
 impl Damage {
-    /// The damage by one node's `status` and `map`; `None` if there is none. `databases` has their numbers and locations.
+    /// The damage according to one node's `status` and `map`; `None` if there is none. `databases` yields each
+    /// database's number and location.
     #[must_use]
     pub fn of(
         status: &ClusterStatus,
@@ -43,7 +45,8 @@ impl Damage {
     }
 }
 
-/// A line for each finding and cure; none for a healthy cluster. They contain names and texts of nodes as they are.
+/// A line for each problem and its cure; none for a healthy cluster. Names and texts that come from nodes aren't
+/// escaped.
 #[must_use]
 pub fn lines(answer: &FullStatus) -> Vec<String> {
     let FullStatus { status, kept, journal, .. } = answer;

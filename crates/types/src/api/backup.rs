@@ -10,13 +10,13 @@ pub const LAST_BACKUP: &str = "\u{10FFFF}backup";
 #[serde(default)]
 #[non_exhaustive]
 pub struct LastBackup {
-    /// When it began, in milliseconds since 1970. It has every write that was acknowledged before.
+    /// When the backup began, in milliseconds since 1970. It has every write that was acknowledged before that.
     pub began_at_ms: u64,
     /// The time since then, by the clock of the answering node.
     pub age_ms: u64,
-    /// The number of its keys.
+    /// The number of keys in the backup.
     pub keys: u64,
-    /// The size of its file.
+    /// The size of the backup's file.
     pub bytes: u64,
 }
 
@@ -27,7 +27,7 @@ impl LastBackup {
         Self { began_at_ms, age_ms: 0, keys, bytes }
     }
 
-    /// The same with its age at this time of day.
+    /// This backup with its age at the time `unix_ms`.
     #[must_use]
     pub const fn at(self, unix_ms: u64) -> Self {
         Self { age_ms: unix_ms.saturating_sub(self.began_at_ms), ..self }

@@ -40,7 +40,7 @@ pub struct BatchOpJson {
     /// The required current version, for a put or delete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub if_match: Option<VersionJson>,
-    /// Milliseconds until it expires.
+    /// Milliseconds until the value expires.
     #[serde(default, deserialize_with = "whole_number", skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
     /// A write with this key happens once, however often it is sent.
@@ -78,27 +78,27 @@ impl BatchOpJson {
         Self::of(BatchOpKind::Delete, key)
     }
 
-    /// The same with the name of `key`, for a batch in the key's [scope](super::Scope). Without this, an operation on a key
+    /// Sets the name of `key`, for a batch in the key's [scope](super::Scope). Without this call, an operation on a key
     /// that isn't [text](Key::is_text) names no key, so that it can't change the main key space by mistake.
     #[must_use]
     pub fn keyed(self, key: &Key) -> Keyed<Self> {
         Keyed::new(key, Self { key: text_name(key).to_owned(), ..self })
     }
 
-    /// The same, only if the key has this version.
+    /// Makes the operation happen only if the key has this version.
     #[must_use]
     pub fn if_match(self, version: Version) -> Self {
         Self { if_match: Some(VersionJson::Number(version.0)), ..self }
     }
 
-    /// The same, with a content type and the headers that are kept beside it.
+    /// Sets the content type, and the headers that are stored with it.
     #[must_use]
     pub fn content_type(self, content_type: &ContentType) -> Self {
         let (content_type, headers) = ContentType::to_json(Some(content_type));
         Self { content_type, headers, ..self }
     }
 
-    /// The same, with a time to live.
+    /// Sets a time to live.
     #[must_use]
     pub fn ttl(self, ttl: Duration) -> Self {
         Self { ttl_ms: Some(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1)), ..self }
@@ -180,10 +180,10 @@ pub struct BatchResultJson {
     /// The content type of the value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub content_type: Option<String>,
-    /// The headers it was stored with.
+    /// The headers that the value was stored with.
     #[serde(default, skip_serializing_if = "HeadersJson::is_empty")]
     pub headers: HeadersJson,
-    /// Milliseconds until it expires.
+    /// Milliseconds until the value expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_in_ms: Option<u64>,
     /// The number of nodes that hold a write.
@@ -192,7 +192,7 @@ pub struct BatchResultJson {
     /// The write had happened before, with the same idempotency key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replayed: bool,
-    /// It was read without a quorum.
+    /// The value was read without a quorum.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub degraded: bool,
     /// A failure's name, as in [`super::json::ProblemJson`].
@@ -207,7 +207,7 @@ pub struct BatchResultJson {
 }
 
 impl BatchResultJson {
-    /// Whether it succeeded.
+    /// Whether the operation succeeded.
     #[must_use]
     pub const fn is_done(&self) -> bool {
         matches!(self.status, 200..=299)
@@ -219,7 +219,7 @@ impl BatchResultJson {
 pub struct BatchRequest {
     /// Whether either all operations are to be done or none: `"atomic": true`.
     pub atomic: bool,
-    /// The operations, in order. One with an invalid field value or without a key gives the reason instead.
+    /// The operations, in order. An operation with an invalid field value or without a key is an `Err` with the reason.
     pub ops: Vec<Result<BatchOpJson, String>>,
 }
 

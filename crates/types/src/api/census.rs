@@ -1,4 +1,4 @@
-//! How many keys the cluster holds: for `INFO`, and as the member `databases` of `/v1/cluster`.
+//! A *census* counts the cluster's keys: for `INFO`, and for the member `databases` of `/v1/cluster`.
 
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
@@ -10,7 +10,8 @@ pub enum CensusScope {
     Main,
     /// The databases, by their primaries. Every acknowledged write counts.
     Databases,
-    /// The databases, by the first copy that answers. It may lack the last writes, but a dead primary delays nothing.
+    /// The databases, counted by the first copy that answers. That copy may lack the last writes, but a dead primary
+    /// delays nothing.
     DatabasesAtAnyCopy,
 }
 
@@ -31,7 +32,7 @@ pub struct KeyCounts {
     pub keys: u64,
     /// How many of them have an expiry.
     pub expiring: u64,
-    /// The time that these have left on average.
+    /// The average remaining time to live of the keys with an expiry.
     pub average_ttl_ms: u64,
     /// The memory of one copy.
     pub bytes: u64,
@@ -63,7 +64,7 @@ pub struct DatabaseStatus {
     pub keys: u64,
     /// How many of them have an expiry.
     pub expiring: u64,
-    /// The time that these have left on average.
+    /// The average remaining time to live of the keys with an expiry.
     pub average_ttl_ms: u64,
     /// The memory of one copy.
     pub bytes: u64,
@@ -78,7 +79,7 @@ pub struct DatabaseStatus {
 }
 
 impl DatabaseStatus {
-    /// Its numbers.
+    /// The database's key counts.
     #[must_use]
     pub const fn counts(&self) -> KeyCounts {
         KeyCounts { keys: self.keys, expiring: self.expiring, average_ttl_ms: self.average_ttl_ms, bytes: self.bytes }

@@ -1,6 +1,9 @@
-//! Collections as the rest of the store sees them: a *head*, which is the record of their key, and the keys of their *rows*.
+//! How collections (hashes, lists, sets, sorted sets, streams) appear to the rest of the store. The record under a
+//! collection's key is its *head*. A large collection keeps its members in further records, its *rows*, whose keys are
+//! defined here.
 //!
-//! A head has a content type that no client can give. The crate `jumpgate-collections` knows what its value and the rows mean.
+//! A head has a content type that no client can set. Only the crate `jumpgate-collections` interprets the head's value
+//! and the rows.
 
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
@@ -31,27 +34,28 @@ pub enum CollectionKind {
     Stream,
 }
 
-/// Names the rows of one collection within its partition. It is never used again, and stays when the key is renamed.
+/// Identifies the rows of one collection within its partition. An id is never reused, and stays when the key is
+/// renamed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct CollectionId {
-    /// The key space of its key.
+    /// The key space of the collection's key.
     pub space: KeySpace,
-    /// Its type.
+    /// The collection's type.
     pub kind: CollectionKind,
-    /// About the version with which it got rows.
+    /// A unique number, close to the version at which the collection first got rows.
     pub number: u64,
 }
 
 /// The content types of heads, by kind.
 pub(super) const HEAD_TYPES: [&str; 5] = ["\0hash", "\0list", "\0set", "\0zset", "\0stream"];
-/// That of the head of a long string. Its pieces are rows, under the id of a list.
+/// The content type of a long string's head. The string's pieces are rows, under the id of a list.
 pub(super) const LONG_STRING_TYPE: &str = "\0string";
 
 impl CollectionKind {
     /// All kinds.
     pub const ALL: [Self; 5] = [Self::Hash, Self::List, Self::Set, Self::SortedSet, Self::Stream];
 
-    /// What Redis' `TYPE` calls it.
+    /// The kind's name, as Redis' `TYPE` reports it.
     #[must_use]
     pub const fn name(self) -> &'static str {
         HEAD_TYPES[self as usize].split_at(1).1
@@ -65,7 +69,7 @@ impl CollectionKind {
 }
 
 impl ContentType {
-    /// That of the head of a long string. Since level 4.
+    /// The content type of a long string's head. Since level 4.
     pub const LONG_STRING: Self = Self(Blob::from_static(LONG_STRING_TYPE.as_bytes()));
 
     /// Whether the value is only the head of a long string. Clients get the string, and no content type.
@@ -176,20 +180,20 @@ impl Key {
         Self::joined(&id.prefix(), address)
     }
 
-    /// Stands for all rows of a collection. Its delete removes them for good. It sorts after all rows.
+    /// A key that stands for all rows of a collection: deleting it removes them for good. It sorts after all rows.
     #[must_use]
     pub fn all_rows_of(id: CollectionId) -> Self {
         Self::of_valid(&id.to_bytes(ALL_ROWS))
     }
 
-    /// The arguments of [`Self::of_row`].
+    /// The arguments of [`Self::of_row`], if this is the key of a row.
     #[must_use]
     #[inline]
     pub fn row(&self) -> Option<(CollectionId, &[u8])> {
         if self.is_storable() { None } else { CollectionId::of_row(self.as_bytes()) }
     }
 
-    /// The argument of [`Self::all_rows_of`].
+    /// The argument of [`Self::all_rows_of`], if this is such a key.
     #[must_use]
     #[inline]
     pub fn whole_collection(&self) -> Option<CollectionId> {

@@ -8,8 +8,8 @@
 //! \negzip                                       headers without a content type
 //! ```
 //!
-//! No content type has a line break, so a text without one is a plain content type. Nodes of release 0.1.0 refuse any
-//! other, so gateways store headers only from [`ContentType::HEADERS_SINCE`] on.
+//! No content type has a line break, so a text without one is a plain content type. Nodes of release 0.1.0 refuse a
+//! text with a line break, so gateways store headers only from [`ContentType::HEADERS_SINCE`] on.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,8 @@ use crate::base::{Blob, Level, limits};
 /// The headers by name, in JSON.
 pub type HeadersJson = BTreeMap<String, String>;
 
-/// The headers in the order in which records have them, and the letter that stands for each. A new one needs a new level.
+/// The stored headers in the order in which records have them, and the letter that stands for each. A new header needs
+/// a new level.
 const KEPT: [(&str, char); 4] =
     [("cache-control", 'c'), ("content-disposition", 'd'), ("content-encoding", 'e'), ("content-language", 'l')];
 

@@ -1,8 +1,8 @@
 //! The position of a client in the feed, which it can resume at any node.
 //!
-//! A cursor has a version for each process that has ordered writes, not for each partition. It means that the client
-//! has received everything that this process committed up to the version. "Feed" in `docs/internals/protocol.md` explains why
-//! that suffices. The text form is opaque to clients.
+//! A cursor has a version for each process that has ordered writes, not for each partition. Each version means that the
+//! client has received everything that this process committed up to that version. "Feed" in
+//! `docs/internals/protocol.md` explains why that suffices. The text form is opaque to clients.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -12,7 +12,7 @@ use thiserror::Error;
 use crate::base::{ClusterId, Generation, NodeId, Version};
 use crate::codec;
 
-/// The most places of a cursor: every node, and some processes that ended recently.
+/// The most processes in a cursor: every node, and some processes that ended recently.
 const PLACES_MAX: usize = 192;
 /// The longest text form.
 const TEXT_BYTES_MAX: usize = 8 << 10;
@@ -48,7 +48,8 @@ impl FeedCursor {
         Self { cluster: cluster.0 as u64, generation: generation.0, places: Vec::new() }
     }
 
-    /// Whether it belongs to this cluster and generation. Versions and processes of others mean nothing.
+    /// Whether the cursor belongs to this cluster and generation. Otherwise its versions and processes mean nothing
+    /// here.
     #[must_use]
     pub const fn is_of(&self, cluster: ClusterId, generation: Generation) -> bool {
         self.cluster == cluster.0 as u64 && self.generation == generation.0

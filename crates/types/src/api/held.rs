@@ -15,7 +15,7 @@ pub struct HeldPageJson {
     pub cursor: Option<String>,
 }
 
-/// What one command has popped.
+/// The jobs that one command has popped.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct HeldJson {
     /// The name of the list.
@@ -24,7 +24,7 @@ pub struct HeldJson {
     pub db: Option<u8>,
     /// Whether the jobs came from its left end.
     pub left: bool,
-    /// When, in microseconds since 1970.
+    /// When the jobs were popped, in microseconds since 1970.
     pub popped_at_us: u64,
     /// When the list was to expire, in milliseconds since 1970.
     pub expires_at_ms: Option<u64>,

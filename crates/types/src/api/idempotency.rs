@@ -13,13 +13,13 @@ pub struct IdempotencyKey(pub [u8; 16]);
 /// Identifies the request behind an idempotency key: 64 bits of the BLAKE3 hash of the operation, with an XXH3 hash
 /// of the value.
 ///
-/// It tells a client that it reused a key for another request. A client that constructs a collision deceives only
-/// itself.
+/// A differing fingerprint tells a client that it reused a key for another request. A client that constructs a
+/// collision deceives only itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct Fingerprint(pub u64);
 
 impl Fingerprint {
-    /// For keys that a gateway makes for its own retries. It never uses one for two requests.
+    /// The fingerprint for keys that a gateway makes for its own retries. A gateway never uses a key for two requests.
     pub const OF_GATEWAY: Self = Self(0);
 }
 

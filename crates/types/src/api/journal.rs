@@ -1,4 +1,4 @@
-//! Journals, as the member `journal` of `/v1/cluster` and in `jumpgate status`.
+//! The state of the journals, for the member `journal` of `/v1/cluster` and for `jumpgate status`.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,12 +9,12 @@ use serde::{Deserialize, Serialize};
 pub struct JournalStatus {
     /// The nodes that are up and have a journal.
     pub nodes: Vec<NodeJournal>,
-    /// Every write that is older than the first of these is on a disk, every one older than the second on two, and so on. It is
-    /// empty while some partition is on none.
+    /// Every write older than the first of these ages is on one disk, every write older than the second is on two, and
+    /// so on. Empty while some partition is on no disk.
     pub behind_ms: Vec<u64>,
     /// Set if the cluster was founded with journals, after its nodes had died.
     pub loss_at_start: Option<LossAtStart>,
-    /// Whether it was founded with files that had every acknowledged write.
+    /// Whether the cluster was founded with files that had every acknowledged write.
     pub has_lost_nothing: bool,
 }
 
@@ -25,24 +25,25 @@ pub struct JournalStatus {
 pub struct NodeJournal {
     /// The node's name.
     pub node: String,
-    /// The size of the files that its process has written and still has.
+    /// The size of the files that the node's current process has written and not yet deleted.
     pub bytes: u64,
-    /// The age of its last synced mark; `None` before the first.
+    /// The age of the journal's last synced checkpoint; `None` before the first.
     pub behind_ms: Option<u64>,
-    /// Whether it is writing whole copies.
+    /// Whether the journal is writing snapshots of whole copies.
     pub is_rewriting: bool,
-    /// Why it falls behind; `None` if it is well.
+    /// Why the journal falls behind; `None` if it is healthy.
     pub trouble: Option<String>,
-    /// How many partitions its files have that the cluster has lost.
+    /// How many partitions the cluster has lost that this journal's files still have.
     pub lost_partitions: u32,
 }
 
-/// What the founding of a cluster may have lost.
+/// Which writes the founding of a cluster from journals may have lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct LossAtStart {
-    /// It had every write that was acknowledged before this Unix time; `None` if some partitions were lost, or of unknown age.
+    /// No write acknowledged before this Unix time is missing. `None` if some partitions were lost, or are of unknown
+    /// age.
     pub complete_until_ms: Option<u64>,
 }
 
@@ -56,7 +57,7 @@ impl JournalStatus {
         *self == Self::default()
     }
 
-    /// The same `elapsed_ms` later, if nothing more was synced.
+    /// This status as it will be `elapsed_ms` later, if nothing more is synced.
     #[must_use]
     pub fn aged(mut self, elapsed_ms: u64) -> Self {
         let ages = self.nodes.iter_mut().filter_map(|node| node.behind_ms.as_mut());
@@ -74,7 +75,7 @@ impl NodeJournal {
 }
 
 impl LossAtStart {
-    /// A loss of what came after this Unix time.
+    /// A loss of the writes after this Unix time.
     #[must_use]
     pub const fn new(complete_until_ms: Option<u64>) -> Self {
         Self { complete_until_ms }

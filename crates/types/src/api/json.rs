@@ -45,7 +45,8 @@ pub struct ItemJson {
     pub value: Option<String>,
 }
 
-/// A JSON form whose key may be binary, that is empty or not UTF-8. Then it has `key_base64` instead of `key`.
+/// A JSON form whose key may be *binary*: empty, or not UTF-8. A binary key is written as `key_base64` instead of
+/// `key`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Keyed<T> {
     /// The name of the key, if it is binary.
@@ -58,13 +59,13 @@ pub struct Keyed<T> {
 }
 
 impl<T> Keyed<T> {
-    /// `json`, which was made for `key`.
+    /// Wraps `json`, the JSON form of something about `key`.
     pub fn new(key: &Key, json: T) -> Self {
         let is_binary = !key.is_text() && key.whole_database().is_none() && text_name(key).is_empty();
         Self { binary_key: is_binary.then(|| key.name().to_vec()), json }
     }
 
-    /// `json`, whose key is text or missing.
+    /// Wraps `json`, whose key is text or missing.
     pub const fn text(json: T) -> Self {
         Self { binary_key: None, json }
     }
@@ -122,7 +123,7 @@ pub struct FeedMessage {
 }
 
 impl FeedMessage {
-    /// `json`, which was made for `key`.
+    /// Wraps `json`, a message about `key`.
     #[must_use]
     pub fn new(key: &Key, json: EventJson, collection: Option<CollectionKind>) -> Self {
         let Keyed { binary_key, json } = Keyed::new(key, json);
@@ -150,7 +151,7 @@ impl Keyed<Location> {
     }
 }
 
-/// The field `key`: the name, or nothing if that is binary.
+/// The value of the field `key`: the key's name, or an empty string if the name is binary.
 #[must_use]
 pub fn text_name(key: &Key) -> &str {
     std::str::from_utf8(key.name()).unwrap_or_default()

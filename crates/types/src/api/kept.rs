@@ -1,4 +1,5 @@
-//! Kept data, as the member `kept` of `/v1/cluster` and in `jumpgate status`.
+//! The state of the kept files, which nodes write when all of them stop: the member `kept` of `/v1/cluster`, and
+//! `jumpgate status`.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub struct KeptStatus {
     /// Why the cluster isn't founded, and what an operator can do; `None` unless it waits for nodes or their data.
     pub waiting: Option<String>,
-    /// The nodes that it waits for.
+    /// The nodes that the founding waits for.
     pub waits_for: Vec<String>,
     /// The nodes with files that are set aside.
     pub set_aside: Vec<SetAsideStatus>,
@@ -32,6 +33,6 @@ pub struct SetAsideStatus {
     pub files: u32,
     /// Their size.
     pub bytes: u64,
-    /// Whether they leave no room for the next stop.
+    /// Whether these files leave no room for the file of the next stop.
     pub leave_no_room: bool,
 }

@@ -18,7 +18,8 @@ use crate::base::{Blob, borrow_decode_bytes, decode_bytes, encode_bytes, limits}
 #[derive(Clone)]
 pub struct Key(Form);
 
-/// Keys up to this length need no allocation, and no access to other memory. It makes a key 32 bytes large.
+/// Keys up to this length are stored inline, without an allocation or a pointer to follow. This makes a `Key` 32 bytes
+/// large.
 const INLINE_BYTES_MAX: usize = 30;
 
 #[derive(Clone)]
@@ -36,7 +37,7 @@ enum Form {
 /// with it.
 pub const RESERVED: &str = "\u{10FFFF}";
 
-/// The prefix of the records of uploads. A file can't be deleted without a change of its upload's record.
+/// The prefix of the records that describe uploads. Deleting a file always changes its upload's record.
 pub const UPLOADS: &str = "\u{10FFFF}uploads/";
 
 /// The prefix of the files that clients see. The chunks of a file have internal keys.
@@ -94,7 +95,7 @@ impl Key {
         Self(Form::Inline { length: valid.len() as u8, bytes })
     }
 
-    /// No key has no bytes.
+    /// The first stored byte. Every key has one.
     #[inline]
     pub(super) const fn first_byte(&self) -> u8 {
         match &self.0 {

@@ -1,6 +1,8 @@
-//! Key spaces: the main one, which is spread over all partitions, and databases, which lie in one partition each.
+//! Key spaces: the main key space, which is spread over all partitions, and the databases, which lie in one partition
+//! each.
 //!
-//! Clients give a key a *name* of any bytes. The first of its stored bytes tells the form, because no UTF-8 has such a byte:
+//! Clients give a key a *name* of any bytes. A name that isn't plain text of the main key space is stored behind a
+//! prefix byte that can't occur in UTF-8:
 //!
 //! | stored bytes | form | since |
 //! |---|---|---|
@@ -36,13 +38,13 @@ const GATEWAY_WRITE: u8 = b'w';
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode)]
 pub struct Database(u8);
 
-/// A set of keys. No two of them share a key.
+/// A namespace of keys. The same name means different keys in different key spaces.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub enum KeySpace {
-    /// That of `/v1/kv`, of files, and of the port for clients of Redis Cluster.
+    /// The key space of `/v1/kv`, of files, and of the port for clients of Redis Cluster.
     #[default]
     Main,
-    /// That of a database.
+    /// The key space of a database.
     Database(Database),
 }
 
@@ -51,7 +53,7 @@ impl Database {
     pub const COUNT: u8 = 16;
     /// Database 0, which clients use unless they select another one.
     pub const FIRST: Self = Self(0);
-    /// Holds what `SCRIPT LOAD` has loaded. No client can select it.
+    /// The hidden database for the scripts of `SCRIPT LOAD`. No client can select it.
     pub const SCRIPTS: Self = Self(Self::COUNT);
     /// Holds popped jobs until their clients have them. No client can select it, and each partition has [its own](Key::of_hold).
     pub const HOLDS: Self = Self(Self::COUNT + 1);
@@ -62,12 +64,12 @@ impl Database {
         number.try_into().ok().filter(|number| *number < Self::COUNT).map(Self)
     }
 
-    /// All that clients can select.
+    /// All databases that clients can select.
     pub fn all() -> impl Iterator<Item = Self> {
         (0..Self::COUNT).map(Self)
     }
 
-    /// Whether no client can select it.
+    /// Whether this is an internal database, which no client can select.
     #[must_use]
     pub const fn is_hidden(self) -> bool {
         self.0 >= Self::COUNT
@@ -100,7 +102,7 @@ impl Database {
 }
 
 impl KeySpace {
-    /// The stored bytes with which the main key space's keys begin that are no text.
+    /// The prefix of the stored bytes of the main key space's keys that aren't text.
     pub const BINARY_PREFIX: [u8; 1] = [BINARY];
 
     /// Its database; `None` for the main key space.
@@ -129,7 +131,7 @@ impl Key {
         }
     }
 
-    /// Stands for all keys of `database`. Its delete removes every one of them that is older.
+    /// A key that stands for all keys of `database`: deleting it removes every older key of the database.
     #[must_use]
     pub fn all_of(database: Database) -> Self {
         Self::of_valid(&[INTERNAL, WHOLE_DATABASE, database.0])
@@ -142,14 +144,15 @@ impl Key {
         Database::of_stored(self.as_bytes()).filter(|_| self.as_bytes().starts_with(&[INTERNAL, WHOLE_DATABASE]))
     }
 
-    /// Whether an effect on this key is one on `key`: both are the same, or this is [all of](Self::all_of) its database.
+    /// Whether an effect on this key affects `key`: both are the same, or this key stands for [all of](Self::all_of)
+    /// `key`'s database.
     #[must_use]
     #[inline]
     pub fn covers(&self, key: &Self) -> bool {
         self == key || !self.is_text() && self.whole_database().is_some_and(|it| key.space() == KeySpace::Database(it))
     }
 
-    /// Whether it can have a value. Internal keys such as [`Self::all_of`] and [`Self::of_row`] can't.
+    /// Whether the key can have a value. Internal keys such as [`Self::all_of`] and [`Self::of_row`] can't.
     #[must_use]
     #[inline]
     pub const fn is_storable(&self) -> bool {
@@ -169,7 +172,8 @@ impl Key {
         Some(((both >> 64) as u64, both as u64))
     }
 
-    /// The place in a scan of the remembered write with this gateway and number. It sorts after all other keys.
+    /// The position, in the scan that fills a new copy, of the remembered write with this gateway and number. It sorts
+    /// after all other keys.
     #[must_use]
     pub fn of_gateway_write(gateway: u64, number: u64) -> Self {
         Self::joined(&[INTERNAL, GATEWAY_WRITE], &(u128::from(gateway) << 64 | u128::from(number)).to_be_bytes())
@@ -206,7 +210,7 @@ impl Key {
         Database::of_stored(self.as_bytes()).map_or(KeySpace::Main, KeySpace::Database)
     }
 
-    /// What clients call it.
+    /// The name by which clients know the key.
     #[must_use]
     #[inline]
     pub fn name(&self) -> &[u8] {
@@ -240,7 +244,7 @@ impl Key {
             && (matches!(prefix, [BINARY, ..] | [IN_DATABASE, _, ..]) || bytes.first().is_some_and(|it| *it < BINARY))
     }
 
-    /// The first level at which all nodes know its form.
+    /// The first level at which all nodes know this form of key.
     #[must_use]
     pub const fn level(&self) -> Level {
         if self.is_text() { Level::FIRST } else { Level::THIRD }

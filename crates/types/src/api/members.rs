@@ -1,4 +1,5 @@
-//! The members of collections outside of Redis' protocol: pages that read them, and parts that restore them.
+//! The members of collections outside of Redis' protocol: *pages* for reading a collection, and *parts* for restoring
+//! one.
 //!
 //! Clients get these types as JSON. Between a gateway and a primary they travel encoded, as the argument or the reply of a run.
 
@@ -16,7 +17,7 @@ use crate::codec;
 
 /// The members on a page, or in a part, have at most this size together, unless a single one is larger.
 pub const PAGE_BYTES_MAX: usize = 512 << 10;
-/// The names of the keys under which unfinished restores gather their parts begin with this.
+/// The prefix of the keys under which unfinished restores gather their parts.
 pub const STAGING: &str = "\u{10FFFF}import/";
 
 /// One member of a collection.
@@ -75,15 +76,16 @@ pub enum Order {
 /// Asks for a page of members.
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
 pub struct PageQuery {
-    /// The most members. A collection that lies inside its head is one page nevertheless.
+    /// The most members on the page. A small collection that is stored inside its head is always one page.
     pub limit: u32,
-    /// The order of the first page. A cursor keeps that of its own page.
+    /// The order for the first page. Later pages keep the order of their cursor.
     pub order: Order,
     /// `None` for the first page.
     pub cursor: Option<Cursor>,
 }
 
-/// The first member of the next page. Nodes remember nothing about it, so it holds on any copy and for any time.
+/// Points to the first member of the next page. Nodes keep no state for a cursor, so it is valid on any copy and for
+/// any time.
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
 pub struct Cursor {
     /// [`CollectionId::number`](super::CollectionId::number)
@@ -117,7 +119,7 @@ pub struct MemberPage {
     pub kind: CollectionKind,
     /// The number of all its members.
     pub length: u64,
-    /// The version of its key. If all pages have the same, they are a snapshot.
+    /// The version of the collection's key. If all pages have the same version, they are a consistent snapshot.
     pub version: u64,
     /// Milliseconds until it expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -128,7 +130,7 @@ pub struct MemberPage {
     pub cursor: Option<String>,
 }
 
-/// Members of a collection that is being restored. Its key gets the collection with the last part, or never.
+/// Some members of a collection that is being restored. The collection appears under its key only with the last part.
 #[derive(Clone, Debug, PartialEq, Encode, Decode, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Part {
@@ -140,15 +142,15 @@ pub struct Part {
     /// The number of members in earlier parts.
     #[serde(default)]
     pub offset: u64,
-    /// Without any, and with the offset 0, the part discards its `upload`.
+    /// The members of this part. A part without members and with the offset 0 discards its `upload`.
     pub members: Vec<Member>,
     /// Whether another part follows.
     #[serde(default)]
     pub more: bool,
-    /// That of the first part's result.
+    /// The upload that the first part's result has named.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upload: Option<String>,
-    /// Milliseconds until the collection expires. That of the last part counts.
+    /// Milliseconds until the collection expires. Only the last part's value counts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
     /// Whether a key that exists stays as it is.
@@ -160,7 +162,7 @@ pub struct Part {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PartsJson {
-    /// Each has its own result.
+    /// The parts. Each gets its own result.
     pub parts: Vec<Part>,
 }
 
@@ -177,7 +179,8 @@ pub struct ExpiringPart {
     pub fields_expire_at_ms: Vec<Option<u64>>,
 }
 
-/// Serde can't refuse unknown fields beside flattened ones.
+/// The flat JSON form of [`ExpiringPart`]. It repeats the fields because serde can't refuse unknown fields beside
+/// flattened ones.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ExpiringPartJson {
@@ -284,7 +287,7 @@ impl Member {
         own.into_iter().flatten().chain(stream.into_iter().flat_map(|member| member.strings()))
     }
 
-    /// Its size, with about what JSON adds to the smallest ones.
+    /// The member's size, plus an estimate of its overhead in JSON.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let (around, around_each) = if let Self::Stream(_) = self { (96, 16) } else { (48, 0) };
@@ -315,7 +318,7 @@ pub fn take_page(members: &mut Peekable<impl Iterator<Item = Member>>, limit: us
     page
 }
 
-/// The shortest text that is read as this score again.
+/// The shortest text that parses back to this score.
 #[must_use]
 pub fn score_text(score: f64) -> String {
     let is_plain = score == 0.0 || (1e-5..1e21).contains(&score.abs());
@@ -361,7 +364,7 @@ impl MemberJson {
         json
     }
 
-    /// Takes what it has of a stream.
+    /// Takes the fields that describe a member of a stream, if there are any.
     fn take_stream_member(&mut self) -> Result<Option<StreamMember>, String> {
         let field = |json| match Member::try_from(json)? {
             Member::Field(field, value) => Ok((field, value)),

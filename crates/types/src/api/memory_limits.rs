@@ -1,4 +1,4 @@
-//! A node's limits of memory.
+//! A node's memory limits and the cluster's memory use, as `/v1/limits` and `/v1/cluster/memory` report them.
 
 use std::collections::BTreeMap;
 
@@ -12,14 +12,14 @@ pub struct MemoryLimits {
     pub node: String,
     /// The limit in force for keys, values and their overhead.
     pub data_bytes: u64,
-    /// That limit once the cluster's upgrade is finished; `None` if it stays.
+    /// The limit for data once the cluster's upgrade is finished; `None` if it doesn't change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_bytes_after_upgrade: Option<u64>,
-    /// The memory for all that clients cause.
+    /// The memory for connections, requests and replies.
     pub pool_bytes: u64,
     /// The lowest limit of the machine and the process's cgroups; `None` if it isn't known.
     pub process_bytes: Option<u64>,
-    /// Why the node's setting doesn't fit into that; `None` if it does.
+    /// Why the node's setting doesn't fit into the process's limit; `None` if it fits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }
@@ -37,7 +37,7 @@ impl MemoryLimits {
         Self { node, data_bytes, data_bytes_after_upgrade: None, pool_bytes, process_bytes, warning }
     }
 
-    /// The same while `data_bytes` is in force.
+    /// These limits as they are reported while `data_bytes` is in force.
     #[must_use]
     pub fn with_limit_in_force(self, data_bytes: u64) -> Self {
         let data_bytes_after_upgrade = Some(self.data_bytes).filter(|later| *later != data_bytes);

@@ -1,8 +1,8 @@
 //! The types that all gateways share: requests, answers and errors.
 //!
-//! A gateway (HTTP, WebSocket, FTP, the command line) translates its protocol into a [`Request`], and a [`Response`]
-//! or [`Error`] back. Cores know only these types. Nodes also forward operations in this form, so the types can be
-//! encoded.
+//! A gateway (HTTP, WebSocket, FTP, the command line) translates its protocol into a [`Request`], and a [`Response`] or
+//! [`Error`] back. The node's state machines know only these types. Nodes also forward operations in this form, so the
+//! types can be encoded.
 //!
 //! | file | what it holds |
 //! |---|---|

@@ -102,13 +102,13 @@ pub struct BatchPart {
 /// A change of a value.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Change {
-    /// Lets it expire after so many milliseconds, or never.
+    /// Lets the value expire after this many milliseconds, or never.
     Ttl(Option<u64>),
-    /// Adds this to the number that it holds. A key without a value counts as 0.
+    /// Adds this to the number that the value holds. A key without a value counts as 0.
     Add(Decimal),
     /// Appends these bytes. A key without a value gets only them.
     Append(Blob),
-    /// Replaces it, as [`Operation::Put`] does.
+    /// Replaces the value, as [`Operation::Put`] does.
     Put {
         /// The new value.
         value: Blob,
@@ -119,17 +119,18 @@ pub enum Change {
         /// Whether the key may exist already.
         mode: PutMode,
     },
-    /// Removes it, as [`Operation::Delete`] does.
+    /// Removes the value, as [`Operation::Delete`] does.
     Delete,
-    /// Adds this to the whole number that it holds, as Redis does: it refuses any other text. It has no JSON form.
+    /// Adds this to the whole number that the value holds. As in Redis, any other text is refused. This change has no
+    /// JSON form.
     AddWhole(i64),
-    /// Replaces it, and keeps an expiry exactly. It has no JSON form.
+    /// Replaces the value, and keeps an expiry time exactly. This change has no JSON form.
     Rewrite {
         /// The new value.
         value: Blob,
         /// The type of the value.
         content_type: Option<ContentType>,
-        /// The value expires when that of this key would have. This is the key itself, or another one of the same batch.
+        /// The key whose expiry time the new value gets: the key itself, or another key of the same batch.
         expiry_of: Key,
     },
 }
@@ -146,7 +147,7 @@ impl Change {
         }
     }
 
-    /// The bytes that it brings for the value.
+    /// The bytes that the change stores or appends.
     #[must_use]
     pub const fn value(&self) -> Option<&Blob> {
         match self {

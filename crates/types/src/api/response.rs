@@ -35,9 +35,9 @@ pub enum Response {
     Page(Page),
     /// The write had happened before, with the same idempotency key.
     Replayed {
-        /// The version from then.
+        /// The version that the original write got.
         version: Version,
-        /// What it did.
+        /// What the original write did.
         done: Done,
         /// The number of nodes that hold it.
         copies: u8,

@@ -1,4 +1,4 @@
-//! The sets of keys that HTTP's routes, listings and feeds are about.
+//! A [`Scope`] is the set of keys that an HTTP route, a listing or a feed is about.
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ pub enum Scope {
     /// The main key space's keys that are text: `/v1/kv`.
     #[default]
     Text,
-    /// Its other keys, which are empty or not UTF-8: `/v1/binary/kv`.
+    /// The main key space's other keys, which are empty or not UTF-8: `/v1/binary/kv`.
     Binary,
     /// All keys of a database: `/v1/db/{n}/kv`.
     Database(Database),
@@ -65,7 +65,7 @@ impl Scope {
         if let Self::Database(database) = self { KeySpace::Database(database) } else { KeySpace::Main }
     }
 
-    /// The first level of a cluster that has it.
+    /// The first level at which a cluster has this scope.
     #[must_use]
     pub const fn level(self) -> Level {
         if matches!(self, Self::Text) { Level::FIRST } else { Level::THIRD }
@@ -91,7 +91,8 @@ impl Scope {
     #[must_use]
     pub fn stored_prefix(self, prefix: &[u8]) -> Vec<u8> {
         match self {
-            // No text begins so, and these bytes would select another scope. No key that is listed begins with FF.
+            // No text has such a prefix, and the bytes would select another scope. So list FF, with which no listed key
+            // begins.
             Self::Text if prefix >= &KeySpace::BINARY_PREFIX[..] => vec![u8::MAX],
             Self::Text => prefix.to_vec(),
             Self::Binary => [&KeySpace::BINARY_PREFIX[..], prefix].concat(),

@@ -12,19 +12,19 @@ pub struct FullStatus {
     /// The members that every release has.
     #[serde(flatten)]
     pub status: ClusterStatus,
-    /// Left out if there is nothing to tell.
+    /// The kept files. Left out if there is nothing to tell.
     #[serde(default, skip_serializing_if = "KeptStatus::is_empty")]
     pub kept: KeptStatus,
     /// The databases that have keys. Left out if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub databases: Vec<DatabaseStatus>,
-    /// Left out if there is nothing to tell.
+    /// The journals. Left out if there is nothing to tell.
     #[serde(default, skip_serializing_if = "JournalStatus::is_empty")]
     pub journal: JournalStatus,
-    /// Left out if the cluster knows of none.
+    /// The last backup. Left out if the cluster knows of none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<LastBackup>,
-    /// Left out if there is none.
+    /// The data that no running node has in sync. Left out if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub damage: Option<Damage>,
 }
@@ -36,13 +36,13 @@ impl FullStatus {
         Self { status, kept, databases, journal: JournalStatus::EMPTY, backup: None, damage: None }
     }
 
-    /// The same with the state of the journals.
+    /// Adds the state of the journals.
     #[must_use]
     pub fn with_journal(self, journal: JournalStatus) -> Self {
         Self { journal, ..self }
     }
 
-    /// The same with the last backup.
+    /// Adds the last backup.
     #[must_use]
     pub fn with_backup(self, backup: Option<LastBackup>) -> Self {
         Self { backup, ..self }
@@ -102,7 +102,7 @@ pub struct ClusterStatus {
     pub verification: VerificationStatus,
 }
 
-/// Release 0.1.0 doesn't report it.
+/// The default of `level`, which release 0.1.0 doesn't report.
 const fn first_level() -> u8 {
     1
 }
@@ -112,7 +112,7 @@ const fn first_level() -> u8 {
 pub struct UpgradeStatus {
     /// The next level.
     pub to: u8,
-    /// The nodes that don't speak it yet.
+    /// The nodes that don't support that level yet.
     pub behind: Vec<String>,
 }
 
@@ -257,8 +257,8 @@ pub struct HeldBackStatus {
     pub falls: u32,
     /// The shortest time in milliseconds for which it remains excluded.
     pub left_ms: u64,
-    /// How late it wakes up, in percent of the intended time, if that alone excludes it: it gets hardly any processor
-    /// time.
+    /// How late the node wakes up, in percent of the intended time, if that alone excludes it. Such a node gets hardly
+    /// any processor time.
     pub late_percent: Option<u32>,
 }
 
@@ -351,8 +351,8 @@ pub struct PeerStatus {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// It knows no cluster yet. After a restart, `voter`, `incarnation` and the partitions describe the process before
-    /// it, until a leader lets the new one in.
+    /// The node knows no cluster yet. After a restart, `voter`, `incarnation` and the partitions describe the previous
+    /// process, until a leader lets the new one in.
     #[default]
     Starting,
     /// It receives the log and has no vote.

@@ -1,4 +1,4 @@
-//! What a stream consists of, as the [members](super::members) of its pages. Times are Unix milliseconds.
+//! The parts of a Redis stream, as the [members](super::members) of its pages. Times are Unix milliseconds.
 //!
 //! Pages have the state, the entries, the groups, the consumers and the pending entries, in this order.
 
@@ -27,7 +27,7 @@ pub enum StreamMember {
     Pending(PendingMember),
 }
 
-/// What a stream remembers of entries that may be gone.
+/// The counters of a stream, which also cover entries that are gone.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct StreamState {
@@ -45,7 +45,7 @@ pub struct StreamState {
 pub struct GroupMember {
     /// Its name.
     pub name: Name,
-    /// Entries above this ID are new to it.
+    /// Entries above this ID haven't been delivered to the group.
     pub last_id: StreamId,
     /// How many entries the stream has ever had up to that ID, if that is known.
     pub entries_read: Option<i64>,
@@ -59,9 +59,9 @@ pub struct ConsumerMember {
     pub group: Name,
     /// Its own name.
     pub name: Name,
-    /// When it last asked for entries.
+    /// When the consumer last asked for entries.
     pub seen_ms: i64,
-    /// When it last got any.
+    /// When the consumer last got entries.
     pub active_ms: Option<i64>,
 }
 

@@ -1,4 +1,4 @@
-//! The parts that restore a string, without its runs of zeros. Since level 5.
+//! The parts in which an import restores a string. Long sequences of zero bytes are sent as counts. Since level 5.
 //!
 //! Clients send these types as JSON. Between a gateway and a primary they travel encoded, as the argument of a run.
 
@@ -36,7 +36,7 @@ pub struct StringPart {
     /// The length of the string in earlier parts, with their zeros.
     #[serde(default)]
     pub offset: u64,
-    /// Without any, and with the offset 0, the part discards its `upload`.
+    /// The pieces of this part. A part without pieces and with the offset 0 discards its `upload`.
     pub pieces: Vec<Piece>,
     /// Whether another part follows.
     #[serde(default)]

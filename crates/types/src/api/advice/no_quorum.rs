@@ -2,13 +2,13 @@
 
 use crate::api::{ClusterStatus, NodeJournal, NodeStatus, Role};
 
-/// Whether a new process waits in the place of a voter.
+/// Whether this voter has restarted, and its new process waits to be let in.
 #[must_use]
 pub fn has_restarted(node: &NodeStatus) -> bool {
     node.voter && node.role == Role::Starting && node.last_heard_ms.is_some()
 }
 
-/// Its lines; `None` if there is a quorum, or no cluster yet.
+/// The advice for a cluster without a quorum; `None` if there is a quorum, or no cluster yet.
 pub(super) fn advice(status: &ClusterStatus, journals: &[NodeJournal]) -> Option<String> {
     if status.quorum {
         return None;

@@ -1,4 +1,5 @@
-//! The steps of a blocking command, and the *holds* that keep popped jobs until their client has them.
+//! The steps of a blocking command such as `BLPOP`, and *holds*. A hold is a record that keeps popped jobs until their
+//! client has received them, so that they can be put back if the delivery fails.
 
 use bincode::{Decode, Encode};
 
@@ -14,29 +15,30 @@ const HOLD_PREFIX_BYTES: usize = 3 + size_of::<TicketId>();
 pub struct TicketId {
     /// The gateway's process: a random number.
     pub gateway: u64,
-    /// The command's number there.
+    /// The command's number at that gateway.
     pub number: u64,
 }
 
-/// The place of a client among the waiting ones. The gateway keeps it, so it outlasts a failover.
+/// A client's place in the queue of blocked clients. The gateway keeps the ticket, so the place outlasts a failover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct Ticket {
-    /// When a primary first had nothing for it, in microseconds since 1970. Until then it is [`Self::NEW`].
+    /// When a primary first had nothing for the command, in microseconds since 1970. Until then the value is
+    /// [`Self::NEW`].
     pub since: u64,
     /// The command.
     pub id: TicketId,
 }
 
-/// A step that is alone in its run.
+/// One step of a blocking command. Such a step is alone in its run.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Blocking {
     /// Executes the command once. Answered by [`Tried::into_reply`], or by an error.
     Try {
         /// The command and its client.
         client: BlockedClient,
-        /// Counts the tries of its ticket, from 0.
+        /// The number of this try of the command, from 0.
         number: u32,
-        /// Whether what it pops from a list stays in a [`Hold`].
+        /// Whether jobs that the command pops from a list are kept in a [`Hold`].
         holds: bool,
     },
     /// Changes nothing. Answered by 1 when the command should be tried again, or by 0 after `ms`.
@@ -45,12 +47,12 @@ pub enum Blocking {
         client: BlockedClient,
         /// The longest wait.
         ms: u32,
-        /// Whether the client's own time is over then.
+        /// Whether the client's own time-out ends with this wait.
         is_last: bool,
     },
     /// The client has stopped waiting.
     Leave(TicketId),
-    /// Ends holds. Answered by the number of those that had to stay.
+    /// Ends holds. Answered by the number of holds that could not be ended.
     Settle(Vec<Settlement>),
 }
 
@@ -59,35 +61,36 @@ pub enum Blocking {
 pub struct BlockedClient {
     /// The command.
     pub call: Call,
-    /// Its place.
+    /// The client's place in the queue.
     pub ticket: Ticket,
     /// The node that has its connection.
     pub node: NodeId,
 }
 
-/// The end of a hold.
+/// Ends a hold: its jobs were delivered, or go back to their list.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Settlement {
     /// From [`Key::of_hold`].
     pub hold: Key,
-    /// The [`Hold::try_number`] whose reply the client has got. With `None` the jobs go back.
+    /// The [`Hold::try_number`] whose reply the client has received. With `None` the jobs go back to their list.
     pub delivered: Option<u32>,
 }
 
 /// The value of a hold's record.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Hold {
-    /// The node that has to deliver it. It comes first, so that it can be read alone.
+    /// The node that has to deliver the jobs. This field comes first, so that it can be decoded alone.
     pub node: NodeId,
-    /// The try that has made it. A confirmation names it, because a late try may make another hold with the same key.
+    /// The try that has made the hold. A confirmation names the try, because a late try may make another hold with the
+    /// same key.
     pub try_number: u32,
     /// When the jobs were popped, in microseconds since 1970.
     pub popped_at: u64,
     /// The list.
     pub list: Key,
-    /// When that was to expire, in milliseconds since 1970.
+    /// When the list was to expire, in milliseconds since 1970.
     pub expires_at: Option<u64>,
-    /// Whether they came from its left end.
+    /// Whether the jobs came from the list's left end.
     pub is_left: bool,
     /// The jobs, the outermost first.
     pub jobs: Vec<Blob>,
@@ -100,20 +103,20 @@ pub enum Tried {
     Served {
         /// For the client.
         reply: Reply,
-        /// The [`Hold::try_number`], if a hold has what the reply has.
+        /// The [`Hold::try_number`], if a hold keeps the jobs of the reply.
         held: Option<u32>,
     },
-    /// There is nothing for it yet.
+    /// The command has found nothing yet, and has to wait.
     NotYet {
-        /// Its [`Ticket::since`].
+        /// The command's [`Ticket::since`].
         since: u64,
-        /// The words for further tries, if they are others.
+        /// The command to send in further tries, if it differs from the original.
         words: Option<Words>,
     },
 }
 
 impl Ticket {
-    /// The [`Self::since`] of a command that hasn't waited yet. It is behind all others.
+    /// The [`Self::since`] of a command that hasn't waited yet. It sorts behind all other tickets.
     pub const NEW: u64 = u64::MAX;
 }
 
@@ -144,7 +147,7 @@ impl Tried {
         if let [Reply::NullList, Reply::Number(since), ..] = items[..] { Some(since as u64) } else { None }
     }
 
-    /// Its form among the replies of a run.
+    /// Encodes this result as one of the replies of a run.
     #[must_use]
     pub fn into_reply(self) -> Reply {
         Reply::List(match self {

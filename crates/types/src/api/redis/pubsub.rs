@@ -1,11 +1,11 @@
-//! Publish and subscribe: what writes publish, and what clients subscribe to.
+//! The types of publish and subscribe: messages, keyspace notifications, and subscriptions.
 
 use bincode::{Decode, Encode};
 
 use crate::api::Key;
 use crate::base::Blob;
 
-/// What a write publishes. It is replicated with the write, and delivered after the commit.
+/// A message or notification that a write publishes. It is replicated with the write, and delivered after the commit.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Publication {
     /// Of `PUBLISH` or `SPUBLISH`.
@@ -17,7 +17,8 @@ pub enum Publication {
 /// A message for the subscribers of a channel.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Message {
-    /// Whether it is for a shard channel. Those have names of their own, and no pattern matches them.
+    /// Whether the message is for a shard channel. Shard channels have their own namespace, and no pattern matches
+    /// them.
     pub is_sharded: bool,
     /// The channel's name.
     pub channel: Blob,
@@ -25,10 +26,10 @@ pub struct Message {
     pub payload: Blob,
 }
 
-/// What has happened to a key.
+/// A keyspace notification: an event that has happened to a key.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct KeyEvent {
-    /// By this, `notify-keyspace-events` selects it.
+    /// The class by which `notify-keyspace-events` selects the event.
     pub class: EventClass,
     /// Redis' name for it, such as `lpush`. From level 4 on, a zero byte and the number of its [author](Self::by) may follow.
     pub name: Blob,
@@ -50,11 +51,11 @@ pub enum TopicKind {
 /// How many clients of one node subscribe to a channel or pattern.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct TopicCount {
-    /// What it is.
+    /// Whether the topic is a channel, a pattern or a shard channel.
     pub kind: TopicKind,
-    /// Its name.
+    /// The channel's name, or the pattern.
     pub name: Blob,
-    /// 0 after the last one has left.
+    /// The number of subscribers; 0 after the last has left.
     pub subscribers: u32,
 }
 
@@ -73,9 +74,9 @@ pub enum Coverage {
 /// What a node's core tells its subscribers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Delivery {
-    /// It is committed. Those of a partition come once, and in their order.
+    /// A committed publication. The publications of a partition come once, and in order.
     Publication(Publication),
-    /// Of these kinds, none that is published from now on is missed without a [`Self::Cut`].
+    /// From now on, no publication within this coverage is missed without a [`Self::Cut`].
     Live(Coverage),
     /// Publications may be missing, so the subscribers must be disconnected. Nothing is live any more.
     Cut,
@@ -100,13 +101,13 @@ impl Publication {
 }
 
 impl KeyEvent {
-    /// The same with the number of the client that has caused it, for `CLIENT TRACKING … NOLOOP`.
+    /// Adds the number of the client that has caused the event, for `CLIENT TRACKING … NOLOOP`.
     #[must_use]
     pub fn by(self, author: u64) -> Self {
         Self { name: [&self.name[..], &[0], &author.to_le_bytes()].concat().into(), ..self }
     }
 
-    /// Takes that number out of its name.
+    /// Removes the number that [`Self::by`] has added to the name, and returns it.
     pub fn take_author(&mut self) -> Option<u64> {
         let ([name @ .., 0], author) = self.name.split_last_chunk()? else { return None };
         let author = u64::from_le_bytes(*author);

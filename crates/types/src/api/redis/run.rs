@@ -1,4 +1,5 @@
-//! A run: the next commands of one connection for one partition. Its primary executes them in their order.
+//! A *run* is a batch of Redis commands: the next commands of one connection for one partition. The partition's primary
+//! executes them in order.
 
 use std::sync::Arc;
 
@@ -11,38 +12,40 @@ use crate::base::{Blob, Epoch, Version};
 /// The SHA-1 hash of a script's text.
 pub type Digest = [u8; 20];
 
-/// Steps for the primary of one partition. It executes at least the first, and replicates their changes as a whole.
+/// Steps for the primary of one partition. The primary executes at least the first step, and replicates the changes of
+/// the executed steps as a whole.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Run {
-    /// Any key of the partition. The commands name keys of its key space.
+    /// Any key of the partition, by which the run is routed. The commands name keys of this key's key space.
     pub key: Key,
-    /// In the client's order.
+    /// The steps, in the client's order.
     pub steps: Vec<Step>,
     /// What the client may do. Only the primary sees which keys a script uses.
     pub access: Access,
     /// The client's protocol, for the results of scripts.
     pub protocol: Protocol,
-    /// The gateway will never again send a run with a lower number. So their replies needn't be kept.
+    /// The gateway will never again send a run with a lower number than this, so the primary needn't keep the replies
+    /// of those runs.
     pub settled: u64,
 }
 
-/// What a run is to the primary.
+/// Tells the primary whether a run is a read, a first attempt or a repeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Attempt {
-    /// It only reads, and has no idempotency key.
+    /// The run only reads, and has no idempotency key.
     Read,
     /// No earlier attempt was executed, or ever will be.
     First,
     /// An earlier attempt may have been executed, or may still arrive.
     Repeat,
-    /// The same, but it must not be executed now: it may have killed the last primary. If it wasn't executed, it never
-    /// will be, and has no replies.
+    /// Like [`Self::Repeat`], but only asks for the stored replies: the run must not be executed now, because it may
+    /// have killed the last primary. If it wasn't executed before, it never will be, and has no replies.
     LookUp,
     /// A node without a quorum asks a surviving copy for [`Self::Read`].
     Degraded,
 }
 
-/// What is done wholly or not at all, and has one reply.
+/// A part of a run that is done wholly or not at all, and has one reply.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Step {
     /// One command or script.
@@ -72,7 +75,7 @@ pub struct Call {
 /// A script. It travels with each call, so that a new primary needn't know it.
 #[derive(Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Script {
-    /// That of the text.
+    /// The digest of the text.
     pub digest: Digest,
     /// The source code.
     pub text: Blob,
@@ -90,9 +93,10 @@ pub struct Watch {
 /// The state of a key at `WATCH`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Seen {
-    /// It had a value of this version.
+    /// The key had a value of this version.
     Version(Version),
-    /// It was missing. It has no version then, so the primary notes deletes to see a key that came and went.
+    /// The key was missing. A missing key has no version, so the primary records deletes to notice a key that came and
+    /// went.
     Missing {
         /// The epoch of that primary.
         epoch: Epoch,
@@ -104,26 +108,28 @@ pub enum Seen {
 /// The permissions of a client.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Access {
-    /// Whether it may change keys.
+    /// Whether the client may change keys.
     pub may_write: bool,
-    /// Whether it may empty a database.
+    /// Whether the client may empty a database.
     pub may_flush: bool,
-    /// The names of its keys begin with one of these. Empty if it reaches all keys.
+    /// The client may use only keys whose names begin with one of these. Empty if it may use all keys.
     pub prefixes: Vec<Blob>,
 }
 
 /// The answer to a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct RunReplies {
-    /// Those of the first steps. The others weren't executed, and the gateway sends them in its next run.
+    /// The replies of the first steps. The remaining steps weren't executed, and the gateway sends them in its next
+    /// run.
     pub replies: Arc<Vec<Reply>>,
-    /// The number of nodes that hold its changes; 0 without changes.
+    /// The number of nodes that hold the run's changes; 0 without changes.
     pub copies: u8,
     /// Reads that have found their key.
     pub hits: u32,
-    /// Reads that haven't.
+    /// Reads that haven't found their key.
     pub misses: u32,
-    /// There is no quorum, and a surviving copy has answered. It has no replies if the first step is too long for that.
+    /// There is no quorum, and a surviving copy has answered. `replies` is empty if the first step is too long for such
+    /// a read.
     pub degraded: bool,
 }
 
@@ -187,7 +193,7 @@ impl Seen {
         if let Self::Version(version) = self { Some(version) } else { None }
     }
 
-    /// Its form in the reply to [`Step::Watch`].
+    /// Encodes this state for the reply to [`Step::Watch`].
     #[must_use]
     pub fn to_reply(self) -> Reply {
         match self {
@@ -213,10 +219,10 @@ impl Seen {
 }
 
 impl Access {
-    /// That of a cluster without tokens.
+    /// Full access, as in a cluster without tokens.
     pub const ALL: Self = Self { may_write: true, may_flush: true, prefixes: Vec::new() };
 
-    /// Whether the client reaches the key with this name, and so all whose names begin with it.
+    /// Whether the client may use the key with this name, and so all keys whose names begin with it.
     #[must_use]
     pub fn reaches(&self, name: &[u8]) -> bool {
         self.prefixes.is_empty() || self.prefixes.iter().any(|prefix| name.starts_with(prefix))

@@ -59,7 +59,7 @@ impl<W: AsRef<[u8]>> FromIterator<W> for Words {
             start..bytes.len() as u32
         };
         let ranges = words.into_iter().map(add).collect();
-        // A large value shares the buffer for as long as it is stored.
+        // Spare capacity would stay allocated, because a large value shares this buffer for as long as it is stored.
         bytes.shrink_to_fit();
         Self { bytes: bytes.into(), ranges }
     }
