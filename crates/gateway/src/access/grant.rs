@@ -54,7 +54,7 @@ pub(super) struct Token {
     pub(super) role: Role,
     /// Empty if the token reaches every key.
     pub(super) prefixes: Vec<Vec<u8>>,
-    /// For a password, a hash of its slow hash, which no token has.
+    /// The token's hash. For a password it is derived from the slow hash, so that no token can match it.
     pub(super) hash: blake3::Hash,
 }
 
@@ -156,7 +156,7 @@ impl Grant {
         }
     }
 
-    /// The same permissions, for the primary that executes a client's commands.
+    /// These permissions in the form that travels with a run to the primary.
     #[must_use]
     pub fn to_access(&self) -> Access {
         let prefixes = match &self.0 {

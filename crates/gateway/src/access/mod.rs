@@ -1,8 +1,8 @@
 //! Access control: tokens with roles and key prefixes.
 //!
-//! A client shows a *token*, a random secret. The tokens file has one line for each, with its hash, so that reading
-//! the file gives no access. A *password* is a token that a person has chosen, and so has a slow hash. A token has a
-//! [`Role`], and may be limited to some prefixes of keys:
+//! A client shows a *token*, a random secret. The tokens file has one line for each token, with only its hash, so that
+//! reading the file gives no access. A *password* is a token that a person has chosen, and so has a slow hash. A token
+//! has a [`Role`], and may be limited to some prefixes of keys:
 //!
 //! | role | reads | writes | operates the cluster |
 //! |---|---|---|---|
@@ -34,8 +34,8 @@
 //!
 //! # Not included
 //!
-//! Files, clocks and addresses come from the server and from [`crate::Guard`]. Tokens don't expire; an operator removes their
-//! line.
+//! This module reads no files, clocks or addresses: those come from the server and from [`crate::Guard`]. Tokens don't
+//! expire; an operator removes their line.
 
 mod grant;
 mod password;

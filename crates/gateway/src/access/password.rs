@@ -4,9 +4,9 @@ use std::fmt;
 
 use argon2::{ARGON2ID_IDENT, Argon2, Params, PasswordHasher as _, PasswordVerifier as _, Version};
 
-/// How such a hash begins.
+/// The prefix of an Argon2 hash.
 pub(super) const PREFIX: &str = "$argon2";
-/// The highest costs that a node takes: the memory of RFC 9106's second recommendation, and thrice its passes.
+/// The highest costs that a node accepts: the memory of RFC 9106's second recommendation, and three times its passes.
 const MEMORY_KIB_MAX: u32 = 64 << 10;
 const PASSES_MAX: u32 = 9;
 
@@ -21,7 +21,7 @@ impl PasswordHash {
         hash.map(|hash| hash.to_string()).map_err(|error| format!("the password can't be hashed: {error}"))
     }
 
-    /// The error repeats nothing of `text`.
+    /// Parses a hash. The error quotes nothing of `text`, which may be a secret.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let is_whole = |hash: &argon2::PasswordHash| {
             let is_known = hash.algorithm == ARGON2ID_IDENT && hash.version == Some(Version::V0x13.into());

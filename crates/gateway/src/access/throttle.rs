@@ -75,7 +75,7 @@ impl Throttle {
         (!left.is_zero()).then_some(left)
     }
 
-    /// How many more failures block `peer`.
+    /// How many more failures it takes to block `peer`.
     pub(crate) fn failures_left(&self, peer: Peer, now: Instant) -> usize {
         let failures = self.peers.get(&peer).filter(|failures| now.since(failures.last) < CALM);
         FAILURES_MAX.saturating_sub(failures.map_or(0, |failures| failures.count)).into()

@@ -46,7 +46,7 @@ const PASSWORDS_MAX: usize = 16;
 pub struct Access {
     /// `None` is open access.
     tokens: Option<Vec<Arc<Token>>>,
-    /// Those of them that are passwords, in the order of the file.
+    /// The tokens that are passwords, in the order of the file.
     passwords: Vec<(Arc<Token>, PasswordHash)>,
 }
 
@@ -67,7 +67,7 @@ pub enum Refusal {
 pub struct TokensError {
     /// The line, counted from 1.
     pub line: usize,
-    /// The problem and its solution. It repeats nothing from the line.
+    /// The problem and its solution. The text quotes nothing from the line, which may hold a secret.
     pub problem: String,
 }
 
@@ -154,8 +154,8 @@ impl Access {
             .ok_or(Refusal::Unknown)
     }
 
-    /// The permissions of the first line with this password. This takes tens of milliseconds for each password in the file, so
-    /// call it on no thread of a runtime.
+    /// The permissions of the first line with this password. This takes tens of milliseconds for each password in the
+    /// file, so don't call it on an async runtime's thread.
     #[must_use]
     pub fn verify_password(&self, password: &[u8]) -> Option<Grant> {
         let (token, _) = self.passwords.iter().find(|(_, hash)| hash.matches(password))?;
@@ -196,8 +196,8 @@ impl Access {
     }
 }
 
-/// Finds a token by its hash. The search compares the first eight bytes, which could be measured but lead to no
-/// token. The final comparison takes constant time.
+/// Finds a token by its hash. The binary search compares the first eight bytes. Its timing could leak them, but bytes
+/// of a hash don't reveal a token. The final comparison takes constant time.
 fn find<'a>(tokens: &'a [Arc<Token>], hash: &blake3::Hash) -> Option<&'a Arc<Token>> {
     let start = |hash: &blake3::Hash| hash.as_bytes().first_chunk::<8>().copied().unwrap_or_default();
     let wanted = start(hash);
@@ -205,7 +205,8 @@ fn find<'a>(tokens: &'a [Arc<Token>], hash: &blake3::Hash) -> Option<&'a Arc<Tok
     tokens[from..].iter().take_while(|token| start(&token.hash) == wanted).find(|token| token.hash == *hash)
 }
 
-/// The hash under which a token with this SHA-256 is found. It is derived, so that no line of the other kind matches it.
+/// The hash under which a token with this SHA-256 is found. It is a derived key, so that no `blake3:` line can match
+/// it.
 fn of_sha256(digest: &[u8]) -> blake3::Hash {
     blake3::derive_key("jumpgate: the SHA-256 of a token", digest).into()
 }
@@ -219,7 +220,7 @@ fn parse_line(line: &str) -> Result<(Token, Option<PasswordHash>), String> {
     if !is_name(name) {
         return Err("its name is invalid; write 1 to 64 letters, digits, dots, hyphens or underscores".to_owned());
     }
-    // The error repeats no words, because one may be a token in the wrong place.
+    // The error quotes no word of the line, because a word may be a token in the wrong place.
     let role: Role = role.parse().map_err(|_| "its second word is no role; write read, write or admin".to_owned())?;
     let password = hash.starts_with(password::PREFIX).then(|| PasswordHash::parse(hash)).transpose()?;
     let hash = match password {

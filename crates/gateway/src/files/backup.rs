@@ -1,5 +1,5 @@
-//! Which values a full export needs of files. Manifests come first and chunks last, so files may appear, disappear and
-//! change in between.
+//! Decides which chunks and upload records a full export needs for its files. An export reads manifests first and
+//! chunks last, so files may appear, disappear and change in between.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ impl Backup {
         key.starts_with(PREFIX)
     }
 
-    /// This value is in the export. If it is a manifest, its chunks must follow.
+    /// Notes that this value is in the export. If it is a manifest, its chunks must follow.
     pub fn add(&mut self, key: &str, value: &[u8], content_type: Option<&ContentType>) {
         let segments = Manifest::read(value, content_type).map(|manifest| manifest.segments).unwrap_or_default();
         for segment in segments {
@@ -32,8 +32,8 @@ impl Backup {
         }
     }
 
-    /// Whether the export needs the value under this reserved key. If no file of the export uses it, its file is newer,
-    /// deleted or replaced. After an import, nothing would ever delete such a chunk.
+    /// Whether the export needs the value under this reserved key. A chunk that no exported file uses belongs to a
+    /// newer, deleted or replaced file. It is left out, because after an import nothing would ever delete it.
     pub fn takes(&mut self, key: &str) -> bool {
         if let Some(upload) = UploadId::of_record(key) {
             return self.uploads.contains_key(&upload);
@@ -44,8 +44,8 @@ impl Backup {
         true
     }
 
-    /// The keys of the file whose upload has this record, if that is complete and no manifest names it. The file has come, gone or
-    /// moved between the reading of the two.
+    /// If `key` is the record of a settled upload that no exported manifest names, returns the keys of the files in
+    /// that record. Such a file was created, deleted or moved between the reading of the manifests and of the record.
     #[must_use]
     pub fn unnamed(&self, key: &str, value: &[u8]) -> Vec<String> {
         let is_unnamed = UploadId::of_record(key).is_some_and(|upload| !self.uploads.contains_key(&upload));

@@ -1,6 +1,6 @@
-//! Finds chunks that belong to no file, and deletes them.
+//! The garbage collector for files: finds chunks that belong to no file, and deletes them.
 //!
-//! Only the leader does this. If two nodes do it for a moment, the compare-and-set of each claim lets one of them win.
+//! Only the leader collects. If two nodes do so for a moment, the compare-and-set of each claim lets one of them win.
 //! The documentation of [`super`] explains why no chunk in use is ever deleted.
 
 use std::collections::BTreeMap;
@@ -27,11 +27,11 @@ const RETIRED_GRACE: Duration = Duration::from_secs(60);
 const PAGE_KEYS: u32 = 1000;
 /// The most uploads in one round; the others wait for the next.
 const UPLOADS_MAX: usize = 1000;
-/// The settled records that a round checks. A client may have deleted their manifests by their keys.
+/// How many settled records a round checks. They need checks because a client may have deleted their manifests by key.
 const SETTLED_CHECKED: usize = 100;
 /// The upper limit of that number, which grows while rounds find records without a manifest.
 const SETTLED_CHECKED_MAX: usize = 100 * SETTLED_CHECKED;
-/// The most uploads that are watched at once. Later ones are found when these are done.
+/// The most uploads that are watched at once. Further uploads are found when these are done.
 const WATCHED_MAX: usize = 100_000;
 
 const _: () = assert!(RENEW_AFTER.as_secs() * 4 < UPLOAD_GRACE.as_secs());
@@ -46,11 +46,11 @@ struct StoredRecord {
 /// Watches records that aren't settled.
 #[derive(Debug)]
 pub struct Collector {
-    /// The version of each, and since when it has it, by this collector's own clock.
+    /// The version of each watched record, and since when the record has had it, by this collector's own clock.
     watched: BTreeMap<UploadId, (Version, Instant)>,
     /// The last settled record that was checked; `None` before the first.
     checked: Option<UploadId>,
-    /// How many the next round checks.
+    /// How many settled records the next round checks.
     checks: usize,
 }
 
@@ -126,7 +126,7 @@ impl Collector {
             }
         }
         self.watched = seen;
-        // After the last one, begin again.
+        // After the last settled record, the next round starts from the first again.
         self.checked = settled.last().filter(|_| settled.len() == self.checks).map(|last| last.upload);
         Ok((due, settled))
     }
@@ -164,7 +164,7 @@ async fn find_again<S: Store>(
             None => record.become_state(State::Retired),
         };
         let (bytes, kind) = next.to_value();
-        // If another operation has changed the record, that is newer.
+        // If another operation has changed the record meanwhile, that change is newer and wins.
         store_client.set(upload.key(), bytes, kind, Some(version)).await?;
     }
     Ok(())
@@ -199,7 +199,7 @@ async fn remove<S: Store>(
     if store_client.set(upload.key(), bytes, kind, Some(version)).await? == CasResult::Conflict {
         return Ok(false);
     }
-    // Only what is read after the claim counts: from now on no rename adds another path.
+    // Read the record again after the claim, because only from then on can no rename add another path.
     let Some((claimed, version)) = record::read(store_client, upload).await?.filter(|(record, _)| *record == claim)
     else {
         return Ok(false);

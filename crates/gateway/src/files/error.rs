@@ -15,7 +15,7 @@ pub enum FileError {
     /// There is no such file, or no such folder.
     #[error("there is no such file or folder")]
     NotFound,
-    /// An existing or missing file or folder forbids it.
+    /// The operation conflicts with an existing or a missing file or folder.
     #[error("{0}")]
     Conflict(String),
     /// Only an empty folder can be removed.

@@ -16,7 +16,8 @@ use super::store::{self, Store, StoreClient};
 const PAGE_KEYS_MIN: usize = 16;
 const PAGE_KEYS_MAX: usize = 1000;
 
-/// A page ends early once its files consist of so many uploads. Appends can make a manifest 500 times as large as usual.
+/// A page ends early once its files consist of this many uploads. Appends can make a manifest 500 times as large as
+/// usual.
 const PAGE_SEGMENTS_MAX: usize = 2 * PAGE_ITEMS_MAX;
 
 /// A file or subfolder in a listing.
@@ -38,7 +39,7 @@ pub struct Listing {
     pub entries: Vec<FolderEntry>,
     /// Where the next page starts; none after the last page.
     pub next: Option<String>,
-    /// It was read without a quorum.
+    /// The page was read without a quorum.
     pub degraded: bool,
 }
 
@@ -119,8 +120,8 @@ fn found(prefix: &Key, item: &Item) -> Option<FolderEntry> {
             Some(FolderEntry { name: name.to_owned(), file: Some(manifest), folder_ms: None })
         }
     }
-    // The folder's own marker has no name. Skip names that no path can have, which were not stored through this tree: a
-    // line break would make two lines, and a page could not end there.
+    // The folder's own marker has no name. Also skip invalid names, which a client has stored directly by key: a line
+    // break would make two lines, and a page could not end at such a name.
     .filter(|found| {
         let path = &item.key.as_bytes()[PREFIX.len()..];
         !found.name.is_empty() && TreePath::new(path, KEY_BYTES_MAX).is_ok()
@@ -134,7 +135,8 @@ impl Listing {
     }
 }
 
-/// All keys of a folder follow each other.
+/// Whether both entries are the same subfolder. All keys of a folder are adjacent, so comparing with the last entry is
+/// enough.
 fn is_same_folder(last: &FolderEntry, found: &FolderEntry) -> bool {
     last.file.is_none() && found.file.is_none() && last.name == found.name
 }

@@ -30,7 +30,7 @@ pub struct Manifest {
     /// The other headers that the client gave.
     #[serde(default, skip_serializing_if = "HeadersJson::is_empty")]
     pub headers: HeadersJson,
-    /// When it was written, in milliseconds since 1970, by the clock of the writing node.
+    /// When the file was written, in milliseconds since 1970, by the clock of the writing node.
     pub modified_ms: u64,
     /// The uploads that make up the file. None if it is empty.
     pub segments: Vec<Segment>,
@@ -39,7 +39,7 @@ pub struct Manifest {
 /// The part of a file that one upload wrote.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Segment {
-    /// Names its chunks and its record.
+    /// The upload's id, which names its chunks and its record.
     pub upload: UploadId,
     /// The size in bytes, never zero.
     pub size: u64,
@@ -63,7 +63,7 @@ pub struct Entry {
     pub manifest: Manifest,
     /// The version of the manifest.
     pub version: Version,
-    /// It was read without a quorum: the newest version that the survivors know.
+    /// The manifest was read without a quorum: it is the newest version that the surviving copies know.
     pub degraded: bool,
 }
 
@@ -107,7 +107,7 @@ impl Manifest {
         (json(self), content_type(FILE_TYPE))
     }
 
-    /// The manifest in a stored value; none if it is something else, or impossible.
+    /// The manifest in a stored value; `None` if the value is something else, or inconsistent.
     pub(super) fn read(bytes: &[u8], kind: Option<&ContentType>) -> Option<Self> {
         if kind.map(ContentType::as_str) != Some(FILE_TYPE) {
             return None;
@@ -116,7 +116,7 @@ impl Manifest {
         manifest.is_sound().then_some(manifest)
     }
 
-    /// Whether the manifest is possible. Any client may have written it.
+    /// Whether the manifest is consistent. Any client may have written it.
     fn is_sound(&self) -> bool {
         let is_hash = |text: &String| text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         let is_segment = |it: &Segment| {
@@ -173,7 +173,7 @@ pub struct Conditions {
     pub if_match: Option<Tags>,
     /// The tag must not match.
     pub if_none_match: Option<Tags>,
-    /// It must not be newer than this, in seconds since 1970. Without a file this condition is ignored.
+    /// The file must not be newer than this, in seconds since 1970. Without a file this condition is ignored.
     pub unmodified_since: Option<u64>,
 }
 

@@ -1,8 +1,8 @@
-//! Files of any size, as values of the store: the one tree that HTTP and FTP show.
+//! Files of any size, stored as values. HTTP and FTP show the same tree of files.
 //!
-//! A value has a size limit and travels in one frame. A file has none. So it is stored as *chunks*, values under keys
-//! of their own, and a *manifest*, one value that names the chunks. The manifest is written last, by a compare-and-set.
-//! So a reader finds the old file or the new one, and never a mixture.
+//! A value has a size limit and travels in one frame. A file has no such limit. So it is stored as *chunks*, values
+//! under keys of their own, and a *manifest*, one value that names the chunks. The manifest is written last, by a
+//! compare-and-set. So a reader finds the old file or the new one, and never a mixture.
 //!
 //! | key | holds |
 //! |---|---|
@@ -31,19 +31,19 @@
 //!    its record now and then, to show that it is alive.
 //! 2. `finish` marks the uploads of the existing file as retired, writes the manifest by compare-and-set, and settles its own
 //!    record. A crash in between leaves a record that isn't settled.
-//! 3. The [`Collector`] runs on the leader. It watches records that aren't settled. If one *has not changed* for long enough,
-//!    it claims it (`Deleting`, by compare-and-set) and checks every path in it. It deletes the chunks only if no manifest
-//!    there names the upload; otherwise it settles the record. It needs only its own clock, so a machine with a wrong clock
-//!    can't make it delete an upload in progress.
+//! 3. The [`Collector`] runs on the leader, and watches records that aren't settled. If a record *has not changed* for
+//!    long enough, the collector claims it (`Deleting`, by compare-and-set) and checks every path in it. The chunks are
+//!    deleted only if no manifest at those paths names the upload; otherwise the record is settled. The collector needs
+//!    only its own clock, so a machine with a wrong clock can't make it delete an upload in progress.
 //! 4. A rename writes the second path into the records *before* the second manifest, and gives up if a record is being
 //!    deleted. No chunk is copied. The first path is removed from a record only if nothing else has changed it since.
 //!    Otherwise the record becomes `Retired`, and a collector finds out where the upload is used.
 //!
 //! A client may also delete or move a manifest by its key. So each round checks some of the settled records, too. If no
-//! manifest names an upload where its record says, the collector looks through all of them.
+//! manifest names an upload where its record says, the collector searches all manifests.
 //!
-//! So the chunks of a replaced file stay for at least a minute, and readers have that long to finish. A slower one gets
-//! [`FileError::Changed`].
+//! So the chunks of a replaced file stay for at least a minute, and readers have that long to finish. A slower reader
+//! gets [`FileError::Changed`].
 //!
 //! # How it runs
 //!
@@ -112,8 +112,8 @@ pub use {FolderEntry as Found, StoreClient as Asker};
 /// clients still need only a few hundred MiB.
 pub const IN_FLIGHT_MAX: usize = 4;
 
-/// The size of a chunk, unless `[limits] value` is smaller. A quarter of it would take four times as many requests.
-/// Four times as much would make slow clients wait and take more memory for each.
+/// The size of a chunk, unless `[limits] value` is smaller. Smaller chunks would take more requests. Larger chunks
+/// would make slow clients wait, and take more memory for each client.
 pub const CHUNK_BYTES: usize = 512 << 10;
 
 /// The most bytes of a file: far more than a cluster holds, and few enough that no sum of sizes overflows.

@@ -1,4 +1,4 @@
-//! Paths of the tree, checked when they come in, and their keys.
+//! Paths of files and folders: their validation, and their keys.
 //!
 //! A path is what a person types: names between slashes. It is checked and never corrected, because two spellings of
 //! one file could have two different permissions. If a protocol has its own rules, such as `CWD ..` in FTP, its adapter
@@ -46,9 +46,9 @@ pub struct FolderPath(String);
 /// The path of a file or a folder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TreePath {
-    /// It has no slash at its end.
+    /// A path without a slash at its end.
     File(FilePath),
-    /// It has one, or is empty.
+    /// A path with a slash at its end, or the empty path.
     Folder(FolderPath),
 }
 
@@ -87,10 +87,10 @@ impl TreePath {
         })
     }
 
-    /// The path as a file's.
+    /// Converts to a file's path.
     ///
     /// # Errors
-    /// If it is a folder's.
+    /// If this is a folder's path.
     pub fn file(self) -> Result<FilePath, PathError> {
         match self {
             Self::File(path) => Ok(path),
@@ -98,7 +98,7 @@ impl TreePath {
         }
     }
 
-    /// The path as a folder's, with or without the slash.
+    /// Converts to a folder's path, whether or not this path ends with a slash.
     #[must_use]
     pub fn folder(self) -> FolderPath {
         match self {

@@ -29,37 +29,37 @@ pub(super) const ATTEMPTS_MAX: usize = 16;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) state: State,
-    /// The paths whose manifests may name it.
+    /// The paths whose manifests may name the upload.
     pub(super) paths: Vec<String>,
     /// Counts changes, so that even one that alters nothing else is visible.
     #[serde(default)]
     pub(super) beat: u64,
-    /// Another upload was to replace the file that begins with this one.
+    /// Set if another upload has begun to replace the file whose first segment is this upload.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) replacing: Option<Replacing>,
 }
 
-/// What is known of an upload that was to replace a file.
+/// The state of an upload that has begun to replace a file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Replacing {
-    /// It is under way, or its node has failed or couldn't note that it broke.
+    /// The upload is under way, or its node has failed or couldn't record that it broke.
     Begun {
         /// The address of its client.
         client: String,
-        /// When, in milliseconds since 1970, by that node's clock.
+        /// When the upload began, in milliseconds since 1970, by its node's clock.
         at_ms: u64,
     },
-    /// Its node saw it break.
+    /// The upload's node saw it break.
     Broken {
         /// The address of its client.
         client: String,
-        /// When, in milliseconds since 1970, by that node's clock.
+        /// When the upload broke, in milliseconds since 1970, by its node's clock.
         at_ms: u64,
     },
 }
 
-/// The states are explained in [`super`].
+/// The state of an upload. [`super`] explains the states.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum State {
@@ -135,7 +135,8 @@ impl Record {
 /// Merges an imported record with `present`, the cluster's own, which may know other paths. Returns `None` while the
 /// chunks are being deleted.
 ///
-/// Both may lack the file's path, if it has moved since the manifest was exported. A collector finds it.
+/// Both records may lack the file's path, if the file has moved since the manifest was exported. A collector then finds
+/// the path.
 #[must_use]
 pub fn imported_record(imported: &[u8], present: Option<&[u8]>) -> Option<Blob> {
     let Some(record) = Record::read(imported) else { return Some(Blob::from(imported)) };
@@ -192,7 +193,7 @@ pub(super) async fn change<S: Store>(
     Err(FileError::Busy)
 }
 
-/// The file at `from` will move to `to`: the record of `upload` names both from now on.
+/// Begins a rename from `from` to `to`: the record of `upload` names both paths from now on.
 pub(super) async fn begin_move<S: Store>(
     store_client: &mut StoreClient<S>,
     upload: UploadId,
@@ -218,7 +219,8 @@ pub(super) async fn begin_move<S: Store>(
     Err(FileError::Busy)
 }
 
-/// The file is at `to`. `is_moved` says that this rename has also removed it from its old path.
+/// Ends a rename whose file is now at `to`. `is_moved` says that this rename has also removed the file from its old
+/// path.
 ///
 /// The old path is removed from the record only if no other operation can be about to use the upload there or
 /// elsewhere: the record had only that path before, and has not changed since [`begin_move`] wrote it. Otherwise two
@@ -226,7 +228,7 @@ pub(super) async fn begin_move<S: Store>(
 ///
 /// 1. One goes from `b` to `c`, the other from `b` to `a`. The record names all three paths.
 /// 2. Both write their manifests, at `c` and `a`, and one of them removes the one at `b`.
-/// 3. That one makes the record name only `a`, so `c` is forgotten.
+/// 3. That rename makes the record name only `a`, so `c` is forgotten.
 /// 4. The file `a` is replaced. A collector checks `a`, finds no use of the upload, and deletes the chunks of `c`.
 ///
 /// In all other cases a collector checks every path once nothing changes the record any more.
@@ -252,15 +254,15 @@ pub(super) async fn end_move<S: Store>(
     .await
 }
 
-/// After this, the file at `path` may no longer name `upload`.
+/// Marks `upload` as retired, before the file at `path` stops naming it.
 pub(super) async fn retire<S: Store>(
     store_client: &mut StoreClient<S>,
     upload: UploadId,
     path: &FilePath,
 ) -> Result<(), FileError> {
     change(store_client, upload, |record| match record {
-        // The collector that deletes it has checked its paths before this change, and must check again. Until then no
-        // rename may use the upload, because its chunks may disappear.
+        // The collector that is deleting the upload has checked its paths before this change, and must check again.
+        // Until then no rename may use the upload, because its chunks may disappear.
         Some(record) if record.state == State::Deleting => record.with_path(path).map(Some),
         Some(record) => record.with_path(path).map(|record| Some(record.become_state(State::Retired))),
         None => Ok(Some(Record::new(State::Retired, path))),
@@ -268,7 +270,8 @@ pub(super) async fn retire<S: Store>(
     .await
 }
 
-/// The file at `path` names `upload` now. [`FileError::Changed`] if its chunks are gone or will be.
+/// Records that the file at `path` names `upload` now. Fails with [`FileError::Changed`] if the chunks are gone or
+/// being deleted.
 pub(super) async fn settle<S: Store>(
     store_client: &mut StoreClient<S>,
     upload: UploadId,

@@ -3,12 +3,12 @@
 //! A broken upload changes nothing, but FTP clients expect its first part under the name:
 //!
 //! 1. A client begins to replace a file, and its session breaks.
-//! 2. It connects again, maybe to another node, and asks for the size. It gets that of the old file.
-//! 3. It sends the new file from there on, and the result would begin with the old bytes.
+//! 2. The client connects again, maybe to another node, and asks for the size. It gets the size of the old file.
+//! 3. The client sends the new file from that offset on, and the result would begin with the old bytes.
 //!
-//! The note is written before the first byte is taken, because the node may be what fails. It is in the record of the old
-//! file's first upload, so it survives appends and goes when the file is replaced, renamed or deleted. An empty file has
-//! no record and needs none. Earlier releases ignore the note.
+//! The note is written before the first byte is accepted, because the node itself may fail. The note is in the record
+//! of the old file's first upload, so it survives appends, and disappears when the file is replaced, renamed or
+//! deleted. An empty file has no record and needs no note. Earlier releases ignore the note.
 
 use super::record::{self, Record, Replacing, State};
 use super::store::{Store, StoreClient};

@@ -1,4 +1,4 @@
-//! How this module uses the store.
+//! The [`Store`] on which files are kept, and the reads and compare-and-sets that operations on files send to it.
 
 use jumpgate_types::api::{
     Consistency, ContentType, Done, Error, Idempotency, Key, Match, Operation, Page, Precondition, PutMode, Response,
@@ -46,7 +46,7 @@ pub(super) enum CasResult {
 }
 
 impl<S: Store> StoreClient<S> {
-    /// For one operation. `nonce` is random and used for nothing else.
+    /// A client for one operation. `nonce` must be random and used for nothing else.
     #[must_use]
     pub const fn new(store: S, key_bytes_max: usize, nonce: u128) -> Self {
         Self { store, key_bytes_max, nonce, writes: 0 }
@@ -157,7 +157,7 @@ pub(super) async fn delete_chunk<S: Store>(store: S, key: Key) -> Result<(), Fil
     }
 }
 
-/// The error if it isn't known whether something exists.
+/// The error for a lookup that finds nothing while there is no quorum: the file or folder may exist anyway.
 pub(super) fn unknown() -> FileError {
     Error::NoQuorum("the surviving nodes know no such file or folder".to_owned()).into()
 }

@@ -256,14 +256,14 @@ async fn move_marker<S: Store>(
     store_client.unset(old.key(), value.version).await.map(|_| ())
 }
 
-/// Moves a manifest. The order makes sure that after a crash the file has its old name, or both, and that its chunks always
-/// have a record that knows where to look:
+/// Moves a manifest. The order of the steps ensures that after a crash the file has its old name, or both names, and
+/// that its uploads' records list every path that may use them:
 ///
-/// 1. Each upload's record names both paths. If one is being deleted, the rename fails.
+/// 1. Each upload's record names both paths. If an upload is being deleted, the rename fails.
 /// 2. The old manifest must be unchanged.
 /// 3. The uploads of an existing file with the new name are retired, and its manifest is replaced.
-/// 4. Every record must still name the new path, and none may be deleted. Otherwise this process stood still for so long that
-///    a collector came by, and the new name is removed again.
+/// 4. Every record must still name the new path, and none may be deleted. Otherwise this process was paused for so long
+///    that a collector has claimed the upload, and the new name is removed again.
 /// 5. The old manifest is deleted, unless a newer file has been written there. If another rename was faster, the file keeps the
 ///    new names of both.
 /// 6. The old path is removed from the records ([`record::end_move`]), unless something else has changed them.
@@ -298,7 +298,7 @@ async fn rename_file<S: Store>(
     }
     let is_moved = store_client.unset(from.key(), entry.version).await? != CasResult::Conflict;
     for moving in moves {
-        // A tidier record saves a collector some work; nothing depends on it.
+        // Errors are ignored: a tidier record only saves a collector some work.
         let _ = record::end_move(store_client, moving, to, is_moved).await;
     }
     Ok(())

@@ -22,11 +22,11 @@ pub(super) const RENEW_AFTER: Duration = Duration::from_secs(120);
 /// Where the uploaded bytes go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Placement {
-    /// They replace the file.
+    /// The bytes replace the file.
     Replace,
-    /// They are appended to the file, however long it is.
+    /// The bytes are appended to the file, however long it is.
     Append,
-    /// They are appended to the file, which must have this size.
+    /// The bytes are appended to the file, which must have this size.
     AppendAt(u64),
 }
 
@@ -167,13 +167,13 @@ impl<S: Store> Upload<S> {
         if self.chunker.size() == 0 {
             let _ = self.forget().await;
         } else if record::settle(&mut self.store_client, self.id, &self.path).await == Err(FileError::Changed) {
-            // This process stood still for minutes, and a collector took the upload for abandoned. So this is an error.
+            // This process was paused for minutes, and a collector took the upload for abandoned.
             return Err(FileError::Changed);
         }
         Ok(written)
     }
 
-    /// Stores the last bytes. [`Self::finish`] does this, too; before it, the upload can still be abandoned.
+    /// Stores the last bytes. [`Self::finish`] does this too, but after this call the upload can still be abandoned.
     ///
     /// # Errors
     /// If the store refuses.
@@ -225,7 +225,7 @@ impl<S: Store> Upload<S> {
         }
         record::change(&mut self.store_client, self.id, |record| match record {
             Some(record) if record.state == State::Uploading => Ok(Some(record.become_state(State::Uploading))),
-            // A collector took it for abandoned, so its chunks may be gone.
+            // A collector took the upload for abandoned, so its chunks may be gone.
             _ => Err(FileError::Busy),
         })
         .await?;

@@ -40,7 +40,7 @@ pub(super) fn absolute(path: &str) -> String {
     format!("/{}", path.trim_end_matches('/'))
 }
 
-/// The same in quotes, as RFC 959 requires for some replies (appendix II).
+/// The absolute path in quotes, as RFC 959 requires for some replies (appendix II).
 pub(super) fn quoted(path: &str) -> String {
     format!("\"{}\"", absolute(path).replace('"', "\"\""))
 }

@@ -1,4 +1,4 @@
-//! Data connections.
+//! FTP's data connections, in passive mode: one for each transfer or listing.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -62,7 +62,7 @@ async fn accept(listener: TcpListener, peer: IpAddr) -> io::Result<TcpStream> {
         loop {
             match listener.accept().await? {
                 (client, from) if from.ip() == peer => return Ok(client),
-                // Other clients neither get the connection nor block it.
+                // A connection from another address is dropped, and the wait goes on.
                 (_, from) => tracing::debug!(%from, %peer, "a data connection is another client's"),
             }
         }

@@ -13,8 +13,8 @@
 //!
 //! # Not supported
 //!
-//! Active mode (PORT, EPRT), because a client could make the server connect to other machines. REST for uploads,
-//! except at the end of a file that no upload was to replace. Line ends are never translated.
+//! Active mode (PORT, EPRT), because a client could make the server connect to other machines. REST for uploads, except
+//! at the end of a file, and only if no unfinished upload was replacing that file. Line ends are never translated.
 
 mod command;
 mod data;
@@ -97,7 +97,7 @@ struct Server {
     pool: Arc<Pool>,
     transfers: Arc<Semaphore>,
     replacements: Replacements,
-    /// Finish current transfers.
+    /// Cancelled when sessions should finish their current transfers and end.
     shutdown: CancellationToken,
 }
 

@@ -1,6 +1,7 @@
 //! The files that sessions of this node are replacing now.
 //!
-//! The note on an old file doesn't say whether its upload still runs. Only the node that runs it knows.
+//! The note that [`crate::files`] keeps on a file that is being replaced doesn't say whether the upload still runs.
+//! Only the node that runs the upload knows.
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 

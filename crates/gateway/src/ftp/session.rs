@@ -33,7 +33,8 @@ use crate::shared::unread::reserve_answer;
 
 /// The longest line, several times the longest path.
 const LINE_BYTES_MAX: usize = 16 << 10;
-/// Commands that are queued during a transfer, unless they have the bytes of the longest line. Further ones stay in the connection.
+/// The most commands that are queued during a transfer; fewer if together they are as long as the longest line. Further
+/// commands stay in the socket.
 const WAITING_MAX: usize = 64;
 /// The most entries in a listing. LIST has no pages.
 const ENTRIES_MAX: usize = 100_000;
@@ -44,7 +45,7 @@ const PAGE_ENTRIES: usize = 2000;
 const READ_BYTES: usize = 64 << 10;
 /// How long after a broken upload its client is expected to resume it. lftp waits ten minutes at most between two tries.
 const RESUMES_WITHIN_MS: u64 = 15 * 60 * 1000;
-/// How long an upload whose end no node has noted may have run.
+/// The longest time that an upload is assumed to run if no node has recorded its end.
 const UPLOADS_WITHIN_MS: u64 = 45 * 60 * 1000;
 /// Options of `ls` that clients send by themselves. They are never taken for names.
 const USUAL_OPTIONS: [&str; 4] = ["a", "l", "al", "la"];
@@ -62,7 +63,7 @@ const STOPS: &str = "this node stops; the others have the same files";
 const NOT_RESUMABLE: &str = "an upload that was to replace this file has not ended, so this is still the old file; \
                              send the whole file";
 
-/// Both are sent to the client. An error ends the command early.
+/// The reply to a command. Both variants are sent to the client; `Err` ends the command early.
 type CommandResult = Result<Reply, Reply>;
 
 /// One control connection.
@@ -153,7 +154,7 @@ impl Session {
             () = server.shutdown.cancelled() => Err(Reply::new(421, STOPS)),
             line = timeout(server.options.idle_timeout, self.read_line()) => match line {
                 Ok(line) => line.map_err(|error| Reply::new(500, error.to_string())),
-                // Clients take it for the answer to their next command.
+                // Clients take this reply for the answer to their next command.
                 Err(_) => Err(Reply::new(421, "the session was idle for too long")),
             },
         }
@@ -387,7 +388,7 @@ impl Session {
             if !argument.is_empty() {
                 let mut charge;
                 (lines, charge) = self.lines("LIST", argument).await?;
-                // The reply waits as text and as bytes.
+                // The reply is in memory twice, as text and as bytes.
                 charge.add(lines.len())?;
                 self.state.reply_charge = Some(charge);
             }
@@ -417,8 +418,8 @@ impl Session {
         }
     }
 
-    /// Whether this client's upload over `file` may have broken a short while ago. It would take the old file's size for the
-    /// part that has arrived, and send nothing more if its own file is no longer.
+    /// Whether this client may recently have failed to replace `file`. The client would mistake the old file's size for
+    /// the part that has arrived, and send nothing more if its own file isn't longer.
     async fn has_failed_to_replace(&self, path: &FilePath, file: &Manifest) -> bool {
         if !self.may_write() {
             return false;
@@ -446,7 +447,8 @@ impl Session {
         self.state.grant.as_ref().is_some_and(|grant| grant.may(Role::Write).is_ok())
     }
 
-    /// The entry that has exactly this name. An error that may pass is no answer, so it is returned.
+    /// The entry that has exactly this name, if any. A transient error is returned, because it doesn't show that the
+    /// entry is missing.
     async fn named(&self, argument: &str) -> Result<Option<FolderEntry>, Reply> {
         match self.stat(argument).await {
             Ok((_, found)) => Ok(Some(found)),
@@ -455,7 +457,7 @@ impl Session {
         }
     }
 
-    /// The argument of a listing without the options before it. A name that exists is no option.
+    /// The argument of a listing without the options before it. A word that names an existing entry is no option.
     async fn without_options<'a>(&self, mut argument: &'a str) -> Result<&'a str, Reply> {
         while let Some((letters, rest)) = listing::first_option(argument) {
             if !USUAL_OPTIONS.contains(&letters) && self.named(argument).await?.is_some() {
@@ -628,7 +630,7 @@ impl Session {
         let received = self.receive(data, &mut uploading).await;
         if received.is_err() && at == Placement::Replace {
             let broken = Replacing::Broken { client: self.client(), at_ms: millis_now() };
-            // If this fails, the first note still keeps the files apart.
+            // If this fails, the first note still prevents a resume on the old file.
             let _ = files::note_replacing(&mut self.store_client(), &path, broken).await;
         }
         let done = received?;
@@ -636,7 +638,8 @@ impl Session {
         Ok(done)
     }
 
-    /// The file at `path`, if there is one. It is refused if it is not the beginning of what a client resumes.
+    /// The file at `path`, if there is one. Fails if an unfinished upload was replacing the file, because a client
+    /// would then resume on the old content.
     async fn resumable(&self, path: &FilePath) -> Result<Option<Manifest>, Reply> {
         let file = match files::stat(&mut self.store_client(), &TreePath::File(path.clone())).await {
             Ok(Stat::File(entry)) => entry.manifest,

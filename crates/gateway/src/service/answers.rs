@@ -16,9 +16,9 @@ type CoreResult = Result<Response, Error>;
 /// The answer to a request, now or later.
 #[derive(Debug)]
 pub enum Answer {
-    /// It was answered in the call.
+    /// The core has answered during the call.
     Now(Result<Response, Error>),
-    /// It comes later.
+    /// The answer comes later.
     Later(LaterAnswer),
 }
 
@@ -42,14 +42,15 @@ impl Answer {
     }
 }
 
-/// The core's end of some requests. If it is dropped, the node is stopping, and the outcome of unanswered ones is unknown.
+/// The sending side of the answers to some requests, held by the core. If it is dropped, the node is stopping, and the
+/// outcome of unanswered requests is unknown.
 #[derive(Debug, Default)]
 pub struct Completion {
     places: Arc<Places>,
     unanswered: usize,
 }
 
-/// The gateway's end of one request. It gives its answer once.
+/// The receiving side of one answer, held by the gateway. It yields the answer once.
 #[derive(Debug)]
 pub struct LaterAnswer {
     places: Arc<Places>,
@@ -66,7 +67,7 @@ struct Places {
 enum Place {
     /// Unanswered, with the task that waits.
     Open(Option<Waker>),
-    /// `None` once it is taken. A long one has its charge until then.
+    /// Answered; `None` once the answer is taken. A long answer holds its charge until then.
     Answered(Option<(CoreResult, Option<Box<Charge>>)>),
 }
 
@@ -152,7 +153,7 @@ impl Drop for Completion {
     }
 }
 
-/// The error if a core stopped with a request: its outcome is unknown.
+/// The error for a request that was pending when the core stopped: its outcome is unknown.
 #[must_use]
 pub fn stopped() -> Error {
     Error::OutcomeUnknown("this node is shutting down".to_owned())

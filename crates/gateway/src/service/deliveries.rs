@@ -1,5 +1,5 @@
-//! Publications on their way from a core to its gateway's subscribers. The core adds them under a shard's lock, so that takes no
-//! time; the gateway finds the subscribers.
+//! The queue of published messages and keyspace notifications from a core to its gateway. The core adds them under a
+//! shard's lock, so adding only queues; the gateway finds the subscribers later.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,10 +13,10 @@ use crate::pool::{Charge, Pool, Purpose};
 /// If the gateway is this far behind, its subscribers are disconnected, however large the pool.
 const WAITING_BYTES_MAX: usize = 128 << 20;
 
-/// The queue between both.
+/// The queue of publications between a core and its gateway.
 #[derive(Debug)]
 pub struct Deliveries {
-    /// The most that may wait, unless it is a single publication.
+    /// The most bytes that may wait. A single publication may be larger.
     bytes_max: usize,
     waiting: Mutex<Waiting>,
     arrival: Notify,
@@ -35,9 +35,10 @@ pub(crate) struct Delivered {
 struct Waiting {
     /// `None` where publications are missing.
     publications: VecDeque<Option<Delivered>>,
-    /// It doesn't ask. The memory is already allocated, and the gateway makes room by disconnecting only those that lag.
+    /// The pool can't refuse this charge, because the memory is already allocated. The gateway makes room by
+    /// disconnecting only the subscribers that lag.
     charge: Charge,
-    /// How many have left the queue.
+    /// How many publications and gaps have left the queue.
     taken: u64,
 }
 
@@ -67,7 +68,7 @@ impl Deliveries {
         }
     }
 
-    /// Whether no publication of these kinds is missed just now.
+    /// Whether all publications within `coverage` currently arrive.
     pub(crate) fn is_live(&self, coverage: Coverage) -> bool {
         *self.live.borrow() >= coverage
     }
@@ -84,7 +85,7 @@ impl Deliveries {
         }
     }
 
-    /// The same for a publication that the node `primary` has sent.
+    /// Queues a publication that the node `primary` has sent.
     pub fn send_from(&self, primary: Slot, publication: Publication) {
         self.push(Some(Delivered { publication, primary: Some(primary) }));
     }
@@ -94,7 +95,7 @@ impl Deliveries {
         let mut bytes = waiting.charge.bytes() + next.as_ref().map_or(0, |next| next.publication.bytes());
         waiting.publications.push_back(next);
         if bytes > self.bytes_max && waiting.publications.len() > 1 {
-            // The gap takes the place of the last one.
+            // The queue is replaced by one gap, which gets the number of the last publication.
             (waiting.taken, waiting.publications, bytes) = (waiting.arrived() - 1, [None].into(), 0);
         }
         waiting.charge.set(bytes);
@@ -111,12 +112,12 @@ impl Deliveries {
         self.lock().taken
     }
 
-    /// Whether half of what may wait is there.
+    /// Whether the queue is more than half full.
     pub(crate) fn is_half_full(&self) -> bool {
         self.lock().charge.bytes() > self.bytes_max / 2
     }
 
-    /// Takes the next one with its number. It is `None` where some are missing.
+    /// Takes the next publication with its number. The inner `None` is a gap, where publications are missing.
     pub(crate) fn take(&self) -> Option<(u64, Option<Delivered>)> {
         let mut waiting = self.lock();
         let next = waiting.publications.pop_front()?;
@@ -132,9 +133,9 @@ impl Deliveries {
         self.arrival.notified().await;
     }
 
-    /// Waits until no publication of these kinds is missed.
+    /// Waits until all publications within `coverage` arrive.
     pub(crate) async fn until_live(&self, coverage: Coverage) {
-        // The sender lives as long as this does.
+        // This can't fail, because `self` holds the sender.
         let _ = self.live.subscribe().wait_for(|live| *live >= coverage).await;
     }
 

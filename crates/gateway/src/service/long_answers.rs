@@ -1,7 +1,8 @@
 //! Answers that are long enough to count against the [`Pool`].
 //!
-//! Only the primary knows how long an answer gets. So each node on its way counts it when it appears, and drops it at once if
-//! it doesn't fit. The gateway then reserves its size and asks again: a read is executed anew, and a write has its stored reply.
+//! Only the primary knows how long an answer gets. So each node on the answer's way charges it on arrival, and drops it
+//! at once if it doesn't fit. The gateway then reserves memory and asks again: a read is executed anew, and a write is
+//! answered from its stored reply.
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ const IN_USE: &str = "the memory for long answers is in use";
 #[derive(Clone, Copy, Debug)]
 pub struct LongAnswer {
     pub(crate) bytes: usize,
-    /// Its request has changed something, so a client loses more by its refusal.
+    /// Whether the request has changed something. A client loses more if such an answer is refused.
     pub(crate) is_of_write: bool,
 }
 
@@ -36,13 +37,13 @@ impl LongAnswer {
         (bytes > SHORT_BYTES_MAX).then_some(Self { bytes, is_of_write })
     }
 
-    /// Counts it until this node's gateway has taken it.
+    /// Charges the answer until this node's gateway has taken it.
     ///
     /// # Errors
-    /// What to answer instead, if it doesn't fit.
+    /// The error to answer instead, if the pool has no room.
     pub fn charge(self, pool: &Arc<Pool>) -> Result<Charge, Error> {
         match pool.reserve_passage(self.bytes) {
-            // The gateway may have reserved its room already.
+            // Exceed the pool if allowed: the gateway may already have reserved room for this answer.
             Err(_) if self.may_overdraw(pool) || self.is_of_write && pool.may_exceed(0) => {
                 let mut charge = pool.charge(Purpose::Passage);
                 charge.set(self.bytes);
@@ -52,22 +53,23 @@ impl LongAnswer {
         }
     }
 
-    /// Counts it until it is queued for another node, with room for its encoding. That of a write is never refused, because its
-    /// partition stores it anyway.
+    /// Charges the answer until it is queued for another node, with room for its encoding. The answer to a write is
+    /// never refused, because its partition stores it anyway.
     ///
     /// # Errors
-    /// What to answer instead, if it doesn't fit.
+    /// The error to answer instead, if the pool has no room.
     pub fn charge_for_peer(self, pool: &Arc<Pool>) -> Result<Charge, Error> {
         let bytes = if self.is_of_write { 0 } else { 2 * self.bytes };
         pool.reserve_passage(bytes).map_err(|refusal| self.error(refusal))
     }
 
-    /// Whether it is kept although the pool has refused it. The reply to a pop has the only copy of its job.
+    /// Whether the answer is kept although the pool has refused it. The reply to a pop has the only copy of its job.
     pub(crate) fn may_overdraw(self, pool: &Pool) -> bool {
         self.is_of_write && (self.bytes <= pool.small_bytes() || pool.used_bytes() + self.bytes <= pool.bytes_max())
     }
 
-    /// What takes its place. A gateway repeats its request after these errors, but for a read that can never fit.
+    /// The error that replaces a refused answer. A gateway repeats its request after these errors, except for a read
+    /// that can never fit.
     pub(crate) fn error(self, refusal: Refusal) -> Error {
         match refusal {
             _ if self.is_of_write => Error::OutcomeUnknown(format!("it was executed, but {IN_USE}")),

@@ -1,5 +1,5 @@
-//! One node's feed to its clients: a channel in which a slow reader blocks no other, with a memory limit for all of
-//! them together.
+//! Broadcasts a node's feed of changes to its clients. A slow client blocks no other, and the waiting changes of all
+//! clients share one memory limit.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -13,9 +13,10 @@ use crate::pool::{Charge, Pool, Purpose};
 
 /// Changes that may wait for the slowest client before it is disconnected.
 const WAITING_MAX: usize = 1 << 14;
-/// The limit for their bytes. It is reached earlier with large values.
+/// The most bytes of waiting changes. With large values this limit is reached first.
 const WAITING_BYTES_MAX: usize = 32 << 20;
-/// This part of the pool may wait even if others have filled it. Otherwise every burst would disconnect all clients.
+/// Waiting changes may take `1 / ASSURED_PART` of the pool even if other charges have filled it. Otherwise every burst
+/// would disconnect all clients.
 const ASSURED_PART: usize = 32;
 /// The approximate overhead of a change.
 const OVERHEAD_BYTES: usize = 256;
@@ -37,7 +38,7 @@ impl FeedItem {
     }
 }
 
-/// A waiting change with its charge; empty once its memory was needed.
+/// A waiting change with its charge; emptied if its memory is needed for newer changes.
 type Waiting = ArcSwapOption<(Arc<FeedItem>, Charge)>;
 
 /// The core's end of the feed.
@@ -79,7 +80,7 @@ impl FeedSender {
     /// Sends a change to all clients. If memory is short, the oldest waiting changes are dropped.
     ///
     /// # Panics
-    /// If an earlier call did.
+    /// If an earlier call panicked.
     pub fn send(&self, item: FeedItem) {
         let bytes = item.bytes();
         let mut backlog = self.backlog.lock().expect(POISONED);

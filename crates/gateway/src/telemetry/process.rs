@@ -1,6 +1,6 @@
 //! Metrics of the process from /proc, with the names of Prometheus' own libraries.
 //!
-//! In `dev` several nodes share a process and show the same.
+//! In `jumpgate dev` several nodes share a process, so they all show the same values.
 
 use std::fs;
 
@@ -35,7 +35,7 @@ pub(crate) fn resident_memory_bytes() -> Option<u64> {
     resident_bytes(&fs::read_to_string("/proc/self/status").ok()?)
 }
 
-/// The seconds on processors of the program, and of the system for it.
+/// The processor time of the process in seconds: in user mode, and in the kernel.
 pub(crate) fn user_and_system_seconds() -> Option<(f64, f64)> {
     let stat = fs::read_to_string("/proc/self/stat").ok()?;
     Some((stat_field(&stat, 14)? / TICKS_PER_SECOND, stat_field(&stat, 15)? / TICKS_PER_SECOND))

@@ -54,7 +54,7 @@ pub struct Lookups {
 
 #[derive(Debug, Default)]
 struct CommandCounters {
-    /// By [`CommandResult`].
+    /// The number of commands, indexed by [`CommandResult`].
     results: [AtomicU64; 3],
     took_ns: AtomicU64,
 }
@@ -65,7 +65,7 @@ struct CommandCounters {
 struct Shard {
     hits: AtomicU64,
     misses: AtomicU64,
-    /// Received and sent.
+    /// The bytes received and sent.
     bytes: [AtomicU64; 2],
     commands: Box<[CommandCounters]>,
 }
@@ -102,7 +102,7 @@ pub struct PubSubCounts {
     pub messages: Gauge,
     /// Subscribers that were disconnected because they read too slowly.
     pub cut_too_slow: Gauge,
-    /// Those that were disconnected because the node may have missed messages.
+    /// Subscribers that were disconnected because the node may have missed messages.
     pub cut_at_gap: Gauge,
 }
 
