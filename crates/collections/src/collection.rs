@@ -1,4 +1,5 @@
-//! A collection of any type in either form, and what a draft has done to it.
+//! [`Collection`]: a collection of any type, small (inside its head) or large (in rows), with the changes that a draft
+//! has made to it.
 
 use std::ops::Range;
 
@@ -11,7 +12,7 @@ use crate::leaf::Item;
 use crate::row_changes::RowChanges;
 use crate::rows::{RowHash, Rows, Stamp};
 
-/// What a changed row takes on the wire besides its address and value.
+/// The bytes of a changed row on the wire, in addition to its address and value.
 const CHANGE_BYTES: usize = 5;
 
 /// A collection. A clone takes constant time, and later changes don't show in it.
@@ -19,7 +20,8 @@ const CHANGE_BYTES: usize = 5;
 pub struct Collection {
     kind: CollectionKind,
     pub(crate) form: Form,
-    /// The number of its id and its rows when it was read, if it had rows.
+    /// The collection's [number](jumpgate_types::api::CollectionId::number) and rows at the time it was read, if it had
+    /// rows.
     origin: Option<(u64, Rows)>,
     written: Written,
     pub(crate) is_changed: bool,
@@ -29,17 +31,18 @@ pub struct Collection {
     pub(crate) has_deadlines: bool,
 }
 
-/// A small collection becomes a large one when it outgrows its head, and stays one.
+/// Where the members are stored. A small collection becomes large when it outgrows its head, and never becomes small
+/// again.
 #[derive(Clone, Debug)]
 pub(crate) enum Form {
     Inline(Blob),
     Rows(Rows),
 }
 
-/// How many rows were written since a collection was read. A row counts each time.
+/// How many rows were written since a collection was read. A row that is written twice counts twice.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Written {
-    /// Those that were added, changed or removed.
+    /// The rows that were added, changed or removed.
     pub rows: usize,
     /// The size of these changes.
     pub bytes: usize,
@@ -48,11 +51,11 @@ pub struct Written {
 /// The rows of a large collection after a draft.
 #[derive(Clone, Debug)]
 pub struct ChangedRows {
-    /// The number of its id.
+    /// The number in the collection's id.
     pub number: u64,
-    /// What copies have to apply.
+    /// The changes that copies have to apply.
     pub changes: Vec<RowChanges>,
-    /// The result, for drafts that come before the commit.
+    /// The resulting rows, for later drafts that are made before these changes are committed.
     pub rows: Rows,
 }
 
@@ -112,7 +115,7 @@ macro_rules! typed {
 pub(crate) use typed;
 
 impl Collection {
-    /// An empty one.
+    /// An empty collection.
     #[must_use]
     pub fn new(kind: CollectionKind) -> Self {
         let (form, written) = (Form::Inline(Head::EMPTY), Written::default());
@@ -174,7 +177,7 @@ impl Collection {
         }
     }
 
-    /// Whether it has changed since it was read, or since the last call.
+    /// Whether the collection has changed since it was read, or since the last call.
     pub const fn take_changed(&mut self) -> bool {
         std::mem::replace(&mut self.is_changed, false)
     }
@@ -203,13 +206,14 @@ impl Collection {
         Self { origin: None, written, is_changed: true, ..self }
     }
 
-    /// The value of its record. Before [`Self::finish`], that of a new large collection names no rows.
+    /// The collection's head. Before [`Self::finish`], the head of a newly large collection names no rows.
     #[must_use]
     pub fn head(&self) -> Blob {
         self.head_with(self.number().unwrap_or(0))
     }
 
-    /// The value of its record, and its changed rows if it is large. If it had none, they get the id with `new_number`.
+    /// The collection's head, and its changed rows if it is large. If it had no rows before, `new_number` gives the
+    /// number of its id.
     pub fn finish(self, new_number: impl FnOnce() -> u64) -> (Blob, Option<ChangedRows>) {
         let Form::Rows(rows) = &self.form else { return (self.head(), None) };
         let (number, before) = self.origin.clone().unwrap_or_else(|| (new_number(), Rows::new(self.kind)));
@@ -238,7 +242,7 @@ impl Collection {
         inline.into_iter().chain(rows.into_iter().flatten().map(|row| row.value))
     }
 
-    /// Replaces values in the head. Returns false if it is large, or would become so.
+    /// Replaces values in the head. Returns false if the collection is large, or would become large.
     pub(crate) fn splice_inline(&mut self, replaced: Range<usize>, new: Option<&[u8]>) -> bool {
         let Form::Inline(head) = &mut self.form else { return false };
         let Some(spliced) = Head(head).splice(replaced, new) else { return false };
@@ -247,7 +251,8 @@ impl Collection {
         true
     }
 
-    /// Its rows. The values of a small collection become rows first, at the addresses that `address_of` their rank gives.
+    /// Makes the collection large, and returns its rows. Each value of a small collection becomes a row at the address
+    /// that `address_of` gives for its rank.
     pub(crate) fn enlarge(&mut self, address_of: impl Fn(usize, Item<'_>) -> [u8; 16]) -> &Rows {
         if let Form::Inline(head) = &self.form {
             let head = head.clone();

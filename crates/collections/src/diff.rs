@@ -1,4 +1,4 @@
-//! The difference between a tree and a changed clone of it. It reads no node that both share.
+//! Computes the difference between a tree and a changed clone of it, without reading the nodes that both share.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -48,7 +48,7 @@ impl<'a> Walk<'a> {
         None
     }
 
-    /// Adds the children or entries of `node`, but for so many at its start and its end.
+    /// Adds the children or entries of `node`, except for its `first` and `last` ones.
     fn open(&mut self, node: &'a Node, (first, last): (usize, usize)) {
         match node {
             Node::Leaf(leaf) => self.push_entries(leaf, first..leaf.len() - last),
@@ -73,7 +73,7 @@ pub(crate) fn diff<'a>(old: &'a Tree, new: &'a Tree, mut differs: impl FnMut(&'a
                 _ = (old.0.pop(), new.0.pop());
                 continue;
             }
-            // Mostly one is a changed copy of the other.
+            // Usually one node is a changed copy of the other, so their common ends are skipped.
             (Some(&Part::Node(one)), Some(&Part::Node(other))) if one.height == other.height => {
                 let shared = shared_ends(&one.node, &other.node);
                 if shared != (0, 0) {

@@ -1,14 +1,15 @@
 //! The fields of a hash that expire. Since level 4.
 //!
-//! Such a hash has rows, and two more for each of these fields. They sort after those of all fields:
+//! A hash with such fields always has rows. Each expiring field has two extra rows, which sort after the rows of all
+//! fields:
 //!
 //! | address | value |
 //! |---|---|
 //! | 16 × `FF`, 0, the field's address | its deadline |
 //! | 16 × `FF`, 1, its deadline, the field's address | none |
 //!
-//! Copies compare rows by their hashes, so a deadline is a time of day: milliseconds since 1970, in 8 bytes that sort like it. The
-//! head has the earliest one.
+//! Copies compare rows by their hashes, so a deadline is a time of day: milliseconds since 1970, in 8 bytes that sort
+//! like it. The head has the earliest deadline.
 
 use jumpgate_types::api::members::Member;
 
@@ -29,7 +30,7 @@ impl Hash {
         self.0.deadline(field)
     }
 
-    /// Gives a field that exists a deadline, or takes it away. Returns the one that it had.
+    /// Sets or removes the deadline of an existing field. Returns the previous deadline.
     pub fn set_deadline(&mut self, field: &[u8], deadline: Option<u64>) -> Option<u64> {
         let before = self.deadline(field);
         if before == deadline {
@@ -61,7 +62,7 @@ impl Hash {
     pub fn remove_earliest(&mut self) {
         let Some((deadline, address)) = self.0.rows_with_deadlines().and_then(earliest) else { return };
         self.0.remove_row(&by_deadline(deadline, &address));
-        // After a recovery by force, the other row may be missing or newer.
+        // After a forced recovery, the field's other row may be missing or newer.
         if self.0.deadline_at(&address).is_none_or(|own| own == deadline) {
             self.0.remove_row(&of_field(&address));
             self.0.remove_row(&address);
@@ -102,7 +103,7 @@ impl Collection {
     }
 }
 
-/// Whether some of a hash's rows are no fields.
+/// Whether some of a hash's rows are deadlines instead of fields.
 pub(crate) fn has_deadlines(rows: &Rows) -> bool {
     count_fields(rows) < rows.len()
 }

@@ -1,4 +1,4 @@
-//! Hashes.
+//! [`Hash`](struct@Hash): Redis' hashes, and how a field and its value are stored in a row.
 
 use std::ops::Range;
 
@@ -7,11 +7,11 @@ use jumpgate_types::base::Blob;
 use crate::collection::typed;
 use crate::leaf::Item;
 
-/// Stands for the length of a longer field, which follows in four bytes.
+/// The length byte of a long field, whose real length follows in four bytes.
 const LONG: u8 = u8::MAX;
 
 typed! {
-    /// Fields with values. A small hash has them in the order of their arrival.
+    /// Fields with values. A small hash keeps them in the order of insertion.
     Hash
 }
 
@@ -22,13 +22,13 @@ impl Hash {
         self.0.find(field).map(|row| split_field(row).1)
     }
 
-    /// Gives `field` a value that doesn't expire. Returns whether it is new.
+    /// Gives `field` a value that doesn't expire. Returns whether the field is new.
     pub fn insert(&mut self, field: &[u8], value: &[u8]) -> bool {
         self.set_deadline(field, None);
         self.update(field, value)
     }
 
-    /// The same, but the field keeps its deadline.
+    /// Like [`Self::insert`], but the field keeps its deadline.
     pub fn update(&mut self, field: &[u8], value: &[u8]) -> bool {
         let mut row = Vec::with_capacity(if field.len() < LONG.into() { 1 } else { 5 } + field.len() + value.len());
         push_field(&mut row, field);
@@ -37,7 +37,7 @@ impl Hash {
         self.0.put_member(field, Item::from(&row), self.len())
     }
 
-    /// Returns whether `field` was there.
+    /// Removes `field`. Returns whether it was there.
     pub fn remove(&mut self, field: &[u8]) -> bool {
         self.set_deadline(field, None);
         self.0.remove_member(field)

@@ -1,4 +1,4 @@
-//! The value of a collection's record.
+//! The format of a collection's *head*: the value that is stored under the collection's key.
 //!
 //! ```text
 //! small   length, 4 bytes │ 0 │ for each member: its row's value, after 2 bytes for that one's length
@@ -26,7 +26,7 @@ const HEADER_BYTES: usize = 5;
 #[derive(Clone, Copy, Debug)]
 pub struct Head<'a>(pub &'a [u8]);
 
-/// What the head of a large collection says of its rows.
+/// The description of a large collection's rows in its head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RowsHead {
     /// [`CollectionId::number`]
@@ -66,7 +66,7 @@ impl<'a> Head<'a> {
         Self::rows_of(KeySpace::Main, content_type, value).map_or(0, |(_, rows)| rows.bytes as usize)
     }
 
-    /// What it says of its rows; `None` if the members are inside.
+    /// The head's description of the rows; `None` if the members are inside the head.
     #[must_use]
     pub fn rows(self) -> Option<RowsHead> {
         let [_, _, _, _, form @ (ROWS | EXPIRING_ROWS), numbers @ ..] = self.0 else { return None };
@@ -87,7 +87,7 @@ impl<'a> Head<'a> {
         self.0.last_chunk().filter(|_| is_expiring).map(|bytes| u64::from_le_bytes(*bytes))
     }
 
-    /// Whether it is a small collection with as many members as it says.
+    /// Whether this is the head of a small collection, and its length matches its members.
     pub(crate) fn is_inline(self) -> bool {
         let (count, end) = self.spans().fold((0, HEADER_BYTES), |(count, _), span| (count + 1, span.end));
         self.0.get(HEADER_BYTES - 1) == Some(&INLINE) && count == self.len() && end == self.0.len()
@@ -102,7 +102,7 @@ impl<'a> Head<'a> {
         self.spans().map(move |span| self.0[span.start + 2..span.end].into())
     }
 
-    /// A small collection whose values at `replaced` have made way for `new`; `None` if that is too large for a head.
+    /// This head with the values at `replaced` replaced by `new`; `None` if the result is too large for a head.
     pub(crate) fn splice(self, replaced: Range<usize>, new: Option<&[u8]>) -> Option<Blob> {
         let start_of = |index| self.spans().nth(index).map_or(self.0.len(), |span| span.start);
         let (before, after) = (&self.0[HEADER_BYTES..start_of(replaced.start)], &self.0[start_of(replaced.end)..]);

@@ -15,7 +15,7 @@ use crate::sizes::{LEAF_ITEMS_MAX, sizes};
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Item<'a> {
     bytes: &'a [u8],
-    /// The allocation that they are a part of, if it can be shared.
+    /// The allocation that contains the bytes, if it can be shared.
     owner: Option<&'a Blob>,
 }
 
@@ -26,7 +26,7 @@ impl<'a> Item<'a> {
         self.bytes
     }
 
-    /// The bytes as a blob. Large ones aren't copied, unless they would keep much more in memory.
+    /// The bytes as a blob. Large values aren't copied, unless sharing would keep a much larger allocation alive.
     #[must_use]
     pub fn to_blob(self) -> Blob {
         match self.owner.filter(|owner| self.len() >= owner.len() - owner.len() / 8) {
@@ -67,7 +67,7 @@ impl<'a> From<&'a Blob> for Item<'a> {
     }
 }
 
-/// What a tree holds. It is ordered by key, and then by value.
+/// One entry of a tree. Entries are ordered by key, and then by value.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Entry<'a> {
     /// At most 255 bytes, like the note.
@@ -77,14 +77,14 @@ pub(crate) struct Entry<'a> {
 }
 
 impl Entry<'_> {
-    /// About the memory that it takes, with its share of the leaf, of the nodes, and of the allocator's rounding.
+    /// The entry's approximate memory, with its share of the leaf, of the inner nodes, and of the allocator's rounding.
     pub(crate) fn bytes(&self) -> usize {
         let bytes = 2 + self.key.len() + self.note.len() + self.value.len();
         bytes + bytes.min(512) / 8 + if self.value.len() > 256 { 64 } else { 10 }
     }
 }
 
-/// Entries in order. It holds one too many just before it is split.
+/// Entries in order. Just before a leaf is split, it holds one entry too many.
 #[derive(Clone, Debug)]
 pub(crate) struct Leaf {
     count: u8,
@@ -124,8 +124,8 @@ impl Leaf {
         Entry { key, note, value: self.large_place(index).map_or(value.into(), |place| (&self.large[place]).into()) }
     }
 
-    /// The indices of the entries whose keys have the same [`first_word`] as `key`. A binary search would wait for one entry
-    /// after the other to come from memory, so this reads all.
+    /// The indices of the entries whose keys have the same [`first_word`] as `key`. This scans all entries, because a
+    /// binary search would wait for one cache miss after the other.
     pub(crate) fn candidates(&self, key: &[u8]) -> Range<usize> {
         let wanted = first_word(key, key.len());
         self.starts[..self.len()].iter().fold(0..0, |found, start| {
@@ -143,12 +143,12 @@ impl Leaf {
             && large(self, index) == large(other, other_index)
     }
 
-    /// Fetches from memory where its entries are.
+    /// Prefetches the leaf's own fields, which say where its entries are.
     pub(crate) fn touch(&self) -> usize {
         self.len() + self.bytes.len() + self.large.len() + usize::from(self.starts[LEAF_ITEMS_MAX / 2])
     }
 
-    /// Fetches the start of each entry.
+    /// Prefetches the start of each entry.
     pub(crate) fn touch_entries(&self) {
         black_box(self.starts[..self.len()].iter().fold(0, |sum, start| sum ^ self.bytes[usize::from(*start)]));
     }
@@ -164,7 +164,7 @@ impl Leaf {
         let parts: [&[u8]; 4] =
             [&[key.len() as u8, note.len() as u8], key, note, if is_large { &[] } else { value.bytes }];
         let (start, length): (usize, usize) = (self.starts[index].into(), parts.iter().map(|part| part.len()).sum());
-        // Doubling would leave a quarter of all memory unused.
+        // Reserve exactly, because doubling would leave a quarter of all memory unused.
         self.bytes.reserve_exact(length);
         let end = self.bytes.len();
         self.bytes.resize(end + length, 0);
@@ -229,7 +229,7 @@ const fn below(index: usize) -> u64 {
     (1 << index) - 1
 }
 
-/// The first 8 bytes of the key of this `length` with which `bytes` begin, with zeros after a shorter one.
+/// The first 8 bytes of a key as a number, padded with zeros. The key is the first `length` bytes of `bytes`.
 #[inline]
 fn first_word(bytes: &[u8], length: usize) -> u64 {
     match bytes.first_chunk().filter(|_| length >= 8) {

@@ -8,7 +8,7 @@
 //! in a table   Rows ◀─ RowChanges, each row with the version of its effect
 //! ```
 //!
-//! Copies agree on the rows only. The shape of the tree and the order by score are each copy's own.
+//! Copies of a partition agree only on the rows. Each copy builds its own tree and its own order by score.
 //!
 //! | file | contents |
 //! |---|---|
@@ -17,7 +17,7 @@
 //! | `long_string` | [`LongString`]: a string in pieces, which are rows too |
 //! | `members` | finds a member of a hash, set or sorted set |
 //! | `page` | [`Page`]: members from a cursor on, for HTTP |
-//! | `collection` | [`Collection`]: either form, and what a draft has done to it |
+//! | `collection` | [`Collection`]: a small or large collection, and a draft's changes to it |
 //! | `head` | [`Head`]: the value of a collection's record |
 //! | `rows` | [`Rows`]: members by address, with their versions and hashes |
 //! | `row_changes` | [`RowChanges`]: changed rows, as they are replicated |

@@ -21,9 +21,9 @@ typed! {
 /// An end of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// That with index 0.
+    /// The end with index 0.
     Left,
-    /// The other one.
+    /// The end with the highest index.
     Right,
 }
 
@@ -88,7 +88,7 @@ impl List {
         (end..length).rev().chain((0..kept.start.min(end)).rev()).for_each(|index| self.remove(index));
     }
 
-    /// A new list of the members at these indices. It takes no time for the others.
+    /// A new list of the members at these indices. The time doesn't depend on the other members.
     #[must_use]
     pub fn part(&self, kept: Range<usize>) -> Self {
         let mut part = Self::default();

@@ -1,7 +1,7 @@
 //! Long strings: a head, and pieces as rows. A write replicates the pieces that it touches.
 //!
-//! The address of a piece is its offset, in four bytes that sort like it. What no piece has is zeros. The last byte is always in
-//! a piece, so the rows tell the length.
+//! The address of a piece is its offset, in four big-endian bytes. Bytes that are in no piece are zeros. The last byte
+//! is always in a piece, so the rows tell the length.
 
 use std::ops::Range;
 
@@ -18,13 +18,13 @@ use crate::sizes::sizes;
 pub struct LongString(Collection);
 
 impl LongString {
-    /// A string that is changed in part becomes a long one beyond this length.
+    /// A string that is changed in part is stored as a long string once it exceeds this length.
     #[must_use]
     pub fn whole_bytes_max() -> usize {
         sizes().whole_string_bytes_max
     }
 
-    /// A new one with these bytes. Its pieces share their memory.
+    /// A long string with these bytes. The pieces share the memory of `bytes`.
     #[must_use]
     pub fn new(bytes: &Blob) -> Self {
         let mut collection = Collection::new(CollectionKind::List);
@@ -46,13 +46,13 @@ impl LongString {
         Some(Self(collection))
     }
 
-    /// Wraps what [`Self::into_collection`] has returned; `None` for any other collection.
+    /// The reverse of [`Self::into_collection`]; `None` for any other collection.
     #[must_use]
     pub fn of(collection: Collection) -> Option<Self> {
         collection.is_string.then_some(Self(collection))
     }
 
-    /// The form in which a draft keeps it.
+    /// Converts to the form in which a draft keeps the string.
     #[must_use]
     pub fn into_collection(self) -> Collection {
         self.0

@@ -13,7 +13,8 @@ use crate::rows::SCORE_BYTES;
 /// A cursor is the upper bits of an address. Scripts and JavaScript count exactly up to 53 bits.
 const CURSOR_BITS: u32 = 52;
 
-/// The first half of BLAKE3. Nobody can find two members with the same one by accident, or within reason by search.
+/// The address of a member's row: the first half of its BLAKE3 hash. Collisions don't happen by accident, and are too
+/// costly to search for.
 pub(crate) fn address_of(member: &[u8]) -> [u8; 16] {
     *blake3::hash(member).as_bytes().first_chunk().expect("it has 32 bytes")
 }
@@ -41,7 +42,8 @@ impl Collection {
         Head(head).values().position(|value| *member_in(self.kind(), value) == *member)
     }
 
-    /// Gives `member` the row's `value`. In a head it keeps its rank, or gets `new_rank`. Returns whether it is new.
+    /// Stores `value` as the row of `member`. In a head, an existing member keeps its rank, and a new one gets
+    /// `new_rank`. Returns whether the member is new.
     pub(crate) fn put_member(&mut self, member: &[u8], value: Item<'_>, new_rank: usize) -> bool {
         let (known, kind) = (self.inline_rank(member), self.kind());
         if self.splice_inline(known.map_or(new_rank..new_rank, |rank| rank..rank + 1), Some(&value)) {
@@ -51,7 +53,7 @@ impl Collection {
         self.put_row(&address_of(member), value)
     }
 
-    /// Returns whether `member` was there.
+    /// Removes `member`. Returns whether it was there.
     pub(crate) fn remove_member(&mut self, member: &[u8]) -> bool {
         match self.form {
             Form::Inline(_) => self.inline_rank(member).is_some_and(|rank| self.splice_inline(rank..rank + 1, None)),
@@ -59,8 +61,8 @@ impl Collection {
         }
     }
 
-    /// The ranks of about `count` values from `cursor` on, and the next cursor, which is 0 at the end. A cursor is a place
-    /// among the addresses, so it needs no memory, and holds on any copy and after any change.
+    /// The ranks of about `count` values from `cursor` on, and the next cursor, which is 0 at the end. A cursor is a
+    /// place among the addresses, so it needs no state, and stays valid on any copy and after any change.
     pub(crate) fn scan(&self, cursor: u64, count: usize) -> (Range<usize>, u64) {
         let Form::Rows(rows) = &self.form else { return (0..self.len(), 0) };
         let rank_of = |cursor: u64| match cursor >> CURSOR_BITS {

@@ -15,10 +15,10 @@ use crate::rows::Rows;
 use crate::sorted_set::{SortedSet, split_score};
 use crate::stream::Stream;
 
-/// So much of a sorted set's member is in a cursor, which has to fit into a URL.
+/// The most bytes of a sorted set's member in a cursor, which has to fit into a URL.
 const CURSOR_MEMBER_BYTES: usize = 256;
 
-/// Members, and where the next ones are.
+/// One page of members, and the cursor for the next page.
 #[derive(Clone, Debug)]
 pub struct Page {
     /// In their order.
@@ -108,7 +108,8 @@ impl Collection {
     }
 }
 
-/// The rank at which `cursor` goes on. `None` if its member is gone, and others begin with the same bytes that the cursor has of it.
+/// The rank at which `cursor` continues. `None` if the cursor's member is gone, and other members begin with the bytes
+/// that the cursor has of it.
 fn rank_by_score(set: &SortedSet, rows: &Rows, cursor: &Cursor) -> Option<usize> {
     let (score, beginning) = cursor.scored.as_ref()?;
     if let Some(row) = rows.get(&cursor.address) {
@@ -120,8 +121,9 @@ fn rank_by_score(set: &SortedSet, rows: &Rows, cursor: &Cursor) -> Option<usize>
     (!is_unsure).then_some(rank)
 }
 
-/// Whether members of a list may have passed the cursor. Many inserts at one place spread the members around it, and write
-/// their rows anew. If pops have taken the cursor's row, the one beside it is as it was, unless no member has stayed.
+/// Whether members of a list may have moved past the cursor. Many inserts at one place spread the members around that
+/// place, and rewrite their rows. If pops have removed the cursor's row, the neighbouring row is unchanged, unless no
+/// member has stayed.
 fn may_have_moved(rows: &Rows, cursor: &Cursor) -> bool {
     let rank = rows.rank(&cursor.address);
     let is_new = |rank: usize| {

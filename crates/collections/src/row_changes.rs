@@ -16,7 +16,7 @@ use crate::rows::Rows;
 use crate::sizes::sizes;
 
 const DELETED: u32 = u32::MAX;
-/// Changes end after so many bytes.
+/// A batch of changes is closed once it has this many bytes.
 const BYTES_ENOUGH: usize = 64 << 10;
 /// A larger value travels alone, so that a table can share it instead of copying it.
 const ALONE_BYTES_MIN: usize = 16 << 10;
@@ -31,8 +31,8 @@ pub struct RowChanges {
 type Change<'a> = (&'a [u8], Option<Item<'a>>);
 
 impl RowChanges {
-    /// What makes `new` of `old`, in parts that are quick to apply. It takes time only for what differs, if one is a changed
-    /// clone of the other.
+    /// The changes that turn `old` into `new`, in parts that are quick to apply. If one is a changed clone of the
+    /// other, the time depends only on the differences.
     #[must_use]
     pub fn between(old: &Rows, new: &Rows) -> Vec<Self> {
         let (mut parts, mut bytes, mut count) = (Vec::new(), Vec::new(), 0);

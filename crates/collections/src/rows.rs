@@ -19,19 +19,19 @@ use crate::tree::Tree;
 
 /// The bytes of a score at the start of a sorted set's value.
 pub(crate) const SCORE_BYTES: usize = 8;
-/// So much of its row's address is noted with an entry of the order.
+/// How many bytes of a row's address are stored with its entry in the order by score.
 const TAG_BYTES: usize = 8;
 
 /// The upper 56 bits of XXH3 of a row's address and value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RowHash(pub u64);
 
-/// What a row was stored with.
+/// The version and the hash that a row was stored with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {
-    /// That of its effect; zero in a draft. Only 56 bits are stored.
+    /// The version of the effect that wrote the row; zero in a draft. Only 56 bits are stored.
     pub version: Version,
-    /// It differs from [`RowHash::of`] the row if bits have flipped.
+    /// The row's hash when it was stored. If bits have flipped since, [`RowHash::of`] gives another result.
     pub hash: RowHash,
 }
 
@@ -80,7 +80,7 @@ impl<'a> Row<'a> {
         Self { address: key, value, note }
     }
 
-    /// What it was stored with.
+    /// The version and the hash that the row was stored with.
     #[must_use]
     pub fn stamp(&self) -> Stamp {
         let number = |bytes: &[u8]| bytes.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte));
@@ -126,18 +126,19 @@ impl Rows {
         self.tree.root.is_none()
     }
 
-    /// The sum of the rows' stored hashes. A head has it too, which shows if rows are missing or outdated.
+    /// The sum of the rows' stored hashes. The head has the same sum, so a difference shows that rows are missing or
+    /// outdated.
     #[must_use]
     pub const fn sum(&self) -> u64 {
         self.sum
     }
 
-    /// Subtracts what a recount has found [`Self::sum`] to be too high by, after a stored hash was damaged.
+    /// Corrects [`Self::sum`] by the `excess` that a recount has found, after a stored hash was damaged.
     pub const fn correct_sum(&mut self, excess: u64) {
         self.sum = self.sum.wrapping_sub(excess);
     }
 
-    /// The accounted size: about the memory that they take. It is the same for equal rows.
+    /// The accounted size, which approximates the rows' memory. Equal rows have equal sizes on every copy.
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.bytes
@@ -166,7 +167,8 @@ impl Rows {
         find(&self.tree, address).1
     }
 
-    /// Fetches from memory what these changes of rows will need. That is quicker than one after the other.
+    /// Prefetches the tree nodes that these changes will need. Fetching them together is faster than one after the
+    /// other.
     pub fn prefetch<'a>(&self, changes: impl Iterator<Item = (&'a [u8], Option<Item<'a>>)>) {
         if !self.tree.is_large() {
             return;
@@ -187,7 +189,7 @@ impl Rows {
         self.tree.range(ranks).map(Row::of)
     }
 
-    /// Stores a row whatever is there, and returns the stamp of the one that it replaces.
+    /// Stores a row, and returns the stamp of the row that it replaces.
     pub fn put(&mut self, address: &[u8], value: Item<'_>, stamp: Stamp) -> Option<Stamp> {
         let (rank, replaced) = self.forget(address);
         // The row and its entry in the order share a large value.
@@ -213,7 +215,7 @@ impl Rows {
         removed.inspect(|_| self.tree.remove(rank))
     }
 
-    /// Panics if the rows contradict their sums or their order. It reads all.
+    /// Panics if the rows contradict their sums or their order. Reads all rows.
     pub fn check_invariants(&self) {
         self.tree.check_invariants();
         let rows = || self.range(0..self.len());
@@ -233,7 +235,7 @@ impl Rows {
             let Entry { key, note, value } = row.in_order();
             let (rank, found) = order.seek(key, &value);
             let expected = found.is_some_and(|it| it.note == note).then_some(rank);
-            // It is elsewhere only if memory is damaged.
+            // The entry is at another rank only if memory is damaged.
             if let Some(rank) = expected.or_else(|| order.range(0..order.len()).position(|it| it.note == note)) {
                 order.remove(rank);
             }

@@ -1,4 +1,4 @@
-//! Sets.
+//! [`Set`]: Redis' sets.
 
 use std::ops::Range;
 
@@ -6,7 +6,7 @@ use crate::collection::typed;
 use crate::leaf::Item;
 
 typed! {
-    /// Distinct members. A small set has them in the order of their arrival.
+    /// Distinct members. A small set keeps them in the order of insertion.
     Set
 }
 
@@ -17,12 +17,12 @@ impl Set {
         self.0.find(member).is_some()
     }
 
-    /// Returns whether `member` is new. If not, nothing is written.
+    /// Adds `member`, and returns whether it is new. If not, nothing is written.
     pub fn insert(&mut self, member: &[u8]) -> bool {
         !self.contains(member) && self.0.put_member(member, member.into(), self.len())
     }
 
-    /// Returns whether `member` was there.
+    /// Removes `member`. Returns whether it was there.
     pub fn remove(&mut self, member: &[u8]) -> bool {
         self.0.remove_member(member)
     }

@@ -1,19 +1,20 @@
-//! How large heads, leaves and nodes become. Copies needn't agree on any of it, but for the pieces of strings.
+//! The size limits of heads, leaves and tree nodes. Copies of a partition needn't agree on them, except on the size of
+//! a string's pieces.
 
 /// The most items in a leaf.
 pub(crate) const LEAF_ITEMS_MAX: usize = 32;
 
 pub(crate) struct Sizes {
-    /// The members inside a head. Every write replicates all of them.
+    /// The most members inside a head. Every write replicates all of them.
     pub inline_members_max: usize,
     pub inline_bytes_max: usize,
-    /// A write copies one leaf, and one node of each level.
+    /// The most entries in a leaf. A write copies one leaf, and one node of each level.
     pub leaf_items_max: usize,
     pub leaf_bytes_max: usize,
     pub children_max: usize,
     /// A larger value has an allocation of its own, which copies of a leaf share.
     pub packed_bytes_max: usize,
-    /// The rows of one effect. A copy applies them under one hold of a lock.
+    /// The most rows in one effect. A copy applies them without releasing the shard's lock.
     pub changed_rows_max: usize,
     /// A string that is changed in part is replicated whole up to this length.
     pub whole_string_bytes_max: usize,

@@ -1,4 +1,4 @@
-//! Sorted sets.
+//! [`SortedSet`]: Redis' sorted sets, and the encoding of their scores.
 
 use std::ops::Range;
 
@@ -11,7 +11,7 @@ use crate::members::address_of;
 use crate::rows::SCORE_BYTES;
 
 const SIGN: u64 = 1 << 63;
-/// Hashing a longer member once more takes longer than waiting for its row.
+/// Longer members aren't prefetched: hashing them a second time takes longer than the cache miss.
 const PREFETCHED_BYTES_MAX: usize = 256;
 
 typed! {
@@ -55,7 +55,7 @@ impl SortedSet {
         }
     }
 
-    /// Gives `member` a score, and returns the one that it had. If that is the same, nothing is written.
+    /// Gives `member` a score, and returns its previous score. If both are equal, nothing is written.
     pub fn insert(&mut self, member: &[u8], score: f64) -> Option<f64> {
         let before = self.score(member);
         if before == Some(score) {
@@ -71,7 +71,7 @@ impl SortedSet {
         before
     }
 
-    /// Returns whether `member` was there.
+    /// Removes `member`. Returns whether it was there.
     pub fn remove(&mut self, member: &[u8]) -> bool {
         self.0.remove_member(member)
     }

@@ -29,7 +29,7 @@ use crate::hash::{push_field, split_field};
 use crate::leaf::Item;
 use crate::rows::{Row, Rows};
 
-/// To write so many bytes of a value again costs about as much as to remove a row.
+/// Rewriting this many bytes of values costs about as much as removing one row.
 const BYTES_PER_ROW: usize = 128;
 
 typed! {
@@ -183,7 +183,7 @@ impl Stream {
         self.rows_at(rank_of(indices.start)..rank_of(indices.end)).map(StreamEntry::of)
     }
 
-    /// Deletes an entry. Returns whether it was there. It stays pending where it is.
+    /// Deletes an entry, and returns whether it was there. An entry that is pending stays pending.
     pub fn remove(&mut self, id: StreamId) -> bool {
         let was_there = self.0.remove_row(&Part::Entry.address(&[id.0]));
         let state = self.state();
@@ -193,7 +193,7 @@ impl Stream {
         was_there
     }
 
-    /// Removes the `count` oldest entries. It writes their rows or all others, whichever costs less.
+    /// Removes the `count` oldest entries, by deleting their rows or by rewriting all other rows, whichever costs less.
     pub fn trim(&mut self, count: usize) {
         self.remove_ranks(&[self.oldest(count)]);
     }
@@ -221,7 +221,7 @@ impl Stream {
         }
     }
 
-    /// What it costs to write all rows but these again, if that is less than to remove these.
+    /// The cost of rewriting all rows except `removed`, if that is less than the cost of deleting those.
     fn rebuild_cost(&self, removed: &[Range<usize>]) -> Option<usize> {
         let count: usize = removed.iter().map(Range::len).sum();
         self.rows().filter(|rows| rows.len() - count < count)?;

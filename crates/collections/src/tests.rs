@@ -1,4 +1,4 @@
-//! Each type beside a plain model, with a copy that only applies the changed rows.
+//! Compares each type of collection with a plain model, and with a copy that only applies the changed rows.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

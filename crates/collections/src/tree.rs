@@ -1,8 +1,8 @@
 //! A copy-on-write B+tree that counts its entries, so that each has a rank.
 //!
-//! A clone shares all nodes. A change copies those on its path that are shared, and no others.
+//! A clone shares all nodes. A change copies only the shared nodes on its path.
 //!
-//! In a large tree most time is spent waiting for memory. So loads that don't depend on each other are made together.
+//! In a large tree most time is spent on cache misses. So loads that don't depend on each other are issued together.
 //!
 //! Invariants ([`Tree::check_invariants`]): entries rise; no node is empty; all leaves have the same depth; each child has the
 //! count and the first key of its node.
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use crate::leaf::{Entry, Leaf};
 use crate::sizes::sizes;
 
-/// A lower tree has a few thousand entries, which stay in the processor's cache.
+/// Lower trees aren't prefetched: they have a few thousand entries, which stay in the processor's cache.
 const PREFETCHED_HEIGHT_MIN: u8 = 3;
 
 /// Entries in order.
@@ -74,7 +74,7 @@ impl Prefix {
 }
 
 impl Node {
-    /// Fetches the counts of its children's references. An atomic change of one would wait for it alone.
+    /// Prefetches the reference counts of the children. Otherwise each atomic update would wait for its own cache miss.
     fn touch_children(&self) {
         if let Self::Inner(children) = self {
             black_box(children.iter().fold(0, |sum, child| sum ^ Arc::strong_count(&child.node)));
@@ -108,7 +108,7 @@ impl Tree {
         self.search(key, value).map_or(0, |(before, _, index)| before + index)
     }
 
-    /// The same, and the entry with that rank.
+    /// Like [`Self::rank`], and also returns the entry with that rank.
     pub(crate) fn seek(&self, key: &[u8], value: &[u8]) -> (usize, Option<Entry<'_>>) {
         let Some((before, leaf, index)) = self.search(key, value) else { return (0, None) };
         (before + index, if index < leaf.len() { Some(leaf.get(index)) } else { self.get(before + index) })
@@ -157,7 +157,7 @@ impl Tree {
             _ if rank == self.len() => Split::BeforeLast,
             _ => Split::InTheMiddle,
         };
-        // Behind the entry before it, which exists also at the end.
+        // Insert behind the previous entry, which exists even at the end of the tree.
         let after = usize::from(rank > 0);
         self.change(rank - after, split, &mut |leaf, index| leaf.insert(index + after, entry));
     }
@@ -183,7 +183,8 @@ impl Tree {
         self.root.iter().for_each(Child::check_invariants);
     }
 
-    /// The last leaf that begins below this key and value, the number of entries before it, and that of its entries below.
+    /// Returns the number of entries before the last leaf that begins below this key and value, that leaf, and how many
+    /// of its entries are below the key and value.
     fn search(&self, key: &[u8], value: &[u8]) -> Option<(usize, &Leaf, usize)> {
         // No value is below the empty one, so a search by key alone needn't fetch any.
         let is_below = |entry: Entry<'_>| {
@@ -256,7 +257,7 @@ impl Child {
         }
     }
 
-    /// Brings its description up to date.
+    /// Updates the count, height and prefix from the node.
     fn describe(&mut self) {
         (self.count, self.height, self.prefix) = match &*self.node {
             Node::Leaf(leaf) if leaf.len() > 0 => (leaf.len() as u32, 0, Prefix::of(leaf.get(0).key)),

@@ -14,17 +14,17 @@ use crate::run::{Loading, Run};
 use crate::vm::{self, Error, Return, Slot, Stack, Value, Vm};
 use crate::{library, reply, sandbox};
 
-/// The longest run, with its commands, unless a [`TimeSource`] gives more.
+/// The time limit of a run, including its commands, unless a [`TimeSource`] gives more.
 const TIME_MAX: Duration = Duration::from_millis(500);
 /// The memory for [`LuaInterpreter::compile`].
 const COMPILE_BYTES_MAX: usize = 64 << 20;
-/// The memory of the compiled scripts that are kept. When it is full, all are forgotten.
+/// The memory for cached compiled scripts. When the cache is full, it is emptied.
 const CACHE_BYTES_MAX: usize = 2 << 20;
-/// What a script takes in the cache at least.
+/// The least that one script counts in the cache.
 const CACHE_ENTRY_BYTES: usize = 512;
-/// What an idle state may hold beside its scripts and as much garbage.
+/// The memory that an idle state may hold, in addition to its cached scripts and as much garbage.
 const IDLE_BYTES_MAX: usize = 512 << 10;
-/// Beyond this, a new state is cheaper than a collection.
+/// Above this size, making a new state is cheaper than collecting the garbage.
 const COLLECT_BYTES_MAX: usize = 8 << 20;
 
 /// Returns the globals that Redis has while it loads a library. Here a library also has those of its functions.
@@ -73,13 +73,13 @@ impl LuaInterpreter {
         Self::default()
     }
 
-    /// Makes its runs ask `source` for their memory. A run that is refused ends with [`ScriptError::OutOfMemory`].
+    /// Makes each run ask `source` for its memory. A run that is refused ends with [`ScriptError::OutOfMemory`].
     #[must_use]
     pub fn drawing_from(self, source: Arc<dyn MemorySource>) -> Self {
         Self { state: None, source: Some(source), ..self }
     }
 
-    /// Makes its runs ask `source` for more time, when that of their host is over.
+    /// Makes each run ask `source` for more time when the time that its host gave is over.
     #[must_use]
     pub fn timed_by(self, source: Arc<dyn TimeSource>) -> Self {
         Self { state: None, time_source: Some(source), ..self }
@@ -229,7 +229,7 @@ impl State {
         Self { vm, cached_bytes: 0 }
     }
 
-    /// The state without anything of the last run; `None` if it stays large.
+    /// Cleans the state of everything that the last run left; `None` if the state stays large.
     fn cleaned(mut self) -> Option<Self> {
         let bytes_max = IDLE_BYTES_MAX + 2 * self.cached_bytes;
         self.vm.meter().finish();
@@ -269,7 +269,7 @@ fn push_script(
     if let Err(failure) = Flags::of(text) {
         return Ok(Err(failure));
     }
-    // The end of the line of flags stays, so that the lines keep their numbers.
+    // Skip the line of flags but keep its line break, so that the other lines keep their numbers.
     let start = if text.starts_with(b"#!") { memchr::memchr(b'\n', text) } else { None };
     let before = stack.meter().allocated();
     match stack.compile(&text[start.unwrap_or(0)..], if is_library { b"@user_function" } else { b"@user_script" }) {
@@ -332,7 +332,7 @@ fn call_script(stack: &mut Stack<'_>) -> vm::Result<()> {
     ended
 }
 
-/// The same for the function `name` of the library at the top.
+/// Calls the function `name` of the library at the top, and pushes its result or its error.
 fn call_function(stack: &mut Stack<'_>, call: &ScriptCall<'_>, name: &[u8]) -> vm::Result<()> {
     stack.run().loading = Some(Loading { wanted: Some(name.to_vec()), ..Loading::default() });
     let loaded = call_script(stack);
@@ -373,7 +373,7 @@ fn pop_failure(stack: &mut Stack<'_>, call: &ScriptCall<'_>) -> vm::Result<Failu
     Ok(reply::failure_of(line))
 }
 
-/// Its code and text.
+/// Pops the error value at the top, and returns its code and text as one line.
 fn pop_line(stack: &mut Stack<'_>) -> vm::Result<String> {
     let is_table = stack.get(-1) == Value::Table;
     if is_table {

@@ -1,6 +1,6 @@
 //! The limits of a run: its time, Lua's memory, and the memory of buffers outside of Lua.
 //!
-//! A run that has been stopped stays so. Whatever catches the error, the next step fails again.
+//! Once a run is stopped, it stays stopped. Even if the script catches the error, its next step fails again.
 
 use std::cell::Cell;
 use std::fmt::Debug;
@@ -22,14 +22,16 @@ const GARBAGE_BYTES_MIN: usize = 2 << 20;
 
 /// Memory that an interpreter shares with others.
 pub trait MemorySource: Debug + Send + Sync {
-    /// Asks for `bytes` in all for the current run: its values, its buffers, and its result or one command. Returns how many
-    /// it may use before it asks again, or `None` to end it. It must not panic, because Lua's allocator calls it.
+    /// Asks for `bytes` in all for the current run: its values, its buffers, and its result or one command. Returns how
+    /// many bytes the run may use before it asks again, or `None` to end the run. This must not panic, because Lua's
+    /// allocator calls it.
     fn grant(&self, bytes: usize) -> Option<usize>;
 }
 
-/// The time of an interpreter's runs, if another one counts it.
+/// Decides how long a run may take, if the interpreter's owner keeps the time.
 pub trait TimeSource: Debug + Send + Sync {
-    /// How long the current run may go on before it asks again; zero to end it. It must not panic, because Lua's allocator calls it.
+    /// How long the current run may go on before the interpreter asks again; zero to end the run. This must not panic,
+    /// because Lua's allocator calls it.
     fn time_left(&self) -> Duration;
 }
 
@@ -45,7 +47,7 @@ pub(crate) enum Stop {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stopped;
 
-/// Counts what a run uses.
+/// Counts a run's time and memory.
 #[derive(Debug)]
 pub(crate) struct Meter {
     reason: Cell<Option<Stop>>,
@@ -56,17 +58,19 @@ pub(crate) struct Meter {
     bytes_max: Cell<usize>,
     /// All of Lua's memory, with the libraries, the compiled scripts and the garbage.
     allocated: Cell<usize>,
-    /// The part of it in blocks above [`LARGE_BYTES`]. A run may find them there, as constants or as equal strings.
+    /// The part of `allocated` in blocks above [`LARGE_BYTES`]. A run can reach old blocks too, as constants or as
+    /// equal strings.
     allocated_large: Cell<usize>,
     allocated_max: Cell<usize>,
-    /// Lua 5.1 doesn't collect its garbage when an allocation fails, so that is done beforehand, above this mark.
+    /// Lua 5.1 doesn't collect its garbage when an allocation fails. So garbage is collected in advance, once
+    /// `allocated` exceeds this.
     collect_above: Cell<usize>,
     /// The bytes in all [`Buffer`]s.
     buffered: Cell<usize>,
     source: Option<Arc<dyn MemorySource>>,
-    /// It may give more than `time_max`.
+    /// May extend the run beyond `time_max`.
     time_source: Option<Arc<dyn TimeSource>>,
-    /// What Lua had when the run began. The source isn't asked for that.
+    /// Lua's memory when the run began. The source isn't asked for that part.
     allocated_before: Cell<usize>,
     /// How much Lua and the buffers may have before the source is asked.
     granted: Cell<usize>,
@@ -225,8 +229,9 @@ impl Meter {
         self.allocated() > self.collect_above.get()
     }
 
-    /// The next collection is due when half of the free memory is used, but not so soon that the run does little else.
-    /// It is also due when the memory has tripled, because garbage takes from the source what others could use.
+    /// Schedules the next collection. It is due when half of the free memory is used, but not so soon that the run does
+    /// little else. It is also due when the memory has tripled, because garbage takes memory from the source that
+    /// others could use.
     pub(crate) fn note_collection(&self) {
         let free = self.allocated_max.get().saturating_sub(self.allocated());
         let growth = (free / 2).max(self.bytes_max.get() / 8).min((2 * self.allocated()).max(GARBAGE_BYTES_MIN));

@@ -1,4 +1,4 @@
-//! Searches for Lua 5.1's patterns. Unlike Lua's own search it counts its steps, and doesn't recurse.
+//! Matches Lua 5.1's string patterns. Unlike Lua's own matcher, this one counts its steps and doesn't recurse.
 //!
 //! A pattern is a row of items without alternatives. Only a repetition can match in several ways, so each leaves a
 //! [`Choice`] to which the search returns after a mismatch. As in Lua, a malformed part is an error only when it is reached.
@@ -69,7 +69,7 @@ pub(crate) struct Matcher<'a> {
     meter: &'a Meter,
     captures: Vec<Capture>,
     choices: Vec<Choice>,
-    /// Of the last match.
+    /// The open captures of the last match, one bit each.
     open: u32,
 }
 

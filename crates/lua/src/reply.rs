@@ -125,7 +125,8 @@ pub(crate) fn pop_result(stack: &mut Stack<'_>) -> Result<Reply> {
     Conversion { bytes: 0, depth: 0 }.pop(stack)
 }
 
-/// A result is measured while it is converted, because it may name one value many times.
+/// Converts a script's result to a reply. The size is counted on the way, because a result may name one value many
+/// times.
 struct Conversion {
     bytes: usize,
     depth: usize,

@@ -1,4 +1,4 @@
-//! What a script can set outside of Lua's values. Each run begins with the defaults.
+//! The settings that a script can change outside of Lua's values. Each run begins with the defaults.
 
 use jumpgate_commands::functions::Function;
 use jumpgate_types::redis::Protocol;
@@ -6,13 +6,13 @@ use jumpgate_types::redis::Protocol;
 /// The settings of a run.
 #[derive(Debug, Default)]
 pub(crate) struct Run {
-    /// As Redis 7. Otherwise the script may also do what it could in jumpgate 0.2.
+    /// Whether the script is restricted as in Redis 7. Otherwise it may also do what it could in jumpgate 0.2.
     pub(crate) is_strict: bool,
     /// Set by `redis.setresp`.
     pub(crate) protocol: Protocol,
     /// The state of `math.random`.
     pub(crate) random: u64,
-    /// Of `cjson`, and of each result of `cjson.new`. Those that are missing have the defaults.
+    /// The settings of `cjson`, and of each result of `cjson.new`. Missing entries have the defaults.
     pub(crate) json: Vec<JsonSettings>,
     /// Whether the script may have changed the globals or a library.
     pub(crate) has_touched_views: bool,
@@ -25,7 +25,8 @@ pub(crate) struct Run {
 /// What a library has registered so far.
 #[derive(Debug, Default)]
 pub(crate) struct Loading {
-    /// The function that is to be called. Only without one are the others noted.
+    /// The name of the function that is to be called. If this is `None`, all registered functions are collected
+    /// instead.
     pub(crate) wanted: Option<Vec<u8>>,
     pub(crate) functions: Vec<Function>,
 }

@@ -91,8 +91,8 @@ fn into_view(stack: &mut Stack<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Whether the first argument is a read-only view. Then the table behind it is pushed. A view that may be changed becomes
-/// an ordinary table instead.
+/// Whether the first argument is a read-only view; if so, the table behind it is pushed. A view that may be changed is
+/// turned into an ordinary table instead.
 fn is_read_only(stack: &mut Stack<'_>) -> Result<bool> {
     if stack.argument(1) != Value::Table {
         return Ok(false);

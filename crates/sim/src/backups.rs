@@ -1,10 +1,10 @@
-//! A backup that reads one image after the other, through any node, while faults happen.
+//! Simulates a backup that reads the snapshot of one partition after the other, through any node, while faults happen.
 //!
-//! | rule | check of each image |
+//! | rule | check of each snapshot |
 //! |---|---|
-//! | it is its partition | its records add up to its digest |
-//! | it is of one moment, and has every write that was acknowledged before its last part | the history has that digest, late enough |
-//! | a restore brings back what clients had, with held jobs | its keys are those of a copy that has the same digest |
+//! | the snapshot has its whole partition | its records add up to its digest |
+//! | the snapshot is of one moment, and has every write that was acknowledged before its last part | the partition's history has that digest, late enough |
+//! | a restore brings back the clients' data, with held jobs | the snapshot's keys equal those of a copy with the same digest |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

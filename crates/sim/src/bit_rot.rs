@@ -1,4 +1,4 @@
-//! Damaged copies: flipped bits and lost writes.
+//! Damages copies in memory, by flipped bits and lost writes.
 
 use std::time::Duration;
 

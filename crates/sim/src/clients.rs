@@ -1,8 +1,8 @@
 //! Clients that send one operation after another, and check the answers.
 //!
-//! Half of them always use the same gateway, because only such clients notice a node that is cut off. Their answers are
-//! checked twice: at once by versions (`history`), and at the end by a search for an order of all operations on a key
-//! (`linear`).
+//! Half of the clients always use the same gateway, because only such clients notice a node that is cut off. Their
+//! answers are checked twice: at once by versions (`history`), and at the end by a search for an order of all
+//! operations on a key (`linear`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

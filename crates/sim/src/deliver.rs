@@ -1,4 +1,5 @@
-//! Messages that arrive damaged, twice, late or at the wrong node. They must have no effect.
+//! Delivers messages to simulated nodes. Messages that arrive damaged, twice, late or at the wrong node must have no
+//! effect.
 
 use std::sync::Arc;
 

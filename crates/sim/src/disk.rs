@@ -1,4 +1,5 @@
-//! A simulated disk for a journal. A power cut loses, tears and reorders what wasn't synced. It also stalls, and fills up.
+//! A simulated disk for a journal. A power cut loses, tears and reorders the writes that weren't synced. The disk can
+//! also stall and fill up.
 
 use std::collections::BTreeMap;
 use std::io::{self, Cursor, ErrorKind, Read};

@@ -1,4 +1,4 @@
-//! Evicted values. Clients no longer find them, and the checks have to know that.
+//! Tracks evicted values, so that the checks don't take them for lost writes.
 
 use jumpgate_core::store::Effect;
 use jumpgate_types::api::Key;

@@ -1,7 +1,7 @@
 //! Faults, drawn from the seed.
 //!
-//! Each seed uses only some kinds (Groce et al., "Swarm Testing", 2012). Some errors show only if few other things go
-//! wrong.
+//! Each seed uses only some kinds of fault (Groce et al., "Swarm Testing", 2012), because some bugs show only if few
+//! other things go wrong.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What clients were told about one key, and whether all of it can be true.
+//! The history of one key: the answers that clients got, and a quick check that they are consistent.
 //!
 //! Each successful write has a version, and the versions of a key rise in the order of its writes. So each answer can
 //! be checked at once, without a search:

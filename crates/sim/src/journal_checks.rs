@@ -1,15 +1,15 @@
-//! Checks of what a cluster has after it was founded with journals.
+//! Checks the data of a cluster that was founded from journals.
 //!
-//! They replay each committed effect on a table of their own, and remember its digest after each whole write. So they need none
-//! of the journal's reasoning.
+//! The checks replay each committed effect on a table of their own, and remember the table's digest after each whole
+//! write. So they don't depend on the journal's own logic.
 //!
 //! | rule | check of each restored copy |
 //! |---|---|
-//! | a partition is at one point of its history | it has a remembered digest |
-//! | what is called complete is complete | the next write was committed after the reported time, and after the time that any status has named |
-//! | no more than seconds are lost without an operator | the cluster has run for no longer after that write |
+//! | a partition is at one point of its history | the copy has a remembered digest |
+//! | no write is missing before the time that the cluster reports as complete | the first missing write was committed after that time, and after the time that any status has named |
+//! | only seconds are lost without an operator | the cluster ran for no longer than that after the first missing write |
 //! | no version repeats | new effects have higher versions than all of earlier clusters |
-//! | expiry counts the outage | each deadline is about where it was |
+//! | the outage counts for expiry | each expiry time is about where it was |
 
 use std::collections::BTreeMap;
 use std::ops::Range;

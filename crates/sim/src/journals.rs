@@ -1,4 +1,4 @@
-//! Each slot's journal: its disk, and the thread that runs it.
+//! Simulates each node's journal: its disk, and the thread that writes to it.
 
 use std::io::Read;
 use std::time::Duration;

@@ -1,14 +1,14 @@
 //! Checks of the rules of kept data, whenever a file is deleted or a cluster is founded.
 //!
-//! They follow *markers*: keys that are written once and never changed. So a table has a marker or lacks it, whatever
-//! cluster it belongs to, and the checks need none of the nodes' own reasoning. From level 3 on, some markers are lists
-//! with rows, which a table has only if it has all of them.
+//! The checks follow *markers*: keys that are written once and never changed. So a table has a marker or lacks it,
+//! whatever cluster it belongs to, and the checks don't depend on the nodes' own logic. From level 3 on, some markers
+//! are lists with rows, and a table has such a marker only if it has all its rows.
 //!
 //! | rule | check |
 //! |---|---|
-//! | a file is deleted only when its data is on `min_copies` nodes | so many processes of the cluster have had each marker of the file |
-//! | no cluster is founded with less than the files hold | it has every marker in a file, unless an operator has agreed |
-//! | what is called complete is complete | a partition that is neither lossy nor lost has every acknowledged marker |
+//! | a file is deleted only when its data is on `min_copies` nodes | that many processes of the cluster have had each marker of the file |
+//! | no cluster is founded with less than the files hold | the cluster has every marker that is in a file, unless an operator has agreed |
+//! | a partition that is reported as complete lacks nothing | a partition that is neither lossy nor lost has every acknowledged marker |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -11,24 +11,24 @@
 //! | `requests` | requests of clients, tests and operators |
 //! | `network`, `firewall` | delays, losses, damage, cuts, broken connections; rules that drop packets by port |
 //! | `clients`, `counters` | clients with their keys and counters |
-//! | `transactions` | their atomic batches: transfers that keep their sum, and writes that depend on a lock |
+//! | `transactions` | clients' atomic batches: transfers that keep their sum, and writes that depend on a lock |
 //! | `redis` | Redis clients, scripts and their turns; a model on which the committed runs are replayed |
 //! | `history`, `linear` | checks of everything that clients were told about a key |
 //! | `checks` | checks after every input, which see all nodes at once |
 //! | `faults`, `probes` | faults, and definite results that some of them must have |
-//! | `planned_stop` | each slot's folder; signals, and processes that end when their core says so |
+//! | `planned_stop` | orderly stops: signals, and each node's folder for kept files |
 //! | `resident` | the resident size of a process |
 //! | `kept_checks`, `restarts` | the rules of kept data; [`Restarts`]: stops, kills and starts at any instant |
 //! | `disk`, `journals` | a disk that loses what wasn't synced; each slot's journal |
-//! | `journal_checks`, `power_cuts` | what a founding with journals must have; [`PowerCuts`]: all nodes die at any instant |
-//! | `backups` | a backup that reads images while faults happen |
+//! | `journal_checks`, `power_cuts` | checks of a founding from journals; [`PowerCuts`]: all nodes die at any instant |
+//! | `backups` | a backup that reads snapshots while faults happen |
 //! | `evictions` | values that full nodes evict |
 //! | `bit_rot`, `loss` | damaged copies; partitions that lose their last copy |
 //! | `scenario` | [`Scenario`]: faults for a while, then a quiet time, then everything must be well |
 //! | `bandwidth` | large tables and slow links |
 //! | `jobs` | a job queue with blocking workers, and where each job is |
 //! | `releases` | nodes of different releases |
-//! | `viewers` | viewers of the feed that return |
+//! | `viewers` | clients of the feed that disconnect and resume |
 //! | `trace` | the record of a run, as a hash and as text |
 //!
 //! After every input, the node's own invariants and the rules of `checks` are tested. At the end, without faults, there

@@ -1,5 +1,5 @@
-//! Whether a history of one key is linearizable. Then some order of its operations explains every answer, and keeps an
-//! operation that ended before another one began in front of it.
+//! Checks whether the history of one key is linearizable: some order of its operations explains every answer, and in
+//! that order an operation that ended before another began comes first.
 //!
 //! This is the search of Wing and Gong ("Testing and Verifying Concurrent Objects", 1993) with Lowe's cache ("Testing
 //! for linearizability", 2017). Everything that can follow depends only on the set of completed operations and the

@@ -1,4 +1,5 @@
-//! Each slot's folder for kept data, and processes that carry out their core's orders about it and about their end.
+//! Simulates orderly stops: each node's folder for kept files, and the process that carries out its core's orders to
+//! write or delete those files and to exit.
 
 use std::collections::BTreeMap;
 use std::io::{Cursor, Read};

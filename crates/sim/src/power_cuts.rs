@@ -1,13 +1,16 @@
 //! A cluster with journals that loses its power at any instant: in a rewrite, a move, a rolling restart, a founding, and again
 //! right after it. `journal_checks` watches each founding.
 //!
-//! In a *gentle* round the disks are healthy, and one node at most is away before the end. Then the cluster must start by
-//! itself, lose two seconds at most, and set no file aside. Only if the power fails right after a lost majority, while its status
-//! says that the disks have no recent copy, it may ask about an old one.
+//! In a *gentle* round the disks are healthy, and at most one node is away before the cut. Then the cluster must start
+//! by itself, lose at most two seconds, and set no file aside. There is one exception: if the power fails right after a
+//! lost majority, while the status says that the disks have no recent copy, the cluster may ask the operator about an
+//! old copy.
 //!
-//! In the other rounds disks stall, fill up, are damaged and vanish. Then it must serve, or say what it waits for.
+//! In the other rounds disks stall, fill up, are damaged and vanish. Then the cluster must serve, or say what it waits
+//! for.
 //!
-//! Some clusters are in an upgrade from level 4. Their nodes start as either release, until the operator finishes it.
+//! Some clusters are in an upgrade from level 4. Their nodes start as either release, until the operator finishes the
+//! upgrade.
 
 use std::sync::Arc;
 use std::time::Duration;

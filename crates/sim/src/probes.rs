@@ -1,6 +1,6 @@
-//! Probes: faults with a definite result, which must come about within a time limit.
+//! Probes: scripted faults whose expected result must come about within a time limit.
 //!
-//! Each begins with a complete and quiet cluster, so that nothing else can be the cause.
+//! Each probe begins with a complete and quiet cluster, so that nothing else can cause its result.
 
 mod calling_back;
 mod demoting;

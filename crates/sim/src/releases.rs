@@ -1,9 +1,9 @@
 //! Clusters whose nodes run different releases and replace each other.
 //!
 //! An earlier release is this program with a lower limit on the levels that it knows
-//! ([`jumpgate_types::base::Options::speaks`]). Like the real one it refuses newer messages. This module checks that it never
-//! gets any, and that its cluster's level isn't raised beyond its own. `crates/sim/tests/clusters/upgrades/released.rs`
-//! checks that the messages that it knows are the same to the last byte.
+//! ([`jumpgate_types::base::Options::speaks`]). Like the real release, such a node refuses newer messages. This module
+//! checks that the node never gets any, and that the cluster's level isn't raised beyond the node's.
+//! `crates/sim/tests/clusters/upgrades/released.rs` checks that the released messages are the same to the last byte.
 
 use jumpgate_core::control::ControlState;
 use jumpgate_core::node::message::PulseMessage;

@@ -1,4 +1,4 @@
-//! The resident size of a process: more than its data, and slow to fall.
+//! Models the resident size of a process, which is larger than its data and falls slowly.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
-//! A cluster with kept data whose operator is not calm: nodes are stopped, killed and started at any instant, with
+//! A scenario for kept data with an impatient operator: nodes are stopped, killed and started at any instant, with
 //! settings and releases that differ between starts. `kept_checks` watches the files and the foundings.
 //!
-//! After each round all nodes run, and the cluster must serve or say what it waits for. The operator then does what it
-//! recommends, and every marker that is still owed must be there.
+//! After each round all nodes run, and the cluster must serve or say what it waits for. The operator then follows the
+//! cluster's advice, and every marker key must be there unless the operator has given it up.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Viewers of the feed that return after a death, a gap, or when a test wants it.
+//! Simulated clients of the feed (*viewers*), which resume after their node's death, after a gap, or when a test says
+//! so.
 //!
 //! A viewer stands for a gateway and its client. It waits until its node's feed is live, asks for everything after its
 //! cursor, and then follows the feed. It keeps the cursor of the last change that it has seen.

@@ -6,10 +6,11 @@
 //! waits, and a fast one makes large batches. A record that is too large for a batch is sent alone, and so is the record of a
 //! file's chunks, which the cluster may have changed since the export.
 //!
-//! `strings` and `collections` send the records, `memory` makes them fit where they have fitted before, and `outcome` says what has become
-//! of each.
+//! `strings` and `collections` send the records, `memory` lets the keys fit into a cluster as large as their source,
+//! and `outcome` holds each record's result.
 //!
-//! `redis_server` and `rdb` read a Redis and its file, and `redis_keys` makes the same records of their keys. So does `backup`.
+//! `redis_server` reads a running Redis and `rdb` reads its file; `redis_keys` turns the keys of both into records.
+//! `backup` makes records of a backup.
 //!
 //! A small collection is gathered like any record, and goes to `/v1/restore`. `collections` sends a larger one part by part.
 //! With `--merge` they go to `/v1/merge` instead. A dry run takes the same way, and `dry_run` answers in the cluster's place.
@@ -17,8 +18,8 @@
 //! A line whose key is under way waits for the answer, so that the later of two lines wins. Writes with an unknown
 //! outcome are retried, and no late attempt replaces a value.
 //!
-//! A record that says when it ends gets what is left of its life when it is sent, by this machine's clock. If nothing is left,
-//! it is counted and changes nothing.
+//! A record with an absolute expiry time gets its remaining time to live when it is sent, by this machine's clock. A
+//! record that has already expired is counted, and changes nothing.
 //!
 //! After the first error no new request starts. The import waits for those under way, and then knows exactly how many
 //! values are stored; writes with an unknown outcome count as failed. (An unreadable line counts as an error only after

@@ -18,11 +18,11 @@ pub struct NameHash(pub(super) u128);
 /// A consumer group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
-    /// That of its name.
+    /// The hash of the group's name.
     pub hash: NameHash,
     /// Its name.
     pub name: Blob,
-    /// Entries above this ID are new to it.
+    /// Entries above this ID haven't been delivered to the group.
     pub last_id: StreamId,
     /// How many entries the stream has ever had up to that ID, if that is known.
     pub entries_read: Option<i64>,
@@ -31,7 +31,7 @@ pub struct Group {
 /// A member of a group. Times are Unix milliseconds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Consumer {
-    /// That of its name.
+    /// The hash of the consumer's name.
     pub hash: NameHash,
     /// Its name.
     pub name: Blob,
@@ -107,7 +107,8 @@ impl Stream {
         );
     }
 
-    /// Removes a group with its consumers and pending entries. It writes their rows or all others, whichever costs less.
+    /// Removes a group with its consumers and pending entries, by deleting their rows or by rewriting all other rows,
+    /// whichever costs less.
     pub fn remove_group(&mut self, group: NameHash) {
         self.remove_ranks(&self.ranks_of_group(group));
     }

@@ -1,4 +1,4 @@
-//! A stream as the members of pages, and built again from them.
+//! Converts a stream to the members of pages, and builds it again from them.
 //!
 //! Pages are read one after the other while the stream changes, so a later member may refer to what an earlier page lacks.
 
@@ -42,7 +42,7 @@ impl Stream {
 
     /// Adds a valid member. Returns false for an entry that it has already.
     ///
-    /// What belongs to an unknown group is left out. An unknown owner of a pending entry is created.
+    /// A consumer or pending entry of an unknown group is left out. An unknown owner of a pending entry is created.
     pub fn restore(&mut self, member: &StreamMember) -> bool {
         let mut state = self.state();
         match member {
@@ -79,7 +79,7 @@ impl Stream {
         u64::from_le_bytes(take(&mut self.row(Part::Restored, &[]).map(|row| row.value).unwrap_or_default()))
     }
 
-    /// Notes that number; `None` if the restore is finished.
+    /// Stores how many members an unfinished restore has brought; `None` once the restore is finished.
     pub fn set_restored(&mut self, count: Option<u64>) {
         match count {
             Some(count) => self.put(Part::Restored, &[], &[&count.to_le_bytes()]),

@@ -1,4 +1,4 @@
-//! Tests of operations on files over a map: their results, and what is left wherever they stop.
+//! Tests of operations on files over a map: their results, and the state that they leave if they stop at any step.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;

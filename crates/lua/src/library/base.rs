@@ -4,7 +4,8 @@ use crate::meter::Buffer;
 use crate::sandbox;
 use crate::vm::{Error, Result, Return, Stack, Value};
 
-/// They read files, write to the node's output, or make userdata, whose finalizers would run without limits.
+/// The globals that scripts don't get. They read files, write to the node's output, or make userdata, whose finalizers
+/// would run without limits.
 const REMOVED: [&str; 4] = ["dofile", "loadfile", "newproxy", "print"];
 /// More values than a function can return.
 const UNPACKED_MAX: i64 = 1 << 20;
@@ -43,7 +44,7 @@ fn unwrap_error(stack: &mut Stack<'_>) -> Result<Return> {
     stack.return_pushed()
 }
 
-/// Lua's count of the items can overflow.
+/// Guards `unpack`, because Lua's count of the items can overflow.
 fn guard_unpack(stack: &mut Stack<'_>) -> Result<Return> {
     if stack.argument(1) == Value::Table {
         let first = stack.integer_or(2, 1)? as i32;
@@ -55,7 +56,7 @@ fn guard_unpack(stack: &mut Stack<'_>) -> Result<Return> {
     Ok(Return::Original)
 }
 
-/// The collector's settings would outlast the run, so they stay as they are.
+/// Replaces `collectgarbage`. Scripts can't change the collector's settings, because those would outlast the run.
 fn collectgarbage(stack: &mut Stack<'_>) -> Result<Return> {
     const OPTIONS: [&str; 7] = ["collect", "step", "count", "setpause", "setstepmul", "stop", "restart"];
     let option = if stack.argument(1).is_nil() { 0 } else { stack.option(1, &OPTIONS)? };

@@ -46,7 +46,7 @@ impl Packer<'_> {
         Ok(self.0.add(&number.to_be_bytes()[8 - width..])?)
     }
 
-    /// Adds a length with the marker for up to 15, or with that for 16 bits, or with the one after that.
+    /// Adds a length. Up to 15 it uses the marker `short`, up to 16 bits `long`, and otherwise the marker after `long`.
     fn length(&mut self, length: u64, short: u8, long: u8) -> Result<()> {
         match length {
             0..16 => self.add(short | length as u8, 0, 0),
@@ -147,7 +147,7 @@ fn unpack(stack: &mut Stack<'_>, limit: i64, offset: i64) -> Result<Return> {
     stack.return_pushed()
 }
 
-/// What a marker begins.
+/// The kind of item that a marker begins.
 enum Item {
     /// Its value is pushed.
     Scalar,

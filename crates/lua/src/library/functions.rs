@@ -1,11 +1,12 @@
-//! `redis.register_function`. A library runs anew for each call, and only the function that is called is kept.
+//! `redis.register_function`. A library's code runs anew for each `FCALL`, and only the function that is called is
+//! kept.
 
 use jumpgate_commands::functions::{FLAGS, Function, NO_NAME, is_name};
 
 use super::redis::refuse;
 use crate::vm::{Result, Return, Slot, Stack, Value};
 
-/// The most functions of a library, and the longest name or description. They lie outside of Lua's memory.
+/// The most functions of a library, and the longest name or description. These are stored outside of Lua's memory.
 const FUNCTIONS_MAX: usize = 4096;
 const TEXT_BYTES_MAX: usize = 4096;
 

@@ -1,5 +1,5 @@
-//! `math.random` as in Redis: POSIX's `lrand48`, so that a seed gives the same numbers. Lua's own shares its state with the
-//! whole process.
+//! `math.random` as in Redis: POSIX's `lrand48`, so that a seed gives the same numbers. Lua's own generator shares its
+//! state with the whole process.
 
 use crate::vm::{Result, Return, Stack};
 

@@ -1,7 +1,7 @@
 //! The functions that scripts call, with a file for each library.
 //!
-//! Lua's own functions stay where they are harmless. Those that could crash, run without end, or reach behind a view are
-//! guarded or replaced.
+//! Lua's own functions stay where they are harmless. Those that could crash, run without end, or bypass the sandbox's
+//! read-only views are guarded or replaced. A *guard* is a Rust function that runs before the original.
 
 mod base;
 mod bit;

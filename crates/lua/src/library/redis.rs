@@ -1,6 +1,6 @@
 //! The library `redis`, which scripts also know as `server`.
 //!
-//! Without strict globals its functions accept the arguments that they did in jumpgate 0.2, where Redis refuses some.
+//! Without strict globals, these functions also accept the arguments that jumpgate 0.2 accepted and Redis refuses.
 
 use std::ops::Range;
 
@@ -89,7 +89,7 @@ fn execute(stack: &mut Stack<'_>) -> Result<bool> {
     Ok(!matches!(reply, Reply::Error(_)))
 }
 
-/// The command in the arguments. It is measured first, because it may name one string many times.
+/// The command in the arguments. Its size is checked before it is copied, because it may name one string many times.
 fn command(stack: &mut Stack<'_>) -> Result<Words> {
     if stack.run().loading.is_some() {
         return Err(refuse(stack, "a library can call commands only in its functions"));
@@ -115,7 +115,7 @@ fn command(stack: &mut Stack<'_>) -> Result<Words> {
         }
         ranges.push(start..bytes.len() as u32);
     }
-    // A large value shares the buffer for as long as it is stored.
+    // Spare capacity would stay allocated, because a large value shares this buffer for as long as it is stored.
     bytes.shrink_to_fit();
     Ok(Words::new(bytes.into(), &ranges))
 }

@@ -1,4 +1,5 @@
-//! Guards for Lua's `table`. Its loops are written in C, where no hook is called.
+//! Guards for Lua's library `table`. Its loops are written in C, where Lua doesn't call the hook that enforces the time
+//! limit.
 
 use crate::sandbox;
 use crate::vm::{Result, Return, Stack, Value};
@@ -39,7 +40,7 @@ fn count_moves(stack: &mut Stack<'_>, place: i32) -> Result<()> {
     Ok(stack.meter().spend(moves.max(0) as usize)?)
 }
 
-/// With a function for the comparison, the hook sees each one.
+/// Guards `table.sort`. With a comparison function, the hook runs for each comparison.
 fn guard_sort(stack: &mut Stack<'_>) -> Result<Return> {
     if stack.argument(1) != Value::Table || !stack.argument(2).is_nil() {
         return Ok(Return::Original);

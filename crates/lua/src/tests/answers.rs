@@ -1,4 +1,4 @@
-//! What scripts answer.
+//! Scripts give the same results and errors as in Redis.
 
 use super::*;
 

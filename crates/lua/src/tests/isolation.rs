@@ -1,4 +1,4 @@
-//! What one script does, the next can't see.
+//! A script can't leave anything behind that the next script sees.
 
 use std::panic::{self, AssertUnwindSafe};
 

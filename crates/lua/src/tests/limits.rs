@@ -1,4 +1,5 @@
-//! Scripts that would run for ever, take all memory, or overflow a stack. Without its limit, such a test doesn't end.
+//! Scripts that would run for ever, take all memory, or overflow a stack. If the limit is broken, such a test doesn't
+//! end.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

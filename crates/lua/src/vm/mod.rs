@@ -5,13 +5,14 @@
 //!
 //! Lua raises errors with `longjmp`, which must not skip a Rust frame that has something to drop. The invariants:
 //!
-//! - While Rust code runs, no allocation fails. One above the limit succeeds and stops the run, which [`Stack`] then reports.
+//! - While Rust code runs, no allocation fails. An allocation above the limit succeeds and stops the run, which
+//!   [`Stack`] then reports.
 //! - [`Stack`] checks indices, types, keys and free slots first, and runs Lua code only in protected calls. There is no
 //!   userdata, and so no `__gc`. Thus none of its calls raises an error.
 //! - Errors are raised only by the `extern` functions here, after the Rust code has returned.
 //!
-//! A stopped run raises a *memory* error, whatever the reason. For those Lua calls no handler of `xpcall`, which would run
-//! without the hook and so without a limit.
+//! A stopped run raises a *memory* error, whatever the reason. For memory errors Lua doesn't call the handler of
+//! `xpcall`, which would run without the hook and so without a limit.
 
 #![allow(unsafe_code, reason = "Lua is a C library")]
 
@@ -40,7 +41,8 @@ const ALIGNMENT: usize = 8;
 const UPVALUE: c_int = ffi::lua_upvalueindex(1);
 const ORIGINAL: c_int = ffi::lua_upvalueindex(2);
 const ADDRESS: c_int = ffi::lua_upvalueindex(3);
-/// Lua makes these strings outside of any protected call, and would exit if that failed. It needn't if they exist.
+/// Lua makes these strings outside of any protected call, and would exit if that allocation failed. So they are made in
+/// advance.
 const UNPROTECTED_MESSAGES: [&str; 3] =
     ["error in error handling", "C stack overflow", "cannot resume non-suspended coroutine"];
 
@@ -56,7 +58,7 @@ pub(crate) enum Return {
     Values(usize),
     /// The guarded function goes on with the same arguments.
     Original,
-    /// Likewise, but the top of the stack replaces this argument.
+    /// Like [`Self::Original`], but the top of the stack replaces this argument.
     OriginalWith(i32),
     /// Like [`Self::Original`]. Then this function gets the stack that it leaves.
     OriginalThen(Native),
@@ -76,7 +78,7 @@ impl From<Stopped> for Error {
     }
 }
 
-/// What Lua's callbacks can reach.
+/// The state that Lua's callbacks can reach.
 struct Shared {
     meter: Meter,
     run: RefCell<Run>,

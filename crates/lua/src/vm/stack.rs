@@ -13,7 +13,8 @@ use super::{Error, Native, Result, Shared, UPVALUE};
 use crate::meter::{Meter, Stop};
 use crate::run::Run;
 
-/// The compiler gets its text in pieces of this size, and the clock is read for each. Some texts take it quadratic time.
+/// The compiler gets its text in pieces of this size, and the clock is read for each. Compiling some texts takes
+/// quadratic time.
 const PIECE_BYTES: usize = 512;
 
 /// A value on the stack.
@@ -81,7 +82,7 @@ pub(crate) enum Slot {
 pub(crate) struct Frame {
     /// The name of its chunk, such as `@user_script`.
     pub(crate) source: String,
-    /// The form of that for messages.
+    /// The chunk's name as error messages show it.
     pub(crate) short_source: String,
     /// Negative unless it is written in Lua.
     pub(crate) line: i32,
@@ -93,7 +94,7 @@ pub(crate) struct Frame {
 pub(crate) struct Stack<'a> {
     state: *mut lua_State,
     shared: &'a Shared,
-    /// So many values at the bottom stay in place for `'a`, so that their strings can be borrowed.
+    /// This many values at the bottom stay in place for `'a`, so that their strings can be borrowed.
     pinned: c_int,
     /// The stack may grow to this size without asking Lua. It is always above `pinned`.
     capacity: c_int,
@@ -418,8 +419,9 @@ impl<'a> Stack<'a> {
         Ok(self.meter().spend(1)?)
     }
 
-    /// Calls `visit` for each entry of `table` until it returns false, and returns whether it never did. It finds a copy
-    /// of the key and the value at the top, and may pop them. It must not change the table.
+    /// Calls `visit` for each entry of `table` until `visit` returns false, and returns whether all entries were
+    /// visited. `visit` finds a copy of the key and the value at the top, and may pop them. It must not change the
+    /// table.
     pub(crate) fn each(&mut self, table: i32, mut visit: impl FnMut(&mut Self) -> Result<bool>) -> Result<bool> {
         let (table, top, pinned) = (self.table(table), self.top(), self.pinned);
         // The search for the first entry may pass many empty places.
@@ -544,7 +546,8 @@ impl<'a> Stack<'a> {
 
 /// The text that the compiler hasn't read yet.
 struct Reader<'a> {
-    /// A space. Lua knows a compiled chunk by its first byte, and doesn't check the rest.
+    /// A space that is fed to the compiler first. Lua recognizes a compiled chunk by its first byte and doesn't verify
+    /// it, so the space rules such chunks out.
     first: &'a [u8],
     rest: &'a [u8],
     meter: &'a Meter,

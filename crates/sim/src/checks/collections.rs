@@ -2,9 +2,9 @@
 //!
 //! | copy | when |
 //! |---|---|
-//! | a primary | whenever it serves, so it never shows half of a run |
-//! | another complete one | whenever it has applied all that it was sent |
-//! | after a loss, a primary | once it has salvaged what is left |
+//! | a primary | whenever it serves, so that it never shows half of a run |
+//! | any other complete copy | whenever it has applied all that it was sent |
+//! | a primary after a loss | once it has salvaged the remaining rows |
 
 use std::collections::BTreeSet;
 

@@ -10,10 +10,10 @@
 //! | leader completeness | a new leader has everything that leaders of earlier terms have committed |
 //! | state machine safety | one entry and one state an index |
 //! | log matching | an index and a term mean one entry and one predecessor, in every log |
-//! | leader append-only | a leader's log still has what it had |
-//! | one change of members at a time | a leader appends one only after all earlier ones and an entry of its own term are committed |
-//! | no node goes back | what an incarnation shows of itself never gets older |
-//! | one cluster | none is founded while a member of another one is alive |
+//! | leader append-only | a leader never removes or changes an entry of its log |
+//! | one change of members at a time | a leader appends a change only after all earlier changes and an entry of its own term are committed |
+//! | no node goes back | the state that an incarnation reports of itself never gets older |
+//! | one cluster | no cluster is founded while a member of another cluster is alive |
 
 use std::collections::BTreeMap;
 

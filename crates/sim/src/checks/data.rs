@@ -2,7 +2,7 @@
 //!
 //! | rule | check |
 //! |---|---|
-//! | every live in-sync copy has every acknowledged write | the members by the newest committed record have the last effect that any primary has committed |
+//! | every live in-sync copy has every acknowledged write | the in-sync copies of the newest committed record have the last effect that any primary has committed |
 //! | nothing is lost | no partition is without a copy, unless enough nodes have died |
 //! | every counting learner has the acknowledged writes | when a primary commits in its epoch, the learners that count by its record have the effect |
 //! | one history a partition | a sequence number is committed in one epoch only |

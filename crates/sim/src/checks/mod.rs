@@ -1,4 +1,5 @@
-//! Checks after every input. They see all nodes at once and remember everything.
+//! The invariants that the simulator checks after every input. The checks see all nodes at once, and remember the whole
+//! run.
 //!
 //! | part | checks |
 //! |---|---|

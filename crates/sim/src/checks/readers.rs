@@ -1,7 +1,8 @@
 //! Checks that two nodes never answer reads of one partition at the same time.
 //!
-//! This is stronger than any history of clients: it notices a second reader at once, even if no client asks it, and by
-//! the world's time instead of the nodes' clocks. It also checks what that depends on: no lease outlasts an election.
+//! This check is stronger than any history of clients: it notices a second reader at once, even if no client asks that
+//! node, and it uses the world's time instead of the nodes' clocks. It also checks the precondition that no lease
+//! outlasts an election.
 
 use std::collections::BTreeMap;
 

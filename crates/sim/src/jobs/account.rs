@@ -1,4 +1,4 @@
-//! Where each job is.
+//! Tracks the state of each job of the simulated queue, and checks that none is lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! The producer, the workers, and what their gateways do for them.
+//! The producer and the workers of the simulated job queue, with their gateways' part of blocking pops.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,11 +1,12 @@
 //! A job queue: a producer, workers with blocking pops, and an account of every job.
 //!
-//! Workers and gateways use the code of [`jumpgate_commands::blocking`]. A reply takes a while to reach its worker, and meanwhile its
-//! node may die or its connection may break. The worker notes its job at any node, and drops it and closes if that fails.
+//! Workers and gateways use the code of [`jumpgate_commands::blocking`]. A reply takes a while to reach its worker, and
+//! meanwhile its node may die or its connection may break. The worker records its job with a write at any node, its
+//! *note*. If that write fails, the worker drops the job and closes its connection.
 //!
 //! | checked | when |
 //! |---|---|
-//! | every acknowledged job is queued, held or delivered, also if it was dropped beside a fault or refusal that its node has seen | now and then, at a primary that serves |
+//! | every acknowledged job is queued, held or delivered, even if its worker dropped it during a fault or refusal that the node has seen | now and then, at a primary that serves |
 //! | a worker that has waited gets no error | always |
 //! | a job is delivered promptly, and once | at the start, without faults |
 //! | all acknowledged jobs are delivered, and nothing stays held | in the end |

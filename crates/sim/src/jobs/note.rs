@@ -1,4 +1,5 @@
-//! A worker's note of its jobs. Like Celery, it writes that on a second connection, and drops the jobs if the write fails.
+//! A worker's *note*: the write by which it records the jobs that it has received. Like Celery, the worker sends the
+//! note on a second connection, and drops the jobs if the write fails.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
-//! A primary is cut off with uncommitted batches. Its successor acknowledges others, and dies before a new copy is
-//! filled. So a copy of the reserve is called back, and must not mix the two histories. If the learner with the
-//! newest writes is cut off, too, the partition must wait for it.
+//! A probe of the reserve. A primary is cut off with uncommitted batches. Its successor acknowledges other batches, and
+//! dies before a new copy is filled. So a copy of the reserve becomes primary, and must not mix the two histories. If
+//! the learner with the newest writes is cut off too, the partition must wait for that learner.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A voter is silent until it loses its vote, and then the same leader hears it again.
+//! A probe in which a voter is silent until it loses its vote, and then the same leader hears it again.
 
 use std::time::Duration;
 

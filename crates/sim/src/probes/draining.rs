@@ -1,4 +1,5 @@
-//! A drained node gives its partitions away. Sometimes it learns late of decisions, and the leader changes in between.
+//! A probe in which a drained node gives its partitions away. Sometimes the node learns of decisions late, and the
+//! leader changes in between.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A primary can't reach its copies, and has them expelled. Their nodes stay up.
+//! A probe in which a primary can't reach its backups, and has them removed from the in-sync set. Their nodes stay up.
 
 use std::time::Duration;
 

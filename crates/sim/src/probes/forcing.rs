@@ -1,4 +1,4 @@
-//! A majority is lost at once, and an operator lets a survivor continue without it.
+//! A probe in which a majority is lost at once, and an operator lets a survivor continue without it.
 //!
 //! These must hold:
 //! - The generation rises on every survivor.

@@ -1,4 +1,5 @@
-//! One connection stalls, and its messages arrive when the cluster has moved on. The checks of data judge the outcome.
+//! A probe in which one connection stalls, and its messages arrive after the cluster has moved on. The checks in
+//! `checks/data.rs` judge the outcome.
 
 use std::time::Duration;
 

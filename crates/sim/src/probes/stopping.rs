@@ -1,4 +1,4 @@
-//! Nodes are told to stop and started again, as in a rolling restart or upgrade.
+//! A probe in which nodes are told to stop and are started again, as in a rolling restart or upgrade.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Viewers of the feed that disconnect and return, also to other nodes. Each must see every change that was
-//! acknowledged meanwhile, without a gap.
+//! Probes in which clients of the feed (viewers) disconnect and resume, also at other nodes. Each viewer must see every
+//! change that was acknowledged meanwhile, without a gap.
 //!
 //! | event | changes would be missed if |
 //! |---|---|

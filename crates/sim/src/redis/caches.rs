@@ -1,8 +1,9 @@
-//! A client with a cache at each node that gets key events. Its gateway has the real [`TrackingTable`], and confirms reads as the
-//! real one does.
+//! Simulates client-side caching (`CLIENT TRACKING`): one client with a cache at each node that gets key events. The
+//! client's gateway has the real [`TrackingTable`], and confirms reads as a real gateway does.
 //!
-//! Like Lettuce, the client keeps a value until it is invalidated after the read. It stores a reply a moment after that has come,
-//! so it misses the invalidations up to the reply, and those of writes that the read has seen.
+//! Like the Java client Lettuce, the client keeps a value until an invalidation arrives after the read. The client
+//! stores a reply a moment after receiving it. So it misses the invalidations up to the reply, and those of writes that
+//! the read has seen.
 //!
 //! Promise: in the end no client has a value whose key has changed after the reply.
 

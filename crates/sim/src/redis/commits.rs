@@ -1,7 +1,8 @@
 //! The committed effects of a partition, in their order, as its primaries show them.
 //!
-//! A copy that is called back from the reserve merges tables, so its history shows in no list of effects. It must be all that
-//! was committed, and then a beginning of what one primary had ordered. Its table tells which.
+//! A copy from the reserve that becomes primary merges tables, so no list of effects shows its history. That history
+//! must consist of all committed effects, followed by a prefix of the effects that one primary had ordered. The copy's
+//! table tells which prefix.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

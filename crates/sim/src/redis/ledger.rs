@@ -1,11 +1,12 @@
-//! What the Redis clients have sent and were told, and every committed state of their key spaces.
+//! Records the Redis clients' requests and answers, and every committed state of their key spaces, and checks them
+//! against each other.
 //!
 //! | promise | check |
 //! |---|---|
-//! | a run does what it says, as a whole | each committed one gives the same replies and changes in the model |
-//! | it is done once | no request is committed twice, under whatever idempotency key |
+//! | a run has the right result, as a whole | each committed run gives the same replies and changes in the model |
+//! | a run is done once | no request is committed twice, under whatever idempotency key |
 //! | a repeat gets the first answer | the answer has the committed replies |
-//! | what has ended changes nothing later | no request is committed after its answer or a definite failure |
+//! | a finished request changes nothing later | no request is committed after its answer or a definite failure |
 //! | a reply shows a committed state, in real-time order | other answers fit a state between their request and their arrival |
 //! | an acknowledged message is committed | a run commits the model's messages, and no other answer has any |
 //! | keys go only when they should | an expiry isn't early, and an eviction is allowed by the settings |

@@ -1,4 +1,5 @@
-//! What commands do to the members of one collection, written a second time. Every type is one vector here.
+//! A reference model of the commands on one collection, independent of the product's code. Every type is a plain vector
+//! here.
 
 use std::collections::BTreeSet;
 

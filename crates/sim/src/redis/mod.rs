@@ -16,10 +16,10 @@
 //! | `scripts` | programs in place of Lua |
 //! | `turns` | the thread that executes a turn, while time passes and faults happen |
 //! | `commits` | the committed effects of a partition, in their order |
-//! | `ledger` | what clients have sent and were told, and every committed state of a key space |
+//! | `ledger` | the clients' requests and answers, and every committed state of a key space |
 //! | `subscribers` | the subscribing clients of each node, and the messages that they must get |
 //! | `caches` | clients that keep what they have read until it is invalidated |
-//! | `model`, `members` | what commands do to keys and to collections, written a second time |
+//! | `model`, `members` | a reference model of the commands on keys and on collections |
 
 mod caches;
 mod clients;

@@ -1,4 +1,5 @@
-//! What commands do to one key space, written a second time and as plainly as possible. It copies the whole state to undo.
+//! A reference model of the commands on one key space, independent of the product's code and as plain as possible. To
+//! undo a step, it restores a copy of the whole state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Programs in place of Lua. A program stands in a script's arguments: instructions, each ended by the word `;`.
+//! A tiny script language that stands in for Lua. A program is given in a script's arguments: instructions, each ended
+//! by the word `;`.
 //!
 //! | instruction | does |
 //! |---|---|

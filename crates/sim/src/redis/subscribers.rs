@@ -1,10 +1,10 @@
-//! The subscribers of each node, and the account of all committed messages.
+//! The subscribers of each node, and checks that they get the committed messages.
 //!
 //! | promise | check |
 //! |---|---|
 //! | a message follows its commit | the ledger has replayed its run before any node delivers it |
 //! | once, and in order | each message is the next of its partition |
-//! | all that follow the subscription, or a cut | none is passed over at first, and none is missing in the end |
+//! | every message after the subscription arrives, or the subscribers are disconnected | no message is skipped at the start, and none is missing in the end |
 //! | no cache stays stale | a node that gets key events has heard of each key after its last change, or was cut |
 //! | only the kinds that are wanted | a node that never asked for key events gets none |
 

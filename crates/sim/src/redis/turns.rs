@@ -1,7 +1,8 @@
-//! The threads that execute turns. Time passes between a run's questions, so anything may happen to its primary.
+//! Simulates the threads that execute turns (scripts and long commands). Time passes between a run's reads of keys, so
+//! anything may happen to its primary meanwhile.
 //!
-//! The simulator has one thread, and can't leave a run in the middle. So each event executes the run from its start, with
-//! the answers so far, until it has a new question.
+//! The simulator has one thread, and can't suspend a run. So each event executes the run from its start, with the
+//! results of the reads so far, until the run makes a new read.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! The keys of the Redis clients, and the commands that they draw. The keys are few, so that clients meet.
+//! The keys and the random commands of the Redis clients. There are few keys, so that clients often conflict.
 
 use jumpgate_commands::lane::Queued;
 use jumpgate_commands::table;

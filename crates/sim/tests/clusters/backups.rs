@@ -1,4 +1,4 @@
-//! Backups: images of one moment under every operation and fault, and the rules that make them so.
+//! A backup's snapshots are each of one moment under every operation and fault, and each rule for that is needed.
 
 use std::sync::Arc;
 use std::time::Duration;

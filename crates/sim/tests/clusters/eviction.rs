@@ -1,4 +1,4 @@
-//! A cache that is full goes on: what was not used for long makes room.
+//! A full cache keeps accepting writes, and evicts the least recently used values.
 
 use std::time::Duration;
 

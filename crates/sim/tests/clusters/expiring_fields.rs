@@ -1,4 +1,5 @@
-//! Fields that expire, and consumer groups: what goes by the primary's time of day. Those of the nodes differ by up to an hour.
+//! Expiring fields and consumer groups follow the primary's time of day, although the nodes' clocks differ by up to an
+//! hour.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! With `replicas = "auto"`, any half of the nodes may die at once. Every value is still there, and every remaining
-//! node returns it. Of an odd number of nodes a majority remains and continues. Of an even number none does, so reads
-//! are marked and writes are refused. One more death causes an error with a reason, never an empty result.
+//! node returns it. Of an odd number of nodes a majority remains and continues. Of an even number no majority remains,
+//! so reads are marked and writes are refused. One more death causes an error with a reason, never an empty result.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Runs that are packed, strings that lie in pieces, and listings that outlast their primary.
+//! Runs that change very many keys, strings that are stored in pieces, and listings that outlast their primary.
 
 use std::sync::Arc;
 use std::time::Duration;

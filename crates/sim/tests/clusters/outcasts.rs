@@ -1,4 +1,4 @@
-//! Former members that know no node that could tell them that they were removed.
+//! Removed nodes that don't learn of their removal, because they know none of the current members.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The ways of writes and reads: past the leader or through it, and alone or in one message.
+//! The routes of writes and reads between nodes: through the leader or directly, alone or batched in one message.
 
 use std::time::Duration;
 

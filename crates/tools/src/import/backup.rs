@@ -1,4 +1,4 @@
-//! Restores a backup. All of it is checked first, and then its keys become records like those of an export.
+//! Restores a backup. The whole file is checked first, and then its keys become records like those of an export.
 //!
 //! The chunks of files come after all manifests, and the records of their uploads last, as in an export. So the cluster's collector
 //! never finds chunks that no file names. A file is incomplete in between, so all other keys come first.

@@ -1,8 +1,8 @@
 //! Stores collections, each whole or not at all.
 //!
-//! The lines of a large one follow each other, and each says how many members came before it. They are sent in their order, and
-//! the cluster gives the key the collection with the last one. If a line is missing or fails, the others are discarded.
-//! A merge has the same parts, and the cluster decides what is added.
+//! A large collection has several consecutive lines, and each line says how many members came before it. The lines are
+//! sent in order, and the collection appears under its key with the last line. If a line is missing or fails, the other
+//! lines are discarded. A merge has the same parts, and the cluster decides which members are added.
 
 use jumpgate_client::client::{Client, ClientError, ListEnd};
 use jumpgate_types::api::json::to_base64;

@@ -1,7 +1,7 @@
 //! `jumpgate import --dry-run`: stands in for the cluster, and says how much memory the source needs.
 //!
-//! The import itself reads the source and puts the lines of collections together. What it would send comes here, and is refused
-//! where a node would refuse it.
+//! The ordinary import reads the source and joins the lines of collections. The requests that it would send come here
+//! instead, and are refused where a node would refuse them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,10 +1,12 @@
-//! Lets an import fit wherever its keys have fitted before. It needs level 5.
+//! Lets an import succeed in any cluster with as much memory as the keys had before. This needs level 5.
 //!
-//! Two things take memory beside the keys. A merge's ledger can be as large as the collections in it, so [`LedgerBudget`] gives it
-//! only what the keys leave. The latest changes and the replies count as data, too, and have other sizes than when clients wrote
-//! the keys. So a backup that finds a node full may overdraw it.
+//! Two things take memory in addition to the keys. A merge's ledger can be as large as the collections in it, so
+//! [`LedgerBudget`] gives the ledger only the memory that the keys leave. A node's recent changes and stored replies
+//! count as data too, and have other sizes than when clients wrote the keys. So the restore of a backup may exceed the
+//! limit of a full node.
 //!
-//! An import that was killed has left its parts, too. A restore that needs their memory deletes them first.
+//! An import that was killed may also have left parts of collections behind. A restore that needs their memory deletes
+//! them first.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Names input that is neither text nor a file that `import` reads, before a part of it can pass as a table.
+//! Recognizes binary formats that `import` can't read, so that they are refused by name and not misread as a table.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;

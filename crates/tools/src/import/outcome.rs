@@ -1,4 +1,4 @@
-//! What has become of a record.
+//! The result of importing one record.
 
 use jumpgate_client::client::ClientError;
 use jumpgate_types::api::batch::BatchResultJson;

@@ -1,4 +1,5 @@
-//! Imports an RDB file. Its checksum is at its end, so it is read twice, and nothing is stored the first time.
+//! Imports an RDB file. The checksum is at the file's end, so the file is read twice: once to check it, and once to
+//! store its keys.
 
 use std::collections::BTreeMap;
 use std::fs::File;

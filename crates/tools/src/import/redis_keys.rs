@@ -1,7 +1,8 @@
 //! Makes records of the keys of a Redis, whether they come from a server or from its file.
 //!
-//! A reader tells what it has [`Found`]: a key, then its string or its members, then its end. Members become lines of the size
-//! that an export has, so no collection is in memory as a whole. Whatever can't be kept is named.
+//! A reader reports a series of [`Found`]: a key, then its string or its members, then its end. Members become lines of
+//! the size that an export has, so no collection is in memory as a whole. Anything that can't be imported is reported
+//! by name.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,6 +1,7 @@
 //! Reads the keys of a running Redis or Valkey, or of all primaries of a cluster.
 //!
-//! It only reads, and needs none of the commands that managed services forbid, such as `SYNC`, `DUMP`, `CONFIG` or `KEYS`.
+//! The import only reads, and needs none of the commands that managed services forbid, such as `SYNC`, `DUMP`, `CONFIG`
+//! or `KEYS`.
 //!
 //! | file | contents |
 //! |---|---|

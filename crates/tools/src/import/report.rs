@@ -1,4 +1,4 @@
-//! What an import shows while it runs: its progress, and messages about its source.
+//! The output of a running import: its progress, and messages about its source.
 
 use std::time::Duration;
 

@@ -1,7 +1,8 @@
 //! Reads CSV and TSV as spreadsheets save them: RFC 4180, with any delimiter and any line ends.
 //!
-//! The first rows decide the [`Layout`]. Where they allow two readings, nothing is stored and an option is asked for. A row
-//! with a cell too many, or with a quote out of place, is refused, because its value would be stored in part.
+//! The first rows decide the [`Layout`]. If they are ambiguous, nothing is stored, and the user is asked to give an
+//! option. A row with a cell too many, or with a quote out of place, is refused, because its value would be stored in
+//! part.
 
 use std::io::{self, Read};
 

@@ -1,4 +1,4 @@
-//! `cjson.decode`
+//! `cjson.decode`: parses JSON into Lua's values, with the errors of Redis' cjson.
 
 use jumpgate_commands::double::{self, begins_with};
 

@@ -1,4 +1,4 @@
-//! `cjson.encode`
+//! `cjson.encode`: writes Lua's values as JSON, like Redis' cjson.
 
 use jumpgate_commands::double;
 

@@ -1,4 +1,5 @@
-//! The library `cjson` and its settings. Its JSON isn't the standard's: strings are any bytes, and numbers are C's.
+//! The library `cjson` and its settings. As in Redis, it deviates from standard JSON: strings may be any bytes, and
+//! numbers are parsed as in C.
 
 mod decode;
 mod encode;

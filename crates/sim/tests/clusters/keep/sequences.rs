@@ -1,4 +1,5 @@
-//! What operators do to a cluster with kept data when they aren't calm. Each sequence must also fail with its rule broken.
+//! Sequences of stops, kills and starts by an impatient operator of a cluster with kept data. Each test must also fail
+//! when the rule that it covers is broken.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;

@@ -1,11 +1,11 @@
 //! Messages, log entries and snapshots of the releases keep their meaning. Clusters are upgraded node by node, so both
 //! releases must understand the same bytes and get the same state from the same log.
 //!
-//! Each release has a folder beside this file, with bytes that its code wrote. Those of 0.1.0 come from simulations with
-//! faults. For 0.2.0, the messages were built for its encoder, one for each variant. Its logs come from simulations, and
-//! from random commands that reach rare states such as a copy that is called back. The same holds for 0.3.0, whose
-//! logs are all random. Level 2 would apply each of them in another way. The logs of 0.4.0 have commands of those earlier
-//! logs, at level 4 and with `Restore` for `Resume`. One of them tries that at level 3.
+//! Each release has a folder in `tests/upgrades`, with bytes that its code wrote. Those of 0.1.0 come from simulations
+//! with faults. For 0.2.0, the messages were built for its encoder, one for each variant. Its logs come from
+//! simulations, and from random commands that reach rare states such as a copy that is called back. The same holds for
+//! 0.3.0, whose logs are all random. Level 2 would apply each of them in another way. The logs of 0.4.0 have commands
+//! of those earlier logs, at level 4 and with `Restore` for `Resume`. One of them tries that at level 3.
 //!
 //! | file | a line is |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! The steps that level 4 has added keep their words, and do at that level what they did in release 0.4.0.
+//! The steps that level 4 has added keep their encoding, and have the same effects at that level as in release 0.4.0.
 //!
 //! A gateway of one release sends a step to a primary of the other, and a third node may lead the result later. So today's code
 //! builds each step and executes it on a map, and the whole transcript has to be that of `tests/upgrades/0.4.0`.

@@ -1,6 +1,7 @@
-//! Records lie where releases 0.3.0 and 0.4.0 look for them, and have the bytes and hashes that these expect.
+//! Records are in the partitions where releases 0.3.0 and 0.4.0 look for them, and have the bytes and hashes that those
+//! releases expect.
 //!
-//! Their code wrote the files in `tests/upgrades`, with the functions here.
+//! The code of those releases wrote the files in `tests/upgrades`, with the functions here.
 //!
 //! | file | a line is |
 //! |---|---|

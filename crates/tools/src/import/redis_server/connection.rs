@@ -1,4 +1,4 @@
-//! Connections to the Redis that an import reads. No message has its password, or the URL as it was typed.
+//! Connections to the Redis that an import reads. No error message contains the password, or the URL as it was typed.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

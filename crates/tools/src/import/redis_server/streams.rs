@@ -1,5 +1,5 @@
-//! Reads a stream from a server. One reply has its state, its groups, and the first of its entries and pending entries, all of
-//! one moment. The others follow in pages.
+//! Reads a stream from a Redis server. One reply has the stream's state, its groups, and its first entries and pending
+//! entries, all of one moment. The remaining entries follow in pages.
 
 use std::collections::BTreeMap;
 
