@@ -40,7 +40,8 @@
 //! gone, unless one of these settings names a folder:
 //! - With `[cluster] keep`, nodes save their data when all of them are stopped in an orderly way.
 //! - With `[cluster] journal`, nodes also append their writes to a journal in the background. If all nodes die at once,
-//!   the cluster restarts from the journals, and loses only the last writes, which had not reached a disk.
+//!   the cluster restarts from the journals, and loses only the last writes, which had not reached a disk: a second
+//!   or two.
 //!
 //! # How it works
 //!

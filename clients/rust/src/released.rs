@@ -1,5 +1,5 @@
-//! What the crate offers of `jumpgate_types`, with the names of releases 0.1.0 and 0.2.0 added. The crate `jumpgate` offers
-//! the same modules.
+//! Re-exports the public types of `jumpgate_types`, also under their names of releases 0.1.0 and 0.2.0. The crate
+//! `jumpgate` offers the same modules.
 //!
 //! Each item is named, so that nothing becomes a promise by being added to `jumpgate_types`. Our own code doesn't use these
 //! paths. `tests/released.rs` names each of them.

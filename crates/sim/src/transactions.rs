@@ -2,8 +2,8 @@
 //!
 //! | promise | check |
 //! |---|---|
-//! | a batch is done as a whole | the accounts of a serving primary always sum to 0, and in the end they agree with the log of transfers |
-//! | a batch is done once | the log of transfers has each acknowledged entry once, and no refused one |
+//! | a batch is done as a whole | the accounts of a serving primary always sum to 0, and in the end they agree with the key `journal` |
+//! | a batch is done once | the key `journal`, a log of the transfers, has each acknowledged entry once, and no refused one |
 //! | a batch's conditions hold when it takes effect | once the lock has a new owner, no write of an earlier owner appears |
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! `jumpgate backup`: saves the [images](jumpgate_commands::image) of all partitions in one dated file.
+//! `jumpgate backup`: saves a [snapshot](jumpgate_commands::image) of each partition in one dated file.
 //!
 //! ```text
 //! for each partition:  parts ─▶ FILE.new-… ─▶ read back, compared with the partition's digest
@@ -9,9 +9,9 @@
 //! | file | has |
 //! |---|---|
 //! | `file` | the format |
-//! | `fetch` | asks for the parts of an image, and begins it again if it has to |
+//! | `fetch` | fetches the parts of a snapshot, and starts it over if necessary |
 //! | `survey` | the keys in a backup, and which files are whole in it |
-//! | `supplement` | completes the files that have changed while the images were made |
+//! | `supplement` | completes the files that have changed while the snapshots were made |
 //! | `folder` | the names of backups, and which ones stay |
 
 pub(crate) mod fetch;
@@ -131,7 +131,8 @@ impl Backup {
             // In a container without a shell, the log is the only listing of the folder.
             earlier.iter().for_each(|it| note(&format!("an earlier backup: {}", it.path.display())));
         }
-        // So a container that restarts again and again doesn't replace all generations.
+        // Count from the last good backup, so that a container that restarts again and again doesn't replace all older
+        // backups.
         let age = earlier.iter().rev().filter(|it| it.totals.is_ok()).find_map(|it| it.began_at.elapsed().ok());
         if let Some(left) = age.and_then(|age| every.checked_sub(age)) {
             note(&format!("the next backup begins in {}", folder::age_text(left.as_millis() as u64)));
@@ -158,12 +159,12 @@ impl Backup {
                 explain(&error)
             )));
         }
-        // It counts as the newest, even if the clock was set back.
+        // The new backup counts as the newest, even if the clock was set back.
         earlier.push(Listed { path, began_at: SystemTime::UNIX_EPOCH, totals: Ok(totals) });
         self.delete_old(earlier).and(told).map(|()| every.saturating_sub(began.elapsed()))
     }
 
-    /// Writes the file. Returns what it has, its size, and the uploaded files that changed too fast to be saved.
+    /// Writes the file. Returns its totals, its size, and the uploaded files that changed too fast to be saved.
     async fn write(
         &self,
         client: &Client,
@@ -173,7 +174,7 @@ impl Backup {
     ) -> Result<(Totals, u64, Vec<Key>), Failure> {
         let cannot = |error| cannot_write(&self.folder, &error);
         let draft = Draft::beside(path, 0o600).map_err(cannot)?;
-        // Where there are no locks, no other backup takes it for abandoned either.
+        // Errors are ignored: on a file system without locks, no other backup takes the file for abandoned either.
         _ = draft.file().try_lock();
         let mut file = BackupFile::create(draft.file(), head).map_err(cannot)?;
         let (mut fetcher, mut survey, all) =
@@ -192,7 +193,7 @@ impl Backup {
         file.finish(survey.totals(&files)).map_err(cannot)?;
         let bytes = file.bytes();
         draft.file().set_len(bytes).and_then(|()| draft.file().sync_all()).map_err(cannot)?;
-        // So that the check reads what the disk has.
+        // Drop the file from the page cache, so that the check reads it from the disk.
         _ = fadvise(draft.file(), 0, None, Advice::DontNeed);
         let checked = BackupFile::open(draft.file()).and_then(|mut file| file.check(&mut |_| {}));
         checked.map_err(|flaw| unreadable(&self.folder, &flaw))?;
@@ -202,7 +203,7 @@ impl Backup {
         Ok((survey.totals(&files), bytes, elusive))
     }
 
-    /// Deletes what `--retain` doesn't keep of `backups`, the oldest first, and tells if the data has shrunk.
+    /// Deletes the `backups` that `--retain` doesn't keep, the oldest first, and reports if the data has shrunk.
     fn delete_old(&self, backups: Vec<Listed>) -> Result<(), Failure> {
         let (mut paths, mut totals, mut result) = (Vec::new(), Vec::new(), Ok(()));
         for Listed { path, began_at, totals: read } in backups {

@@ -1,4 +1,4 @@
-//! `jumpgate delete`.
+//! `jumpgate delete`: removes one key, or all keys with a prefix.
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;

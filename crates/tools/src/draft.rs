@@ -1,4 +1,4 @@
-//! Files that appear in one step, complete.
+//! Writes files atomically: under a temporary name first, which is renamed once the file is complete.
 
 use std::fs::{self, File, Metadata, OpenOptions};
 use std::io::{self, Write};
@@ -13,10 +13,11 @@ pub struct Draft {
 }
 
 impl Draft {
-    /// A new one for `wanted`, with at most the permissions in `mode`. No other process writes to it.
+    /// A new temporary file for `wanted`, with at most the permissions in `mode`. No other process writes to it.
     pub fn beside(wanted: &Path, mode: u32) -> io::Result<Self> {
         let mut written = wanted.to_owned();
-        // Not the process id: in a container that is always the same, and a killed process leaves its file.
+        // A random suffix, not the process id: in a container the id is always the same, and a killed process leaves
+        // its file behind.
         written.as_mut_os_string().push(format!(".new-{:08x}", rand::random::<u32>()));
         let mut options = OpenOptions::new();
         options.read(true).write(true).create_new(true);
@@ -32,7 +33,7 @@ impl Draft {
         &self.file
     }
 
-    /// Gives it the owner and the permissions of the file that it replaces.
+    /// Gives the draft the owner and the permissions of the file that it replaces.
     pub fn take_after(&self, replaced: &Metadata) -> io::Result<()> {
         #[cfg(unix)]
         {
@@ -44,8 +45,8 @@ impl Draft {
         self.file.set_permissions(replaced.permissions())
     }
 
-    /// Puts it in place once it is on disk, and replaces an existing file. A file that is mounted on its own, as in a
-    /// container, can't be replaced, so its content is.
+    /// Syncs the draft and puts it in place, replacing an existing file. A file that is mounted on its own, as in a
+    /// container, can't be replaced, so its content is overwritten instead.
     pub fn replace(self) -> io::Result<()> {
         self.file.sync_all()?;
         fs::rename(&self.written, &self.wanted).or_else(|error| match error.kind() {
@@ -58,8 +59,9 @@ impl Draft {
         sync_folder_of(&self.wanted)
     }
 
-    /// The same, but a file of more than twice its size stays under another name, which is returned. Whenever the process
-    /// or the machine ends, that file has one of its names. If it can't be kept, it isn't replaced.
+    /// Like [`Self::replace`], but an existing file of more than twice the draft's size is kept under another name,
+    /// which is returned. Whenever the process or the machine dies, the old file has one of its two names. If the old
+    /// file can't be kept, it isn't replaced.
     pub(super) fn replace_keeping_larger(self) -> io::Result<Option<PathBuf>> {
         let bytes = self.file.metadata()?.len();
         let replaced = match fs::metadata(&self.wanted) {
@@ -72,12 +74,13 @@ impl Draft {
             let why = "it is more than twice as large as the new one, and can't be kept beside that";
             io::Error::new(error.kind(), format!("{why} ({error}). It stays; copy it, and empty or delete it"))
         })?;
-        // Never in place, as `replace` may: both names would lose the content.
+        // Never overwrite in place, as `replace` may: both names of the old file would lose its content.
         fs::rename(&self.written, &self.wanted)?;
         sync_folder_of(&self.wanted).map(|()| Some(kept))
     }
 
-    /// Puts it in place, but fails if the file exists, even if it was made just now: a hard link never replaces a file.
+    /// Puts the draft in place, but fails if the file exists, even if it was made just now: a hard link never replaces
+    /// a file.
     pub fn place(self) -> io::Result<()> {
         self.file.sync_all()?;
         fs::hard_link(&self.written, &self.wanted)?;
@@ -109,7 +112,7 @@ pub(super) fn unnamed_file(folder: &Path) -> io::Result<File> {
 
 /// Gives the file at `path` a second name on disk, with the time of its last change. It replaces no other file.
 fn keep_beside(path: &Path, metadata: &Metadata) -> io::Result<PathBuf> {
-    // Other times have no text.
+    // Times outside of this range can't be formatted.
     let changed_at = metadata.modified()?.clamp(UNIX_EPOCH, SystemTime::now().max(UNIX_EPOCH));
     // Some file systems take no colons.
     let time = humantime::format_rfc3339_seconds(changed_at).to_string().replace(['-', ':'], "");
@@ -123,7 +126,7 @@ fn keep_beside(path: &Path, metadata: &Metadata) -> io::Result<PathBuf> {
         });
         let made = fs::hard_link(path, &kept).or_else(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => Err(error),
-            // A copy would be outside of the mount, and go with the container.
+            // A copy would lie outside of the mount, and disappear with the container.
             io::ErrorKind::CrossesDevices => Err(io::Error::other("it is mounted on its own")),
             // Some file systems have no hard links, and Linux may refuse one to another user's file.
             _ => copy_to_new(path, metadata, &kept),
@@ -147,7 +150,8 @@ fn copy_to_new(from: &Path, metadata: &Metadata, to: &Path) -> io::Result<()> {
     io::copy(&mut source, &mut copy).and_then(|_| copy.sync_all()).inspect_err(|_| drop(fs::remove_file(to)))
 }
 
-/// Makes the names in the folder of `path` survive a power cut, unless it can't be read or its file system can't do that.
+/// Syncs the folder of `path`, so that its names survive a power cut. Does nothing if the folder can't be read, or its
+/// file system can't sync folders.
 fn sync_folder_of(path: &Path) -> io::Result<()> {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     File::open(folder).and_then(|folder| folder.sync_all()).or_else(|error| match error.kind() {

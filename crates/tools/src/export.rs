@@ -31,9 +31,9 @@ use super::{Failure, FileBackup, Target};
 
 /// Keys in one request, with their values. Each page searches all partitions, and a longer one holds a shard for longer.
 const PAGE_ITEMS: u32 = 1000;
-/// The first pages of so many keys are requested at once.
+/// For this many collections, the first pages are requested at once.
 const COLLECTIONS_AT_ONCE: usize = 16;
-/// What is wrong with listings without a quorum.
+/// The warning for listings that were read without a quorum.
 pub(super) const SURVIVORS: &str =
     "there is no quorum: this is what the surviving copies have, and newer values may be missing";
 /// How often the spinner turns.
@@ -207,7 +207,8 @@ impl Export {
                     page = pages.next_keyed().await?;
                 }
             }
-            // Not later: commands for Redis can't select the main key space's database again.
+            // Held lists must be written now, because commands for Redis can't select the main key space's database
+            // again later.
             exporter.write_held_lists()?;
         }
         if self.db.is_none() && self.prefix.is_empty() {
@@ -238,7 +239,7 @@ struct Exporter {
     no_longer_lists: Vec<Key>,
     /// Whether a gateway was too old to list all held jobs.
     may_lack_held: bool,
-    /// What is said of the libraries that Redis would refuse.
+    /// The messages about the libraries that Redis would refuse.
     refused_libraries: Vec<String>,
 }
 
@@ -247,8 +248,8 @@ impl Exporter {
         // Writing the page may take long, while its times to live count from now.
         let listed_at_ms = unix_ms();
         for items in items.chunks(COLLECTIONS_AT_ONCE) {
-            // All are answered before any is written. A write blocks for as long as the reader likes: a request under way
-            // would miss its deadline, or its time to live would count from too late.
+            // All requests are answered before any result is written. Writing blocks for as long as the pipe's reader
+            // likes, so a request under way would miss its deadline, or its time to live would count from too late.
             let readings = join_all(items.iter().map(|item| Reading::begin(&self.client, scope, item))).await;
             for (item, reading) in items.iter().zip(readings) {
                 match reading {

@@ -38,8 +38,8 @@ impl Failure {
         ExitCode::from(code)
     }
 
-    /// The failure of a write with a condition. Scripts take exit code 1 for a lock that is taken, so an unreachable
-    /// cluster needs another one.
+    /// The failure of a write with a condition. Scripts read exit code 1 as "the lock is taken", so an unreachable
+    /// cluster needs another code.
     pub(super) fn of_conditional(error: ClientError) -> Self {
         let is_decided = error.is_precondition_failed();
         let failure = Self::from(error);

@@ -1,12 +1,12 @@
-//! What `export`, `backup` and `import` need to know of files. Only the gateway knows how they are stored as values, so the program
-//! passes its code in, and this crate compiles without it.
+//! The interface through which `export`, `backup` and `import` handle uploaded files. Only the gateway knows how files
+//! are stored as values, so the program passes in the gateway's code, and this crate compiles without it.
 
 use jumpgate_types::api::{ContentType, FILES, Key, RESERVED};
 use jumpgate_types::base::Blob;
 
 /// Follows the files of a full export. Their manifests come first, and their chunks last.
 pub trait FileBackup {
-    /// This value is in the export. If it is a manifest, its chunks must follow.
+    /// Notes that this value is in the export. If it is a manifest, its chunks must follow.
     fn add(&mut self, key: &str, value: &[u8], content_type: Option<&ContentType>);
 
     /// Whether the export needs the value under this reserved key.

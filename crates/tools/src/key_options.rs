@@ -63,8 +63,8 @@ impl KeyOptions {
     }
 }
 
-/// An argument, before the options say what it means. The fields for it are public, and have had the type [`Key`] since 0.1.0.
-/// Text that only a database allows is kept as a key of one.
+/// Parses a key argument before the options say what it means. The result is a [`Key`] because the arguments' fields
+/// are public, and have had that type since 0.1.0. Text that only a database allows becomes a key of a database.
 pub(super) fn typed_key(text: &str) -> Result<Key, String> {
     let in_database = || Key::in_space(KeySpace::Database(Database::default()), text.as_bytes());
     text.parse().or_else(|_| in_database()).map_err(|error| error.to_string())

@@ -4,13 +4,13 @@
 //! shrink: end the last `grow` ─▶ remove nodes ─▶ Helm changes cluster.toml and the pods ─▶ grow: restart old pods ─▶ add nodes
 //! ```
 //!
-//! Both look at the pods and the cluster, take one step, and look again. They remember nothing, so either may be killed and
-//! run again. Neither founds a cluster, nor gives data up.
+//! Both jobs look at the pods and the cluster, take one step, and look again. They keep no state, so either may be
+//! killed and run again. Neither job founds a cluster or gives up data.
 //!
 //! | file | has |
 //! |---|---|
 //! | `api` | the requests to Kubernetes |
-//! | `steps` | the next step for what was seen |
+//! | `steps` | decides the next step from the state of the pods |
 
 mod api;
 mod steps;
@@ -91,7 +91,8 @@ impl Wanted {
         while api.delete_job(&format!("{}-grow", self.name)).await? {
             tokio::time::sleep(LOOK_EVERY).await;
         }
-        // Any other change has to work without the cluster: it may be the one that mends it.
+        // A change that removes no node has to work without the cluster, because it may be the change that mends the
+        // cluster.
         let (nodes, seen) = (usize::from(self.nodes), api.stateful_set(&self.name).await?);
         if seen.replicas <= nodes && seen.pods.iter().all(|pod| pod.ordinal < nodes) {
             note("no pod goes");

@@ -13,7 +13,7 @@ use super::{Failure, KeyOptions, Target};
 
 /// Keys in one request.
 const PAGE_ITEMS: u32 = 1000;
-/// The same with values. A page of ordinary values stays small.
+/// Keys in one request with values. A page of ordinary values stays small.
 const PAGE_ITEMS_WITH_VALUES: u32 = 200;
 
 /// The arguments of `list`.

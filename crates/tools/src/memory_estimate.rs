@@ -1,4 +1,4 @@
-//! About what a node accounts for records and rows, for tools that plan an import.
+//! Estimates the memory that a node accounts for records and rows, for tools that plan an import.
 
 /// What a table accounts for a small record beyond its key and its value.
 const RECORD_OVERHEAD_BYTES: usize = 60;

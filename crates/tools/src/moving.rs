@@ -18,11 +18,11 @@ const ASK_EVERY: Duration = Duration::from_millis(250);
 /// The change of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Change {
-    /// It gets copies and a vote.
+    /// The node gets copies and a vote.
     Add,
-    /// Its copies move to other nodes.
+    /// The node's copies move to other nodes.
     Drain,
-    /// Its copies move to other nodes, then it loses its vote.
+    /// The node's copies move to other nodes, then it loses its vote.
     Remove,
 }
 

@@ -1,4 +1,5 @@
-//! How an operation runs: the cluster returns a plan, the command asks whether to go on, does it, and prints a report.
+//! The common steps of operators' commands: get a plan from the cluster, ask whether to go on, do the operation, and
+//! print a report.
 //!
 //! ```text
 //! plan ──▶ stderr ──▶ Go on? [y/N] ──▶ done ──▶ stdout
@@ -99,8 +100,8 @@ fn is_consent(answer: &str) -> bool {
     matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes")
 }
 
-/// If the server refuses a name or a combination, the usage is wrong. If its answer is missing, the message is about an
-/// operation and not about a write.
+/// Converts the error of an operation. A refused name or combination is wrong usage. If the answer is missing, the
+/// message speaks of an operation and not of a write.
 fn failure(error: ClientError) -> Failure {
     match error {
         ClientError::OutcomeUnknown { url, reason } => Failure::Failed(format!(

@@ -17,7 +17,7 @@ impl Default for Output {
 }
 
 impl Output {
-    /// One with nothing buffered.
+    /// An output with an empty buffer.
     #[must_use]
     pub fn new() -> Self {
         Self { writer: BufWriter::new(io::stdout()) }

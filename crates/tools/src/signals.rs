@@ -11,13 +11,13 @@ pub(super) struct Signals {
 }
 
 impl Signals {
-    /// From now on they don't kill the process.
+    /// Installs the handlers. From now on these signals don't kill the process.
     pub(super) fn new() -> Result<Self, Failure> {
         let handler = |kind| signal(kind).map_err(|error| Failure::Failed(format!("cannot wait for signals: {error}")));
         Ok(Self { interrupt: handler(SignalKind::interrupt())?, terminate: handler(SignalKind::terminate())? })
     }
 
-    /// Waits for the next one.
+    /// Waits for the next signal.
     pub(super) async fn next(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}

@@ -1,4 +1,4 @@
-//! Where `--output` leads: stdout, a device, or a file that appears when it is complete.
+//! The destination of `--output`: stdout, a device, or a file that appears when it is complete.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, Write as _};
@@ -8,7 +8,7 @@ use super::Failure;
 use super::draft::Draft;
 use super::output::Output;
 
-/// So many symbolic links are followed, as by Linux.
+/// The most symbolic links that are followed, as in Linux.
 const LINKS_MAX: usize = 40;
 
 /// Whether an option means stdout instead of a file.
@@ -50,7 +50,8 @@ impl Sink {
         Ok(Self::File(path.to_owned(), BufWriter::new(draft)))
     }
 
-    /// The same for content that is there already. If the folder takes no new file, an existing one is overwritten.
+    /// Like [`Self::open`], for content that has already been fetched. If no new file can be made in the folder, an
+    /// existing file is overwritten.
     pub(super) fn open_for_one(path: Option<&Path>) -> Result<Self, Failure> {
         Self::open(path).or_else(|failure| {
             let path = path.unwrap_or(Path::new(""));
@@ -97,7 +98,8 @@ impl Sink {
         }
     }
 
-    /// The same for a backup, which must not destroy a much larger one: see [`Draft::replace_keeping_larger`].
+    /// Like [`Self::finish`], for a backup, which must not destroy a much larger one: see
+    /// [`Draft::replace_keeping_larger`].
     pub(super) fn finish_keeping_larger(self) -> Result<Option<PathBuf>, Failure> {
         let Self::File(path, writer) = self else { return self.finish().map(|()| None) };
         let draft = writer.into_inner().map_err(io::IntoInnerError::into_error);

@@ -93,7 +93,7 @@ impl Status {
         loop {
             let answer = match client.full_status().await {
                 Ok(answer) => answer,
-                // The node that is watched may just restart.
+                // The watched node may just be restarting.
                 Err(error) if has_answered && may_pass(&error) => {
                     note(&one_line(&format!("{error}; trying again")));
                     tokio::time::sleep(WATCH_INTERVAL).await;

@@ -172,7 +172,7 @@ pub(super) fn copies(count: u8) -> String {
     }
 }
 
-/// An expiry; a shorter one than a millisecond is one of a millisecond.
+/// A time to live in milliseconds, at least 1.
 pub(super) fn milliseconds(ttl: Duration) -> u64 {
     u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1)
 }

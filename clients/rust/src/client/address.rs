@@ -16,7 +16,7 @@ const HTTPS_PORT: u16 = 443;
 /// key is one segment of the path, and no proxy takes a part of it for a step up or an empty segment.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// The same without the dot, for keys that would be a dot segment (RFC 3986, section 5.2.4).
+/// Like [`RESERVED`], but also encodes the dot, for keys that would be a dot segment (RFC 3986, section 5.2.4).
 const RESERVED_AND_DOT: &AsciiSet = &RESERVED.add(b'.');
 
 /// The longest path of a key. Gateways accept 64 KiB for it and all headers.

@@ -1,4 +1,4 @@
-//! The requests of operators.
+//! The client's calls for operators: the full status, and the operations of `/v1/admin`.
 
 use bytes::Bytes;
 use hyper::header::{CONTENT_TYPE, HeaderValue};

@@ -11,7 +11,8 @@ use super::{Client, ClientError};
 
 #[doc(hidden)]
 impl Client {
-    /// The encoded answer of a partition's primary: the first part of an image, or that after `cursor`.
+    /// The encoded answer of a partition's primary: the first part of the partition's snapshot, or the part after
+    /// `cursor`.
     pub async fn backup_part(&self, partition: u16, cursor: Option<&[u8]>) -> Result<Bytes, ClientError> {
         let mut form = format!("partition={partition}");
         form.extend(cursor.map(|cursor| format!("&cursor={}", encode_query(&to_base64(cursor)))));

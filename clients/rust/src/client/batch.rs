@@ -55,7 +55,7 @@ impl Client {
         self.run_batch(Scope::Text, ops.iter().cloned().map(Keyed::text).collect(), options).await
     }
 
-    /// The same in `scope`. [`BatchOpJson::keyed`] makes the operations.
+    /// Like [`Client::batch`], for keys of `scope`. [`BatchOpJson::keyed`] makes the operations.
     ///
     /// # Errors
     /// As for [`Client::batch`].
@@ -186,14 +186,15 @@ fn repeats_end(result: &BatchResultJson, begun: Instant, ends: Instant) -> Insta
     if is_unknown(result) { ends.min(begun + REPEATS_WITHIN) } else { ends }
 }
 
-/// Takes the result of a later attempt. If an earlier attempt may have happened, a refusal doesn't prove that it did not.
+/// Replaces `result` by that of a later attempt. An unknown outcome stays unless the later attempt succeeded, because a
+/// refusal doesn't prove that the earlier attempt did not happen.
 fn replace(result: &mut BatchResultJson, newer: BatchResultJson) {
     if newer.is_done() || !is_unknown(result) {
         *result = newer;
     }
 }
 
-/// Another attempt at `op` may have happened, so this refusal doesn't prove that it did not.
+/// Marks a refused write's outcome as unknown, because another attempt at `op` may have happened.
 fn mark_unknown(result: &mut BatchResultJson, op: &Op) {
     if op.json.op.is_write() && !result.is_done() {
         result.outcome = Some("unknown".to_owned());

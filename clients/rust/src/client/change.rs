@@ -26,8 +26,8 @@ pub struct ChangeOptions {
     pub with_value: bool,
     /// How long the call may take. Without it the client's own limit applies.
     pub timeout: Option<Duration>,
-    /// The cluster executes the change once for this key, however often it is sent. It has 1 to 255 visible ASCII
-    /// characters. By default each call has a random key.
+    /// The idempotency key: the cluster executes the change once for this key, however often it is sent. The key has 1
+    /// to 255 visible ASCII characters. By default each call has a random key.
     pub idempotency_key: Option<String>,
 }
 
@@ -94,7 +94,7 @@ impl Client {
         self.delete_prefix_in(Scope::Text, prefix.as_bytes(), cursor).await
     }
 
-    /// The same for the keys of `scope`.
+    /// Like [`Client::delete_prefix`], for the keys of `scope`.
     ///
     /// # Errors
     /// As for [`Client::delete_prefix`].
@@ -106,7 +106,7 @@ impl Client {
     ) -> Result<DeletedJson, ClientError> {
         let mut target = format!("{}/kv?prefix={}", scope.root(), encode_query(prefix));
         target.extend(cursor.map(|cursor| format!("&cursor={}", encode_query(cursor))));
-        // A repetition deletes what is left.
+        // Repeating the request is safe: it deletes the keys that are left.
         let (method, headers, body, safety) = (Method::DELETE, Vec::new(), Bytes::new(), Safety::IdempotentWrite);
         let reply = self.call(&Call { method, target, headers, body, safety }, self.timeout).await?;
         if reply.status != StatusCode::OK {

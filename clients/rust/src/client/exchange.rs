@@ -31,18 +31,19 @@ pub(super) const PROBLEM_LOST: &str = "urn:jumpgate:problem:partition-lost";
 /// The problem type of a missing key. An unknown path has the same status and another type.
 const PROBLEM_NOT_FOUND: &str = "urn:jumpgate:problem:not-found";
 
-/// A gateway's deadline is at least this much earlier than its client's. It checks deadlines every 20 ms, and its
-/// answer has to travel.
+/// A gateway's deadline is at least this much earlier than its client's. The gateway checks deadlines every 20 ms, and
+/// its answer has to travel.
 const MARGIN_MIN: Duration = Duration::from_millis(50);
 
 /// Whether a call may be repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Safety {
-    /// It changes nothing.
+    /// The call changes nothing.
     Read,
-    /// It may be repeated only if it certainly did not happen.
+    /// The call may be repeated only if it certainly did not happen.
     Write,
-    /// It has an idempotency key, so it may always be repeated. Its error still says whether it may have happened.
+    /// The call has an idempotency key, so it may always be repeated. Its error still says whether it may have
+    /// happened.
     IdempotentWrite,
 }
 
@@ -190,7 +191,7 @@ impl Inner {
     /// Sends `call` to `gateway`, follows redirects and classifies the answer. The answer must begin by `until`, and
     /// end by `complete_at`.
     ///
-    /// It is boxed, so that the HTTP code is compiled here once, and not again for every program with a client.
+    /// The future is boxed, so that the HTTP code is compiled here once, and not again for every program with a client.
     pub(super) fn exchange<'a>(
         &'a self,
         gateway: &'a GatewayUrl,
@@ -254,8 +255,8 @@ impl Inner {
     }
 }
 
-/// Reads the body of a response. It must be complete at `complete_at`, and each part must come within half of the time until
-/// then: if the gateway freezes, another one still has time.
+/// Reads the body of a response. The body must be complete at `complete_at`, and each part must come within half of the
+/// time until then. So if the gateway freezes, there is still time to ask another one.
 async fn receive(call: &Call, uri: Uri, response: Response<Incoming>, complete_at: Instant) -> Result<Reply, Failure> {
     let started = Instant::now();
     let pause_max = complete_at.saturating_duration_since(started) / 2;

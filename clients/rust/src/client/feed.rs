@@ -62,7 +62,7 @@ impl Feed {
         self.next_keyed().await.map(|event| event.json)
     }
 
-    /// The same with the name of a binary key, and the type of a collection.
+    /// Like [`Feed::next`], with the name of a binary key and the type of a collection.
     ///
     /// # Errors
     /// As for [`Feed::next`].

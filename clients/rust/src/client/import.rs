@@ -12,8 +12,9 @@ use super::{Call, Client, ClientError, ListEnd};
 
 #[doc(hidden)]
 impl Client {
-    /// [`Self::restore_expiring`] with the parameters `remember` and `overdraft`. With their defaults it needs no level 5, unless it
-    /// `may_encode` a part with a large member, whose JSON a small node has no memory for.
+    /// Like [`Self::restore_expiring`], with the parameters `remember` and `overdraft`. With their defaults the call
+    /// needs no level 5, unless `may_encode` lets it send a part with a large member in binary form, because a small
+    /// node has no memory for that member's JSON.
     pub async fn import_collections(
         &self,
         scope: Scope,

@@ -12,7 +12,7 @@ use super::address::{encode_query, members_path};
 use super::batch::{PAUSE_FIRST, PAUSE_LONGEST, is_unknown, may_be_repeated};
 use super::{Call, Client, ClientError, QUERY_BYTES_MAX};
 
-/// The pages of one collection, one after the other. A member that stays meanwhile is on exactly one of them.
+/// The pages of one collection, one after the other. A member that exists throughout is on exactly one page.
 #[derive(Debug)]
 pub struct MemberPages {
     client: Client,
@@ -25,7 +25,7 @@ pub struct MemberPages {
     deadlines: Vec<Option<u64>>,
 }
 
-/// The jobs that are on their way to workers.
+/// The jobs that blocking commands have popped, and that their workers haven't acknowledged yet.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct HeldJobs {
@@ -39,9 +39,9 @@ pub struct HeldJobs {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ListEnd {
-    /// That of `LPOP`.
+    /// The end at which `LPOP` pops.
     Left,
-    /// That of `RPOP`.
+    /// The end at which `RPOP` pops.
     #[default]
     Right,
 }
@@ -78,7 +78,7 @@ impl Client {
         Ok(self.held_jobs_below(Scope::Text, prefix).await?.items)
     }
 
-    /// The same for one key space. For a database it needs only that database's partition.
+    /// Like [`Self::held_jobs`], for one key space. For a database it needs only that database's partition.
     ///
     /// # Errors
     /// As for [`Self::held_jobs`]. Gateways before release 0.4.0 refuse it with 404.
@@ -125,7 +125,7 @@ impl Client {
     /// [`Self::restore`], or with an `end` [`Self::merge`], for hashes whose fields may expire.
     ///
     /// # Errors
-    /// As for these.
+    /// As for [`Self::restore`] and [`Self::merge`].
     pub async fn restore_expiring(
         &self,
         scope: Scope,
@@ -202,7 +202,7 @@ pub(super) fn parts_target(scope: Scope, end: Option<ListEnd>) -> String {
     format!("{}/{route}", scope.root())
 }
 
-/// Another attempt may have happened, so this refusal doesn't prove that it did not.
+/// Marks a refused part's outcome as unknown, because another attempt may have happened.
 fn mark_unknown(PartResult { result, .. }: &mut PartResult) {
     if !result.is_done() {
         result.outcome = Some("unknown".to_owned());

@@ -1,4 +1,4 @@
-//! How much memory a node may use.
+//! Asks a node how much memory it may use.
 
 use jumpgate_types::api::MemoryLimits;
 use serde::Deserialize;

@@ -1,4 +1,4 @@
-//! The Rust client that the command line uses.
+//! The Rust client, which the command line uses too.
 //!
 //! A [`Client`] gets the URLs of some gateways. It asks the one that answered last, then the others. Any gateway serves
 //! any request: a node that is not the leader relays it, or redirects to the leader (307), which the client follows.
@@ -14,10 +14,10 @@
 //!
 //! An answer that was read without a quorum counts only if no other gateway has a better one.
 //!
-//! Each write has an idempotency key, a random one by default, so the cluster does it once however often it is sent. It
-//! is sent for 25 s at most, even if the deadline is later, because a busy partition may forget the key after 30 s. A
-//! failed write says whether it happened ([`ClientError::outcome`]). After an attempt that may have happened, no later
-//! refusal proves that it did not.
+//! Each write has an idempotency key, a random one by default, so the cluster does it once however often it is sent. A
+//! write is repeated for 25 s at most, even if the deadline is later, because a busy partition may forget the key after
+//! 30 s. A failed write says whether it happened ([`ClientError::outcome`]). After an attempt that may have happened,
+//! no later refusal proves that the write did not happen.
 //!
 //! A key knows its key space, so [`Client::get`] and the other calls on one key reach databases and keys of any bytes. Calls
 //! on many keys have a form that takes a [`Scope`]: [`Client::pages_in`], [`Client::watch_in`], [`Client::batch_in`] and
@@ -187,7 +187,7 @@ impl Client {
         Self::with_credentials(urls, &Credentials::default())
     }
 
-    /// The same, with a token, or for gateways with TLS (`https://host:port`).
+    /// Like [`Client::new`], with a token, or for gateways with TLS (`https://host:port`).
     ///
     /// # Errors
     /// As for [`Client::new`]. Also if a gateway uses TLS and no valid authority is given, or if the token can't be
@@ -304,7 +304,7 @@ impl Client {
         self.pages_in(Scope::Text, prefix.as_bytes(), limit, values)
     }
 
-    /// The same for the keys of `scope`. [`Pages::next_keyed`] has the names of binary keys.
+    /// Like [`Client::pages`], for the keys of `scope`. [`Pages::next_keyed`] has the names of binary keys.
     #[must_use]
     pub fn pages_in(&self, scope: Scope, prefix: &[u8], limit: u32, values: bool) -> Pages {
         Pages {
@@ -394,8 +394,8 @@ impl Client {
         self.watch_at(format!("/v1/feed?prefix={}", encode_query(prefix)), values, since).await
     }
 
-    /// The same for the keys of `scope`, and with a `change` for each write to a collection. [`Feed::next_keyed`] has the names
-    /// of binary keys and the types of collections.
+    /// Like [`Client::watch`], for the keys of `scope`, and with a `change` for each write to a collection.
+    /// [`Feed::next_keyed`] has the names of binary keys and the types of collections.
     ///
     /// # Errors
     /// As for [`Client::watch`].
@@ -534,7 +534,7 @@ impl Pages {
         Ok(self.next_keyed().await?.map(|items| items.into_iter().map(|item| item.json).collect()))
     }
 
-    /// The same with the names of binary keys, and the types and lengths of collections.
+    /// Like [`Pages::next`], with the names of binary keys, and the types and lengths of collections.
     ///
     /// # Errors
     /// As for [`Pages::next`].

@@ -21,8 +21,8 @@ const PAUSE_LONGEST: Duration = Duration::from_secs(1);
 /// short enough for a person with a wrong URL.
 const CONNECT_PATIENCE: Duration = Duration::from_secs(1);
 
-/// The shortest time for an attempt. A gateway that can't serve it says so at its deadline, and the answer has to
-/// arrive. Otherwise the outcome of a refused write would be unknown.
+/// The shortest time for an attempt. A gateway that can't serve the attempt says so at its deadline, and that answer
+/// has to arrive in time. Otherwise the outcome of a refused write would be unknown.
 const ATTEMPT_MIN: Duration = Duration::from_millis(150);
 
 /// The slowest upload for which an attempt has enough time, in bytes a second.
@@ -35,9 +35,9 @@ pub(super) const REPEATS_WITHIN: Duration = Duration::from_secs(25);
 /// Why an attempt did not answer the call.
 #[derive(Debug)]
 pub(super) enum Failure {
-    /// Another attempt may follow, and this one certainly did not happen.
+    /// This attempt certainly did not happen, and another may follow.
     Definite(ClientError),
-    /// Another attempt may follow, because repeating it is harmless. This one may have happened.
+    /// This attempt may have happened. Another may follow, because repeating the call is harmless.
     Unknown(ClientError),
     /// Another attempt would not help, or is not allowed.
     Final(ClientError),
@@ -60,9 +60,9 @@ pub(super) struct Rounds<'a> {
     rng: Rng,
     /// Whether any attempt got a connection.
     reached_any: bool,
-    /// The most informative failure among those that certainly did not happen.
+    /// The most informative error among the attempts that certainly did not happen.
     definite: Option<ClientError>,
-    /// The first failure that may have happened. It counts more than all later ones.
+    /// The error of the first attempt that may have happened. It takes precedence over all later errors.
     unknown: Option<ClientError>,
     /// The end of retries for a write that may have happened.
     repeats_end: Option<Instant>,
@@ -103,9 +103,10 @@ impl<'a> Rounds<'a> {
         self.tried == self.inner.gateways.len()
     }
 
-    /// When to give up the attempt that starts now. If it can be repeated elsewhere, it gets half of the remaining
-    /// time, so that a gateway that hangs doesn't use up all of it. A write that must not be repeated gets all of it,
-    /// because its outcome would only become unknown earlier. So does a large upload that needs more than half.
+    /// When to give up the attempt that starts now. An attempt that can be repeated elsewhere gets half of the
+    /// remaining time, so that a gateway that hangs doesn't use it all up. A write that must not be repeated gets all
+    /// of the time, because a shorter wait would only make its outcome unknown earlier. A large upload that needs more
+    /// than half also gets all of it.
     pub(super) fn attempt_ends(&mut self, safety: Safety, upload_bytes: usize) -> Instant {
         let now = Instant::now();
         self.attempt_begun = now;

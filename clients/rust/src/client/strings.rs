@@ -1,4 +1,5 @@
-//! Strings beyond HTTP's limit for values, which Redis clients have stored. A cluster needs level 4 for them.
+//! Reads and stores strings that exceed HTTP's limit for values, as Redis clients may store them. A cluster needs level
+//! 4 for that.
 
 use bytes::Bytes;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
@@ -8,7 +9,7 @@ use jumpgate_types::api::{Key, PutMode, Scope, Value};
 use super::exchange::Safety;
 use super::{Call, Client, ClientError, PutOptions, value_of};
 
-/// A request has the client's time once more for so many bytes.
+/// A request's time limit grows by the client's time-out for each this many bytes.
 const BYTES_PER_TIMEOUT: usize = 8 << 20;
 
 impl Client {

@@ -13,7 +13,7 @@ pub struct WriteLimits {
     pub key_bytes: usize,
     /// The largest value over HTTP.
     pub value_bytes: usize,
-    /// The longest string of a Redis client or an import. A member has no more than 28 MiB of that.
+    /// The longest string of a Redis client or an import. A collection's member is also limited to 28 MiB.
     pub string_bytes: usize,
     /// Whether the token has the role `write`.
     pub may_write: bool,

@@ -1,4 +1,4 @@
-//! Fetches the images of a cluster's partitions into a file, one part at a time.
+//! Fetches the snapshots of a cluster's partitions into a file, one part at a time.
 
 use std::fs::File;
 use std::io;
@@ -16,11 +16,11 @@ use crate::Failure;
 use crate::export::{is_unknown_scope, unix_ms};
 use crate::sink::cannot_write;
 
-/// So often the image of one partition is begun.
+/// The most attempts at the snapshot of one partition.
 const ATTEMPTS_MAX: usize = 20;
-/// The pause before another attempt. What has ended the last one, such as a burst of writes, may pass.
+/// The pause before another attempt. The cause of the last failure, such as a burst of writes, may pass meanwhile.
 const PAUSE: Duration = Duration::from_millis(200);
-/// An image is begun again after so many bytes of changes without a new record.
+/// A snapshot starts over after this many bytes of changes without a new record.
 const STALLED_BYTES_MAX: usize = 256 << 20;
 const TOO_FAST: &str = "it changed faster than it could be read; try it nearer to the cluster, or at less load";
 const TICK: Duration = Duration::from_millis(100);
@@ -30,7 +30,7 @@ pub(crate) struct Fetcher<'a> {
     client: &'a Client,
     /// Where the file is, for messages.
     folder: &'a Path,
-    /// What the first answer has said: the cluster, and the number of its partitions.
+    /// The cluster's id and its number of partitions, from the first answer.
     cluster: Option<(ClusterId, u16)>,
     pub(crate) bar: ProgressBar,
     bytes: u64,
@@ -44,12 +44,13 @@ impl<'a> Fetcher<'a> {
         Self { client, folder, cluster: None, bar, bytes: 0 }
     }
 
-    /// Whether the cluster has this partition. Before the first answer, only that of number 0 is known.
+    /// Whether the cluster has this partition. Before the first answer, only partition 0 is known.
     pub(crate) fn has(&self, partition: u16) -> bool {
         partition < self.cluster.map_or(1, |(_, partitions)| partitions)
     }
 
-    /// Adds the image of `partition` to `file`, unless that is empty, and returns what `check` makes of it. `check` must read it all.
+    /// Adds the snapshot of `partition` to `file`, unless it is empty, and returns the result of `check`. `check` must
+    /// read the whole snapshot.
     pub(crate) async fn fetch<T>(
         &mut self,
         partition: u16,
@@ -81,7 +82,7 @@ impl<'a> Fetcher<'a> {
                         written.map_err(|error| self.cannot_write(&error))?;
                         match check(file, image) {
                             Ok(checked) => return Ok(Some(checked)),
-                            // A repair changes a table without an effect.
+                            // Try again: a repair changes a table without an effect, so the digest may differ.
                             Err(Flaw::Wrong(_)) => break "its image differed from its digest",
                             Err(flaw) => return Err(unreadable(self.folder, &flaw)),
                         }

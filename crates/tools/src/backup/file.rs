@@ -6,9 +6,10 @@
 //! a block   length, 4 bytes │ CRC-32, 4 bytes │ a `Block` in bincode
 //! ```
 //!
-//! Numbers outside of bincode are little-endian. A checksum also covers the salt and the block's offset, so no block passes in another
-//! place or file. `End` has a fixed size, so a file's totals can be read without the rest. Empty partitions have no image.
-//! [Supplements](super::supplement) follow the images of the partitions, in the same form.
+//! Numbers outside of bincode are little-endian. A checksum also covers the salt and the block's offset, so a block is
+//! invalid at another offset or in another file. `End` has a fixed size, so a file's totals can be read without the
+//! rest. Empty partitions have no snapshot. [Supplements](super::supplement) follow the snapshots of the partitions, in
+//! the same form.
 
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
@@ -29,15 +30,15 @@ const END_BYTES: u64 = BLOCK_HEADER_BYTES + 17;
 #[derive(Debug, Encode, Decode)]
 enum Block {
     Head(Head),
-    /// A part of an image, and the time of day at which it came.
+    /// A part of a snapshot, and the time of day at which it arrived.
     Part(Part, u64),
-    /// The image of this partition is complete.
+    /// The snapshot of this partition is complete.
     Whole(u16, Digest),
     /// The number of keys, and their size.
     End([u8; 8], [u8; 8]),
 }
 
-/// What a backup is of.
+/// The first block: which cluster the backup is of, and when it began.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Head {
     /// The cluster's name.
@@ -50,11 +51,11 @@ pub(crate) struct Head {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Totals {
     pub(crate) keys: u64,
-    /// Of keys, values and members.
+    /// The size of keys, values and members.
     pub(crate) bytes: u64,
 }
 
-/// The place of an image in its file.
+/// The offset of a partition's snapshot in the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Image(u64);
 
@@ -64,7 +65,7 @@ pub(crate) enum Flaw {
     Cut,
     /// The offset of a block.
     Damaged(u64),
-    /// The blocks are sound, and their image is not.
+    /// The blocks are intact, but the snapshot in them is invalid.
     Wrong(Damaged),
     Foreign,
     OtherFormat(u32),
@@ -98,12 +99,12 @@ impl<F: Read + Write + Seek> BackupFile<F> {
         backup.write(&Block::Head(head)).map(|()| backup)
     }
 
-    /// The image that is written next.
+    /// The position of the snapshot that is written next.
     pub(crate) const fn next_image(&self) -> Image {
         Image(self.end)
     }
 
-    /// Gives up `image` and all later ones. The next blocks overwrite them.
+    /// Discards `image` and all later snapshots. The next blocks overwrite them.
     pub(crate) const fn discard(&mut self, image: Image) {
         self.end = image.0;
     }
@@ -162,7 +163,7 @@ impl<F: Read + Seek> BackupFile<F> {
         }
     }
 
-    /// Reads every block, and tells `progress` the size of each. Returns the head and the images.
+    /// Reads every block, and tells `progress` the size of each. Returns the head and the positions of the snapshots.
     pub(crate) fn check(&mut self, progress: &mut dyn FnMut(u64)) -> Result<(Head, Vec<Image>), Flaw> {
         let mut at = HEADER_BYTES;
         let Block::Head(head) = self.read(&mut at)? else { return Err(Flaw::Damaged(HEADER_BYTES)) };
@@ -179,7 +180,7 @@ impl<F: Read + Seek> BackupFile<F> {
         }
     }
 
-    /// Passes on the records of `image` in their order, and checks that they are its partition.
+    /// Passes on the records of `image` in order, and checks that they match the partition's digest.
     pub(crate) fn records(&mut self, image: Image, visit: &mut dyn FnMut(Record<'_>)) -> Result<(), Flaw> {
         let (changes, _) = self.changes(image)?;
         self.replay(image, &changes, &mut |record, _| {
@@ -234,7 +235,7 @@ impl<F: Read + Seek> BackupFile<F> {
         }
     }
 
-    /// Reads the block at `at`, and moves that behind it.
+    /// Reads the block at `at`, and advances `at` past it.
     fn read(&mut self, at: &mut u64) -> Result<Block, Flaw> {
         let mut header = [[0; 4]; 2];
         self.file.seek(SeekFrom::Start(*at))?;

@@ -11,13 +11,13 @@ use super::file::{BackupFile, Flaw, Totals};
 pub(crate) const ENDING: &str = ".backup";
 /// The length of a time such as `20261229T020000Z`.
 const TIME_CHARS: usize = 16;
-/// An unfinished file that nobody has locked may be so old and still belong to a backup that is just beginning.
+/// An unlocked, unfinished file younger than this may belong to a backup that is just beginning.
 const UNLOCKED_FOR: Duration = Duration::from_secs(10);
 
 /// A folder, and the cluster whose files in it count.
 pub(super) struct Folder<'a> {
     path: &'a Path,
-    /// How their names begin.
+    /// The prefix of this cluster's file names.
     stem: String,
 }
 
@@ -47,7 +47,7 @@ impl<'a> Folder<'a> {
         Ok(finished.map(|(began_at, path, _)| Listed { totals: totals(&path), path, began_at }).collect())
     }
 
-    /// Deletes the unfinished files of backups that were killed. A running one has locked its own.
+    /// Deletes the unfinished files of backups that were killed. A running backup has locked its file.
     pub(super) fn delete_abandoned(&self) -> io::Result<()> {
         for (_, path, _) in self.files()?.into_iter().filter(|(.., rest)| rest.starts_with(".new-")) {
             let is_old = |file: &File| {
@@ -80,16 +80,17 @@ impl<'a> Folder<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reason {
     Recent,
-    /// It is the last one from before the data shrank by half.
+    /// The backup is the last one from before the data shrank by half.
     BeforeShrinking,
-    /// It shows that the data has shrunk, even after that has grown again.
+    /// The backup shows that the data has shrunk, even after the data has grown again.
     AfterShrinking,
 }
 
 /// For each of these backups, the oldest first, why it stays if `count` are to be retained.
 ///
-/// One stays if a later one has less than half its keys or bytes, and no later one that stays for this reason has half of them. So
-/// data that comes and goes keeps few files, and a small fall never pushes out the file from before a large one.
+/// A backup stays if a later backup has less than half its keys or bytes, and no later backup that stays for this
+/// reason has half of them. So data that comes and goes keeps few files, and a small drop never pushes out the file
+/// from before a large drop.
 pub(super) fn reasons_to_stay(backups: &[Totals], count: usize) -> Vec<Option<Reason>> {
     let mut reasons: Vec<_> =
         (0..backups.len()).map(|nth| (backups.len() - nth <= count).then_some(Reason::Recent)).collect();
@@ -108,7 +109,7 @@ pub(super) fn reasons_to_stay(backups: &[Totals], count: usize) -> Vec<Option<Re
     reasons
 }
 
-/// The time of day with these milliseconds since 1970, as far as it has a text.
+/// Formats these milliseconds since 1970 as a date, capped at the year 9999.
 pub(crate) fn time_text(unix_ms: u64) -> String {
     const UNIX_MS_MAX: u64 = 253_402_300_799_999;
     humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(unix_ms.min(UNIX_MS_MAX))).to_string()

@@ -1,8 +1,9 @@
 //! Completes the files that have changed while the partitions were read.
 //!
-//! A file's manifest and its chunks lie in different partitions. So the images may have a new manifest without its chunks, or miss a
-//! moved manifest under both names. Afterwards a listing finds such files, and each is read as it is then. Its *supplement* is one more image,
-//! with the manifest and the chunks that the backup lacks. The chunks of a replaced file stay for a minute, which is time to read them.
+//! A file's manifest and its chunks lie in different partitions. So the snapshots may have a new manifest without its
+//! chunks, or miss a moved manifest under both names. Afterwards a listing finds such files, and each is read in its
+//! current state. A file's *supplement* is one more snapshot, with the manifest and the chunks that the backup lacks.
+//! The chunks of a replaced file stay for a minute, which is time to read them.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -21,18 +22,18 @@ use crate::export::unix_ms;
 use crate::sink::cannot_write;
 use crate::{Failure, FileBackup, NewFileBackup};
 
-/// An empty value of this type takes back the manifest in an earlier image.
+/// An empty value of this type cancels the manifest in an earlier snapshot.
 pub(super) const DELETED: &str = "application/vnd.jumpgate.deleted";
 /// A supplement has this number in the place of a partition's.
 const NO_PARTITION: u16 = u16::MAX;
-/// So often all files are listed, if some disappear before they are read.
+/// How often all files are listed at most, if some disappear before they are read.
 const LISTINGS_MAX: usize = 3;
 const PAGE_KEYS: u32 = 1000;
-/// So often a file is read.
+/// The most attempts at reading one file.
 const ATTEMPTS_MAX: usize = 8;
 const CHUNKS_AT_ONCE: usize = 4;
 
-/// A backup that has the images of all partitions.
+/// Adds supplements to a backup that has the snapshots of all partitions.
 pub(super) struct Supplements<'a, 'f> {
     pub(super) client: &'a Client,
     /// Where the backup is, for messages.
@@ -41,14 +42,14 @@ pub(super) struct Supplements<'a, 'f> {
     pub(super) survey: &'a mut Survey,
 }
 
-/// What has become of a file.
+/// The result of adding one file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     Added,
     Gone,
-    /// The cluster lacks chunks of it, too.
+    /// The cluster itself lacks chunks of the file.
     Broken,
-    /// It was replaced each time before its chunks were read.
+    /// The file was replaced each time before its chunks were read.
     Elusive,
 }
 
@@ -62,7 +63,7 @@ impl Supplements<'_, '_> {
             for key in self.differing(&broken).await? {
                 match self.add_file(&key, &*follower).await? {
                     Outcome::Added => _ = (broken.remove(&key), elusive.remove(&key)),
-                    // The next listing has its new name.
+                    // The file may have moved; the next listing has its new name.
                     Outcome::Gone => {
                         has_moved = true;
                         if broken.remove(&key) {

@@ -1,7 +1,8 @@
-//! What a backup has: the keys of each key space, and which files are whole in it.
+//! Surveys the contents of a backup: the keys of each key space, and which uploaded files are complete in it.
 //!
-//! The manifest of a file, its chunks and the record of their upload lie in different partitions, so they are of different moments.
-//! [Supplements](super::supplement) bring what that has left out. A manifest in a later image replaces the earlier one.
+//! The manifest of a file, its chunks and the record of their upload lie in different partitions, so they are saved at
+//! different moments. [Supplements](super::supplement) add the parts that are missing for that reason. A manifest in a
+//! later snapshot replaces the earlier one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Seek};
@@ -29,19 +30,19 @@ pub(crate) struct Selection {
     pub(crate) prefix: Vec<u8>,
 }
 
-/// The wanted keys of some images.
+/// The wanted keys of some snapshots.
 #[derive(Debug, Default)]
 pub(crate) struct Survey {
     /// The numbers of clients' keys.
     pub(crate) keys: BTreeMap<KeySpace, u64>,
     bytes: u64,
-    /// About what the wanted keys and all chunks take in a node.
+    /// The approximate memory that the wanted keys and all chunks take in a node.
     pub(crate) memory_bytes: u64,
-    /// A list that has only such jobs has no record.
+    /// Whether there are held jobs. A list whose jobs are all held has no record, and isn't counted in `keys`.
     has_held_jobs: bool,
     /// The libraries of functions.
     pub(crate) libraries: Vec<Library>,
-    /// What may be manifests.
+    /// The values that may be manifests.
     manifests: BTreeMap<Key, Manifest>,
     /// The main key space's reserved keys with their images and sizes, and with their values if they are records of uploads.
     reserved: BTreeMap<Key, (Image, u64, Vec<u8>)>,
@@ -57,21 +58,21 @@ struct Manifest {
 /// The files among the wanted keys.
 #[derive(Debug, Default)]
 pub(crate) struct Files {
-    /// The keys of the whole ones, with their images.
+    /// The keys of the complete files, with the snapshots that have them.
     pub(crate) manifests: BTreeMap<Key, Image>,
-    /// The reserved keys that these need, and their size.
+    /// The reserved keys that the complete files need, and their size.
     pub(crate) parts: BTreeMap<Key, Image>,
     part_bytes: u64,
-    /// The keys of those that lack chunks.
+    /// The keys of the files that lack chunks.
     pub(crate) broken: BTreeSet<Key>,
-    /// The keys of those that were deleted while the backup was taken.
+    /// The keys of the files that were deleted while the backup was taken.
     pub(crate) deleted: BTreeSet<Key>,
     /// The keys of the files that have a complete upload and no manifest.
     pub(crate) unnamed: BTreeSet<String>,
 }
 
 impl Selection {
-    /// Whether `key` is one of clients, and wanted.
+    /// Whether `key` is a client's key, and wanted.
     pub(crate) fn has(&self, key: &Key) -> bool {
         let is_ours = !key.is_storable()
             || key.is_text() && key.is_reserved()
@@ -86,7 +87,7 @@ impl Selection {
 }
 
 impl Survey {
-    /// Reads one image, and checks that it is its partition.
+    /// Reads one snapshot, and checks that it matches its partition's digest.
     pub(crate) fn of(
         file: &mut BackupFile<impl Read + Seek>,
         image: Image,
@@ -133,7 +134,7 @@ impl Survey {
         !self.keys.is_empty() || self.has_held_jobs
     }
 
-    /// Adds another image.
+    /// Adds the survey of another snapshot.
     pub(crate) fn add(&mut self, other: Self) {
         other.keys.into_iter().for_each(|(space, keys)| *self.keys.entry(space).or_default() += keys);
         self.bytes += other.bytes;
@@ -152,7 +153,7 @@ impl Survey {
         self.manifests.get(key).is_some_and(|manifest| manifest.value == value)
     }
 
-    /// Whether an image has this chunk, or this record of an upload.
+    /// Whether a snapshot has this chunk, or this record of an upload.
     pub(crate) fn has_part(&self, key: &Key) -> bool {
         self.reserved.contains_key(key)
     }
@@ -162,7 +163,7 @@ impl Survey {
         Totals { keys: self.keys.values().sum(), bytes: self.bytes + files.part_bytes }
     }
 
-    /// Sorts the files out, once it has all images.
+    /// Classifies the files. Call this after all snapshots were added.
     pub(crate) fn files(&self, mut follower: Box<dyn FileBackup>, selection: &Selection) -> Files {
         let mut files = Files::default();
         for (key, manifest) in &self.manifests {
@@ -217,7 +218,7 @@ pub(crate) fn may_be_manifest(key: &[u8], content_type: Option<&[u8]>) -> bool {
     key.starts_with(FILES.as_bytes()) && content_type.is_some_and(|it| it.starts_with(b"application/vnd."))
 }
 
-/// What is said of a file that lacks chunks in a backup.
+/// The message about a file that lacks chunks in a backup.
 pub(crate) fn lacks(key: &Key) -> String {
     format!("{key} is not in it, because some of its chunks were missing")
 }

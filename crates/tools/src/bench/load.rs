@@ -1,4 +1,4 @@
-//! The connections of a run: when each sends, and what it has seen.
+//! The connections of a benchmark run: when each sends its requests, and their results.
 //!
 //! In a **closed** loop, each connection sends its next request after the last answer, and a time counts from there. If
 //! a server stops for a second, it gets no requests for a second, and one slow request hides the thousands that would
@@ -28,7 +28,7 @@ const PREPARE_AT_ONCE: usize = 4;
 const PREPARE_OPS: u64 = 250;
 /// How often the timetable is checked while requests are due all the time, and while none is.
 const BELL_PAUSES: (Duration, Duration) = (Duration::from_micros(100), Duration::from_millis(20));
-/// Reasons that are kept; more would repeat these.
+/// The most reasons of failures that are kept; further ones would mostly repeat these.
 const REASONS_MAX: usize = 3;
 
 /// The requests of a run.
@@ -48,7 +48,7 @@ pub(super) struct Work {
     pub seed: u64,
 }
 
-/// What one connection sends its requests with.
+/// The client with which one connection sends its requests.
 pub(super) enum Store {
     Http(Client),
     Redis(RedisClient),

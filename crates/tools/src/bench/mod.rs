@@ -1,8 +1,8 @@
 //! `jumpgate bench`: puts load on a running cluster and measures its answers.
 //!
-//! It stores the keys first, so that reads find values. Then several connections send requests, one at a time each, in
-//! a closed or an open loop (`load` explains both). A closed loop shows how many requests a cluster can answer. An open
-//! loop shows how long answers take under a load that doesn't wait for them, like that of real users.
+//! The command stores the keys first, so that reads find values. Then several connections send requests, one at a time
+//! each, in a closed or an open loop (`load` explains both). A closed loop shows how many requests a cluster can
+//! answer. An open loop shows how long answers take under a load that doesn't wait for them, like that of real users.
 //!
 //! It uses the client that programs use ([`jumpgate_client::client`]). So writes have idempotency keys, and retries count within
 //! the time of their request. HTTP/1.1 requests are not pipelined; `--batch` sends many operations at once.

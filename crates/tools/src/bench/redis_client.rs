@@ -57,7 +57,7 @@ impl RedisOptions {
         self.command.is_some()
     }
 
-    /// So many clients, or `None` without `--redis`.
+    /// Connects `count` clients; `None` without `--redis`.
     pub(super) async fn clients(&self, count: u16, timeout: Duration) -> Result<Option<Vec<RedisClient>>, Failure> {
         let Some(url) = &self.redis else { return Ok(None) };
         let first =

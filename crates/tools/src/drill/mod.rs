@@ -128,7 +128,7 @@ struct Row {
     step: String,
     /// The longest time without a read that succeeded, in milliseconds.
     reads_gap_ms: u64,
-    /// The same for writes.
+    /// The longest time without a write that succeeded, in milliseconds.
     writes_gap_ms: u64,
     /// Reads that gave up.
     reads_failed: u64,
@@ -175,7 +175,7 @@ pub struct ClusterFile {
 }
 
 impl ClusterFile {
-    /// One whose nodes are still to be added.
+    /// A cluster file whose nodes are still to be added.
     #[must_use]
     pub const fn new(text: String) -> Self {
         Self { text, ids: Vec::new(), gateway_hosts: Vec::new(), urls: Vec::new() }

@@ -138,7 +138,7 @@ pub(super) struct Probe {
     pub reads: Arc<Availability>,
     pub writes: Arc<Availability>,
     acknowledged: Arc<Mutex<Vec<Record>>>,
-    /// The writer holds it for each write.
+    /// The writer holds this lock during each write.
     turn: Arc<Mutex<()>>,
     _tasks: JoinSet<()>,
 }

@@ -246,7 +246,7 @@ impl<'a> Runner<'a> {
         Ok(())
     }
 
-    /// The same after an operation that must not fail a write.
+    /// Like [`Self::finish`], after an operation during which no write may fail.
     pub(super) async fn finish_planned(&mut self, row: Row) -> Result<(), Error> {
         self.finish(row).await?;
         match self.probe.writes.failed() {

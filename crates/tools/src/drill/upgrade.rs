@@ -82,7 +82,8 @@ impl Runner<'_> {
     /// Kills all nodes at once, and starts `program` with their journals.
     async fn kill_all(&mut self, step: &str, program: &Path) -> Result<(), Error> {
         let row = self.begin(step);
-        // A journal may lack the last moments. Without writes in them, nothing at all may be missing.
+        // A journal may lack the writes of the last moments. Writes are paused for that long, so nothing at all may be
+        // missing.
         let pause = self.probe.pause_writes().await;
         let paused_at = Instant::now();
         let is_on_disk = async || {
@@ -101,7 +102,8 @@ impl Runner<'_> {
         self.finish(row).await
     }
 
-    /// The same for a cluster that is watched. A feed ends with its cluster, so `watch` begins anew.
+    /// Like [`Self::kill_all`], for a cluster that is watched. A feed ends with its cluster, so `watch` is started
+    /// anew.
     async fn kill_all_watched(&mut self, step: &str, program: &Path, watch: Watch) -> Result<Watch, Error> {
         self.until_all_watched(&watch).await?;
         drop(watch);

@@ -5,7 +5,8 @@
 //! {"key":"q","type":"list","offset":1000,"ttl_ms":…,"expires_at_ms":…,"members":[…]}
 //! ```
 //!
-//! Lines can't be taken back. If the collection is replaced or deleted after its first one, a line without members voids them.
+//! Written lines can't be taken back. If the collection is replaced or deleted after its first line, a line without
+//! members cancels the earlier lines.
 
 use jumpgate_client::client::{Client, ClientError, MemberPages};
 use jumpgate_types::api::json::{Keyed, Listed, text_name, to_base64};
@@ -19,7 +20,7 @@ use crate::import::LINE_BYTES_MAX;
 use crate::members::{PAGE_MEMBERS, has_gone};
 use crate::values::listed;
 
-/// So often a key is read from its beginning.
+/// The most attempts at reading one key from its beginning.
 const ATTEMPTS_MAX: usize = 5;
 
 /// A collection, and its next page.
@@ -116,7 +117,7 @@ impl Exporter {
         Ok(())
     }
 
-    /// Writes all pages. If the collection goes meanwhile, it voids them and returns the reason.
+    /// Writes all pages. If the collection disappears meanwhile, cancels the written lines and returns the reason.
     async fn attempt(&mut self, reading: Reading) -> Result<Option<ClientError>, Failure> {
         let Reading { key, mut pages, mut page, mut read_at_ms } = reading;
         let (mut offset, mut begun) = (0, None);

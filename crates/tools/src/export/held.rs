@@ -1,4 +1,5 @@
-//! Jobs that were on their way to workers when the export of their key space began. It has them at the ends of their lists, as if they had gone back.
+//! Exports *held* jobs: those that a blocking command had popped, but that its worker hadn't acknowledged when the
+//! export of the key space began. The export has them at the ends of their lists, as if they had been put back.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,7 @@ use super::collections::Chunk;
 use super::{Exporter, is_unknown_scope, unix_ms};
 use crate::Failure;
 
-/// The held jobs of one list, in its order.
+/// The held jobs of one list, in the list's order.
 #[derive(Default)]
 pub(super) struct Held {
     left: Vec<Member>,
@@ -77,7 +78,8 @@ impl Exporter {
         self.write_parts(key, parts.collect(), Chunk { offset, ..*chunk })
     }
 
-    /// Writes the lists of which only held jobs are left. Notes the keys that have another type, so that theirs are missing.
+    /// Writes the lists of which only held jobs are left. Also notes the keys that have another type by now, whose held
+    /// jobs are missing from the export.
     pub(super) fn write_held_lists(&mut self) -> Result<(), Failure> {
         for (key, Held { left, right, expires_at_ms, exported_as }) in std::mem::take(&mut self.held) {
             let (kind, read_at_ms) = (CollectionKind::List, unix_ms());

@@ -1,6 +1,6 @@
-//! An export as an RDB file. It is made of the images that a backup has, so each database is at one moment.
+//! An export as an RDB file. It is made from the same snapshots as a backup, so each database is of one moment.
 //!
-//! An image is read twice, so each lies in a temporary file until its keys are written.
+//! A snapshot is read twice, so it is stored in a temporary file until its keys are written.
 
 use std::time::Instant;
 
@@ -20,7 +20,7 @@ use crate::files::is_of_tree;
 use crate::output::{note, one_line};
 use crate::sink::{Sink, cannot_write};
 
-/// So much is gathered for one write.
+/// How many bytes are gathered for one write.
 const WRITTEN_BYTES: usize = 256 << 10;
 
 /// The file so far.
@@ -35,7 +35,7 @@ struct RdbExport {
     keys: u64,
     bytes: u64,
     files: u64,
-    /// What is said of the keys and libraries that are missing.
+    /// The messages about keys and libraries that are missing.
     missing: Vec<String>,
     misread: Vec<Key>,
     has_expiring_fields: bool,

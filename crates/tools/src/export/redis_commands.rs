@@ -21,7 +21,7 @@ pub(super) struct Commands {
     names: SharedNames,
     /// Keys of database 0 that the main key space has too.
     pub(super) twice: Vec<Key>,
-    /// Pending entries whose entry was deleted or trimmed. No command makes such a one.
+    /// The number of pending entries whose entry was deleted or trimmed. No Redis command can recreate those.
     pub(super) pending_without_entry: u64,
     /// Of the stream that is being written: its state, the IDs of its entries in their order, and its groups.
     state: StreamState,
@@ -125,7 +125,8 @@ impl Commands {
         command.write_packed_command(&mut self.bytes);
     }
 
-    /// What only Redis 7 knows is in commands of its own, so that Redis 6 refuses nothing else.
+    /// Adds the commands for one member of a stream. Features of Redis 7 get commands of their own, so that Redis 6
+    /// refuses only those.
     fn add_of_stream(&mut self, name: &[u8], member: &StreamMember) {
         let group_command = |action: &str, group: &[u8]| cmd("XGROUP").arg(action).arg(name).arg(group).clone();
         match member {

@@ -1,8 +1,8 @@
-//! The next step of a scaling, for what was seen of the pods. A pod's ordinal is its node's slot.
+//! Decides the next step of a scaling from the state of the pods. A pod's ordinal is its node's slot.
 //!
-//! Nodes read cluster.toml only when they start, so old pods must restart before new nodes can join. Kubernetes doesn't do
-//! that: its rollout waits until the new pods are ready. It also stands still while a pod lacks a volume that the StatefulSet
-//! has got. So [`grow`] restarts pods in just these two cases, and never beside a rollout.
+//! Nodes read cluster.toml only when they start, so old pods must restart before new nodes can join. Kubernetes doesn't
+//! do that: its rollout waits until the new pods are ready. The rollout also stands still while a pod lacks a volume
+//! that the StatefulSet has got. So [`grow`] restarts pods in just these two cases, and never beside a rollout.
 
 use std::fmt;
 
@@ -20,7 +20,7 @@ pub(super) struct Pod {
     pub(super) is_ready: bool,
     /// Whether it has a volume for each claim of the StatefulSet.
     pub(super) has_volumes: bool,
-    /// What its node says, or why it says nothing.
+    /// The status of the pod's node, or why there is none.
     pub(super) status: Result<ClusterStatus, String>,
 }
 
@@ -28,7 +28,7 @@ pub(super) struct Pod {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     Done,
-    /// Nothing, for this reason.
+    /// Wait, for this reason.
     Wait(String),
     Restart {
         name: String,
@@ -38,7 +38,7 @@ pub(super) enum Step {
         leader: String,
         node: String,
     },
-    /// Asking again does no harm, so this is the step until the node has left.
+    /// Asking again does no harm, so this step is repeated until the node has left.
     Remove {
         leader: String,
         node: String,
@@ -67,8 +67,8 @@ pub(super) fn shrink(nodes: usize, pods: &[Pod]) -> Step {
     }
     let holds = |node: &NodeStatus| node.in_sync + node.learning;
     let going = status.nodes.iter().skip(nodes).filter(|node| !node.outside || node.voter || holds(node) > 0);
-    // All begin to leave at once, or copies would move to a node that goes next. After that the fullest is asked again,
-    // because the status doesn't tell a leaving node from one that is only drained.
+    // All nodes begin to leave at once, or copies would move to a node that goes next. After that the fullest node is
+    // asked again, because the status doesn't tell a leaving node from one that is only drained.
     going.max_by_key(|node| (!node.draining && !node.outside, holds(node))).map_or(Step::Done, |node| Step::Remove {
         leader: status.node.clone(),
         node: node.name.clone(),
@@ -85,7 +85,7 @@ pub(super) fn grow(nodes: usize, pods: &[Pod]) -> Step {
     else {
         return Step::Wait("some pods don't exist yet".to_owned());
     };
-    // A new pod that waits for a machine would take that of a restarted one.
+    // Wait for silent pods: a new pod that waits for a machine would take the machine of a restarted pod.
     if let Some(why) = pods.iter().find_map(silence) {
         return Step::Wait(why);
     }
@@ -94,7 +94,7 @@ pub(super) fn grow(nodes: usize, pods: &[Pod]) -> Step {
     let is_ready = |slot: usize| pods.get(slot).is_some_and(|pod| pod.is_ready);
     let mut members = status.nodes.iter().take(nodes).enumerate().filter(|(_, node)| !node.outside);
     let unready = members.find(|(slot, node)| !is_ready(*slot) || !node.voter).map(|(_, node)| &node.name);
-    // The first one, or Kubernetes wouldn't make it again.
+    // Restart the first stale pod, or Kubernetes wouldn't recreate it.
     let stale = pods.iter().find(is_stale);
     let missing = status.nodes.iter().take(nodes).find(|node| node.outside || node.draining);
     match (stale, missing, unready) {
