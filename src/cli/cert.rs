@@ -350,7 +350,7 @@ mod tests {
     const KEYS: [&str; 4] = ["authority.key", "node-n1.key", "node-Node.2.key", "gateway.key"];
 
     #[test]
-    fn nodes_would_start_with_what_is_made_and_keys_are_private() {
+    fn generated_certificates_are_usable_and_keys_are_private() {
         // `run` itself makes sure that each node would start.
         let scratch = Scratch::new("made");
         scratch.run(false).expect("all is made");
@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_there_and_is_no_good_is_named() {
+    fn unusable_existing_certificate_is_named_in_the_error() {
         let (scratch, other) = (Scratch::new("stale"), Scratch::new("other"));
         scratch.run(false).expect("all is made");
         other.run(false).expect("all is made");
@@ -419,14 +419,14 @@ mod tests {
     }
 
     #[test]
-    fn gateways_are_called_what_clients_call_them() {
+    fn gateway_certificate_has_the_names_that_clients_use() {
         let scratch = Scratch::new("names");
         let config = serve::read(&scratch.file("cluster.toml")).expect("a configuration");
         assert_eq!(gateway_names(&config), ["127.0.0.1", "localhost", "store.example.org", "two.example.org"]);
     }
 
     #[test]
-    fn gateways_are_called_what_redis_clients_are_told() {
+    fn gateway_certificate_has_the_hosts_advertised_to_redis_clients() {
         let scratch = Scratch::new("redis");
         let mut config = serve::read(&scratch.file("cluster.toml")).expect("a configuration");
         let address = |host: &str| Some(crate::config::Address { host: host.to_owned(), port: 6379 });

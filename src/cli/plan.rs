@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn impossible_plans_are_refused() {
         let refusal = |plan: Plan, status: &ClusterStatus| plan.planned(status).expect_err("it makes no sense");
         let status = status();
         for (add, remove, says) in [

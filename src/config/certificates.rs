@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_what_they_look_like_and_never_each_other() {
+    fn certificate_names_are_valid_dns_names_and_distinct() {
         assert_eq!(name("n1", "store"), "n1.store.jumpgate");
         assert_eq!(name("n1", "store-2"), "n1.store-2.jumpgate");
         // This form never changes, because old certificates use it.

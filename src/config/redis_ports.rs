@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn what_variables_have_set_is_printed() {
+    fn ports_set_by_variables_appear_in_the_printed_file() {
         let variables = [
             ("CLUSTER", "6379"),
             ("STANDALONE", "6380"),

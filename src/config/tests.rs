@@ -379,7 +379,7 @@ fn a_port_for_redis_clients_is_no_other_port_of_its_node() {
 }
 
 #[test]
-fn what_gateways_speak_decides_what_is_advertised() {
+fn tls_settings_decide_the_advertised_scheme() {
     let tls = "[security]\ntls_cert = 'c'\ntls_key = 'k'\n";
     let (config, warnings) = parse(&format!("{tls}{NODES}")).expect("HTTPS alone");
     assert!(!config.speaks_http() && config.nodes[0].advertise.starts_with("https://"), "{:?}", config.nodes[0]);
@@ -571,7 +571,7 @@ fn a_node_is_found_by_its_name() {
 }
 
 #[test]
-fn a_loopback_cluster_is_what_its_text_says() {
+fn loopback_configuration_round_trips_through_toml() {
     for nodes in [3, 5] {
         let config = Config::loopback("dev", &ports(nodes));
         assert_eq!(config.nodes[2].gateway.to_string(), "127.0.0.1:7403");
@@ -584,7 +584,7 @@ fn a_loopback_cluster_is_what_its_text_says() {
 
 /// A path may contain characters that TOML has to escape.
 #[test]
-fn what_is_written_is_escaped() {
+fn printed_paths_are_escaped() {
     for path in ["C:\\secret", "a\"b", "it's", "new\nline", "schlüssel"] {
         let mut config = Config::loopback("dev", &ports(3));
         config.security.secret_file = Some(PathBuf::from(path));

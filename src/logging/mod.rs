@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_printed_has_the_format_of_the_log() {
+    fn stdout_messages_have_the_format_of_the_log() {
         assert_eq!(LogFormat::Text.printed("n1 is the leader"), "n1 is the leader\n");
         let line = LogFormat::Json.printed("one\ntwo");
         let object: serde_json::Value = serde_json::from_str(&line).expect("an object");

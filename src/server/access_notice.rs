@@ -50,7 +50,7 @@ mod tests {
     use crate::config::Ports;
 
     #[test]
-    fn what_is_open_is_said_plainly() {
+    fn access_notice_names_open_access_and_encryption() {
         let mut config = Config::loopback("x", &[Ports { pulse: 1, stream: 2, gateway: 3 }]);
         let local = config.nodes[0].bind_gateway.clone();
         let anywhere = Address { host: "0.0.0.0".to_owned(), port: 3 };

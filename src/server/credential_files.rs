@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_read_twice_the_same_is_believed() {
+    fn value_is_accepted_after_two_equal_reads() {
         let mut twice = Debounce::new();
         let found = [1, 2, 1, 1].map(|found| twice.confirm(found));
         assert_eq!(found, [None, None, None, Some(1)]);

@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_at_stake_and_how_long_it_takes_is_said_in_words() {
+    fn last_copies_are_described_and_the_remaining_time_estimated() {
         assert_eq!(
             LastCopiesText(&last(7, Prospect::Copied)).to_string(),
             "the last copies of 7 partitions (1,200 keys, 3.00 MiB)"

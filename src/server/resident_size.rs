@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_the_kernel_can_not_take_back_counts() {
+    fn only_unreclaimable_memory_counts() {
         assert_eq!(
             own_bytes("VmRSS:\t 900 kB\nRssAnon:\t 500 kB\nRssFile:\t 400 kB\nVmPTE:\t 12 kB\n"),
             Some(512 << 10)

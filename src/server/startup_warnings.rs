@@ -87,7 +87,7 @@ mod tests {
     use crate::config::Ports;
 
     #[test]
-    fn settings_that_count_no_more_are_named_with_what_counts() {
+    fn ignored_settings_are_named_with_the_values_in_force() {
         let mut config = Config::loopback("store", &[Ports { pulse: 1, stream: 2, gateway: 3 }; 3]);
         config.cluster.replicas = Replicas::Number(3);
         config.cluster.min_copies = 2;

@@ -142,7 +142,7 @@ fn a_leader_whose_datagrams_are_cut_off_takes_nothing_along() {
 }
 
 #[test]
-fn whatever_was_cut_once_it_heals_everything_is_writable_and_nothing_is_lost() {
+fn cluster_is_writable_and_loses_nothing_after_random_cuts_heal() {
     let stage = Stage::set(false);
     let mut rng = jumpgate_types::base::Rng::new(6);
     for _ in 0..6 {

@@ -11,7 +11,7 @@ fn operate(cluster: &Cluster, node: usize, arguments: &[&str]) -> Option<String>
 
 #[test]
 #[ignore = "takes long: run with --include-ignored"]
-fn what_operations_say_was_done_is_done() {
+fn operations_have_the_effects_that_they_report() {
     // n5 never starts.
     let mut cluster = Cluster::prepare(5, |_| {});
     (0..4).for_each(|node| cluster.spawn(node));

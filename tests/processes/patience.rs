@@ -84,7 +84,7 @@ async fn a_write_outlasts_a_pause_of_its_node_that_is_shorter_than_the_patience(
 }
 
 #[tokio::test]
-async fn when_it_has_run_out_the_client_is_sent_away_unless_it_has_written() {
+async fn expired_patience_disconnects_clients_without_writes() {
     let cluster = patient(3);
     let mut writer = connect(&cluster, 0).await;
     // Its end is missing, so the pipeline goes on.

@@ -275,7 +275,7 @@ fn memory(cluster: &Cluster, node: usize) -> u64 {
 }
 
 #[test]
-fn a_node_tells_what_its_tables_hold_and_warns_when_that_is_four_fifths_of_what_they_may() {
+fn node_reports_its_data_size_and_warns_at_four_fifths_of_its_limit() {
     const LIMIT: u64 = 64 << 20;
     let cluster = Cluster::start_with(3, |config| config.limits.memory_bytes = LIMIT);
     let warned = |node: usize| cluster.process(node).log().matches("[limits] memory").count();

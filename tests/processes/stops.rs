@@ -24,7 +24,7 @@ fn with_last_copies() -> (Cluster, Contents) {
 
 #[test]
 #[ignore = "takes long: run with --include-ignored"]
-fn a_node_that_is_told_to_stop_goes_on_until_others_have_what_only_it_has() {
+fn stopping_node_runs_until_others_have_its_last_copies() {
     let (mut cluster, stored) = with_last_copies();
     std::thread::sleep(PATIENCE);
     assert_eq!(cluster.http(1).ask("GET /readyz", b"").expect("it continues").status, 503);

@@ -11,7 +11,7 @@ fn own_configuration() -> Config {
 }
 
 #[test]
-fn it_is_five_nodes_for_containers() {
+fn shipped_configuration_has_five_nodes_for_containers() {
     let config = own_configuration();
     assert_eq!(config.nodes.len(), 5);
     assert_eq!(config.replicas(), 3, "any two of five can vanish at once");
@@ -30,7 +30,7 @@ fn it_is_five_nodes_for_containers() {
 
 /// The comments call these values defaults, so they must be.
 #[test]
-fn what_it_sets_beside_nodes_their_name_and_secret_are_the_defaults() {
+fn shipped_configuration_has_defaults_except_for_nodes_name_and_secret() {
     let config = own_configuration();
     let mut bare = config.clone();
     bare.security.secret_file = None;
@@ -43,7 +43,7 @@ fn what_it_sets_beside_nodes_their_name_and_secret_are_the_defaults() {
 
 /// The commented examples must be valid, too, because a reader may use them.
 #[test]
-fn its_examples_are_valid() {
+fn examples_in_the_shipped_configuration_are_valid() {
     let text = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/cluster.toml")).expect("cluster.toml");
     let is_example = |line: &&str| line.starts_with("# [") || line.starts_with("# ") && line.contains(" = \"");
     let examples = text.lines().filter(is_example).count();

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn what_two_readers_saw_must_fit_one_order() {
+    fn reads_of_two_clients_must_fit_one_order() {
         let base = [call(0, 1, RegisterOperation::Write(A)), call(2, 9, RegisterOperation::Write(B))];
         let with = |reads: [Call; 2]| check(&[base.as_slice(), reads.as_slice()].concat());
         assert_eq!(

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_told_in_words() {
+    fn location_is_printed_as_text() {
         let mut location = Location {
             key: "a".to_owned(),
             hash_slot: None,

@@ -416,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn what_else_is_known_stands_beside_the_roles_and_below_the_table() {
+    fn status_shows_details_beside_the_roles_and_below_the_table() {
         let mut status = cluster();
         status.nodes[1].draining = true;
         status.healing = Some(HealingStatus {

@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_earlier_life_was_to_be_told_is_discarded() {
+    fn messages_for_an_earlier_incarnation_are_discarded() {
         let outbox = outbox(1 << 20);
         for incarnation in [1, 1, 2, 1] {
             push(&outbox, incarnation, &7_u32).expect("there is room");
@@ -476,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_live_goes_first_and_the_rest_goes_too() {
+    fn live_messages_go_first_and_bulk_data_still_goes() {
         let outbox = outbox(64 << 20);
         let long = vec![0_u8; CHUNK_BYTES];
         for number in 0..3_u8 {
@@ -525,7 +525,7 @@ mod tests {
     /// Behind 64 MiB of values an entry would wait half a second at 1 Gbit/s, and the leader would be considered
     /// dead.
     #[test]
-    fn what_the_cluster_says_waits_behind_no_values_and_has_room_where_they_have_none() {
+    fn control_messages_overtake_values_and_fit_into_a_full_queue() {
         let outbox = outbox(64 << 20);
         while push(&outbox, 1, &vec![0_u8; 8 << 20]).is_ok() {}
         outbox.push(Priority::Control, &envelope(1), &7_u8).expect("it has room of its own");

@@ -118,7 +118,7 @@ fn a_forced_founding_has_to_be_meant() {
 }
 
 #[test]
-fn what_concerns_one_node_is_done_by_the_node_that_planned_it() {
+fn operation_on_one_node_goes_to_the_node_that_planned_it() {
     let (first, second) = (MockGateway::start(), MockGateway::start());
     first.answer_next(Canned::problem(503, Some("definite")));
     let urls = format!("{},{},{}", dead_url(), first.url, second.url);

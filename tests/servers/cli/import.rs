@@ -223,7 +223,7 @@ fn each_record_of_a_batch_has_an_outcome_of_its_own() {
 }
 
 #[test]
-fn an_import_does_again_what_may_be_done_twice() {
+fn import_retries_idempotent_writes() {
     let gateway = MockGateway::start();
     gateway.answer_next(Canned::problem(504, Some("unknown")));
     succeed(&gateway, &["import"], b"{\"key\":\"k\",\"value\":\"dg==\"}\n");

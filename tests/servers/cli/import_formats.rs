@@ -37,7 +37,7 @@ fn a_table_is_read_without_its_header_and_as_utf_16_with_tabs() {
 }
 
 #[test]
-fn options_say_what_a_table_does_not() {
+fn options_set_the_delimiter_header_and_columns_of_a_table() {
     let table = b"sku|colour|price\nA1|red|3.20\n";
     assert_imports(&["--delimiter", "|", "--header", "--columns", "key,-,value"], table, &[("A1", "3.20")]);
     assert_imports(&["--no-header", "--delimiter", "tab"], b"key\tvalue\n", &[("key", "value")]);

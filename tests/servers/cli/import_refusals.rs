@@ -42,7 +42,7 @@ fn an_old_encoding_is_called_too_old() {
 }
 
 #[test]
-fn what_has_ended_is_counted_and_with_relative_ttl_revived_or_named() {
+fn expired_records_are_counted_and_with_relative_ttl_revived_or_named() {
     let gateway = MockGateway::start();
     let hash = rdb(12, b"\x18\x01h\x05\0\0\0\0\0\0\0\x01\x03\x01a\x01x");
     let import = succeed(&gateway, &["import", "--main"], &hash);

@@ -194,7 +194,7 @@ fn a_dead_gateway_is_passed_over() {
 }
 
 #[test]
-fn what_certainly_did_not_happen_is_tried_again() {
+fn definite_failures_are_retried() {
     let gateway = MockGateway::start();
     gateway.answer_next(Canned::problem(503, Some("definite")));
     gateway.answer_next(Canned::problem(429, Some("definite")));

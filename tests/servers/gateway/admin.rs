@@ -129,7 +129,7 @@ async fn a_page_of_another_origin_can_not_operate_the_cluster() {
 }
 
 #[tokio::test]
-async fn what_the_core_says_no_to_is_a_problem() {
+async fn refused_operation_is_answered_with_its_problem() {
     let served = Served::new().await;
     let mut client = served.connect().await;
     let cases = [
@@ -200,7 +200,7 @@ async fn a_follower_that_redirects_sends_operators_to_the_leader() {
 }
 
 #[tokio::test]
-async fn what_concerns_the_asked_node_is_not_passed_on() {
+async fn operation_on_the_asked_node_is_not_relayed() {
     for mode in [FollowerMode::Relay, FollowerMode::Redirect] {
         let (leader, follower) = leader_and_follower(mode).await;
         let init = AdminAction::InitForce { without: vec!["n3".to_owned()] };

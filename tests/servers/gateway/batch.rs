@@ -148,7 +148,7 @@ async fn no_form_of_a_page_is_a_batch_and_it_goes_where_writes_go() {
 }
 
 #[tokio::test]
-async fn what_comes_after_an_unknown_write_to_the_same_key_is_not_begun() {
+async fn operations_after_an_unknown_write_to_the_same_key_are_not_begun() {
     let served = Served::new().await;
     let unknown = || Error::OutcomeUnknown("x".to_owned());
     served.core.state().failures = vec![unknown(), Error::Busy("x".to_owned())];
@@ -188,7 +188,7 @@ async fn an_answer_is_no_larger_than_a_request_may_be() {
 }
 
 #[tokio::test]
-async fn the_client_tries_again_what_did_not_happen() {
+async fn client_retries_operations_that_did_not_happen() {
     let served = Served::new().await;
     let client = Client::new(vec![format!("http://{}", served.address)]).expect("a URL");
     let busy = || Error::NoQuorum("x".to_owned());

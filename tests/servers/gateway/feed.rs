@@ -156,7 +156,7 @@ async fn a_feed_that_ends_says_why() {
 }
 
 #[tokio::test]
-async fn what_a_viewer_says_is_bounded_and_ignored() {
+async fn messages_from_a_viewer_are_bounded_and_ignored() {
     let served = Served::new().await;
     let (mut one, mut two) = (served.connect().await, served.connect().await);
     let mut viewer = upgrade(&mut one, "/v1/feed").await;

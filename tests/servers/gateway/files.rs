@@ -223,7 +223,7 @@ async fn conditions_compare_hashes() {
 }
 
 #[tokio::test]
-async fn what_a_client_breaks_off_leaves_nothing_behind() {
+async fn aborted_upload_leaves_nothing_behind() {
     let served = Served::new().await;
     served.ask("PUT /v1/files/a", b"stays").await;
     let before = served.core.state().table.len();
@@ -247,7 +247,7 @@ async fn what_a_client_breaks_off_leaves_nothing_behind() {
 }
 
 #[tokio::test]
-async fn what_has_come_is_stored_while_the_client_pauses() {
+async fn received_chunks_are_stored_while_the_client_pauses() {
     let served = Served::new().await;
     let mut client = served.connect().await;
     let whole = bytes(CHUNK_BYTES + 1);
@@ -297,7 +297,7 @@ async fn chunks_are_hidden_from_listings_and_the_feed_unless_they_are_asked_for(
 }
 
 #[tokio::test]
-async fn what_the_store_refuses_and_what_does_not_fit_is_said_clearly() {
+async fn refused_and_conflicting_uploads_get_their_problems() {
     let served = Served::new().await;
     let mut client = served.connect().await;
     served.core.state().failures = vec![Error::MemoryFull { bytes_max: 1 }];

@@ -133,7 +133,7 @@ async fn writes_keep_their_preconditions() {
 }
 
 #[tokio::test]
-async fn reads_know_what_the_client_has() {
+async fn conditional_reads_compare_entity_tags() {
     let served = Served::new().await;
     let mut client = served.connect().await;
     client.ask("PUT /v1/kv/a", b"0123456789").await;
@@ -217,7 +217,7 @@ async fn parameters_reach_the_core() {
 }
 
 #[tokio::test]
-async fn what_the_core_refuses_is_a_problem_of_its_own() {
+async fn each_error_of_the_core_has_its_own_problem() {
     let served = Served::new().await;
     let mut client = served.connect().await;
     let cases = [
@@ -240,7 +240,7 @@ async fn what_the_core_refuses_is_a_problem_of_its_own() {
 }
 
 #[tokio::test]
-async fn an_answer_that_comes_later_is_waited_for_and_one_that_never_comes_is_not() {
+async fn late_answer_is_awaited_and_missing_answer_times_out() {
     let served = Served::new().await;
     let mut client = served.connect().await;
     served.core.state().later = true;
@@ -257,7 +257,7 @@ async fn an_answer_that_comes_later_is_waited_for_and_one_that_never_comes_is_no
 }
 
 #[tokio::test]
-async fn what_the_core_never_began_is_no_unknown_though_its_answer_is_late() {
+async fn write_that_never_began_is_definite_even_if_its_answer_is_late() {
     let served = Served::new().await;
     let mut client = served.connect().await;
     served.core.state().hangs = true;

@@ -37,7 +37,7 @@ async fn every_answer_has_a_request_id_the_clients_own_where_it_gave_one() {
 }
 
 #[tokio::test]
-async fn requests_are_counted_by_what_they_are_about_and_what_came_of_them() {
+async fn requests_are_counted_by_route_and_status() {
     let (served, traffic) = with_peers().await;
     let mut client = served.connect().await;
     client.ask("PUT /v1/kv/a", b"1").await;
@@ -168,7 +168,7 @@ async fn pages_of_the_other_nodes_may_read_how_this_one_is_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn the_status_says_what_clients_ask_of_the_answering_node_alone() {
+async fn status_shows_the_traffic_of_the_answering_node_only() {
     let served = Served::new().await;
     let mut client = served.connect().await;
     client.ask("PUT /v1/kv/a", b"1").await;

@@ -30,7 +30,7 @@ async fn a_library_counts_at_once_at_every_node_and_outlives_any_of_them() {
 }
 
 #[test]
-fn what_is_new_at_level_4_waits_for_the_upgrade() {
+fn functions_are_refused_below_level_4() {
     at_each_level(async |served| {
         let mut client = served.connect().await;
         let mut answers = vec![load(&mut client, "1").await];

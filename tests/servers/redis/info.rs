@@ -160,7 +160,7 @@ async fn the_peak_of_memory_stays_when_keys_go() {
 }
 
 #[tokio::test]
-async fn only_what_is_already_so_can_be_set() {
+async fn config_set_accepts_only_the_current_values() {
     let served = Served::cluster(1, Level::NEWEST, |config| config.limits.memory_bytes = 1 << 30).await;
     let too_much = "!ERR CONFIG SET failed: 'maxmemory' is '1073741824'; change [limits] memory in cluster.toml";
     let lines = [

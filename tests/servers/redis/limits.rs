@@ -14,7 +14,7 @@ use super::{Mocked, Served, talk};
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[tokio::test]
-async fn a_token_opens_what_it_is_for() {
+async fn token_allows_only_its_permissions() {
     let tokens = [1, 2, 3].map(|seed| access::token_of([seed; 32]));
     let line = |nth: usize, role, prefixes: &[&str]| {
         let prefixes: Vec<String> = prefixes.iter().map(|prefix| (*prefix).to_owned()).collect();
@@ -296,7 +296,7 @@ async fn both_ports_share_the_limit_on_connections() {
 }
 
 #[tokio::test]
-async fn what_fails_is_told_in_words_that_no_library_takes_for_try_again() {
+async fn errors_avoid_the_codes_that_libraries_retry() {
     let served = Mocked::new().await;
     let mut client = served.connect().await;
     served.core.state().failures = vec![Error::MemoryFull { bytes_max: 1 }];
@@ -313,7 +313,7 @@ async fn what_fails_is_told_in_words_that_no_library_takes_for_try_again() {
 }
 
 #[tokio::test]
-async fn after_a_command_without_an_answer_those_that_came_with_it_are_not_tried() {
+async fn commands_pipelined_behind_an_unanswered_one_are_not_tried() {
     let served = Mocked::new().await;
     let mut client = served.connect().await;
     assert_eq!(client.ask("MULTI").await, "OK");
@@ -331,7 +331,7 @@ async fn after_a_command_without_an_answer_those_that_came_with_it_are_not_tried
 }
 
 #[tokio::test]
-async fn a_node_that_stops_answers_what_has_come_and_lets_go_of_the_rest() {
+async fn stopping_node_answers_received_commands_and_closes_its_connections() {
     let served = Mocked::new().await;
     let (mut idle, mut busy) = (served.connect().await, served.connect().await);
     assert_eq!((idle.ask("PING").await, busy.ask("SET a 1").await), ("PONG".to_owned(), "OK".to_owned()));

@@ -301,7 +301,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn that_an_outcome_is_unknown_is_said_once() {
+    fn unknown_outcome_is_mentioned_once_in_the_error() {
         let detail = api::Error::OutcomeUnknown("n2 went down while it worked on it".to_owned()).to_string();
         let problem = ProblemJson {
             kind: String::new(),

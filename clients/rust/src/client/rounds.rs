@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_gateway_said_outweighs_silence_and_refused_connections() {
+    async fn refusal_by_a_gateway_outranks_silence_and_refused_connections() {
         let client = Client::new(vec!["http://127.0.0.1:7401".to_owned()]).expect("a URL");
         let mut rounds = Rounds::new(&client.inner, Duration::from_secs(1));
         let text = String::new;

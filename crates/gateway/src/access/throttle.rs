@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn it_remembers_so_many_addresses_and_no_more() {
+    fn throttle_remembers_a_bounded_number_of_addresses() {
         let mut throttle = Throttle::default();
         let at = |nth: u128| Instant(nth as u64);
         for nth in 0..3 * PEERS_MAX as u128 {

@@ -468,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_of_a_token_in_the_wrong_place_is_repeated() {
+    fn errors_do_not_quote_a_misplaced_token() {
         let hash = format!("{HASH}{}", blake3::hash(b"x").to_hex());
         for text in
             ["a jgt_5ec7e7 write", "jgt_5ec7e7/ read x", "a read jgt_5ec7e7", &format!("a read {hash} jgt_5ec7e7%")]

@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_and_what_cannot_be_is_not() {
+    fn manifest_round_trips_and_inconsistent_manifests_are_refused() {
         let kind = ContentType::new("text/plain");
         let manifest = Manifest::new(vec![segment(10, 4), segment(1, 4)], kind.as_ref(), 5);
         let (bytes, stored) = manifest.to_value();

@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_above_a_file_is_known() {
+    fn ancestors_of_a_file_are_listed_innermost_first() {
         let file = path("a/b/c").expect("a path").file().expect("a file");
         let above: Vec<String> = file.ancestors().map(|it| it.as_str().to_owned()).collect();
         assert_eq!(above, ["a/b", "a"]);

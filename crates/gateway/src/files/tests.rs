@@ -154,7 +154,7 @@ fn a_reader_in_the_middle_goes_on_with_the_old_file_or_is_told() {
 }
 
 #[test]
-fn what_is_kept_in_memory_is_bounded() {
+fn chunks_in_flight_are_bounded() {
     let store = MapStore::default();
     run(put(&store, "a", &[1; 400])).expect("it is stored");
     assert_eq!(run(read(&store, "a")).map(|bytes| bytes.len()), Ok(400));
@@ -215,7 +215,7 @@ fn names_are_files_or_folders_and_never_both() {
 }
 
 #[test]
-fn a_listing_comes_in_pages_and_passes_over_what_lies_deeper() {
+fn listing_is_paged_and_skips_the_contents_of_subfolders() {
     let store = MapStore::default();
     for name in ["b", "a/1", "a/2", "a/3/4", "a.txt", "a0", "c/d/e/f", "é", "z/1"] {
         run(put(&store, name, b"x")).expect("it is stored");
@@ -278,7 +278,7 @@ fn a_listing_ends_whatever_keys_there_are() {
 }
 
 #[test]
-fn what_is_no_manifest_is_refused_with_words() {
+fn value_that_is_no_manifest_is_refused_as_foreign() {
     let store = MapStore::default();
     let key = "files/a".parse().expect("a key");
     let (value, content_type, ttl_ms) = (Blob::from_static(b"{}"), None, None);
@@ -291,7 +291,7 @@ fn what_is_no_manifest_is_refused_with_words() {
 }
 
 #[test]
-fn what_the_survivors_of_a_quorum_do_not_know_may_be_somewhere() {
+fn missing_file_without_quorum_is_refused() {
     let store = MapStore::default();
     run(put(&store, "a/b", b"x")).expect("it is stored");
     store.map().is_degraded = true;
@@ -373,7 +373,7 @@ fn a_refused_upload_takes_its_chunks_along_at_once() {
 }
 
 #[test]
-fn a_collector_takes_only_what_has_stood_still_while_it_watched() {
+fn collector_deletes_only_uploads_that_stayed_unchanged_while_watched() {
     let store = MapStore::default();
     let begun = Upload::begin(
         store.store_client(),

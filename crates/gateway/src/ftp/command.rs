@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_in_a_text_is_another_reply() {
+    fn text_of_a_reply_cannot_forge_another_reply() {
         let sent = |text| String::from_utf8(Reply::new(550, text).to_bytes()).expect("text");
         assert_eq!(sent("a\r230 b"), "550 a?230 b\r\n");
         assert_eq!(sent("a\n230 b"), "550-a\r\n550 230 b\r\n");
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_go_well_in_a_moment_is_4xx_and_what_will_not_is_5xx() {
+    fn transient_errors_are_4xx_and_permanent_errors_5xx() {
         let code = |error| Reply::from(error).code;
         let of_store = |error| code(FileError::Store(error));
         assert_eq!([FileError::NotFound, FileError::NotEmpty, FileError::Busy].map(code), [550, 550, 450]);

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_pages_of_our_own_nodes_may_read_and_only_what_is_for_them() {
+    fn only_pages_of_own_nodes_may_read_and_only_the_cluster_state() {
         let urls = ["http://127.0.0.1:7401", "https://Store.example:443/", "http://[::1]:80", "no url"];
         let origins = Origins::new(urls.into_iter());
         assert_eq!(origins.list(), "http://127.0.0.1:7401 https://store.example http://[::1]");

@@ -492,7 +492,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_answer_that_is_written_by_hand_is_what_would_be_serialised() {
+    fn prebuilt_not_found_answer_equals_the_serialized_one() {
         let problem = ProblemJson {
             kind: "urn:jumpgate:problem:not-found".to_owned(),
             title: "Not found".to_owned(),

@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_waits_counts_in_the_pool_and_an_overflow_counts_as_all_that_it_drops() {
+    fn waiting_publications_are_charged_and_an_overflow_leaves_one_gap() {
         let pool = Pool::new(1 << 20);
         let (deliveries, third) = (Deliveries::new(&pool), pool.charge_bytes_max(Purpose::Unread) / 3);
         let send = |count, bytes| {

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_kernel_writes_is_understood() {
+    fn proc_files_are_parsed() {
         let stat = "7 (jump) gate) S 1 7 7 0 -1 4194560 100 0 0 0 250 50 0 0 20 0 9 0 12345 1000 200";
         assert_eq!((cpu_seconds(stat), stat_field(stat, 22)), (Some(3.0), Some(12345.0)));
         assert_eq!(start_time_seconds(stat, "cpu 1 2\nbtime 1700000000\n"), Some(1_700_000_123.45));

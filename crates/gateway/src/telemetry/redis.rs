@@ -211,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_counted_on_many_threads_is_read_as_one_sum() {
+    fn command_counts_of_many_threads_are_summed() {
         let traffic = RedisTraffic::default();
         std::thread::scope(|scope| {
             for _ in 0..10 {

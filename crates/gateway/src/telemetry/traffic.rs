@@ -458,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_counted_on_many_threads_is_read_as_one_sum() {
+    fn request_counts_of_many_threads_are_summed() {
         let traffic = Traffic::default();
         std::thread::scope(|scope| {
             for _ in 0..2 * SHARDS {

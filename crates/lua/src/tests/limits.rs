@@ -74,7 +74,7 @@ fn a_script_cannot_catch_its_end() {
 }
 
 #[test]
-fn what_names_one_value_many_times_is_limited() {
+fn result_or_command_that_repeats_one_value_hits_the_memory_limit() {
     let mut runner = Runner::new(true);
     let many = "local s, t = ('x'):rep(1e5), {} for i = 1, 100 do t[i] = ";
     for work in [

@@ -100,7 +100,7 @@ fn a_record_that_an_effect_should_have_deleted_goes_away() {
 }
 
 #[test]
-fn it_is_good_again_within_two_intervals_though_everything_else_is_written() {
+fn damage_is_repaired_within_two_intervals_under_writes() {
     let mut world = formed(5, 3);
     (0..6).for_each(|_| world.add_client());
     world.run(INTERVAL);

@@ -207,7 +207,7 @@ fn a_primary_reads_without_a_request_while_it_has_a_lease() {
 }
 
 #[test]
-fn what_waits_for_a_primary_was_never_begun() {
+fn write_that_timed_out_waiting_for_a_primary_is_definite() {
     // This node leads the cluster, and the partition has no primary.
     let mut shard = shard(LEADER, None);
     assert!(ask(&mut shard).is_empty());
@@ -303,7 +303,7 @@ fn a_request_or_answer_that_fits_into_no_frame_fails_at_once() {
 
 /// The receiver never began the request, and says so before the sender must give up.
 #[test]
-fn what_waited_elsewhere_until_the_deadline_did_not_happen() {
+fn write_that_timed_out_waiting_at_another_node_is_definite() {
     let (mut here, mut there) = (shard(HERE, None), shard(LEADER, None));
     let travel = 2;
     for message in ask(&mut here) {

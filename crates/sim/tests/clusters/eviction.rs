@@ -72,7 +72,7 @@ fn taken(world: &World) -> Vec<u64> {
 }
 
 #[test]
-fn ten_times_what_fits_is_written_and_files_and_what_is_read_stay() {
+fn files_and_recently_read_keys_survive_writes_of_ten_times_the_capacity() {
     let mut world = cache();
     let files: Vec<String> =
         (0..100).flat_map(|nth| [format!("files/{nth}"), format!("{RESERVED}files/{nth}/0")]).collect();

@@ -158,7 +158,7 @@ fn one_death_more_is_said_by_name_and_never_shown_as_nothing() {
 }
 
 #[test]
-fn what_a_dead_primary_had_acknowledged_a_moment_ago_is_read_and_so_may_be_what_it_had_not() {
+fn degraded_reads_show_acknowledged_writes_and_may_show_unacknowledged_ones() {
     let mut world = settled(4, 7);
     let change = |nth: usize| {
         let (mode, precondition) = (PutMode::Upsert, Precondition::NONE);

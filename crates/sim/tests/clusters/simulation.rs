@@ -381,7 +381,7 @@ fn gone_and_there_again(seed: u64) -> bool {
 }
 
 #[test]
-fn what_has_run_out_is_not_there_again_after_a_death() {
+fn expired_value_does_not_return_after_a_failover() {
     assert!(!gone_and_there_again(10));
     assert!(with_broken(Rule::ExpiryIsCommitted, || gone_and_there_again(10)));
 }

@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn an_open_loop_owes_what_was_due_and_not_sent() {
+    fn open_loop_counts_requests_that_were_due_and_not_sent() {
         let mut results = Results::default();
         (results.reads.done, results.writes.failed) = (6, 1);
         let owed = |arguments: &[&str], ended| bench(arguments).not_sent(&results, Duration::from_secs(3), ended);
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn invalid_bench_arguments_are_refused() {
         for arguments in [["--read", "1.5"], ["--rate", "0"], ["--rate", "inf"], ["--batch", "0"], ["--batch", "1001"]]
         {
             assert!(Line::try_parse_from([&["bench"], &arguments[..]].concat()).is_err(), "{arguments:?}");

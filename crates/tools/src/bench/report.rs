@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_not_be_sent_is_said() {
+    fn report_names_requests_that_were_due_and_not_sent() {
         let settings = Settings { rate: Some(5000.0), ..SETTINGS };
         let viewers = Viewers { viewers: 2, events: 10, fewest: 4, ended: 1 };
         let text = Report::new(settings, &results(), Duration::from_secs(1), Some(7), Some(viewers)).text();

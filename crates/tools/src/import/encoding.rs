@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_text_is_named() {
+    fn archives_and_damaged_encodings_are_refused_by_name() {
         assert!(read(b"PK\x03\x04...").is_err_and(|error| error.contains("ZIP archive")));
         assert!(read(&packed(&packed(b"a"))).is_err_and(|error| error.contains("twice")));
         assert!(read(b"\xff\xfea").is_err_and(|error| error.contains("UTF-16 is damaged")));

@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_typed_comes_at_once() {
+    fn typed_lines_are_passed_on_without_waiting_for_more() {
         for texts in [["{}\n", "{}\n{", "}\n"], ["key,value\na,1\n", "b,2\nc", ",3\n"]] {
             let (typist, mut typed) = std::io::pipe().expect("a pipe");
             let mut chunks = chunks_of(typist);

@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_record_is_told_what_one_is() {
+    fn error_for_a_malformed_record_shows_the_expected_form() {
         assert!(reason("nonsense").contains("such as {\"key\""));
         assert!(reason("{\"key\":\"a\",").ends_with("it is cut off"));
         assert!(reason("{\n\"key\":\"a\",\n\"text\":3\n}").ends_with("(line 3 of the record)"));

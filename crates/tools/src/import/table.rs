@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_two_readings_or_would_be_stored_in_part_is_refused() {
+    fn ambiguous_tables_and_malformed_rows_are_refused() {
         let open = format!("key,value\na,\"{}", "x\n".repeat(LINE_BYTES_MAX / 2 + 10_000));
         for (table, line, words) in [
             ("id,price\na,1\n", 1, "--header or --no-header"),

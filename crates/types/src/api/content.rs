@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn without_headers_a_record_is_what_it_always_was() {
+    fn content_type_without_headers_keeps_its_released_form() {
         let plain = ContentType::new("text/plain");
         let told_anyway = [("cache-control", "no-cache"), ("content-encoding", "identity"), ("content-language", " ")];
         assert_eq!(kept(Some("text/plain"), &told_anyway), Ok(plain.clone()));
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_kept_is_refused_with_the_reason() {
+    fn invalid_headers_are_refused_with_the_reason() {
         let long = "x".repeat(limits::CONTENT_HEADERS_BYTES_MAX - 1);
         for (name, value, words) in [
             ("content-language", "de\r\nset-cookie: a", "content-language can't be kept"),

@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_covers_what_it_was_told_and_no_other_life() {
+    fn cursor_covers_its_versions_and_no_other_incarnation() {
         let mut cursor = FeedCursor::new(ClusterId(7), Generation(1));
         assert!(!cursor.covers(node(1, 5), Version(0)));
         assert!(cursor.advance(node(1, 5), Version(100)) && !cursor.advance(node(1, 5), Version(99)));

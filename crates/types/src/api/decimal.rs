@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn it_reads_what_people_write_and_nothing_else() {
+    fn decimal_parses_plain_numbers_and_refuses_other_forms() {
         for (text, number) in
             [("5", "5"), ("+5", "5"), ("-0.50", "-0.5"), ("007", "7"), (" 3.0\r\n", "3"), ("0.05", "0.05"), ("-0", "0")]
         {

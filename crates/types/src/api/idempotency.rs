@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_differs_is_another_request() {
+    fn different_requests_have_different_fingerprints() {
         let delete = |precondition| Operation::Delete { key: key("a"), precondition };
         let if_match =
             |version| Precondition { if_match: Some(Match::Versions(vec![Version(version)])), if_none_match: None };

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_an_array_of_any_length() {
+    fn partition_table_works_as_an_array_of_any_length() {
         for len in [0, 1, 15, 16, 17, 4096] {
             let table = table(len);
             assert_eq!((table.len() as u64, table.is_empty()), (len, len == 0));

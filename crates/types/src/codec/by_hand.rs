@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_off_or_longer_than_necessary_is_left_to_bincode() {
+    fn truncated_or_overlong_encodings_are_left_to_bincode() {
         for long in [&[251, 250, 0][..], &[252, 255, 255, 0, 0], &[253, 1, 0, 0, 0, 0, 0, 0, 0]] {
             assert_eq!(PartReader::new(long).int(), None, "{long:?}");
             assert!(decode::<u64>(long).is_ok());

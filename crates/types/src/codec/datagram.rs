@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_encoded_comes_back() {
+    fn datagram_round_trips() {
         for keyring in keyrings() {
             let datagram = decode(&sealed_with(&keyring), name(), &keyring).expect("it is sound");
             assert_eq!(datagram, Datagram { envelope: envelope(), sequence: 9, payload: payload() });
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_code_a_wrong_one_or_one_too_many_is_told_apart() {
+    fn missing_wrong_and_unexpected_codes_have_distinct_errors() {
         let [none, ours] = keyrings();
         let theirs = keyring("another secret of theirs");
         assert_eq!(refused_by(&ours, &sealed_with(&none)), CodecError::Unauthenticated);

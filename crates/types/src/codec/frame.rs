@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_sealed_comes_back() {
+    fn frame_round_trips() {
         let frame = decode(&sample()).expect("it is sound").expect("it is complete");
         assert_eq!(frame.envelope, envelope());
         let messages: Result<Vec<_>, _> = messages(&frame.payload).collect();

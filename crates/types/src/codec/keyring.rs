@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_be_guessed_or_is_missing_is_refused_with_its_line() {
+    fn short_missing_or_too_many_secrets_are_refused() {
         assert_eq!(Keyring::parse(b"\n# nothing\n  \n"), Err(KeyringError::Empty));
         let error = Keyring::parse(b"# ours\n0123456789abcdef\nfifteen letters\n").expect_err("the third is short");
         assert_eq!(error, KeyringError::TooShort { line: 3, bytes: 15 });

@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_appended_last_is_taken_off_again() {
+    fn last_messages_can_be_split_off_or_truncated() {
         let values = [value(20_000), value(9), value(30_000), value(40_000)];
         let mut payload = Payload::default();
         payload.append(&values[0]).expect("it is small");

@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_outside_of_texts_counts() {
+    fn json_structure_inside_strings_is_not_counted() {
         assert_eq!(structure_bytes(br#"{"a":["{,\"[\\",1]}"#), OBJECT_BYTES + ARRAY_BYTES + 2 * ELEMENT_BYTES);
         assert_eq!(structure_bytes(br#"[",\"#), ARRAY_BYTES);
     }

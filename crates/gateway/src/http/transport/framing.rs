@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_before_the_doubt_is_clean() {
+    fn bytes_before_an_ambiguous_line_are_reported_as_clean() {
         let clean = "GET /a HTTP/1.1\r\n\r\nGET /b HTTP/1.1\r\n";
         let mut scanner = Scanner::new(1000);
         let seen = scanner.observe(format!("{clean}Host: x\nmore").as_bytes());

@@ -112,7 +112,7 @@ fn keys_are_writable_within_a_second_whatever_is_dropped_between_two_nodes() {
 
 #[test]
 #[ignore = "takes long"]
-fn the_same_holds_for_four_and_five_nodes() {
+fn four_and_five_nodes_stay_writable_under_every_firewall_rule() {
     for nodes in [4, 5] {
         for (node, peer) in [(0, None), (1, None), (0, Some(1)), (1, Some(2))] {
             withstand_all(nodes, node, peer);

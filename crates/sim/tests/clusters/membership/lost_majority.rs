@@ -151,7 +151,7 @@ fn the_cluster_outlasts_an_orderly_restart_while_other_nodes_are_down() {
 }
 
 #[test]
-fn it_does_so_at_earlier_levels_and_with_kept_data() {
+fn restart_beside_a_dead_node_recovers_at_earlier_levels_and_with_kept_data() {
     for (level, keeps) in [(Level::FIRST, false), (Level::SECOND, false), (Level::NEWEST, true)] {
         let mut world = World::new(WorldOptions { releases: vec![level; 3], keeps, ..WorldOptions::default() }, 64);
         assert!(world.run_until(PATIENCE, is_whole));

@@ -229,7 +229,7 @@ fn losses_one_after_another_may_exceed_half() {
 }
 
 #[test]
-fn what_an_absent_node_held_is_copied_elsewhere_until_it_returns() {
+fn copies_of_an_absent_node_are_made_elsewhere_until_it_returns() {
     let mut world = formed(5, 12);
     fill(&mut world, Slot(0));
     let is_full_without = |world: &World, absent: &[Slot]| {

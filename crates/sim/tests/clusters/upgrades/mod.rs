@@ -172,7 +172,7 @@ fn come_back_too_old(earlier: Level, release: &str) {
 }
 
 #[test]
-fn what_breaks_an_upgrade_is_noticed() {
+fn broken_upgrade_rules_are_noticed() {
     let complaints = |rule, releases| {
         with_broken(rule, || {
             let mut world = World::new(WorldOptions { releases, ..WorldOptions::default() }, 3);
