@@ -3,7 +3,7 @@
 use jumpgate_types::base::limits::NODES_MAX;
 use toml::de::DeTable;
 
-use super::read::{Settings, Source, is_ours};
+use super::read::{ConfigText, Settings, is_ours};
 use super::setting::Section;
 use super::tables::{self, SECTIONS, node, security, stream};
 use super::{Address, ClusterConfig, Config, ConfigError, NodeConfig, Transport, Warning, redis_ports};
@@ -20,7 +20,7 @@ pub(super) fn parse(
 }
 
 pub(super) fn read_toml<'a>(file_name: &str, text: &'a str) -> Result<DeTable<'a>, ConfigError> {
-    let source = Source { file_name, text };
+    let source = ConfigText { file_name, text };
     DeTable::parse(text).map(toml::Spanned::into_inner).map_err(|error| {
         let at = error.span().map_or(text.len(), |span| span.start);
         ConfigError::new(source.place(at), None, format!("this is not TOML: {}", error.message()))

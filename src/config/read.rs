@@ -169,7 +169,7 @@ impl<'a> Settings<'a> {
         file: &'a DeTable<'a>,
         environment: &'a [(String, String)],
     ) -> Result<(Self, Vec<Warning>), ConfigError> {
-        let source = Source { file_name, text };
+        let source = ConfigText { file_name, text };
         let mut settings = Self {
             file_name,
             tables: known.iter().map(|(name, _)| (*name, source.table(format!("[{name}]")))).collect(),
@@ -269,12 +269,12 @@ fn unknown_variable(known: &[Keys], variable: &str) -> Warning {
 }
 
 /// The name and text of a configuration file, to find the line of an error.
-pub(super) struct Source<'a> {
+pub(super) struct ConfigText<'a> {
     pub(super) file_name: &'a str,
     pub(super) text: &'a str,
 }
 
-impl<'a> Source<'a> {
+impl<'a> ConfigText<'a> {
     /// The line of a byte.
     pub(super) fn place(&self, at: usize) -> Place {
         let before = &self.text.as_bytes()[..at.min(self.text.len())];

@@ -25,21 +25,22 @@ enum Unusable {
 
 /// Loads the certificate as a starting node does, and warns if it expires soon.
 pub(super) fn check(config: &Config, slot: Slot) -> Result<(), ServerError> {
-    if let Some(source) = Source::of(config, slot).filter(|_| config.stream.transport == Transport::Quic) {
-        let streams = watch::Sender::new(Arc::new(source.load()?));
-        warn_of_the_end(&Current { source, streams }, &mut LastWarning::default());
+    if let Some(loader) = NodeCertificateLoader::of(config, slot).filter(|_| config.stream.transport == Transport::Quic)
+    {
+        let streams = watch::Sender::new(Arc::new(loader.load()?));
+        warn_of_the_end(&Current { loader, streams }, &mut LastWarning::default());
     }
     Ok(())
 }
 
-/// The locations of a node's files, and all nodes' names.
-pub(super) struct Source {
+/// Loads the certificate with which a node authenticates on QUIC streams.
+pub(super) struct NodeCertificateLoader {
     files: CertificateFiles,
     names: Vec<String>,
     me: Slot,
 }
 
-impl Source {
+impl NodeCertificateLoader {
     /// The files of the node in `slot`; `None` if the configuration names none.
     pub(super) fn of(config: &Config, slot: Slot) -> Option<Self> {
         Some(Self { files: config.certificate_files(slot)?, names: config.certificate_names(), me: slot })
@@ -100,7 +101,7 @@ const fn privacy(file: IdentityFile) -> Privacy {
 
 /// The certificate in use.
 pub(super) struct Current {
-    pub source: Source,
+    pub loader: NodeCertificateLoader,
     /// Publishes the certificate to the stream plane.
     pub streams: watch::Sender<Arc<Identity>>,
 }
@@ -110,11 +111,11 @@ impl Renewable for Current {
     type Identity = Identity;
 
     fn read(&self) -> Result<Pems, ServerError> {
-        self.source.read()
+        self.loader.read()
     }
 
     fn parse(&self, pems: Pems) -> Result<Identity, ServerError> {
-        self.source.parse(pems)
+        self.loader.parse(pems)
     }
 
     fn is_current(&self, pems: &Pems) -> bool {
@@ -131,7 +132,7 @@ impl Renewable for Current {
     }
 
     fn name(&self) -> String {
-        format!("[stream] certificate: {}", self.source.path(IdentityFile::Certificate).display())
+        format!("[stream] certificate: {}", self.loader.path(IdentityFile::Certificate).display())
     }
 
     fn peers(&self) -> &'static str {

@@ -24,26 +24,26 @@ pub(super) fn start(
     shutdown: &CancellationToken,
     tasks: &TaskTracker,
 ) -> Result<Option<Arc<Tls>>, ServerError> {
-    let Some(source) = Source::of(config, slot) else { return Ok(None) };
-    let tls = Arc::new(Tls::new(source.load()?));
-    let current = Current { source, tls: Arc::clone(&tls) };
+    let Some(loader) = GatewayCertificateLoader::of(config, slot) else { return Ok(None) };
+    let tls = Arc::new(Tls::new(loader.load()?));
+    let current = Current { loader, tls: Arc::clone(&tls) };
     tasks.spawn(renewal::run(current, Arc::clone(counters), shutdown.clone()));
     Ok(Some(tls))
 }
 
 /// Loads the certificate as a starting node does, and warns if it expires soon.
 pub(super) fn check(config: &Config, slot: Slot) -> Result<(), ServerError> {
-    if let Some(source) = Source::of(config, slot) {
-        let tls = Arc::new(Tls::new(source.load()?));
-        renewal::warn_of_the_end(&Current { source, tls }, &mut LastWarning::default());
+    if let Some(loader) = GatewayCertificateLoader::of(config, slot) {
+        let tls = Arc::new(Tls::new(loader.load()?));
+        renewal::warn_of_the_end(&Current { loader, tls }, &mut LastWarning::default());
     }
     Ok(())
 }
 
-/// The locations of a gateway's files.
-pub(super) struct Source(GatewayFiles);
+/// Loads a gateway's certificate from its files.
+pub(super) struct GatewayCertificateLoader(GatewayFiles);
 
-impl Source {
+impl GatewayCertificateLoader {
     /// The files of the node in `slot`; `None` without TLS.
     pub(super) fn of(config: &Config, slot: Slot) -> Option<Self> {
         config.gateway_files(slot).map(Self)
@@ -97,7 +97,7 @@ const fn privacy(file: TlsFile) -> Privacy {
 
 /// The certificate in use.
 struct Current {
-    source: Source,
+    loader: GatewayCertificateLoader,
     tls: Arc<Tls>,
 }
 
@@ -106,11 +106,11 @@ impl Renewable for Current {
     type Identity = TlsIdentity;
 
     fn read(&self) -> Result<TlsPems, ServerError> {
-        self.source.read()
+        self.loader.read()
     }
 
     fn parse(&self, pems: TlsPems) -> Result<TlsIdentity, ServerError> {
-        self.source.parse(pems)
+        self.loader.parse(pems)
     }
 
     fn is_current(&self, pems: &TlsPems) -> bool {
@@ -127,7 +127,7 @@ impl Renewable for Current {
     }
 
     fn name(&self) -> String {
-        format!("[security] tls_cert: {}", self.source.0.certificate.display())
+        format!("[security] tls_cert: {}", self.loader.0.certificate.display())
     }
 
     fn peers(&self) -> &'static str {

@@ -44,7 +44,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use certificates::Source;
+use certificates::NodeCertificateLoader;
 pub(crate) use check::obstacles;
 pub use dev::{add_ftp, add_redis, add_redis_standalone, dev};
 pub(crate) use dev::{add_redis_sentinel, single};
@@ -314,8 +314,8 @@ fn listeners(
 /// # Errors
 /// If the node couldn't start with the certificate, or no files are named.
 pub fn check_certificates(config: &Config, slot: Slot) -> Result<(), ServerError> {
-    let source = Source::of(config, slot);
-    source.ok_or_else(|| ServerError::Refused("[stream] names no certificate".to_owned()))?.load().map(|_| ())
+    let loader = NodeCertificateLoader::of(config, slot);
+    loader.ok_or_else(|| ServerError::Refused("[stream] names no certificate".to_owned()))?.load().map(|_| ())
 }
 
 /// Checks the gateway's certificate that the configuration names for the node in `slot`.
@@ -323,8 +323,8 @@ pub fn check_certificates(config: &Config, slot: Slot) -> Result<(), ServerError
 /// # Errors
 /// If the node couldn't start with the certificate, or no files are named.
 pub fn check_gateway(config: &Config, slot: Slot) -> Result<(), ServerError> {
-    let source = gateway_tls::Source::of(config, slot);
-    source.ok_or_else(|| ServerError::Refused("[security] names no certificate".to_owned()))?.load().map(|_| ())
+    let loader = gateway_tls::GatewayCertificateLoader::of(config, slot);
+    loader.ok_or_else(|| ServerError::Refused("[security] names no certificate".to_owned()))?.load().map(|_| ())
 }
 
 /// Runs one node until SIGINT or SIGTERM.
@@ -410,11 +410,11 @@ fn trust(
     match (config.stream.transport, socket) {
         (Transport::Tcp, StreamSocket::Tcp(_)) => Ok(Trust::Secrets(secrets)),
         (Transport::Quic, StreamSocket::Quic(_)) => {
-            let Some(source) = Source::of(config, slot) else {
+            let Some(loader) = NodeCertificateLoader::of(config, slot) else {
                 return refuse("quic needs certificate, key and authority beside it");
             };
-            let (streams, identities) = watch::channel(Arc::new(source.load()?));
-            let current = certificates::Current { source, streams };
+            let (streams, identities) = watch::channel(Arc::new(loader.load()?));
+            let current = certificates::Current { loader, streams };
             tasks.spawn(renewal::run(current, Arc::clone(counters), shutdown.clone()));
             Ok(Trust::Certificates(identities))
         }

@@ -234,7 +234,7 @@ struct Exporter {
     /// Collections that were replaced during each attempt.
     left_out: Vec<Key>,
     /// The held jobs of the key space that is being written.
-    held: BTreeMap<Key, held::Held>,
+    held: BTreeMap<Key, held::HeldListJobs>,
     /// Keys that have held jobs, and another type.
     no_longer_lists: Vec<Key>,
     /// Whether a gateway was too old to list all held jobs.

@@ -60,7 +60,7 @@ use jumpgate_types::base::limits;
 pub(super) use lines::LINE_BYTES_MAX;
 #[cfg(fuzzing)]
 pub(super) use lines::testing::found_in_pieces;
-use lines::{Line, Outlet, Reading, Source};
+use lines::{InputFile, Line, Outlet, Reading};
 use memory::LedgerBudget;
 use outcome::{Cause, NotStored, Stored};
 use record::{Record, Written};
@@ -261,7 +261,7 @@ impl Import {
             };
             return Ok((report, Outlet::spawn(read)));
         }
-        let source = Source::open(self.file.take())?;
+        let source = InputFile::open(self.file.take())?;
         let name = source.name.strip_suffix(".gz").unwrap_or(&source.name);
         let endings = [(".rdb", "an RDB file"), (crate::backup::folder::ENDING, "a backup")];
         let named = endings.into_iter().find(|(ending, _)| name.ends_with(ending)).map(|(_, named)| named);

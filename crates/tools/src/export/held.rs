@@ -14,7 +14,7 @@ use crate::Failure;
 
 /// The held jobs of one list, in the list's order.
 #[derive(Default)]
-pub(super) struct Held {
+pub(super) struct HeldListJobs {
     left: Vec<Member>,
     right: Vec<Member>,
     expires_at_ms: Option<u64>,
@@ -23,9 +23,9 @@ pub(super) struct Held {
 }
 
 /// Sorts the jobs of `space` by their lists.
-fn by_list(mut items: Vec<HeldJson>, space: KeySpace) -> BTreeMap<Key, Held> {
+fn by_list(mut items: Vec<HeldJson>, space: KeySpace) -> BTreeMap<Key, HeldListJobs> {
     items.sort_by_key(|item| item.popped_at_us);
-    let mut lists: BTreeMap<Key, Held> = BTreeMap::new();
+    let mut lists: BTreeMap<Key, HeldListJobs> = BTreeMap::new();
     for item in items.into_iter().filter(|item| item.db == space.database().map(Database::number)) {
         let Some(key) = from_base64(&item.key_base64).ok().and_then(|name| Key::in_space(space, &name).ok()) else {
             continue;
@@ -81,7 +81,7 @@ impl Exporter {
     /// Writes the lists of which only held jobs are left. Also notes the keys that have another type by now, whose held
     /// jobs are missing from the export.
     pub(super) fn write_held_lists(&mut self) -> Result<(), Failure> {
-        for (key, Held { left, right, expires_at_ms, exported_as }) in std::mem::take(&mut self.held) {
+        for (key, HeldListJobs { left, right, expires_at_ms, exported_as }) in std::mem::take(&mut self.held) {
             let (kind, read_at_ms) = (CollectionKind::List, unix_ms());
             if exported_as.is_none() {
                 let expires_in_ms = expires_at_ms.map(|at| at.saturating_sub(read_at_ms));

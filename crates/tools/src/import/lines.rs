@@ -36,9 +36,10 @@ const SAMPLE_BYTES: usize = 1 << 20;
 pub(super) const PREFIX_OF_BACKUPS: &str =
     "--prefix is for a backup; `jumpgate export --prefix` chooses the keys of an export";
 
-pub(super) struct Source {
+/// The file that an import reads, or stdin.
+pub(super) struct InputFile {
     reader: Reader,
-    /// The same once more, if it can be read again.
+    /// A second handle of the file, if it can be read again.
     file: Option<File>,
     /// Its name in messages.
     pub(super) name: String,
@@ -153,7 +154,7 @@ impl Outlet {
     }
 }
 
-impl Source {
+impl InputFile {
     pub(super) fn open(path: Option<PathBuf>) -> Result<Self, Failure> {
         let Some(path) = path.filter(|path| path.as_os_str() != "-") else {
             return Ok(Self::of(Box::new(io::stdin()), "stdin".to_owned(), None));
@@ -376,7 +377,7 @@ mod tests {
     use super::*;
 
     fn chunks_of(source: impl Read + Send + 'static) -> mpsc::Receiver<Vec<Line>> {
-        Source::of(Box::new(source), String::new(), None).read(Reading::default())
+        InputFile::of(Box::new(source), String::new(), None).read(Reading::default())
     }
 
     #[test]

@@ -17,13 +17,13 @@ use crate::base::zero_copy::{LENT_BYTES_MIN, lent};
 #[derive(Clone, Debug, Default)]
 pub struct Payload {
     written: Vec<u8>,
-    kept: Vec<Kept>,
-    kept_bytes: usize,
+    shared: Vec<SharedValue>,
+    shared_bytes: usize,
 }
 
 /// A large value that the payload refers to instead of copying it.
 #[derive(Clone, Debug)]
-struct Kept {
+struct SharedValue {
     /// The number of encoded bytes before the value.
     at: usize,
     bytes: Bytes,
@@ -33,7 +33,7 @@ struct Kept {
 #[derive(Clone, Copy, Debug)]
 pub struct Mark {
     written: usize,
-    kept: usize,
+    shared: usize,
 }
 
 impl Payload {
@@ -41,7 +41,7 @@ impl Payload {
     #[inline]
     #[must_use]
     pub const fn len(&self) -> usize {
-        self.written.len() + self.kept_bytes
+        self.written.len() + self.shared_bytes
     }
 
     /// Whether the payload is empty.
@@ -59,7 +59,7 @@ impl Payload {
     /// The payload's bytes in order, without empty pieces.
     #[inline]
     pub fn pieces(&self) -> impl Iterator<Item = &[u8]> {
-        Pieces { written: &self.written, at: 0, kept: self.kept.iter(), due: None }
+        Pieces { written: &self.written, at: 0, shared: self.shared.iter(), due: None }
     }
 
     /// A copy of the payload's bytes.
@@ -72,8 +72,8 @@ impl Payload {
     #[inline]
     pub fn clear(&mut self) {
         self.written.clear();
-        self.kept.clear();
-        self.kept_bytes = 0;
+        self.shared.clear();
+        self.shared_bytes = 0;
     }
 
     /// Appends one message with its length.
@@ -96,10 +96,10 @@ impl Payload {
 
     /// Appends bytes without copying them, if their handle is available.
     #[cold]
-    fn keep(&mut self, bytes: &[u8]) -> bool {
+    fn share(&mut self, bytes: &[u8]) -> bool {
         let Some(bytes) = lent(bytes) else { return false };
-        self.kept_bytes += bytes.len();
-        self.kept.push(Kept { at: self.written.len(), bytes });
+        self.shared_bytes += bytes.len();
+        self.shared.push(SharedValue { at: self.written.len(), bytes });
         true
     }
 
@@ -107,23 +107,23 @@ impl Payload {
     #[inline]
     #[must_use]
     pub const fn mark(&self) -> Mark {
-        Mark { written: self.written.len(), kept: self.kept.len() }
+        Mark { written: self.written.len(), shared: self.shared.len() }
     }
 
     /// Removes what was appended since `mark`.
     pub fn truncate(&mut self, mark: Mark) {
         self.written.truncate(mark.written);
-        self.kept_bytes -= self.kept.drain(mark.kept..).map(|kept| kept.bytes.len()).sum::<usize>();
+        self.shared_bytes -= self.shared.drain(mark.shared..).map(|shared| shared.bytes.len()).sum::<usize>();
     }
 
     /// Removes and returns what was appended since `mark`.
     #[must_use]
     pub fn split_off(&mut self, mark: Mark) -> Self {
-        let mut kept = self.kept.split_off(mark.kept);
-        kept.iter_mut().for_each(|kept| kept.at -= mark.written);
-        let kept_bytes = kept.iter().map(|kept| kept.bytes.len()).sum();
-        self.kept_bytes -= kept_bytes;
-        Self { written: self.written.split_off(mark.written), kept, kept_bytes }
+        let mut shared = self.shared.split_off(mark.shared);
+        shared.iter_mut().for_each(|shared| shared.at -= mark.written);
+        let shared_bytes = shared.iter().map(|shared| shared.bytes.len()).sum();
+        self.shared_bytes -= shared_bytes;
+        Self { written: self.written.split_off(mark.written), shared, shared_bytes }
     }
 }
 
@@ -132,7 +132,7 @@ struct Pieces<'a> {
     written: &'a [u8],
     /// The number of encoded bytes already returned.
     at: usize,
-    kept: std::slice::Iter<'a, Kept>,
+    shared: std::slice::Iter<'a, SharedValue>,
     /// The next shared value.
     due: Option<&'a [u8]>,
 }
@@ -142,25 +142,25 @@ impl<'a> Iterator for Pieces<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<&'a [u8]> {
-        if let Some(kept) = self.due.take() {
-            return Some(kept);
+        if let Some(shared) = self.due.take() {
+            return Some(shared);
         }
-        let kept = self.kept.next();
-        let end = kept.map_or(self.written.len(), |kept| kept.at);
+        let shared = self.shared.next();
+        let end = shared.map_or(self.written.len(), |shared| shared.at);
         let written = &self.written[self.at..end];
         self.at = end;
-        let kept = kept.map(|kept| &kept.bytes[..]);
+        let shared = shared.map(|shared| &shared.bytes[..]);
         if written.is_empty() {
-            return kept;
+            return shared;
         }
-        self.due = kept;
+        self.due = shared;
         Some(written)
     }
 }
 
 impl From<Vec<u8>> for Payload {
     fn from(bytes: Vec<u8>) -> Self {
-        Self { written: bytes, kept: Vec::new(), kept_bytes: 0 }
+        Self { written: bytes, shared: Vec::new(), shared_bytes: 0 }
     }
 }
 
@@ -174,7 +174,7 @@ impl Writer for Appender<'_> {
     #[inline]
     fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
         self.bytes_left = self.bytes_left.checked_sub(bytes.len()).ok_or(EncodeError::UnexpectedEnd)?;
-        if bytes.len() >= LENT_BYTES_MIN && self.payload.keep(bytes) {
+        if bytes.len() >= LENT_BYTES_MIN && self.payload.share(bytes) {
             return Ok(());
         }
         self.payload.written.extend_from_slice(bytes);
