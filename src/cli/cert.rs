@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
-use jumpgate_tools::{Draft, Output, note};
+use jumpgate_tools::{AtomicFile, Output, note};
 use jumpgate_types::base::{Slot, pem};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
@@ -288,13 +288,13 @@ fn make_folder(path: &Path) -> io::Result<()> {
 /// Writes a file in one step, so that it is never incomplete. An existing file is replaced only if `may_replace` is
 /// set.
 fn write(path: &Path, text: &str, mode: u32, may_replace: bool) -> Result<(), Failure> {
-    let placed = Draft::beside(path, mode).and_then(|mut draft| {
-        draft.write_all(text.as_bytes())?;
+    let placed = AtomicFile::beside(path, mode).and_then(|mut temporary| {
+        temporary.write_all(text.as_bytes())?;
         // Keep the old file's owner and mode, because the node that reads it may run as another user.
         if let Some(replaced) = path.metadata().ok().filter(|_| may_replace) {
-            draft.take_after(&replaced)?;
+            temporary.take_after(&replaced)?;
         }
-        if may_replace { draft.replace() } else { draft.place() }
+        if may_replace { temporary.replace() } else { temporary.place() }
     });
     placed.map_err(|error| failed(path, &error))
 }
@@ -364,7 +364,7 @@ mod tests {
             }
         }
         let left = fs::read_dir(scratch.file("out")).expect("a folder").count();
-        assert_eq!(left, 2 * KEYS.len(), "drafts were left behind");
+        assert_eq!(left, 2 * KEYS.len(), "temporary files were left behind");
     }
 
     #[test]

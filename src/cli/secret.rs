@@ -4,7 +4,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use jumpgate_tools::{Draft, note};
+use jumpgate_tools::{AtomicFile, note};
 
 use super::Failure;
 
@@ -48,9 +48,9 @@ fn make(path: &Path) -> io::Result<bool> {
     }
     let bytes: [u8; SECRET_BYTES] = rand::random();
     let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).chain(["\n".to_owned()]).collect();
-    let placed = Draft::beside(path, 0o600).and_then(|mut draft| {
-        draft.write_all(text.as_bytes())?;
-        draft.place()
+    let placed = AtomicFile::beside(path, 0o600).and_then(|mut temporary| {
+        temporary.write_all(text.as_bytes())?;
+        temporary.place()
     });
     match placed {
         Ok(()) => Ok(true),
@@ -78,7 +78,7 @@ mod tests {
         assert_eq!(fs::metadata(&file).expect("there").permissions().mode() & 0o777, 0o600);
         assert!(!make(&file).expect("left alone"));
         assert_eq!(fs::read(&file).expect("readable"), first);
-        assert_eq!(fs::read_dir(&folder).expect("a folder").count(), 1, "a draft was left behind");
+        assert_eq!(fs::read_dir(&folder).expect("a folder").count(), 1, "a temporary file was left behind");
         fs::remove_dir_all(&folder).expect("removed");
         assert!(make(&file).is_err(), "no such folder");
     }

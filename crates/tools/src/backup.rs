@@ -38,7 +38,7 @@ use self::file::{BackupFile, Head, Totals};
 use self::folder::{Folder, Listed, Reason, reasons_to_stay};
 use self::supplement::Supplements;
 use self::survey::{Selection, Survey};
-use super::draft::Draft;
+use super::atomic_file::AtomicFile;
 use super::export::unix_ms;
 use super::failure::explain;
 use super::output::{Output, note, one_line};
@@ -173,10 +173,10 @@ impl Backup {
         files: NewFileBackup,
     ) -> Result<(Totals, u64, Vec<Key>), Failure> {
         let cannot = |error| cannot_write(&self.folder, &error);
-        let draft = Draft::beside(path, 0o600).map_err(cannot)?;
+        let temporary = AtomicFile::beside(path, 0o600).map_err(cannot)?;
         // Errors are ignored: on a file system without locks, no other backup takes the file for abandoned either.
-        _ = draft.file().try_lock();
-        let mut file = BackupFile::create(draft.file(), head).map_err(cannot)?;
+        _ = temporary.file().try_lock();
+        let mut file = BackupFile::create(temporary.file(), head).map_err(cannot)?;
         let (mut fetcher, mut survey, all) =
             (Fetcher::new(client, &self.folder), Survey::default(), Selection::default());
         let mut partition = 0;
@@ -192,12 +192,12 @@ impl Backup {
         let files = survey.files(files(), &all);
         file.finish(survey.totals(&files)).map_err(cannot)?;
         let bytes = file.bytes();
-        draft.file().set_len(bytes).and_then(|()| draft.file().sync_all()).map_err(cannot)?;
+        temporary.file().set_len(bytes).and_then(|()| temporary.file().sync_all()).map_err(cannot)?;
         // Drop the file from the page cache, so that the check reads it from the disk.
-        _ = fadvise(draft.file(), 0, None, Advice::DontNeed);
-        let checked = BackupFile::open(draft.file()).and_then(|mut file| file.check(&mut |_| {}));
+        _ = fadvise(temporary.file(), 0, None, Advice::DontNeed);
+        let checked = BackupFile::open(temporary.file()).and_then(|mut file| file.check(&mut |_| {}));
         checked.map_err(|flaw| unreadable(&self.folder, &flaw))?;
-        draft.replace().map_err(cannot)?;
+        temporary.replace().map_err(cannot)?;
         drop(fetcher);
         files.broken.iter().for_each(|key| note(&one_line(&survey::lacks(key))));
         Ok((survey.totals(&files), bytes, elusive))

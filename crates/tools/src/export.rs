@@ -26,7 +26,7 @@ use super::import::LINE_BYTES_MAX;
 use super::key_options::database;
 use super::output::{note, one_line, printable};
 use super::signals::Signals;
-use super::sink::{Sink, is_drafted, is_stdout};
+use super::sink::{Sink, is_stdout, is_written_atomically};
 use super::{Failure, FileBackup, Target};
 
 /// Keys in one request, with their values. Each page searches all partitions, and a longer one holds a shard for longer.
@@ -131,7 +131,7 @@ impl Export {
         if self.format == Format::Rdb && self.output.as_deref().is_none_or(is_stdout) && io::stdout().is_terminal() {
             return Err(Failure::Usage("an RDB file is no text: name a file with --output".to_owned()));
         }
-        if !self.output.as_deref().is_some_and(is_drafted) {
+        if !self.output.as_deref().is_some_and(is_written_atomically) {
             // A signal ends the process at once, even if the reader of a pipe has stopped reading.
             return self.export(files, check_library).await;
         }

@@ -30,15 +30,15 @@
 //! | `pairs` | the part of `status` that shows how the nodes hear each other |
 //! | `memory_limits` | what `status` and `upgrade` say about each node's limit of memory |
 //! | `failure`, `output`, `signals` | exit codes; stdout and stderr; Ctrl-C |
-//! | `sink`, `draft` | stdout or a file; files that appear complete |
+//! | `sink`, `atomic_file` | stdout or a file; files that appear complete |
 //! | `harness` | starts and breaks nodes, for drills and tests |
 
 mod admin;
+mod atomic_file;
 mod backup;
 mod bench;
 mod change;
 mod delete;
-mod draft;
 mod drill;
 mod export;
 mod failure;
@@ -68,11 +68,11 @@ mod values;
 mod watch;
 
 pub use admin::{AcceptLoss, Init, Node, NodeCommand, Transfer, UnsafeRecover};
+pub use atomic_file::AtomicFile;
 pub use backup::{Backup, run_backup};
 pub use bench::Bench;
 pub use change::{Add, Append, Touch};
 pub use delete::Delete;
-pub use draft::Draft;
 pub use drill::{ClusterFile, Drill, run_drill};
 pub use export::{CheckLibrary, Export, run_export};
 pub use failure::{Failure, without_passwords};

@@ -5,7 +5,7 @@ use std::io::{self, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
 use super::Failure;
-use super::draft::Draft;
+use super::atomic_file::AtomicFile;
 use super::output::Output;
 
 /// The most symbolic links that are followed, as in Linux.
@@ -16,8 +16,8 @@ pub(super) fn is_stdout(path: &Path) -> bool {
     path.as_os_str() == "-"
 }
 
-/// Whether an option means a file that is written as a draft, not stdout, a pipe or a device.
-pub(super) fn is_drafted(path: &Path) -> bool {
+/// Whether an option means a file that is written atomically, not stdout, a pipe or a device.
+pub(super) fn is_written_atomically(path: &Path) -> bool {
     !is_stdout(path) && fs::metadata(path).ok().is_none_or(|found| found.is_file())
 }
 
@@ -27,14 +27,14 @@ pub(super) enum Sink {
     /// A device, or a file that can't be replaced, is written to.
     Device(PathBuf, BufWriter<File>),
     /// A file gets its name when it is complete. So a failed export doesn't look like a small one.
-    File(PathBuf, BufWriter<Draft>),
+    File(PathBuf, BufWriter<AtomicFile>),
 }
 
 impl Sink {
     /// Opens the file of an option; stdout without one.
     pub(super) fn open(path: Option<&Path>) -> Result<Self, Failure> {
         let Some(path) = path.filter(|path| !is_stdout(path)) else { return Ok(Self::Stdout(Output::new())) };
-        if !is_drafted(path) {
+        if !is_written_atomically(path) {
             let cannot = |error| cannot_write(path, &error);
             let file = OpenOptions::new().write(true).open(path).map_err(cannot)?;
             return Ok(Self::Device(path.to_owned(), BufWriter::new(file)));
@@ -42,12 +42,12 @@ impl Sink {
         // A link stays, and the file that it names is replaced or made.
         let path = &behind_links(path);
         let cannot = |error| cannot_write(path, &error);
-        let draft = Draft::beside(path, 0o666).map_err(cannot)?;
+        let temporary = AtomicFile::beside(path, 0o666).map_err(cannot)?;
         // A file that was private stays private.
         if let Ok(replaced) = fs::metadata(path) {
-            draft.take_after(&replaced).map_err(cannot)?;
+            temporary.take_after(&replaced).map_err(cannot)?;
         }
-        Ok(Self::File(path.to_owned(), BufWriter::new(draft)))
+        Ok(Self::File(path.to_owned(), BufWriter::new(temporary)))
     }
 
     /// Like [`Self::open`], for content that has already been fetched. If no new file can be made in the folder, an
@@ -92,18 +92,18 @@ impl Sink {
             Self::Stdout(mut output) => output.flush(),
             Self::Device(path, mut writer) => writer.flush().map_err(|error| cannot_write(&path, &error)),
             Self::File(path, writer) => {
-                let draft = writer.into_inner().map_err(io::IntoInnerError::into_error);
-                draft.and_then(Draft::replace).map_err(|error| cannot_write(&path, &error))
+                let temporary = writer.into_inner().map_err(io::IntoInnerError::into_error);
+                temporary.and_then(AtomicFile::replace).map_err(|error| cannot_write(&path, &error))
             }
         }
     }
 
     /// Like [`Self::finish`], for a backup, which must not destroy a much larger one: see
-    /// [`Draft::replace_keeping_larger`].
+    /// [`AtomicFile::replace_keeping_larger`].
     pub(super) fn finish_keeping_larger(self) -> Result<Option<PathBuf>, Failure> {
         let Self::File(path, writer) = self else { return self.finish().map(|()| None) };
-        let draft = writer.into_inner().map_err(io::IntoInnerError::into_error);
-        draft.and_then(Draft::replace_keeping_larger).map_err(|error| cannot_write(&path, &error))
+        let temporary = writer.into_inner().map_err(io::IntoInnerError::into_error);
+        temporary.and_then(AtomicFile::replace_keeping_larger).map_err(|error| cannot_write(&path, &error))
     }
 }
 

@@ -11,7 +11,7 @@ use super::encoding::{self, READ_AHEAD_BYTES};
 use super::lines::{Content, Line, Outlet};
 use super::redis_keys::{Choice, RedisKeys};
 use crate::Failure;
-use crate::draft::unnamed_file;
+use crate::atomic_file::unnamed_file;
 
 /// Checks all of `source`, and then passes its keys on. `file` is the same once more, unless it is a pipe.
 pub(super) fn import(

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// A temporary file beside the wanted one. It is deleted with this value, unless it was put in place.
-pub struct Draft {
+pub struct AtomicFile {
     file: File,
     written: PathBuf,
     wanted: PathBuf,
 }
 
-impl Draft {
+impl AtomicFile {
     /// A new temporary file for `wanted`, with at most the permissions in `mode`. No other process writes to it.
     pub fn beside(wanted: &Path, mode: u32) -> io::Result<Self> {
         let mut written = wanted.to_owned();
@@ -33,7 +33,7 @@ impl Draft {
         &self.file
     }
 
-    /// Gives the draft the owner and the permissions of the file that it replaces.
+    /// Gives the temporary file the owner and the permissions of the file that it replaces.
     pub fn take_after(&self, replaced: &Metadata) -> io::Result<()> {
         #[cfg(unix)]
         {
@@ -45,8 +45,8 @@ impl Draft {
         self.file.set_permissions(replaced.permissions())
     }
 
-    /// Syncs the draft and puts it in place, replacing an existing file. A file that is mounted on its own, as in a
-    /// container, can't be replaced, so its content is overwritten instead.
+    /// Syncs the temporary file and puts it in place, replacing an existing file. A file that is mounted on its own, as
+    /// in a container, can't be replaced, so its content is overwritten instead.
     pub fn replace(self) -> io::Result<()> {
         self.file.sync_all()?;
         fs::rename(&self.written, &self.wanted).or_else(|error| match error.kind() {
@@ -59,7 +59,7 @@ impl Draft {
         sync_folder_of(&self.wanted)
     }
 
-    /// Like [`Self::replace`], but an existing file of more than twice the draft's size is kept under another name,
+    /// Like [`Self::replace`], but an existing file of more than twice its size is kept under another name,
     /// which is returned. Whenever the process or the machine dies, the old file has one of its two names. If the old
     /// file can't be kept, it isn't replaced.
     pub(super) fn replace_keeping_larger(self) -> io::Result<Option<PathBuf>> {
@@ -79,8 +79,8 @@ impl Draft {
         sync_folder_of(&self.wanted).map(|()| Some(kept))
     }
 
-    /// Puts the draft in place, but fails if the file exists, even if it was made just now: a hard link never replaces
-    /// a file.
+    /// Puts the temporary file in place, but fails if the file exists, even if it was made just now: a hard link never
+    /// replaces a file.
     pub fn place(self) -> io::Result<()> {
         self.file.sync_all()?;
         fs::hard_link(&self.written, &self.wanted)?;
@@ -88,7 +88,7 @@ impl Draft {
     }
 }
 
-impl Write for Draft {
+impl Write for AtomicFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.file.write(bytes)
     }
@@ -98,7 +98,7 @@ impl Write for Draft {
     }
 }
 
-impl Drop for Draft {
+impl Drop for AtomicFile {
     fn drop(&mut self) {
         // If it was renamed, there is nothing to delete.
         let _ = fs::remove_file(&self.written);
@@ -107,7 +107,7 @@ impl Drop for Draft {
 
 /// A file in `folder` without a name, which goes with the process.
 pub(super) fn unnamed_file(folder: &Path) -> io::Result<File> {
-    Draft::beside(&folder.join("jumpgate"), 0o600)?.file.try_clone()
+    AtomicFile::beside(&folder.join("jumpgate"), 0o600)?.file.try_clone()
 }
 
 /// Gives the file at `path` a second name on disk, with the time of its last change. It replaces no other file.
