@@ -79,6 +79,8 @@
 //! |---|---|
 //! | [`jumpgate_types`] | ids, wire formats; requests, answers and errors ([`api`]) |
 //! | `jumpgate_commands` | Redis' commands and replies; when a failed write is repeated; no I/O |
+//! | `jumpgate_collections` | hashes, lists, sets, sorted sets and streams; no I/O |
+//! | `jumpgate_lua` | the interpreter of Redis' Lua scripts |
 //! | [`jumpgate_core`] | consensus, placement, the table, replication, a node's decisions; no I/O |
 //! | `jumpgate_sim` | the simulator |
 //! | [`jumpgate_gateway`] | HTTP, WebSocket, Redis and FTP |

@@ -9,6 +9,7 @@
 //! | `tasks` | timers, gathered writes, and reports of progress |
 //! | `turns` | the threads for scripts |
 //! | `turn_memory` | the memory that those threads charge to the pool |
+//! | `turn_clock` | the time limit of a script |
 //! | `journal` | the interface between the shards and the journal's thread |
 //! | `kept` | copies that outlive the process |
 

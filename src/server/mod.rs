@@ -9,6 +9,25 @@
 //!
 //! Sockets are bound before anything else. So a busy port is reported at once, and a cluster on free ports knows them
 //! before it starts.
+//!
+//! [`serve`] runs one node: it binds the [`Sockets`], calls [`Server::start`], waits for a signal, and ends with
+//! [`Server::leave`] and [`Server::stop`]. `Server::start` loads the secrets and certificates, starts the streams to the
+//! peers and the shards, loads the kept file or the journal, and then starts the control core and the gateway.
+//!
+//! | file | what it holds |
+//! |---|---|
+//! | `sockets`, `streams`, `ftp` | the node's sockets; its streams to the peers; its FTP server |
+//! | `workers`, `open_files` | the worker threads; the limit on open files |
+//! | `secrets`, `tokens` | the files of the nodes' secrets and the clients' tokens, and their reloading |
+//! | `certificates`, `gateway_tls`, `renewal` | the certificates for QUIC and for HTTPS, and their reloading |
+//! | `credential_files`, `private_files` | checks of file permissions |
+//! | `machine_memory`, `memory_plan`, `resident_size` | the process's memory limit, how a node divides it, and how much is in use |
+//! | `host`, `hand_over` | the control core's orders about files and the end of the process; an orderly stop |
+//! | `metrics` | `/metrics` |
+//! | `stdout`, `access_notice`, `startup_warnings` | what a starting node prints and logs |
+//! | `dev`, `check` | `jumpgate dev` and `single`; `jumpgate check` |
+//!
+//! The other files read and write the kept data and the journal.
 
 mod access_notice;
 mod certificates;

@@ -11,7 +11,6 @@
 //! | `meter.rs` | counts time and memory |
 //! | `run.rs` | the settings that a script can change |
 //! | `reply.rs` | converts between replies and Lua's values |
-//! | `number.rs` | writes and reads numbers |
 //! | `pattern.rs` | searches for Lua's patterns |
 //! | `library/` | the functions that scripts call |
 //! | `vm/` | a safe interface to Lua's C API |

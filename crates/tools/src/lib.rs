@@ -29,6 +29,7 @@
 //! | `operation`, `moving` | an operation's plan, question and report; waiting until copies have moved |
 //! | `pairs` | the part of `status` that shows how the nodes hear each other |
 //! | `memory_limits` | what `status` and `upgrade` say about each node's limit of memory |
+//! | `memory_estimate` | how much memory a node accounts for a record |
 //! | `failure`, `output`, `signals` | exit codes; stdout and stderr; Ctrl-C |
 //! | `sink`, `atomic_file` | stdout or a file; files that appear complete |
 //! | `harness` | starts and breaks nodes, for drills and tests |

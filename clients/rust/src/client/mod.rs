@@ -44,6 +44,9 @@
 //! | `change` | [`Client::change`]: a change in one step; [`Client::delete_prefix`] |
 //! | `members` | [`Client::members`]: the members of a collection; [`Client::restore`] |
 //! | `long_keys` | keys that don't fit into a URL |
+//! | `strings`, `functions` | strings beyond HTTP's limit for values; libraries of Redis functions |
+//! | `backup`, `import` | the requests of `jumpgate backup` and `jumpgate import` |
+//! | `memory_limits`, `write_limits` | a node's limits, from `/v1/limits` |
 //! | `feed` | [`Feed`]: changes as they happen, over WebSocket |
 //! | `admin` | [`Client::admin`]: operations |
 //! | `tls` | connections, with TLS or without |

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `options` | [`GatewayOptions`]: limits and time-outs |
 //! | `submit` | how a request reaches the core |
+//! | `long_strings` | reads strings that are stored in pieces |
 //! | `connection` | an accepted connection, and its place within the connection limit |
 //! | `client_tasks` | lets the node's own tasks run between those of its clients |
 //! | `subnets` | tells clients of the nodes' own network from those that come through a published port |

@@ -12,6 +12,8 @@
 //! | `collection` | [`CollectionKind`], [`CollectionId`]: heads of collections, and the keys of their rows |
 //! | `members` | pages of a collection's members, and parts that restore one |
 //! | `string_parts` | parts that restore a string |
+//! | `stream_members`, `stream_id` | the members of a Redis stream, and the IDs of its entries |
+//! | `held` | jobs that were popped and not yet acknowledged |
 //! | `content` | the headers that are stored with a content type |
 //! | `request` | [`Request`], [`Operation`], [`Precondition`] |
 //! | `redis` | Redis' commands and replies, which requests and answers can carry |
@@ -23,6 +25,7 @@
 //! | `status` | [`ClusterStatus`]: `/v1/cluster` and `jumpgate status` |
 //! | `advice` | what is wrong with a cluster, and the command that mends it |
 //! | `journal` | [`JournalStatus`]: how far the disks are behind |
+//! | `kept` | [`KeptStatus`]: the files that nodes write when all of them stop |
 //! | `backup` | [`LastBackup`]: when the last backup was taken |
 //! | `memory_limits` | [`MemoryLimits`]: how much memory a node may use |
 //! | `census` | [`ClusterCensus`]: the numbers of keys, and [`DatabaseStatus`] |

@@ -9,6 +9,7 @@
 //! | `/v1/strings/…` | `strings`, and `restore` for parts |
 //! | `/v1/cluster/memory` | `memory_use` |
 //! | `/v1/held` | `held` |
+//! | `/v1/functions` | `functions` |
 //! | `/v1/backup/part`, `/v1/backup/done` | `backup` |
 //! | `/v1/batch` | `batch` |
 //! | `/v1/files/{path}` | `files` |
