@@ -36,7 +36,7 @@ pub const CONTENT_HEADERS_BYTES_MAX: usize = 1024;
 /// Operations in one batch.
 pub const BATCH_OPS_MAX: usize = 1000;
 /// The most keys that a run changes with one effect for each. Copies apply them without releasing the shard's lock.
-/// From level 4 on, the changes of a larger run are *packed* into one effect.
+/// From level 4 on, the changes of a larger run are *packed*: many changes share one effect.
 pub const RUN_KEYS_MAX: usize = 8192;
 /// The commands that a client sends as one, or between `MULTI` and `EXEC`: the longest string, or a million short commands.
 pub const COMMAND_BYTES_MAX: usize = 192 << 20;

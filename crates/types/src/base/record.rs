@@ -55,7 +55,7 @@ pub struct Reserve {
     pub complete: SlotSet,
     /// Learners that have counted for writes while fewer than `min_copies` copies were in sync.
     pub partial: SlotSet,
-    /// How many processes with a complete or partial copy have ended since the complete copies left the in-sync set.
+    /// How many processes have ended that had an in-sync copy, or a copy in this reserve.
     pub ended: u8,
     /// The primary comes from the reserve, and may still lack newer writes of the other copies.
     pub is_called_back: bool,
