@@ -10,11 +10,12 @@ pub use self::service as port;
 /// What was released of [`jumpgate_core::control`].
 pub mod control {
     pub use jumpgate_core::control::{
-        Announcement, Bootstrap, BootstrapOutput, Command, ControlState, FillingReport as FillingWord, FillingReport,
-        Fullness, FullnessReport as FullnessWord, FullnessReport, GOSSIP_BYTES_MAX, GOSSIP_EVERY, GossipEntry,
-        GossipView, HeldBackReport as HeldWord, HeldBackReport, LeaseGrant, LeaseGranter, LeaseHolder, LeaseRequest,
-        NodeEntry, NodeKind, PeerReport as PeerWord, PeerReport, Recovery, Roster, Settings,
+        Command, ControlState, FillingReport as FillingWord, FillingReport, Fullness, FullnessReport as FullnessWord,
+        FullnessReport, GOSSIP_BYTES_MAX, GOSSIP_EVERY, GossipEntry, GossipView, HeldBackReport as HeldWord,
+        HeldBackReport, LeaseGrant, LeaseGranter, LeaseHolder, LeaseRequest, NodeEntry, NodeKind,
+        PeerReport as PeerWord, PeerReport, Recovery, Roster, Settings,
     };
+    pub use jumpgate_core::founding::{Announcement, Bootstrap, BootstrapOutput};
 }
 
 /// What was released of [`jumpgate_core::keep`].

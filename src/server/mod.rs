@@ -184,19 +184,19 @@ impl Server {
         Self::start_with(options(config, slot, &memory), config, &memory, sockets, events)
     }
 
-    /// For tests: like [`Self::start`], but the node knows no level above `speaks`, like one of an earlier release.
+    /// For tests: like [`Self::start`], but the node knows no level above `level_max`, like one of an earlier release.
     ///
     /// # Errors
     /// If the configuration or the system prevents it.
     #[doc(hidden)]
     pub fn start_at_level(
-        speaks: base::Level,
+        level_max: base::Level,
         config: &Config,
         slot: Slot,
         sockets: Sockets,
     ) -> Result<Self, ServerError> {
         let memory = MemoryPlan::find(&config.limits, 1);
-        let options = Options { speaks, ..options(config, slot, &memory) };
+        let options = Options { level_max, ..options(config, slot, &memory) };
         Self::start_with(options, config, &memory, sockets, Arc::new(|_, _| {}))
     }
 
@@ -449,7 +449,7 @@ fn options(config: &Config, slot: Slot, memory: &MemoryPlan) -> Options {
     Options {
         cluster_name: config.cluster.name.clone(),
         me: NodeId::new(slot, Incarnation(rand::random())),
-        speaks: base::Level::NEWEST,
+        level_max: base::Level::NEWEST,
         slots: config.nodes.len(),
         names: config.nodes.iter().map(|node| node.id.clone()).collect(),
         advertised: config.nodes.iter().map(|node| node.advertise.clone()).collect(),

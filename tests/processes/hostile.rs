@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::net::{Shutdown, TcpStream, UdpSocket};
 
 use jumpgate::config::Ports;
-use jumpgate_core::control::Announcement;
+use jumpgate_core::founding::Announcement;
 use jumpgate_core::node::message::PulseMessage;
 use jumpgate_testing::processes::{Cluster, PortBlock, Process, Scratch, contents, program, put, read, until};
 use jumpgate_types::base::{ClusterId, Generation, Incarnation, NodeId, Rng, Slot, SlotSet};

@@ -8,13 +8,15 @@
 //! | [`raft`] | elections and the control log |
 //! | [`placement`] | the partition of a key, and the nodes of a partition |
 //! | [`store`] | the records of one partition |
-//! | [`control`] | the state that the control log builds; leases; finding a cluster |
+//! | [`control`] | the state that the control log builds; leases |
 //! | [`replica`] | one copy of one partition, as primary or backup |
 //! | [`keep`] | the files that nodes write when all of them stop |
 //! | [`journal`] | the files that they append to while they run |
+//! | [`founding`] | how a cluster begins: empty, from kept files or from journals |
 //! | [`node`] | all of these together: a node's control core and its shards |
 
 pub mod control;
+pub mod founding;
 pub mod journal;
 pub mod keep;
 pub mod node;

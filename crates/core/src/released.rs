@@ -1,10 +1,19 @@
-//! The names that methods had in release 0.2.0. Those of types and modules are in the crate `jumpgate`.
+//! The names that methods had in earlier releases. Those of types and modules are in the crate `jumpgate`.
 
 use jumpgate_types::api::{Idempotency, Key, Operation};
 use jumpgate_types::base::{Instant, Level, RequestId, Timing};
 
+use crate::control::ControlState;
 use crate::raft::Raft;
 use crate::replica::{Output, Replica};
+
+#[doc(hidden)]
+impl ControlState {
+    #[deprecated = "use `count_none_as_clean`"]
+    pub fn doubt_recovery(&mut self) {
+        self.count_none_as_clean();
+    }
+}
 
 #[doc(hidden)]
 impl Raft {

@@ -1,7 +1,7 @@
 //! Clusters whose nodes run different releases and replace each other.
 //!
 //! An earlier release is this program with a lower limit on the levels that it knows
-//! ([`jumpgate_types::base::Options::speaks`]). Like the real release, such a node refuses newer messages. This module
+//! ([`jumpgate_types::base::Options::level_max`]). Like the real release, such a node refuses newer messages. This module
 //! checks that the node never gets any, and that the cluster's level isn't raised beyond the node's.
 //! `crates/sim/tests/clusters/upgrades/released.rs` checks that the released messages are the same to the last byte.
 
@@ -70,9 +70,9 @@ impl Upgrades {
 }
 
 impl World {
-    /// The next process of `slot` knows levels up to `speaks`.
-    pub fn install(&mut self, slot: Slot, speaks: Level) {
-        self.releases[slot.index()] = speaks;
+    /// The next process of `slot` knows levels up to `level_max`.
+    pub fn install(&mut self, slot: Slot, level_max: Level) {
+        self.releases[slot.index()] = level_max;
     }
 
     /// The highest level on any live node.
@@ -95,19 +95,19 @@ impl World {
         }
     }
 
-    /// Checks a datagram for a program that knows levels up to `speaks`. It refuses a datagram with a newer message as
+    /// Checks a datagram for a program that knows levels up to `level_max`. It refuses a datagram with a newer message as
     /// a whole, so no older one may be in it.
-    pub(super) fn check_levels(&mut self, slot: Slot, speaks: Level, bytes: &[u8]) {
-        if speaks == Level::NEWEST {
+    pub(super) fn check_levels(&mut self, slot: Slot, level_max: Level, bytes: &[u8]) {
+        if level_max == Level::NEWEST {
             return;
         }
         let keyring = &self.nodes[slot.index()].keyring;
         let Ok(datagram) = datagram::decode::<Vec<PulseMessage>>(bytes, NameHash::of(NAME), keyring) else { return };
         let (known, unknown): (Vec<_>, Vec<_>) =
-            datagram.payload.into_iter().partition(|message| message.level() <= speaks);
+            datagram.payload.into_iter().partition(|message| message.level() <= level_max);
         if !known.is_empty() && !unknown.is_empty() {
             self.complain(format!(
-                "{slot} speaks level {speaks} and misses {known:?} because of {unknown:?} beside it"
+                "{slot} speaks level {level_max} and misses {known:?} because of {unknown:?} beside it"
             ));
         }
     }
@@ -115,10 +115,11 @@ impl World {
     /// Checks that a node gets only what it knows.
     pub(super) fn check_own_level(&self, slot: Slot) -> Result<(), String> {
         let Some(control) = self.node(slot).map(jumpgate_core::node::Node::control) else { return Ok(()) };
-        let (speaks, level) = (control.options().speaks, control.state().map_or(Level::FIRST, ControlState::level));
+        let (level_max, level) =
+            (control.options().level_max, control.state().map_or(Level::FIRST, ControlState::level));
         let refused = control.rejected_messages().contains_key(jumpgate_core::node::ABOVE_LEVEL);
-        if level > speaks || refused {
-            return Err(format!("{slot} knows level {speaks} and gets a message that only a later release knows"));
+        if level > level_max || refused {
+            return Err(format!("{slot} knows level {level_max} and gets a message that only a later release knows"));
         }
         Ok(())
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use jumpgate_core::control::Announcement;
+use jumpgate_core::founding::Announcement;
 use jumpgate_core::node::message::PulseMessage;
 use jumpgate_core::raft::{self, LogPosition, Verdict};
 use jumpgate_sim::{NAME, World, WorldOptions, is_whole};

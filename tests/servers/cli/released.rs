@@ -51,8 +51,8 @@ impl Cluster {
         Self::start_with(Level::NEWEST, |config| config.cluster.keep = keep.map(Path::to_owned))
     }
 
-    /// Nodes that know levels up to `speaks`.
-    fn start_with(speaks: Level, change: impl FnOnce(&mut Config)) -> Self {
+    /// Nodes that know levels up to `level_max`.
+    fn start_with(level_max: Level, change: impl FnOnce(&mut Config)) -> Self {
         let runtime = Runtime::new().expect("a runtime");
         let bind = |_| Sockets::bind_loopback(0).and_then(|it| it.with_redis_standalone(0)).expect("free ports");
         let sockets: Vec<Sockets> = (0..3).map(bind).collect();
@@ -70,7 +70,7 @@ impl Cluster {
         };
         let servers = {
             let _inside = runtime.enter();
-            let start = |(slot, sockets)| Server::start_at_level(speaks, &config, Slot(slot), sockets);
+            let start = |(slot, sockets)| Server::start_at_level(level_max, &config, Slot(slot), sockets);
             (0..).zip(sockets).map(start).collect::<Result<_, _>>().expect("they start")
         };
         let gateway_port = ports[0].gateway;

@@ -1,6 +1,7 @@
 //! The commands in the Raft log.
 
 use bincode::{Decode, Encode};
+use jumpgate_types::api::Recovered;
 use jumpgate_types::base::{
     ClusterId, InSyncChange, KeyHash, Level, LogIndex, NodeId, PartitionId, Slot, SlotSet, Version, limits,
 };
@@ -13,6 +14,7 @@ use jumpgate_types::base::{
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Command {
     /// The first command of a cluster: its settings and founders. Later ones have no effect.
+    #[doc(alias = "FoundEmpty")]
     Found {
         /// The settings.
         settings: Settings,
@@ -65,6 +67,7 @@ pub enum Command {
         to: Level,
     },
     /// Like [`Self::Found`], with data that the founders kept while no node ran.
+    #[doc(alias = "FoundFromKept")]
     Resume {
         /// The settings.
         settings: Settings,
@@ -82,6 +85,7 @@ pub enum Command {
         key_hash: KeyHash,
     },
     /// Like [`Self::Resume`], if some founders have a journal.
+    #[doc(alias = "FoundFromJournal")]
     Restore(Box<Restoration>),
 }
 
@@ -175,7 +179,19 @@ pub struct Recovery {
     pub lost: Vec<PartitionId>,
 }
 
+impl From<&Recovery> for Recovered {
+    fn from(recovery: &Recovery) -> Self {
+        let numbers = |partitions: &[PartitionId]| partitions.iter().map(|partition| partition.0).collect();
+        Self { clean: recovery.clean, lossy: numbers(&recovery.lossy), lost: numbers(&recovery.lost) }
+    }
+}
+
 impl Command {
+    /// Whether this is one of the three commands that found a cluster.
+    pub(crate) const fn is_founding(&self) -> bool {
+        matches!(self, Self::Found { .. } | Self::Resume { .. } | Self::Restore(_))
+    }
+
     /// The first level that has this command.
     #[must_use]
     pub const fn level(&self) -> Level {
@@ -211,8 +227,9 @@ impl Command {
             Self::Resume { settings, founders, in_sync, complete, .. } => {
                 resumes(settings, founders, [in_sync, complete])
             }
-            Self::Restore(it) => {
-                resumes(&it.settings, &it.founders, [&it.in_sync, &it.complete]) && it.origin.is_sound()
+            Self::Restore(restoration) => {
+                let Restoration { settings, founders, in_sync, complete, origin, .. } = &**restoration;
+                resumes(settings, founders, [in_sync, complete]) && origin.is_sound()
             }
             // Any set of slots is valid.
             Self::SetRoster { .. } | Self::AcceptLoss => true,

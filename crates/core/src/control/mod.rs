@@ -8,23 +8,21 @@
 //! |---|---|---|
 //! | `command` | [`Command`], [`Settings`], [`Roster`] | the leader proposes, all apply |
 //! | `state` | [`ControlState`]: effects of commands, partition table, choice of primaries | all |
-//! | `bootstrap` | [`Bootstrap`]: founding a cluster | processes without a cluster |
 //! | `lease` | [`LeaseGranter`], [`LeaseHolder`]: read leases | the leader; all |
 //! | `gossip` | [`GossipView`]: what nodes tell each other about all nodes | all |
 //!
 //! Consensus is in `raft`. `node::control_core` connects the parts.
 
-mod bootstrap;
 mod command;
 mod gossip;
 mod lease;
 mod state;
 
-pub use bootstrap::{Announcement, Bootstrap, BootstrapOutput};
 pub use command::{Command, Origin, Recovery, Restoration, Roster, Settings};
 pub use gossip::{
     FillingReport, Fullness, FullnessReport, GOSSIP_BYTES_MAX, GOSSIP_EVERY, GossipEntry, GossipView, HeldBackReport,
     NodeKind, PeerReport,
 };
 pub use lease::{LeaseGrant, LeaseGranter, LeaseHolder, LeaseRequest};
+pub(crate) use state::is_settled;
 pub use state::{ControlState, NodeEntry};

@@ -126,10 +126,7 @@ impl ControlState {
         self.applied = index;
         let epoch = Epoch(index.0);
         let changed = match command {
-            Command::Found { settings, slots, founders } => {
-                let key_hash = if self.level >= Level::SECOND { KeyHash::Crc16 } else { KeyHash::Xxh3 };
-                self.on_found(epoch, *settings, key_hash, *slots, founders)
-            }
+            Command::Found { settings, slots, founders } => self.on_found_empty(epoch, *settings, *slots, founders),
             Command::NodeUp { node } => self.on_node_up(epoch, *node),
             Command::NodeDown { node, witnesses } => self.on_node_down(epoch, *node, *witnesses),
             Command::SetRoster { before, after } => self.roster == *before && self.on_set_roster(epoch, *after),
@@ -138,10 +135,10 @@ impl ControlState {
             Command::Stopping { node } => self.on_stopping(*node),
             Command::RaiseLevel { to } => self.on_raise_level(*to),
             Command::Resume { settings, slots, founders, in_sync, complete, found, key_hash } => {
-                let is_founded = self.on_found(epoch, *settings, *key_hash, *slots, founders);
-                is_founded && self.on_resumed(epoch, in_sync, complete, found)
+                let is_founded = self.found(epoch, *settings, *key_hash, *slots, founders);
+                is_founded && self.take_over_copies(epoch, in_sync, complete, found)
             }
-            Command::Restore(restoration) => self.on_restore(epoch, restoration),
+            Command::Restore(restoration) => self.on_found_from_journal(epoch, restoration),
             Command::ChangeInSync(changes) => {
                 changes.iter().filter(|change| self.on_change_in_sync(epoch, change)).count() > 0
             }
@@ -280,22 +277,22 @@ impl ControlState {
     pub fn recover(&mut self, index: LogIndex, survivors: Vec<NodeId>) {
         let before = self.table.clone();
         self.apply(index, &Command::Recover { survivors });
-        self.doubt_where(|partition| before[partition.index()].reserve.is_called_back);
+        self.count_as_unclean(|partition| before[partition.index()].reserve.is_called_back);
     }
 
     /// Counts no partition of the last recovery as clean: the lost nodes may have changed the in-sync sets.
-    pub fn doubt_recovery(&mut self) {
-        self.doubt_where(|_| true);
+    pub fn count_none_as_clean(&mut self) {
+        self.count_as_unclean(|_| true);
     }
 
-    fn doubt_where(&mut self, is_in_doubt: impl Fn(PartitionId) -> bool) {
+    fn count_as_unclean(&mut self, is_suspect: impl Fn(PartitionId) -> bool) {
         let all = (0..self.partitions()).map(PartitionId);
         let Some(Recovery { clean, lossy, lost }) = &mut self.recovery else { return };
         let is_clean =
             |partition: &PartitionId| [&*lossy, &*lost].iter().all(|of| of.binary_search(partition).is_err());
-        let doubted: Vec<PartitionId> = all.filter(is_clean).filter(|partition| is_in_doubt(*partition)).collect();
-        *clean -= doubted.len() as u32;
-        for partition in doubted {
+        let suspect: Vec<PartitionId> = all.filter(is_clean).filter(|partition| is_suspect(*partition)).collect();
+        *clean -= suspect.len() as u32;
+        for partition in suspect {
             if self.table[partition.index()].is_lost() { lost.push(partition) } else { lossy.push(partition) }
         }
         lossy.sort_unstable();
@@ -591,6 +588,12 @@ impl ControlState {
     pub fn check_invariants(&self) {
         assert_eq!(self.contradiction(), None);
     }
+}
+
+/// Whether every partition that isn't lost has an in-sync copy with all acknowledged writes. A primary from the reserve
+/// first takes newer writes from other copies, and that needs decisions of the leader.
+pub(crate) fn is_settled(table: &PartitionTable) -> bool {
+    table.iter().all(|record| record.is_lost() || !record.in_sync.is_empty() && !record.reserve.is_called_back)
 }
 
 fn holds_anything(table: &PartitionTable, slot: Slot) -> bool {

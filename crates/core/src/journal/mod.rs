@@ -28,9 +28,11 @@
 //! | `load` | [`load`]: the best copy of each partition, from these and the kept file |
 //! | `report` | [`JournalReport`]: what a founder says about them |
 //! | `plan` | [`choose`]: which copies a cluster is founded with, and up to when they are complete |
+//! | `event` | [`JournalEvent`]: what operators are told about journals |
 
 mod briefing;
 mod disk;
+mod event;
 mod file;
 mod load;
 mod plan;
@@ -40,6 +42,8 @@ mod writer;
 
 pub use briefing::{Briefing, DiskReport, Fate, RecordedState};
 pub use disk::{Copies, Disk, Listing, Shards};
+pub use event::JournalEvent;
+pub(crate) use event::{describe_cost, describe_doubt};
 pub use file::{FORMAT, Flaw};
 pub use load::{Files, Loaded, load};
 pub use plan::{Cost, LOST_MS_MAX, Outcome, choose};

@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use jumpgate_commands::run::Outcome;
 use jumpgate_commands::source::{Found, Halt, Query};
@@ -19,10 +20,10 @@ use jumpgate_types::redis::{Delivery, TopicCount};
 use super::message::{NodeMessage, PeerMessage, PulseMessage};
 use super::{
     ControlCore, ControlEvent, ControlOutput, HostAction, Load, Path, ShardCore, ShardOutput, Submitted, Turn, TurnId,
-    View, event,
+    View,
 };
 use crate::journal::{Copies, Disk, Files, Journal, Shards};
-use crate::keep::{Folder, KeptData, KeptError};
+use crate::keep::{Folder, KeptData, KeptError, Offer, Reader, Writer};
 use crate::replica::KeptCopy;
 #[cfg(any(test, feature = "sim"))]
 use crate::replica::Replica;
@@ -368,7 +369,37 @@ impl Node {
         let offer = offer?;
         // Tell the shards that haven't heard of it.
         self.shard_ids().for_each(|shard| _ = self.shard(now, shard));
-        Some(event::end(now, unix_ms, &self.control, offer, &mut self.shards))
+        Some(self.write_kept_file(now, unix_ms, offer))
+    }
+
+    /// The bytes of a kept file with `offer` and the shards' copies.
+    fn write_kept_file(&mut self, now: Instant, unix_ms: u64, mut offer: Offer) -> Vec<u8> {
+        offer.copies = vec![None; offer.holders.len()];
+        for (partition, last) in self.shards.iter().flat_map(ShardCore::kept) {
+            offer.copies[partition.index()] = Some(last);
+        }
+        let options = self.control.options();
+        let writer = Writer::begin_at(self.control.view().level, Vec::new(), &options.cluster_name, &offer, unix_ms);
+        let written = writer.and_then(|mut writer| {
+            for partition in (0..offer.copies.len()).map(|number| PartitionId(number as u16)) {
+                if let Some(copy) = self.shards[ShardId::of(partition, options.shards).index()].take_kept(partition) {
+                    writer.copy(now, partition, &copy)?;
+                }
+            }
+            writer.end()
+        });
+        written.expect("memory takes what is written to it")
+    }
+
+    /// Gives the copies in a kept `file` to their shards, and returns the file's offer.
+    fn read_kept_file(&mut self, now: Instant, unix_ms: u64, file: &[u8]) -> Result<Offer, KeptError> {
+        let options = self.control.options();
+        let mut reader = Reader::begin(file, &options.cluster_name)?;
+        let elapsed = Duration::from_millis(unix_ms.saturating_sub(reader.unix_ms()));
+        while let Some((partition, copy)) = reader.next_copy(now, elapsed)? {
+            self.shards[ShardId::of(partition, options.shards).index()].give_kept(partition, copy);
+        }
+        Ok(reader.offer().clone())
     }
 
     /// Gives a process that has just started the `file` that it has kept.
@@ -376,7 +407,7 @@ impl Node {
     /// # Errors
     /// If the file can't be used.
     pub fn handle_kept(&mut self, now: Instant, unix_ms: u64, file: &[u8]) -> Result<(), KeptError> {
-        let found = event::begin(now, unix_ms, &self.control, file, &mut self.shards);
+        let found = self.read_kept_file(now, unix_ms, file);
         if found.is_err() {
             self.drop_given();
         }

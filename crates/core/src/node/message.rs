@@ -11,7 +11,8 @@ use jumpgate_types::base::{
 use super::Report;
 use super::RoomReport;
 use super::feed::{FeedBody, FeedMessage, Interest, Since, SincePart, TopicReport};
-use crate::control::{Announcement, GossipEntry, LeaseGrant, LeaseRequest};
+use crate::control::{GossipEntry, LeaseGrant, LeaseRequest};
+use crate::founding::Announcement;
 use crate::journal::JournalReport;
 pub use crate::placement::PartitionSet;
 use crate::store::Digest;

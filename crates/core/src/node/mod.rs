@@ -21,34 +21,38 @@
 //! | `message`, `message_bytes`, `long_messages` | what nodes tell each other; the encoding of frequent messages; those that take several frames |
 //! | `faults` | when the node last saw a fault, for the jobs that its gateway holds |
 //! | `view`, `load`, `event` | what the control core tells the shards ([`View`]), the shards tell it ([`Load`]), and both tell operators |
-//! | `journal_event` | what they tell operators about journals |
+//! | `control_output` | [`ControlOutput`]: what the control core asks its runtime to send, show or answer |
+//! | `datagrams` | the numbering of sent datagrams, and the refusal of replayed ones |
+//! | `releases` | which release each node runs |
 //! | `room` | how much room the process of each node has below its real limit |
 //!
 //! Sockets, threads and clocks are in the crate `jumpgate`, JSON and HTTP in `jumpgate_gateway`.
 
 mod assembly;
 mod control_core;
+mod control_output;
+mod datagrams;
 mod event;
 mod faults;
 mod feed;
 mod health;
-mod journal_event;
 mod load;
 mod long_messages;
 mod member;
 pub mod message;
 mod message_bytes;
+mod releases;
 mod room;
 mod shard;
 mod supervisor;
 mod view;
 
 pub use assembly::{Destination, Node, NodeOutput};
-pub use control_core::{ControlCore, ControlOutput, Ending, HostAction};
-pub use event::{ControlEvent, KeptEvent};
+pub use control_core::{ControlCore, Ending, HostAction};
+pub use control_output::ControlOutput;
+pub use event::ControlEvent;
 pub use health::adaptive_timeouts::{Cause, Need};
 pub use health::measurements::Report;
-pub use journal_event::JournalEvent;
 pub use load::{FillingLoad, Load, Shortage};
 pub use long_messages::LongMessage;
 #[cfg(any(test, feature = "sim"))]
@@ -56,3 +60,6 @@ pub use member::validation::ABOVE_LEVEL;
 pub use room::{Resident, RoomReport, Rooms};
 pub use shard::{COMMAND_TIME_MAX, HOLD_WORK_MAX, Path, ShardCore, ShardOutput, Submitted, Turn, TurnId};
 pub use view::{Clocks, View};
+
+pub use crate::founding::KeptEvent;
+pub use crate::journal::JournalEvent;

@@ -14,11 +14,10 @@ use jumpgate_types::base::{
 };
 use jumpgate_types::codec::Envelope;
 
-use super::event::is_settled;
 use super::faults::FaultWatch;
 use super::health::adaptive_timeouts::STOPPED_AFTER;
 use super::{Rooms, Shortage};
-use crate::control::{Roster, Settings};
+use crate::control::{Roster, Settings, is_settled};
 use crate::placement::{KeyPlaces, PlacementMap};
 
 /// How many election timeouts a node waits for a leader before it answers degraded reads. An election with a split

@@ -9,9 +9,20 @@ use super::{ControlState, NodeEntry};
 use crate::control::{Origin, Recovery, Restoration, Roster, Settings};
 
 impl ControlState {
+    pub(super) fn on_found_empty(
+        &mut self,
+        epoch: Epoch,
+        settings: Settings,
+        slots: SlotSet,
+        founders: &[NodeId],
+    ) -> bool {
+        let key_hash = if self.level >= Level::SECOND { KeyHash::Crc16 } else { KeyHash::Xxh3 };
+        self.found(epoch, settings, key_hash, slots, founders)
+    }
+
     /// Founds the cluster. `key_hash` never changes afterwards: another hash would look for keys in the wrong
     /// partitions.
-    pub(super) fn on_found(
+    pub(super) fn found(
         &mut self,
         epoch: Epoch,
         settings: Settings,
@@ -67,19 +78,19 @@ impl ControlState {
         self.origin.as_deref()
     }
 
-    pub(super) fn on_restore(&mut self, epoch: Epoch, restoration: &Restoration) -> bool {
+    pub(super) fn on_found_from_journal(&mut self, epoch: Epoch, restoration: &Restoration) -> bool {
         let Restoration { settings, slots, founders, in_sync, complete, found, key_hash, origin } = restoration;
         // An earlier level has no room for the origin in its snapshots.
-        let is_founded = self.level >= Level::FOURTH && self.on_found(epoch, *settings, *key_hash, *slots, founders);
+        let is_founded = self.level >= Level::FOURTH && self.found(epoch, *settings, *key_hash, *slots, founders);
         if is_founded {
             self.origin = Some(Box::new(origin.clone()));
         }
-        is_founded && self.on_resumed(epoch, in_sync, complete, found)
+        is_founded && self.take_over_copies(epoch, in_sync, complete, found)
     }
 
     /// Takes over the in-sync sets of the kept copies. Nodes without a copy, or with a shorter one, are filled. A shorter
     /// copy is in the reserve if it is complete.
-    pub(super) fn on_resumed(
+    pub(super) fn take_over_copies(
         &mut self,
         epoch: Epoch,
         in_sync: &[SlotSet],

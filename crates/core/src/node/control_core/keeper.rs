@@ -25,7 +25,7 @@ use jumpgate_types::base::{
 };
 
 use super::{ControlCore, ControlOutput, HostAction, Phase};
-use crate::control::Announcement;
+use crate::founding::Announcement;
 use crate::journal::{Fate, Files, Holdings, JournalReport};
 use crate::keep::{FileName, Folder, KeptData, Offer, Report};
 use crate::node::member::Member;
@@ -244,7 +244,7 @@ impl ControlCore {
     fn go_on_after_loading(&mut self, now: Instant) {
         if matches!(self.phase, Phase::Ended) && self.departure.is_none() {
             self.start_anew(now);
-            self.speaks_at = now;
+            self.tells_levels_at = now;
             self.advance(now);
         }
     }

@@ -24,77 +24,41 @@
 //!   incarnation.
 //! - A process without a cluster, or a learner, is in no quorum.
 
-pub(super) mod datagrams;
 mod departure;
 mod host;
 mod journal;
 mod keeper;
-pub(super) mod releases;
+mod releases;
 mod status;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use datagrams::{PulseOutbox, ReplayGuard};
 use departure::Departure;
 pub use host::{Ending, HostAction};
 use journal::JournalWatch;
 use jumpgate_types::api::{AdminAction, AdminReport, AdminRequest, Error};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{
-    ClusterId, Generation, InSyncChange, Incarnation, Instant, Level, NodeId, Options, Rng, Slot, SlotSet,
+    ClusterId, Generation, InSyncChange, Incarnation, Instant, Level, NodeId, Options, Rng, Slot,
 };
 use jumpgate_types::codec::datagram::{self, Datagram};
 use jumpgate_types::codec::{CodecError, Envelope, Keyring, NameHash};
 use keeper::Keeper;
-use releases::Releases;
 
+use super::datagrams::{PulseOutbox, ReplayGuard};
 use super::health::measurements::Measurements;
 use super::load::LoadWatch;
-use super::member::{ADMIN_REQUESTS_MAX, Member, PendingRequest, slot_of};
+use super::member::{ADMIN_REQUESTS_MAX, Member, PendingRequest, slots_of};
 use super::message::{ControlMessage, PulseMessage};
+use super::releases::Releases;
 use super::room::RoomWatch;
-use super::{ControlEvent, Load, Resident, Shortage, View};
-use crate::control::{
-    Announcement, Bootstrap, BootstrapOutput, ControlState, FillingReport, Fullness, GossipView, HeldBackReport,
-};
+use super::{ControlEvent, ControlOutput, Load, Resident, Shortage, View};
+use crate::control::{ControlState, FillingReport, Fullness, GossipView, HeldBackReport};
+use crate::founding::{Bootstrap, BootstrapOutput, found_without};
 use crate::keep::KeptData;
 use crate::placement::KeyPlaces;
 use crate::raft::Raft;
-
-/// The outputs of a control core.
-#[derive(Clone, Debug)]
-pub enum ControlOutput {
-    /// Send this to the slot's pulse address.
-    Datagram {
-        /// The receiver's slot.
-        to: Slot,
-        /// The whole datagram.
-        bytes: Vec<u8>,
-    },
-    /// Send this over the stream plane.
-    Stream {
-        /// The receiver.
-        to: NodeId,
-        /// The message.
-        message: ControlMessage,
-    },
-    /// The cluster changed.
-    View(Arc<View>),
-    /// This node may answer reads until then.
-    Lease(Instant),
-    /// A member was heard on the pulse plane after a silence. The caller should try to connect again.
-    Reachable(Slot),
-    /// An event for operators.
-    Event(ControlEvent),
-    /// The answer to an operator's request.
-    Admin {
-        /// The number that came with the request.
-        ticket: u64,
-        /// What was done or would be done, or the reason for a refusal.
-        result: Result<AdminReport, Error>,
-    },
-}
 
 /// The control core of one node.
 #[derive(Debug)]
@@ -113,7 +77,7 @@ pub struct ControlCore {
     departure: Option<Departure>,
     actions: VecDeque<HostAction>,
     /// When this node next tells the others about its program.
-    speaks_at: Instant,
+    tells_levels_at: Instant,
     /// It has reported that its program is too old for the cluster.
     is_too_old: bool,
     outputs: VecDeque<ControlOutput>,
@@ -165,7 +129,7 @@ impl ControlCore {
             journals: JournalWatch::default(),
             departure: None,
             actions: VecDeque::new(),
-            speaks_at: now,
+            tells_levels_at: now,
             is_too_old: false,
             outputs: VecDeque::from([ControlOutput::View(Arc::clone(&view))]),
             view,
@@ -193,7 +157,7 @@ impl ControlCore {
     /// As for [`datagram::decode`].
     pub fn decode(&self, bytes: &[u8]) -> Result<Datagram<Vec<PulseMessage>>, CodecError> {
         let datagram: Datagram<Vec<PulseMessage>> = datagram::decode(bytes, self.name, &self.pulses.keyring)?;
-        if datagram.payload.iter().any(|message| message.level() > self.options.speaks) {
+        if datagram.payload.iter().any(|message| message.level() > self.options.level_max) {
             return Err(CodecError::Malformed("it names a variant that does not exist"));
         }
         Ok(datagram)
@@ -328,7 +292,7 @@ impl ControlCore {
             Phase::Member(member) => member.poll_timeout(),
             Phase::Ended => Instant::FAR,
         };
-        own.min(self.speaks_at).min(self.departure.as_ref().map_or(Instant::FAR, Departure::looks_at))
+        own.min(self.tells_levels_at).min(self.departure.as_ref().map_or(Instant::FAR, Departure::looks_at))
     }
 
     /// The next output, until there is none.
@@ -530,7 +494,7 @@ impl ControlCore {
             (Phase::Member(member), PulseMessage::Announce(announcement)) if is_outside => {
                 let to_slot = envelope.to.incarnation == Incarnation::default();
                 member.handle_announcement(now, from, to_slot, announcement, &self.load, &mut self.pulses);
-                self.speak_to(ClusterId::NONE, from);
+                self.tell_levels(ClusterId::NONE, from);
             }
             (Phase::Member(_), PulseMessage::Room(report)) if !is_outside => {
                 if self.view.registered(from.slot) == Some(from) {
@@ -573,7 +537,7 @@ impl ControlCore {
                 self.start_anew(now);
             }
         }
-        self.maybe_speak(now);
+        self.maybe_tell_levels(now);
         let generation = self.member().map_or(Generation::ZERO, Member::generation);
         let outputs = &mut self.outputs;
         self.pulses.flush(self.me, generation, |to, bytes| outputs.push_back(ControlOutput::Datagram { to, bytes }));
@@ -753,7 +717,12 @@ impl FoundingRequests {
         ticket: u64,
         request: &AdminRequest,
     ) -> Option<ControlOutput> {
-        let result = match found_by_force(now, options, has_file, bootstrap, request) {
+        let planned = match &request.action {
+            AdminAction::InitForce { without } => slots_of(options, without)
+                .and_then(|missing| found_without(now, options, has_file, bootstrap, missing, request.dry_run)),
+            _ => Err(Error::NoQuorum("this process knows no cluster yet".to_owned())),
+        };
+        let result = match planned {
             Ok(report) if !request.dry_run && self.0.len() < ADMIN_REQUESTS_MAX => {
                 self.0.push(PendingRequest::founding(now, ticket, report));
                 return None;
@@ -779,55 +748,4 @@ impl FoundingRequests {
     pub(super) fn take(&mut self) -> Vec<PendingRequest> {
         std::mem::take(&mut self.0)
     }
-}
-
-/// Founds a cluster without the nodes that are gone for good. That gives up no kept data: only the first leader knows
-/// all files, and so what that would cost.
-fn found_by_force(
-    now: Instant,
-    options: &Options,
-    has_file: bool,
-    bootstrap: &mut Bootstrap,
-    request: &AdminRequest,
-) -> Result<AdminReport, Error> {
-    let AdminAction::InitForce { without } = &request.action else {
-        return Err(Error::NoQuorum("this process knows no cluster yet".to_owned()));
-    };
-    let names = |slots: SlotSet| slots.iter().map(|slot| options.name(slot).to_owned()).collect::<Vec<_>>().join(", ");
-    let mut missing = SlotSet::EMPTY;
-    for name in without {
-        missing.insert(slot_of(options, name)?);
-    }
-    let silent = bootstrap.silent(now);
-    let there = missing.difference(silent);
-    let left_out = match bootstrap.announcement() {
-        Announcement::Blank { without } | Announcement::Accepted { without, .. } => without.intersection(silent),
-        Announcement::Member { .. } => SlotSet::EMPTY,
-    };
-    let unnamed = silent.difference(missing).difference(left_out);
-    if missing.is_empty() {
-        return Err(Error::BadRequest("name the nodes that are gone for good".to_owned()));
-    } else if !there.is_empty() {
-        return Err(Error::Conflict(format!("{} can't be missing: this node has just heard it", names(there))));
-    } else if !unnamed.is_empty() {
-        return Err(Error::Conflict(format!("{} doesn't answer either: start it, or name it too", names(unnamed))));
-    }
-    if !request.dry_run {
-        bootstrap.force(now, missing.union(left_out));
-    }
-    let founders = names(SlotSet::first(options.slots).difference(missing).difference(left_out));
-    let missing = names(missing);
-    let mut steps = vec![match (has_file, options.keeps) {
-        (true, _) => format!("{founders} continue without {missing}, with the data that they have kept"),
-        (_, true) => {
-            format!("{founders} found a cluster without {missing}; it is empty unless one of them has kept data")
-        }
-        _ => format!("{founders} found a new and empty cluster without {missing}"),
-    }];
-    if options.keeps {
-        steps.push("if kept data is incomplete, they wait; run this again to see the cost and to accept it".to_owned());
-    }
-    steps.push(format!("if a cluster with data lives on {missing}, there are two clusters from then on"));
-    steps.push("a missing node joins empty when it is started".to_owned());
-    Ok(AdminReport { steps, recovered: None })
 }

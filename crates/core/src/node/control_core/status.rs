@@ -24,7 +24,7 @@ const STALLED_AFTER: Duration = Duration::from_millis(100);
 
 /// The number of partitions that one node holds, by role.
 #[derive(Clone, Copy, Default)]
-struct Held {
+struct NodePartitions {
     primaries: u32,
     in_sync: u32,
     learning: u32,
@@ -45,7 +45,7 @@ impl ControlCore {
         let view = self.view();
         let settings = view.settings;
         let leader = view.leader.map(|leader| leader.slot);
-        let held = self.holdings();
+        let held = self.partitions_by_node();
         let nodes: Vec<NodeStatus> =
             held.into_iter().enumerate().map(|(slot, held)| self.node_status(now, Slot(slot as u8), held)).collect();
         ClusterStatus {
@@ -124,9 +124,9 @@ impl ControlCore {
 
     /// The partitions on each node, by slot. They are counted in one pass: the table is long, and the pulse waits
     /// meanwhile.
-    fn holdings(&self) -> Vec<Held> {
-        let mut held = vec![Held::default(); self.options().slots];
-        let mut count = |slot: Slot, what: fn(&mut Held) -> &mut u32| {
+    fn partitions_by_node(&self) -> Vec<NodePartitions> {
+        let mut held = vec![NodePartitions::default(); self.options().slots];
+        let mut count = |slot: Slot, what: fn(&mut NodePartitions) -> &mut u32| {
             if let Some(held) = held.get_mut(slot.index()) {
                 *what(held) += 1;
             }
@@ -139,7 +139,7 @@ impl ControlCore {
         held
     }
 
-    fn node_status(&self, now: Instant, slot: Slot, held: Held) -> NodeStatus {
+    fn node_status(&self, now: Instant, slot: Slot, held: NodePartitions) -> NodeStatus {
         let options = self.options();
         let mut status = NodeStatus {
             name: options.name(slot).to_owned(),

@@ -1,6 +1,9 @@
 //! A process in a cluster: its Raft, the state that the log has produced, and its leases.
 
+mod founding;
+mod handover;
 mod operators;
+mod recorded;
 mod recovery;
 mod restarts;
 mod stopping;
@@ -9,29 +12,31 @@ pub(super) mod validation;
 use std::sync::Arc;
 use std::time::Duration;
 
+use founding::FounderState;
+use handover::Handover;
 use jumpgate_types::base::{
     Blob, ClusterId, Epoch, Generation, InSyncChange, Incarnation, Instant, LogIndex, NodeId, Options, Rng, Slot,
     SlotSet, Term,
 };
 use jumpgate_types::codec;
-pub(super) use operators::{ADMIN_REQUESTS_MAX, PendingRequest, slot_of};
+pub(super) use operators::{ADMIN_REQUESTS_MAX, PendingRequest, slots_of};
 use recovery::Recovering;
 use restarts::Restarts;
-use stopping::{Handover, KeptReporter};
 use validation::validate;
 
-use super::control_core::datagrams::PulseOutbox;
-use super::control_core::releases::Releases;
+use super::datagrams::PulseOutbox;
 use super::health::adaptive_timeouts::Cause;
 use super::health::measurements::Measurements;
 use super::load::{LoadWatch, kib};
 use super::message::{ControlMessage, PulseMessage};
+use super::releases::Releases;
 use super::supervisor::Supervisor;
-use super::{ControlEvent, ControlOutput, KeptEvent, Shortage};
+use super::{ControlEvent, ControlOutput, Shortage};
 use crate::control::{
-    Announcement, Command, ControlState, Fullness, FullnessReport, GOSSIP_EVERY, GossipEntry, GossipView,
-    HeldBackReport, LeaseGrant, LeaseGranter, LeaseHolder, NodeKind,
+    Command, ControlState, Fullness, FullnessReport, GOSSIP_EVERY, GossipEntry, GossipView, HeldBackReport, LeaseGrant,
+    LeaseGranter, LeaseHolder, NodeKind,
 };
+use crate::founding::{Announcement, KeptEvent};
 use crate::raft::PulseMessage::{PreVote, Vote};
 use crate::raft::{self, Entry, LogPosition, Membership, Payload, Raft, RaftOptions, RaftRole, Snapshot};
 
@@ -84,7 +89,7 @@ pub(super) struct Member {
     is_removed: bool,
     recovering: Recovering,
     restarts: Restarts,
-    keeping: KeptReporter,
+    founder: FounderState,
     /// It was called into this generation from the one before, and still has its data.
     holds_from_before: bool,
     supervise_at: Instant,
@@ -159,7 +164,7 @@ impl Member {
             is_removed: false,
             recovering: Recovering::default(),
             restarts: Restarts::default(),
-            keeping: KeptReporter::default(),
+            founder: FounderState::default(),
             holds_from_before: false,
             supervise_at: now,
             call_at: now + CALLS_AFTER,
@@ -310,7 +315,7 @@ impl Member {
     ) -> Result<(), &'static str> {
         match message {
             ControlMessage::Raft(message) => {
-                validate(&message, options.speaks)?;
+                validate(&message, options.level_max)?;
                 self.raft.handle_stream(now, from, message);
             }
             ControlMessage::Proposals(changes) => self.note_proposals(now, changes),
@@ -322,9 +327,9 @@ impl Member {
             }
             ControlMessage::ConfirmRecovery { number } => self.confirm_recovery(now, from, number, out),
             ControlMessage::NotRecovered { why } => self.handle_not_recovered(why, out),
-            ControlMessage::Kept(data) => self.supervisor.handle_kept(from, data.into(), None),
-            ControlMessage::KeptReport(report) => self.supervisor.handle_kept(from, report, None),
-            ControlMessage::JournalReport(reports) => self.supervisor.handle_kept(from, reports.0, Some(reports.1)),
+            ControlMessage::Kept(data) => self.supervisor.handle_report(from, data.into(), None),
+            ControlMessage::KeptReport(report) => self.supervisor.handle_report(from, report, None),
+            ControlMessage::JournalReport(reports) => self.supervisor.handle_report(from, reports.0, Some(reports.1)),
             // The control core answers these.
             ControlMessage::AskJournal { .. } | ControlMessage::JournalNote(_) => {}
             ControlMessage::FoundingWaits { slots, why } => self.handle_founding_waits(from, slots, why),
@@ -357,7 +362,8 @@ impl Member {
 
     pub(super) fn poll_timeout(&self) -> Instant {
         let own = self.gossip_at.min(self.reborn_at).min(self.handover_deadline()).min(self.requests_deadline());
-        let own = own.min(self.measurements.poll_timeout()).min(self.stopping_deadline()).min(self.recovering.acts_at);
+        let own =
+            own.min(self.measurements.poll_timeout()).min(self.stopping_deadline()).min(self.recovering.begins_at);
         let supervise_at = if self.is_leader() { self.supervise_at } else { Instant::FAR };
         self.raft.poll_timeout().min(own).min(supervise_at)
     }
@@ -406,7 +412,7 @@ impl Member {
 
     /// Makes the decisions that follow from the applied state.
     fn decide(&mut self, now: Instant, options: &Options, out: &mut Vec<ControlOutput>) {
-        self.tell_kept(now, options, out);
+        self.report_files(now, options, out);
         if self.is_leader() && now >= self.supervise_at {
             self.supervise_at = now + self.raft.timing().heartbeat / 2;
             self.supervisor.supervise(now, &mut self.raft, &self.state, &self.granter, &self.measurements, options);

@@ -370,8 +370,13 @@ pub(super) fn report(steps: impl IntoIterator<Item = String>) -> AdminReport {
     AdminReport { steps: steps.into_iter().collect(), recovered: None }
 }
 
+/// The slots of the configured nodes `names`.
+pub(in crate::node) fn slots_of(options: &Options, names: &[String]) -> Result<SlotSet, Error> {
+    names.iter().map(|name| slot_of(options, name)).collect()
+}
+
 /// The slot of the configured node `name`.
-pub(in crate::node) fn slot_of(options: &Options, name: &str) -> Result<Slot, Error> {
+fn slot_of(options: &Options, name: &str) -> Result<Slot, Error> {
     let position = options.names.iter().position(|known| known == name);
     position.map(|slot| Slot(slot as u8)).ok_or_else(|| {
         Error::BadRequest(format!("no node is called {name}; configured are {}", options.names.join(", ")))
@@ -390,7 +395,7 @@ impl Member {
     fn begin_next_level(&mut self, now: Instant, options: &Options, dry_run: bool) -> Begun {
         self.require_leadership(options)?;
         let level = self.state.level();
-        let own = SupportedLevels::new(options.speaks, level);
+        let own = SupportedLevels::new(options.level_max, level);
         let (releases, me) = (&self.supervisor.releases, self.me);
         let levels = |node: NodeId| if node == me { own } else { releases.of(node) };
         let upgrade = Upgrade::of(&self.state, |node| levels(node).newest);
@@ -414,7 +419,7 @@ impl Member {
                 upgrade.to
             )));
         }
-        if !self.supervisor.all_speak(&self.raft, options, upgrade.to) {
+        if !self.supervisor.all_know_level(&self.raft, options, upgrade.to) {
             let why = format!("a node that has just joined doesn't speak level {}: see `jumpgate status`", upgrade.to);
             return Err(Error::Conflict(why));
         }

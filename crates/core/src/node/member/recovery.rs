@@ -48,12 +48,12 @@ pub(super) struct Recovering {
     /// The node that was asked whether its operator still waits, with the number and time of the question.
     confirming: Option<(NodeId, u64, Instant)>,
     /// When this node acts on its own operator's request.
-    pub(super) acts_at: Instant,
+    pub(super) begins_at: Instant,
 }
 
 impl Default for Recovering {
     fn default() -> Self {
-        Self { leader_heard_at: None, leased_at: None, confirming: None, acts_at: Instant::FAR }
+        Self { leader_heard_at: None, leased_at: None, confirming: None, begins_at: Instant::FAR }
     }
 }
 
@@ -131,12 +131,12 @@ impl Member {
                     ago(now, at, options)
                 )
             }));
-            after.doubt_recovery();
+            after.count_none_as_clean();
         } else if last > LogPosition::new(self.raft.last_index(), self.raft.last_term()) {
             steps.push(format!(
                 "the log of {me} is shorter, so its plan counts no partition as CLEAN; {best_name} counts again"
             ));
-            after.doubt_recovery();
+            after.count_none_as_clean();
         } else {
             steps.push(format!(
                 "no majority was possible without the survivors, so {dead} decided nothing that they don't know"
@@ -151,7 +151,7 @@ impl Member {
         steps.extend(self.warn_of_journals(now, &alive, options));
         let mut report = report(steps);
         if dry_run {
-            report.recovered = after.recovery().map(recovered);
+            report.recovered = after.recovery().map(Recovered::from);
             return Ok((report, None));
         }
         self.listen_before_recovery(now);
@@ -202,15 +202,15 @@ impl Member {
     }
 
     fn listen_before_recovery(&mut self, now: Instant) {
-        self.recovering.acts_at = now + LISTENS_FOR.max(self.raft.timing().campaigns_within());
+        self.recovering.begins_at = now + LISTENS_FOR.max(self.raft.timing().campaigns_within());
     }
 
     /// Begins the recovery that an operator waits for, unless a majority was heard meanwhile.
     pub(super) fn maybe_recover(&mut self, now: Instant, options: &Options, out: &mut Vec<ControlOutput>) {
-        if now < self.recovering.acts_at {
+        if now < self.recovering.begins_at {
             return;
         }
-        self.recovering.acts_at = Instant::FAR;
+        self.recovering.begins_at = Instant::FAR;
         if !self.requests.iter().any(PendingRequest::awaits_recovery) {
             return;
         }
@@ -335,7 +335,7 @@ impl Member {
 
     /// The partitions, as the last recovery found them.
     pub(super) fn recovered(&self) -> Option<Recovered> {
-        self.state.recovery().map(recovered)
+        self.state.recovery().map(Recovered::from)
     }
 
     /// Does what an operator has asked for, and reports it.
@@ -365,7 +365,7 @@ impl Member {
         let begins_at = LogIndex(last.0 + Epoch::RECOVERY_GAP);
         self.state.recover(begins_at, survivors.to_vec());
         if !self.have_every_entry(survivors) {
-            self.state.doubt_recovery();
+            self.state.count_none_as_clean();
         }
         let mut bytes = Vec::new();
         codec::encode_into(&self.state, &mut bytes).expect("the control state encodes");
@@ -390,9 +390,4 @@ fn ago(now: Instant, at: Instant, options: &Options) -> String {
     let seconds = (options.unix_micros_at_zero + at.0 / 1000) / 1_000_000;
     let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
     format!("{} s ago, at {hour:02}:{minute:02}:{second:02} UTC", now.since(at).as_millis().div_ceil(1000))
-}
-
-fn recovered(recovery: &Recovery) -> Recovered {
-    let numbers = |partitions: &[PartitionId]| partitions.iter().map(|partition| partition.0).collect();
-    Recovered { clean: recovery.clean, lossy: numbers(&recovery.lossy), lost: numbers(&recovery.lost) }
 }

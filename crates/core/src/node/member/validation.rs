@@ -17,31 +17,31 @@ use crate::raft::{Entry, Payload, Snapshot, StreamMessage};
 #[cfg_attr(not(feature = "sim"), allow(unreachable_pub, reason = "it is exported for the simulator"))]
 pub const ABOVE_LEVEL: &str = "above_level";
 
-/// Checks whether Raft may get `message`. This program knows the levels up to `speaks`.
+/// Checks whether Raft may get `message`. This program knows the levels up to `level_max`.
 ///
 /// # Errors
 /// The reason for the refusal, as metrics name it.
-pub(crate) fn validate(message: &StreamMessage, speaks: Level) -> Result<(), &'static str> {
+pub(crate) fn validate(message: &StreamMessage, level_max: Level) -> Result<(), &'static str> {
     match message {
-        StreamMessage::Append { entries, .. } => entries.iter().try_for_each(|entry| validate_entry(entry, speaks)),
-        StreamMessage::InstallSnapshot { snapshot, .. } => validate_snapshot(snapshot, speaks),
+        StreamMessage::Append { entries, .. } => entries.iter().try_for_each(|entry| validate_entry(entry, level_max)),
+        StreamMessage::InstallSnapshot { snapshot, .. } => validate_snapshot(snapshot, level_max),
         _ => Ok(()),
     }
 }
 
-fn validate_entry(entry: &Entry, speaks: Level) -> Result<(), &'static str> {
+fn validate_entry(entry: &Entry, level_max: Level) -> Result<(), &'static str> {
     // Raft checks its own payloads.
     let Payload::Command(bytes) = &entry.payload else { return Ok(()) };
     match codec::decode::<Command>(bytes) {
-        Ok(command) if command.level() > speaks => Err(ABOVE_LEVEL),
+        Ok(command) if command.level() > level_max => Err(ABOVE_LEVEL),
         Ok(command) if command.is_sound() => Ok(()),
         _ => Err("unsound_entry"),
     }
 }
 
-fn validate_snapshot(snapshot: &Snapshot, speaks: Level) -> Result<(), &'static str> {
+fn validate_snapshot(snapshot: &Snapshot, level_max: Level) -> Result<(), &'static str> {
     match codec::decode::<ControlState>(&snapshot.state) {
-        Ok(state) if state.level() > speaks => Err(ABOVE_LEVEL),
+        Ok(state) if state.level() > level_max => Err(ABOVE_LEVEL),
         Ok(state) if state.is_sound(snapshot.index) => Ok(()),
         _ => Err("unsound_snapshot"),
     }

@@ -29,7 +29,7 @@ use crate::raft::{Membership, Raft};
 /// Further failures don't lengthen the wait.
 const FALLS_MAX: u8 = 30;
 /// Nodes for which the status says why they are kept out.
-const HELD_MAX: usize = 8;
+const HELD_BACK_MAX: usize = 8;
 
 /// How often each node has failed lately.
 #[derive(Debug, Default)]
@@ -161,7 +161,7 @@ impl Supervisor {
             let word = HeldBackReport { slot: node.slot, falls, for_ms, late_percent };
             (until.is_some() || late_percent.is_some()).then_some(word)
         });
-        held.take(HELD_MAX).collect()
+        held.take(HELD_BACK_MAX).collect()
     }
 }
 

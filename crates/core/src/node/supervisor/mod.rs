@@ -21,6 +21,7 @@
 
 mod admission;
 mod departures;
+mod stopping;
 mod upgrade;
 mod votes;
 
@@ -29,7 +30,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admission::{FailureHistory, ReplacedProcesses, SecondProcesses};
-use departures::KeptReports;
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{
     Blob, Epoch, InSyncChange, Instant, Level, LogIndex, NodeId, Options, PartitionId, Slot, SlotSet, Term,
@@ -38,11 +38,14 @@ use jumpgate_types::codec;
 pub(super) use upgrade::Upgrade;
 
 use super::ControlEvent;
-use super::control_core::releases::Releases;
 use super::health::measurements::Measurements;
 use super::health::streams::Streams;
 use super::health::{Evidence, Tolerated, acked_lately};
+use super::releases::Releases;
 use crate::control::{Command, ControlState, LeaseGranter};
+use crate::founding::{Decision, FirstLeader, Founder, Founders};
+use crate::journal::JournalReport;
+use crate::keep::Report;
 use crate::raft::Raft;
 
 /// Changes of in-sync sets in one entry. A returning node causes one for most partitions.
@@ -76,7 +79,7 @@ pub(super) struct Supervisor {
     former_read_until: BTreeMap<(Slot, Epoch), Instant>,
     /// Nodes that said that they were told to stop.
     stopping: BTreeSet<NodeId>,
-    keeping: KeptReports,
+    pub(super) first_leader: FirstLeader,
     /// The programs of all nodes.
     pub(super) releases: Arc<Releases>,
     leadership: Option<Leadership>,
@@ -245,7 +248,7 @@ impl Supervisor {
             self.former_read_until.clear();
             // The nodes tell the next leader again.
             self.stopping.clear();
-            self.keeping = KeptReports::default();
+            self.first_leader = FirstLeader::default();
         } else if self.leadership.as_ref().is_none_or(|leadership| leadership.term != raft.term()) {
             self.leadership = Some(Leadership {
                 term: raft.term(),
@@ -305,20 +308,55 @@ impl Supervisor {
         self.remove_drained(now, raft, state, options);
     }
 
-    /// Proposes the first command of a cluster. It names all founders.
+    /// Takes a founder's report about its files. Only a leader keeps it.
+    pub(super) fn handle_report(&mut self, from: NodeId, kept: Report, journal: Option<JournalReport>) {
+        if self.leadership.is_some() {
+            self.first_leader.handle_report(from, kept, journal);
+        }
+    }
+
+    /// The voters as this leader sees them, for the decisions of a founding.
+    pub(super) fn founders(&self, now: Instant, raft: &Raft, options: &Options) -> Founders {
+        let founder = |&node: &NodeId| {
+            let is_me = node == options.me;
+            let announced = self.releases.said_by(node).map(|levels| levels.newest);
+            Founder {
+                node,
+                answers: is_me || raft.peer_acked_at(node).is_some_and(|acked| now.since(acked) < raft.timing().down),
+                is_stopping: self.is_stopping(node),
+                level_max: if is_me { Some(options.level_max) } else { announced },
+            }
+        };
+        Founders {
+            voters: raft.membership().voters.iter().map(founder).collect(),
+            led_for: self.leadership.as_ref().map_or(Duration::MAX, |leadership| now.since(leadership.began_at)),
+        }
+    }
+
+    /// Proposes the command that founds the cluster, once [`FirstLeader::decide`] allows that.
     fn maybe_found(&mut self, now: Instant, raft: &mut Raft, state: &ControlState, options: &Options) {
         let Some(leadership) = &self.leadership else { return };
         if state.settings().is_some() || leadership.founding.is_some_and(|index| state.applied() < index) {
             return;
         }
-        let founders: Vec<NodeId> = raft.membership().voters.iter().copied().collect();
-        let Some(level) = self.founding_level(now, &founders, options) else { return };
-        let Some((level, first)) = self.first_command(now, raft, state, founders, level, options) else { return };
-        // Raise the level first. If this leader dies in between, the next one founds at the same level.
-        if level > state.level() && self.raise_level(now, raft, level).is_none() {
+        let founders = self.founders(now, raft, options);
+        let Some(common) = founders.common_level(options) else { return };
+        let is_first_level = state.level() == Level::FIRST && leadership.raised_to.is_none();
+        let has_files = !self.first_leader.with_files(&founders).is_empty();
+        // Level 2 keeps release 0.1.0 out. As the next leader, it would ignore the files and found an empty cluster.
+        if is_first_level && has_files && self.all_know_level(raft, options, Level::SECOND) {
+            self.raise_level(now, raft, Level::SECOND);
+        }
+        let raised_to = self.leadership.as_ref().and_then(|leadership| leadership.raised_to);
+        let (level, command) = match self.first_leader.decide(now, &founders, common, raised_to, options) {
+            Decision::Wait { news } => return self.events.extend(news.map(ControlEvent::Kept)),
+            Decision::Propose { level, command } => (level, command),
+        };
+        // Raise the level first. If this leader dies between the two entries, the next leader founds at the same level.
+        if level.is_some_and(|level| level > state.level() && self.raise_level(now, raft, level).is_none()) {
             return;
         }
-        let founding = propose(now, raft, &first);
+        let founding = propose(now, raft, &command);
         if let Some(leadership) = &mut self.leadership {
             leadership.founding = founding;
         }
@@ -357,8 +395,8 @@ impl Supervisor {
         let candidates = others().map(|(node, _)| node).chain(own);
         let witnesses: SlotSet =
             candidates.filter(|node| evidence.is_witness(*node, me)).map(|node| node.slot).collect();
-        let may_go = |node: &NodeId| departures::may_go(raft, state, *node, witnesses, acked_lately);
-        let leaving = departures::next_to_go(stopping, &leadership.node_states, may_go);
+        let may_go = |node: &NodeId| stopping::may_go(raft, state, *node, witnesses, acked_lately);
+        let leaving = stopping::next_to_go(stopping, &leadership.node_states, may_go);
         for (node, is_up) in others() {
             let heard_at = leadership.heard_at(node, raft);
             let tolerated = Tolerated {

@@ -16,8 +16,6 @@ use crate::control::{Command, ControlState};
 use crate::node::ControlEvent;
 use crate::raft::Raft;
 
-/// How long the first leader waits for founders that haven't named their levels. Release 0.1.0 never does.
-const FOUNDERS_AWAITED_FOR: Duration = Duration::from_millis(500);
 /// A process names its levels with its announcements. After this time without them it is taken for release 0.1.0.
 const LEVELS_AWAITED_FOR: Duration = Duration::from_secs(1);
 
@@ -31,10 +29,10 @@ pub(in crate::node) struct Upgrade {
 }
 
 impl Upgrade {
-    /// The next level for `state`. `speaks` returns the highest level that a node knows.
-    pub(in crate::node) fn of(state: &ControlState, speaks: impl Fn(NodeId) -> Level) -> Self {
+    /// The next level for `state`. `level_max` returns the highest level that a node knows.
+    pub(in crate::node) fn of(state: &ControlState, level_max: impl Fn(NodeId) -> Level) -> Self {
         let slots: Vec<(Slot, Option<Level>)> =
-            state.roster().slots.iter().map(|slot| (slot, state.node(slot).node.map(&speaks))).collect();
+            state.roster().slots.iter().map(|slot| (slot, state.node(slot).node.map(&level_max))).collect();
         let to = slots.iter().filter_map(|(_, level)| *level).max().unwrap_or_default().max(state.level());
         let behind = slots.into_iter().filter(|(_, level)| *level < Some(to)).map(|(slot, _)| slot).collect();
         Self { to, behind }
@@ -47,17 +45,6 @@ impl Upgrade {
 }
 
 impl Supervisor {
-    /// The level for founding a cluster; `None` while some founder's levels are unknown.
-    pub(super) fn founding_level(&self, now: Instant, founders: &[NodeId], options: &Options) -> Option<Level> {
-        let others = || founders.iter().copied().filter(|node| *node != options.me);
-        let is_patient =
-            self.leadership.as_ref().is_some_and(|leadership| now.since(leadership.began_at) < FOUNDERS_AWAITED_FOR);
-        if options.speaks > Level::FIRST && is_patient && others().any(|node| self.releases.said_by(node).is_none()) {
-            return None;
-        }
-        Some(self.releases.common(others()).unwrap_or(options.speaks).min(options.speaks))
-    }
-
     /// Proposes to raise the level to `to`, which every node must know. Returns the entry's index, or `None` if the log
     /// accepts nothing now.
     pub(in crate::node) fn raise_level(&mut self, now: Instant, raft: &mut Raft, to: Level) -> Option<LogIndex> {
@@ -69,9 +56,9 @@ impl Supervisor {
 
     /// Whether all members of the Raft group know `level`, learners included. Each of them gets the entry that raises
     /// it.
-    pub(in crate::node) fn all_speak(&self, raft: &Raft, options: &Options, level: Level) -> bool {
+    pub(in crate::node) fn all_know_level(&self, raft: &Raft, options: &Options, level: Level) -> bool {
         let others = raft.membership().all_members().into_iter().filter(|node| *node != options.me);
-        options.speaks >= level && self.releases.common(others).is_none_or(|common| common >= level)
+        options.level_max >= level && self.releases.common(others).is_none_or(|common| common >= level)
     }
 
     /// Whether `node`, which announces itself, doesn't know the cluster's level, or one that is being decided.
@@ -104,7 +91,7 @@ impl Supervisor {
         }
         let Some(leadership) = &mut self.leadership else { return };
         let (releases, me) = (&self.releases, options.me);
-        let upgrade = Upgrade::of(state, |node| if node == me { options.speaks } else { releases.of(node).newest });
+        let upgrade = Upgrade::of(state, |node| if node == me { options.level_max } else { releases.of(node).newest });
         let is_founded = state.settings().is_some();
         if is_founded && upgrade.is_ready(state) && leadership.ready_for.replace(upgrade.to) != Some(upgrade.to) {
             self.events.push(ControlEvent::UpgradeReady { to: upgrade.to });

@@ -39,9 +39,9 @@ fn lead(world: &mut World, name: &str) {
 }
 
 /// Ends the process of `slot` and starts one of another release.
-fn replace(world: &mut World, slot: Slot, speaks: Level) {
+fn replace(world: &mut World, slot: Slot, level_max: Level) {
     world.kill(slot);
-    world.install(slot, speaks);
+    world.install(slot, level_max);
     world.start(slot);
 }
 
@@ -90,14 +90,14 @@ fn an_upgrade_goes_node_by_node_back_and_forth_and_ends_when_all_nodes_know_the_
 
 fn upgrade_back_and_forth(earlier: Level, release: &str) {
     let mut world = world([earlier; NODES], 1);
-    for (round, speaks) in [Level::NEWEST, earlier, Level::NEWEST].into_iter().enumerate() {
+    for (round, level_max) in [Level::NEWEST, earlier, Level::NEWEST].into_iter().enumerate() {
         for slot in (0..NODES as u8).map(Slot) {
-            if slot == Slot(2) && speaks == Level::NEWEST {
+            if slot == Slot(2) && level_max == Level::NEWEST {
                 lead(&mut world, "n1");
                 let refused = finish(&mut world, false).expect_err("n3 is behind");
                 assert!(refused.to_string().contains(&format!("n3 runs {release}")), "{refused}");
             }
-            replace(&mut world, slot, speaks);
+            replace(&mut world, slot, level_max);
             assert!(world.run_until(PATIENCE, is_whole), "{slot} did not come back: {:?}", world.complaints());
             write(&mut world, slot, &format!("{round} {slot}"));
             assert_eq!(levels(&world), [earlier; NODES], "no operator has finished the upgrade");

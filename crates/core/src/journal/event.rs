@@ -69,7 +69,7 @@ fn time_of_day(unix_ms: u64) -> String {
 }
 
 /// What a founding from journals would cost, by partitions and by databases.
-pub(super) fn describe_cost(cost: &Cost, found: &Recovery) -> String {
+pub(crate) fn describe_cost(cost: &Cost, found: &Recovery) -> String {
     let until = |unix_ms: Option<u64>| {
         unix_ms.map_or("of unknown age".to_owned(), |it| format!("complete up to {}", time_of_day(it)))
     };
@@ -100,7 +100,7 @@ fn describe_keys(partitions: &[PartitionId], count: usize) -> String {
 }
 
 /// Why journals aren't enough, as the beginning of a sentence. `names` gives the names of the first `slots` slots.
-pub(super) fn describe_doubt(
+pub(crate) fn describe_doubt(
     missing: SlotSet,
     others: SlotSet,
     is_certain: bool,

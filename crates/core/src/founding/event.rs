@@ -1,0 +1,232 @@
+//! What operators are told about a founding: with which data the cluster begins, or what it waits for and what they can do.
+
+use std::fmt;
+use std::time::Duration;
+
+use jumpgate_types::base::{Options, SlotSet};
+
+use crate::control::Recovery;
+use crate::journal::{Cost, describe_cost, describe_doubt};
+
+/// An event about kept data.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum KeptEvent {
+    /// There is none: the cluster is new and empty.
+    Nothing,
+    /// The cluster continues with it.
+    Resumed(Recovery),
+    /// Acknowledged writes may be missing. The cluster isn't founded until the missing files come, or an operator gives
+    /// them up.
+    Incomplete {
+        /// The nodes whose data is missing.
+        missing: SlotSet,
+        /// Whether a majority of the last voters has offered its state.
+        is_certain: bool,
+        /// What would be found of the partitions without it.
+        found: Recovery,
+    },
+    /// These founders don't say whether they have kept data, or don't answer. The cluster isn't founded until they do.
+    Unheard(SlotSet),
+    /// These nodes run a release that can't continue with kept data, so the cluster isn't founded.
+    TooOld(SlotSet),
+    /// This node has taken its kept data back, or the cluster continues without it. The file must never count again.
+    OutOfUse,
+    /// Another cluster has run beside or after the one whose files would count. An operator has to choose.
+    Superseded {
+        /// The nodes whose data is missing.
+        missing: SlotSet,
+        /// The nodes with files of other clusters.
+        others: SlotSet,
+        /// What would be found of the partitions.
+        found: Recovery,
+    },
+    /// This node has kept data, and these nodes don't answer. The cluster isn't founded until they do.
+    Absent(SlotSet),
+    /// This node has kept data, and these nodes still belong to a cluster that doesn't let it in.
+    StillRunning(SlotSet),
+    /// This founder has no leader, because these other founders are silent.
+    FoundersSilent(SlotSet),
+    /// This node's cluster has lost its majority, and these nodes have restarted with the files of another one.
+    FilesOutside(SlotSet),
+    /// This node continues with a file that was written this long before its start.
+    Continued(Duration),
+    /// The journals may lack more than the last seconds. The cluster isn't founded until an operator agrees.
+    JournalsIncomplete {
+        /// The nodes whose files are missing.
+        missing: SlotSet,
+        /// The nodes with files of other clusters.
+        others: SlotSet,
+        /// Whether the journals show when the cluster ended.
+        is_certain: bool,
+        /// What would be found of the partitions.
+        found: Recovery,
+        /// How old they are.
+        cost: Cost,
+    },
+    /// This node's cluster has lost its majority, and no process answers in these slots.
+    MajoritySilent(SlotSet),
+}
+
+impl KeptEvent {
+    /// Whether an operator should look at it.
+    #[must_use]
+    pub fn is_warning(&self) -> bool {
+        match self {
+            Self::Resumed(found) => !(found.lossy.is_empty() && found.lost.is_empty()),
+            Self::Incomplete { .. } | Self::Superseded { .. } | Self::FoundersSilent(_) | Self::FilesOutside(_) => true,
+            Self::TooOld(_) | Self::Unheard(_) | Self::Absent(_) | Self::StillRunning(_) => true,
+            Self::JournalsIncomplete { .. } | Self::MajoritySilent(_) => true,
+            Self::Nothing | Self::OutOfUse | Self::Continued(_) => false,
+        }
+    }
+
+    /// The nodes that the founding waits for.
+    #[must_use]
+    pub const fn awaited(&self) -> SlotSet {
+        match self {
+            Self::Incomplete { missing, .. } | Self::Superseded { missing, .. } => *missing,
+            Self::TooOld(slots) | Self::Unheard(slots) | Self::Absent(slots) | Self::StillRunning(slots) => *slots,
+            Self::FoundersSilent(slots) | Self::FilesOutside(slots) | Self::MajoritySilent(slots) => *slots,
+            Self::JournalsIncomplete { missing, .. } => *missing,
+            Self::Nothing | Self::Resumed(_) | Self::OutOfUse | Self::Continued(_) => SlotSet::EMPTY,
+        }
+    }
+
+    /// The event as text.
+    #[must_use]
+    pub fn describe(&self, options: &Options) -> String {
+        let names = |slots: &SlotSet| configured_names(*slots, options);
+        match self {
+            Self::Nothing => "the cluster is new and empty".to_owned(),
+            Self::Resumed(found) => {
+                format!("the cluster continues with the data that its nodes have kept: {}", Counts(found))
+            }
+            Self::Incomplete { missing, is_certain, found } => {
+                describe_incomplete(*missing, *is_certain, found, options)
+            }
+            Self::Superseded { missing, others, found } => {
+                let why = match others.is_empty() {
+                    true => "the cluster has run since it was written, so newer writes may be missing".to_owned(),
+                    false => format!("that of {} is from another run of the cluster", names(others)),
+                };
+                let command = command_without(*missing, options);
+                format!(
+                    "nodes have kept data, and {why}. With the best of it: {}. To go on with that: {command}",
+                    Counts(found)
+                )
+            }
+            Self::Absent(slots) => format!(
+                "this node has kept data, and waits for {names}. Start them, or go on without them: jumpgate init --force \
+                 --without {names}",
+                names = names(slots)
+            ),
+            Self::StillRunning(_) if options.journal_queue_bytes.is_some() => self.describe_journals(options),
+            Self::StillRunning(slots) => format!(
+                "this node has kept data, and {} still belongs to a cluster that doesn't let it in. If that cluster has lost \
+                 its majority, stop these nodes too, and start them again",
+                names(slots)
+            ),
+            Self::Continued(age) => format!(
+                "this node continues with data that is {} old. If the cluster has run without its kept files since, the \
+                 writes of that time are missing",
+                humantime::format_duration(Duration::from_secs(age.as_secs()))
+            ),
+            Self::FilesOutside(slots) => format!(
+                "{} restarted with kept files, which unsafe-recover would set aside. To be able to go on with them, stop \
+                 the other nodes too, and start them again",
+                names(slots)
+            ),
+            Self::FoundersSilent(slots) => format!(
+                "the cluster isn't founded yet, and has no leader. Start {}, or restart this node to be able to go on \
+                 without them",
+                names(slots)
+            ),
+            Self::Unheard(slots) => format!(
+                "the cluster isn't founded yet: its nodes may have kept data, and it waits for {names}. Start them, let their \
+                 streams through, or give their data up: jumpgate init --force --without {names}",
+                names = names(slots)
+            ),
+            Self::TooOld(slots) => format!(
+                "nodes have kept data, and {} runs a release that can't continue with it: start it with the release of the others",
+                names(slots)
+            ),
+            Self::OutOfUse => "this node's kept file won't be used again".to_owned(),
+            Self::JournalsIncomplete { .. } | Self::MajoritySilent(_) => self.describe_journals(options),
+        }
+    }
+
+    fn describe_journals(&self, options: &Options) -> String {
+        let names = |slots: SlotSet| configured_names(slots, options);
+        match self {
+            Self::JournalsIncomplete { missing, others, is_certain, found, cost } => format!(
+                "nodes have journals, but {}. With what there is, {}. To go on with that: {}",
+                describe_doubt(*missing, *others, *is_certain, options.slots, names),
+                describe_cost(cost, found),
+                command_without(*missing, options)
+            ),
+            Self::MajoritySilent(slots) => format!(
+                "the cluster has no majority, and waits for {}, which may still lead elsewhere. Once a process runs for every \
+                 node, it goes on by itself with memory and journals. If they are gone for good, restart the surviving nodes, \
+                 and run: {}",
+                names(*slots),
+                command_without(*slots, options)
+            ),
+            Self::StillRunning(slots) => format!(
+                "this node has a journal, and {} still belongs to a cluster that doesn't let it in. If that cluster has lost \
+                 its majority, it goes on once a process runs for every node",
+                names(*slots)
+            ),
+            _ => String::new(),
+        }
+    }
+}
+
+/// The names of those slots that cluster.toml has. Kept files may name more.
+fn configured_names(slots: SlotSet, options: &Options) -> String {
+    let configured = slots.intersection(SlotSet::first(options.slots));
+    configured.iter().map(|slot| options.name(slot)).collect::<Vec<_>>().join(",")
+}
+
+/// The command that founds the cluster without the files of `missing`.
+fn command_without(missing: SlotSet, options: &Options) -> String {
+    match configured_names(missing, options).as_str() {
+        "" => "jumpgate accept-loss".to_owned(),
+        names => format!("jumpgate init --force --without {names}"),
+    }
+}
+
+fn describe_incomplete(missing: SlotSet, is_certain: bool, found: &Recovery, options: &Options) -> String {
+    let (names, command, cost) = (configured_names(missing, options), command_without(missing, options), Counts(found));
+    let unknown = missing.difference(SlotSet::first(options.slots)).len();
+    if *found == Recovery::default() {
+        format!(
+            "nodes have kept data, and the files of {names} can't be used: their logs say why. Restart them if that \
+             can be mended, or set the files aside and begin empty: {command}"
+        )
+    } else if unknown > 0 {
+        format!(
+            "nodes have kept data, and their cluster had {unknown} more node(s) than cluster.toml has now. Without their \
+             files: {cost}. Put them back into cluster.toml and restart all nodes, or give up what only they have: {command}"
+        )
+    } else if missing.is_empty() {
+        format!(
+            "nodes have kept data, and some partitions had no complete copy in it: {cost}. To go on with that: {command}"
+        )
+    } else {
+        let why = if is_certain { "" } else { ", and without a majority it is unknown which copies are the newest" };
+        format!(
+            "nodes have kept data, and that of {names} is missing or can't be used{why}. Without it: {cost}. Start them with \
+             their files, or give up what only they have: {command}"
+        )
+    }
+}
+
+/// Shows how many partitions are clean, lossy and lost.
+struct Counts<'a>(&'a Recovery);
+
+impl fmt::Display for Counts<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Recovery { clean, lossy, lost } = self.0;
+        write!(f, "{clean} partitions are CLEAN, {} LOSSY, {} LOST", lossy.len(), lost.len())
+    }
+}

@@ -1,0 +1,282 @@
+//! The first leader's decision: at which level and with which data the cluster is founded, or what it has to wait for.
+//!
+//! ```text
+//! a founder                                  the first leader
+//!   │ a report about its files, every 200 ms ──▶ │ waits until every founder has reported
+//!   │ ◀── FoundingWaits, with the reason ─────── │ if data is missing: waits for more files, or for an operator
+//!   │ ◀── in the log: RaiseLevel, then Found, Resume or Restore
+//! ```
+//!
+//! Nothing here outlasts a change of leader. The founders report to the next leader again.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
+use jumpgate_types::base::{Instant, Level, NodeId, Options, Slot, SlotSet};
+
+use super::event::KeptEvent;
+use crate::control::{Command, Origin, Recovery, Restoration, Settings};
+use crate::journal::{self, JournalReport, Outcome};
+use crate::keep::{Choice, KeptData, Plan, Report};
+
+/// How long the first leader waits for founders that haven't announced their levels. Release 0.1.0 never announces them.
+const LEVELS_AWAITED_FOR: Duration = Duration::from_millis(500);
+/// How long the first leader waits for reports before it tells operators that some are missing. It goes on waiting after
+/// that, because any founder may have the only copy of a partition.
+const REPORTS_AWAITED_FOR: Duration = Duration::from_secs(1);
+/// How often the leader chooses among the files again while data is missing.
+const PLANS_EVERY: Duration = Duration::from_millis(100);
+
+/// The founders, as the first leader sees them at one moment.
+#[derive(Debug)]
+pub(crate) struct Founders {
+    /// The voters of the control log, the leader included, sorted by slot.
+    pub(crate) voters: Vec<Founder>,
+    /// How long the leader has led.
+    pub(crate) led_for: Duration,
+}
+
+/// One founder, as the first leader sees it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Founder {
+    pub(crate) node: NodeId,
+    /// Whether it is the leader, or has acknowledged a heartbeat lately.
+    pub(crate) answers: bool,
+    /// Whether it was told to stop.
+    pub(crate) is_stopping: bool,
+    /// The highest level that its program knows; `None` if it hasn't announced that.
+    pub(crate) level_max: Option<Level>,
+}
+
+impl Founder {
+    /// A founder that announces no level counts as release 0.1.0.
+    fn level(&self) -> Level {
+        self.level_max.unwrap_or(Level::FIRST)
+    }
+}
+
+impl Founders {
+    /// The highest level that all founders know; `None` while the leader still waits for a founder to announce its level.
+    pub(crate) fn common_level(&self, options: &Options) -> Option<Level> {
+        let is_unknown = self.voters.iter().any(|founder| founder.level_max.is_none());
+        if options.level_max > Level::FIRST && self.led_for < LEVELS_AWAITED_FOR && is_unknown {
+            return None;
+        }
+        Some(self.voters.iter().map(Founder::level).fold(options.level_max, Level::min))
+    }
+
+    fn contains(&self, node: NodeId) -> bool {
+        self.voters.iter().any(|founder| founder.node == node)
+    }
+
+    fn slots_where(&self, is_in: impl Fn(&Founder) -> bool) -> SlotSet {
+        self.voters.iter().filter(|founder| is_in(founder)).map(|founder| founder.node.slot).collect()
+    }
+}
+
+/// What the first leader does next.
+#[derive(Debug)]
+pub(crate) enum Decision {
+    /// Don't found the cluster yet.
+    Wait {
+        /// The reason, if operators haven't been told it yet.
+        news: Option<KeptEvent>,
+    },
+    /// Raise the cluster's level to `level` if it is lower, and then propose `command`.
+    Propose { level: Option<Level>, command: Command },
+}
+
+/// An operator's permission to found the cluster although data is missing.
+#[derive(Debug)]
+pub(crate) struct Consent {
+    /// The slots whose files are ignored.
+    pub(super) given_up: SlotSet,
+    /// What the operator was told would be left; `None` for an empty cluster. The consent holds for no other result.
+    pub(super) left: Option<Recovery>,
+}
+
+/// What a leader collects until the cluster is founded.
+#[derive(Debug, Default)]
+pub(crate) struct FirstLeader {
+    /// The last report from each slot.
+    reports: BTreeMap<Slot, FounderReport>,
+    consent: Option<Consent>,
+    /// Why the cluster isn't founded, as operators were last told.
+    obstacle: Option<KeptEvent>,
+    /// When the leader next chooses among the files.
+    plans_at: Instant,
+}
+
+#[derive(Debug)]
+struct FounderReport {
+    from: NodeId,
+    kept: Report,
+    journal: Option<JournalReport>,
+}
+
+impl FirstLeader {
+    /// Notes what a founder reports about its kept file and its journal. An invalid report is ignored.
+    pub(crate) fn handle_report(&mut self, from: NodeId, kept: Report, journal: Option<JournalReport>) {
+        if kept.offer().is_none_or(|offer| offer.is_sound()) && journal.iter().all(JournalReport::is_sound) {
+            self.reports.insert(from.slot, FounderReport { from, kept, journal });
+        }
+    }
+
+    /// Takes an operator's consent. The next decision uses it without delay.
+    pub(crate) fn handle_consent(&mut self, consent: Consent) {
+        self.consent = Some(consent);
+        self.obstacle = None;
+        self.plans_at = Instant::ZERO;
+    }
+
+    /// Why this leader doesn't found the cluster.
+    pub(crate) const fn obstacle(&self) -> Option<&KeptEvent> {
+        self.obstacle.as_ref()
+    }
+
+    /// Decides whether the cluster can be founded, and with what. All founders know the level `common`. `raised_to` is the
+    /// level that this leader has proposed already.
+    pub(crate) fn decide(
+        &mut self,
+        now: Instant,
+        founders: &Founders,
+        common: Level,
+        raised_to: Option<Level>,
+        options: &Options,
+    ) -> Decision {
+        let given_up = self.consent.as_ref().map_or(SlotSet::EMPTY, |consent| consent.given_up);
+        let unheard = self.unheard(founders, options).difference(given_up);
+        if !unheard.is_empty() && founders.led_for >= REPORTS_AWAITED_FOR {
+            return self.wait_for(KeptEvent::Unheard(unheard));
+        }
+        if !unheard.is_empty() || now < self.plans_at {
+            return Decision::Wait { news: None };
+        }
+        let outcome = self.outcome_without(founders, given_up);
+        if let Some(obstacle) = self.obstacle_to(outcome.as_ref(), founders, common, options) {
+            self.plans_at = now + PLANS_EVERY;
+            // A consent that doesn't lead to a founding is dropped, so the next choice uses all files again.
+            return if self.consent.take().is_some() { Decision::Wait { news: None } } else { self.wait_for(obstacle) };
+        }
+        self.obstacle = None;
+        let founders = founders.voters.iter().map(|founder| founder.node).collect();
+        let Some(outcome) = outcome else {
+            let (slots, settings) = slots_and_settings(SlotSet::EMPTY, options);
+            return Decision::Propose { level: Some(common), command: Command::Found { settings, slots, founders } };
+        };
+        let level = if is_enforced(Rule::ResumingKeepsTheLevel) { outcome.choice.level } else { common };
+        let level = Some(level).filter(|level| raised_to < Some(*level));
+        Decision::Propose { level, command: command_with_data(outcome, founders, options) }
+    }
+
+    /// The founders that have reported a file.
+    pub(crate) fn with_files(&self, founders: &Founders) -> SlotSet {
+        let with_files = self.reports_of(founders).filter(|report| report.kept.data != KeptData::Nothing);
+        with_files.map(|report| report.from.slot).collect()
+    }
+
+    /// The founders that the leader waits for: those that haven't reported. If any founder has a file, it also waits for
+    /// founders that are silent or stopping, because the new cluster would count on their copies.
+    pub(super) fn unheard(&self, founders: &Founders, options: &Options) -> SlotSet {
+        let has_files = !self.with_files(founders).is_empty();
+        founders.slots_where(|founder| {
+            let Founder { node, answers, is_stopping, .. } = *founder;
+            // Release 0.1.0 sends no report. But only if a founder answers heartbeats does the lack of an announced level
+            // show that release: the announcements of a silent founder may have been lost.
+            let is_first_release = answers && node != options.me && founder.level() < Level::SECOND;
+            let has_reported = is_first_release || self.reports_of(founders).any(|report| report.from == node);
+            let may_end = !answers || forbids(Rule::StoppedFoundersKeepData, is_stopping);
+            let rule = if answers { Rule::LiveFoundersAreHeard } else { Rule::SilentFoundersAreAwaited };
+            (!has_reported || has_files && may_end) && (founders.led_for < REPORTS_AWAITED_FOR || is_enforced(rule))
+        })
+    }
+
+    /// The best data in the founders' files, without the files of `given_up`; `None` if no other founder has a file.
+    pub(super) fn outcome_without(&self, founders: &Founders, given_up: SlotSet) -> Option<Outcome> {
+        let kept = self.reports_of(founders).map(|report| (report.from, report.kept.clone()));
+        let journals = self.reports_of(founders).filter_map(|report| Some((report.from, report.journal.clone()?)));
+        journal::choose(&kept.collect(), &journals.collect(), given_up)
+    }
+
+    /// The reports of the present founders. Another process in the same slot may have sent one earlier.
+    fn reports_of<'a>(&'a self, founders: &'a Founders) -> impl Iterator<Item = &'a FounderReport> {
+        self.reports.values().filter(|report| founders.contains(report.from))
+    }
+
+    /// Why the cluster can't be founded with `outcome`; `None` if it can. Without an outcome the cluster would be empty.
+    fn obstacle_to(
+        &self,
+        outcome: Option<&Outcome>,
+        founders: &Founders,
+        common: Level,
+        options: &Options,
+    ) -> Option<KeptEvent> {
+        let left = outcome.map(|outcome| recovery_of(&outcome.choice.plan));
+        let is_agreed = self.consent.as_ref().map(|consent| consent.left == left);
+        let Some((outcome @ Outcome { choice, cost, .. }, found)) = outcome.zip(left) else {
+            return (is_agreed == Some(false)).then_some(KeptEvent::Unheard(SlotSet::EMPTY));
+        };
+        // Founders that are too old for the files are named first, because an operator's consent can't help with them.
+        if common < choice.level {
+            let is_old = |founder: &Founder| founder.node != options.me && founder.level() < choice.level;
+            return Some(KeptEvent::TooOld(founders.slots_where(is_old)));
+        }
+        let Choice { plan, others, .. } = choice;
+        let Plan { missing, is_certain, .. } = *plan;
+        let mut needs_operator = outcome.needs_operator();
+        if !is_enforced(Rule::OnlyOperatorsGiveUpData) {
+            needs_operator &= founders.voters.iter().any(|founder| missing.contains(founder.node.slot));
+        }
+        if !plan.in_sync.is_empty() && is_agreed.unwrap_or(!needs_operator) {
+            return None;
+        }
+        Some(if let Some(cost) = cost.clone() {
+            KeptEvent::JournalsIncomplete { missing, others: *others, is_certain, found, cost }
+        } else if choice.is_superseded || !others.is_empty() {
+            KeptEvent::Superseded { missing, others: *others, found }
+        } else {
+            KeptEvent::Incomplete { missing, is_certain, found }
+        })
+    }
+
+    /// Waits because of `obstacle`. Operators are told only when the obstacle changes.
+    fn wait_for(&mut self, obstacle: KeptEvent) -> Decision {
+        let before = self.obstacle.replace(obstacle.clone());
+        Decision::Wait { news: Some(obstacle).filter(|obstacle| before.as_ref() != Some(obstacle)) }
+    }
+}
+
+/// The command that founds a cluster from journals or, if no journal has a part in `outcome`, from kept files.
+fn command_with_data(outcome: Outcome, founders: Vec<NodeId>, options: &Options) -> Command {
+    let is_agreed = outcome.needs_operator();
+    let Choice { plan, outside, .. } = outcome.choice;
+    let (slots, settings) = slots_and_settings(outside, options);
+    let settings = Settings { partitions: plan.in_sync.len() as u16, ..settings };
+    let found = recovery_of(&plan);
+    let Plan { in_sync, complete, key_hash, .. } = plan;
+    let Some(origin) = outcome.origin else {
+        return Command::Resume { settings, slots, founders, in_sync, complete, found, key_hash };
+    };
+    let origin = Origin { is_agreed, ..origin };
+    Command::Restore(Box::new(Restoration { settings, slots, founders, in_sync, complete, found, key_hash, origin }))
+}
+
+/// Which partitions would be clean, lossy and lost after a founding with `plan`.
+pub(super) fn recovery_of(plan: &Plan) -> Recovery {
+    Recovery { clean: plan.clean(), lossy: plan.lossy.clone(), lost: plan.without_copy().collect() }
+}
+
+/// The slots and settings of a new cluster. It leaves out the slots `outside`, which the previous cluster didn't have.
+fn slots_and_settings(outside: SlotSet, options: &Options) -> (SlotSet, Settings) {
+    let configured = SlotSet::first(options.slots);
+    let slots = Some(configured.difference(outside)).filter(|slots| !slots.is_empty()).unwrap_or(configured);
+    let is_auto = options.replicas_auto && slots != configured;
+    let replicas = if is_auto { Options::replicas_auto(slots.len()) } else { options.replicas };
+    let settings = Settings {
+        partitions: options.partitions,
+        replicas: replicas.min(slots.len() as u8),
+        min_copies: options.min_copies.min(replicas),
+    };
+    (slots, settings)
+}

@@ -1,0 +1,46 @@
+//! Founding: how processes that know no cluster begin one, empty or with the data in their files.
+//!
+//! No vote and no control log is on disk. So a cluster is founded at its first start, and again, with a new id, whenever
+//! all its nodes have ended. The processes that found it are its *founders*.
+//!
+//! 1. **The founders agree on an id.** Every configured slot must take part, because a silent process could belong to a
+//!    cluster that still runs. The founders then become the voters of an empty Raft log, and elect the *first leader*.
+//! 2. **Each founder reports its files** to the first leader. A founder without files reports that, too.
+//! 3. **The first leader chooses the data,** and proposes one of three commands. If the files lack more than the table
+//!    allows, it waits for the missing nodes, or until an operator accepts the loss.
+//! 4. **Every node applies the command,** which creates the partition table. From then on the cluster serves clients.
+//!
+//! | the founders have | command | the copies are chosen by | may be lost without an operator |
+//! |---|---|---|---|
+//! | no files | [`Found`] | | nothing |
+//! | kept files, written at a planned stop | [`Resume`] | [`Choice::of`] | nothing |
+//! | journals, with or without kept files | [`Restore`] | [`journal::choose`] | the writes of the last [`LOST_MS_MAX`] ms |
+//!
+//! The decisions are in this folder, and know nothing of `node`:
+//!
+//! | file | step | has |
+//! |---|---|---|
+//! | `bootstrap` | 1 | [`Bootstrap`]: the unanimous agreement, or the discovery that a cluster exists already |
+//! | `leader` | 3 | `FirstLeader`: whom it waits for, and the level and command that it proposes |
+//! | `operator` | 1, 3 | `jumpgate init --force`: leaving nodes out, and accepting the loss of their data |
+//! | `event` | | [`KeptEvent`]: what operators are told about a founding, and why it waits |
+//!
+//! `node/member/founding.rs` carries the messages of step 2, and `control/state/founding.rs` is step 4.
+//! `node/control_core/keeper.rs` decides what becomes of a node's files afterwards.
+//!
+//! [`Found`]: crate::control::Command::Found
+//! [`Resume`]: crate::control::Command::Resume
+//! [`Restore`]: crate::control::Command::Restore
+//! [`Choice::of`]: crate::keep::Choice::of
+//! [`journal::choose`]: crate::journal::choose
+//! [`LOST_MS_MAX`]: crate::journal::LOST_MS_MAX
+
+mod bootstrap;
+mod event;
+mod leader;
+mod operator;
+
+pub use bootstrap::{Announcement, Bootstrap, BootstrapOutput};
+pub use event::KeptEvent;
+pub(crate) use leader::{Decision, FirstLeader, Founder, Founders};
+pub(crate) use operator::{found_without, plan_loss};

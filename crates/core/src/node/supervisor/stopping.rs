@@ -1,0 +1,109 @@
+//! Stopping a node without a failure.
+//!
+//! ```text
+//! told to stop ─▶ hands leadership over ─▶ Stopping ─▶ its primaries give their partitions away ─▶ NodeDown ─▶ process ends
+//!                 (if it leads)                        (one by one: no write is cut off)           │
+//!                                                         if it leads nothing, the others have all its data,
+//!                                                         and they are a majority without it
+//! ```
+//!
+//! So no failure has to be detected: the node has left all in-sync sets before it ends. Until then it acks like any
+//! backup. If the others can't do without it, the leader decides nothing, and the process ends at its own time limit.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use jumpgate_types::base::rule::{Rule, requires};
+use jumpgate_types::base::{Instant, LogIndex, NodeId, Options, SlotSet};
+
+use super::{Supervisor, propose};
+use crate::control::{Command, ControlState, is_settled};
+use crate::raft::Raft;
+
+/// With kept data, a stopping node is let go only after this time. If all nodes are told to stop within it, all their
+/// copies are complete.
+const ENDS_TOGETHER_WITHIN: Duration = Duration::from_secs(2);
+
+impl Supervisor {
+    /// Notes that `node` was told to stop. Only a leader keeps this. The node repeats it.
+    pub(in crate::node) fn handle_stopping(&mut self, node: NodeId) {
+        if self.leadership.is_some() {
+            self.stopping.insert(node);
+        }
+    }
+
+    /// Whether `node` was told to stop, by its own message.
+    pub(in crate::node) fn is_stopping(&self, node: NodeId) -> bool {
+        self.stopping.contains(&node)
+    }
+
+    /// Proposes `Stopping` for the nodes that have said so.
+    pub(super) fn propose_stops(&mut self, now: Instant, raft: &mut Raft, state: &ControlState) {
+        let Some(leadership) = self.leadership.as_mut().filter(|_| state.settings().is_some()) else { return };
+        leadership.stopping.retain(|_, index| state.applied() < *index);
+        let told: Vec<NodeId> = state.stopping().iter().filter_map(|slot| state.node(slot).node).collect();
+        leadership.told_at.retain(|node, _| told.contains(node));
+        told.into_iter().for_each(|node| _ = leadership.told_at.entry(node).or_insert(now));
+        self.stopping.retain(|node| {
+            let entry = state.node(node.slot);
+            entry.node == Some(*node) && !entry.stopping
+        });
+        for &node in self.stopping.iter().filter(|node| state.node(node.slot).up) {
+            if !leadership.stopping.contains_key(&node)
+                && let Some(index) = propose(now, raft, &Command::Stopping { node })
+            {
+                leadership.stopping.insert(node, index);
+            }
+        }
+    }
+
+    /// Whether the leader must decide nothing more: all nodes that are up were told to stop and keep their data. The
+    /// first to end must stay in its in-sync sets. A new leader that was told to stop doesn't know yet whether this is
+    /// the case.
+    pub(super) fn all_end(&self, raft: &Raft, state: &ControlState, options: &Options) -> bool {
+        let up = state.up();
+        let is_new = state.is_going(options.me) && !raft.is_ready_leader();
+        options.keeps && !up.is_empty() && (up == state.stopping() && is_settled(state.table()) || is_new)
+    }
+
+    /// The other stopping nodes that needn't wait any longer for all nodes to be told.
+    pub(super) fn waited_long_enough(&self, now: Instant, state: &ControlState, options: &Options) -> Vec<NodeId> {
+        let waits = |node: &NodeId| {
+            let told_at = self.leadership.as_ref().and_then(|leadership| leadership.told_at.get(node));
+            options.keeps && told_at.is_none_or(|at| now.since(*at) < ENDS_TOGETHER_WITHIN)
+        };
+        let stopping = state.stopping().without(options.me.slot);
+        stopping.iter().filter_map(|slot| state.node(slot).node).filter(|node| !waits(node)).collect()
+    }
+}
+
+/// The node that is let go next. They go one after the other, because each counts on the nodes that stay. So none goes while a death
+/// is proposed and not yet decided.
+pub(super) fn next_to_go(
+    told: Vec<NodeId>,
+    proposed: &BTreeMap<NodeId, (LogIndex, bool)>,
+    may_go: impl Fn(&NodeId) -> bool,
+) -> Option<NodeId> {
+    let is_deciding = proposed.values().any(|(_, is_up)| !is_up);
+    told.into_iter().find(may_go).filter(|_| requires(Rule::StopsLeaveMajority, !is_deciding))
+}
+
+/// Whether `node` can be let go: `witnesses` have its data, and the others are a majority without it.
+pub(super) fn may_go(
+    raft: &Raft,
+    state: &ControlState,
+    node: NodeId,
+    witnesses: SlotSet,
+    is_heard: impl Fn(NodeId) -> bool,
+) -> bool {
+    state.may_go(node.slot, witnesses) && can_spare(raft, state, node, is_heard)
+}
+
+/// Whether the others are a majority without `node`. Nodes that were let go before don't count, because they may have
+/// ended.
+fn can_spare(raft: &Raft, state: &ControlState, node: NodeId, is_heard: impl Fn(NodeId) -> bool) -> bool {
+    let has_gone = |other: NodeId| state.is_going(other) && !state.node(other.slot).up;
+    let leader = raft.leader();
+    let stays = |other: NodeId| other != node && !has_gone(other) && (Some(other) == leader || is_heard(other));
+    requires(Rule::StopsLeaveMajority, raft.membership().is_quorum(stays))
+}
